@@ -1,4 +1,5 @@
-//! The shell of [`AntiEntropyCore`]: requests over the bulk link, merges through the shards, and timers.
+//! The shell of [`AntiEntropyCore`]: requests over the bulk link, merges through the shards, and
+//! timers.
 
 use super::core::AntiEntropyCore;
 use super::event::{AntiEntropyView, AskId, CompareNow, Effect, Event, IncomingId, MergeId};
@@ -24,10 +25,11 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{
-    ANTI_ENTROPY_ASK_MS, ANTI_ENTROPY_BUSY_TICK_MS, ANTI_ENTROPY_IDLE_TICK_MS, ANTI_ENTROPY_INBOX_MAX,
-    ANTI_ENTROPY_INTERVAL_MS, ANTI_ENTROPY_KEYS_MAX, ANTI_ENTROPY_PAGE_YIELD_MS_MAX,
-    ANTI_ENTROPY_PROGRESS_MS, ANTI_ENTROPY_READS_MAX, ANTI_ENTROPY_RESTS_MAX, ANTI_ENTROPY_SLICE_BYTES,
-    ANTI_ENTROPY_SLICE_ITEMS, ANTI_ENTROPY_TICK_MS, ANTI_ENTROPY_YIELD_MS,
+    ANTI_ENTROPY_ASK_MS, ANTI_ENTROPY_BUSY_TICK_MS, ANTI_ENTROPY_IDLE_TICK_MS,
+    ANTI_ENTROPY_INBOX_MAX, ANTI_ENTROPY_INTERVAL_MS, ANTI_ENTROPY_KEYS_MAX,
+    ANTI_ENTROPY_PAGE_YIELD_MS_MAX, ANTI_ENTROPY_PROGRESS_MS, ANTI_ENTROPY_READS_MAX,
+    ANTI_ENTROPY_RESTS_MAX, ANTI_ENTROPY_SLICE_BYTES, ANTI_ENTROPY_SLICE_ITEMS,
+    ANTI_ENTROPY_TICK_MS, ANTI_ENTROPY_YIELD_MS,
 };
 use troupe_control::layout::{CurrentLayout, LayoutUse, ShardSet};
 use troupe_garbage_collection::removal::remove;
@@ -47,8 +49,8 @@ pub struct AntiEntropyParts {
     pub layout: CurrentLayout,
     /// Returns the peers that have voided the acknowledgements of this node's earlier incarnations.
     pub voided_by: Arc<dyn Fn() -> BTreeSet<NodeId> + Send + Sync>,
-    /// Called once a second with the layout version that replicas catch up to, and the local shards that have reached
-    /// it.
+    /// Called once a second with the layout version that replicas catch up to, and the local shards
+    /// that have reached it.
     pub on_synced: Arc<dyn Fn(u64, ShardSet) + Send + Sync>,
 }
 
@@ -73,34 +75,44 @@ impl AntiEntropy {
             };
             stored.extend(has_row.then(|| (shard, parts.shards.status(shard))));
         }
-        let core = AntiEntropyCore::new(parts.node, parts.boot, AntiEntropyLimits::default(), stored);
+        let core =
+            AntiEntropyCore::new(parts.node, parts.boot, AntiEntropyLimits::default(), stored);
         let progress = Arc::new(ArcSwap::from_pointee(AntiEntropyProgress::default()));
         let (results, mut finished_tasks) = mpsc::unbounded_channel();
         let rate = Arc::new(ArcSwap::from_pointee(Rate::UNLIMITED));
-        let handle = AntiEntropy { progress: Arc::clone(&progress), rate, events: results.clone() };
-        drop(AntiEntropyActor::start_in_arbiter(arbiter, move |context| {
-            context.add_stream(poll_fn(move |waker| inputs.poll_recv(waker)));
-            context.add_stream(poll_fn(move |waker| finished_tasks.poll_recv(waker)));
-            context.add_stream(changes);
-            let shards = parts.shards.clone();
-            AntiEntropyActor {
-                pace: Rc::new(Pace::new(Box::new(move || shards.client_requests()))),
-                reads: Rc::new(Semaphore::new(ANTI_ENTROPY_READS_MAX)),
-                core,
-                replica: StoredReplica { shards: parts.shards.clone() },
-                parts,
-                started: monotonic_now(),
-                responders: BTreeMap::new(),
-                last_request: 0,
-                notifier: ShardNotifier::default(),
-                results,
-                links: BTreeSet::new(),
-                layout: None,
-                last_tick_ms: 0,
-                has_news: true,
-                progress,
-            }
-        }));
+        let handle = AntiEntropy {
+            progress: Arc::clone(&progress),
+            rate,
+            events: results.clone(),
+        };
+        drop(AntiEntropyActor::start_in_arbiter(
+            arbiter,
+            move |context| {
+                context.add_stream(poll_fn(move |waker| inputs.poll_recv(waker)));
+                context.add_stream(poll_fn(move |waker| finished_tasks.poll_recv(waker)));
+                context.add_stream(changes);
+                let shards = parts.shards.clone();
+                AntiEntropyActor {
+                    pace: Rc::new(Pace::new(Box::new(move || shards.client_requests()))),
+                    reads: Rc::new(Semaphore::new(ANTI_ENTROPY_READS_MAX)),
+                    core,
+                    replica: StoredReplica {
+                        shards: parts.shards.clone(),
+                    },
+                    parts,
+                    started: monotonic_now(),
+                    responders: BTreeMap::new(),
+                    last_request: 0,
+                    notifier: ShardNotifier::default(),
+                    results,
+                    links: BTreeSet::new(),
+                    layout: None,
+                    last_tick_ms: 0,
+                    has_news: true,
+                    progress,
+                }
+            },
+        ));
         Ok((handle, AntiEntropyService { inputs: sender }))
     }
 }
@@ -148,7 +160,8 @@ struct AntiEntropyActor {
     results: mpsc::UnboundedSender<TaskResult>,
     /// The peers whose link is up.
     links: BTreeSet<NodeId>,
-    /// The layout that the core received last. A weak reference, because a strong one would keep its version live.
+    /// The layout that the core received last. A weak reference, because a strong one would keep
+    /// its version live.
     layout: Option<LayoutUse>,
     /// When the core received its last [`Event::Tick`].
     last_tick_ms: u64,
@@ -161,16 +174,25 @@ impl Actor for AntiEntropyActor {
     type Context = Context<Self>;
 
     fn started(&mut self, context: &mut Context<Self>) {
-        context.run_later(Duration::from_millis(ANTI_ENTROPY_TICK_MS), AntiEntropyActor::tick);
+        context.run_later(
+            Duration::from_millis(ANTI_ENTROPY_TICK_MS),
+            AntiEntropyActor::tick,
+        );
     }
 }
 
 impl StreamHandler<IncomingRequest> for AntiEntropyActor {
     fn handle(&mut self, input: IncomingRequest, _: &mut Context<Self>) {
         match input {
-            IncomingRequest::Asked { from, question, answer } => {
-                if matches!(*question, AntiEntropyRequest::Copy(..) | AntiEntropyRequest::Fetch(..))
-                    && self.is_backlogged(from)
+            IncomingRequest::Asked {
+                from,
+                question,
+                answer,
+            } => {
+                if matches!(
+                    *question,
+                    AntiEntropyRequest::Copy(..) | AntiEntropyRequest::Fetch(..)
+                ) && self.is_backlogged(from)
                 {
                     // The requester may have disconnected.
                     return drop(answer.send(AntiEntropyResponse::Declined));
@@ -178,12 +200,17 @@ impl StreamHandler<IncomingRequest> for AntiEntropyActor {
                 self.last_request += 1;
                 let request = IncomingId(self.last_request);
                 self.responders.insert(request, answer);
-                self.step(Event::Asked { request, from, question: *question });
+                self.step(Event::Asked {
+                    request,
+                    from,
+                    question: *question,
+                });
             }
             IncomingRequest::Linked(peer) => {
                 self.links.insert(peer);
                 self.step(Event::Link { peer, is_up: true });
-                // A node that was paused must know that it lost its other links too, before it answers this peer.
+                // A node that was paused must know that it lost its other links too, before it
+                // answers this peer.
                 self.check_links();
             }
         }
@@ -219,7 +246,12 @@ impl StreamHandler<StatusChanged> for AntiEntropyActor {
 
 impl AntiEntropyActor {
     fn now_ms(&self) -> u64 {
-        u64::try_from(monotonic_now().saturating_duration_since(self.started).as_millis()).unwrap_or(u64::MAX)
+        u64::try_from(
+            monotonic_now()
+                .saturating_duration_since(self.started)
+                .as_millis(),
+        )
+        .unwrap_or(u64::MAX)
     }
 
     fn step(&mut self, event: Event) {
@@ -249,9 +281,16 @@ impl AntiEntropyActor {
         self.tick_core();
         let layout = (self.parts.layout)();
         let is_settled = layout.is_assigned() && layout.live_versions().count() == 1;
-        let is_idle = is_settled && self.core.is_idle_until(self.last_tick_ms + ANTI_ENTROPY_IDLE_TICK_MS);
+        let is_idle = is_settled
+            && self
+                .core
+                .is_idle_until(self.last_tick_ms + ANTI_ENTROPY_IDLE_TICK_MS);
         self.has_news |= !is_idle || self.progress.load().is_handing_over();
-        let interval_ms = if self.has_news { ANTI_ENTROPY_PROGRESS_MS } else { ANTI_ENTROPY_INTERVAL_MS };
+        let interval_ms = if self.has_news {
+            ANTI_ENTROPY_PROGRESS_MS
+        } else {
+            ANTI_ENTROPY_INTERVAL_MS
+        };
         if self.last_tick_ms >= self.progress.load().now_ms + interval_ms {
             self.publish_progress();
             self.check_voided();
@@ -260,15 +299,24 @@ impl AntiEntropyActor {
             // Drop the requests of peers that disconnected or timed out.
             self.responders.retain(|_, answer| !answer.is_closed());
         }
-        let pause_ms = if is_idle { ANTI_ENTROPY_IDLE_TICK_MS } else { ANTI_ENTROPY_TICK_MS };
+        let pause_ms = if is_idle {
+            ANTI_ENTROPY_IDLE_TICK_MS
+        } else {
+            ANTI_ENTROPY_TICK_MS
+        };
         context.run_later(Duration::from_millis(pause_ms), AntiEntropyActor::tick);
     }
 
     fn publish_progress(&self) {
         let before = self.progress.load();
         let mut progress = self.core.progress(self.now_ms(), &self.replica);
-        progress.fill = progress.fill.with_rate(&before.fill, progress.now_ms.saturating_sub(before.now_ms));
-        progress.lines_since(&before).iter().for_each(|line| log::info!("{line}"));
+        progress.fill = progress
+            .fill
+            .with_rate(&before.fill, progress.now_ms.saturating_sub(before.now_ms));
+        progress
+            .lines_since(&before)
+            .iter()
+            .for_each(|line| log::info!("{line}"));
         self.progress.store(Arc::new(progress));
     }
 
@@ -283,12 +331,18 @@ impl AntiEntropyActor {
 
     fn check_links(&mut self) {
         let links = self.parts.peers.links();
-        let up: BTreeSet<NodeId> =
-            links.iter().filter(|(_, link)| link.is_up).map(|(node, _)| *node).collect();
+        let up: BTreeSet<NodeId> = links
+            .iter()
+            .filter(|(_, link)| link.is_up)
+            .map(|(node, _)| *node)
+            .collect();
         if up != self.links {
             let before = std::mem::replace(&mut self.links, up.clone());
             for peer in before.symmetric_difference(&up) {
-                self.step(Event::Link { peer: *peer, is_up: up.contains(peer) });
+                self.step(Event::Link {
+                    peer: *peer,
+                    is_up: up.contains(peer),
+                });
             }
             // Only the others can now bring the last writes of a peer that has gone.
             if !before.is_subset(&up) {
@@ -306,9 +360,15 @@ impl AntiEntropyActor {
     /// Reports the shards that have caught up to the version that the layout waits for.
     fn report_synced(&self) {
         let layout = (self.parts.layout)();
-        let Some(version) = layout.sync_version() else { return };
+        let Some(version) = layout.sync_version() else {
+            return;
+        };
         let is_synced = |shard: &ShardIndex| matches!(self.core.task(*shard), ShardTask::Maintain(since) if since >= version);
-        let mut synced = layout.to_sync(self.parts.node).into_iter().filter(is_synced).peekable();
+        let mut synced = layout
+            .to_sync(self.parts.node)
+            .into_iter()
+            .filter(is_synced)
+            .peekable();
         if synced.peek().is_some() {
             (self.parts.on_synced)(version, synced.collect());
         }
@@ -316,7 +376,11 @@ impl AntiEntropyActor {
 
     fn run(&mut self, effect: Effect) {
         match effect {
-            Effect::Ask { ask, peer, question } => self.ask(ask, peer, question),
+            Effect::Ask {
+                ask,
+                peer,
+                question,
+            } => self.ask(ask, peer, question),
             Effect::Reply { request, answer } => {
                 if let Some(responder) = self.responders.remove(&request) {
                     // The requester may have disconnected.
@@ -324,7 +388,12 @@ impl AntiEntropyActor {
                 }
             }
             Effect::Read { request, question } => self.answer(request, question),
-            Effect::Merge { merge, shard, states, .. } => self.merge(merge, shard, states),
+            Effect::Merge {
+                merge,
+                shard,
+                states,
+                ..
+            } => self.merge(merge, shard, states),
             Effect::RoundStored { shard, end } => {
                 let next = self.notifier.round_ended(shard, end);
                 self.notify(shard, next);
@@ -341,8 +410,8 @@ impl AntiEntropyActor {
         }
     }
 
-    /// Runs `work` as a task of its own. An actor polls all its futures whenever one is ready, so thousands of them
-    /// would take quadratic time.
+    /// Runs `work` as a task of its own. An actor polls all its futures whenever one is ready, so
+    /// thousands of them would take quadratic time.
     fn spawn(&self, work: impl Future<Output = TaskResult> + 'static) {
         let results = self.results.clone();
         actix::spawn(async move { _ = results.send(work.await) }); // Unless the actor has ended.
@@ -363,36 +432,66 @@ impl AntiEntropyActor {
         }
     }
 
-    /// Whether writes queue up for `peer`. It is sent no states then: they are probably the same, and would slow those down.
+    /// Whether writes queue up for `peer`. It is sent no states then: they are probably the same,
+    /// and would slow those down.
     fn is_backlogged(&self, peer: NodeId) -> bool {
-        self.parts.peers.links().get(&peer).is_some_and(|link| link.is_backlogged)
+        self.parts
+            .peers
+            .links()
+            .get(&peer)
+            .is_some_and(|link| link.is_backlogged)
     }
 
     fn ask(&self, ask: AskId, peer: NodeId, question: AntiEntropyRequest) {
         if matches!(question, AntiEntropyRequest::Push(..)) && self.is_backlogged(peer) {
-            return self.spawn(async move { Event::Answered { ask, answer: None, bytes: 0 }.into() });
+            return self.spawn(async move {
+                Event::Answered {
+                    ask,
+                    answer: None,
+                    bytes: 0,
+                }
+                .into()
+            });
         }
         let body = question.encode();
         let sent = body.len() as u64;
         let deadline = Duration::from_millis(ANTI_ENTROPY_ASK_MS);
-        let asked = self.parts.peers.request(peer, Link::Bulk, Subsystem::AntiEntropy, body.into(), deadline);
-        // The core compares a listing with the same spans here. Reading them meanwhile keeps it from waiting for the disk.
-        let own_rows = matches!(question, AntiEntropyRequest::List(..)).then(|| self.read(question));
+        let asked = self.parts.peers.request(
+            peer,
+            Link::Bulk,
+            Subsystem::AntiEntropy,
+            body.into(),
+            deadline,
+        );
+        // The core compares a listing with the same spans here. Reading them meanwhile keeps it
+        // from waiting for the disk.
+        let own_rows =
+            matches!(question, AntiEntropyRequest::List(..)).then(|| self.read(question));
         self.spawn(async move {
             let (reply, _) = join(asked, OptionFuture::from(own_rows)).await;
             let received = reply.as_ref().map_or(0, |body| body.len() as u64);
-            let answer = reply.ok().and_then(|body| AntiEntropyResponse::decode(&body).ok());
-            Event::Answered { ask, answer, bytes: sent + received }.into()
+            let answer = reply
+                .ok()
+                .and_then(|body| AntiEntropyResponse::decode(&body).ok());
+            Event::Answered {
+                ask,
+                answer,
+                bytes: sent + received,
+            }
+            .into()
         });
     }
 
     /// Answers a peer's request that only reads. Pages of states yield to clients.
     fn answer(&mut self, request: IncomingId, question: AntiEntropyRequest) {
-        let Some(mut responder) = self.responders.remove(&request) else { return };
+        let Some(mut responder) = self.responders.remove(&request) else {
+            return;
+        };
         let states = match &question {
             // The digests are in memory.
             AntiEntropyRequest::Segments(_) => {
-                let _ = responder.send(respond(&self.replica, &question, ResponseLimits::default()));
+                let _ =
+                    responder.send(respond(&self.replica, &question, ResponseLimits::default()));
                 return;
             }
             AntiEntropyRequest::Copy(..) => ANTI_ENTROPY_KEYS_MAX,
@@ -417,18 +516,27 @@ impl AntiEntropyActor {
     }
 
     /// Reads the answer to `question`, on the pool of readers if it can wait for a disk.
-    fn read(&self, question: AntiEntropyRequest) -> impl Future<Output = AntiEntropyResponse> + use<> {
+    fn read(
+        &self,
+        question: AntiEntropyRequest,
+    ) -> impl Future<Output = AntiEntropyResponse> + use<> {
         let reads = Rc::clone(&self.reads);
         let shards = self.parts.shards.clone();
         async move {
-            let replica = StoredReplica { shards: shards.clone() };
+            let replica = StoredReplica {
+                shards: shards.clone(),
+            };
             let read = move || respond(&replica, &question, ResponseLimits::default());
             if !shards.store().has_disk() {
                 return read();
             }
             // The semaphore is never closed.
             let _permit = reads.acquire().await;
-            shards.readers().run(read).await.unwrap_or(AntiEntropyResponse::Declined)
+            shards
+                .readers()
+                .run(read)
+                .await
+                .unwrap_or(AntiEntropyResponse::Declined)
         }
     }
 
@@ -436,7 +544,10 @@ impl AntiEntropyActor {
         let shards = self.parts.shards.clone();
         let pace = Rc::clone(&self.pace);
         self.spawn(async move {
-            let outcome = pace.merge(states, async |slice| shards.merge(shard, slice).await).await.into();
+            let outcome = pace
+                .merge(states, async |slice| shards.merge(shard, slice).await)
+                .await
+                .into();
             Event::Merged { merge, outcome }.into()
         });
     }
@@ -455,7 +566,11 @@ async fn deliver(shards: &Shards, shard: ShardIndex, updates: PendingUpdates) {
 /// Messages from other threads.
 enum IncomingRequest {
     /// A peer's request, with the channel for its response.
-    Asked { from: NodeId, question: Box<AntiEntropyRequest>, answer: oneshot::Sender<AntiEntropyResponse> },
+    Asked {
+        from: NodeId,
+        question: Box<AntiEntropyRequest>,
+        answer: oneshot::Sender<AntiEntropyResponse>,
+    },
     /// A link has come up, perhaps so soon after a break that no tick has seen it down.
     Linked(NodeId),
 }
@@ -474,7 +589,8 @@ impl AntiEntropy {
         self.progress.load_full()
     }
 
-    /// Requests comparisons ahead of schedule. Like a new rate, it is lost only if the actor has ended.
+    /// Requests comparisons ahead of schedule. Like a new rate, it is lost only if the actor has
+    /// ended.
     pub fn compare_now(&self, what: CompareNow) {
         let _ = self.events.send(Event::CompareNow(what).into());
     }
@@ -500,9 +616,16 @@ impl PeerService for AntiEntropyService {
     fn serve(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         let inputs = self.inputs.clone();
         Box::pin(async move {
-            let question = Box::new(AntiEntropyRequest::decode(&body).map_err(|_| Refusal::Malformed)?);
+            let question =
+                Box::new(AntiEntropyRequest::decode(&body).map_err(|_| Refusal::Malformed)?);
             let (answer, answered) = oneshot::channel();
-            inputs.try_send(IncomingRequest::Asked { from, question, answer }).map_err(|_| Refusal::Busy)?;
+            inputs
+                .try_send(IncomingRequest::Asked {
+                    from,
+                    question,
+                    answer,
+                })
+                .map_err(|_| Refusal::Busy)?;
             // The sender is dropped when the actor stops.
             let answer = answered.await.map_err(|_| Refusal::Stopping)?;
             Ok(answer.encode().into())
@@ -523,10 +646,11 @@ impl PeerService for AntiEntropyService {
 
 // Gives anti-entropy the capacity that clients leave.
 //
-// On a node without clients, its reads and merges run at once. On a node with clients they take turns in small steps,
-// and rest after each step in proportion to the time that it took and to the requests that met it. So a node that is
-// busier or slower repairs more slowly, without a setting and without a baseline of latency. No page yields for longer
-// than [`ANTI_ENTROPY_PAGE_YIELD_MS_MAX`].
+// On a node without clients, its reads and merges run at once. On a node with clients they take
+// turns in small steps, and rest after each step in proportion to the time that it took and to the
+// requests that met it. So a node that is busier or slower repairs more slowly, without a setting
+// and without a baseline of latency. No page yields for longer than
+// [`ANTI_ENTROPY_PAGE_YIELD_MS_MAX`].
 
 /// Returns the number of clients' requests that this node's replicas have served.
 type ClientRequests = Box<dyn Fn() -> u64>;
@@ -543,22 +667,30 @@ struct Pace {
 impl Pace {
     fn new(requests: ClientRequests) -> Pace {
         let seen = Cell::new((requests(), Instant::now()));
-        Pace { requests, seen, turns: Arc::new(Semaphore::new(ANTI_ENTROPY_SLICE_ITEMS)) }
+        Pace {
+            requests,
+            seen,
+            turns: Arc::new(Semaphore::new(ANTI_ENTROPY_SLICE_ITEMS)),
+        }
     }
 
-    /// Whether clients were served recently. Call it at each tick too, so that old requests are not taken for recent ones.
+    /// Whether clients were served recently. Call it at each tick too, so that old requests are not
+    /// taken for recent ones.
     fn has_clients(&self) -> bool {
         let requests = (self.requests)();
         let now = Instant::now();
         if requests != self.seen.get().0 {
-            self.seen.set((requests, now + Duration::from_millis(ANTI_ENTROPY_YIELD_MS)));
+            self.seen
+                .set((requests, now + Duration::from_millis(ANTI_ENTROPY_YIELD_MS)));
         }
         now < self.seen.get().1
     }
 
-    /// Reads a page of about `items` states. It takes at most half of the turns, because it may wait for the disk.
+    /// Reads a page of about `items` states. It takes at most half of the turns, because it may
+    /// wait for the disk.
     async fn read<T>(&self, items: usize, read: impl Future<Output = T>) -> T {
-        self.step(items.min(ANTI_ENTROPY_SLICE_ITEMS / 2), patience(), read).await
+        self.step(items.min(ANTI_ENTROPY_SLICE_ITEMS / 2), patience(), read)
+            .await
     }
 
     /// Merges a page: whole, or slice by slice while there are clients.
@@ -568,21 +700,34 @@ impl Pace {
         merge: impl AsyncFn(States) -> Result<(), WriteError>,
     ) -> Result<(), WriteError> {
         let until = patience();
-        let States { clock, mut items, outcomes } = states;
+        let States {
+            clock,
+            mut items,
+            outcomes,
+        } = states;
         if !outcomes.is_empty() {
             // They are appended, and read nothing.
-            merge(States { outcomes, ..States::default() }).await?;
+            merge(States {
+                outcomes,
+                ..States::default()
+            })
+            .await?;
         }
         while !items.is_empty() {
             let yields = self.has_clients() && Instant::now() < until;
-            let (length, turns) = if yields { slice_of(&items) } else { (items.len(), 0) };
+            let (length, turns) = if yields {
+                slice_of(&items)
+            } else {
+                (items.len(), 0)
+            };
             let slice = States::new(clock.clone(), items.drain(..length).collect());
             self.step(turns, until, merge(slice)).await?;
         }
         Ok(())
     }
 
-    /// Runs `work` in its turn, or at `until`. The rest delays the next step and not the result of this one.
+    /// Runs `work` in its turn, or at `until`. The rest delays the next step and not the result of
+    /// this one.
     async fn step<T>(&self, turns: usize, until: Instant, work: impl Future<Output = T>) -> T {
         if !self.has_clients() {
             return work.await;
@@ -594,7 +739,8 @@ impl Pace {
         let result = work.await;
         let met = u32::try_from((self.requests)().wrapping_sub(before)).unwrap_or(u32::MAX);
         if met > 0 {
-            let rested = patience().min(Instant::now() + began.elapsed() * met.min(ANTI_ENTROPY_RESTS_MAX));
+            let rested =
+                patience().min(Instant::now() + began.elapsed() * met.min(ANTI_ENTROPY_RESTS_MAX));
             tokio::spawn(async move {
                 sleep_until(rested).await;
                 drop(turn);
@@ -637,12 +783,20 @@ mod tests {
     fn page(items: usize, bytes: usize) -> States {
         let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap());
         let state = ItemState::own(partition, SortKey::new("s").unwrap(), vec![0; bytes].into());
-        States { items: vec![state; items], ..States::default() }
+        States {
+            items: vec![state; items],
+            ..States::default()
+        }
     }
 
-    /// Merges pages side by side on a node where a merge takes `merge_ms` of the paused clock and meets `met` requests.
-    /// Returns when each merge began, and its items.
-    async fn merges(pages: Vec<States>, has_clients: bool, met: u64, merge_ms: u64) -> Vec<(u128, usize)> {
+    /// Merges pages side by side on a node where a merge takes `merge_ms` of the paused clock and
+    /// meets `met` requests. Returns when each merge began, and its items.
+    async fn merges(
+        pages: Vec<States>,
+        has_clients: bool,
+        met: u64,
+        merge_ms: u64,
+    ) -> Vec<(u128, usize)> {
         let requests = Rc::new(Cell::new(0));
         let counted = Rc::clone(&requests);
         let pace = Pace::new(Box::new(move || counted.get()));
@@ -650,7 +804,8 @@ mod tests {
         let began = Instant::now();
         let log = RefCell::new(Vec::new());
         let merge = async |slice: States| {
-            log.borrow_mut().push((began.elapsed().as_millis(), slice.items.len()));
+            log.borrow_mut()
+                .push((began.elapsed().as_millis(), slice.items.len()));
             sleep(Duration::from_millis(merge_ms)).await;
             requests.set(requests.get() + met);
             Ok(())
@@ -661,28 +816,52 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_node_without_clients_merges_whole_pages_side_by_side() {
-        assert_eq!(merges(vec![page(2048, 10); 2], false, 0, 10).await, [(0, 2048), (0, 2048)]);
+        assert_eq!(
+            merges(vec![page(2048, 10); 2], false, 0, 10).await,
+            [(0, 2048), (0, 2048)]
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn slices_rest_longer_the_more_requests_they_meet() {
         let pages = || vec![page(512, 10), page(256, 10)];
-        assert_eq!(merges(pages(), true, 0, 10).await, [(0, 256), (10, 256), (20, 256)]);
-        assert_eq!(merges(pages(), true, 1, 10).await, [(0, 256), (20, 256), (40, 256)]);
-        assert_eq!(merges(pages(), true, 500, 10).await, [(0, 256), (40, 256), (80, 256)]);
+        assert_eq!(
+            merges(pages(), true, 0, 10).await,
+            [(0, 256), (10, 256), (20, 256)]
+        );
+        assert_eq!(
+            merges(pages(), true, 1, 10).await,
+            [(0, 256), (20, 256), (40, 256)]
+        );
+        assert_eq!(
+            merges(pages(), true, 500, 10).await,
+            [(0, 256), (40, 256), (80, 256)]
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn small_repairs_run_side_by_side_and_large_values_alone() {
-        assert_eq!(merges(vec![page(3, 10); 2], true, 1, 10).await, [(0, 3), (0, 3)]);
-        assert_eq!(merges(vec![page(2, 1 << 20)], true, 1, 10).await, [(0, 1), (20, 1)]);
+        assert_eq!(
+            merges(vec![page(3, 10); 2], true, 1, 10).await,
+            [(0, 3), (0, 3)]
+        );
+        assert_eq!(
+            merges(vec![page(2, 1 << 20)], true, 1, 10).await,
+            [(0, 1), (20, 1)]
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_page_goes_ahead_in_the_end_however_busy_the_node_is() {
         let merged = merges(vec![page(2048, 10); 8], true, 500, 900).await;
-        assert_eq!(merged.iter().map(|(_, items)| items).sum::<usize>(), 8 * 2048);
+        assert_eq!(
+            merged.iter().map(|(_, items)| items).sum::<usize>(),
+            8 * 2048
+        );
         let latest_ms = u128::from(ANTI_ENTROPY_PAGE_YIELD_MS_MAX) + 900;
-        assert!(merged.iter().all(|(began_ms, _)| *began_ms <= latest_ms), "{merged:?}");
+        assert!(
+            merged.iter().all(|(began_ms, _)| *began_ms <= latest_ms),
+            "{merged:?}"
+        );
     }
 }

@@ -1,9 +1,14 @@
-//! The state machine of anti-entropy: which shard is compared with which peer, what follows, and what peers are answered.
+//! The state machine of anti-entropy: which shard is compared with which peer, what follows, and
+//! what peers are answered.
 
-use super::event::{AntiEntropyView, AskId, CompareNow, Effect, Event, IncomingId, MergeId, MergeOutcome};
+use super::event::{
+    AntiEntropyView, AskId, CompareNow, Effect, Event, IncomingId, MergeId, MergeOutcome,
+};
 use super::limits::{AntiEntropyLimits, Throttle};
 use super::progress::{AntiEntropyProgress, FillProgress, RoundFailure};
-use super::round_queue::{ComparisonStart, RequestPurpose, RoundWait, Rounds, RunningRound, SentComparison};
+use super::round_queue::{
+    ComparisonStart, RequestPurpose, RoundWait, Rounds, RunningRound, SentComparison,
+};
 use super::schedule::{FinishedComparison, ReplicaPair, Schedule, Urgency};
 use crate::catch_up::{CatchUp, Counterpart, ShardTask, ShardView};
 use crate::message::{
@@ -26,7 +31,8 @@ pub struct AntiEntropyCore {
     me: NodeId,
     boot: u64,
     limits: AntiEntropyLimits,
-    /// A logical clock that counts events. A comparison proves nothing about events after its start.
+    /// A logical clock that counts events. A comparison proves nothing about events after its
+    /// start.
     moment: u64,
     shards: BTreeMap<ShardIndex, TrackedShard>,
     schedule: Schedule,
@@ -40,9 +46,11 @@ pub struct AntiEntropyCore {
     full: BTreeMap<NodeId, u64>,
     /// For each layout version, the moment since which all nodes write by it.
     acked_at: BTreeMap<u64, u64>,
-    /// For each peer, the moment since which it has voided the acknowledgements from before this node's last data loss.
+    /// For each peer, the moment since which it has voided the acknowledgements from before this
+    /// node's last data loss.
     voided_at: BTreeMap<NodeId, u64>,
-    /// For each shard that was incomplete since the node last had none: the most items that a peer reported.
+    /// For each shard that was incomplete since the node last had none: the most items that a peer
+    /// reported.
     to_fill: BTreeMap<ShardIndex, u64>,
 }
 
@@ -71,16 +79,18 @@ impl TrackedShard {
 }
 
 impl AntiEntropyCore {
-    /// The core for node `me`. `boot` distinguishes this run of the process from others. `stored` are the shards that
-    /// have a row, with their status.
+    /// The core for node `me`. `boot` distinguishes this run of the process from others. `stored`
+    /// are the shards that have a row, with their status.
     pub fn new(
         me: NodeId,
         boot: u64,
         limits: AntiEntropyLimits,
         stored: impl IntoIterator<Item = (ShardIndex, ReplicaStatus)>,
     ) -> AntiEntropyCore {
-        let shards =
-            stored.into_iter().map(|(shard, status)| (shard, TrackedShard::new(Some(status)))).collect();
+        let shards = stored
+            .into_iter()
+            .map(|(shard, status)| (shard, TrackedShard::new(Some(status))))
+            .collect();
         AntiEntropyCore {
             me,
             boot,
@@ -116,7 +126,11 @@ impl AntiEntropyCore {
                 self.answered(now_ms, ask, answer, bytes, replica, &mut effects);
                 self.begin_rounds(now_ms, replica, &mut effects);
             }
-            Event::Asked { request, from, question } => {
+            Event::Asked {
+                request,
+                from,
+                question,
+            } => {
                 self.asked(now_ms, request, from, question, replica, &mut effects);
             }
             Event::Merged { merge, outcome } => {
@@ -136,7 +150,8 @@ impl AntiEntropyCore {
 
     /// A snapshot of the counters and queues.
     pub fn progress(&self, now_ms: u64, replica: &dyn LocalReplica) -> AntiEntropyProgress {
-        let count = |is: fn(&TrackedShard) -> bool| self.shards.values().filter(|shard| is(shard)).count();
+        let count =
+            |is: fn(&TrackedShard) -> bool| self.shards.values().filter(|shard| is(shard)).count();
         let (never_compared, oldest) = self.schedule.ages();
         AntiEntropyProgress {
             now_ms,
@@ -167,7 +182,8 @@ impl AntiEntropyCore {
         }
     }
 
-    /// Whether no [`Event::Tick`] up to `until_ms` would have an effect, unless another event comes first.
+    /// Whether no [`Event::Tick`] up to `until_ms` would have an effect, unless another event comes
+    /// first.
     pub fn is_idle_until(&self, until_ms: u64) -> bool {
         let Rounds { running, asks, .. } = &self.rounds;
         running.is_empty()
@@ -178,7 +194,9 @@ impl AntiEntropyCore {
 
     /// What anti-entropy is doing for the shard.
     pub fn task(&self, shard: ShardIndex) -> ShardTask {
-        self.shards.get(&shard).map_or(ShardTask::NotHeld, |shard| shard.catch_up.task())
+        self.shards
+            .get(&shard)
+            .map_or(ShardTask::NotHeld, |shard| shard.catch_up.task())
     }
 
     // The layout, data loss and operators.
@@ -186,16 +204,26 @@ impl AntiEntropyCore {
     fn layout_changed(&mut self, mut view: AntiEntropyView, effects: &mut Vec<Effect>) {
         let is_acked_anew = !self.acked_at.contains_key(&view.acked);
         self.acked_at.entry(view.acked).or_insert(self.moment);
-        let waits_for = self.shards.values().filter_map(|shard| shard.catch_up.target()).min();
-        self.acked_at.retain(|version, _| *version >= waits_for.unwrap_or(view.acked).min(view.acked));
+        let waits_for = self
+            .shards
+            .values()
+            .filter_map(|shard| shard.catch_up.target())
+            .min();
+        self.acked_at
+            .retain(|version, _| *version >= waits_for.unwrap_or(view.acked).min(view.acked));
         for shard in view.shards.keys() {
-            self.shards.entry(*shard).or_insert_with(|| TrackedShard::new(None));
+            self.shards
+                .entry(*shard)
+                .or_insert_with(|| TrackedShard::new(None));
         }
         for (index, shard) in &mut self.shards {
             shard.view = view.shards.remove(index).unwrap_or_default();
             shard.peers = shard.view.peers(self.me);
             if let Some(transition) = shard.catch_up.layout_changed(self.me, &shard.view) {
-                effects.push(Effect::Transition { shard: *index, transition });
+                effects.push(Effect::Transition {
+                    shard: *index,
+                    transition,
+                });
             }
             // This also resumes a removal that a restart interrupted.
             if shard.catch_up.task() == ShardTask::Remove && !shard.is_being_removed {
@@ -207,15 +235,23 @@ impl AntiEntropyCore {
         if is_acked_anew {
             // Comparisons now count for gained shards.
             self.schedule.compare_now(|pair| {
-                self.shards.get(&pair.shard).is_some_and(|held| held.catch_up.target().is_some())
+                self.shards
+                    .get(&pair.shard)
+                    .is_some_and(|held| held.catch_up.target().is_some())
             });
         }
     }
 
     fn schedule_served_shards(&mut self) {
-        let served = self.shards.iter().filter(|(_, held)| held.catch_up.is_served());
+        let served = self
+            .shards
+            .iter()
+            .filter(|(_, held)| held.catch_up.is_served());
         let pairs = served.flat_map(|(shard, held)| {
-            held.peers.iter().map(|peer| ReplicaPair { shard: *shard, peer: *peer })
+            held.peers.iter().map(|peer| ReplicaPair {
+                shard: *shard,
+                peer: *peer,
+            })
         });
         self.schedule.set_pairs(pairs.collect());
     }
@@ -223,23 +259,40 @@ impl AntiEntropyCore {
     fn compare_now(&mut self, what: CompareNow) {
         if what == CompareNow::Restart {
             // The next tick aborts them as timed out.
-            self.rounds.running.values_mut().for_each(|round| round.deadline_ms = 0);
+            self.rounds
+                .running
+                .values_mut()
+                .for_each(|round| round.deadline_ms = 0);
         }
         let is_catching_up = |shard| {
             self.shards.get(&shard).is_some_and(|held| {
-                matches!(held.catch_up.task(), ShardTask::Receive | ShardTask::Recover(_))
+                matches!(
+                    held.catch_up.task(),
+                    ShardTask::Receive | ShardTask::Recover(_)
+                )
             })
         };
-        self.schedule.compare_now(|pair| what != CompareNow::Incomplete || is_catching_up(pair.shard));
+        self.schedule
+            .compare_now(|pair| what != CompareNow::Incomplete || is_catching_up(pair.shard));
     }
 
-    fn removed(&mut self, index: ShardIndex, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
-        let Some(shard) = self.shards.get_mut(&index) else { return };
+    fn removed(
+        &mut self,
+        index: ShardIndex,
+        replica: &dyn LocalReplica,
+        effects: &mut Vec<Effect>,
+    ) {
+        let Some(shard) = self.shards.get_mut(&index) else {
+            return;
+        };
         shard.catch_up.removed(replica.status(index));
         shard.is_being_removed = false;
         // The layout may have assigned the shard to this node again.
         if let Some(transition) = shard.catch_up.layout_changed(self.me, &shard.view) {
-            effects.push(Effect::Transition { shard: index, transition });
+            effects.push(Effect::Transition {
+                shard: index,
+                transition,
+            });
         }
         self.schedule_served_shards();
     }
@@ -248,11 +301,18 @@ impl AntiEntropyCore {
     fn follow_shards(&mut self, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
         let mut has_new_loss = false;
         // Before the first layout, a shard's replicas are unknown.
-        for (index, shard) in self.shards.iter_mut().filter(|(_, shard)| !shard.view.sets.is_empty()) {
+        for (index, shard) in self
+            .shards
+            .iter_mut()
+            .filter(|(_, shard)| !shard.view.sets.is_empty())
+        {
             let status = replica.status(*index);
             has_new_loss |= shard.catch_up.restart_after_loss(status, self.moment);
             if let Some(transition) = shard.catch_up.end_if_accepted(status, self.me, &shard.view) {
-                effects.push(Effect::Transition { shard: *index, transition });
+                effects.push(Effect::Transition {
+                    shard: *index,
+                    transition,
+                });
             }
         }
         if has_new_loss {
@@ -261,7 +321,8 @@ impl AntiEntropyCore {
         }
     }
 
-    /// This replica's side at the start of a comparison; `None` if the shard is not served to `peer`, or cannot be read.
+    /// This replica's side at the start of a comparison; `None` if the shard is not served to
+    /// `peer`, or cannot be read.
     fn side_for(
         &self,
         peer: NodeId,
@@ -270,7 +331,10 @@ impl AntiEntropyCore {
     ) -> Option<ComparisonSide> {
         let held = self.shards.get(&shard).filter(|held| held.serves(peer))?;
         let summary = replica.summary(shard).ok()?;
-        let is_in_step = held.peers.iter().any(|&peer| self.schedule.is_in_step(ReplicaPair { shard, peer }));
+        let is_in_step = held
+            .peers
+            .iter()
+            .any(|&peer| self.schedule.is_in_step(ReplicaPair { shard, peer }));
         Some(ComparisonSide {
             writer: summary.writer,
             committed: summary.committed,
@@ -287,31 +351,46 @@ impl AntiEntropyCore {
         })
     }
 
-    /// Records a comparison whose differences are all merged and durable here. Returns whether this replica still needs
-    /// a comparison with the same peer, which may count soon.
+    /// Records a comparison whose differences are all merged and durable here. Returns whether this
+    /// replica still needs a comparison with the same peer, which may count soon.
     fn compared(
         &mut self,
         outcome: &FinishedComparison,
         replica: &dyn LocalReplica,
         effects: &mut Vec<Effect>,
     ) -> Result<bool, StoreError> {
-        let &FinishedComparison { pair, ref own, ref theirs, began, is_answer } = outcome;
+        let &FinishedComparison {
+            pair,
+            ref own,
+            ref theirs,
+            began,
+            is_answer,
+        } = outcome;
         let ReplicaPair { shard: index, peer } = pair;
         // An idle node does not wake its shards.
-        if urgency(self.shards.get(&index)) == Urgency::Routine && self.schedule.is_repeated(outcome) {
+        if urgency(self.shards.get(&index)) == Urgency::Routine
+            && self.schedule.is_repeated(outcome)
+        {
             return Ok(false);
         }
         if replica.summary(index)?.writer != own.writer {
             return Ok(self.awaits(pair));
         }
-        let Some(shard) = self.shards.get_mut(&index) else { return Ok(false) };
+        let Some(shard) = self.shards.get_mut(&index) else {
+            return Ok(false);
+        };
         let acked_at = |version: u64| self.acked_at.range(version..).map(|(_, at)| *at).min();
         let since = match shard.catch_up.task() {
-            ShardTask::Receive | ShardTask::Maintain(_) => shard.catch_up.target().and_then(acked_at),
+            ShardTask::Receive | ShardTask::Maintain(_) => {
+                shard.catch_up.target().and_then(acked_at)
+            }
             ShardTask::Recover(_) => self.voided_at.get(&peer).copied(),
             ShardTask::NotHeld | ShardTask::Remove => None,
         };
-        let register = theirs.register.as_deref().filter(|register| register.is_of(index));
+        let register = theirs
+            .register
+            .as_deref()
+            .filter(|register| register.is_of(index));
         effects.push(Effect::RoundStored {
             shard: index,
             end: RoundEnd {
@@ -330,13 +409,24 @@ impl AntiEntropyCore {
                 register: register.cloned().unwrap_or_default(),
             },
         });
-        // An incomplete replica also needs the peer's clock: only the clock covers collected tombstones. A replica that
-        // catches up needs the peer's register: a proposal may be chosen and not be in any row yet.
+        // An incomplete replica also needs the peer's clock: only the clock covers collected
+        // tombstones. A replica that catches up needs the peer's register: a proposal may be chosen
+        // and not be in any row yet.
         let has_all = (own.is_complete || theirs.clock.is_some()) && register.is_some();
         let counts_since = since.filter(|_| is_answer && has_all);
-        let with = Counterpart { peer, is_complete: theirs.is_complete, began };
-        if let Some(transition) = shard.catch_up.compared(with, self.me, &shard.view, counts_since) {
-            effects.push(Effect::Transition { shard: index, transition });
+        let with = Counterpart {
+            peer,
+            is_complete: theirs.is_complete,
+            began,
+        };
+        if let Some(transition) = shard
+            .catch_up
+            .compared(with, self.me, &shard.view, counts_since)
+        {
+            effects.push(Effect::Transition {
+                shard: index,
+                transition,
+            });
         }
         Ok(since.is_some() && self.awaits(pair))
     }
@@ -348,9 +438,13 @@ impl AntiEntropyCore {
 
     // Comparisons of many shards at once.
 
-    /// Sends each available peer the sides of the shards that are due, and one hash for those that have not changed.
+    /// Sends each available peer the sides of the shards that are due, and one hash for those that
+    /// have not changed.
     fn compare_due(&mut self, now_ms: u64, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
-        for (peer, due) in self.schedule.due(now_ms, |shard| urgency(self.shards.get(&shard))) {
+        for (peer, due) in self
+            .schedule
+            .due(now_ms, |shard| urgency(self.shards.get(&shard)))
+        {
             let mut sides = Vec::with_capacity(due.len());
             let mut expected = BTreeMap::new();
             for shard in due {
@@ -368,13 +462,24 @@ impl AntiEntropyCore {
             if sides.is_empty() && expected.is_empty() {
                 continue;
             }
-            let theirs = expected.iter().map(|(shard, (_, theirs))| (*shard, *theirs));
+            let theirs = expected
+                .iter()
+                .map(|(shard, (_, theirs))| (*shard, *theirs));
             let hash = (!expected.is_empty()).then(|| Box::new(ExpectedSides::of(theirs)));
             let ask = AskId(self.next_id());
-            let sent = SentComparison { peer, sides: sides.clone(), expected, moment: self.moment };
+            let sent = SentComparison {
+                peer,
+                sides: sides.clone(),
+                expected,
+                moment: self.moment,
+            };
             self.rounds.asks.insert(ask, RequestPurpose::Compare(sent));
             self.schedule.asked(peer, true);
-            effects.push(Effect::Ask { ask, peer, question: AntiEntropyRequest::Compare(sides, hash) });
+            effects.push(Effect::Ask {
+                ask,
+                peer,
+                question: AntiEntropyRequest::Compare(sides, hash),
+            });
         }
     }
 
@@ -399,7 +504,12 @@ impl AntiEntropyCore {
         replica: &dyn LocalReplica,
         effects: &mut Vec<Effect>,
     ) {
-        let SentComparison { peer, mut sides, expected, moment } = sent;
+        let SentComparison {
+            peer,
+            mut sides,
+            expected,
+            moment,
+        } = sent;
         self.schedule.asked(peer, false);
         if let Some(AntiEntropyResponse::Compared(_, theirs)) = &mut answer
             && theirs.len() == sides.len()
@@ -424,12 +534,19 @@ impl AntiEntropyCore {
                 let items = self.to_fill.entry(shard).or_default();
                 *items = theirs.items.max(*items);
             }
-            // Outcomes are copied only from a peer that is awaited. Without the register, a comparison does not count.
+            // Outcomes are copied only from a peer that is awaited. Without the register, a
+            // comparison does not count.
             if !self.awaits(pair) && theirs.outcomes_upto_ms.take().is_some() {
                 theirs.register = None;
             }
             let is_equal = own.digest == theirs.digest;
-            let start = ComparisonStart { pair, own, theirs, own_moment: moment, their_moment };
+            let start = ComparisonStart {
+                pair,
+                own,
+                theirs,
+                own_moment: moment,
+                their_moment,
+            };
             if start.theirs.outcomes_upto_ms.is_some() {
                 self.schedule.needs_round(pair);
                 self.rounds.wait(urgency(self.shards.get(&shard)), start);
@@ -464,7 +581,8 @@ impl AntiEntropyCore {
                 // A read error is retried by the next comparison.
                 let _ = self.compared(&start.outcome(), replica, effects);
             }
-            self.rounds.wait(urgency(self.shards.get(&start.pair.shard)), start);
+            self.rounds
+                .wait(urgency(self.shards.get(&start.pair.shard)), start);
         }
     }
 
@@ -509,16 +627,33 @@ impl AntiEntropyCore {
             let fits = |register: &Register| {
                 register.open.is_none() || proposal_bytes < self.limits.answers.states_bytes
             };
-            let register = theirs.wants_register.then(|| replica.register(shard)).filter(fits);
+            let register = theirs
+                .wants_register
+                .then(|| replica.register(shard))
+                .filter(fits);
             proposal_bytes += register.as_ref().map_or(0, Register::bytes);
-            let with_outcomes = |register| Some((Box::new(register), replica.newest_outcome_ms(shard).ok()?));
+            let with_outcomes =
+                |register| Some((Box::new(register), replica.newest_outcome_ms(shard).ok()?));
             let (register, newest_ms) = register.and_then(with_outcomes).unzip();
-            let outcomes_upto_ms = newest_ms.flatten().filter(|_| !is_on(Mutation::OutcomesNotCopied));
-            sides.push(Some(ComparisonSide { clock, register, outcomes_upto_ms, ..own.clone() }));
+            let outcomes_upto_ms = newest_ms
+                .flatten()
+                .filter(|_| !is_on(Mutation::OutcomesNotCopied));
+            sides.push(Some(ComparisonSide {
+                clock,
+                register,
+                outcomes_upto_ms,
+                ..own.clone()
+            }));
             let pair = ReplicaPair { shard, peer: from };
             if own.digest == theirs.digest {
                 // Both hold the same live dots, so each has every dot that the other has committed.
-                let outcome = FinishedComparison { pair, own, theirs, began: moment, is_answer: false };
+                let outcome = FinishedComparison {
+                    pair,
+                    own,
+                    theirs,
+                    began: moment,
+                    is_answer: false,
+                };
                 self.record_equal(now_ms, &outcome, replica, effects);
             } else if own.is_complete && own.fetches_from(&theirs) {
                 self.schedule.left_to_this_node(pair);
@@ -526,8 +661,18 @@ impl AntiEntropyCore {
                 self.schedule.left_to_peer(pair, now_ms);
             }
         }
-        sides.extend(expected.into_iter().flat_map(|expected| self.unless_expected(expected, from, replica)));
-        AntiEntropyResponse::Compared(RoundStart { boot: self.boot, moment }, sides)
+        sides.extend(
+            expected
+                .into_iter()
+                .flat_map(|expected| self.unless_expected(expected, from, replica)),
+        );
+        AntiEntropyResponse::Compared(
+            RoundStart {
+                boot: self.boot,
+                moment,
+            },
+            sides,
+        )
     }
 
     /// This node's sides of the expected shards; none if they are as `from` expects them.
@@ -538,8 +683,12 @@ impl AntiEntropyCore {
         replica: &dyn LocalReplica,
     ) -> Vec<Option<ComparisonSide>> {
         let shards = ShardIndex::all().filter(|shard| expected.shards.contains(*shard));
-        let sides: Vec<_> = shards.map(|shard| (shard, self.side_for(from, shard, replica))).collect();
-        let quiet = sides.iter().filter_map(|(shard, side)| Some((*shard, side.as_ref()?.quiet()?)));
+        let sides: Vec<_> = shards
+            .map(|shard| (shard, self.side_for(from, shard, replica)))
+            .collect();
+        let quiet = sides
+            .iter()
+            .filter_map(|(shard, side)| Some((*shard, side.as_ref()?.quiet()?)));
         if ExpectedSides::of(quiet) == *expected {
             return Vec::new();
         }
@@ -555,7 +704,8 @@ impl AntiEntropyCore {
         if self.rounds.waiting() == 0 && self.to_fill.keys().all(is_filled) {
             self.to_fill.clear();
         }
-        // A replica with a full disk could not store what it fetches. Its peers still fetch from it.
+        // A replica with a full disk could not store what it fetches. Its peers still fetch from
+        // it.
         if self.has_disk_space(now_ms, self.me) {
             self.compare_due(now_ms, replica, effects);
         }
@@ -563,14 +713,24 @@ impl AntiEntropyCore {
         self.begin_rounds(now_ms, replica, effects);
     }
 
-    /// Aborts rounds that timed out, and those of shards that this node or the peer no longer holds.
+    /// Aborts rounds that timed out, and those of shards that this node or the peer no longer
+    /// holds.
     fn abort_stale_rounds(&mut self, now_ms: u64) {
-        let is_held =
-            |pair: &ReplicaPair| self.shards.get(&pair.shard).is_some_and(|held| held.serves(pair.peer));
-        let is_stale =
-            |(pair, running): &(&ReplicaPair, &RunningRound)| running.deadline_ms <= now_ms || !is_held(pair);
-        let stale: Vec<ReplicaPair> =
-            self.rounds.running.iter().filter(is_stale).map(|(pair, _)| *pair).collect();
+        let is_held = |pair: &ReplicaPair| {
+            self.shards
+                .get(&pair.shard)
+                .is_some_and(|held| held.serves(pair.peer))
+        };
+        let is_stale = |(pair, running): &(&ReplicaPair, &RunningRound)| {
+            running.deadline_ms <= now_ms || !is_held(pair)
+        };
+        let stale: Vec<ReplicaPair> = self
+            .rounds
+            .running
+            .iter()
+            .filter(is_stale)
+            .map(|(pair, _)| *pair)
+            .collect();
         let unheld = self.rounds.drop_waiting(is_held);
         for pair in stale.into_iter().chain(unheld) {
             self.abort(now_ms, pair);
@@ -583,25 +743,34 @@ impl AntiEntropyCore {
             self.progress.failures += 1;
             self.progress.consecutive_failures += 1;
             let ReplicaPair { shard, peer } = pair;
-            self.progress.last_failure = Some(RoundFailure { shard, peer, at_ms: now_ms });
+            self.progress.last_failure = Some(RoundFailure {
+                shard,
+                peer,
+                at_ms: now_ms,
+            });
         }
         self.schedule.failed(pair, now_ms);
     }
 
     /// False while `node` is backed off because its disk was full.
     fn has_disk_space(&self, now_ms: u64, node: NodeId) -> bool {
-        self.full.get(&node).is_none_or(|retry_ms| *retry_ms <= now_ms)
+        self.full
+            .get(&node)
+            .is_none_or(|retry_ms| *retry_ms <= now_ms)
     }
 
     /// `node` refused states because its disk is full: backs off from it.
     fn disk_is_full(&mut self, now_ms: u64, node: NodeId) {
-        self.full.insert(node, now_ms.saturating_add(self.limits.full_pause_ms));
+        self.full
+            .insert(node, now_ms.saturating_add(self.limits.full_pause_ms));
     }
 
-    /// `node` stored states. If its disk was full before, the shards that it missed are compared now.
+    /// `node` stored states. If its disk was full before, the shards that it missed are compared
+    /// now.
     fn disk_has_space(&mut self, node: NodeId) {
         if self.full.remove(&node).is_some() {
-            self.schedule.compare_now(|pair| node == self.me || pair.peer == node);
+            self.schedule
+                .compare_now(|pair| node == self.me || pair.peer == node);
         }
     }
 
@@ -611,15 +780,25 @@ impl AntiEntropyCore {
             && self.throttle.is_free(now_ms)
             && self.has_disk_space(now_ms, self.me)
         {
-            let Some(start) = self.rounds.next() else { return };
-            let ComparisonStart { pair, own, theirs, .. } = &start;
+            let Some(start) = self.rounds.next() else {
+                return;
+            };
+            let ComparisonStart {
+                pair, own, theirs, ..
+            } = &start;
             let pair = *pair;
             debug_assert!(
-                self.rounds.running.keys().all(|running| running.shard != pair.shard),
+                self.rounds
+                    .running
+                    .keys()
+                    .all(|running| running.shard != pair.shard),
                 "two rounds of a shard would fetch the same items"
             );
             // A round with another peer may have filled the shard since the comparison.
-            let own = ComparisonSide { items: replica.items(pair.shard), ..own.clone() };
+            let own = ComparisonSide {
+                items: replica.items(pair.shard),
+                ..own.clone()
+            };
             let mut round = Round::new(pair.shard, &own, theirs, self.limits.answers);
             if !self.has_disk_space(now_ms, pair.peer) {
                 round.stop_pushing();
@@ -635,14 +814,25 @@ impl AntiEntropyCore {
             let waiting = RoundWait::Pause { until_ms: u64::MAX };
             let deadline_ms = self.deadline_ms(now_ms);
             let pages = BTreeSet::new();
-            self.rounds.running.insert(pair, RunningRound { start, round, waiting, pages, deadline_ms });
+            self.rounds.running.insert(
+                pair,
+                RunningRound {
+                    start,
+                    round,
+                    waiting,
+                    pages,
+                    deadline_ms,
+                },
+            );
             self.run_output(now_ms, pair, first, effects);
         }
     }
 
-    /// Whether another round may become active. Paused rounds do not count: a small shard's round is mostly its pause.
+    /// Whether another round may become active. Paused rounds do not count: a small shard's round
+    /// is mostly its pause.
     fn has_free_slot(&self) -> bool {
-        let is_active = |running: &&RunningRound| !matches!(running.waiting, RoundWait::Pause { .. });
+        let is_active =
+            |running: &&RunningRound| !matches!(running.waiting, RoundWait::Pause { .. });
         self.rounds.running.values().filter(is_active).count() < self.limits.rounds_max
     }
 
@@ -652,7 +842,9 @@ impl AntiEntropyCore {
         for pair in pairs {
             let is_free = self.throttle.is_free(now_ms);
             let has_slot = self.has_free_slot();
-            let Some(running) = self.rounds.running.get_mut(&pair) else { continue };
+            let Some(running) = self.rounds.running.get_mut(&pair) else {
+                continue;
+            };
             match &running.waiting {
                 RoundWait::Pause { until_ms } if *until_ms <= now_ms && has_slot => {
                     self.step_round(now_ms, pair, RoundInput::Paused, replica, effects);
@@ -682,7 +874,9 @@ impl AntiEntropyCore {
     ) {
         self.progress.bytes += bytes;
         match self.rounds.asks.remove(&ask) {
-            Some(RequestPurpose::Compare(sent)) => self.compared_with(now_ms, sent, answer, replica, effects),
+            Some(RequestPurpose::Compare(sent)) => {
+                self.compared_with(now_ms, sent, answer, replica, effects)
+            }
             Some(RequestPurpose::Round(pair)) => {
                 self.throttle.spend(now_ms, bytes);
                 let is_awaited = self.rounds.running.get(&pair).is_some_and(
@@ -695,7 +889,13 @@ impl AntiEntropyCore {
                 }
                 match answer {
                     Some(answer) if is_awaited => {
-                        self.step_round(now_ms, pair, RoundInput::Answered(answer), replica, effects);
+                        self.step_round(
+                            now_ms,
+                            pair,
+                            RoundInput::Answered(answer),
+                            replica,
+                            effects,
+                        );
                     }
                     None if is_awaited => self.abort(now_ms, pair),
                     // The round has ended, or a newer one has replaced it.
@@ -714,15 +914,21 @@ impl AntiEntropyCore {
         replica: &dyn LocalReplica,
         effects: &mut Vec<Effect>,
     ) {
-        let Some(pair) = self.rounds.merges.remove(&merge) else { return };
-        let Some(running) = self.rounds.running.get_mut(&pair) else { return };
+        let Some(pair) = self.rounds.merges.remove(&merge) else {
+            return;
+        };
+        let Some(running) = self.rounds.running.get_mut(&pair) else {
+            return;
+        };
         let is_page = running.pages.remove(&merge);
         if !is_page && !matches!(running.waiting, RoundWait::Merge(awaited) if awaited == merge) {
             return;
         }
         match outcome {
             MergeOutcome::Stored if is_page => self.ask_after_pages(now_ms, pair, effects),
-            MergeOutcome::Stored => self.step_round(now_ms, pair, RoundInput::Merged, replica, effects),
+            MergeOutcome::Stored => {
+                self.step_round(now_ms, pair, RoundInput::Merged, replica, effects)
+            }
             MergeOutcome::DiskFull => {
                 self.rounds.running.remove(&pair);
                 self.schedule.failed(pair, now_ms);
@@ -740,7 +946,9 @@ impl AntiEntropyCore {
         effects: &mut Vec<Effect>,
     ) {
         let deadline_ms = self.deadline_ms(now_ms);
-        let Some(running) = self.rounds.running.get_mut(&pair) else { return };
+        let Some(running) = self.rounds.running.get_mut(&pair) else {
+            return;
+        };
         running.deadline_ms = deadline_ms;
         match running.round.step(input, replica) {
             Ok(RoundOutput::Equal) => self.finish(now_ms, pair, replica, effects),
@@ -750,14 +958,24 @@ impl AntiEntropyCore {
         }
     }
 
-    fn run_output(&mut self, now_ms: u64, pair: ReplicaPair, output: RoundOutput, effects: &mut Vec<Effect>) {
+    fn run_output(
+        &mut self,
+        now_ms: u64,
+        pair: ReplicaPair,
+        output: RoundOutput,
+        effects: &mut Vec<Effect>,
+    ) {
         let merge_id = MergeId(self.next_id());
-        let Some(running) = self.rounds.running.get_mut(&pair) else { return };
+        let Some(running) = self.rounds.running.get_mut(&pair) else {
+            return;
+        };
         match output {
             RoundOutput::Ask(question) if self.throttle.is_free(now_ms) => {
                 self.ask(now_ms, pair, question, effects);
             }
-            RoundOutput::Ask(question) => running.waiting = RoundWait::Throttled(Box::new(question)),
+            RoundOutput::Ask(question) => {
+                running.waiting = RoundWait::Throttled(Box::new(question))
+            }
             RoundOutput::Pause => {
                 let until_ms = now_ms.saturating_add(self.limits.recheck_ms);
                 running.waiting = RoundWait::Pause { until_ms };
@@ -778,19 +996,36 @@ impl AntiEntropyCore {
         }
     }
 
-    fn merge(&mut self, merge: MergeId, pair: ReplicaPair, states: States, effects: &mut Vec<Effect>) {
+    fn merge(
+        &mut self,
+        merge: MergeId,
+        pair: ReplicaPair,
+        states: States,
+        effects: &mut Vec<Effect>,
+    ) {
         self.rounds.merges.insert(merge, pair);
-        effects.push(Effect::Merge { merge, shard: pair.shard, from: pair.peer, states });
+        effects.push(Effect::Merge {
+            merge,
+            shard: pair.shard,
+            from: pair.peer,
+            states,
+        });
     }
 
     /// Sends the request that waits for copied pages, if few enough of them are still being merged.
     fn ask_after_pages(&mut self, now_ms: u64, pair: ReplicaPair, effects: &mut Vec<Effect>) {
-        let Some(RunningRound { waiting: RoundWait::Pages(next), pages, .. }) =
-            self.rounds.running.get(&pair)
+        let Some(RunningRound {
+            waiting: RoundWait::Pages(next),
+            pages,
+            ..
+        }) = self.rounds.running.get(&pair)
         else {
             return;
         };
-        let is_copy = matches!(**next, AntiEntropyRequest::Copy(..) | AntiEntropyRequest::Outcomes(..));
+        let is_copy = matches!(
+            **next,
+            AntiEntropyRequest::Copy(..) | AntiEntropyRequest::Outcomes(..)
+        );
         if pages.is_empty() || (is_copy && pages.len() < ANTI_ENTROPY_COPY_PAGES) {
             self.run_output(now_ms, pair, RoundOutput::Ask((**next).clone()), effects);
         }
@@ -809,7 +1044,11 @@ impl AntiEntropyCore {
             running.waiting = RoundWait::Response(ask);
             running.deadline_ms = deadline_ms;
             self.rounds.asks.insert(ask, RequestPurpose::Round(pair));
-            effects.push(Effect::Ask { ask, peer: pair.peer, question });
+            effects.push(Effect::Ask {
+                ask,
+                peer: pair.peer,
+                question,
+            });
         }
     }
 
@@ -821,10 +1060,19 @@ impl AntiEntropyCore {
         replica: &dyn LocalReplica,
         effects: &mut Vec<Effect>,
     ) {
-        let Some(RunningRound { mut start, round, pages, .. }) = self.rounds.running.remove(&pair) else {
+        let Some(RunningRound {
+            mut start,
+            round,
+            pages,
+            ..
+        }) = self.rounds.running.remove(&pair)
+        else {
             return;
         };
-        debug_assert!(pages.is_empty(), "the clock rises only once every copied page is durable");
+        debug_assert!(
+            pages.is_empty(),
+            "the clock rises only once every copied page is durable"
+        );
         if is_on(Mutation::ClockRaisedToTheEndOfTheRound)
             && let Ok(summary) = replica.summary(pair.shard)
         {
@@ -834,9 +1082,12 @@ impl AntiEntropyCore {
         self.progress.consecutive_failures = 0;
         self.progress.items += round.items();
         if round.is_one_sided() && !is_on(Mutation::FullReplicaTakenForEqual) {
-            // This replica has everything that the peer has. The reverse is not true, so the peer gets no `Finish`.
+            // This replica has everything that the peer has. The reverse is not true, so the peer
+            // gets no `Finish`.
             return match self.compared(&start.outcome(), replica, effects) {
-                Ok(false) => self.schedule.postpone(pair, now_ms.saturating_add(self.limits.full_pause_ms)),
+                Ok(false) => self
+                    .schedule
+                    .postpone(pair, now_ms.saturating_add(self.limits.full_pause_ms)),
                 // Retry soon: this replica still needs a comparison that counts.
                 Ok(true) | Err(_) => self.schedule.failed(pair, now_ms),
             };
@@ -844,7 +1095,11 @@ impl AntiEntropyCore {
         self.record_equal(now_ms, &start.outcome(), replica, effects);
         let ask = AskId(self.next_id());
         self.rounds.asks.insert(ask, RequestPurpose::Finish);
-        effects.push(Effect::Ask { ask, peer: pair.peer, question: start.finish() });
+        effects.push(Effect::Ask {
+            ask,
+            peer: pair.peer,
+            question: start.finish(),
+        });
     }
 
     fn deadline_ms(&self, now_ms: u64) -> u64 {
@@ -874,11 +1129,21 @@ impl AntiEntropyCore {
                 } else {
                     let merge = MergeId(self.next_id());
                     self.pushes.insert(merge, (request, shard));
-                    effects.push(Effect::Merge { merge, shard, from, states });
+                    effects.push(Effect::Merge {
+                        merge,
+                        shard,
+                        from,
+                        states,
+                    });
                     return;
                 }
             }
-            AntiEntropyRequest::Finish { shard, began, asker, asked } => {
+            AntiEntropyRequest::Finish {
+                shard,
+                began,
+                asker,
+                asked,
+            } => {
                 let pair = ReplicaPair { shard, peer: from };
                 let outcome = FinishedComparison {
                     pair,
@@ -929,8 +1194,8 @@ impl AntiEntropyCore {
         effects.push(Effect::Reply { request, answer });
     }
 
-    /// The initiator reports that its round has finished. The round counts only if this replica's boot and writer id are
-    /// unchanged.
+    /// The initiator reports that its round has finished. The round counts only if this replica's
+    /// boot and writer id are unchanged.
     fn finished(
         &mut self,
         now_ms: u64,
@@ -940,7 +1205,9 @@ impl AntiEntropyCore {
         effects: &mut Vec<Effect>,
     ) -> AntiEntropyResponse {
         let ReplicaPair { shard, peer } = outcome.pair;
-        let has_same_writer = replica.summary(shard).is_ok_and(|now| now.writer == outcome.own.writer);
+        let has_same_writer = replica
+            .summary(shard)
+            .is_ok_and(|now| now.writer == outcome.own.writer);
         if began.boot != self.boot || !has_same_writer || !self.serves(shard, peer) {
             return AntiEntropyResponse::Declined;
         }
@@ -950,25 +1217,37 @@ impl AntiEntropyCore {
 
     /// Whether this node serves `shard` and `from` is one of its replicas.
     fn serves(&self, shard: ShardIndex, from: NodeId) -> bool {
-        self.shards.get(&shard).is_some_and(|held| held.serves(from))
+        self.shards
+            .get(&shard)
+            .is_some_and(|held| held.serves(from))
     }
 }
 
 /// This replica's clock, if the initiator of a comparison needs it.
-fn clock_for(asker: &ComparisonSide, shard: ShardIndex, replica: &dyn LocalReplica) -> Option<Context> {
+fn clock_for(
+    asker: &ComparisonSide,
+    shard: ShardIndex,
+    replica: &dyn LocalReplica,
+) -> Option<Context> {
     let read = || Some(replica.states(shard, &[], 0).ok()?.clock);
     match &asker.clock_digest {
         _ if !asker.is_complete => read(),
-        Some(digest) => read().filter(|clock| ClockDigest::of(clock, digest.reached.clone()) != *digest),
+        Some(digest) => {
+            read().filter(|clock| ClockDigest::of(clock, digest.reached.clone()) != *digest)
+        }
         None => None,
     }
 }
 
 /// The priority of a shard's comparisons.
 fn urgency(shard: Option<&TrackedShard>) -> Urgency {
-    let Some(catch_up) = shard.map(|shard| &shard.catch_up) else { return Urgency::Routine };
+    let Some(catch_up) = shard.map(|shard| &shard.catch_up) else {
+        return Urgency::Routine;
+    };
     match catch_up.task() {
-        ShardTask::Receive | ShardTask::Maintain(_) if catch_up.target().is_some() => Urgency::Receiving,
+        ShardTask::Receive | ShardTask::Maintain(_) if catch_up.target().is_some() => {
+            Urgency::Receiving
+        }
         ShardTask::Recover(_) => Urgency::Recovering,
         ShardTask::NotHeld | ShardTask::Receive | ShardTask::Maintain(_) | ShardTask::Remove => {
             Urgency::Routine

@@ -44,7 +44,8 @@ impl From<Result<(), WriteError>> for MergeOutcome {
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "it lives for one step")]
 pub enum Event {
-    /// Sent every [`troupe_base::limits::ANTI_ENTROPY_TICK_MS`], or more rarely while the core is idle.
+    /// Sent every [`troupe_base::limits::ANTI_ENTROPY_TICK_MS`], or more rarely while the core is
+    /// idle.
     Tick,
     /// The live layout versions changed.
     Layout(AntiEntropyView),
@@ -70,12 +71,16 @@ pub enum Event {
         question: AntiEntropyRequest,
     },
     /// The result of [`Effect::Merge`].
-    Merged { merge: MergeId, outcome: MergeOutcome },
+    Merged {
+        merge: MergeId,
+        outcome: MergeOutcome,
+    },
     /// The result of [`Effect::Remove`]: the shard's rows and clock are gone.
     Removed(ShardIndex),
     /// At least one shard has published a new [`troupe_shard::ReplicaStatus`].
     StatusChanged,
-    /// A peer has voided the acknowledgements from before this node's data loss. Comparisons with it count from now on.
+    /// A peer has voided the acknowledgements from before this node's data loss. Comparisons with
+    /// it count from now on.
     Voided { peer: NodeId },
     /// An operator changed the rate limit.
     Rate(Rate),
@@ -88,8 +93,8 @@ pub enum Event {
 pub enum Effect {
     /// Send a request to a peer over the bulk link.
     Ask {
-        /// Must be returned in [`Event::Answered`] within [`crate::AntiEntropyLimits::ask_ms`], even on
-        /// failure.
+        /// Must be returned in [`Event::Answered`] within [`crate::AntiEntropyLimits::ask_ms`],
+        /// even on failure.
         ask: AskId,
         peer: NodeId,
         question: AntiEntropyRequest,
@@ -100,14 +105,15 @@ pub enum Effect {
         request: IncomingId,
         answer: AntiEntropyResponse,
     },
-    /// Respond to a peer with the result of [`crate::respond`], at any later time. It waits for the disk,
-    /// so it runs off the core's thread.
+    /// Respond to a peer with the result of [`crate::respond`], at any later time. It waits for the
+    /// disk, so it runs off the core's thread.
     Read {
         /// The id from [`Event::Asked`].
         request: IncomingId,
         question: AntiEntropyRequest,
     },
-    /// Merge states through the shard, in one transaction or several, then report [`Event::Merged`].
+    /// Merge states through the shard, in one transaction or several, then report
+    /// [`Event::Merged`].
     Merge {
         /// Returned in [`Event::Merged`].
         merge: MergeId,
@@ -116,21 +122,23 @@ pub enum Effect {
         from: NodeId,
         states: States,
     },
-    /// Notify the shard that all differences from a peer are stored here. The shard raises its clock to what the peer
-    /// had committed when the comparison began, and may close writer ids that have ended.
+    /// Notify the shard that all differences from a peer are stored here. The shard raises its
+    /// clock to what the peer had committed when the comparison began, and may close writer ids
+    /// that have ended.
     RoundStored {
         shard: ShardIndex,
         /// What the comparison proves.
         end: RoundEnd,
     },
-    /// Request a transition from the shard, after all earlier [`Effect::RoundStored`] and transitions for it.
+    /// Request a transition from the shard, after all earlier [`Effect::RoundStored`] and
+    /// transitions for it.
     Transition {
         shard: ShardIndex,
         /// The request, which the shard may refuse.
         transition: Transition,
     },
-    /// Remove every row of the shard in bounded batches, its clock last, then report [`Event::Removed`]. Only emitted
-    /// once no live layout version assigns the shard to this node.
+    /// Remove every row of the shard in bounded batches, its clock last, then report
+    /// [`Event::Removed`]. Only emitted once no live layout version assigns the shard to this node.
     Remove { shard: ShardIndex },
 }
 
@@ -150,7 +158,8 @@ pub enum CompareNow {
 pub struct AntiEntropyView {
     /// The shards that any live version assigns to this node, with their replicas.
     pub shards: BTreeMap<ShardIndex, ShardView>,
-    /// The newest version that all nodes acknowledged: none of their writes uses only older versions.
+    /// The newest version that all nodes acknowledged: none of their writes uses only older
+    /// versions.
     pub acked: u64,
 }
 
@@ -170,10 +179,23 @@ impl AntiEntropyView {
         let view = |shard| {
             let sets = layout.live_replicas(shard).into_iter();
             let sets = sets.map(|(version, nodes)| (version, nodes.iter().copied().collect()));
-            (shard, ShardView { sets: sets.collect(), ..common.clone() })
+            (
+                shard,
+                ShardView {
+                    sets: sets.collect(),
+                    ..common.clone()
+                },
+            )
         };
-        let held = shards.into_iter().filter(|shard| layout.is_holder(node, *shard));
-        let acked = layout.sync_version().unwrap_or_else(|| layout.oldest_live());
-        AntiEntropyView { shards: held.map(view).collect(), acked }
+        let held = shards
+            .into_iter()
+            .filter(|shard| layout.is_holder(node, *shard));
+        let acked = layout
+            .sync_version()
+            .unwrap_or_else(|| layout.oldest_live());
+        AntiEntropyView {
+            shards: held.map(view).collect(),
+            acked,
+        }
     }
 }

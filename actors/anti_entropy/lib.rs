@@ -9,9 +9,10 @@
 //!               └ copy
 //! ```
 //!
-//! Digests cover live dots and not contexts, so replicas with different clocks can be equal. At the start of a round, each
-//! side reports up to which time it has committed its own dots. Once the round's merges are durable, each side has every dot of
-//! the other's writer id up to that time, and raises its clock to it.
+//! Digests cover live dots and not contexts, so replicas with different clocks can be equal. At the
+//! start of a round, each side reports up to which time it has committed its own dots. Once the
+//! round's merges are durable, each side has every dot of the other's writer id up to that time,
+//! and raises its clock to it.
 //!
 //! | module | part |
 //! |---|---|
@@ -40,11 +41,13 @@ mod tests;
 pub use self::core::AntiEntropyCore;
 pub use actor::{AntiEntropy, AntiEntropyParts, AntiEntropyService};
 pub use catch_up::{ShardTask, ShardView};
-pub use event::{AntiEntropyView, AskId, CompareNow, Effect, Event, IncomingId, MergeId, MergeOutcome};
+pub use event::{
+    AntiEntropyView, AskId, CompareNow, Effect, Event, IncomingId, MergeId, MergeOutcome,
+};
 pub use limits::{AntiEntropyLimits, Rate};
 pub use message::{
-    AntiEntropyRequest, AntiEntropyResponse, ClockDigest, ComparisonSide, CopiedPage, ExpectedSides,
-    ListedRows, MalformedAntiEntropyMessage, RoundStart, SpanListing,
+    AntiEntropyRequest, AntiEntropyResponse, ClockDigest, ComparisonSide, CopiedPage,
+    ExpectedSides, ListedRows, MalformedAntiEntropyMessage, RoundStart, SpanListing,
 };
 pub use progress::{AntiEntropyProgress, FillProgress, PeerProgress, RoundFailure};
 pub use replica::{FetchedStates, LocalReplica, ShardSummary, Span};

@@ -2,8 +2,9 @@
 
 use crate::round::ResponseLimits;
 use troupe_base::limits::{
-    ANTI_ENTROPY_ASK_MS, ANTI_ENTROPY_FULL_PAUSE_MS, ANTI_ENTROPY_INTERVAL_MS, ANTI_ENTROPY_RECHECK_MS,
-    ANTI_ENTROPY_RETRY_MS, ANTI_ENTROPY_ROUNDS_BEGUN_MAX, ANTI_ENTROPY_ROUNDS_MAX, LINK_TIMEOUT_MS,
+    ANTI_ENTROPY_ASK_MS, ANTI_ENTROPY_FULL_PAUSE_MS, ANTI_ENTROPY_INTERVAL_MS,
+    ANTI_ENTROPY_RECHECK_MS, ANTI_ENTROPY_RETRY_MS, ANTI_ENTROPY_ROUNDS_BEGUN_MAX,
+    ANTI_ENTROPY_ROUNDS_MAX, LINK_TIMEOUT_MS,
 };
 
 /// The limits of anti-entropy. The simulator lowers them so that every run reaches them.
@@ -54,7 +55,9 @@ pub struct Rate {
 
 impl Rate {
     /// The default.
-    pub const UNLIMITED: Rate = Rate { bytes_per_s: u64::MAX };
+    pub const UNLIMITED: Rate = Rate {
+        bytes_per_s: u64::MAX,
+    };
 }
 
 /// Decides when the next request may be sent.
@@ -73,7 +76,10 @@ impl Throttle {
     /// Records traffic.
     pub(super) fn spend(&mut self, now_ms: u64, bytes: u64) {
         let cost = bytes.saturating_mul(1_000_000) / self.rate.bytes_per_s.max(1);
-        self.paid_us = self.paid_us.max(now_ms.saturating_mul(1000)).saturating_add(cost);
+        self.paid_us = self
+            .paid_us
+            .max(now_ms.saturating_mul(1000))
+            .saturating_add(cost);
     }
 
     /// Changes the rate and cancels the debt, which may be hours at the old rate.
@@ -83,7 +89,9 @@ impl Throttle {
 
     /// Milliseconds until the debt is paid off.
     pub(super) fn owed_ms(&self, now_ms: u64) -> u64 {
-        self.paid_us.saturating_sub(now_ms.saturating_mul(1000)).div_ceil(1000)
+        self.paid_us
+            .saturating_sub(now_ms.saturating_mul(1000))
+            .div_ceil(1000)
     }
 
     /// Whether the debt is paid off.
@@ -111,7 +119,14 @@ mod tests {
         throttle.set_rate(Rate { bytes_per_s: 10 });
         assert!(throttle.is_free(0));
         throttle.spend(100, 1);
-        assert_eq!((throttle.owed_ms(100), throttle.owed_ms(150), throttle.owed_ms(900)), (100, 50, 0));
+        assert_eq!(
+            (
+                throttle.owed_ms(100),
+                throttle.owed_ms(150),
+                throttle.owed_ms(900)
+            ),
+            (100, 50, 0)
+        );
         throttle.set_rate(Rate { bytes_per_s: 0 });
         throttle.spend(1000, 1);
         assert_eq!(throttle.owed_ms(1000), 1000, "never a division by zero");

@@ -8,7 +8,8 @@
 //! state  (bucket[32], len ‖ partition key, len ‖ sort key, len ‖ Item::encode), stripped by the message's clock
 //! ```
 //!
-//! The order of the variants is the wire format: only append. Decoding checks all bounds, so later code need not.
+//! The order of the variants is the wire format: only append. Decoding checks all bounds, so later
+//! code need not.
 
 use super::replica::Span;
 use serde::de::DeserializeOwned;
@@ -17,8 +18,8 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use troupe_base::ids::{ItemKey, ShardIndex, WriterId};
 use troupe_base::limits::{
-    ANTI_ENTROPY_KEYS_MAX, ANTI_ENTROPY_LIST_ROWS, ANTI_ENTROPY_SCAN_ROWS_MAX, ANTI_ENTROPY_SPANS_MAX,
-    SHARD_COUNT, SHARD_SEGMENTS,
+    ANTI_ENTROPY_KEYS_MAX, ANTI_ENTROPY_LIST_ROWS, ANTI_ENTROPY_SCAN_ROWS_MAX,
+    ANTI_ENTROPY_SPANS_MAX, SHARD_COUNT, SHARD_SEGMENTS,
 };
 use troupe_causality::Context;
 use troupe_control::layout::ShardSet;
@@ -40,7 +41,8 @@ pub struct ComparisonSide {
     pub learned: Moment,
     /// Writer ids with values in flight, here or elsewhere, that `digest` does not include.
     pub under_way: BTreeSet<WriterId>,
-    /// Asks for the peer's clock, if that has another digest. It may cover more of an unreachable replica's dots.
+    /// Asks for the peer's clock, if that has another digest. It may cover more of an unreachable
+    /// replica's dots.
     pub clock_digest: Option<ClockDigest>,
     /// Its clock, read before `digest`, if the peer has asked for it or is incomplete.
     pub clock: Option<Context>,
@@ -50,43 +52,60 @@ pub struct ComparisonSide {
     pub wants_register: bool,
     /// Its register, if the peer requested it and the response has room for it.
     pub register: Option<Box<Register>>,
-    /// The items that it stores. This chooses between copying and narrowing, and shows progress. It proves nothing.
+    /// The items that it stores. This chooses between copying and narrowing, and shows progress. It
+    /// proves nothing.
     pub items: u64,
     /// Beside `register`, and read after it: the time of its newest request id, if it knows any.
     pub outcomes_upto_ms: Option<u64>,
-    /// Whether it has been equal to no other replica since their links came up. This chooses who starts the round, and
-    /// proves nothing.
+    /// Whether it has been equal to no other replica since their links came up. This chooses who
+    /// starts the round, and proves nothing.
     pub is_returning: bool,
 }
 
 impl ComparisonSide {
-    /// Whether `other` leaves the round to this replica, which probably lacks more. If all its peers pushed, it would
-    /// receive each item several times.
+    /// Whether `other` leaves the round to this replica, which probably lacks more. If all its
+    /// peers pushed, it would receive each item several times.
     pub(crate) fn fetches_from(&self, other: &ComparisonSide) -> bool {
         other.is_complete && (!self.is_complete || (self.is_returning && !other.is_returning))
     }
 
     /// `None` unless the replica is complete, has no values in flight, and is not catching up.
     pub(crate) fn quiet(&self) -> Option<QuietSide> {
-        let ComparisonSide { writer, committed, digest, finished, .. } = *self;
+        let ComparisonSide {
+            writer,
+            committed,
+            digest,
+            finished,
+            ..
+        } = *self;
         let is_quiet = self.is_complete && self.under_way.is_empty() && !self.wants_register;
-        is_quiet.then_some(QuietSide { writer, committed, digest, finished })
+        is_quiet.then_some(QuietSide {
+            writer,
+            committed,
+            digest,
+            finished,
+        })
     }
 }
 
 /// A digest of the entries of a shard clock that a replica cannot raise by itself.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClockDigest {
-    /// The writer ids of the replicas that it reaches, its own included. They are left out, as the register's is.
+    /// The writer ids of the replicas that it reaches, its own included. They are left out, as the
+    /// register's is.
     pub reached: BTreeSet<WriterId>,
     pub hash: [u8; 8],
 }
 
 impl ClockDigest {
     pub(crate) fn of(clock: &Context, reached: BTreeSet<WriterId>) -> ClockDigest {
-        let others =
-            clock.dots().filter(|dot| dot.writer != WriterId::REGISTER && !reached.contains(&dot.writer));
-        ClockDigest { hash: hash_of(others.flat_map(|dot| [dot.writer.0, dot.time])), reached }
+        let others = clock
+            .dots()
+            .filter(|dot| dot.writer != WriterId::REGISTER && !reached.contains(&dot.writer));
+        ClockDigest {
+            hash: hash_of(others.flat_map(|dot| [dot.writer.0, dot.time])),
+            reached,
+        }
     }
 }
 
@@ -108,12 +127,25 @@ pub(crate) struct QuietSide {
 impl QuietSide {
     /// The side that it stands for. No round can begin with it.
     pub(crate) fn side(self) -> ComparisonSide {
-        let QuietSide { writer, committed, digest, finished } = self;
-        ComparisonSide { writer, committed, digest, finished, is_complete: true, ..ComparisonSide::default() }
+        let QuietSide {
+            writer,
+            committed,
+            digest,
+            finished,
+        } = self;
+        ComparisonSide {
+            writer,
+            committed,
+            digest,
+            finished,
+            is_complete: true,
+            ..ComparisonSide::default()
+        }
     }
 }
 
-/// Shards of which the initiator expects the responder's sides to be those of their last comparison.
+/// Shards of which the initiator expects the responder's sides to be those of their last
+/// comparison.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ExpectedSides {
     /// The shards.
@@ -126,14 +158,18 @@ impl ExpectedSides {
     /// `sides` ascend by shard.
     pub(crate) fn of(sides: impl IntoIterator<Item = (ShardIndex, QuietSide)>) -> ExpectedSides {
         let mut shards = ShardSet::default();
-        let sides = sides.into_iter().inspect(|(shard, _)| shards.insert(*shard));
-        let hash =
-            hash_of(sides.flat_map(|(_, side)| [side.writer.0, side.committed, side.digest, side.finished]));
+        let sides = sides
+            .into_iter()
+            .inspect(|(shard, _)| shards.insert(*shard));
+        let hash = hash_of(
+            sides.flat_map(|(_, side)| [side.writer.0, side.committed, side.digest, side.finished]),
+        );
         ExpectedSides { shards, hash }
     }
 }
 
-/// The start of a round in the responder's logical time. Returned in [`AntiEntropyRequest::Finish`].
+/// The start of a round in the responder's logical time. Returned in
+/// [`AntiEntropyRequest::Finish`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct RoundStart {
     /// The run of the responder's process.
@@ -144,11 +180,17 @@ pub struct RoundStart {
 
 /// A request from the initiator of a comparison or round.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[expect(clippy::large_enum_variant, reason = "a round has one request under way")]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a round has one request under way"
+)]
 pub enum AntiEntropyRequest {
-    /// Exchanges shard summaries. Both replicas learn which of the listed shards are equal, and the initiator also learns it
-    /// of the expected ones.
-    Compare(Vec<(ShardIndex, ComparisonSide)>, Option<Box<ExpectedSides>>),
+    /// Exchanges shard summaries. Both replicas learn which of the listed shards are equal, and the
+    /// initiator also learns it of the expected ones.
+    Compare(
+        Vec<(ShardIndex, ComparisonSide)>,
+        Option<Box<ExpectedSides>>,
+    ),
     /// The digests of a shard's segments.
     Segments(ShardIndex),
     /// Lists these spans: item by item if they are small, otherwise as digests of runs.
@@ -176,14 +218,16 @@ pub enum AntiEntropyRequest {
 /// The response to a [`AntiEntropyRequest`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum AntiEntropyResponse {
-    /// To [`AntiEntropyRequest::Compare`]: the listed shards, and then the expected ones unless the hash is right. `None`
-    /// for one that this node does not hold.
+    /// To [`AntiEntropyRequest::Compare`]: the listed shards, and then the expected ones unless the
+    /// hash is right. `None` for one that this node does not hold.
     Compared(RoundStart, Vec<Option<ComparisonSide>>),
     /// To [`AntiEntropyRequest::Segments`].
     Segments(WriterId, Vec<u64>),
-    /// To [`AntiEntropyRequest::List`]: as many spans as fit, in order, and at least a part of the first.
+    /// To [`AntiEntropyRequest::List`]: as many spans as fit, in order, and at least a part of the
+    /// first.
     Listed(WriterId, Vec<SpanListing>),
-    /// To [`AntiEntropyRequest::Digests`]; `None` for an item that holds neither a value nor a tombstone.
+    /// To [`AntiEntropyRequest::Digests`]; `None` for an item that holds neither a value nor a
+    /// tombstone.
     Digests(WriterId, Vec<Option<u64>>),
     /// To [`AntiEntropyRequest::Fetch`]: as many states as fit, in order, and at least one.
     Fetched {
@@ -286,7 +330,10 @@ impl AntiEntropyRequest {
         }
         match self {
             AntiEntropyRequest::Compare(sides, expected) => {
-                let count = sides.len() + expected.as_ref().map_or(0, |expected| expected.shards.len());
+                let count = sides.len()
+                    + expected
+                        .as_ref()
+                        .map_or(0, |expected| expected.shards.len());
                 count <= SHARD_COUNT && sides.iter().all(|(shard, _)| is_shard(*shard))
             }
             AntiEntropyRequest::Segments(_) | AntiEntropyRequest::Finish { .. } => true,
@@ -307,7 +354,10 @@ impl AntiEntropyRequest {
             }
             AntiEntropyRequest::Push(shard, states) => {
                 states.items.len() <= ANTI_ENTROPY_KEYS_MAX
-                    && states.items.iter().all(|state| state.partition.shard() == *shard)
+                    && states
+                        .items
+                        .iter()
+                        .all(|state| state.partition.shard() == *shard)
             }
         }
     }
@@ -344,11 +394,14 @@ impl AntiEntropyResponse {
             AntiEntropyResponse::Compared(_, sides) => sides.len() <= SHARD_COUNT,
             AntiEntropyResponse::Segments(_, digests) => digests.len() == SHARD_SEGMENTS,
             AntiEntropyResponse::Listed(_, parts) => {
-                parts.len() <= ANTI_ENTROPY_SPANS_MAX && parts.iter().all(SpanListing::is_within_bounds)
+                parts.len() <= ANTI_ENTROPY_SPANS_MAX
+                    && parts.iter().all(SpanListing::is_within_bounds)
             }
             AntiEntropyResponse::Digests(_, digests) => digests.len() <= ANTI_ENTROPY_KEYS_MAX,
             AntiEntropyResponse::Fetched { states, .. } => states.len() <= ANTI_ENTROPY_KEYS_MAX,
-            AntiEntropyResponse::Copied(_, page) => page.states.items.len() <= ANTI_ENTROPY_KEYS_MAX,
+            AntiEntropyResponse::Copied(_, page) => {
+                page.states.items.len() <= ANTI_ENTROPY_KEYS_MAX
+            }
             AntiEntropyResponse::Pushed(_)
             | AntiEntropyResponse::DiskFull(_)
             | AntiEntropyResponse::Finished

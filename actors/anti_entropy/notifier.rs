@@ -1,11 +1,11 @@
 //! Delivers anti-entropy's results to each shard in order, one batch at a time.
 //!
-//! Concurrent deliveries could overtake each other. A shard that received `CaughtUp` before `Gained` would never vote
-//! again. One that received `CaughtUp` before the round that completed it would vote with a clock that lacks collected
-//! tombstones.
+//! Concurrent deliveries could overtake each other. A shard that received `CaughtUp` before
+//! `Gained` would never vote again. One that received `CaughtUp` before the round that completed it
+//! would vote with a clock that lacks collected tombstones.
 //!
-//! Updates that arrive during a delivery wait here and replace those that they make obsolete, so a busy shard needs no
-//! more memory than an idle one.
+//! Updates that arrive during a delivery wait here and replace those that they make obsolete, so a
+//! busy shard needs no more memory than an idle one.
 
 use std::collections::BTreeMap;
 use troupe_base::ids::{NodeId, ShardIndex};
@@ -16,7 +16,8 @@ use troupe_shard::{RoundEnd, Transition};
 pub(super) struct PendingUpdates {
     /// The last round with each peer.
     pub(super) ends: BTreeMap<NodeId, RoundEnd>,
-    /// The last transition. An earlier `Gained` is kept before it, because it makes the shard change its writer id.
+    /// The last transition. An earlier `Gained` is kept before it, because it makes the shard
+    /// change its writer id.
     pub(super) transitions: Vec<Transition>,
 }
 
@@ -46,16 +47,26 @@ struct InFlightUpdate {
 
 impl ShardNotifier {
     /// Queues the result of a round whose merges are durable.
-    pub(super) fn round_ended(&mut self, shard: ShardIndex, end: RoundEnd) -> Option<NotifierAction> {
+    pub(super) fn round_ended(
+        &mut self,
+        shard: ShardIndex,
+        end: RoundEnd,
+    ) -> Option<NotifierAction> {
         self.enqueue(shard, |next| {
             let earlier = next.ends.remove(&end.side.peer);
-            next.ends.insert(end.side.peer, earlier.into_iter().fold(end, merged));
+            next.ends
+                .insert(end.side.peer, earlier.into_iter().fold(end, merged));
         })
     }
 
-    pub(super) fn transition(&mut self, shard: ShardIndex, transition: Transition) -> Option<NotifierAction> {
+    pub(super) fn transition(
+        &mut self,
+        shard: ShardIndex,
+        transition: Transition,
+    ) -> Option<NotifierAction> {
         self.enqueue(shard, |next| {
-            next.transitions.retain(|earlier| *earlier == Transition::Gained && transition != *earlier);
+            next.transitions
+                .retain(|earlier| *earlier == Transition::Gained && transition != *earlier);
             next.transitions.push(transition);
         })
     }
@@ -75,7 +86,10 @@ impl ShardNotifier {
     pub(super) fn delivered(&mut self, shard: ShardIndex) -> Option<NotifierAction> {
         let in_flight = self.shards.get_mut(&shard)?;
         if in_flight.next.ends.is_empty() && in_flight.next.transitions.is_empty() {
-            let is_leaving = self.shards.remove(&shard).is_some_and(|in_flight| in_flight.is_leaving);
+            let is_leaving = self
+                .shards
+                .remove(&shard)
+                .is_some_and(|in_flight| in_flight.is_leaving);
             return is_leaving.then_some(NotifierAction::Remove);
         }
         Some(in_flight.take_batch())
@@ -99,16 +113,25 @@ impl InFlightUpdate {
     }
 }
 
-/// Combines two rounds with the same peer. The clocks and the registers are joined. A round that this node initiated is preferred,
-/// because only it can close writer ids.
+/// Combines two rounds with the same peer. The clocks and the registers are joined. A round that
+/// this node initiated is preferred, because only it can close writer ids.
 fn merged(later: RoundEnd, earlier: RoundEnd) -> RoundEnd {
     let mut clock = later.clock.clone();
     clock.join(&earlier.clock);
     let mut register = later.register.clone();
     register.join(&earlier.register);
     let others = later.others.clone();
-    let preferred = if earlier.is_answer && !later.is_answer { earlier } else { later };
-    RoundEnd { clock, register, others, ..preferred }
+    let preferred = if earlier.is_answer && !later.is_answer {
+        earlier
+    } else {
+        later
+    };
+    RoundEnd {
+        clock,
+        register,
+        others,
+        ..preferred
+    }
 }
 
 #[cfg(test)]
@@ -148,7 +171,9 @@ mod tests {
     fn delivered(next: Option<NotifierAction>) -> PendingUpdates {
         match next {
             Some(NotifierAction::Deliver(updates)) => updates,
-            Some(NotifierAction::Remove) | None => panic!("there is something to deliver: {next:?}"),
+            Some(NotifierAction::Remove) | None => {
+                panic!("there is something to deliver: {next:?}")
+            }
         }
     }
 
@@ -159,9 +184,16 @@ mod tests {
             delivered(notifier.transition(shard(), Transition::Gained)).transitions,
             [Transition::Gained]
         );
-        assert!(notifier.transition(shard(), Transition::CaughtUp(LossCount(0))).is_none());
+        assert!(
+            notifier
+                .transition(shard(), Transition::CaughtUp(LossCount(0)))
+                .is_none()
+        );
         assert!(notifier.transition(shard(), CAUGHT_UP).is_none());
-        assert_eq!(delivered(notifier.delivered(shard())).transitions, [CAUGHT_UP]);
+        assert_eq!(
+            delivered(notifier.delivered(shard())).transitions,
+            [CAUGHT_UP]
+        );
         assert!(notifier.delivered(shard()).is_none());
         assert_eq!(
             delivered(notifier.transition(shard(), Transition::Gained)).transitions,
@@ -177,16 +209,25 @@ mod tests {
         for transition in [Transition::Gained, CAUGHT_UP, Transition::Gained, CAUGHT_UP] {
             assert!(notifier.transition(shard(), transition).is_none());
         }
-        assert_eq!(delivered(notifier.delivered(shard())).transitions, [Transition::Gained, CAUGHT_UP]);
+        assert_eq!(
+            delivered(notifier.delivered(shard())).transitions,
+            [Transition::Gained, CAUGHT_UP]
+        );
     }
 
     #[test]
     fn removal_waits_for_the_delivery_in_flight() {
         let mut notifier = ShardNotifier::default();
-        assert!(matches!(notifier.removed(shard()), Some(NotifierAction::Remove)), "nothing is under way");
+        assert!(
+            matches!(notifier.removed(shard()), Some(NotifierAction::Remove)),
+            "nothing is under way"
+        );
         delivered(notifier.transition(shard(), CAUGHT_UP));
         assert!(notifier.removed(shard()).is_none());
-        assert!(matches!(notifier.delivered(shard()), Some(NotifierAction::Remove)));
+        assert!(matches!(
+            notifier.delivered(shard()),
+            Some(NotifierAction::Remove)
+        ));
         delivered(notifier.transition(shard(), Transition::Gained));
         assert!(notifier.delivered(shard()).is_none());
     }
@@ -194,20 +235,42 @@ mod tests {
     #[test]
     fn rounds_that_end_while_a_shard_is_busy_wait_as_one_for_each_replica() {
         let mut notifier = ShardNotifier::default();
-        assert_eq!(delivered(notifier.round_ended(shard(), end(1, 3, true, 7))).ends.len(), 1);
+        assert_eq!(
+            delivered(notifier.round_ended(shard(), end(1, 3, true, 7)))
+                .ends
+                .len(),
+            1
+        );
         for (committed, is_answer, seen) in [(4, true, 7), (5, false, 8), (6, false, 9)] {
-            assert!(notifier.round_ended(shard(), end(1, committed, is_answer, seen)).is_none());
-            assert!(notifier.round_ended(shard(), end(2, committed, true, seen)).is_none());
+            assert!(
+                notifier
+                    .round_ended(shard(), end(1, committed, is_answer, seen))
+                    .is_none()
+            );
+            assert!(
+                notifier
+                    .round_ended(shard(), end(2, committed, true, seen))
+                    .is_none()
+            );
         }
         assert!(notifier.transition(shard(), CAUGHT_UP).is_none());
         let updates = delivered(notifier.delivered(shard()));
         assert_eq!(updates.transitions, [CAUGHT_UP]);
         let delivered = |peer: u8| {
             let end = &updates.ends[&NodeId([peer; 32])];
-            let seen: Vec<u64> = end.clock.pairs().iter().map(|(writer, _)| writer.0).collect();
+            let seen: Vec<u64> = end
+                .clock
+                .pairs()
+                .iter()
+                .map(|(writer, _)| writer.0)
+                .collect();
             (end.side.committed, end.is_answer, seen)
         };
-        assert_eq!(delivered(1), (4, true, vec![7, 8, 9]), "the round that this node initiated is preferred");
+        assert_eq!(
+            delivered(1),
+            (4, true, vec![7, 8, 9]),
+            "the round that this node initiated is preferred"
+        );
         assert_eq!(delivered(2), (6, true, vec![7, 8, 9]));
         assert!(notifier.delivered(shard()).is_none());
     }

@@ -60,7 +60,8 @@ pub struct FillProgress {
 }
 
 impl FillProgress {
-    /// The seconds that the missing items take at the recent rate; `None` if none are missing, or none arrive.
+    /// The seconds that the missing items take at the recent rate; `None` if none are missing, or
+    /// none arrive.
     pub fn seconds_left(&self) -> Option<u64> {
         let missing = self.items.saturating_sub(self.stored);
         (missing > 0 && self.items_per_s > 0).then(|| missing.div_ceil(self.items_per_s))
@@ -73,9 +74,16 @@ impl FillProgress {
         let arrived = self.stored.saturating_sub(before.stored);
         let earlier_ms = before.measured_ms.min(ANTI_ENTROPY_RATE_WINDOW_MS);
         let measured_ms = earlier_ms + elapsed_ms;
-        let sum = before.items_per_s.saturating_mul(earlier_ms).saturating_add(arrived.saturating_mul(1000));
+        let sum = before
+            .items_per_s
+            .saturating_mul(earlier_ms)
+            .saturating_add(arrived.saturating_mul(1000));
         match sum.checked_div(measured_ms) {
-            Some(items_per_s) if is_same_fill => FillProgress { items_per_s, measured_ms, ..self },
+            Some(items_per_s) if is_same_fill => FillProgress {
+                items_per_s,
+                measured_ms,
+                ..self
+            },
             Some(_) | None => self,
         }
     }
@@ -113,8 +121,16 @@ impl AntiEntropyProgress {
     pub(super) fn lines_since(&self, before: &AntiEntropyProgress) -> Vec<String> {
         let kinds = [
             (before.receiving, self.receiving, "being received"),
-            (before.recovering, self.recovering, "recovering from data loss"),
-            (before.dropping, self.dropping, "being removed, as the layout gives them to other nodes"),
+            (
+                before.recovering,
+                self.recovering,
+                "recovering from data loss",
+            ),
+            (
+                before.dropping,
+                self.dropping,
+                "being removed, as the layout gives them to other nodes",
+            ),
         ];
         let line = |(before, now, what)| match (before, now) {
             (0, 1..) => Some(format!("{now} shards are {what}")),
@@ -131,7 +147,11 @@ mod tests {
 
     #[test]
     fn the_time_left_follows_the_recent_rate_and_ignores_what_was_stored_before_a_restart() {
-        let at = |stored| FillProgress { items: 1_000_000, stored, ..FillProgress::default() };
+        let at = |stored| FillProgress {
+            items: 1_000_000,
+            stored,
+            ..FillProgress::default()
+        };
         let resumed = at(500_000).with_rate(&FillProgress::default(), 1000);
         assert_eq!(resumed.seconds_left(), None);
         let mut fill = at(501_000).with_rate(&resumed, 1000);
@@ -150,7 +170,10 @@ mod tests {
             dropping,
             ..AntiEntropyProgress::default()
         };
-        assert_eq!(at(1024, 0).lines_since(&at(0, 0)), ["1024 shards are being received"]);
+        assert_eq!(
+            at(1024, 0).lines_since(&at(0, 0)),
+            ["1024 shards are being received"]
+        );
         assert!(at(3, 0).lines_since(&at(1024, 0)).is_empty());
         let through = at(0, 7).lines_since(&at(3, 0));
         assert_eq!(

@@ -14,10 +14,11 @@ use troupe_store::segments::Segment;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShardSummary {
     pub writer: WriterId,
-    /// Every dot of `writer` up to this time is in the snapshot or was overwritten: what was committed before the
-    /// snapshot was taken, not what was minted.
+    /// Every dot of `writer` up to this time is in the snapshot or was overwritten: what was
+    /// committed before the snapshot was taken, not what was minted.
     pub committed: u64,
-    /// The logical time of the shard clock. A round that begins now proves nothing about later events.
+    /// The logical time of the shard clock. A round that begins now proves nothing about later
+    /// events.
     pub learned: Moment,
     /// Whether the replica counts towards read quorums.
     pub may_vote: bool,
@@ -67,8 +68,8 @@ pub trait LocalReplica {
     /// The digests of a shard's segments, [`troupe_base::limits::SHARD_SEGMENTS`] of them.
     fn segments(&self, shard: ShardIndex) -> Result<Vec<u64>, StoreError>;
 
-    /// Visits the key and digest of each item in the span that holds a value or a tombstone, ascending, until `visit`
-    /// breaks.
+    /// Visits the key and digest of each item in the span that holds a value or a tombstone,
+    /// ascending, until `visit` breaks.
     fn scan(
         &self,
         shard: ShardIndex,
@@ -87,8 +88,8 @@ pub trait LocalReplica {
         bytes_max: usize,
     ) -> Result<FetchedStates, StoreError>;
 
-    /// Visits the state of each item in the spans that holds a value or a tombstone, in order, until `visit` breaks.
-    /// Returns the clock that fills them.
+    /// Visits the state of each item in the spans that holds a value or a tombstone, in order,
+    /// until `visit` breaks. Returns the clock that fills them.
     ///
     /// # Errors
     /// [`StoreError`], also for a damaged row.
@@ -113,7 +114,11 @@ pub struct Span {
 impl Span {
     /// A whole segment.
     pub fn segment(segment: u8) -> Span {
-        Span { segment, after: None, last: None }
+        Span {
+            segment,
+            after: None,
+            last: None,
+        }
     }
 
     /// Whether the item lies in the span of `shard`.
@@ -125,13 +130,20 @@ impl Span {
 
     /// The rest of the span after `key`.
     pub fn after_key(&self, key: ItemKey) -> Span {
-        Span { segment: self.segment, after: Some(key), last: self.last.clone() }
+        Span {
+            segment: self.segment,
+            after: Some(key),
+            last: self.last.clone(),
+        }
     }
 
     /// Whether its bounds lie in the segment of `shard`, in order.
     pub fn is_well_formed(&self, shard: ShardIndex) -> bool {
         let bounds = [&self.after, &self.last];
-        bounds.into_iter().flatten().all(|key| self.is_within(shard, key))
+        bounds
+            .into_iter()
+            .flatten()
+            .all(|key| self.is_within(shard, key))
             && match bounds {
                 [Some(after), Some(last)] => after <= last,
                 [Some(_) | None, None] | [None, Some(_)] => true,
@@ -139,7 +151,11 @@ impl Span {
     }
 
     fn is_within(&self, shard: ShardIndex, key: &ItemKey) -> bool {
-        Segment::of(key.partition) == Segment { shard, index: self.segment }
+        Segment::of(key.partition)
+            == Segment {
+                shard,
+                index: self.segment,
+            }
     }
 }
 
@@ -149,7 +165,10 @@ mod tests {
     use troupe_base::ids::{PartitionHash, SortKey};
 
     fn key(partition: [u8; 16], sort_key: &str) -> ItemKey {
-        ItemKey { partition: PartitionHash(partition), sort_key: SortKey::new(sort_key).unwrap() }
+        ItemKey {
+            partition: PartitionHash(partition),
+            sort_key: SortKey::new(sort_key).unwrap(),
+        }
     }
 
     #[test]
@@ -158,9 +177,20 @@ mod tests {
         let a = key([0; 16], "a");
         let b = key([0; 16], "b");
         let c = key([0; 16], "c");
-        let span = Span { segment: 0, after: Some(a.clone()), last: Some(b.clone()) };
+        let span = Span {
+            segment: 0,
+            after: Some(a.clone()),
+            last: Some(b.clone()),
+        };
         assert!(span.contains(shard, &b) && !span.contains(shard, &a) && !span.contains(shard, &c));
         assert!(!Span::segment(1).contains(shard, &a) && Span::segment(0).contains(shard, &a));
-        assert!(!Span { segment: 0, after: Some(b), last: Some(a) }.is_well_formed(shard));
+        assert!(
+            !Span {
+                segment: 0,
+                after: Some(b),
+                last: Some(a)
+            }
+            .is_well_formed(shard)
+        );
     }
 }

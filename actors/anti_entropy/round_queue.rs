@@ -24,15 +24,42 @@ pub(super) struct ComparisonStart {
 impl ComparisonStart {
     /// What this side records when the round has finished.
     pub(super) fn outcome(&self) -> FinishedComparison {
-        let ComparisonStart { pair, own, theirs, own_moment, .. } = self.clone();
-        FinishedComparison { pair, own, theirs, began: own_moment, is_answer: true }
+        let ComparisonStart {
+            pair,
+            own,
+            theirs,
+            own_moment,
+            ..
+        } = self.clone();
+        FinishedComparison {
+            pair,
+            own,
+            theirs,
+            began: own_moment,
+            is_answer: true,
+        }
     }
 
     /// The request that reports the end of the round to the peer.
     pub(super) fn finish(&self) -> AntiEntropyRequest {
-        let ComparisonStart { pair, own, theirs, their_moment, .. } = self.clone();
-        let asked = ComparisonSide { clock: None, register: None, ..theirs };
-        AntiEntropyRequest::Finish { shard: pair.shard, began: their_moment, asker: own, asked }
+        let ComparisonStart {
+            pair,
+            own,
+            theirs,
+            their_moment,
+            ..
+        } = self.clone();
+        let asked = ComparisonSide {
+            clock: None,
+            register: None,
+            ..theirs
+        };
+        AntiEntropyRequest::Finish {
+            shard: pair.shard,
+            began: their_moment,
+            asker: own,
+            asked,
+        }
     }
 }
 
@@ -76,7 +103,8 @@ pub(super) struct Rounds {
 pub(super) struct SentComparison {
     pub(super) peer: NodeId,
     pub(super) sides: Vec<(ShardIndex, ComparisonSide)>,
-    /// The shards that only a hash was sent for, each with this node's side and the one that is expected of the peer.
+    /// The shards that only a hash was sent for, each with this node's side and the one that is
+    /// expected of the peer.
     pub(super) expected: BTreeMap<ShardIndex, (ComparisonSide, QuietSide)>,
     pub(super) moment: u64,
 }
@@ -113,21 +141,48 @@ impl Rounds {
 
     /// Takes the most urgent queued round of a shard that has no running round.
     ///
-    /// An incomplete or returning replica is filled by its first round, so that one goes to the complete peer that serves the fewest
-    /// rounds. Its rounds with the other peers move to the front: they find little, and make the replica complete.
-    /// They all run before a source is chosen again, or the preferred peers could keep another one waiting forever.
+    /// An incomplete or returning replica is filled by its first round, so that one goes to the
+    /// complete peer that serves the fewest rounds. Its rounds with the other peers move to the
+    /// front: they find little, and make the replica complete. They all run before a source is
+    /// chosen again, or the preferred peers could keep another one waiting forever.
     pub(super) fn next(&mut self) -> Option<ComparisonStart> {
-        let is_free = |pair: &ReplicaPair| !self.running.keys().any(|running| running.shard == pair.shard);
-        let (_, place, first) = self.queue.iter().find(|(_, _, pair)| is_free(pair)).copied()?;
+        let is_free = |pair: &ReplicaPair| {
+            !self
+                .running
+                .keys()
+                .any(|running| running.shard == pair.shard)
+        };
+        let (_, place, first) = self
+            .queue
+            .iter()
+            .find(|(_, _, pair)| is_free(pair))
+            .copied()?;
         let (_, _, ComparisonStart { own, .. }) = self.start.get(&first)?;
         if place == FRONT || (own.is_complete && !own.is_returning) {
             return self.dequeue(first).map(|(_, start)| start);
         }
-        let of_shard =
-            self.start.range(ReplicaPair { peer: NodeId([0; 32]), ..first }..).map(|(pair, _)| *pair);
-        let pairs: Vec<ReplicaPair> = of_shard.take_while(|pair| pair.shard == first.shard).collect();
-        let mut starts: Vec<_> = pairs.into_iter().filter_map(|pair| self.dequeue(pair)).collect();
-        let load = |peer| self.running.keys().filter(|running| running.peer == peer).count();
+        let of_shard = self
+            .start
+            .range(
+                ReplicaPair {
+                    peer: NodeId([0; 32]),
+                    ..first
+                }..,
+            )
+            .map(|(pair, _)| *pair);
+        let pairs: Vec<ReplicaPair> = of_shard
+            .take_while(|pair| pair.shard == first.shard)
+            .collect();
+        let mut starts: Vec<_> = pairs
+            .into_iter()
+            .filter_map(|pair| self.dequeue(pair))
+            .collect();
+        let load = |peer| {
+            self.running
+                .keys()
+                .filter(|running| running.peer == peer)
+                .count()
+        };
         starts.sort_by_key(|(_, start)| (!start.theirs.is_complete, load(start.pair.peer)));
         let mut starts = starts.into_iter();
         let (_, source) = starts.next()?;
@@ -137,7 +192,12 @@ impl Rounds {
 
     /// Removes and returns the queued pairs for which `keep` is false.
     pub(super) fn drop_waiting(&mut self, keep: impl Fn(&ReplicaPair) -> bool) -> Vec<ReplicaPair> {
-        let dropped: Vec<ReplicaPair> = self.start.keys().filter(|pair| !keep(pair)).copied().collect();
+        let dropped: Vec<ReplicaPair> = self
+            .start
+            .keys()
+            .filter(|pair| !keep(pair))
+            .copied()
+            .collect();
         self.queue.retain(|(_, _, pair)| keep(pair));
         self.start.retain(|pair, _| keep(pair));
         dropped

@@ -39,7 +39,10 @@ pub(super) struct FinishedComparison {
 impl FinishedComparison {
     /// This node's side and the peer's, if both were quiet and equal from the start.
     pub(super) fn quiet_sides(&self) -> Option<(QuietSide, QuietSide)> {
-        self.own.quiet().zip(self.theirs.quiet()).filter(|_| self.own.digest == self.theirs.digest)
+        self.own
+            .quiet()
+            .zip(self.theirs.quiet())
+            .filter(|_| self.own.digest == self.theirs.digest)
     }
 }
 
@@ -77,19 +80,27 @@ pub(super) struct Schedule {
     limits: AntiEntropyLimits,
     peers: BTreeMap<NodeId, PeerAvailability>,
     comparisons: BTreeMap<ReplicaPair, PairState>,
-    /// No comparison is due before this time, so that an idle node does not search them at every tick.
+    /// No comparison is due before this time, so that an idle node does not search them at every
+    /// tick.
     quiet_until_ms: u64,
 }
 
 impl Schedule {
     pub(super) fn new(limits: AntiEntropyLimits) -> Schedule {
-        Schedule { limits, ..Schedule::default() }
+        Schedule {
+            limits,
+            ..Schedule::default()
+        }
     }
 
     /// Records a link change. When a link comes up, the comparisons with the peer become due.
     pub(super) fn link(&mut self, peer: NodeId, is_up: bool) {
         self.peers.entry(peer).or_default().is_up = is_up;
-        for (_, comparison) in self.comparisons.iter_mut().filter(|(pair, _)| pair.peer == peer) {
+        for (_, comparison) in self
+            .comparisons
+            .iter_mut()
+            .filter(|(pair, _)| pair.peer == peer)
+        {
             comparison.is_in_step = false;
             comparison.clocks_compared_at = None;
         }
@@ -98,29 +109,37 @@ impl Schedule {
 
     /// Whether the pair has been equal since its link last changed.
     pub(super) fn is_in_step(&self, pair: ReplicaPair) -> bool {
-        self.comparisons.get(&pair).is_some_and(|comparison| comparison.is_in_step)
+        self.comparisons
+            .get(&pair)
+            .is_some_and(|comparison| comparison.is_in_step)
     }
 
-    /// The side that the peer had at the last comparison, if the two were equal then, this node's side is still `own`, and
-    /// it asks for nothing.
+    /// The side that the peer had at the last comparison, if the two were equal then, this node's
+    /// side is still `own`, and it asks for nothing.
     pub(super) fn expected(&self, pair: ReplicaPair, own: &ComparisonSide) -> Option<QuietSide> {
         let comparison = self.comparisons.get(&pair)?;
         let (before, theirs) = comparison.quiet_sides?;
-        debug_assert!(!comparison.is_suspect, "a round begins only with sides that were sent");
+        debug_assert!(
+            !comparison.is_suspect,
+            "a round begins only with sides that were sent"
+        );
         (own.quiet() == Some(before) && own.clock_digest.is_none()).then_some(theirs)
     }
 
     /// Whether `outcome` tells the shard nothing that the last comparison of the pair has not.
     pub(super) fn is_repeated(&self, outcome: &FinishedComparison) -> bool {
         self.comparisons.get(&outcome.pair).is_some_and(|last| {
-            let has_same_sides = last.quiet_sides.is_some() && last.quiet_sides == outcome.quiet_sides();
-            has_same_sides && last.asked_at == Some(outcome.own.learned) && outcome.theirs.clock.is_none()
+            let has_same_sides =
+                last.quiet_sides.is_some() && last.quiet_sides == outcome.quiet_sides();
+            has_same_sides
+                && last.asked_at == Some(outcome.own.learned)
+                && outcome.theirs.clock.is_none()
         })
     }
 
-    /// The writer ids of `own` and of the reachable `peers`, if the pair has to compare clocks: one of the peers is
-    /// unreachable, and this replica has committed something since the last time. Only a commit can store a context that
-    /// the clock does not cover.
+    /// The writer ids of `own` and of the reachable `peers`, if the pair has to compare clocks: one
+    /// of the peers is unreachable, and this replica has committed something since the last time.
+    /// Only a commit can store a context that the clock does not cover.
     pub(super) fn reached_writers(
         &self,
         pair: ReplicaPair,
@@ -131,8 +150,19 @@ impl Schedule {
         if is_current || peers.iter().all(|peer| self.is_up(*peer)) {
             return None;
         }
-        let writer = |&peer: &NodeId| self.comparisons.get(&ReplicaPair { peer, ..pair })?.peer_writer;
-        Some(peers.iter().filter(|peer| self.is_up(**peer)).filter_map(writer).chain([own.writer]).collect())
+        let writer = |&peer: &NodeId| {
+            self.comparisons
+                .get(&ReplicaPair { peer, ..pair })?
+                .peer_writer
+        };
+        Some(
+            peers
+                .iter()
+                .filter(|peer| self.is_up(**peer))
+                .filter_map(writer)
+                .chain([own.writer])
+                .collect(),
+        )
     }
 
     fn is_up(&self, peer: NodeId) -> bool {
@@ -153,8 +183,9 @@ impl Schedule {
         }
     }
 
-    /// The available peers, each with its due shards, the most urgent first. Quiet shards that are due within half an
-    /// interval go along with them. Otherwise shards that were once repaired at different times would never share a hash again.
+    /// The available peers, each with its due shards, the most urgent first. Quiet shards that are
+    /// due within half an interval go along with them. Otherwise shards that were once repaired at
+    /// different times would never share a hash again.
     pub(super) fn due(
         &mut self,
         now_ms: u64,
@@ -165,8 +196,14 @@ impl Schedule {
             return Vec::new();
         }
         self.quiet_until_ms = u64::MAX;
-        for (pair, comparison) in self.comparisons.iter().filter(|(_, comparison)| !comparison.is_in_round) {
-            let Some(peer) = self.peers.get(&pair.peer).filter(|peer| peer.is_up) else { continue };
+        for (pair, comparison) in self
+            .comparisons
+            .iter()
+            .filter(|(_, comparison)| !comparison.is_in_round)
+        {
+            let Some(peer) = self.peers.get(&pair.peer).filter(|peer| peer.is_up) else {
+                continue;
+            };
             self.quiet_until_ms = self.quiet_until_ms.min(comparison.due_ms);
             if comparison.due_ms <= now_ms && !peer.is_asked {
                 let entry = (urgency(pair.shard), comparison.compared_ms, pair.shard);
@@ -184,7 +221,10 @@ impl Schedule {
         }
         let ordered = |(peer, mut shards): (NodeId, Vec<_>)| {
             shards.sort_unstable();
-            (peer, shards.into_iter().map(|(_, _, shard)| shard).collect())
+            (
+                peer,
+                shards.into_iter().map(|(_, _, shard)| shard).collect(),
+            )
         };
         due.into_iter().map(ordered).collect()
     }
@@ -201,7 +241,13 @@ impl Schedule {
 
     /// Records that the pair is equal.
     pub(super) fn found_equal(&mut self, outcome: &FinishedComparison, now_ms: u64) {
-        let FinishedComparison { pair, own, theirs, is_answer, .. } = outcome;
+        let FinishedComparison {
+            pair,
+            own,
+            theirs,
+            is_answer,
+            ..
+        } = outcome;
         let due_ms = now_ms.saturating_add(self.limits.interval_ms);
         if let Some(comparison) = self.changing().get_mut(pair) {
             let clocks_compared_at = own.clock_digest.as_ref().map(|_| own.committed);
@@ -218,10 +264,13 @@ impl Schedule {
         }
     }
 
-    /// Records that the pair differs. Returns `true` if it also differed last time, so that a round must begin.
+    /// Records that the pair differs. Returns `true` if it also differed last time, so that a round
+    /// must begin.
     pub(super) fn found_different(&mut self, pair: ReplicaPair, now_ms: u64) -> bool {
         let due_ms = now_ms.saturating_add(self.limits.recheck_ms);
-        let Some(comparison) = self.changing().get_mut(&pair) else { return false };
+        let Some(comparison) = self.changing().get_mut(&pair) else {
+            return false;
+        };
         let differed_before = std::mem::replace(&mut comparison.is_suspect, true);
         comparison.due_ms = due_ms;
         comparison.is_in_round |= differed_before;
@@ -243,7 +292,11 @@ impl Schedule {
 
     /// Postpones a pair that the peer is going to repair.
     pub(super) fn left_to_peer(&mut self, pair: ReplicaPair, now_ms: u64) {
-        if self.comparisons.get(&pair).is_some_and(|comparison| !comparison.is_in_round) {
+        if self
+            .comparisons
+            .get(&pair)
+            .is_some_and(|comparison| !comparison.is_in_round)
+        {
             self.postpone(pair, now_ms.saturating_add(self.limits.interval_ms));
         }
     }
@@ -280,13 +333,26 @@ impl Schedule {
             let is_fresh = comparison.compared_ms.is_some() && comparison.due_ms > now_ms;
             peer.equal += usize::from(is_fresh && !is_differing);
         }
-        peers.iter_mut().for_each(|(node, peer)| peer.is_up = self.is_up(*node));
+        peers
+            .iter_mut()
+            .for_each(|(node, peer)| peer.is_up = self.is_up(*node));
         peers
     }
 
-    /// The number of pairs that were never compared, and the time of the oldest comparison among the others.
+    /// The number of pairs that were never compared, and the time of the oldest comparison among
+    /// the others.
     pub(super) fn ages(&self) -> (usize, Option<u64>) {
-        let never = self.comparisons.values().filter(|comparison| comparison.compared_ms.is_none()).count();
-        (never, self.comparisons.values().filter_map(|comparison| comparison.compared_ms).min())
+        let never = self
+            .comparisons
+            .values()
+            .filter(|comparison| comparison.compared_ms.is_none())
+            .count();
+        (
+            never,
+            self.comparisons
+                .values()
+                .filter_map(|comparison| comparison.compared_ms)
+                .min(),
+        )
     }
 }

@@ -17,11 +17,14 @@ pub struct StoredReplica<S> {
     pub shards: S,
 }
 
-/// The digest of an unreadable row. It differs from other replicas' digests, so that the damage is noticed.
+/// The digest of an unreadable row. It differs from other replicas' digests, so that the damage is
+/// noticed.
 const DAMAGED: u64 = 1;
 
 fn digest_of(partition: PartitionHash, sort_key: &str, scanned: &ScannedItem<'_>) -> u64 {
-    scanned.as_ref().map_or(DAMAGED, |stored| item_digest(partition, sort_key, &stored.item))
+    scanned.as_ref().map_or(DAMAGED, |stored| {
+        item_digest(partition, sort_key, &stored.item)
+    })
 }
 
 fn segments_of(keys: &[ItemKey]) -> SegmentSet {
@@ -29,12 +32,12 @@ fn segments_of(keys: &[ItemKey]) -> SegmentSet {
 }
 
 impl<S: StoredShards> StoredReplica<S> {
-    /// A digest (of one item, or the XOR of many) as it is reported to peers. A shard that lost its clock reports
-    /// different digests for equal rows. That forces a merge: a peer may know that the rows overwrote an older value,
-    /// which a third replica still holds.
+    /// A digest (of one item, or the XOR of many) as it is reported to peers. A shard that lost its
+    /// clock reports different digests for equal rows. That forces a merge: a peer may know that
+    /// the rows overwrote an older value, which a third replica still holds.
     fn reported_digest(&self, shard: ShardIndex, digest: u64) -> u64 {
-        let differs =
-            self.shards.status(shard).is_clockless() && !is_on(Mutation::ClocklessRowsTakenForEqual);
+        let differs = self.shards.status(shard).is_clockless()
+            && !is_on(Mutation::ClocklessRowsTakenForEqual);
         digest.rotate_left(u32::from(differs))
     }
 }
@@ -59,22 +62,39 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
         rows_max: usize,
         bytes_max: usize,
     ) -> Result<(Outcomes, bool), StoreError> {
-        outcomes::page(&self.shards.store().snapshot()?, shard, span, rows_max, bytes_max)
+        outcomes::page(
+            &self.shards.store().snapshot()?,
+            shard,
+            span,
+            rows_max,
+            bytes_max,
+        )
     }
 
     fn summary(&self, shard: ShardIndex) -> Result<ShardSummary, StoreError> {
         let learned = self.shards.moment(shard);
         let finished = self.shards.finished(shard);
-        // Read before and after the view. A value that is no longer in flight is in the view, and the second read finds
-        // the values of a writer id that ended meanwhile.
+        // Read before and after the view. A value that is no longer in flight is in the view, and
+        // the second read finds the values of a writer id that ended meanwhile.
         let mut under_way = self.shards.under_way(shard);
-        // The digest is that of the rows which were written, whether or not the disk still has them.
-        let View { writer, committed, .. } = self.shards.view_of(shard, SegmentSet::NONE)?;
+        // The digest is that of the rows which were written, whether or not the disk still has
+        // them.
+        let View {
+            writer, committed, ..
+        } = self.shards.view_of(shard, SegmentSet::NONE)?;
         // Read last: a commit updates the digests before the shard learns of it.
         let digest = self.reported_digest(shard, self.shards.store().digests().shard(shard));
         let may_vote = self.shards.may_vote(shard);
         under_way.append(&mut self.shards.under_way(shard));
-        Ok(ShardSummary { writer, committed, learned, may_vote, digest, under_way, finished })
+        Ok(ShardSummary {
+            writer,
+            committed,
+            learned,
+            may_vote,
+            digest,
+            under_way,
+            finished,
+        })
     }
 
     fn items(&self, shard: ShardIndex) -> u64 {
@@ -83,7 +103,9 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
 
     fn segments(&self, shard: ShardIndex) -> Result<Vec<u64>, StoreError> {
         let digests: [u64; SHARD_SEGMENTS] = self.shards.store().digests().segments(shard);
-        Ok(digests.map(|digest| self.reported_digest(shard, digest)).to_vec())
+        Ok(digests
+            .map(|digest| self.reported_digest(shard, digest))
+            .to_vec())
     }
 
     fn scan(
@@ -92,33 +114,53 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
         span: &Span,
         visit: &mut dyn FnMut(ItemKey, u64) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        let snapshot = self.shards.view_of(shard, SegmentSet::from_iter([span.segment]))?.snapshot;
-        let segment = Segment { shard, index: span.segment };
-        snapshot.scan_segment(segment, span.after.as_ref(), &mut |partition, name, scanned| {
-            // Stored keys were validated when they were written.
-            let Ok(sort_key) = SortKey::new(name) else { return ControlFlow::Continue(()) };
-            let key = ItemKey { partition, sort_key };
-            if span.last.as_ref().is_some_and(|last| key > *last) {
-                return ControlFlow::Break(());
-            }
-            // A damaged key moves a row into a partition that never existed. No other replica will ever hold it.
-            let is_stray =
-                scanned.is_err() && snapshot.partition(partition).is_ok_and(|found| found.is_none());
-            if is_stray {
-                return ControlFlow::Continue(());
-            }
-            match digest_of(partition, name, &scanned) {
-                0 => ControlFlow::Continue(()),
-                digest => visit(key, self.reported_digest(shard, digest)),
-            }
-        })
+        let snapshot = self
+            .shards
+            .view_of(shard, SegmentSet::from_iter([span.segment]))?
+            .snapshot;
+        let segment = Segment {
+            shard,
+            index: span.segment,
+        };
+        snapshot.scan_segment(
+            segment,
+            span.after.as_ref(),
+            &mut |partition, name, scanned| {
+                // Stored keys were validated when they were written.
+                let Ok(sort_key) = SortKey::new(name) else {
+                    return ControlFlow::Continue(());
+                };
+                let key = ItemKey {
+                    partition,
+                    sort_key,
+                };
+                if span.last.as_ref().is_some_and(|last| key > *last) {
+                    return ControlFlow::Break(());
+                }
+                // A damaged key moves a row into a partition that never existed. No other replica
+                // will ever hold it.
+                let is_stray = scanned.is_err()
+                    && snapshot
+                        .partition(partition)
+                        .is_ok_and(|found| found.is_none());
+                if is_stray {
+                    return ControlFlow::Continue(());
+                }
+                match digest_of(partition, name, &scanned) {
+                    0 => ControlFlow::Continue(()),
+                    digest => visit(key, self.reported_digest(shard, digest)),
+                }
+            },
+        )
     }
 
     fn digests(&self, shard: ShardIndex, keys: &[ItemKey]) -> Result<Vec<Option<u64>>, StoreError> {
         let snapshot = self.shards.view_of(shard, segments_of(keys))?.snapshot;
         let digest = |key: &ItemKey| {
             let item = snapshot.item(key)?;
-            let digest = item.map_or(0, |item| item_digest(key.partition, key.sort_key.as_str(), &item));
+            let digest = item.map_or(0, |item| {
+                item_digest(key.partition, key.sort_key.as_str(), &item)
+            });
             Ok((digest != 0).then_some(self.reported_digest(shard, digest)))
         };
         keys.iter().map(digest).collect()
@@ -139,11 +181,21 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
                 states.push(None);
                 continue;
             };
-            if partition.as_ref().is_none_or(|partition| partition.hash != key.partition) {
-                partition = view.snapshot.partition(key.partition)?.map(|stored| stored.partition);
+            if partition
+                .as_ref()
+                .is_none_or(|partition| partition.hash != key.partition)
+            {
+                partition = view
+                    .snapshot
+                    .partition(key.partition)?
+                    .map(|stored| stored.partition);
             }
             let of = |partition: &Partition| {
-                ItemState::own(partition.clone(), key.sort_key.clone(), item.encode().into())
+                ItemState::own(
+                    partition.clone(),
+                    key.sort_key.clone(),
+                    item.encode().into(),
+                )
             };
             let state = partition.as_ref().map(of);
             bytes += state.as_ref().map_or(0, ItemState::bytes);
@@ -152,7 +204,10 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
             }
             states.push(state);
         }
-        Ok(FetchedStates { clock: view.clock, states })
+        Ok(FetchedStates {
+            clock: view.clock,
+            states,
+        })
     }
 
     fn scan_states(
@@ -161,25 +216,44 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
         spans: &[Span],
         visit: &mut dyn FnMut(ItemState) -> ControlFlow<()>,
     ) -> Result<Context, StoreError> {
-        let View { snapshot, clock, .. } = self.shards.view(shard)?;
+        let View {
+            snapshot, clock, ..
+        } = self.shards.view(shard)?;
         let mut named = None;
         let adjoin = |a: &Span, b: &Span| {
             a.segment.checked_add(1) == Some(b.segment) && a.last.is_none() && b.after.is_none()
         };
         for spans in spans.chunk_by(adjoin) {
-            let (Some(first), Some(last)) = (spans.first(), spans.last()) else { continue };
+            let (Some(first), Some(last)) = (spans.first(), spans.last()) else {
+                continue;
+            };
             let mut flow = Ok(ControlFlow::Continue(()));
-            let segments = Segment { shard, index: first.segment }..=Segment { shard, index: last.segment };
-            snapshot.scan_segments(segments, first.after.as_ref(), &mut |partition, name, scanned| {
-                let Ok(sort_key) = SortKey::new(name) else { return ControlFlow::Continue(()) };
-                let key = ItemKey { partition, sort_key };
-                if last.last.as_ref().is_some_and(|last| key > *last) {
-                    return ControlFlow::Break(());
-                }
-                let state = state_of(&snapshot, &mut named, key, scanned);
-                flow = state.map(|state| state.map_or(ControlFlow::Continue(()), &mut *visit));
-                *flow.as_ref().unwrap_or(&ControlFlow::Break(()))
-            })?;
+            let segments = Segment {
+                shard,
+                index: first.segment,
+            }..=Segment {
+                shard,
+                index: last.segment,
+            };
+            snapshot.scan_segments(
+                segments,
+                first.after.as_ref(),
+                &mut |partition, name, scanned| {
+                    let Ok(sort_key) = SortKey::new(name) else {
+                        return ControlFlow::Continue(());
+                    };
+                    let key = ItemKey {
+                        partition,
+                        sort_key,
+                    };
+                    if last.last.as_ref().is_some_and(|last| key > *last) {
+                        return ControlFlow::Break(());
+                    }
+                    let state = state_of(&snapshot, &mut named, key, scanned);
+                    flow = state.map(|state| state.map_or(ControlFlow::Continue(()), &mut *visit));
+                    *flow.as_ref().unwrap_or(&ControlFlow::Break(()))
+                },
+            )?;
             if flow?.is_break() {
                 break;
             }
@@ -188,18 +262,25 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
     }
 }
 
-/// The state of a scanned row; `None` if it holds neither a value nor a tombstone, or its partition does not exist.
-/// `named` keeps the partition from one row to the next.
+/// The state of a scanned row; `None` if it holds neither a value nor a tombstone, or its partition
+/// does not exist. `named` keeps the partition from one row to the next.
 fn state_of(
     snapshot: &impl Snapshot,
     named: &mut Option<Partition>,
     key: ItemKey,
     scanned: ScannedItem<'_>,
 ) -> Result<Option<ItemState>, StoreError> {
-    if named.as_ref().is_none_or(|partition| partition.hash != key.partition) {
-        *named = snapshot.partition(key.partition)?.map(|stored| stored.partition);
+    if named
+        .as_ref()
+        .is_none_or(|partition| partition.hash != key.partition)
+    {
+        *named = snapshot
+            .partition(key.partition)?
+            .map(|stored| stored.partition);
     }
-    let Some(partition) = named else { return Ok(None) };
+    let Some(partition) = named else {
+        return Ok(None);
+    };
     let item = scanned?.item;
     Ok((item.sibling_count() > 0)
         .then(|| ItemState::own(partition.clone(), key.sort_key, item.encode().into())))

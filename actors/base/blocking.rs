@@ -1,7 +1,7 @@
 //! Runs blocking work off the actors' threads, each job on a thread of its own.
 //!
-//! Tokio's blocking pool panics if the system refuses its first thread, which can happen at any time under a memory or
-//! thread limit. This module returns an error instead.
+//! Tokio's blocking pool panics if the system refuses its first thread, which can happen at any
+//! time under a memory or thread limit. This module returns an error instead.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,16 +19,20 @@ pub enum BlockingError {
 }
 
 /// Runs `work` on a thread of its own.
-pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, BlockingError> {
+pub async fn run<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, BlockingError> {
     let (done, result) = oneshot::channel();
     // The caller may have stopped waiting.
     let run = move || _ = done.send(work());
-    thread::Builder::new().name("blocking".to_owned()).spawn(run)?;
+    thread::Builder::new()
+        .name("blocking".to_owned())
+        .spawn(run)?;
     result.await.map_err(|_| BlockingError::Panicked)
 }
 
-/// Runs `work` on a thread of its own, or on the calling thread if none can be started. For work that must finish
-/// before the node exits.
+/// Runs `work` on a thread of its own, or on the calling thread if none can be started. For work
+/// that must finish before the node exits.
 ///
 /// # Errors
 /// [`BlockingError::Panicked`].
@@ -40,7 +44,9 @@ pub async fn run_or_inline<T: Send + 'static>(
     let given = Arc::clone(&kept);
     match run(move || take(&given).map(|work| work())).await {
         Ok(result) => result.ok_or(BlockingError::Panicked),
-        Err(BlockingError::NoThread(_)) => take(&kept).map(|work| work()).ok_or(BlockingError::Panicked),
+        Err(BlockingError::NoThread(_)) => take(&kept)
+            .map(|work| work())
+            .ok_or(BlockingError::Panicked),
         Err(BlockingError::Panicked) => Err(BlockingError::Panicked),
     }
 }
@@ -53,6 +59,9 @@ mod tests {
     async fn a_job_returns_its_result_unless_it_panics() {
         assert_eq!(run(|| 7).await.ok(), Some(7));
         assert_eq!(run_or_inline(|| 7).await.ok(), Some(7));
-        assert!(matches!(run(|| panic!("on purpose")).await, Err::<(), _>(BlockingError::Panicked)));
+        assert!(matches!(
+            run(|| panic!("on purpose")).await,
+            Err::<(), _>(BlockingError::Panicked)
+        ));
     }
 }

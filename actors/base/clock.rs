@@ -10,17 +10,33 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 pub struct WallMs(pub u64);
 
 /// Reads the wall clock. A clock set before 1970 reads as 0: dot times stay monotone without it.
-#[expect(clippy::disallowed_methods, reason = "the one place that reads the wall clock")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the one place that reads the wall clock"
+)]
 pub fn wall_now() -> WallMs {
     if let Some((wall, began)) = simulated() {
-        return WallMs(wall.0.saturating_add(u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX)));
+        return WallMs(
+            wall.0
+                .saturating_add(u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX)),
+        );
     }
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
-    WallMs(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX).min(WALL_MS_MAX))
+    let since_epoch = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or(Duration::ZERO);
+    WallMs(
+        u64::try_from(since_epoch.as_millis())
+            .unwrap_or(u64::MAX)
+            .min(WALL_MS_MAX),
+    )
 }
 
-/// Reads the monotone clock, for durations. It stands still while the machine is suspended: see [`LeaseClock`].
-#[expect(clippy::disallowed_methods, reason = "the one place that reads the monotone clock")]
+/// Reads the monotone clock, for durations. It stands still while the machine is suspended: see
+/// [`LeaseClock`].
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the one place that reads the monotone clock"
+)]
 pub fn monotonic_now() -> Instant {
     if simulated().is_some() {
         return tokio::time::Instant::now().into_std();
@@ -28,14 +44,16 @@ pub fn monotonic_now() -> Instant {
     Instant::now()
 }
 
-/// The monotone clock plus all that the process's [`LeaseClock`] takes for suspensions. Compare it only with itself.
+/// The monotone clock plus all that the process's [`LeaseClock`] takes for suspensions. Compare it
+/// only with itself.
 pub fn lease_now() -> Instant {
     static OF_PROCESS: LazyLock<LeaseClock> = LazyLock::new(LeaseClock::start);
     monotonic_now() + Duration::from_millis(OF_PROCESS.read().1.slept_ms)
 }
 
-/// Ages a permission that must end in time. It takes each leap ahead of the wall clock for a suspension, because no
-/// other clock counts the pause of a virtual machine. So an age may be too high, but not too low.
+/// Ages a permission that must end in time. It takes each leap ahead of the wall clock for a
+/// suspension, because no other clock counts the pause of a virtual machine. So an age may be too
+/// high, but not too low.
 #[derive(Debug)]
 pub struct LeaseClock {
     started: Instant,
@@ -53,8 +71,15 @@ struct Sleeps {
 
 impl LeaseClock {
     pub fn start() -> LeaseClock {
-        let sleeps = Sleeps { offset_ms: wall_now().0.cast_signed(), slept_ms: 0, woke_ms: 0 };
-        LeaseClock { started: monotonic_now(), sleeps: ArcSwap::from_pointee(sleeps) }
+        let sleeps = Sleeps {
+            offset_ms: wall_now().0.cast_signed(),
+            slept_ms: 0,
+            woke_ms: 0,
+        };
+        LeaseClock {
+            started: monotonic_now(),
+            sleeps: ArcSwap::from_pointee(sleeps),
+        }
     }
 
     /// The monotone time since the start.
@@ -64,18 +89,38 @@ impl LeaseClock {
 
     /// The uptime that a permission which was given at the uptime `since_ms` must assume.
     pub fn latest_uptime_ms(&self, since_ms: u64) -> u64 {
-        let (uptime_ms, Sleeps { slept_ms, woke_ms, .. }) = self.read();
-        if since_ms <= woke_ms { uptime_ms.saturating_add(slept_ms) } else { uptime_ms }
+        let (
+            uptime_ms,
+            Sleeps {
+                slept_ms, woke_ms, ..
+            },
+        ) = self.read();
+        if since_ms <= woke_ms {
+            uptime_ms.saturating_add(slept_ms)
+        } else {
+            uptime_ms
+        }
     }
 
     fn read(&self) -> (u64, Sleeps) {
         let uptime = monotonic_now().saturating_duration_since(self.started);
         let uptime_ms = u64::try_from(uptime.as_millis()).unwrap_or(u64::MAX);
-        let offset_ms = wall_now().0.cast_signed().saturating_sub_unsigned(uptime_ms);
+        let offset_ms = wall_now()
+            .0
+            .cast_signed()
+            .saturating_sub_unsigned(uptime_ms);
         let follow = |known: &Sleeps| {
             let leap_ms = u64::try_from(offset_ms - known.offset_ms).unwrap_or(0);
-            let woke_ms = if leap_ms > 0 { uptime_ms } else { known.woke_ms };
-            Sleeps { offset_ms, slept_ms: known.slept_ms.saturating_add(leap_ms), woke_ms }
+            let woke_ms = if leap_ms > 0 {
+                uptime_ms
+            } else {
+                known.woke_ms
+            };
+            Sleeps {
+                offset_ms,
+                slept_ms: known.slept_ms.saturating_add(leap_ms),
+                woke_ms,
+            }
         };
         if self.sleeps.load().offset_ms.abs_diff(offset_ms) > CLOCK_JUMP_MS_MIN {
             self.sleeps.rcu(|known| follow(known));
@@ -85,7 +130,11 @@ impl LeaseClock {
 }
 
 fn simulated() -> Option<(WallMs, tokio::time::Instant)> {
-    if cfg!(debug_assertions) { SIMULATED.get() } else { None }
+    if cfg!(debug_assertions) {
+        SIMULATED.get()
+    } else {
+        None
+    }
 }
 
 thread_local! {
@@ -93,13 +142,17 @@ thread_local! {
     static SIMULATED: std::cell::Cell<Option<(WallMs, tokio::time::Instant)>> = const { std::cell::Cell::new(None) };
 }
 
-/// Makes both clocks of this thread follow Tokio's time, which a test can pause. The wall clock starts at `wall`.
+/// Makes both clocks of this thread follow Tokio's time, which a test can pause. The wall clock
+/// starts at `wall`.
 ///
 /// # Panics
 /// In a build without debug assertions.
 pub fn simulate_clocks(wall: WallMs) {
     SIMULATED.set(Some((wall, tokio::time::Instant::now())));
-    assert!(simulated().is_some(), "simulated clocks need `--profile checked` or a debug build");
+    assert!(
+        simulated().is_some(),
+        "simulated clocks need `--profile checked` or a debug build"
+    );
 }
 
 #[cfg(test)]
@@ -112,10 +165,17 @@ mod tests {
         let clock = LeaseClock::start();
         tokio::time::advance(Duration::from_secs(5)).await;
         simulate_clocks(WallMs(1_605_000));
-        assert_eq!((clock.uptime_ms(), clock.latest_uptime_ms(4000)), (5000, 605_000));
+        assert_eq!(
+            (clock.uptime_ms(), clock.latest_uptime_ms(4000)),
+            (5000, 605_000)
+        );
         simulate_clocks(WallMs(0));
         tokio::time::advance(Duration::from_secs(1)).await;
         assert_eq!(clock.latest_uptime_ms(4000), 606_000);
-        assert_eq!(clock.latest_uptime_ms(5001), 6000, "a later lease has not slept");
+        assert_eq!(
+            clock.latest_uptime_ms(5001),
+            6000,
+            "a later lease has not slept"
+        );
     }
 }

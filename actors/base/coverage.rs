@@ -1,9 +1,12 @@
-//! Rare situations that the simulator must reach. An invariant proves nothing about a situation that no run gets into.
+//! Rare situations that the simulator must reach. An invariant proves nothing about a situation
+//! that no run gets into.
 //!
-//! A core calls [`reach`] or [`reach_if`] at the line where a situation occurs. The simulator does the same for situations that no
-//! single core can see. It adds up the counts of its fixed seeds, and fails if one is zero (`docs/design/simulator.md`).
+//! A core calls [`reach`] or [`reach_if`] at the line where a situation occurs. The simulator does
+//! the same for situations that no single core can see. It adds up the counts of its fixed seeds,
+//! and fails if one is zero (`docs/design/simulator.md`).
 //!
-//! Counting changes no state of a core and draws no random number. Without debug assertions both functions are empty.
+//! Counting changes no state of a core and draws no random number. Without debug assertions both
+//! functions are empty.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -47,9 +50,11 @@ situations! {
         DiskFailsInBackground,
         /// A restore takes back writes while a follower holds a seen marker from before it.
         MarkerFromBeforeRestore,
-        /// A write names a dot of this writer id that the shard never minted, so the writer id is retired.
+        /// A write names a dot of this writer id that the shard never minted, so the writer id is
+        /// retired.
         OwnUnknownDotInToken,
-        /// A shard mints a dot while the wall clock is behind its newest dot by more than a watermark step.
+        /// A shard mints a dot while the wall clock is behind its newest dot by more than a
+        /// watermark step.
         DotMintedBehindWallClock,
         /// A shard has used more writer ids than it remembers, and drops the oldest.
         OldestWriterDropped,
@@ -99,19 +104,23 @@ situations! {
         PollAddsSubscription,
         /// An operator withdraws a layout version whose new nodes have died.
         WithdrawalWithDeadNodes,
-        /// A merge leaves nothing of an item, because another replica collected its tombstone first.
+        /// A merge leaves nothing of an item, because another replica collected its tombstone
+        /// first.
         MergeRemovesLastSibling,
         /// An ended writer id is closed after rounds with every other replica.
         WriterClosedByRounds,
-        /// A round does not count towards closing a writer id, because values of that writer id were in flight.
+        /// A round does not count towards closing a writer id, because values of that writer id
+        /// were in flight.
         WriterKeptOpenByWritesInFlight,
         /// A read repair fails or is slow, and another replica is repaired instead.
         ReadRepairUsesAnotherReplica,
         /// A read fails because its repair reached too few replicas.
         ReadFailsAfterRepair,
-        /// A read with an even number of replicas is answered although fewer than a write quorum hold the state.
+        /// A read with an even number of replicas is answered although fewer than a write quorum
+        /// hold the state.
         ReadAnsweredBelowWriteQuorum,
-        /// The pages of two replicas end at different keys, so the merged page is cut at the earlier key.
+        /// The pages of two replicas end at different keys, so the merged page is cut at the
+        /// earlier key.
         ReplicaPagesEndAtDifferentKeys,
         /// The other replica declines or changes its writer id in the middle of a round.
         PeerChangesWriterDuringRound,
@@ -145,7 +154,8 @@ situations! {
         TwoVersionsRetireAtOnce,
     }
     conditional {
-        /// A replica rejects a proposal, because it has promised a higher ballot since the leader prepared.
+        /// A replica rejects a proposal, because it has promised a higher ballot since the leader
+        /// prepared.
         LeaderOutbidDuringAccept,
         /// A leader finds a proposal of another leader open, and finishes it.
         OpenProposalFinishedByAnotherLeader,

@@ -12,11 +12,19 @@
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The versions that a release of this source supports: the last of the table, and the one before it if that was released.
-const RELEASE: FormatRange = FormatRange { oldest: FormatVersion::FIRST, newest: FormatVersion::FIRST };
+/// The versions that a release of this source supports: the last of the table, and the one before
+/// it if that was released.
+const RELEASE: FormatRange = FormatRange {
+    oldest: FormatVersion::FIRST,
+    newest: FormatVersion::FIRST,
+};
 
 /// The versions that this program reads and writes.
-pub const SUPPORTED: FormatRange = if cfg!(feature = "next-version") { RELEASE.next() } else { RELEASE };
+pub const SUPPORTED: FormatRange = if cfg!(feature = "next-version") {
+    RELEASE.next()
+} else {
+    RELEASE
+};
 
 /// A row of the table above.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -57,13 +65,20 @@ impl FormatRange {
     /// The range of the program that adds the next version.
     #[must_use]
     pub const fn next(self) -> FormatRange {
-        FormatRange { oldest: self.newest, newest: FormatVersion(self.newest.0 + 1) }
+        FormatRange {
+            oldest: self.newest,
+            newest: FormatVersion(self.newest.0 + 1),
+        }
     }
 }
 
 impl fmt::Display for FormatRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let FormatRange { oldest, newest } = self;
-        if oldest == newest { write!(f, "{newest}") } else { write!(f, "{oldest} to {newest}") }
+        if oldest == newest {
+            write!(f, "{newest}")
+        } else {
+            write!(f, "{oldest} to {newest}")
+        }
     }
 }

@@ -16,7 +16,10 @@ impl ShardIndex {
 
     /// The shard at `index`, if there is one.
     pub fn new(index: usize) -> Option<ShardIndex> {
-        u16::try_from(index).ok().filter(|_| index < SHARD_COUNT).map(ShardIndex)
+        u16::try_from(index)
+            .ok()
+            .filter(|_| index < SHARD_COUNT)
+            .map(ShardIndex)
     }
 
     /// All shards, in order.
@@ -36,14 +39,17 @@ impl fmt::Display for ShardIndex {
     }
 }
 
-/// Identifies the writer that mints the dots of one shard on one node in one epoch. Random, and never reused after a
-/// possible data loss.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
+/// Identifies the writer that mints the dots of one shard on one node in one epoch. Random, and
+/// never reused after a possible data loss.
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
+)]
 pub struct WriterId(pub u64);
 
 impl WriterId {
-    /// The writer id of a replicated shard's conditional writes. It belongs to no node and never ends: Paxos orders its dots.
-    /// All shards use this id, so its dots are unique within a shard only.
+    /// The writer id of a replicated shard's conditional writes. It belongs to no node and never
+    /// ends: Paxos orders its dots. All shards use this id, so its dots are unique within a shard
+    /// only.
     pub const REGISTER: WriterId = WriterId(u64::from_be_bytes(*b"register"));
 }
 
@@ -158,17 +164,22 @@ key!(
     SORT_KEY_BYTES_MAX
 );
 
-/// The position of a partition on the hash ring: the first 16 bytes of SHA-256 over bucket id and partition key.
+/// The position of a partition on the hash ring: the first 16 bytes of SHA-256 over bucket id and
+/// partition key.
 ///
-/// Two partitions share a position only if SHA-256 truncated to 128 bits collides, which takes a client about 2^64
-/// work.
+/// Two partitions share a position only if SHA-256 truncated to 128 bits collides, which takes a
+/// client about 2^64 work.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct PartitionHash(pub [u8; 16]);
 
 impl PartitionHash {
     /// Hashes a bucket id and a partition key.
     pub fn of(bucket: BucketId, partition_key: &PartitionKey) -> PartitionHash {
-        PartitionHash::of_hashed(Sha256::new().chain_update(bucket.0).chain_update(partition_key.as_str()))
+        PartitionHash::of_hashed(
+            Sha256::new()
+                .chain_update(bucket.0)
+                .chain_update(partition_key.as_str()),
+        )
     }
 
     /// Hashes a bucket id and a partition key that are already concatenated.
@@ -207,9 +218,14 @@ impl Partition {
         Partition { bucket, key, hash }
     }
 
-    /// Stands for a partition whose names are not stored, in a write that only removes rows and changes no counter.
+    /// Stands for a partition whose names are not stored, in a write that only removes rows and
+    /// changes no counter.
     pub fn unnamed(hash: PartitionHash) -> Partition {
-        Partition { bucket: BucketId([0; 32]), key: PartitionKey("?".into()), hash }
+        Partition {
+            bucket: BucketId([0; 32]),
+            key: PartitionKey("?".into()),
+            hash,
+        }
     }
 
     /// Whether it is a [`Partition::unnamed`].
@@ -242,7 +258,10 @@ mod tests {
         assert!(SortKey::new(&"é".repeat(512)).is_ok());
         assert_eq!(
             SortKey::new(&"é".repeat(513)),
-            Err(KeyError::TooLong { what: "sort key", bytes_max: SORT_KEY_BYTES_MAX })
+            Err(KeyError::TooLong {
+                what: "sort key",
+                bytes_max: SORT_KEY_BYTES_MAX
+            })
         );
     }
 

@@ -1,7 +1,8 @@
 //! The runner of background jobs: their loop, their pacing, their progress and their cancellation.
 //!
-//! A job is a *pass*: a function that does some work, and returns the pause before its next call. [`repeat`] runs it. A
-//! pass that blocks for long does its work in [`blocking::run`](crate::blocking::run).
+//! A job is a *pass*: a function that does some work, and returns the pause before its next call.
+//! [`repeat`] runs it. A pass that blocks for long does its work in
+//! [`blocking::run`](crate::blocking::run).
 //!
 //! | need | here |
 //! |---|---|
@@ -22,12 +23,16 @@ use tokio::time::{sleep, sleep_until};
 /// The longest sleep of a [`Pace`] between checks of whether its job was stopped.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// Runs `pass` now, and again after the pause that it returns. `None` ends the job. Other tasks get a turn between two
-/// passes, also if the pause is zero.
+/// Runs `pass` now, and again after the pause that it returns. `None` ends the job. Other tasks get
+/// a turn between two passes, also if the pause is zero.
 pub async fn repeat(mut pass: impl AsyncFnMut() -> Option<Duration>) {
     while let Some(pause) = pass().await {
         // The timer would round a pause of zero up to its next millisecond.
-        if pause.is_zero() { yield_now().await } else { sleep(pause).await }
+        if pause.is_zero() {
+            yield_now().await
+        } else {
+            sleep(pause).await
+        }
     }
 }
 
@@ -41,7 +46,8 @@ pub async fn every(pause: Duration, mut pass: impl AsyncFnMut()) {
     .await;
 }
 
-/// Sleeps for at most a second. All callers on a thread wake together, which costs an idle node one wake-up.
+/// Sleeps for at most a second. All callers on a thread wake together, which costs an idle node one
+/// wake-up.
 pub async fn next_second() {
     thread_local!(static ORIGIN: Instant = monotonic_now());
     let origin = ORIGIN.with(|origin| *origin);
@@ -109,7 +115,12 @@ impl Stop {
     /// Returns once the stop has begun.
     pub async fn wait(&self) {
         // The channel stays open, because `self` holds its sender.
-        let _ = self.0.waiters.subscribe().wait_for(|has_begun| *has_begun).await;
+        let _ = self
+            .0
+            .waiters
+            .subscribe()
+            .wait_for(|has_begun| *has_begun)
+            .await;
     }
 }
 
@@ -121,7 +132,10 @@ pub struct Pace {
 
 impl Default for Pace {
     fn default() -> Pace {
-        Pace { began: monotonic_now(), bytes: 0 }
+        Pace {
+            began: monotonic_now(),
+            bytes: 0,
+        }
     }
 }
 
@@ -135,7 +149,8 @@ impl Pace {
     ) -> ControlFlow<()> {
         self.bytes += bytes as u64;
         loop {
-            let owed = pause_for_rate(self.bytes, bytes_per_s()).saturating_sub(self.began.elapsed());
+            let owed =
+                pause_for_rate(self.bytes, bytes_per_s()).saturating_sub(self.began.elapsed());
             // Very short sleeps would overshoot.
             if owed < PAUSE_MAX / 10 {
                 return ControlFlow::Continue(());
@@ -187,7 +202,10 @@ mod tests {
         let mut earlier = Box::pin(stop.wait());
         assert_eq!(earlier.as_mut().now_or_never(), None);
         stop.clone().begin();
-        assert_eq!((earlier.now_or_never(), stop.wait().now_or_never()), (Some(()), Some(())));
+        assert_eq!(
+            (earlier.now_or_never(), stop.wait().now_or_never()),
+            (Some(()), Some(()))
+        );
     }
 
     #[test]
@@ -198,7 +216,10 @@ mod tests {
             stop.clone().begin();
             is_wanted
         };
-        assert_eq!(Pace::default().spend(1 << 30, || 0, is_wanted), ControlFlow::Break(()));
+        assert_eq!(
+            Pace::default().spend(1 << 30, || 0, is_wanted),
+            ControlFlow::Break(())
+        );
     }
 
     #[test]

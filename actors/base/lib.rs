@@ -16,7 +16,9 @@
 //! | [`blocking`], [`wake`], [`whole_file`] | threads and files, for shells |
 
 #[cfg(not(target_os = "linux"))]
-compile_error!("the server needs Linux: on other systems, run it in a container (deploy/Dockerfile)");
+compile_error!(
+    "the server needs Linux: on other systems, run it in a container (deploy/Dockerfile)"
+);
 
 pub mod account;
 pub mod blocking;
@@ -36,5 +38,7 @@ pub mod whole_file;
 
 /// Locks a mutex, also after a panic of its last holder.
 pub fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    mutex
+        .lock()
+        .unwrap_or_else(std::sync::PoisonError::into_inner)
 }

@@ -2,18 +2,22 @@
 
 use std::path::Path;
 
-/// The machine's memory, or the limit of the process's cgroup if that is lower. The page cache counts towards it.
+/// The machine's memory, or the limit of the process's cgroup if that is lower. The page cache
+/// counts towards it.
 pub fn memory_limit_bytes() -> u64 {
     // The systemd unit hides `/proc/meminfo`.
     let system = rustix::system::sysinfo();
-    #[allow(clippy::useless_conversion, reason = "the field has 32 bits on some targets")]
+    #[allow(
+        clippy::useless_conversion,
+        reason = "the field has 32 bits on some targets"
+    )]
     let ram = u64::from(system.totalram).saturating_mul(system.mem_unit.into());
     let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
     cgroup_limit_bytes(&groups, Path::new("/sys/fs/cgroup")).map_or(ram, |limit| limit.min(ram))
 }
 
-/// The lowest limit of the `groups` and of their ancestors, in cgroup v1 or v2. In a container the named folder may not
-/// exist, and the root of the mount is the container's group.
+/// The lowest limit of the `groups` and of their ancestors, in cgroup v1 or v2. In a container the
+/// named folder may not exist, and the root of the mount is the container's group.
 fn cgroup_limit_bytes(groups: &str, mount: &Path) -> Option<u64> {
     let of_line = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
@@ -26,7 +30,9 @@ fn cgroup_limit_bytes(groups: &str, mount: &Path) -> Option<u64> {
         let folders = Path::new(group).ancestors().map(|group| root.join(group));
         let paths = folders.flat_map(|folder| files.iter().map(move |file| folder.join(file)));
         // Without a limit, v2 has the word `max` and v1 a huge number.
-        paths.filter_map(|path| read(&path)?.trim().parse::<u64>().ok()).min()
+        paths
+            .filter_map(|path| read(&path)?.trim().parse::<u64>().ok())
+            .min()
     };
     groups.lines().filter_map(of_line).min()
 }
@@ -54,7 +60,10 @@ mod tests {
             fs::write(path, limit).unwrap();
         }
         assert_eq!(cgroup_limit_bytes("0::/a/b\n", mount.path()), Some(500));
-        assert_eq!(cgroup_limit_bytes("3:cpu:/a\n4:memory:/docker/f00\n0::/\n", mount.path()), Some(700));
+        assert_eq!(
+            cgroup_limit_bytes("3:cpu:/a\n4:memory:/docker/f00\n0::/\n", mount.path()),
+            Some(700)
+        );
         assert_eq!(cgroup_limit_bytes("0::/other\n", mount.path()), None);
     }
 }

@@ -1,7 +1,7 @@
 //! Mutations: bugs that tests switch on deliberately, to prove that the simulators detect them.
 //!
-//! A core calls [`is_on`] at the place of each bug. Only tests call [`turn_on`]. Without debug assertions
-//! `is_on` is the constant `false`, and the compiler removes the branch.
+//! A core calls [`is_on`] at the place of each bug. Only tests call [`turn_on`]. Without debug
+//! assertions `is_on` is the constant `false`, and the compiler removes the branch.
 
 use std::cell::Cell;
 
@@ -75,8 +75,8 @@ mutations! {
     ItemFromOneReplica,
     /// A read returns a state that too few replicas hold, without completing the read repair.
     AnsweredWithoutTheRepair,
-    /// During a layout change, a read returns a state that a quorum of the read version holds and the next version
-    /// lacks.
+    /// During a layout change, a read returns a state that a quorum of the read version holds and
+    /// the next version lacks.
     ReturnedBeforeTheNextVersionHoldsIt,
     /// A read returns a state that only a read quorum holds, which later reads may miss.
     RepairedOnAReadQuorum,
@@ -92,7 +92,8 @@ mutations! {
     PollWaitsAtUnreadReplicas,
     /// A replica's pair of a seen marker is used at another replica.
     MarkerOfAnotherReplica,
-    /// A range poll reads a quorum of replicas, and its marker also covers other replicas that reported changes.
+    /// A range poll reads a quorum of replicas, and its marker also covers other replicas that
+    /// reported changes.
     MarkerOfReplicasNotRead,
     /// A range poll returns changes that too few replicas hold, without completing the read repair.
     ChangesReturnedBeforeTheRepair,
@@ -120,9 +121,11 @@ mutations! {
     UnreachableLogForgotten,
     /// A watch of partitions that resumes sends `ready` before it has read them.
     ReadyBeforeTheResumedPartitions,
-    /// A range poll or a watch waits for every replica's repair, although a write quorum holds the items.
+    /// A range poll or a watch waits for every replica's repair, although a write quorum holds the
+    /// items.
     RepairAwaitedAtEveryReplica,
-    /// A range poll or a watch repairs only the replicas that it has read, although the disk of one of them stalls.
+    /// A range poll or a watch repairs only the replicas that it has read, although the disk of one
+    /// of them stalls.
     RepairWithoutAStandIn,
     /// A token is accepted for any item.
     TokenOfAnotherItemAccepted,
@@ -130,7 +133,8 @@ mutations! {
     AcknowledgedBeforeTheSync,
     /// Journal space is reused before the tree holds the rows that were stored there.
     JournalReusedBeforeTheCheckpoint,
-    /// A snapshot takes the tables and then the tree, and does not check for a checkpoint in between.
+    /// A snapshot takes the tables and then the tree, and does not check for a checkpoint in
+    /// between.
     OldTableHidesNewerTree,
     /// A node counts in a read quorum before it knows whether it lost data.
     UndecidedNodeVotes,
@@ -144,7 +148,8 @@ mutations! {
     StartReplacesTheProofOfLoss,
     /// A node that lost data and restarts queries its peers as if it had lost nothing.
     LossForgottenByRestart,
-    /// A node that restarts while it queries its peers compares their replies with its state at the restart.
+    /// A node that restarts while it queries its peers compares their replies with its state at the
+    /// restart.
     AskingSinceTheLastStart,
     /// A node reports its commits to peers before the end of its data loss check is durable.
     CommitsReportedBeforeDurable,
@@ -158,7 +163,8 @@ mutations! {
     ReceivingReplicaCoordinates,
     /// A node keeps the writer id under which it received a shard.
     ReceivedUnderTheSameWriter,
-    /// Rows that lost the clock recording what they overwrote count as equal to the same values elsewhere.
+    /// Rows that lost the clock recording what they overwrote count as equal to the same values
+    /// elsewhere.
     ClocklessRowsTakenForEqual,
     /// A replica with a full disk counts as up to date once the other replica has its rows.
     FullReplicaTakenForEqual,
@@ -174,7 +180,8 @@ mutations! {
     ReplayTrustsThePageCache,
     /// Reads move to a layout version when the first of a shard's new replicas has compared.
     ReadsMovedBeforeEveryReplicaSynced,
-    /// A new layout version reads fewer replicas, and the replicas that stay are not compared first.
+    /// A new layout version reads fewer replicas, and the replicas that stay are not compared
+    /// first.
     FewerReplicasReadWithoutComparing,
     /// Writes stop using a layout version that other nodes still read by.
     WritesLeaveAVersionBeforeItsReaders,
@@ -206,7 +213,8 @@ mutations! {
     MergeReplaces,
     /// A tombstone is dropped without storing the clock that replaces it in the same transaction.
     DroppedWithoutTheClock,
-    /// A follower that missed a deletion whose tombstone was collected receives only the other changes.
+    /// A follower that missed a deletion whose tombstone was collected receives only the other
+    /// changes.
     CollectedDeletionNotReported,
     /// A merge is acknowledged before it is durable.
     MergeAcknowledgedBeforeTheCommit,
@@ -224,7 +232,8 @@ mutations! {
     IdentityNotRenewed,
     /// An acceptor that lost its promises keeps promising and accepting.
     RecoveringAcceptorPromises,
-    /// An acceptor that lost its promises adopts the ballot of the others instead of starting a new era.
+    /// An acceptor that lost its promises adopts the ballot of the others instead of starting a new
+    /// era.
     RecoveryWithoutANewBallot,
     /// A replica reports rows that its disk lost as deleted.
     MissingRowsVouchedFor,
@@ -240,7 +249,8 @@ mutations! {
     RaiseReportedBeforePersist,
     /// A node raises its store to the newest format version of its program, without an operator.
     StoreRaisedByTheProgram,
-    /// A voter withdraws a layout version whose new nodes it cannot reach, although the other voters can.
+    /// A voter withdraws a layout version whose new nodes it cannot reach, although the other
+    /// voters can.
     NewcomersJudgedByOneVoter,
     /// A layout change stops waiting for a new node that is cut off but may still serve requests.
     NewcomerSkippedWhileItServes,
@@ -258,19 +268,22 @@ mutations! {
     MajorityOfTheNewestVersionOnly,
     /// A conditional write is answered once it is chosen, before a majority has stored it.
     AnsweredBeforeTheStore,
-    /// A write is refused because of a value that only a minority holds, and the value is not repaired.
+    /// A write is refused because of a value that only a minority holds, and the value is not
+    /// repaired.
     RefusedWithoutTheRepair,
     /// A replica that has lost data promises and accepts.
     RecoveringReplicaAccepts,
     /// A replica becomes complete without the registers of the others.
     RegisterNotCopied,
-    /// A shard clock covers the conditional writes that a single other replica knows to be finished.
+    /// A shard clock covers the conditional writes that a single other replica knows to be
+    /// finished.
     RegisterCoveredByOneRound,
     /// A shard clock covers conditional writes after comparisons with less than a majority.
     RegisterCoveredByAMinority,
     /// A write does not record the single dot that its token covers, unless the item holds it.
     OverwrittenDotForgotten,
-    /// The refusal of a request with an id is not recorded, so a late copy of the request may take effect.
+    /// The refusal of a request with an id is not recorded, so a late copy of the request may take
+    /// effect.
     RefusalNotRecorded,
     /// A leader looks for recorded outcomes only at its own replica.
     OutcomeReadAtTheLeaderOnly,
@@ -284,21 +297,26 @@ mutations! {
     PurgedIdEvaluatedAnew,
     /// A leader ignores that another replica may have purged an outcome.
     OnlyTheLeadersPurgeCounts,
-    /// A group that only reads is answered although the replies show a part of a newer leader's proposal.
+    /// A group that only reads is answered although the replies show a part of a newer leader's
+    /// proposal.
     NewerProposalReadInPart,
-    /// A new leader answers without a proposal, so an older one that its majority lacks can still take effect.
+    /// A new leader answers without a proposal, so an older one that its majority lacks can still
+    /// take effect.
     AnsweredBeforeTheFirstProposal,
-    /// A leader drops a proposal that its own replica refuses, although it has sent it to another one.
+    /// A leader drops a proposal that its own replica refuses, although it has sent it to another
+    /// one.
     SentProposalWithdrawn,
     /// A leader that finds its previous proposal open again takes it for the present one.
     ProposalKnownByItsBallot,
-    /// A leader that learns of a finished proposal evaluates on rows which were reported before it was finished.
+    /// A leader that learns of a finished proposal evaluates on rows which were reported before it
+    /// was finished.
     EvaluatedOnRowsBeforeTheFinish,
     /// A leader takes its proposal for void although another leader has finished it.
     LineageIgnored,
     /// A leader that is outbid after it has proposed does not find out what became of its proposal.
     OutbidLeaderGivesUp,
-    /// A leader takes its proposal for void although a replica outside its majority may have accepted it.
+    /// A leader takes its proposal for void although a replica outside its majority may have
+    /// accepted it.
     UnseenProposalTakenForVoid,
     /// A replica accepts an offer although it has other states of the items than the leader.
     OfferAcceptedOverOtherRows,
@@ -306,15 +324,19 @@ mutations! {
     OfferAcceptedOverAnOutcome,
     /// A replica accepts an offer although it may have purged the outcome of one of its requests.
     OfferAcceptedOverAPurge,
-    /// A leader makes an offer although it and one other replica are no majority of each layout version.
+    /// A leader makes an offer although it and one other replica are no majority of each layout
+    /// version.
     OfferCheckedByAMinority,
     /// A leader accepts its offer beside the other replica, not after it.
     OfferAcceptedByTheLeaderFirst,
-    /// A leader takes its offer for chosen although its own replica has promised a higher ballot meanwhile.
+    /// A leader takes its offer for chosen although its own replica has promised a higher ballot
+    /// meanwhile.
     OfferChosenWithoutTheLeader,
-    /// A leader withdraws an offer that one replica declines, although it has sent it to another one too.
+    /// A leader withdraws an offer that one replica declines, although it has sent it to another
+    /// one too.
     SentOfferWithdrawn,
-    /// A leader proposes its own proposal again although no replica reports it, and so none may have checked it.
+    /// A leader proposes its own proposal again although no replica reports it, and so none may
+    /// have checked it.
     UnreportedProposalAdopted,
     /// A take misses a key that the leader's replica lacks.
     TakeTrustsTheLeadersKeys,
@@ -330,13 +352,16 @@ mutations! {
     TakeMissesNewItems,
     /// A commit leaves a deleted run as it is although it writes a value into it.
     ValueLeftInDeletedRun,
-    /// A range read takes a tombstone that a replica omitted from its page for an item without a row.
+    /// A range read takes a tombstone that a replica omitted from its page for an item without a
+    /// row.
     OmittedTombstoneTakenForNoRow,
     /// A listing does not compare the tombstones that the replicas leave out.
     OmittedTombstonesNotCompared,
-    /// The items on which replicas differ are fetched from a later snapshot than the rest of their page.
+    /// The items on which replicas differ are fetched from a later snapshot than the rest of their
+    /// page.
     DifferencesFetchedFromALaterSnapshot,
-    /// A page that is too short for a query's limit is continued from a later snapshot, instead of read again.
+    /// A page that is too short for a query's limit is continued from a later snapshot, instead of
+    /// read again.
     ShortPageContinued,
     /// A page of a range is returned before its repair is stored.
     PageReturnedBeforeTheRepair,
@@ -376,7 +401,8 @@ mutations! {
     DueValuesCounted,
     /// An overwritten value keeps its row in the schedule of expiries.
     ScheduleRowKept,
-    /// A ping raises the counts for all peers, so that a reverted process catches up through a peer that cannot tell.
+    /// A ping raises the counts for all peers, so that a reverted process catches up through a peer
+    /// that cannot tell.
     PingCountedForEveryPeer,
     /// A node keeps the ping count of a peer's latest process only.
     EndedProcessForgotten,

@@ -1,8 +1,9 @@
 //! The client's request that a task works for: its id, its account, and where it spends its time.
 //!
-//! [`RequestContext::scope`] puts the context into a task-local variable. The log takes the id from there, fair queues
-//! take the account, and code that makes the request wait adds the time. The transport sends a [`RequestOrigin`] with
-//! each request to a peer, which serves it in a context of its own. A spawned task has no context unless it is given one.
+//! [`RequestContext::scope`] puts the context into a task-local variable. The log takes the id from
+//! there, fair queues take the account, and code that makes the request wait adds the time. The
+//! transport sends a [`RequestOrigin`] with each request to a peer, which serves it in a context of
+//! its own. A spawned task has no context unless it is given one.
 
 use crate::account::Account;
 use crate::clock::monotonic_now;
@@ -27,18 +28,31 @@ pub fn set_current_account(account: Account) {
 }
 
 /// Runs `work` on an account, outside the request that has caused it.
-pub fn on_account<F: Future>(account: Option<Account>, work: F) -> impl Future<Output = F::Output> + use<F> {
-    RequestContext::from(RequestOrigin { account, ..RequestOrigin::current() }).scope(work)
+pub fn on_account<F: Future>(
+    account: Option<Account>,
+    work: F,
+) -> impl Future<Output = F::Output> + use<F> {
+    RequestContext::from(RequestOrigin {
+        account,
+        ..RequestOrigin::current()
+    })
+    .scope(work)
 }
 
 /// The account of the current request; `None` outside a client's request.
 pub fn current_account() -> Option<Account> {
-    CURRENT_REQUEST.try_with(|context| context.0.account.get().copied()).ok().flatten()
+    CURRENT_REQUEST
+        .try_with(|context| context.0.account.get().copied())
+        .ok()
+        .flatten()
 }
 
 /// The id of the current request; of a batch, the first one.
 pub fn current_correlation_id() -> Option<CorrelationId> {
-    CURRENT_REQUEST.try_with(|context| context.ids().iter().next()).ok().flatten()
+    CURRENT_REQUEST
+        .try_with(|context| context.ids().iter().next())
+        .ok()
+        .flatten()
 }
 
 /// Names the client's W3C `traceparent` for the current request. Only the first call counts.
@@ -46,7 +60,8 @@ pub fn set_current_traceparent(traceparent: &str) {
     let _ = CURRENT_REQUEST.try_with(|context| context.0.traceparent.set(traceparent.into()));
 }
 
-/// The part of a context that travels with a request to a peer. The default stands for a node's own work.
+/// The part of a context that travels with a request to a peer. The default stands for a node's own
+/// work.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RequestOrigin {
     /// The account that the work is charged to.
@@ -97,22 +112,35 @@ pub struct TimedPeerRequest {
 
 impl RequestOrigin {
     pub fn current() -> RequestOrigin {
-        let ids = CURRENT_REQUEST.try_with(|context| context.ids().clone()).unwrap_or_default();
-        RequestOrigin { account: current_account(), ids }
+        let ids = CURRENT_REQUEST
+            .try_with(|context| context.ids().clone())
+            .unwrap_or_default();
+        RequestOrigin {
+            account: current_account(),
+            ids,
+        }
     }
 }
 
 impl From<RequestOrigin> for RequestContext {
     fn from(RequestOrigin { account, ids }: RequestOrigin) -> RequestContext {
         let account = account.map_or_else(OnceLock::new, OnceLock::from);
-        RequestContext(Arc::new(SharedContext { ids, account, ..SharedContext::default() }))
+        RequestContext(Arc::new(SharedContext {
+            ids,
+            account,
+            ..SharedContext::default()
+        }))
     }
 }
 
 impl RequestContext {
     /// The context of these requests, without an account so far.
     pub fn new(ids: impl Into<CorrelationIds>) -> RequestContext {
-        RequestOrigin { account: None, ids: ids.into() }.into()
+        RequestOrigin {
+            account: None,
+            ids: ids.into(),
+        }
+        .into()
     }
 
     /// The context that this task runs in, if any.
@@ -158,7 +186,8 @@ impl RequestContext {
     /// Adds to [`RequestContext::disk`] of the current request, if there is one.
     pub fn waited_for_disk(time: Duration) {
         let us = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-        let _ = CURRENT_REQUEST.try_with(|context| context.0.disk_us.fetch_add(us, Ordering::Relaxed));
+        let _ =
+            CURRENT_REQUEST.try_with(|context| context.0.disk_us.fetch_add(us, Ordering::Relaxed));
     }
 
     /// The time spent waiting for peers.
@@ -180,7 +209,10 @@ impl TimedWrite {
     /// Starts timing a write of the current request. Returns `None` outside a request.
     pub fn begin() -> Option<TimedWrite> {
         let context = RequestContext::current()?;
-        Some(TimedWrite { context, sent: monotonic_now() })
+        Some(TimedWrite {
+            context,
+            sent: monotonic_now(),
+        })
     }
 
     /// The request that the write belongs to.
@@ -196,7 +228,8 @@ impl TimedWrite {
     /// Records when the write's transaction began and ended.
     pub fn committed(&self, began: Instant, ended: Instant) {
         let longest = |time: &AtomicU64, from: Instant, to: Instant| {
-            let us = u64::try_from(to.saturating_duration_since(from).as_micros()).unwrap_or(u64::MAX);
+            let us =
+                u64::try_from(to.saturating_duration_since(from).as_micros()).unwrap_or(u64::MAX);
             time.fetch_max(us, Ordering::Relaxed);
         };
         longest(&self.context.0.queue_us, self.sent, began);
@@ -209,7 +242,8 @@ impl TimedWrite {
         peers.slowest = peers.slowest.max(Some((self.sent.elapsed(), peer)));
     }
 
-    /// Records that the write was answered. Time not spent on the local queue or journal counts as waiting for peers.
+    /// Records that the write was answered. Time not spent on the local queue or journal counts as
+    /// waiting for peers.
     pub fn answered(&self) {
         let here = self.context.queue() + self.context.journal();
         let peers = self.sent.elapsed().saturating_sub(here);
@@ -227,7 +261,11 @@ impl TimedPeerRequest {
         let sent = monotonic_now();
         peers.since.get_or_insert(sent);
         drop(peers);
-        Some(TimedPeerRequest { context, peer, sent })
+        Some(TimedPeerRequest {
+            context,
+            peer,
+            sent,
+        })
     }
 }
 
@@ -244,8 +282,9 @@ impl Drop for TimedPeerRequest {
     }
 }
 
-/// The `x-amz-request-id` of an answer. The node that receives a request draws it at random, so it tells nothing about
-/// other requests. It is not the id that a client chooses to have a request applied only once.
+/// The `x-amz-request-id` of an answer. The node that receives a request draws it at random, so it
+/// tells nothing about other requests. It is not the id that a client chooses to have a request
+/// applied only once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CorrelationId(pub [u8; 8]);
 
@@ -284,7 +323,10 @@ impl CorrelationIds {
 
 impl From<CorrelationId> for CorrelationIds {
     fn from(id: CorrelationId) -> CorrelationIds {
-        CorrelationIds { first: Some(id), others: Vec::new() }
+        CorrelationIds {
+            first: Some(id),
+            others: Vec::new(),
+        }
     }
 }
 
@@ -311,7 +353,9 @@ impl FromIterator<CorrelationId> for CorrelationIds {
 /// Separated by commas.
 impl fmt::Display for CorrelationIds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.iter().enumerate().try_for_each(|(at, id)| write!(f, "{}{id}", if at == 0 { "" } else { "," }))
+        self.iter()
+            .enumerate()
+            .try_for_each(|(at, id)| write!(f, "{}{id}", if at == 0 { "" } else { "," }))
     }
 }
 
@@ -327,7 +371,10 @@ mod tests {
         write.committed(write.sent + ms(3), write.sent + ms(10));
         write.committed(write.sent + ms(5), write.sent + ms(6));
         assert_eq!((context.queue(), context.journal()), (ms(5), ms(7)));
-        assert!(TimedWrite::begin().is_none(), "this one is outside a request");
+        assert!(
+            TimedWrite::begin().is_none(),
+            "this one is outside a request"
+        );
     }
 
     #[tokio::test]
@@ -358,6 +405,13 @@ mod tests {
     fn a_batch_names_a_request_once_for_all_its_parts_and_is_bounded() {
         let ids = CorrelationIds::from_iter([1, 1, 2, 2].map(id));
         assert_eq!(ids.to_string(), "0000000000000001,0000000000000002");
-        assert_eq!((0..10_000).map(id).collect::<CorrelationIds>().iter().count(), CORRELATION_IDS_MAX);
+        assert_eq!(
+            (0..10_000)
+                .map(id)
+                .collect::<CorrelationIds>()
+                .iter()
+                .count(),
+            CORRELATION_IDS_MAX
+        );
     }
 }

@@ -1,9 +1,9 @@
 //! Wakes another thread once for all the messages that this thread has for it.
 //!
-//! A thread that is woken for the first message handles it alone and sleeps again. Each message then costs a system
-//! call and a context switch, and a message to another node also a packet. So a thread that
-//! [batches its wake-ups](batch_wakes) first runs all its tasks that are ready. No timer is involved: a single
-//! request waits for nothing.
+//! A thread that is woken for the first message handles it alone and sleeps again. Each message
+//! then costs a system call and a context switch, and a message to another node also a packet. So a
+//! thread that [batches its wake-ups](batch_wakes) first runs all its tasks that are ready. No
+//! timer is involved: a single request waits for nothing.
 
 use futures_util::task::AtomicWaker;
 use std::cell::RefCell;
@@ -31,18 +31,22 @@ impl Drop for Batching {
     }
 }
 
-/// Delivers this thread's wake-ups of links. Spawn it on a single-threaded runtime whose tasks never wait
-/// for those without yielding. It runs until it is dropped.
+/// Delivers this thread's wake-ups of links. Spawn it on a single-threaded runtime whose tasks
+/// never wait for those without yielding. It runs until it is dropped.
 pub async fn batch_wakes() {
     let _batching = Batching;
     poll_fn(|context| {
-        wake_all(PENDING.replace(Some(PendingWakes { task: context.waker().clone(), targets: Vec::new() })));
+        wake_all(PENDING.replace(Some(PendingWakes {
+            task: context.waker().clone(),
+            targets: Vec::new(),
+        })));
         Poll::<()>::Pending
     })
     .await;
 }
 
-/// Wakes `target` after this thread's ready tasks if it batches its wake-ups, and otherwise at once.
+/// Wakes `target` after this thread's ready tasks if it batches its wake-ups, and otherwise at
+/// once.
 pub fn wake_soon(target: &Arc<AtomicWaker>) {
     let defer = |pending: &RefCell<Option<PendingWakes>>| {
         let mut pending = pending.borrow_mut();
@@ -61,7 +65,10 @@ pub fn wake_soon(target: &Arc<AtomicWaker>) {
 }
 
 fn wake_all(pending: Option<PendingWakes>) {
-    pending.into_iter().flat_map(|pending| pending.targets).for_each(|target| target.wake());
+    pending
+        .into_iter()
+        .flat_map(|pending| pending.targets)
+        .for_each(|target| target.wake());
 }
 
 #[cfg(test)]

@@ -26,10 +26,15 @@ pub struct WholeFile {
 
 impl WholeFile {
     pub fn new(folder: &Path, name: &'static str) -> WholeFile {
-        WholeFile { folder: folder.to_owned(), name, saved: Arc::default() }
+        WholeFile {
+            folder: folder.to_owned(),
+            name,
+            saved: Arc::default(),
+        }
     }
 
-    /// Like [`replace`], but a change within one sector is made in place, with one flush instead of three.
+    /// Like [`replace`], but a change within one sector is made in place, with one flush instead of
+    /// three.
     ///
     /// # Errors
     /// As for [`replace`].
@@ -45,14 +50,21 @@ impl WholeFile {
     /// Returns whether `new` is durable.
     fn overwrite(&self, old: &[u8], new: &[u8]) -> bool {
         let sectors = old.chunks(SECTOR_BYTES).zip(new.chunks(SECTOR_BYTES));
-        let is_atomic = old.len() == new.len() && sectors.filter(|(old, new)| old != new).count() <= 1;
+        let is_atomic =
+            old.len() == new.len() && sectors.filter(|(old, new)| old != new).count() <= 1;
         let write = |file: File| file.write_all_at(new, 0).and_then(|()| file.sync_data());
-        is_atomic && File::options().write(true).open(self.folder.join(self.name)).and_then(write).is_ok()
+        is_atomic
+            && File::options()
+                .write(true)
+                .open(self.folder.join(self.name))
+                .and_then(write)
+                .is_ok()
     }
 }
 
-/// Durably replaces the file `name` in `folder`. After a crash the file has either the old or the new content. The call
-/// needs free space only if the content is longer than both previous versions.
+/// Durably replaces the file `name` in `folder`. After a crash the file has either the old or the
+/// new content. The call needs free space only if the content is longer than both previous
+/// versions.
 ///
 /// # Errors
 /// An I/O error. The file then has its old or its new content.
@@ -60,7 +72,8 @@ pub fn replace(folder: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let path = folder.join(name);
     let new = folder.join(format!("{name}.new"));
     let folder = File::open(folder)?;
-    // If the last call did not get its swap to the disk, a crash would make the file that is overwritten now the current one.
+    // If the last call did not get its swap to the disk, a crash would make the file that is
+    // overwritten now the current one.
     folder.sync_all()?;
     write(&new, bytes)?;
     // Swap the two files, so that the older one keeps its blocks.
@@ -72,16 +85,17 @@ pub fn replace(folder: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     folder.sync_all()
 }
 
-/// Creates `folder` unless it exists. It creates no parent, because that may be on a disk that is not mounted.
+/// Creates `folder` unless it exists. It creates no parent, because that may be on a disk that is
+/// not mounted.
 ///
 /// # Errors
 /// An I/O error.
 pub fn create_dir(folder: &Path) -> io::Result<()> {
     match fs::create_dir(folder) {
         Err(_) if folder.is_dir() => Ok(()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            Err(io::Error::other("its parent folder is missing: mount its disk, or create that folder"))
-        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(io::Error::other(
+            "its parent folder is missing: mount its disk, or create that folder",
+        )),
         outcome => outcome,
     }
 }
@@ -94,12 +108,18 @@ pub fn sync_dir(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
 
-/// Overwrites or creates a file and syncs it, but not its folder. It keeps its blocks, and a crash may tear it.
+/// Overwrites or creates a file and syncs it, but not its folder. It keeps its blocks, and a crash
+/// may tear it.
 ///
 /// # Errors
 /// An I/O error.
 pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = File::options().write(true).create(true).truncate(false).mode(0o600).open(path)?;
+    let mut file = File::options()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(path)?;
     file.write_all(bytes)?;
     file.set_len(bytes.len() as u64)?;
     file.sync_all()
@@ -114,7 +134,10 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         for text in ["first", "a longer one", "", "short"] {
             replace(folder.path(), "file", text.as_bytes()).unwrap();
-            assert_eq!(fs::read_to_string(folder.path().join("file")).unwrap(), text);
+            assert_eq!(
+                fs::read_to_string(folder.path().join("file")).unwrap(),
+                text
+            );
         }
     }
 
@@ -124,6 +147,9 @@ mod tests {
         for text in ["1", "2"] {
             replace(folder.path(), "file", text.as_bytes()).unwrap();
         }
-        assert_eq!(fs::read_to_string(folder.path().join("file.new")).unwrap(), "1");
+        assert_eq!(
+            fs::read_to_string(folder.path().join("file.new")).unwrap(),
+            "1"
+        );
     }
 }

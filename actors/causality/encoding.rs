@@ -11,8 +11,8 @@
 //! expiry  = Unix milliseconds + 2^48 × the milliseconds by which a distrusted clock was ahead, which are nearly always 0
 //! ```
 //!
-//! `seen` is encoded as 0 if it equals the newest sibling's time, as in nearly every item. Otherwise it is larger than
-//! that time.
+//! `seen` is encoded as 0 if it equals the newest sibling's time, as in nearly every item.
+//! Otherwise it is larger than that time.
 
 use super::Dot;
 use super::item::{Branch, Item, Sibling};
@@ -23,7 +23,11 @@ use troupe_base::limits::TOKEN_WRITERS_MAX;
 
 impl Serialize for Branch<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let seen = if self.newest_time() == Some(self.seen) { 0 } else { self.seen };
+        let seen = if self.newest_time() == Some(self.seen) {
+            0
+        } else {
+            self.seen
+        };
         // Writer ids are random, so a varint would only be longer than eight bytes.
         (self.writer.0.to_le_bytes(), seen, &self.siblings).serialize(serializer)
     }
@@ -31,12 +35,19 @@ impl Serialize for Branch<'_> {
 
 impl<'de: 'a, 'a> Deserialize<'de> for Branch<'a> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Branch<'a>, D::Error> {
-        let (writer, seen, siblings) = <([u8; 8], u64, Vec<Sibling<'a>>)>::deserialize(deserializer)?;
+        let (writer, seen, siblings) =
+            <([u8; 8], u64, Vec<Sibling<'a>>)>::deserialize(deserializer)?;
         let newest = siblings.last().map_or(0, |last| last.time);
         if (1..=newest).contains(&seen) {
-            return Err(serde::de::Error::custom("`seen` is neither 0 nor above the newest sibling's time"));
+            return Err(serde::de::Error::custom(
+                "`seen` is neither 0 nor above the newest sibling's time",
+            ));
         }
-        Ok(Branch { writer: WriterId(u64::from_le_bytes(writer)), seen: seen.max(newest), siblings })
+        Ok(Branch {
+            writer: WriterId(u64::from_le_bytes(writer)),
+            seen: seen.max(newest),
+            siblings,
+        })
     }
 }
 
@@ -44,7 +55,9 @@ impl Serialize for Item<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut parts = serializer.serialize_tuple(1 + self.overwritten.len())?;
         parts.serialize_element(&self.branches)?;
-        self.overwritten.iter().try_for_each(|dot| parts.serialize_element(&(dot.writer, dot.time)))?;
+        self.overwritten
+            .iter()
+            .try_for_each(|dot| parts.serialize_element(&(dot.writer, dot.time)))?;
         parts.end()
     }
 }
@@ -59,7 +72,8 @@ impl<'a> Item<'a> {
 
     /// Encodes the item into `bytes`, which must be [`Item::encoded_bytes`] long.
     pub fn encode_into(&self, bytes: &mut [u8]) {
-        // Serialising into a slice copies each value at once, while `Extend` would copy it byte by byte.
+        // Serialising into a slice copies each value at once, while `Extend` would copy it byte by
+        // byte.
         postcard::to_slice(self, bytes).expect("the buffer is as long as the item");
     }
 
@@ -69,11 +83,11 @@ impl<'a> Item<'a> {
             .expect("an item is made of what postcard knows")
     }
 
-    /// An upper bound on the encoding of `values` siblings with `bytes` bytes in total, and as many writer ids as a token
-    /// can name.
+    /// An upper bound on the encoding of `values` siblings with `bytes` bytes in total, and as many
+    /// writer ids as a token can name.
     pub const fn encoded_bytes_max(values: u64, bytes: u64) -> u64 {
-        // Numbers of 64 bits take up to 10 bytes each, a length 5 and an expiry 14. Writer ids take 8, and a value's kind
-        // takes 1.
+        // Numbers of 64 bits take up to 10 bytes each, a length 5 and an expiry 14. Writer ids take
+        // 8, and a value's kind takes 1.
         const WRITER: u64 = 8 + 10 + 10;
         const SIBLING: u64 = 10 + 1 + 5 + 14;
         let siblings = values.saturating_mul(SIBLING).saturating_add(bytes);
@@ -83,9 +97,16 @@ impl<'a> Item<'a> {
     /// Decodes an item, borrowing its values; `None` if the bytes are malformed.
     pub fn decode(bytes: &'a [u8]) -> Option<Item<'a>> {
         let (branches, mut rest) = postcard::take_from_bytes::<Vec<Branch<'a>>>(bytes).ok()?;
-        let mut item = Some(Item { branches, ..Item::empty() }).filter(Item::is_well_formed)?;
+        let mut item = Some(Item {
+            branches,
+            ..Item::empty()
+        })
+        .filter(Item::is_well_formed)?;
         while !rest.is_empty() {
-            let mut dot = Dot { writer: WriterId(0), time: 0 };
+            let mut dot = Dot {
+                writer: WriterId(0),
+                time: 0,
+            };
             ((dot.writer, dot.time), rest) = postcard::take_from_bytes(rest).ok()?;
             if item.covers(dot) || item.overwritten.last() > Some(&dot) {
                 return None;
@@ -97,6 +118,9 @@ impl<'a> Item<'a> {
 
     fn is_well_formed(&self) -> bool {
         self.branches.is_sorted_by(|a, b| a.writer < b.writer)
-            && self.branches.iter().all(|branch| branch.siblings.is_sorted_by(|a, b| a.time < b.time))
+            && self
+                .branches
+                .iter()
+                .all(|branch| branch.siblings.is_sorted_by(|a, b| a.time < b.time))
     }
 }

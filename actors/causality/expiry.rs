@@ -1,5 +1,5 @@
-//! Values that end. An expired value is its own tombstone: it keeps its dot, so no message announces the deletion, and
-//! tokens stay valid.
+//! Values that end. An expired value is its own tombstone: it keeps its dot, so no message
+//! announces the deletion, and tokens stay valid.
 
 use super::item::{Item, Value};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -16,22 +16,29 @@ const _: () = assert!(EXPIRY_UNIX_MS_MAX < 1 << MOMENT_BITS);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Expiry {
     unix_ms: u64,
-    /// [`ClusterTime::distrusted_ms`] when the value's time to live began. By the trusted clocks, the value has lived for
-    /// that time so much earlier. At most `unix_ms`.
+    /// [`ClusterTime::distrusted_ms`] when the value's time to live began. By the trusted clocks,
+    /// the value has lived for that time so much earlier. At most `unix_ms`.
     distrusted_ms: u64,
 }
 
 impl Expiry {
     /// `None` above [`EXPIRY_UNIX_MS_MAX`].
     pub fn at_ms(unix_ms: u64) -> Option<Expiry> {
-        (unix_ms <= EXPIRY_UNIX_MS_MAX).then_some(Expiry { unix_ms, distrusted_ms: 0 })
+        (unix_ms <= EXPIRY_UNIX_MS_MAX).then_some(Expiry {
+            unix_ms,
+            distrusted_ms: 0,
+        })
     }
 
-    /// The moment at which `ttl_ms` have certainly passed. `None` above [`EXPIRY_UNIX_MS_MAX`], or if the time is unknown.
+    /// The moment at which `ttl_ms` have certainly passed. `None` above [`EXPIRY_UNIX_MS_MAX`], or
+    /// if the time is unknown.
     pub fn after(now: ClusterTime, ttl_ms: u64) -> Option<Expiry> {
         let start = now.latest.ok()?;
         let expiry = Expiry::at_ms(start.0.checked_add(ttl_ms)?)?;
-        Some(Expiry { distrusted_ms: now.distrusted_ms.min(start.0), ..expiry })
+        Some(Expiry {
+            distrusted_ms: now.distrusted_ms.min(start.0),
+            ..expiry
+        })
     }
 
     /// Milliseconds since the Unix epoch.
@@ -42,7 +49,10 @@ impl Expiry {
     /// The moment alone, as the schedule of deletions keeps it.
     #[must_use]
     pub fn scheduled(self) -> Expiry {
-        Expiry { distrusted_ms: 0, ..self }
+        Expiry {
+            distrusted_ms: 0,
+            ..self
+        }
     }
 
     /// The moment at which the value ends.
@@ -52,15 +62,25 @@ impl Expiry {
 
     /// How long the value is still shown; zero if it is hidden.
     pub fn left_ms(self, time: ClusterTime) -> u64 {
-        self.moment().0.saturating_sub(self.certainly_reached(time).max(time.earliest).0)
+        self.moment()
+            .0
+            .saturating_sub(self.certainly_reached(time).max(time.earliest).0)
     }
 
-    /// The time that has come for this value whichever of the clocks is right. If its time to live began after a
-    /// distrusted jump, that is the time after the jump, as long as the trusted clocks have advanced as much.
+    /// The time that has come for this value whichever of the clocks is right. If its time to live
+    /// began after a distrusted jump, that is the time after the jump, as long as the trusted
+    /// clocks have advanced as much.
     fn certainly_reached(self, time: ClusterTime) -> WallMs {
-        let distrusted_ms = if is_on(Mutation::LeaseOutlivesAJump) { 0 } else { self.distrusted_ms };
+        let distrusted_ms = if is_on(Mutation::LeaseOutlivesAJump) {
+            0
+        } else {
+            self.distrusted_ms
+        };
         // Without a jump, the latest time is ahead only by the transit of the clocks.
-        let after_jump = time.latest.ok().filter(|latest| latest.0 > time.earliest.0 + CLOCK_JUMP_MS_MIN);
+        let after_jump = time
+            .latest
+            .ok()
+            .filter(|latest| latest.0 > time.earliest.0 + CLOCK_JUMP_MS_MIN);
         WallMs(time.agreed.0.saturating_add(distrusted_ms)).min(after_jump.unwrap_or(time.earliest))
     }
 
@@ -72,18 +92,22 @@ impl Expiry {
 
 impl Serialize for Expiry {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        (u128::from(self.distrusted_ms) << MOMENT_BITS | u128::from(self.unix_ms)).serialize(serializer)
+        (u128::from(self.distrusted_ms) << MOMENT_BITS | u128::from(self.unix_ms))
+            .serialize(serializer)
     }
 }
 
 impl<'de> Deserialize<'de> for Expiry {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Expiry, D::Error> {
         let both = u128::deserialize(deserializer)?;
-        let expiry = u64::try_from(both % (1 << MOMENT_BITS)).ok().and_then(Expiry::at_ms);
+        let expiry = u64::try_from(both % (1 << MOMENT_BITS))
+            .ok()
+            .and_then(Expiry::at_ms);
         match (expiry, u64::try_from(both >> MOMENT_BITS)) {
-            (Some(expiry), Ok(distrusted_ms)) if distrusted_ms <= expiry.moment().0 => {
-                Ok(Expiry { distrusted_ms, ..expiry })
-            }
+            (Some(expiry), Ok(distrusted_ms)) if distrusted_ms <= expiry.moment().0 => Ok(Expiry {
+                distrusted_ms,
+                ..expiry
+            }),
             _ => Err(serde::de::Error::custom("the time of expiry is too late")),
         }
     }
@@ -92,15 +116,18 @@ impl<'de> Deserialize<'de> for Expiry {
 impl Value<'_> {
     /// Whether `other` expires while this value still exists.
     pub(super) fn outlasts(&self, other: &Value<'_>) -> bool {
-        other.expiry().is_some_and(|other| self.expiry().is_none_or(|own| own > other))
+        other
+            .expiry()
+            .is_some_and(|other| self.expiry().is_none_or(|own| own > other))
     }
 }
 
 impl Item<'_> {
     /// Turns the values that are due at `now` into tombstones, and returns whether there were any.
     ///
-    /// A tombstone wins every merge with its value. So a state that was expired only to be shown or to decide a
-    /// condition must not be stored or sent as a repair: deletion goes by [`ClusterTime::deletes_upto`].
+    /// A tombstone wins every merge with its value. So a state that was expired only to be shown or
+    /// to decide a condition must not be stored or sent as a repair: deletion goes by
+    /// [`ClusterTime::deletes_upto`].
     pub fn expire(&mut self, now: impl Into<ClusterTime>) -> bool {
         let now = now.into();
         let mut has_changed = false;
@@ -115,42 +142,57 @@ impl Item<'_> {
 
     /// After [`Item::expire`]: fails if a value that is left may have expired at any time.
     pub fn check_unexpired(&self, now: ClusterTime) -> Result<(), TimeUnknown> {
-        now.latest.err().filter(|_| self.next_expiry().is_some()).map_or(Ok(()), Err)
+        now.latest
+            .err()
+            .filter(|_| self.next_expiry().is_some())
+            .map_or(Ok(()), Err)
     }
 
-    /// Discards the siblings that have certainly expired, as a write does. The context still covers their dots, so they
-    /// are dead at every replica that merges this state. A value that is only hidden stays.
+    /// Discards the siblings that have certainly expired, as a write does. The context still covers
+    /// their dots, so they are dead at every replica that merges this state. A value that is only
+    /// hidden stays.
     pub fn discard_expired(&mut self, now: ClusterTime) {
         if is_on(Mutation::ExpiredSiblingKept) {
             return;
         }
         self.discard(|value| match value {
-            Value::Expiring(_, expiry) if is_on(Mutation::HiddenValueSuperseded) => expiry.left_ms(now) == 0,
+            Value::Expiring(_, expiry) if is_on(Mutation::HiddenValueSuperseded) => {
+                expiry.left_ms(now) == 0
+            }
             Value::Expiring(_, expiry) => expiry.is_due(now.agreed),
             Value::Expired(_) => true,
             Value::Tombstone | Value::Bytes(_) => false,
         });
     }
 
-    /// Discards the expiring values that `new` repeats and outlasts or equals. Reads show only `new` in any case.
+    /// Discards the expiring values that `new` repeats and outlasts or equals. Reads show only
+    /// `new` in any case.
     pub fn discard_repeated(&mut self, new: &Value<'_>) {
-        self.discard(|old| old.expiry().is_some() && old.bytes() == new.bytes() && !old.outlasts(new));
+        self.discard(|old| {
+            old.expiry().is_some() && old.bytes() == new.bytes() && !old.outlasts(new)
+        });
     }
 
     fn discard(&mut self, is_discarded: impl Fn(&Value<'_>) -> bool) {
         for branch in &mut self.branches {
-            branch.siblings.retain(|sibling| !is_discarded(&sibling.value));
+            branch
+                .siblings
+                .retain(|sibling| !is_discarded(&sibling.value));
         }
     }
 
     /// The earliest expiry among the values; `None` if none expires.
     pub fn next_expiry(&self) -> Option<Expiry> {
-        self.siblings().filter_map(|(_, value)| value.expiry()).min()
+        self.siblings()
+            .filter_map(|(_, value)| value.expiry())
+            .min()
     }
 
     /// How many siblings are tombstones of expired values.
     pub fn expired_count(&self) -> usize {
-        self.siblings().filter(|(_, value)| matches!(value, Value::Expired(_))).count()
+        self.siblings()
+            .filter(|(_, value)| matches!(value, Value::Expired(_)))
+            .count()
     }
 }
 
@@ -164,7 +206,14 @@ mod tests {
         let mut item = Item::empty();
         for (time, (text, expiry)) in (1..).zip(values) {
             let value = Value::until(text.as_bytes().into(), expiry.and_then(Expiry::at_ms));
-            item.write(Dot { writer: WriterId(1), time }, &Context::empty(), value);
+            item.write(
+                Dot {
+                    writer: WriterId(1),
+                    time,
+                },
+                &Context::empty(),
+                value,
+            );
         }
         item
     }
@@ -175,20 +224,39 @@ mod tests {
     }
 
     fn start(at_ms: u64, distrusted_ms: u64) -> ClusterTime {
-        ClusterTime { distrusted_ms, ..WallMs(at_ms).into() }
+        ClusterTime {
+            distrusted_ms,
+            ..WallMs(at_ms).into()
+        }
     }
 
     fn time([agreed, earliest, latest]: [u64; 3]) -> ClusterTime {
-        ClusterTime { earliest: WallMs(earliest), latest: Ok(WallMs(latest)), ..WallMs(agreed).into() }
+        ClusterTime {
+            earliest: WallMs(earliest),
+            latest: Ok(WallMs(latest)),
+            ..WallMs(agreed).into()
+        }
     }
 
     #[test]
     fn a_write_discards_what_has_certainly_expired_and_no_merge_brings_it_back() {
-        let old = at(item(&[("a", Some(5000)), ("b", None), ("c", Some(7000)), ("d", Some(9000))]), 5000);
+        let old = at(
+            item(&[
+                ("a", Some(5000)),
+                ("b", None),
+                ("c", Some(7000)),
+                ("d", Some(9000)),
+            ]),
+            5000,
+        );
         let mut new = old.clone();
         new.discard_expired(time([7000, 9000, 9000]));
         let left: Vec<_> = new.siblings().map(|(_, value)| value.bytes()).collect();
-        assert_eq!(left, [Some(&b"b"[..]), Some(b"d")], "the last one is only hidden");
+        assert_eq!(
+            left,
+            [Some(&b"b"[..]), Some(b"d")],
+            "the last one is only hidden"
+        );
         for (mut ours, theirs) in [(old.clone(), &new), (new.clone(), &old)] {
             ours.merge(theirs);
             assert_eq!(ours, new);
@@ -199,7 +267,10 @@ mod tests {
     fn an_expired_value_that_the_coordinator_lacked_is_no_sibling_of_the_new_one() {
         let mut written = Item::empty();
         written.write(
-            Dot { writer: WriterId(2), time: 9 },
+            Dot {
+                writer: WriterId(2),
+                time: 9,
+            },
             &Context::empty(),
             Value::Bytes(b"new"[..].into()),
         );
@@ -207,7 +278,10 @@ mod tests {
         merged.merge(&written);
         assert_eq!(merged.values().len(), 2);
         let merged = at(merged, 7000);
-        assert_eq!((merged.values(), merged.etag()), (written.values(), written.etag()));
+        assert_eq!(
+            (merged.values(), merged.etag()),
+            (written.values(), written.etag())
+        );
     }
 
     #[test]
@@ -216,9 +290,21 @@ mod tests {
         assert_eq!(lease.unix_ms(), 69_000);
         assert_eq!(lease.left_ms(time([7000, 7000, 67_000])), 2000);
         assert_eq!(lease.left_ms(time([9000, 9000, 69_000])), 0);
-        assert_eq!(lease.left_ms(time([8000, 8000, 900_000])), 1000, "a second jump does not end it");
-        assert_eq!(lease.left_ms(time([68_000; 3])), 1000, "nor does trusting the first");
-        assert_eq!(lease.left_ms(time([68_850, 68_850, 69_150])), 150, "nor does distance");
+        assert_eq!(
+            lease.left_ms(time([8000, 8000, 900_000])),
+            1000,
+            "a second jump does not end it"
+        );
+        assert_eq!(
+            lease.left_ms(time([68_000; 3])),
+            1000,
+            "nor does trusting the first"
+        );
+        assert_eq!(
+            lease.left_ms(time([68_850, 68_850, 69_150])),
+            150,
+            "nor does distance"
+        );
     }
 
     #[test]
@@ -253,26 +339,50 @@ mod tests {
         let value = item(&[("a", Some(7000))]);
         let expired = at(value.clone(), 7000);
         assert_eq!(value.written_hash(), expired.written_hash());
-        assert_ne!(value.written_hash(), item(&[("a", Some(8000))]).written_hash());
+        assert_ne!(
+            value.written_hash(),
+            item(&[("a", Some(8000))]).written_hash()
+        );
         assert_ne!(value.state_hash(), expired.state_hash());
     }
 
     #[test]
     fn equal_values_show_once_with_the_later_expiry() {
-        let shown = |values| item(values).values().iter().map(|value| value.expiry()).collect::<Vec<_>>();
-        assert_eq!(shown(&[("a", Some(7000)), ("b", None), ("a", Some(9000))]), [Expiry::at_ms(9000), None]);
-        assert_eq!(shown(&[("a", Some(9000)), ("a", Some(7000))]), [Expiry::at_ms(9000)]);
-        assert_eq!(shown(&[("a", Some(9000)), ("a", None), ("a", Some(10_000))]), [None]);
+        let shown = |values| {
+            item(values)
+                .values()
+                .iter()
+                .map(|value| value.expiry())
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(
+            shown(&[("a", Some(7000)), ("b", None), ("a", Some(9000))]),
+            [Expiry::at_ms(9000), None]
+        );
+        assert_eq!(
+            shown(&[("a", Some(9000)), ("a", Some(7000))]),
+            [Expiry::at_ms(9000)]
+        );
+        assert_eq!(
+            shown(&[("a", Some(9000)), ("a", None), ("a", Some(10_000))]),
+            [None]
+        );
     }
 
     #[test]
     fn a_token_tells_a_poll_of_each_expiry_once_and_overwrites_as_before() {
         let tokens = TokenKey::new(&[1; 32]);
         let partition = PartitionHash([3; 16]);
-        let states = [0, 7000, 9000]
-            .map(|now_ms| at(item(&[("a", Some(9000)), ("b", Some(7000)), ("c", None)]), now_ms));
+        let states = [0, 7000, 9000].map(|now_ms| {
+            at(
+                item(&[("a", Some(9000)), ("b", Some(7000)), ("c", None)]),
+                now_ms,
+            )
+        });
         for (read_at, read) in states.iter().enumerate() {
-            let seen = tokens.open_seen(partition, "s", &tokens.seal_item(partition, "s", read)).unwrap();
+            let seen = tokens
+                .open_seen(partition, "s", &tokens.seal_item(partition, "s", read))
+                .unwrap();
             assert_eq!(seen.context, read.token_context());
             for (polled_at, polled) in states.iter().enumerate() {
                 assert_eq!(seen.has_missed(polled), polled_at > read_at);
@@ -283,14 +393,22 @@ mod tests {
     #[test]
     fn the_encoding_of_expiring_and_expired_values_never_changes() {
         let both = at(item(&[("a", Some(7000)), ("b", Some(300_000))]), 7000);
-        assert_eq!(hex::encode(both.encode()), "01010000000000000000020103d83602020162e0a712");
+        assert_eq!(
+            hex::encode(both.encode()),
+            "01010000000000000000020103d83602020162e0a712"
+        );
         assert_eq!(Item::decode(&both.encode()), Some(both));
         let after_a_jump = Expiry::after(start(5000, 3), 2000).unwrap();
         let encoded = postcard::to_allocvec(&after_a_jump).unwrap();
         assert_eq!(hex::encode(&encoded), "d8b680808080c001");
         assert_eq!(postcard::from_bytes(&encoded), Ok(after_a_jump));
-        for wrong in [u128::from(EXPIRY_UNIX_MS_MAX + 1), 7001 << MOMENT_BITS | 7000] {
-            assert!(postcard::from_bytes::<Expiry>(&postcard::to_allocvec(&wrong).unwrap()).is_err());
+        for wrong in [
+            u128::from(EXPIRY_UNIX_MS_MAX + 1),
+            7001 << MOMENT_BITS | 7000,
+        ] {
+            assert!(
+                postcard::from_bytes::<Expiry>(&postcard::to_allocvec(&wrong).unwrap()).is_err()
+            );
         }
     }
 }

@@ -32,7 +32,9 @@ impl<'a> Value<'a> {
         match self {
             Value::Tombstone => Value::Tombstone,
             Value::Bytes(bytes) => Value::Bytes(Cow::Owned(bytes.into_owned())),
-            Value::Expiring(bytes, expiry) => Value::Expiring(Cow::Owned(bytes.into_owned()), expiry),
+            Value::Expiring(bytes, expiry) => {
+                Value::Expiring(Cow::Owned(bytes.into_owned()), expiry)
+            }
             Value::Expired(expiry) => Value::Expired(expiry),
         }
     }
@@ -81,13 +83,14 @@ pub struct Sibling<'a> {
     pub value: Value<'a>,
 }
 
-/// One writer id's part of an item. It covers every dot up to `seen`; the siblings are the live ones.
+/// One writer id's part of an item. It covers every dot up to `seen`; the siblings are the live
+/// ones.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Branch<'a> {
     /// The writer id that minted the dots.
     pub writer: WriterId,
-    /// Every dot of the writer id up to this time is a sibling here, was overwritten, or belongs to another item. Never below
-    /// the newest sibling's time.
+    /// Every dot of the writer id up to this time is a sibling here, was overwritten, or belongs to
+    /// another item. Never below the newest sibling's time.
     pub seen: u64,
     /// Ascending by time.
     pub siblings: Vec<Sibling<'a>>,
@@ -101,28 +104,37 @@ impl<'a> Branch<'a> {
 
     fn join(&mut self, theirs: &Branch<'a>) {
         self.siblings.retain_mut(|our| {
-            let same = theirs.siblings.binary_search_by_key(&our.time, |their| their.time);
+            let same = theirs
+                .siblings
+                .binary_search_by_key(&our.time, |their| their.time);
             // A dot names one value. The two sides differ only if it has expired on one of them.
             if let Ok(Value::Expired(expiry)) = same.map(|at| &theirs.siblings[at].value) {
                 our.value = Value::Expired(*expiry);
             }
             same.is_ok() || our.time > theirs.seen
         });
-        self.siblings.extend(theirs.siblings.iter().filter(|their| their.time > self.seen).cloned());
+        self.siblings.extend(
+            theirs
+                .siblings
+                .iter()
+                .filter(|their| their.time > self.seen)
+                .cloned(),
+        );
         self.seen = self.seen.max(theirs.seen);
     }
 }
 
 /// An item: its live values, and a context that determines which other dots are dead.
 ///
-/// A covered dot that is not a sibling is dead. A dot that is not covered is unknown. Stored states omit part of the
-/// context: see [`Item::strip`] and [`Item::fill`].
+/// A covered dot that is not a sibling is dead. A dot that is not covered is unknown. Stored states
+/// omit part of the context: see [`Item::strip`] and [`Item::fill`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Item<'a> {
     /// Ascending by writer id, each writer id once.
     pub(super) branches: Vec<Branch<'a>>,
-    /// Dots above their branch's `seen` that a write has overwritten before they arrived. Raising `seen` would also declare
-    /// the dots below them dead, which that write's client may not have seen.
+    /// Dots above their branch's `seen` that a write has overwritten before they arrived. Raising
+    /// `seen` would also declare the dots below them dead, which that write's client may not have
+    /// seen.
     pub(super) overwritten: BTreeSet<Dot>,
 }
 
@@ -144,7 +156,10 @@ impl<'a> Item<'a> {
 
     /// The writer ids that its context names, some perhaps twice.
     pub fn writers(&self) -> impl Iterator<Item = WriterId> {
-        self.branches.iter().map(|branch| branch.writer).chain(self.overwritten.iter().map(|dot| dot.writer))
+        self.branches
+            .iter()
+            .map(|branch| branch.writer)
+            .chain(self.overwritten.iter().map(|dot| dot.writer))
     }
 
     /// Whether its context covers `dot`, which is then a sibling, or dead.
@@ -153,15 +168,18 @@ impl<'a> Item<'a> {
     }
 
     fn branch(&self, writer: WriterId) -> Option<&Branch<'a>> {
-        self.branches.binary_search_by_key(&writer, |branch| branch.writer).ok().map(|at| &self.branches[at])
+        self.branches
+            .binary_search_by_key(&writer, |branch| branch.writer)
+            .ok()
+            .map(|at| &self.branches[at])
     }
 
     fn seen(&self, writer: WriterId) -> u64 {
         self.branch(writer).map_or(0, |branch| branch.seen)
     }
 
-    /// The context of a causality token for this item: the newest live dot of each writer id. It covers every value that a
-    /// read returns, and omits writer ids without a live value.
+    /// The context of a causality token for this item: the newest live dot of each writer id. It
+    /// covers every value that a read returns, and omits writer ids without a live value.
     pub fn token_context(&self) -> Context {
         let newest = |branch: &Branch<'_>| Some((branch.writer, branch.newest_time()?));
         let pairs = self.branches.iter().filter_map(newest).collect();
@@ -170,7 +188,10 @@ impl<'a> Item<'a> {
 
     /// How many writer ids have a live value: as many as the item's token names.
     pub fn live_writer_count(&self) -> usize {
-        self.branches.iter().filter(|branch| !branch.siblings.is_empty()).count()
+        self.branches
+            .iter()
+            .filter(|branch| !branch.siblings.is_empty())
+            .count()
     }
 
     /// The writer ids whose live values differ from those in `old`.
@@ -183,7 +204,10 @@ impl<'a> Item<'a> {
 
     /// The times of a writer id's live values.
     fn times(&self, writer: WriterId) -> impl Iterator<Item = u64> {
-        self.branch(writer).into_iter().flat_map(|branch| &branch.siblings).map(|sibling| sibling.time)
+        self.branch(writer)
+            .into_iter()
+            .flat_map(|branch| &branch.siblings)
+            .map(|sibling| sibling.time)
     }
 
     /// Whether a reader who holds `context` has seen every live value.
@@ -194,10 +218,15 @@ impl<'a> Item<'a> {
     /// All live values, duplicates included, by writer id and time.
     pub fn siblings(&self) -> impl Iterator<Item = (Dot, &Value<'a>)> {
         self.branches.iter().flat_map(|branch| {
-            branch
-                .siblings
-                .iter()
-                .map(|sibling| (Dot { writer: branch.writer, time: sibling.time }, &sibling.value))
+            branch.siblings.iter().map(|sibling| {
+                (
+                    Dot {
+                        writer: branch.writer,
+                        time: sibling.time,
+                    },
+                    &sibling.value,
+                )
+            })
         })
     }
 
@@ -205,27 +234,36 @@ impl<'a> Item<'a> {
     pub fn siblings_mut(&mut self) -> impl Iterator<Item = (Dot, &mut Value<'a>)> {
         self.branches.iter_mut().flat_map(|branch| {
             let writer = branch.writer;
-            branch
-                .siblings
-                .iter_mut()
-                .map(move |sibling| (Dot { writer, time: sibling.time }, &mut sibling.value))
+            branch.siblings.iter_mut().map(move |sibling| {
+                (
+                    Dot {
+                        writer,
+                        time: sibling.time,
+                    },
+                    &mut sibling.value,
+                )
+            })
         })
     }
 
     /// The live values that survive a write with `context`.
-    pub fn siblings_not_covered_by(&self, context: &Context) -> impl Iterator<Item = (Dot, &Value<'a>)> {
+    pub fn siblings_not_covered_by(
+        &self,
+        context: &Context,
+    ) -> impl Iterator<Item = (Dot, &Value<'a>)> {
         self.siblings().filter(|(dot, _)| !context.covers(*dot))
     }
 
-    /// The siblings that a reader is shown. An expired value is left out beside one that exists, so it makes no
-    /// difference whether a write has discarded it.
+    /// The siblings that a reader is shown. An expired value is left out beside one that exists, so
+    /// it makes no difference whether a write has discarded it.
     pub(super) fn shown_siblings(&self) -> impl Iterator<Item = (Dot, &Value<'a>)> {
         let is_tombstone = self.is_tombstone();
-        self.siblings().filter(move |(_, value)| is_tombstone || !matches!(value, Value::Expired(_)))
+        self.siblings()
+            .filter(move |(_, value)| is_tombstone || !matches!(value, Value::Expired(_)))
     }
 
-    /// The live values as a reader sees them, without duplicates, and without expired ones beside one that exists. Of
-    /// equal values, the one that lasts longest stands for all.
+    /// The live values as a reader sees them, without duplicates, and without expired ones beside
+    /// one that exists. Of equal values, the one that lasts longest stands for all.
     pub fn values(&self) -> Vec<&Value<'a>> {
         if self.sibling_count() <= 1 {
             return self.siblings().map(|(_, value)| value).collect();
@@ -250,7 +288,10 @@ impl<'a> Item<'a> {
 
     /// How many values are alive, duplicates included.
     pub fn sibling_count(&self) -> usize {
-        self.branches.iter().map(|branch| branch.siblings.len()).sum()
+        self.branches
+            .iter()
+            .map(|branch| branch.siblings.len())
+            .sum()
     }
 
     /// Applies one client write: what `context` covers is discarded, `value` is added as `dot`.
@@ -261,12 +302,23 @@ impl<'a> Item<'a> {
             self.overwritten.insert(only);
         } else {
             for &(writer, time) in context.pairs() {
-                self.branch_mut(writer).join(&Branch { writer, seen: time, siblings: Vec::new() });
+                self.branch_mut(writer).join(&Branch {
+                    writer,
+                    seen: time,
+                    siblings: Vec::new(),
+                });
             }
         }
         let branch = self.branch_mut(dot.writer);
-        debug_assert!(branch.seen < dot.time, "{dot:?} is not above {}", branch.seen);
-        branch.siblings.push(Sibling { time: dot.time, value });
+        debug_assert!(
+            branch.seen < dot.time,
+            "{dot:?} is not above {}",
+            branch.seen
+        );
+        branch.siblings.push(Sibling {
+            time: dot.time,
+            value,
+        });
         branch.seen = dot.time;
         self.discard_overwritten();
         if is_on(Mutation::OverwrittenDotForgotten) {
@@ -278,8 +330,11 @@ impl<'a> Item<'a> {
     fn discard_overwritten(&mut self) {
         self.overwritten.retain(|dot| {
             let mut branches = self.branches.iter_mut();
-            let covering = branches.find(|branch| branch.writer == dot.writer && branch.seen >= dot.time);
-            covering.map(|branch| branch.siblings.retain(|sibling| sibling.time != dot.time)).is_none()
+            let covering =
+                branches.find(|branch| branch.writer == dot.writer && branch.seen >= dot.time);
+            covering
+                .map(|branch| branch.siblings.retain(|sibling| sibling.time != dot.time))
+                .is_none()
         });
     }
 
@@ -298,10 +353,16 @@ impl<'a> Item<'a> {
             siblings: branch
                 .siblings
                 .into_iter()
-                .map(|sibling| Sibling { time: sibling.time, value: map(sibling.value) })
+                .map(|sibling| Sibling {
+                    time: sibling.time,
+                    value: map(sibling.value),
+                })
                 .collect(),
         });
-        Item { branches: branches.collect(), overwritten: self.overwritten }
+        Item {
+            branches: branches.collect(),
+            overwritten: self.overwritten,
+        }
     }
 
     /// The same item, borrowing its values.
@@ -312,10 +373,16 @@ impl<'a> Item<'a> {
             siblings: branch
                 .siblings
                 .iter()
-                .map(|sibling| Sibling { time: sibling.time, value: sibling.value.borrowed() })
+                .map(|sibling| Sibling {
+                    time: sibling.time,
+                    value: sibling.value.borrowed(),
+                })
                 .collect(),
         });
-        Item { branches: branches.collect(), overwritten: self.overwritten.clone() }
+        Item {
+            branches: branches.collect(),
+            overwritten: self.overwritten.clone(),
+        }
     }
 
     /// A copy that borrows nothing.
@@ -324,10 +391,20 @@ impl<'a> Item<'a> {
     }
 
     fn branch_mut(&mut self, writer: WriterId) -> &mut Branch<'a> {
-        let at = match self.branches.binary_search_by_key(&writer, |branch| branch.writer) {
+        let at = match self
+            .branches
+            .binary_search_by_key(&writer, |branch| branch.writer)
+        {
             Ok(at) => at,
             Err(at) => {
-                self.branches.insert(at, Branch { writer, seen: 0, siblings: Vec::new() });
+                self.branches.insert(
+                    at,
+                    Branch {
+                        writer,
+                        seen: 0,
+                        siblings: Vec::new(),
+                    },
+                );
                 at
             }
         };
@@ -337,17 +414,17 @@ impl<'a> Item<'a> {
 
 // Merging the states of an item, and keeping stored contexts small.
 //
-// A replica's *shard clock* covers every dot that it has received for any item of the shard, so items need not repeat
-// it. A state is *stripped* of the clock when it is stored. It is *filled* with the clock before it is sent or merged
-// (Gonçalves, Almeida, Baquero, Fonte: "Concise server-wide causality management for eventually consistent data
-// stores", DAIS 2015). An item without a row is the empty item: once filled, it declares every dot up to the clock
-// dead.
+// A replica's *shard clock* covers every dot that it has received for any item of the shard, so
+// items need not repeat it. A state is *stripped* of the clock when it is stored. It is *filled*
+// with the clock before it is sent or merged (Gonçalves, Almeida, Baquero, Fonte: "Concise
+// server-wide causality management for eventually consistent data stores", DAIS 2015). An item
+// without a row is the empty item: once filled, it declares every dot up to the clock dead.
 
 impl<'a> Item<'a> {
     /// Merges another replica's state of the same item. Both states must be filled.
     ///
-    /// This is the join of causal CRDTs: a value on only one side survives unless the other side's context covers it,
-    /// and the contexts are joined.
+    /// This is the join of causal CRDTs: a value on only one side survives unless the other side's
+    /// context covers it, and the contexts are joined.
     pub fn merge(&mut self, other: &Item<'a>) {
         for theirs in &other.branches {
             self.branch_mut(theirs.writer).join(theirs);
@@ -356,9 +433,9 @@ impl<'a> Item<'a> {
         self.discard_overwritten();
     }
 
-    /// Merges `other`, from a replica with clock `theirs`, into this state, from a replica with clock `ours`. The
-    /// values are those of merging the filled states, but the result is stripped by `stripped_by`, which `ours` must
-    /// cover.
+    /// Merges `other`, from a replica with clock `theirs`, into this state, from a replica with
+    /// clock `ours`. The values are those of merging the filled states, but the result is stripped
+    /// by `stripped_by`, which `ours` must cover.
     pub fn merge_stripped(
         &mut self,
         ours: &Context,
@@ -370,8 +447,13 @@ impl<'a> Item<'a> {
         for branch in &self.branches {
             other.cover(branch.writer, theirs.time_of(branch.writer));
         }
-        let is_uncovered = |&&(writer, time): &&(WriterId, u64)| !stripped_by.covers(Dot { writer, time });
-        theirs.pairs().iter().filter(is_uncovered).for_each(|&(writer, time)| other.cover(writer, time));
+        let is_uncovered =
+            |&&(writer, time): &&(WriterId, u64)| !stripped_by.covers(Dot { writer, time });
+        theirs
+            .pairs()
+            .iter()
+            .filter(is_uncovered)
+            .for_each(|&(writer, time)| other.cover(writer, time));
         for branch in &other.branches {
             if let Some(newest) = branch.newest_time() {
                 self.cover(branch.writer, ours.time_of(branch.writer).min(newest));
@@ -381,7 +463,8 @@ impl<'a> Item<'a> {
         self.strip(stripped_by);
     }
 
-    /// Adds `clock` to the context. States must be filled before they are compared between replicas.
+    /// Adds `clock` to the context. States must be filled before they are compared between
+    /// replicas.
     pub fn fill(&mut self, clock: &Context) {
         for &(writer, time) in clock.pairs() {
             self.cover(writer, time);
@@ -389,11 +472,15 @@ impl<'a> Item<'a> {
         self.discard_overwritten();
     }
 
-    /// Removes from the context what `clock` covers, for storing the state. The clock must be stored in the same record
-    /// or earlier. Otherwise a crash loses the knowledge of what was overwritten, and a late message revives it.
+    /// Removes from the context what `clock` covers, for storing the state. The clock must be
+    /// stored in the same record or earlier. Otherwise a crash loses the knowledge of what was
+    /// overwritten, and a late message revives it.
     pub fn strip(&mut self, clock: &Context) {
         self.branches.retain_mut(|branch| {
-            if clock.covers(Dot { writer: branch.writer, time: branch.seen }) {
+            if clock.covers(Dot {
+                writer: branch.writer,
+                time: branch.seen,
+            }) {
                 branch.seen = branch.newest_time().unwrap_or(0);
             }
             branch.seen > 0
@@ -408,10 +495,14 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// Whether `clock` covers the item's whole context. If so, the replica can collect the tombstone, because its clock
-    /// still declares those dots dead.
+    /// Whether `clock` covers the item's whole context. If so, the replica can collect the
+    /// tombstone, because its clock still declares those dots dead.
     pub fn is_known_to(&self, clock: &Context) -> bool {
-        self.branches.iter().all(|branch| clock.covers(Dot { writer: branch.writer, time: branch.seen }))
-            && self.overwritten.iter().all(|dot| clock.covers(*dot))
+        self.branches.iter().all(|branch| {
+            clock.covers(Dot {
+                writer: branch.writer,
+                time: branch.seen,
+            })
+        }) && self.overwritten.iter().all(|dot| clock.covers(*dot))
     }
 }

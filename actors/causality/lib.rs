@@ -1,15 +1,17 @@
-//! Causality tracking: dots, siblings, contexts, and the sealed tokens that carry contexts to clients and back.
+//! Causality tracking: dots, siblings, contexts, and the sealed tokens that carry contexts to
+//! clients and back.
 //!
-//! The method is the dotted version vector set of Preguiça, Baquero, Almeida, Fonte and Gonçalves ("Dotted Version
-//! Vectors: Logical Clocks for Optimistic Replication", 2010; Almeida et al., "Scalable and Accurate Causality
-//! Tracking for Eventually Consistent Stores", 2014).
+//! The method is the dotted version vector set of Preguiça, Baquero, Almeida, Fonte and Gonçalves
+//! ("Dotted Version Vectors: Logical Clocks for Optimistic Replication", 2010; Almeida et al.,
+//! "Scalable and Accurate Causality Tracking for Eventually Consistent Stores", 2014).
 //!
 //! Laws, each a property test in this module:
 //!
 //! * merging is commutative, associative and idempotent;
 //! * a write discards exactly the values that its context covers, and no concurrent one;
 //! * a read's token covers the values that the read returned, and nothing unknown to the reader;
-//! * stripping a state by a clock and filling it again changes nothing that a reader or a merge sees.
+//! * stripping a state by a clock and filling it again changes nothing that a reader or a merge
+//!   sees.
 
 mod context;
 mod encoding;

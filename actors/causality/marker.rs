@@ -7,13 +7,15 @@ use troupe_base::limits::MARKER_BYTES_MAX;
 
 /// The changes of a partition that a reader has seen.
 ///
-/// A pair `(writer, position)` means that the reader has seen every change up to `position` at the replica that owns
-/// `writer`, both its own writes and merged ones. A marker therefore has one pair for each contributing replica,
-/// regardless of the number of items and epochs. A replica that does not find the writer id in its history treats nothing
-/// as seen: the reader may get duplicates, but misses nothing.
+/// A pair `(writer, position)` means that the reader has seen every change up to `position` at the
+/// replica that owns `writer`, both its own writes and merged ones. A marker therefore has one pair
+/// for each contributing replica, regardless of the number of items and epochs. A replica that does
+/// not find the writer id in its history treats nothing as seen: the reader may get duplicates, but
+/// misses nothing.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SeenMarker {
-    /// The pairs, in any order. Two of them may hold the time of issue and a flag instead of a position.
+    /// The pairs, in any order. Two of them may hold the time of issue and a flag instead of a
+    /// position.
     pub seen: Vec<(WriterId, u64)>,
 }
 
@@ -27,18 +29,27 @@ impl SeenMarker {
     /// The same positions, with the time at which the read that found them began.
     #[must_use]
     pub fn issued_at(&self, time: WallMs) -> SeenMarker {
-        SeenMarker { seen: self.positions().chain([(ISSUED, time.0)]).collect() }
+        SeenMarker {
+            seen: self.positions().chain([(ISSUED, time.0)]).collect(),
+        }
     }
 
-    /// The time of issue, if the marker has one. Positions cannot tell it, because those of a quiet shard stand still.
+    /// The time of issue, if the marker has one. Positions cannot tell it, because those of a quiet
+    /// shard stand still.
     pub fn issued(&self) -> Option<WallMs> {
-        self.seen.iter().find(|(writer, _)| *writer == ISSUED).map(|(_, time)| WallMs(*time))
+        self.seen
+            .iter()
+            .find(|(writer, _)| *writer == ISSUED)
+            .map(|(_, time)| WallMs(*time))
     }
 
-    /// The same marker for a reader that learns of collected deletions in another way. It does not expire.
+    /// The same marker for a reader that learns of collected deletions in another way. It does not
+    /// expire.
     #[must_use]
     pub fn lasting(&self) -> SeenMarker {
-        SeenMarker { seen: self.seen.iter().copied().chain([(LASTING, 0)]).collect() }
+        SeenMarker {
+            seen: self.seen.iter().copied().chain([(LASTING, 0)]).collect(),
+        }
     }
 
     /// Whether it was made by [`SeenMarker::lasting`].
@@ -46,18 +57,28 @@ impl SeenMarker {
         self.seen.contains(&(LASTING, 0))
     }
 
-    /// The marker of a reader that has seen one part of a range up to this one, and the rest up to `later`.
+    /// The marker of a reader that has seen one part of a range up to this one, and the rest up to
+    /// `later`.
     #[must_use]
     pub fn meet(&self, later: &SeenMarker) -> SeenMarker {
         let lower = |&(writer, time): &(WriterId, u64)| {
-            later.seen.iter().find(|pair| pair.0 == writer).map(|pair| (writer, time.min(pair.1)))
+            later
+                .seen
+                .iter()
+                .find(|pair| pair.0 == writer)
+                .map(|pair| (writer, time.min(pair.1)))
         };
-        SeenMarker { seen: self.seen.iter().filter_map(lower).collect() }
+        SeenMarker {
+            seen: self.seen.iter().filter_map(lower).collect(),
+        }
     }
 
     /// The pairs of replicas.
     pub fn positions(&self) -> impl Iterator<Item = (WriterId, u64)> {
-        self.seen.iter().copied().filter(|(writer, _)| ![ISSUED, LASTING].contains(writer))
+        self.seen
+            .iter()
+            .copied()
+            .filter(|(writer, _)| ![ISSUED, LASTING].contains(writer))
     }
 }
 
@@ -88,15 +109,29 @@ impl From<SealError> for MarkerError {
 impl TokenKey {
     /// Seals a marker. It is valid for any range of `partition` and for no other partition.
     pub fn seal_marker(&self, partition: PartitionHash, marker: &SeenMarker) -> String {
-        self.seal(SealPurpose::Marker, Binding { partition, sort_key: None }, &marker.seen)
+        self.seal(
+            SealPurpose::Marker,
+            Binding {
+                partition,
+                sort_key: None,
+            },
+            &marker.seen,
+        )
     }
 
     /// Verifies and decodes a marker of `partition`.
     ///
     /// # Errors
     /// [`MarkerError`] if this cluster did not issue it for this partition.
-    pub fn open_marker(&self, partition: PartitionHash, text: &str) -> Result<SeenMarker, MarkerError> {
-        let binding = Binding { partition, sort_key: None };
+    pub fn open_marker(
+        &self,
+        partition: PartitionHash,
+        text: &str,
+    ) -> Result<SeenMarker, MarkerError> {
+        let binding = Binding {
+            partition,
+            sort_key: None,
+        };
         let seen = self.open(SealPurpose::Marker, binding, MARKER_BYTES_MAX, text)?;
         Ok(SeenMarker { seen })
     }

@@ -9,16 +9,18 @@ use subtle::ConstantTimeEq;
 use troupe_base::ids::{PartitionHash, WriterId};
 use troupe_base::mutation::{Mutation, is_on};
 
-/// The cluster's key for authenticating causality tokens and seen markers. Clients can only return what this cluster
-/// issued, so their input never advances a clock or adds invented writer ids to an item.
+/// The cluster's key for authenticating causality tokens and seen markers. Clients can only return
+/// what this cluster issued, so their input never advances a clock or adds invented writer ids to
+/// an item.
 ///
-/// Sealed bytes are `mac u64, (writer u64, time u64)*`, big-endian with ascending writers, sent as base64url without
-/// padding. The MAC is SipHash-2-4 (Aumasson, Bernstein: "SipHash: a fast short-input PRF", INDOCRYPT 2012). A forger's
-/// only oracle is this server, and a forgery takes about 2^63 requests. A listing seals every item, and an HMAC was a
-/// third of its cost.
+/// Sealed bytes are `mac u64, (writer u64, time u64)*`, big-endian with ascending writers, sent as
+/// base64url without padding. The MAC is SipHash-2-4 (Aumasson, Bernstein: "SipHash: a fast
+/// short-input PRF", INDOCRYPT 2012). A forger's only oracle is this server, and a forgery takes
+/// about 2^63 requests. A listing seals every item, and an HMAC was a third of its cost.
 ///
-/// The pairs of a marker are then encrypted, because its positions are the times of writes to other partitions. The MAC
-/// serves as the nonce (SIV: Rogaway, Shrimpton, "Deterministic Authenticated-Encryption", EUROCRYPT 2006).
+/// The pairs of a marker are then encrypted, because its positions are the times of writes to other
+/// partitions. The MAC serves as the nonce (SIV: Rogaway, Shrimpton, "Deterministic
+/// Authenticated-Encryption", EUROCRYPT 2006).
 #[derive(Clone)]
 pub struct TokenKey {
     keyed: SipHasher24,
@@ -37,9 +39,10 @@ pub(super) enum SealPurpose {
 
 /// The item or partition that sealed text is valid for.
 ///
-/// The MAC covers `partition hash [16]`, for an item also `length u64 ‖ sort key`, and then the body. The length keeps
-/// the sort key from running into the body. Binding to the bucket and partition key instead of their hash would add
-/// nothing, because partitions with the same hash share their rows.
+/// The MAC covers `partition hash [16]`, for an item also `length u64 ‖ sort key`, and then the
+/// body. The length keeps the sort key from running into the body. Binding to the bucket and
+/// partition key instead of their hash would add nothing, because partitions with the same hash
+/// share their rows.
 #[derive(Clone, Copy)]
 pub(super) struct Binding<'a> {
     pub(super) partition: PartitionHash,
@@ -62,13 +65,19 @@ const PAIR_BYTES: usize = 16;
 impl TokenKey {
     /// Takes the key of the control plane.
     pub fn new(key: &[u8; 32]) -> TokenKey {
-        TokenKey { keyed: keyed(key), others: Arc::new([]) }
+        TokenKey {
+            keyed: keyed(key),
+            others: Arc::new([]),
+        }
     }
 
     /// Also accepts text sealed with these keys.
     #[must_use]
     pub fn opening<'k>(self, others: impl Iterator<Item = &'k [u8; 32]>) -> TokenKey {
-        TokenKey { others: others.map(keyed).collect(), ..self }
+        TokenKey {
+            others: others.map(keyed).collect(),
+            ..self
+        }
     }
 
     pub(super) fn seal(
@@ -99,15 +108,24 @@ impl TokenKey {
         if text.len() > bytes_max.div_ceil(3) * 4 {
             return Err(SealError::TooLong);
         }
-        let mut bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| SealError::Alphabet)?;
-        let (&mut mac, body) = bytes.split_first_chunk_mut::<MAC_BYTES>().ok_or(SealError::Length)?;
+        let mut bytes = URL_SAFE_NO_PAD
+            .decode(text)
+            .map_err(|_| SealError::Alphabet)?;
+        let (&mut mac, body) = bytes
+            .split_first_chunk_mut::<MAC_BYTES>()
+            .ok_or(SealError::Length)?;
         if !body.len().is_multiple_of(PAIR_BYTES) {
             return Err(SealError::Length);
         }
         for key in std::iter::once(&self.keyed).chain(&*self.others) {
             apply_key_stream(key, purpose, binding, mac, body);
             if bool::from(self::mac(key, purpose, binding, body).ct_eq(&mac)) {
-                return Ok(body.as_chunks::<PAIR_BYTES>().0.iter().map(read_pair).collect());
+                return Ok(body
+                    .as_chunks::<PAIR_BYTES>()
+                    .0
+                    .iter()
+                    .map(read_pair)
+                    .collect());
             }
             // Restores the bytes for the next key.
             apply_key_stream(key, purpose, binding, mac, body);
@@ -124,16 +142,28 @@ fn keyed(key: &[u8; 32]) -> SipHasher24 {
     SipHasher24::new_with_key(&half)
 }
 
-fn mac(key: &SipHasher24, purpose: SealPurpose, binding: Binding<'_>, body: &[u8]) -> [u8; MAC_BYTES] {
+fn mac(
+    key: &SipHasher24,
+    purpose: SealPurpose,
+    binding: Binding<'_>,
+    body: &[u8],
+) -> [u8; MAC_BYTES] {
     let mut mac = *key;
     mac.write(match purpose {
         SealPurpose::Token => b"t",
         SealPurpose::Marker => b"m",
         SealPurpose::KeyStream => b"s",
     });
-    let is_unbound = is_on(Mutation::TokenOfAnotherItemAccepted) && matches!(purpose, SealPurpose::Token);
-    let binding =
-        if is_unbound { Binding { partition: PartitionHash([0; 16]), sort_key: None } } else { binding };
+    let is_unbound =
+        is_on(Mutation::TokenOfAnotherItemAccepted) && matches!(purpose, SealPurpose::Token);
+    let binding = if is_unbound {
+        Binding {
+            partition: PartitionHash([0; 16]),
+            sort_key: None,
+        }
+    } else {
+        binding
+    };
     mac.write(&binding.partition.0);
     if let Some(sort_key) = binding.sort_key {
         mac.write(&(sort_key.len() as u64).to_be_bytes());
@@ -143,7 +173,8 @@ fn mac(key: &SipHasher24, purpose: SealPurpose, binding: Binding<'_>, body: &[u8
     mac.finish().to_be_bytes()
 }
 
-/// Encrypts or decrypts a marker, and leaves a token as it is. Word `i` of the stream is the MAC of `nonce ‖ i u64`.
+/// Encrypts or decrypts a marker, and leaves a token as it is. Word `i` of the stream is the MAC of
+/// `nonce ‖ i u64`.
 fn apply_key_stream(
     key: &SipHasher24,
     purpose: SealPurpose,
@@ -153,8 +184,15 @@ fn apply_key_stream(
 ) {
     let SealPurpose::Marker = purpose else { return };
     for (word, number) in body.chunks_mut(MAC_BYTES).zip(0_u64..) {
-        let stream = mac(key, SealPurpose::KeyStream, binding, [nonce, number.to_be_bytes()].as_flattened());
-        word.iter_mut().zip(stream).for_each(|(byte, mask)| *byte ^= mask);
+        let stream = mac(
+            key,
+            SealPurpose::KeyStream,
+            binding,
+            [nonce, number.to_be_bytes()].as_flattened(),
+        );
+        word.iter_mut()
+            .zip(stream)
+            .for_each(|(byte, mask)| *byte ^= mask);
     }
 }
 
@@ -169,5 +207,8 @@ fn read_pair(pair: &[u8; PAIR_BYTES]) -> (WriterId, u64) {
     let mut time = [0; 8];
     writer.copy_from_slice(&pair[..8]);
     time.copy_from_slice(&pair[8..]);
-    (WriterId(u64::from_be_bytes(writer)), u64::from_be_bytes(time))
+    (
+        WriterId(u64::from_be_bytes(writer)),
+        u64::from_be_bytes(time),
+    )
 }

@@ -1,4 +1,5 @@
-//! The hashes of an item: the one by which two replicas compare their states, and the tag that clients see.
+//! The hashes of an item: the one by which two replicas compare their states, and the tag that
+//! clients see.
 
 use super::Dot;
 use super::item::{Item, Value};
@@ -8,14 +9,16 @@ use std::str::FromStr;
 use troupe_base::mutation::{Mutation, is_on};
 
 impl Item<'_> {
-    /// A hash of the live dots and of which of them are tombstones; 0 without any, as for an item without a row.
+    /// A hash of the live dots and of which of them are tombstones; 0 without any, as for an item
+    /// without a row.
     ///
-    /// Contexts are omitted: equal contexts do not imply equal states, and equal states may have different contexts
-    /// because clocks differ. Values are omitted because a dot identifies its value. Nodes exchange this hash, so it
-    /// must never change. It is unkeyed because clients do not choose dots.
+    /// Contexts are omitted: equal contexts do not imply equal states, and equal states may have
+    /// different contexts because clocks differ. Values are omitted because a dot identifies its
+    /// value. Nodes exchange this hash, so it must never change. It is unkeyed because clients do
+    /// not choose dots.
     ///
-    /// Reads compare this hash. It tells an expired value from one that is still stored, as it tells any deletion from
-    /// the value before it.
+    /// Reads compare this hash. It tells an expired value from one that is still stored, as it
+    /// tells any deletion from the value before it.
     pub fn state_hash(&self) -> u64 {
         self.hash_with(self.siblings(), is_deleted)
     }
@@ -25,8 +28,9 @@ impl Item<'_> {
         self.hash_with(self.shown_siblings(), is_deleted)
     }
 
-    /// Like [`Item::state_hash`], but of each value as it was written, with its time of expiry. It does not change when
-    /// a value expires, so anti-entropy finds no difference between replicas that delete it at different moments.
+    /// Like [`Item::state_hash`], but of each value as it was written, with its time of expiry. It
+    /// does not change when a value expires, so anti-entropy finds no difference between replicas
+    /// that delete it at different moments.
     pub fn written_hash(&self) -> u64 {
         self.hash_with(self.siblings(), |value| match value {
             Value::Bytes(_) => 0,
@@ -42,10 +46,9 @@ impl Item<'_> {
     ) -> u64 {
         let mut hash = 0;
         if is_on(Mutation::ContextTakenForState) {
-            return self
-                .branches()
-                .iter()
-                .fold(0, |hash, branch| mixed(mixed(hash, branch.writer.0), branch.seen));
+            return self.branches().iter().fold(0, |hash, branch| {
+                mixed(mixed(hash, branch.writer.0), branch.seen)
+            });
         }
         for (dot, value) in siblings {
             hash = mixed(hash, dot.writer.0);
@@ -60,8 +63,8 @@ fn is_deleted(value: &Value<'_>) -> u64 {
     u64::from(value.bytes().is_none())
 }
 
-/// Mixes one word into the hash with the finaliser of `SplitMix64` (Steele, Lea, Flood: "Fast Splittable Pseudorandom
-/// Number Generators", 2014, after Stafford's variant 13).
+/// Mixes one word into the hash with the finaliser of `SplitMix64` (Steele, Lea, Flood: "Fast
+/// Splittable Pseudorandom Number Generators", 2014, after Stafford's variant 13).
 fn mixed(hash: u64, word: u64) -> u64 {
     let mut z = (hash ^ word).wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -69,7 +72,8 @@ fn mixed(hash: u64, word: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// Identifies a version of an item, the same at every replica. Its text is 16 hexadecimal digits in double quotes.
+/// Identifies a version of an item, the same at every replica. Its text is 16 hexadecimal digits in
+/// double quotes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct ETag(#[serde(with = "postcard::fixint::le")] pub u64);
 
@@ -79,8 +83,8 @@ pub struct ETag(#[serde(with = "postcard::fixint::le")] pub u64);
 pub struct MalformedETag;
 
 impl ETag {
-    /// The tag of every item without a value. Deleted items share it with items that were never written, so collecting
-    /// a tombstone changes no tag.
+    /// The tag of every item without a value. Deleted items share it with items that were never
+    /// written, so collecting a tombstone changes no tag.
     pub const ABSENT: ETag = ETag(0);
 
     /// The tag of no item. It stands for a tag that this store cannot have issued.
@@ -92,13 +96,16 @@ impl ETag {
         if digits.len() != 16 || !digits.bytes().all(is_digit) {
             return Err(MalformedETag);
         }
-        u64::from_str_radix(digits, 16).map(ETag).map_err(|_| MalformedETag)
+        u64::from_str_radix(digits, 16)
+            .map(ETag)
+            .map_err(|_| MalformedETag)
     }
 
     /// The text, with its quotes. Every read needs it, so it does not allocate.
     pub fn to_ascii(self) -> [u8; 18] {
         let mut text = [b'"'; 18];
-        hex::encode_to_slice(self.0.to_be_bytes(), &mut text[1..17]).expect("8 bytes are 16 digits");
+        hex::encode_to_slice(self.0.to_be_bytes(), &mut text[1..17])
+            .expect("8 bytes are 16 digits");
         text
     }
 }
@@ -113,16 +120,23 @@ impl FromStr for ETag {
     type Err = MalformedETag;
 
     fn from_str(text: &str) -> Result<ETag, MalformedETag> {
-        let digits = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
+        let digits = text
+            .strip_prefix('"')
+            .and_then(|rest| rest.strip_suffix('"'));
         ETag::from_digits(digits.ok_or(MalformedETag)?)
     }
 }
 
 impl Item<'_> {
-    /// [`ETag::ABSENT`] if the item holds nothing but tombstones, and otherwise a hash of the dots that a reader is shown.
-    /// Dots are never reused, so writing the same bytes again gives another tag.
+    /// [`ETag::ABSENT`] if the item holds nothing but tombstones, and otherwise a hash of the dots
+    /// that a reader is shown. Dots are never reused, so writing the same bytes again gives another
+    /// tag.
     pub fn etag(&self) -> ETag {
-        if self.is_tombstone() { ETag::ABSENT } else { ETag(self.shown_hash().clamp(1, u64::MAX - 1)) }
+        if self.is_tombstone() {
+            ETag::ABSENT
+        } else {
+            ETag(self.shown_hash().clamp(1, u64::MAX - 1))
+        }
     }
 }
 
@@ -134,9 +148,14 @@ mod tests {
     fn a_tag_has_exactly_one_text() {
         assert_eq!(ETag(0xab).to_string(), r#""00000000000000ab""#);
         assert_eq!(r#""00000000000000ab""#.parse(), Ok(ETag(0xab)));
-        for text in
-            ["00000000000000ab", r#""00000000000000AB""#, r#""+0000000000000ab""#, r#""ab""#, "\"", ""]
-        {
+        for text in [
+            "00000000000000ab",
+            r#""00000000000000AB""#,
+            r#""+0000000000000ab""#,
+            r#""ab""#,
+            "\"",
+            "",
+        ] {
             assert_eq!(text.parse::<ETag>(), Err(MalformedETag), "{text}");
         }
     }

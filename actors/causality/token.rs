@@ -5,8 +5,8 @@ use super::{Context, Item};
 use troupe_base::ids::{PartitionHash, WriterId};
 use troupe_base::limits::{TOKEN_BYTES_MAX, TOKEN_WRITERS_MAX};
 
-/// In a token, the pair of this writer id holds the number of expired values that the reader saw. Writer ids are random, so
-/// no shard has it.
+/// In a token, the pair of this writer id holds the number of expired values that the reader saw.
+/// Writer ids are random, so no shard has it.
 const EXPIRED: WriterId = WriterId(u64::from_be_bytes(*b"expired!"));
 
 /// What the holder of a causality token has seen of an item.
@@ -14,13 +14,14 @@ const EXPIRED: WriterId = WriterId(u64::from_be_bytes(*b"expired!"));
 pub struct SeenItem {
     /// Covers the values.
     pub context: Context,
-    /// How many of them had expired. The context cannot tell, because a value keeps its dot when it expires.
+    /// How many of them had expired. The context cannot tell, because a value keeps its dot when it
+    /// expires.
     expired: u64,
 }
 
 impl SeenItem {
-    /// Whether the item has a value or a deletion that the holder has not seen, or lacks one that the holder has seen,
-    /// as after a restore.
+    /// Whether the item has a value or a deletion that the holder has not seen, or lacks one that
+    /// the holder has seen, as after a restore.
     pub fn has_missed(&self, item: &Item<'_>) -> bool {
         item.token_context() != self.context || expired_in_token(item) > self.expired
     }
@@ -28,7 +29,11 @@ impl SeenItem {
 
 /// A token with as many writer ids as it may have has no room for the count.
 fn expired_in_token(item: &Item<'_>) -> u64 {
-    if item.live_writer_count() < TOKEN_WRITERS_MAX { item.expired_count() as u64 } else { 0 }
+    if item.live_writer_count() < TOKEN_WRITERS_MAX {
+        item.expired_count() as u64
+    } else {
+        0
+    }
 }
 
 /// A causality token that this cluster did not issue for this item.
@@ -58,14 +63,23 @@ impl From<SealError> for TokenError {
 }
 
 impl TokenKey {
-    /// The causality token of an item with this context: `mac u64, (writer u64, time u64)*` in base64url.
-    pub fn seal_token(&self, partition: PartitionHash, sort_key: &str, context: &Context) -> String {
-        let binding = Binding { partition, sort_key: Some(sort_key) };
+    /// The causality token of an item with this context: `mac u64, (writer u64, time u64)*` in
+    /// base64url.
+    pub fn seal_token(
+        &self,
+        partition: PartitionHash,
+        sort_key: &str,
+        context: &Context,
+    ) -> String {
+        let binding = Binding {
+            partition,
+            sort_key: Some(sort_key),
+        };
         self.seal(SealPurpose::Token, binding, context.pairs())
     }
 
-    /// The causality token for a reader of `item`. Unlike a token of its context alone, it tells a poll which values
-    /// had expired.
+    /// The causality token for a reader of `item`. Unlike a token of its context alone, it tells a
+    /// poll which values had expired.
     pub fn seal_item(&self, partition: PartitionHash, sort_key: &str, item: &Item<'_>) -> String {
         let mut context = item.token_context();
         context.raise(EXPIRED, expired_in_token(item));
@@ -95,10 +109,18 @@ impl TokenKey {
         sort_key: &str,
         token: &str,
     ) -> Result<SeenItem, TokenError> {
-        let binding = Binding { partition, sort_key: Some(sort_key) };
+        let binding = Binding {
+            partition,
+            sort_key: Some(sort_key),
+        };
         let mut pairs = self.open(SealPurpose::Token, binding, TOKEN_BYTES_MAX, token)?;
-        let expired =
-            pairs.iter().position(|(writer, _)| *writer == EXPIRED).map_or(0, |at| pairs.remove(at).1);
-        Ok(SeenItem { context: Context::from_ascending(pairs).ok_or(TokenError::Malformed)?, expired })
+        let expired = pairs
+            .iter()
+            .position(|(writer, _)| *writer == EXPIRED)
+            .map_or(0, |at| pairs.remove(at).1);
+        Ok(SeenItem {
+            context: Context::from_ascending(pairs).ok_or(TokenError::Malformed)?,
+            expired,
+        })
     }
 }

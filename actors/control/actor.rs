@@ -33,11 +33,18 @@ pub(super) async fn write_rows(
     raise_to: Option<FormatVersion>,
 ) -> Result<(), PersistError> {
     let row = |(key, value)| Write::PutControl { key, value, grows };
-    lane.store(Owner::Control, rows.into_iter().map(row).chain(raise_to.map(Write::RaiseFormat)).collect())
-        .await
+    lane.store(
+        Owner::Control,
+        rows.into_iter()
+            .map(row)
+            .chain(raise_to.map(Write::RaiseFormat))
+            .collect(),
+    )
+    .await
 }
 
-/// The shell of a [`ControlCore`]: it persists rows, publishes snapshots, answers callers and sends messages.
+/// The shell of a [`ControlCore`]: it persists rows, publishes snapshots, answers callers and sends
+/// messages.
 struct ControlActor {
     core: ControlCore,
     lane: LaneHandle,
@@ -64,7 +71,8 @@ struct PublishedState {
     clock: LeaseClock,
 }
 
-/// A callback that receives the id and the active format version of the cluster, before each snapshot that has them.
+/// A callback that receives the id and the active format version of the cluster, before each
+/// snapshot that has them.
 pub type OnCluster = Box<dyn Fn(ClusterId, FormatVersion) + Send>;
 
 /// The control plane of a running node. Cheap to clone.
@@ -75,8 +83,8 @@ pub struct Control {
 }
 
 impl Control {
-    /// Starts the actor on the current arbiter. `rows` are the stored control rows. `lane` commits to the same store,
-    /// in the same transactions as the shards' batches.
+    /// Starts the actor on the current arbiter. `rows` are the stored control rows. `lane` commits
+    /// to the same store, in the same transactions as the shards' batches.
     pub async fn start(
         rows: &[Row],
         lane: LaneHandle,
@@ -84,7 +92,14 @@ impl Control {
         on_cluster: OnCluster,
         options: ControlOptions,
     ) -> Result<Control, StartError> {
-        let ControlOptions { node, node_key, first_parameters, token_key, incarnation, has_peers } = options;
+        let ControlOptions {
+            node,
+            node_key,
+            first_parameters,
+            token_key,
+            incarnation,
+            has_peers,
+        } = options;
         let core = ControlCore::load(node, first_parameters, rows)?.signing_with(&node_key);
         let status = ControlStatus {
             readiness: Readiness::Joining,
@@ -105,7 +120,11 @@ impl Control {
             core,
             lane,
             shared: Arc::clone(&shared),
-            start: Some(Event::Start { token_key, incarnation, has_peers }),
+            start: Some(Event::Start {
+                token_key,
+                incarnation,
+                has_peers,
+            }),
             starter: Some(sender),
             callers: BTreeMap::new(),
             next_request: 0,
@@ -119,18 +138,20 @@ impl Control {
         Ok(Control { actor, shared })
     }
 
-    /// The newest snapshot. Hold it for exactly one request: the request then sees one consistent state, and a layout
-    /// change waits for requests that hold an older snapshot.
+    /// The newest snapshot. Hold it for exactly one request: the request then sees one consistent
+    /// state, and a layout change waits for requests that hold an older snapshot.
     pub fn snapshot(&self) -> Arc<ControlSnapshot> {
         self.shared.snapshot.load_full()
     }
 
-    /// Looks at the newest snapshot without touching its reference count, which all threads share. `look` must not wait.
+    /// Looks at the newest snapshot without touching its reference count, which all threads share.
+    /// `look` must not wait.
     pub fn with_snapshot<T>(&self, look: impl FnOnce(&ControlSnapshot) -> T) -> T {
         look(&self.shared.snapshot.load())
     }
 
-    /// Whether `node` may read and write items and make operators' calls: see [`Trusted`](super::Trusted).
+    /// Whether `node` may read and write items and make operators' calls: see
+    /// [`Trusted`](super::Trusted).
     pub fn trusts(&self, node: NodeId) -> bool {
         self.shared.snapshot.load().trusted.contains(node)
     }
@@ -155,8 +176,8 @@ impl Control {
         self.shared.status.load_full()
     }
 
-    /// Whether requests may be served: this node [is current](Control::is_current), or its consistency mode lets it
-    /// serve while it is cut off.
+    /// Whether requests may be served: this node [is current](Control::is_current), or its
+    /// consistency mode lets it serve while it is cut off.
     pub fn serves(&self) -> bool {
         self.shared.status.load().serves_when_cut_off || self.is_current()
     }
@@ -164,30 +185,43 @@ impl Control {
     /// Whether this node has joined the cluster and recently agreed with enough voters.
     pub fn is_current(&self) -> bool {
         let readiness = self.shared.status.load().readiness;
-        let agreed_ms = if let Readiness::AgreedAt(at_ms) = readiness { at_ms } else { 0 };
+        let agreed_ms = if let Readiness::AgreedAt(at_ms) = readiness {
+            at_ms
+        } else {
+            0
+        };
         readiness.serves(self.shared.clock.latest_uptime_ms(agreed_ms))
     }
 
-    /// Applies a command. On `Ok` the change is durable, every later [`Control::snapshot`] contains it, and a majority
-    /// of the voters hold it.
+    /// Applies a command. On `Ok` the change is durable, every later [`Control::snapshot`] contains
+    /// it, and a majority of the voters hold it.
     ///
     /// # Errors
     /// [`ControlError`] gives the reason why the change was not made or not confirmed.
     pub async fn change(&self, command: Command) -> Result<(), ControlError> {
-        self.actor.send(Submit(command)).await.unwrap_or(Err(ControlError::Stopped))
+        self.actor
+            .send(Submit(command))
+            .await
+            .unwrap_or(Err(ControlError::Stopped))
     }
 
-    /// Reports that this node holds all data of `shards` that the replicas of older layout versions hold. `version` is
-    /// the layout's `sync_version` at the time of the comparison.
+    /// Reports that this node holds all data of `shards` that the replicas of older layout versions
+    /// hold. `version` is the layout's `sync_version` at the time of the comparison.
     pub async fn synced(&self, version: u64, shards: ShardSet) {
         // A node that stops compares again after its next start.
-        let _ = self.actor.send(CoreEvent(Event::Synced { version, shards })).await;
+        let _ = self
+            .actor
+            .send(CoreEvent(Event::Synced { version, shards }))
+            .await;
     }
 
     /// Reports whether this node still has everything that it ever stored. The default is `true`.
     pub async fn set_data_intact(&self, is_intact: bool) {
         // A node that stops checks again after its next start.
-        let _ = self.actor.send(CoreEvent(Event::DataIntact(is_intact))).await;
+        let _ = self
+            .actor
+            .send(CoreEvent(Event::DataIntact(is_intact)))
+            .await;
     }
 
     /// Reports that every configured peer is this node itself.
@@ -202,7 +236,8 @@ impl Control {
         let _ = self.actor.send(CoreEvent(Event::TurnedAway)).await;
     }
 
-    /// Lets this node vote again although too few voters answered the recovery of its lost promises.
+    /// Lets this node vote again although too few voters answered the recovery of its lost
+    /// promises.
     pub async fn accept_lost_promises(&self) {
         // If the node stops, the operator repeats the command.
         let _ = self.actor.send(CoreEvent(Event::PromisesLost)).await;
@@ -210,7 +245,9 @@ impl Control {
 
     /// The service for peers' messages, to be registered as [`Subsystem::Control`].
     pub fn service(&self) -> Arc<dyn PeerService> {
-        Arc::new(ControlService { actor: self.actor.clone() })
+        Arc::new(ControlService {
+            actor: self.actor.clone(),
+        })
     }
 }
 
@@ -220,8 +257,8 @@ impl std::fmt::Debug for Control {
     }
 }
 
-/// Receives peers' messages. A message that does not fit in the mailbox is dropped, and the next exchange makes up for
-/// it.
+/// Receives peers' messages. A message that does not fit in the mailbox is dropped, and the next
+/// exchange makes up for it.
 struct ControlService {
     actor: Addr<ControlActor>,
 }
@@ -233,7 +270,9 @@ impl PeerService for ControlService {
 
     fn on_tell(&self, from: NodeId, body: Bytes) {
         if let Some(envelope) = Envelope::decode(&body) {
-            let _ = self.actor.try_send(CoreEvent(Event::Received { from, envelope }));
+            let _ = self
+                .actor
+                .try_send(CoreEvent(Event::Received { from, envelope }));
         }
     }
 
@@ -303,7 +342,11 @@ impl Handler<SyncLinks> for ControlActor {
 impl ControlActor {
     fn schedule_tick(&mut self, context: &mut Context<Self>) {
         let is_quiet = self.core.is_quiet();
-        let pause_ms = if is_quiet { CONTROL_EXCHANGE_MS } else { CONTROL_TICK_MS };
+        let pause_ms = if is_quiet {
+            CONTROL_EXCHANGE_MS
+        } else {
+            CONTROL_TICK_MS
+        };
         let tick = context.run_later(Duration::from_millis(pause_ms), |actor, context| {
             actor.quiet_tick = None;
             actor.sync_links(context);
@@ -317,14 +360,21 @@ impl ControlActor {
     fn run(&mut self, event: Event, context: &mut Context<Self>) {
         for effect in self.core.step(cluster_now(), event) {
             match effect {
-                Effect::Persist { rows, grows, raise_to } => self.persist(rows, grows, raise_to, context),
+                Effect::Persist {
+                    rows,
+                    grows,
+                    raise_to,
+                } => self.persist(rows, grows, raise_to, context),
                 Effect::Publish(snapshot) => {
                     self.publish(snapshot);
                     self.shared.published.send_replace(());
                 }
                 Effect::Answer { request, result } => {
                     // A caller that has hung up needs no answer.
-                    let _ = self.callers.remove(&request).map(|caller| caller.send(result));
+                    let _ = self
+                        .callers
+                        .remove(&request)
+                        .map(|caller| caller.send(result));
                 }
                 Effect::Send { to, envelope } => {
                     // The next exchange makes up for a message that is not sent.
@@ -366,17 +416,33 @@ impl ControlActor {
         self.shared.status.store(Arc::new(status));
     }
 
-    /// Compares the transport's links with the known ones, because link events can be lost in a full mailbox.
+    /// Compares the transport's links with the known ones, because link events can be lost in a
+    /// full mailbox.
     fn sync_links(&mut self, context: &mut Context<Self>) {
         let links = self.peers.links();
-        let up: BTreeSet<NodeId> =
-            links.iter().filter(|(_, link)| link.is_up).map(|(peer, _)| *peer).collect();
+        let up: BTreeSet<NodeId> = links
+            .iter()
+            .filter(|(_, link)| link.is_up)
+            .map(|(peer, _)| *peer)
+            .collect();
         let before = self.shared.linked.swap(Arc::new(up.clone()));
         for peer in before.difference(&up) {
-            self.run(Event::Link { peer: *peer, is_up: false }, context);
+            self.run(
+                Event::Link {
+                    peer: *peer,
+                    is_up: false,
+                },
+                context,
+            );
         }
         for peer in up.difference(&before) {
-            self.run(Event::Link { peer: *peer, is_up: true }, context);
+            self.run(
+                Event::Link {
+                    peer: *peer,
+                    is_up: true,
+                },
+                context,
+            );
         }
     }
 
@@ -393,7 +459,10 @@ impl ControlActor {
                 log::error!("control: a change could not be made durable: {error}");
                 actor.report_start(Err(error.clone()));
             }
-            actor.run(outcome.map_or_else(Event::PersistFailed, |()| Event::Persisted), context);
+            actor.run(
+                outcome.map_or_else(Event::PersistFailed, |()| Event::Persisted),
+                context,
+            );
         }));
     }
 
@@ -413,7 +482,8 @@ pub struct PublishedLayouts {
 }
 
 impl PublishedLayouts {
-    /// Records that a snapshot with this layout is published. Returns `false` if the layout is unchanged.
+    /// Records that a snapshot with this layout is published. Returns `false` if the layout is
+    /// unchanged.
     pub fn publish(&mut self, layout: &Layout) -> bool {
         let layout = layout.watch();
         let is_new = self.newest().is_none_or(|newest| !newest.is_same(&layout));
@@ -428,13 +498,14 @@ impl PublishedLayouts {
         self.layouts.last()
     }
 
-    /// The earlier layouts that requests hold, if that changed since the last call. Until then the core assumes that
-    /// the previous layout is in use.
+    /// The earlier layouts that requests hold, if that changed since the last call. Until then the
+    /// core assumes that the previous layout is in use.
     pub fn in_use_update(&mut self) -> Option<LayoutsInUse> {
         let newest = self.layouts.pop();
         self.layouts.retain(LayoutUse::is_held);
-        let in_use =
-            self.layouts.iter().fold(LayoutsInUse::NONE, |in_use, old| in_use.with(old.newest, old.reads_by));
+        let in_use = self.layouts.iter().fold(LayoutsInUse::NONE, |in_use, old| {
+            in_use.with(old.newest, old.reads_by)
+        });
         self.layouts.extend(newest);
         (self.reported.replace(in_use) != Some(in_use)).then_some(in_use)
     }
@@ -446,7 +517,8 @@ pub struct ControlOptions {
     pub node: NodeId,
     /// The secret key to its id, which signs the layout versions that are applied here.
     pub node_key: [u8; 32],
-    /// The configured parameters of the first layout version. Each later version inherits those of its parent.
+    /// The configured parameters of the first layout version. Each later version inherits those of
+    /// its parent.
     pub first_parameters: LayoutParameters,
     /// A new random key, which becomes the cluster's token key if there is none yet.
     pub token_key: [u8; 32],

@@ -1,4 +1,5 @@
-//! Operators' commands to the control plane. The caller generates ids and secrets, as the core has no randomness.
+//! Operators' commands to the control plane. The caller generates ids and secrets, as the core has
+//! no randomness.
 
 use super::cors::{CorsError, CorsRule};
 use super::entities::{LimitChanges, Limits, Quotas};
@@ -11,7 +12,8 @@ use std::collections::BTreeSet;
 use troupe_base::format::FormatVersion;
 use troupe_base::ids::{BucketId, NodeId, PartitionKey};
 use troupe_base::limits::{
-    ADMIN_SCOPE_MAX, CONTROL_CONFIRM_S, CONTROL_QUEUE_MAX, CONTROL_TEXT_BYTES_MAX, REPLICATION_FACTOR_MAX,
+    ADMIN_SCOPE_MAX, CONTROL_CONFIRM_S, CONTROL_QUEUE_MAX, CONTROL_TEXT_BYTES_MAX,
+    REPLICATION_FACTOR_MAX,
 };
 use troupe_store::CommitError;
 use troupe_store::lane::PersistError;
@@ -29,18 +31,20 @@ pub enum Command {
     /// Deletes a bucket with its aliases and permissions. The caller has checked that it is empty.
     DeleteBucket {
         id: BucketId,
-        /// The stamp of the close that preceded the caller's check. If the bucket was reopened since, it is not
-        /// deleted.
+        /// The stamp of the close that preceded the caller's check. If the bucket was reopened
+        /// since, it is not deleted.
         closed: Option<Stamp>,
     },
-    /// Brings back a bucket within a day of its deletion, with its permissions, quotas, CORS rules and aliases.
+    /// Brings back a bucket within a day of its deletion, with its permissions, quotas, CORS rules
+    /// and aliases.
     UndeleteBucket {
         id: BucketId,
-        /// A new global alias. Without it, an old alias that another bucket has taken is an error; with it, it is left out.
+        /// A new global alias. Without it, an old alias that another bucket has taken is an error;
+        /// with it, it is left out.
         alias: Option<Alias>,
     },
-    /// Closes a bucket to writes, so that an empty bucket stays empty. Answered once every reachable node holds the
-    /// change.
+    /// Closes a bucket to writes, so that an empty bucket stays empty. Answered once every
+    /// reachable node holds the change.
     CloseBucket {
         id: BucketId,
     },
@@ -50,8 +54,8 @@ pub enum Command {
         /// The stamp of the close to undo. If the bucket was closed again since, it stays closed.
         closed: Stamp,
     },
-    /// Creates a bucket and a key, and grants the key all permissions on the bucket. Each of the three happens once per
-    /// cluster, so later changes and deletions by operators are kept.
+    /// Creates a bucket and a key, and grants the key all permissions on the bucket. Each of the
+    /// three happens once per cluster, so later changes and deletions by operators are kept.
     Provision {
         /// The bucket's name, and the id that it gets if there is no bucket of this name.
         bucket: Option<(Alias, BucketId)>,
@@ -60,7 +64,8 @@ pub enum Command {
     },
     /// Makes keys and buckets as another server has them, and raises the import revision by one.
     Import {
-        /// The revision before the other server was read. An older reading thus never overwrites a newer one.
+        /// The revision before the other server was read. An older reading thus never overwrites a
+        /// newer one.
         revision: u64,
         /// The changes, in order.
         changes: Vec<ImportChange>,
@@ -95,8 +100,9 @@ pub enum Command {
         key: KeyId,
         alias: Alias,
     },
-    /// Grants a key the permissions that are set in `permissions`, and lifts no restriction. A permission that the key
-    /// holds stays as it is. Another gets the prefix that it had last, or else the prefix of the other permission.
+    /// Grants a key the permissions that are set in `permissions`, and lifts no restriction. A
+    /// permission that the key holds stays as it is. Another gets the prefix that it had last, or
+    /// else the prefix of the other permission.
     Allow {
         key: KeyId,
         id: BucketId,
@@ -130,9 +136,11 @@ pub enum Command {
         may_create_buckets: Option<bool>,
         limits: LimitChanges,
     },
-    /// Revokes all temporary credentials that were issued up to a time, because users' revocations may be lost.
+    /// Revokes all temporary credentials that were issued up to a time, because users' revocations
+    /// may be lost.
     RevokeAll {
-        /// `None` for every key. That spreads by gossip, because a node that lost data may have no majority.
+        /// `None` for every key. That spreads by gossip, because a node that lost data may have no
+        /// majority.
         key: Option<KeyId>,
         up_to_ms: u64,
     },
@@ -175,12 +183,12 @@ pub enum Command {
     },
     /// Applies the staged changes as the next layout version.
     ApplyLayout {
-        /// The number of the new version: the current one plus one, so that an operator applies only what they have
-        /// seen.
+        /// The number of the new version: the current one plus one, so that an operator applies
+        /// only what they have seen.
         version: u64,
     },
-    /// Withdraws the versions that are not read yet: the next version repeats the one that is read. Staged changes are
-    /// kept.
+    /// Withdraws the versions that are not read yet: the next version repeats the one that is read.
+    /// Staged changes are kept.
     WithdrawLayout {
         /// The newest version, so that an operator withdraws only what they have seen.
         version: u64,
@@ -189,8 +197,8 @@ pub enum Command {
         /// Nodes that are dead. The change does not wait for those of them that lose their role.
         dead: Vec<NodeId>,
     },
-    /// Like [`Command::WithdrawLayout`] without dead nodes, and records the version for an alarm. Nodes issue it
-    /// themselves when writes wait for new nodes that are absent.
+    /// Like [`Command::WithdrawLayout`] without dead nodes, and records the version for an alarm.
+    /// Nodes issue it themselves when writes wait for new nodes that are absent.
     WithdrawStalledLayout {
         version: u64,
         /// The version that is read.
@@ -207,12 +215,13 @@ pub enum Command {
         /// Whether to continue even if only these nodes may hold some data, which is then lost.
         may_miss_data: bool,
     },
-    /// Makes the storage nodes of this layout version the voters. Nodes issue it themselves once every older version
-    /// has retired.
+    /// Makes the storage nodes of this layout version the voters. Nodes issue it themselves once
+    /// every older version has retired.
     MoveElectorate {
         version: u64,
     },
-    /// Has every node raise its store, after which the cluster uses the new format version. No command undoes it.
+    /// Has every node raise its store, after which the cluster uses the new format version. No
+    /// command undoes it.
     FinalizeUpgrade {
         /// The version after the active one. The caller has checked that the nodes support it.
         version: FormatVersion,
@@ -223,8 +232,8 @@ pub enum Command {
         /// The nodes whose stores have it.
         raised: BTreeSet<NodeId>,
     },
-    /// A command of an admin token. The token is checked against the state that the command changes, so no change is
-    /// decided after the token's revocation.
+    /// A command of an admin token. The token is checked against the state that the command
+    /// changes, so no change is decided after the token's revocation.
     ByToken {
         /// The caller.
         token: AdminTokenId,
@@ -246,7 +255,11 @@ pub enum Command {
 impl Command {
     /// The change itself, without its caller.
     pub(super) fn change(&self) -> &Command {
-        if let Command::ByToken { command, .. } = self { command } else { self }
+        if let Command::ByToken { command, .. } = self {
+            command
+        } else {
+            self
+        }
     }
 }
 
@@ -260,10 +273,14 @@ pub enum ControlError {
     #[error("there is no admin token {0}")]
     NoSuchAdminToken(AdminTokenId),
     /// The caller's admin token was revoked while the command waited.
-    #[error("the admin token was deleted, has expired, or no longer covers this call: nothing was changed")]
+    #[error(
+        "the admin token was deleted, has expired, or no longer covers this call: nothing was changed"
+    )]
     TokenRevoked,
     /// The command creates, changes or deletes an admin token that is stronger than the caller's.
-    #[error("an admin token manages only tokens within its own scope and expiration: use a stronger one")]
+    #[error(
+        "an admin token manages only tokens within its own scope and expiration: use a stronger one"
+    )]
     StrongerToken,
     #[error("`{0}` is not a name of this bucket")]
     NoSuchAlias(Alias),
@@ -282,16 +299,22 @@ pub enum ControlError {
     )]
     KeyIdTaken(Box<KeyId>),
     /// The token id is or was in use.
-    #[error("an admin token with id {0} exists, or existed and was deleted: ids are never used again")]
+    #[error(
+        "an admin token with id {0} exists, or existed and was deleted: ids are never used again"
+    )]
     AdminTokenIdTaken(AdminTokenId),
     /// The CORS rules are invalid.
     #[error(transparent)]
     Cors(#[from] CorsError),
     /// The owner permission was requested for a prefix.
-    #[error("the owner permission concerns the whole bucket and takes no prefix: grant it separately")]
+    #[error(
+        "the owner permission concerns the whole bucket and takes no prefix: grant it separately"
+    )]
     OwnerWithPrefix,
     /// The scope is out of bounds.
-    #[error("the scope of an admin token is a list of 1 to {ADMIN_SCOPE_MAX} endpoint names, or `*`")]
+    #[error(
+        "the scope of an admin token is a list of 1 to {ADMIN_SCOPE_MAX} endpoint names, or `*`"
+    )]
     Scope,
     /// The chain of a new token's creators is too long.
     #[error(
@@ -322,7 +345,10 @@ pub enum ControlError {
     #[error(
         "format version {given} cannot be finalised: the cluster uses {active}, and rises by one at a time. See `troupe upgrade status`"
     )]
-    WrongFormatVersion { given: FormatVersion, active: FormatVersion },
+    WrongFormatVersion {
+        given: FormatVersion,
+        active: FormatVersion,
+    },
     #[error(
         "layout version {0} cannot be withdrawn: only the newest version can, until reads have moved to it. See `troupe layout history`"
     )]
@@ -403,8 +429,8 @@ pub enum ControlError {
     /// The store is full. Nothing was changed.
     #[error("the change was not made: {0}")]
     NotStored(#[source] CommitError),
-    /// The store failed while it wrote the change. The node stops serving, and the outcome is known after its next
-    /// start.
+    /// The store failed while it wrote the change. The node stops serving, and the outcome is known
+    /// after its next start.
     #[error("the change may or may not have been made: {0}")]
     Unknown(#[source] PersistError),
     /// The node is stopping; whether the change was made is unknown.
@@ -448,7 +474,8 @@ pub enum ImportChange {
     Bucket(BucketId),
     /// Replaces the CORS rules of a bucket.
     Cors(BucketId, Vec<CorsRule>),
-    /// Adds, moves or removes an alias, which is local if a key is given. A bucket may lose its last name.
+    /// Adds, moves or removes an alias, which is local if a key is given. A bucket may lose its
+    /// last name.
     Alias(Option<KeyId>, Alias, Option<BucketId>),
     /// Like [`Command::Allow`].
     Allow(KeyId, BucketId, Permissions),

@@ -1,4 +1,5 @@
-//! The way of a command from its chosen decree to the answer, which waits until a majority of the voters has applied it.
+//! The way of a command from its chosen decree to the answer, which waits until a majority of the
+//! voters has applied it.
 
 use super::command::{Command, ControlError};
 use super::decree::Decree;
@@ -31,7 +32,8 @@ struct UnconfirmedChange {
 }
 
 impl Confirmations {
-    /// Announces a decree to all peers, and begins to count their confirmations if there is a command.
+    /// Announces a decree to all peers, and begins to count their confirmations if there is a
+    /// command.
     pub(super) fn announce(
         &mut self,
         durable: &DurableState,
@@ -40,9 +42,16 @@ impl Confirmations {
         pending: Option<PendingCommand>,
         uptime_ms: u64,
     ) -> Vec<Action> {
-        debug_assert!(decree.number <= durable.decided(), "a decree is durable before it is announced");
+        debug_assert!(
+            decree.number <= durable.decided(),
+            "a decree is durable before it is announced"
+        );
         let number = self.next_change;
-        let mut actions = send_decree(&decree, pending.as_ref().map(|_| number), peers.linked().iter());
+        let mut actions = send_decree(
+            &decree,
+            pending.as_ref().map(|_| number),
+            peers.linked().iter(),
+        );
         if let Some(pending) = pending {
             self.next_change += 1;
             let change = UnconfirmedChange {
@@ -66,7 +75,9 @@ impl Confirmations {
         holder: NodeId,
         number: u64,
     ) -> Vec<Action> {
-        let Some(change) = self.unconfirmed.get_mut(&number) else { return Vec::new() };
+        let Some(change) = self.unconfirmed.get_mut(&number) else {
+            return Vec::new();
+        };
         change.held_by.insert(holder);
         if !change.is_confirmed(durable, peers) {
             return Vec::new();
@@ -77,7 +88,12 @@ impl Confirmations {
     }
 
     /// Resends unconfirmed decrees, and fails those that timed out.
-    pub(super) fn tick(&mut self, durable: &DurableState, peers: &KnownPeers, uptime_ms: u64) -> Vec<Action> {
+    pub(super) fn tick(
+        &mut self,
+        durable: &DurableState,
+        peers: &KnownPeers,
+        uptime_ms: u64,
+    ) -> Vec<Action> {
         let mut actions = Vec::new();
         self.unconfirmed.retain(|number, change| {
             let result = if change.is_confirmed(durable, peers) {
@@ -104,8 +120,8 @@ impl Confirmations {
 impl UnconfirmedChange {
     fn is_confirmed(&self, durable: &DurableState, peers: &KnownPeers) -> bool {
         let (held, needed) = self.count(durable);
-        // Closing a bucket waits for every reachable node, so that none writes to it while the caller checks that it is
-        // empty.
+        // Closing a bucket waits for every reachable node, so that none writes to it while the
+        // caller checks that it is empty.
         let by_all = matches!(self.pending.command().change(), Command::CloseBucket { .. });
         let mut missing = peers.linked().difference(&self.held_by);
         let is_everywhere = !by_all || !missing.any(|peer| peers.trusted().contains(*peer));
@@ -116,7 +132,10 @@ impl UnconfirmedChange {
     /// The number of voters that hold the change, and the number required.
     fn count(&self, durable: &DurableState) -> (usize, usize) {
         let voters = durable.state().voters();
-        (voters.intersection(&self.held_by).count(), voters.len() / 2 + 1)
+        (
+            voters.intersection(&self.held_by).count(),
+            voters.len() / 2 + 1,
+        )
     }
 }
 
@@ -125,5 +144,14 @@ fn send_decree<'p>(
     change: Option<u64>,
     to: impl Iterator<Item = &'p NodeId>,
 ) -> Vec<Action> {
-    to.map(|peer| Action::Send(*peer, ControlMessage::Decided { change, decree: decree.clone() })).collect()
+    to.map(|peer| {
+        Action::Send(
+            *peer,
+            ControlMessage::Decided {
+                change,
+                decree: decree.clone(),
+            },
+        )
+    })
+    .collect()
 }

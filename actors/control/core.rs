@@ -1,7 +1,9 @@
-//! The control plane's state machine. It does no I/O: [`ControlCore::step`] takes an event and returns effects.
+//! The control plane's state machine. It does no I/O: [`ControlCore::step`] takes an event and
+//! returns effects.
 //!
-//! Each concern has a state machine of its own, in the file that its field below leads to. This file connects them: it
-//! passes each event, message and job to the part that it concerns, and carries out the [`Action`]s that come back.
+//! Each concern has a state machine of its own, in the file that its field below leads to. This
+//! file connects them: it passes each event, message and job to the part that it concerns, and
+//! carries out the [`Action`]s that come back.
 
 use super::command::{Command, ControlError};
 use super::confirmations::Confirmations;
@@ -31,8 +33,8 @@ use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_store::lane::PersistError;
 
-/// The control plane of one node. It votes on operators' changes one decree at a time, publishes only durable state,
-/// and keeps its rows equal to those of its peers.
+/// The control plane of one node. It votes on operators' changes one decree at a time, publishes
+/// only durable state, and keeps its rows equal to those of its peers.
 #[derive(Debug)]
 pub struct ControlCore {
     durable: DurableState,
@@ -82,8 +84,8 @@ impl ControlCore {
         })
     }
 
-    /// Signs the layout versions that are applied here with the node's secret key. Peers accept unsigned versions only
-    /// from nodes that they already trust.
+    /// Signs the layout versions that are applied here with the node's secret key. Peers accept
+    /// unsigned versions only from nodes that they already trust.
     #[must_use]
     pub fn signing_with(mut self, node_key: &[u8; 32]) -> ControlCore {
         self.proposals.sign_with(node_key);
@@ -93,7 +95,10 @@ impl ControlCore {
     /// The core of a program that supports other format versions than this build.
     #[cfg(test)]
     pub(super) fn of_program(self, program: troupe_base::format::FormatRange) -> ControlCore {
-        ControlCore { durable: self.durable.of_program(program), ..self }
+        ControlCore {
+            durable: self.durable.of_program(program),
+            ..self
+        }
     }
 
     /// Handles one event and returns the effects to run, in order.
@@ -101,16 +106,24 @@ impl ControlCore {
         self.clock.set_wall(now);
         self.handle(event);
         self.advance();
-        let status =
-            self.status.report(&self.durable, &self.peers, self.voter.is_recovering(), self.uptime_ms);
+        let status = self.status.report(
+            &self.durable,
+            &self.peers,
+            self.voter.is_recovering(),
+            self.uptime_ms,
+        );
         self.effects.extend(status.map(Effect::Report));
         let restrict = |effect| match effect {
-            Effect::Send { to, envelope } => {
-                Some(Effect::Send { to, envelope: self.peers.restrict(&self.durable, to, envelope)? })
-            }
+            Effect::Send { to, envelope } => Some(Effect::Send {
+                to,
+                envelope: self.peers.restrict(&self.durable, to, envelope)?,
+            }),
             other => Some(other),
         };
-        std::mem::take(&mut self.effects).into_iter().filter_map(restrict).collect()
+        std::mem::take(&mut self.effects)
+            .into_iter()
+            .filter_map(restrict)
+            .collect()
     }
 
     /// Whether nothing is under way, so that a tick each second suffices.
@@ -123,17 +136,30 @@ impl ControlCore {
             self.exchanges.record_news(self.uptime_ms);
         }
         match event {
-            Event::Start { token_key, incarnation, has_peers } => {
+            Event::Start {
+                token_key,
+                incarnation,
+                has_peers,
+            } => {
                 self.own_rows.start(token_key, incarnation);
                 self.start(has_peers);
             }
             Event::PeersAreSelf => self.join_alone(),
-            Event::Command { request, command: Command::RevokeAll { key: None, up_to_ms } } => {
+            Event::Command {
+                request,
+                command:
+                    Command::RevokeAll {
+                        key: None,
+                        up_to_ms,
+                    },
+            } => {
                 let delta = Box::new(ControlState::revoking(None, up_to_ms));
                 self.queue.push(Job::Stage { delta, request });
             }
             Event::Command { request, command } => {
-                let actions = self.proposals.submit(Some(request), command, self.uptime_ms);
+                let actions = self
+                    .proposals
+                    .submit(Some(request), command, self.uptime_ms);
                 self.carry_out(actions);
             }
             Event::Persisted => self.on_persisted(),
@@ -155,7 +181,9 @@ impl ControlCore {
                 let action = self.voter.accept_losses();
                 self.carry_out(action);
             }
-            Event::Synced { version, shards } => self.queue_own(OwnUpdate::Synced { version, shards }),
+            Event::Synced { version, shards } => {
+                self.queue_own(OwnUpdate::Synced { version, shards })
+            }
         }
     }
 
@@ -165,7 +193,9 @@ impl ControlCore {
             Event::Tick { uptime_ms } => !self.status.is_ready(*uptime_ms),
             Event::Persisted | Event::PersistFailed(_) | Event::Link { .. } => true,
             Event::Received { envelope, .. } => match envelope.message {
-                ControlMessage::Summary { digest, .. } => digest != self.durable.digests().summary(),
+                ControlMessage::Summary { digest, .. } => {
+                    digest != self.durable.digests().summary()
+                }
                 ControlMessage::Same { .. } => false,
                 _ => true,
             },
@@ -204,19 +234,32 @@ impl ControlCore {
             // The disk was full when the node started.
             self.queue_own(OwnUpdate::Secret);
         }
-        // Layout changes wait for this node's tracker. An earlier update may have hit a full disk or a crash.
+        // Layout changes wait for this node's tracker. An earlier update may have hit a full disk
+        // or a crash.
         self.queue_own(OwnUpdate::Progress);
-        let actions = self.confirmations.tick(&self.durable, &self.peers, uptime_ms);
+        let actions = self
+            .confirmations
+            .tick(&self.durable, &self.peers, uptime_ms);
         self.carry_out(actions);
-        self.proposals.move_electorate(&self.durable, &self.peers, uptime_ms);
-        let action = self.upgrade.next_step(&self.durable, self.proposals.under_way());
+        self.proposals
+            .move_electorate(&self.durable, &self.peers, uptime_ms);
+        let action = self
+            .upgrade
+            .next_step(&self.durable, self.proposals.under_way());
         self.carry_out(action);
-        let actions = self.absences.tick(&self.durable, &self.peers, uptime_ms, self.proposals.is_idle());
+        let actions = self.absences.tick(
+            &self.durable,
+            &self.peers,
+            uptime_ms,
+            self.proposals.is_idle(),
+        );
         self.carry_out(actions);
         if self.queue.in_flight().is_some() {
             self.proposals.record_busy_disk();
         }
-        let actions = self.proposals.tick(&self.durable, &mut self.clock, &self.peers, uptime_ms);
+        let actions = self
+            .proposals
+            .tick(&self.durable, &mut self.clock, &self.peers, uptime_ms);
         self.carry_out(actions);
         let actions = self.voter.tick(&self.durable);
         self.carry_out(actions);
@@ -228,9 +271,13 @@ impl ControlCore {
         for action in actions {
             match action {
                 Action::Send(to, message) => self.send(to, message),
-                Action::Answer(request, result) => self.effects.push(Effect::Answer { request, result }),
+                Action::Answer(request, result) => {
+                    self.effects.push(Effect::Answer { request, result })
+                }
                 Action::Exchange(peer) => self.summarise_paced(peer),
-                Action::Submit(command) => _ = self.proposals.submit(None, *command, self.uptime_ms),
+                Action::Submit(command) => {
+                    _ = self.proposals.submit(None, *command, self.uptime_ms)
+                }
                 Action::Queue(job) => self.queue.push(job),
                 Action::Run(job) => self.run(job),
             }
@@ -277,7 +324,11 @@ impl ControlCore {
             }
             let actions = match self.peers.lacks_role(&self.durable) {
                 true => self.proposals.refuse_next(ControlError::NoRole),
-                false => self.proposals.begin_next(&self.durable, &mut self.clock, self.status.has_joined()),
+                false => self.proposals.begin_next(
+                    &self.durable,
+                    &mut self.clock,
+                    self.status.has_joined(),
+                ),
             };
             self.carry_out(actions);
         }
@@ -287,13 +338,16 @@ impl ControlCore {
         let awaits_first_decree = self.durable.cluster().is_some() && self.durable.decided() == 0;
         let is_settled = !awaits_first_decree || self.peers.lacks_role(&self.durable);
         // A sole voter writes at once, so it needs an idle disk.
-        let has_disk = || self.queue.in_flight().is_none() || self.durable.state().voters().len() > 1;
+        let has_disk =
+            || self.queue.in_flight().is_none() || self.durable.state().voters().len() > 1;
         is_settled && self.proposals.has_next() && has_disk()
     }
 
     fn run(&mut self, job: Job) {
         match job {
-            Job::MergeRows { senders, state, .. } => self.merge(&state, AfterPersist::Compare(senders)),
+            Job::MergeRows { senders, state, .. } => {
+                self.merge(&state, AfterPersist::Compare(senders))
+            }
             Job::Stage { delta, request } => self.merge(&delta, AfterPersist::Answer { request }),
             Job::ApplyDecree { decree, sender } => self.apply_decree(decree, sender),
             Job::AdvancePosition { decided } => {
@@ -320,8 +374,12 @@ impl ControlCore {
                 }
             }
             Job::OwnUpdate(update) => {
-                let delta =
-                    self.own_rows.delta(&self.durable, &mut self.clock, update, self.status.has_joined());
+                let delta = self.own_rows.delta(
+                    &self.durable,
+                    &mut self.clock,
+                    update,
+                    self.status.has_joined(),
+                );
                 self.merge(&delta, AfterPersist::Broadcast);
             }
         }
@@ -329,7 +387,10 @@ impl ControlCore {
 
     /// Persists what `delta` changes. If it changes nothing, `then` follows at once.
     fn merge(&mut self, delta: &ControlState, then: AfterPersist) {
-        let mut change = Change { delta: self.durable.state().gain(delta), ..Change::default() };
+        let mut change = Change {
+            delta: self.durable.state().gain(delta),
+            ..Change::default()
+        };
         if !change.alters_state() {
             return self.after_persist(then, &[]);
         }
@@ -342,12 +403,18 @@ impl ControlCore {
     fn persist(&mut self, change: Change, then: AfterPersist) {
         let rows = self.durable.rows_of(&change);
         let grows = self.durable.grows_by(&rows);
-        self.effects.push(Effect::Persist { rows, grows, raise_to: self.durable.due_raise(&change) });
+        self.effects.push(Effect::Persist {
+            rows,
+            grows,
+            raise_to: self.durable.due_raise(&change),
+        });
         self.queue.begin(change, then);
     }
 
     fn on_persisted(&mut self) {
-        let Some((change, then)) = self.queue.end() else { return };
+        let Some((change, then)) = self.queue.end() else {
+            return;
+        };
         let (rows, replaced_layout) = self.durable.commit(&change);
         self.clock.observe(change.delta.newest_ms());
         if change.delta.electorate > 0 {
@@ -358,7 +425,9 @@ impl ControlCore {
             self.status.mark_stale();
             self.queue_own(OwnUpdate::Progress);
         }
-        let trusted_before = self.peers.update_trusted(&self.durable, change.position.is_some());
+        let trusted_before = self
+            .peers
+            .update_trusted(&self.durable, change.position.is_some());
         if !self.peers.trusted().contains(self.durable.node()) {
             self.status.clear_agreements();
         }
@@ -380,7 +449,10 @@ impl ControlCore {
             AfterPersist::Settle => self.settle_proposal(None),
             AfterPersist::Answer { request } => {
                 self.broadcast(rows);
-                self.effects.push(Effect::Answer { request, result: Ok(()) });
+                self.effects.push(Effect::Answer {
+                    request,
+                    result: Ok(()),
+                });
             }
             AfterPersist::Broadcast => self.broadcast(rows),
             AfterPersist::Compare(senders) => {
@@ -407,13 +479,20 @@ impl ControlCore {
         if is_on(Mutation::RefusedChangeMade) {
             return self.on_persisted();
         }
-        let Some((_, then)) = self.queue.end() else { return };
+        let Some((_, then)) = self.queue.end() else {
+            return;
+        };
         match then {
             AfterPersist::Answer { request } => {
-                self.effects.push(Effect::Answer { request, result: Err(error.into()) });
+                self.effects.push(Effect::Answer {
+                    request,
+                    result: Err(error.into()),
+                });
             }
             AfterPersist::DecreeApplied { decree, .. } => {
-                let actions = self.proposals.on_not_stored(&self.durable, decree.number, error);
+                let actions = self
+                    .proposals
+                    .on_not_stored(&self.durable, decree.number, error);
                 self.carry_out(actions);
             }
             // A later tick or message retries these.
@@ -428,7 +507,9 @@ impl ControlCore {
 
     /// Passes a request to the local acceptor, whose new state is persisted before it replies.
     fn ask_acceptor(&mut self, from: NodeId, request: DecreeMessage) {
-        let Some(number) = request.requested_number() else { return };
+        let Some(number) = request.requested_number() else {
+            return;
+        };
         if number != self.durable.decided() + 1 {
             if from != self.durable.node() {
                 self.carry_out(self.voter.catch_up(&self.durable, from, number));
@@ -442,7 +523,9 @@ impl ControlCore {
         }
         self.proposals.record_activity();
         let mut acceptor = self.durable.acceptor().clone();
-        let Some(answer) = acceptor.answer(request) else { return };
+        let Some(answer) = acceptor.answer(request) else {
+            return;
+        };
         if acceptor == *self.durable.acceptor() {
             self.reply_to_proposer(from, answer);
         } else if is_on(Mutation::AcceptorAnswersBeforePersist) {
@@ -455,10 +538,14 @@ impl ControlCore {
 
     /// Persists the acceptor's state together with its trace, which `voter.rs` explains.
     fn persist_acceptor(&mut self, acceptor: Acceptor, then: AfterPersist) {
-        let mut change = Change { acceptor: Some(acceptor), ..Change::default() };
+        let mut change = Change {
+            acceptor: Some(acceptor),
+            ..Change::default()
+        };
         // A node that is wiped before the first layout counts as a new node.
         if self.durable.decided() > 0 {
-            self.own_rows.stamp_incarnation(&self.durable, &mut self.clock, &mut change.delta);
+            self.own_rows
+                .stamp_incarnation(&self.durable, &mut self.clock, &mut change.delta);
         }
         self.persist(change, then);
     }
@@ -473,7 +560,9 @@ impl ControlCore {
     fn on_acceptor_reply(&mut self, from: NodeId, answer: DecreeMessage) {
         let action = self.voter.on_reply(from, &answer);
         self.carry_out(action);
-        let actions = self.proposals.on_reply(&self.durable, &mut self.clock, from, answer);
+        let actions = self
+            .proposals
+            .on_reply(&self.durable, &mut self.clock, from, answer);
         self.carry_out(actions);
     }
 
@@ -482,10 +571,16 @@ impl ControlCore {
             self.confirm_to(sender);
         } else if decree.number > self.durable.decided() + 1 {
             // The decree's rows take effect at once, although earlier decrees are missing.
-            self.merge(&ControlState::from_peer(&decree.rows), AfterPersist::Compare(Vec::new()));
+            self.merge(
+                &ControlState::from_peer(&decree.rows),
+                AfterPersist::Compare(Vec::new()),
+            );
             self.carry_out(sender.map(|(from, _)| Action::Exchange(from)));
         } else {
-            self.persist(self.durable.applying(&decree), AfterPersist::DecreeApplied { decree, sender });
+            self.persist(
+                self.durable.applying(&decree),
+                AfterPersist::DecreeApplied { decree, sender },
+            );
             if is_on(Mutation::PublishBeforePersist) {
                 self.on_persisted();
             }
@@ -500,8 +595,13 @@ impl ControlCore {
 
     fn settle_proposal(&mut self, chosen: Option<&Decree>) {
         if let Some((decree, pending)) = self.proposals.settle(&self.durable, chosen) {
-            let actions =
-                self.confirmations.announce(&self.durable, &self.peers, decree, pending, self.uptime_ms);
+            let actions = self.confirmations.announce(
+                &self.durable,
+                &self.peers,
+                decree,
+                pending,
+                self.uptime_ms,
+            );
             self.carry_out(actions);
         }
     }
@@ -515,7 +615,10 @@ impl ControlCore {
         if !self.peers.admit(&self.durable, from, &mut envelope) {
             return self.receive_untrusted(from, &envelope);
         }
-        let decreed = envelope.message.decree().map(|decree| ControlState::from_peer(&decree.rows));
+        let decreed = envelope
+            .message
+            .decree()
+            .map(|decree| ControlState::from_peer(&decree.rows));
         if decreed.is_some_and(|state| !self.may_merge(&state)) {
             return;
         }
@@ -528,38 +631,74 @@ impl ControlCore {
 
     fn on_message(&mut self, from: NodeId, envelope: Envelope) {
         match envelope.message {
-            ControlMessage::Rows { is_broadcast, rows, whole } => {
+            ControlMessage::Rows {
+                is_broadcast,
+                rows,
+                whole,
+            } => {
                 let state = Box::new(ControlState::from_peer(&rows));
-                let push = if whole.is_some() { DiskQueue::push_first } else { DiskQueue::push_for_peer };
-                let senders = if is_broadcast { Vec::new() } else { vec![(from, whole)] };
+                let push = if whole.is_some() {
+                    DiskQueue::push_first
+                } else {
+                    DiskQueue::push_for_peer
+                };
+                let senders = if is_broadcast {
+                    Vec::new()
+                } else {
+                    vec![(from, whole)]
+                };
                 if self.may_merge(&state) {
-                    push(&mut self.queue, Job::MergeRows { senders, state, cluster: envelope.cluster });
+                    push(
+                        &mut self.queue,
+                        Job::MergeRows {
+                            senders,
+                            state,
+                            cluster: envelope.cluster,
+                        },
+                    );
                 }
             }
             ControlMessage::Decided { change, decree } => {
                 let sender = change.map(|change| (from, change));
-                self.queue.push_for_peer(Job::ApplyDecree { decree: Box::new(decree), sender });
+                self.queue.push_for_peer(Job::ApplyDecree {
+                    decree: Box::new(decree),
+                    sender,
+                });
             }
             ControlMessage::Held { change } => {
-                let actions = self.confirmations.on_held(&self.durable, &self.peers, from, change);
+                let actions = self
+                    .confirmations
+                    .on_held(&self.durable, &self.peers, from, change);
                 self.carry_out(actions);
             }
-            ControlMessage::Summary { digest, asked_ms, is_intact } => {
+            ControlMessage::Summary {
+                digest,
+                asked_ms,
+                is_intact,
+            } => {
                 self.on_summary(from, digest, asked_ms, is_intact);
             }
-            ControlMessage::Same { asked_ms, is_intact } => self.on_same(from, asked_ms, is_intact),
+            ControlMessage::Same {
+                asked_ms,
+                is_intact,
+            } => self.on_same(from, asked_ms, is_intact),
             ControlMessage::Buckets { digests, asked_ms } if digests.len() == BUCKETS => {
                 self.on_buckets(from, &digests, asked_ms);
             }
             ControlMessage::Buckets { .. } => {}
-            ControlMessage::Wanted { buckets, asked_ms } => self.send_buckets(from, &buckets, asked_ms),
+            ControlMessage::Wanted { buckets, asked_ms } => {
+                self.send_buckets(from, &buckets, asked_ms)
+            }
             ControlMessage::Decree(request) if request.requested_number().is_some() => {
-                self.queue.push_for_peer(Job::AcceptorRequest { from, request });
+                self.queue
+                    .push_for_peer(Job::AcceptorRequest { from, request });
             }
             ControlMessage::Decree(answer) => self.on_acceptor_reply(from, answer),
             ControlMessage::LayoutWanted { after } => self.send_layout(from, after),
             ControlMessage::StoreRaised { version } => self.upgrade.record_raised(from, version),
-            ControlMessage::Absent { version, nodes } => self.absences.record_report(from, version, nodes),
+            ControlMessage::Absent { version, nodes } => {
+                self.absences.record_report(from, version, nodes)
+            }
         }
     }
 
@@ -569,26 +708,42 @@ impl ControlCore {
             ControlMessage::LayoutWanted { after } => self.send_layout(from, *after),
             // The peer does not know yet that it lost its role.
             ControlMessage::Summary { .. } if envelope.cluster.is_some() => {
-                self.send_layout(from, self.peers.oldest_trusted_version(&self.durable).saturating_sub(1));
+                self.send_layout(
+                    from,
+                    self.peers
+                        .oldest_trusted_version(&self.durable)
+                        .saturating_sub(1),
+                );
             }
             ControlMessage::Rows { rows, .. } => {
                 let offered = ControlState::from_peer(rows);
                 if self.may_merge(&offered)
-                    && let Some(state) = self.peers.proven(&self.durable, from, offered).map(Box::new)
+                    && let Some(state) = self
+                        .peers
+                        .proven(&self.durable, from, offered)
+                        .map(Box::new)
                 {
                     let cluster = self.durable.cluster();
-                    self.queue.push_for_peer(Job::MergeRows { senders: Vec::new(), state, cluster });
+                    self.queue.push_for_peer(Job::MergeRows {
+                        senders: Vec::new(),
+                        state,
+                        cluster,
+                    });
                 }
             }
-            // The peer applied a layout that removes its own role, and its operator waits for the confirmation.
-            ControlMessage::Decided { change, decree } if decree.number <= self.durable.decided() => {
+            // The peer applied a layout that removes its own role, and its operator waits for the
+            // confirmation.
+            ControlMessage::Decided { change, decree }
+                if decree.number <= self.durable.decided() =>
+            {
                 self.confirm_to(change.map(|change| (from, change)));
             }
             _ => {}
         }
     }
 
-    /// Whether a peer's rows are acceptable. A program that is too old for them leaves its store as it can read it.
+    /// Whether a peer's rows are acceptable. A program that is too old for them leaves its store as
+    /// it can read it.
     fn may_merge(&self, offered: &ControlState) -> bool {
         offered.format.active <= self.durable.program().newest
             && self.clock.can_overwrite(self.durable.state(), offered)
@@ -612,7 +767,9 @@ impl ControlCore {
             },
             false => layout_wanted(&self.durable),
         };
-        peers.into_iter().for_each(|peer| self.send(peer, message.clone()));
+        peers
+            .into_iter()
+            .for_each(|peer| self.send(peer, message.clone()));
     }
 
     /// Begins an exchange with a peer, now or at the next tick.
@@ -622,24 +779,31 @@ impl ControlCore {
         }
     }
 
-    /// `is_intact` is false if the peer may have lost data, so that agreeing with it does not count.
+    /// `is_intact` is false if the peer may have lost data, so that agreeing with it does not
+    /// count.
     fn on_summary(&mut self, from: NodeId, digest: u64, asked_ms: u64, is_intact: bool) {
         if digest != self.durable.digests().summary() {
             let digests = self.durable.digests().buckets().to_vec();
             let asked_ms = self.status.is_intact().then_some(asked_ms);
             return self.send(from, ControlMessage::Buckets { digests, asked_ms });
         }
-        self.send(from, ControlMessage::Same { asked_ms, is_intact: self.status.is_intact() });
+        self.send(
+            from,
+            ControlMessage::Same {
+                asked_ms,
+                is_intact: self.status.is_intact(),
+            },
+        );
         if is_intact && !self.status.has_agreed(from) {
-            // This may be the first peer that agrees, but its summary carries no local time. Ask it back: this node
-            // serves once it replies.
+            // This may be the first peer that agrees, but its summary carries no local time. Ask it
+            // back: this node serves once it replies.
             self.summarise([from]);
         }
         self.join();
     }
 
-    /// Handles a peer's confirmation that it held the same rows when this node asked. This node therefore knows
-    /// everything that the peer knew at `asked_ms`.
+    /// Handles a peer's confirmation that it held the same rows when this node asked. This node
+    /// therefore knows everything that the peer knew at `asked_ms`.
     fn on_same(&mut self, from: NodeId, asked_ms: u64, is_intact: bool) {
         let counts = is_intact || is_on(Mutation::RecoveringNodeConfirms);
         // A time in the future belongs to a request from before a restart.
@@ -658,9 +822,16 @@ impl ControlCore {
 
     fn on_buckets(&mut self, from: NodeId, digests: &[u64], asked_ms: Option<u64>) {
         let (buckets, equal) = self.durable.digests().compare(digests);
-        self.on_buckets_held(from, asked_ms.map(|asked_ms| BucketsAsOf { buckets: equal, asked_ms }));
+        self.on_buckets_held(
+            from,
+            asked_ms.map(|asked_ms| BucketsAsOf {
+                buckets: equal,
+                asked_ms,
+            }),
+        );
         if buckets.is_empty() {
-            // The differing rows have arrived meanwhile. No rows will follow to trigger another summary, so send one.
+            // The differing rows have arrived meanwhile. No rows will follow to trigger another
+            // summary, so send one.
             return self.summarise_paced(from);
         }
         self.send_buckets(from, &buckets, None);
@@ -670,10 +841,19 @@ impl ControlCore {
     fn send_buckets(&mut self, to: NodeId, buckets: &[u8], asked_ms: Option<u64>) {
         let asked_ms = asked_ms.filter(|_| self.status.is_intact());
         let buckets = BTreeSet::from_iter(buckets).into_iter();
-        for (buckets, rows) in in_messages(buckets.map(|bucket| (*bucket, self.durable.rows_in(*bucket)))) {
+        for (buckets, rows) in
+            in_messages(buckets.map(|bucket| (*bucket, self.durable.rows_in(*bucket))))
+        {
             let whole = asked_ms.map(|asked_ms| BucketsAsOf { buckets, asked_ms });
             if whole.is_some() || !rows.is_empty() {
-                self.send(to, ControlMessage::Rows { is_broadcast: false, rows, whole });
+                self.send(
+                    to,
+                    ControlMessage::Rows {
+                        is_broadcast: false,
+                        rows,
+                        whole,
+                    },
+                );
             }
         }
     }
@@ -683,14 +863,26 @@ impl ControlCore {
             return;
         }
         for peer in self.peers.linked().clone() {
-            self.send(peer, ControlMessage::Rows { is_broadcast: true, rows: rows.to_vec(), whole: None });
+            self.send(
+                peer,
+                ControlMessage::Rows {
+                    is_broadcast: true,
+                    rows: rows.to_vec(),
+                    whole: None,
+                },
+            );
         }
     }
 
-    /// Catches up with a peer that holds more decrees. If both have the same decreed rows, this node holds those
-    /// decrees too.
+    /// Catches up with a peer that holds more decrees. If both have the same decreed rows, this
+    /// node holds those decrees too.
     fn catch_up_with(&mut self, from: NodeId, envelope: &Envelope) {
-        let Envelope { cluster, decided, decreed, .. } = *envelope;
+        let Envelope {
+            cluster,
+            decided,
+            decreed,
+            ..
+        } = *envelope;
         if decided <= self.durable.decided() || cluster.is_none() {
             return;
         }
@@ -702,10 +894,12 @@ impl ControlCore {
 
     // ---- Joining a cluster ----
     //
-    // A node without a cluster that meets one drops its own rows, which no cluster ever agreed on, and takes the
-    // cluster's state. A new or wiped machine therefore adds nothing to the cluster's state.
+    // A node without a cluster that meets one drops its own rows, which no cluster ever agreed on,
+    // and takes the cluster's state. A new or wiped machine therefore adds nothing to the cluster's
+    // state.
 
-    /// Checks the sender's cluster before a message is handled. Returns `false` if the message must be ignored.
+    /// Checks the sender's cluster before a message is handled. Returns `false` if the message must
+    /// be ignored.
     fn check_cluster(&mut self, from: NodeId, envelope: &Envelope) -> bool {
         match (self.durable.cluster(), envelope.cluster) {
             (Some(mine), Some(theirs)) if mine != theirs => {
@@ -713,10 +907,13 @@ impl ControlCore {
                 false
             }
             (None, Some(theirs)) => self.meet_cluster(theirs, from),
-            // A node without a cluster contributes no rows. Any reply makes it aware of this cluster.
+            // A node without a cluster contributes no rows. Any reply makes it aware of this
+            // cluster.
             (Some(_), None) => !matches!(
                 envelope.message,
-                ControlMessage::Rows { .. } | ControlMessage::Buckets { .. } | ControlMessage::Decided { .. }
+                ControlMessage::Rows { .. }
+                    | ControlMessage::Buckets { .. }
+                    | ControlMessage::Decided { .. }
             ),
             (Some(_), Some(_)) | (None, None) => true,
         }
@@ -726,7 +923,10 @@ impl ControlCore {
         match self.durable.accepted_first_decree() {
             // The first decree that this node accepted was chosen.
             Some((founded, first)) if founded == cluster => {
-                self.queue.push_for_peer(Job::ApplyDecree { decree: Box::new(first.clone()), sender: None });
+                self.queue.push_for_peer(Job::ApplyDecree {
+                    decree: Box::new(first.clone()),
+                    sender: None,
+                });
                 return true;
             }
             Some(_) => self.status.record_foreign(peer),
@@ -735,10 +935,14 @@ impl ControlCore {
         false
     }
 
-    /// Stops waiting for peers, unless a node of a cluster has connected and this one is catching up with it.
+    /// Stops waiting for peers, unless a node of a cluster has connected and this one is catching
+    /// up with it.
     fn join_alone(&mut self) {
         let arriving = self.queue.in_flight().and_then(|change| change.position);
-        if arriving.map_or(self.durable.cluster(), |position| position.cluster).is_none() {
+        if arriving
+            .map_or(self.durable.cluster(), |position| position.cluster)
+            .is_none()
+        {
             self.join();
         }
     }
@@ -747,7 +951,11 @@ impl ControlCore {
     fn join(&mut self) {
         if !self.status.has_joined() {
             self.status.set_joined(true);
-            self.queue_own(if self.lacks_secret() { OwnUpdate::Secret } else { OwnUpdate::Incarnation });
+            self.queue_own(if self.lacks_secret() {
+                OwnUpdate::Secret
+            } else {
+                OwnUpdate::Incarnation
+            });
         }
     }
 

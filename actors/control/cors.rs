@@ -47,7 +47,9 @@ pub enum CorsError {
         pattern: String,
     },
     /// A method is unknown or in lower case.
-    #[error("CORS rule {rule}: `{method}` is not one of GET, HEAD, PUT, POST, DELETE, SEARCH, OPTIONS, *")]
+    #[error(
+        "CORS rule {rule}: `{method}` is not one of GET, HEAD, PUT, POST, DELETE, SEARCH, OPTIONS, *"
+    )]
     Method {
         /// The number of the rule, counted from 1.
         rule: usize,
@@ -56,7 +58,9 @@ pub enum CorsError {
     },
 }
 
-const METHODS: [&str; 8] = ["GET", "HEAD", "PUT", "POST", "DELETE", "SEARCH", "OPTIONS", "*"];
+const METHODS: [&str; 8] = [
+    "GET", "HEAD", "PUT", "POST", "DELETE", "SEARCH", "OPTIONS", "*",
+];
 
 /// Validates a bucket's CORS rules.
 ///
@@ -66,7 +70,9 @@ pub fn check_cors_rules(rules: &[CorsRule]) -> Result<(), CorsError> {
     if rules.len() > CORS_RULES_MAX {
         return Err(CorsError::TooMany);
     }
-    (1..).zip(rules).try_for_each(|(number, rule)| rule.check(number))
+    (1..)
+        .zip(rules)
+        .try_for_each(|(number, rule)| rule.check(number))
 }
 
 impl CorsRule {
@@ -75,21 +81,41 @@ impl CorsRule {
             return Err(CorsError::Empty { rule });
         }
         let is_text = |text: &String| {
-            (1..=CONTROL_TEXT_BYTES_MAX).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_graphic())
+            (1..=CONTROL_TEXT_BYTES_MAX).contains(&text.len())
+                && text.bytes().all(|b| b.is_ascii_graphic())
         };
-        let lists =
-            [&self.allowed_origins, &self.allowed_methods, &self.allowed_headers, &self.expose_headers];
-        let is_fine = lists.iter().all(|list| list.len() <= CORS_LIST_MAX && list.iter().all(is_text));
-        let id_is_fine = self.id.as_ref().is_none_or(|id| id.len() <= CONTROL_TEXT_BYTES_MAX);
+        let lists = [
+            &self.allowed_origins,
+            &self.allowed_methods,
+            &self.allowed_headers,
+            &self.expose_headers,
+        ];
+        let is_fine = lists
+            .iter()
+            .all(|list| list.len() <= CORS_LIST_MAX && list.iter().all(is_text));
+        let id_is_fine = self
+            .id
+            .as_ref()
+            .is_none_or(|id| id.len() <= CONTROL_TEXT_BYTES_MAX);
         if !is_fine || !id_is_fine {
             return Err(CorsError::Text { rule });
         }
         let mut patterns = self.allowed_origins.iter().chain(&self.allowed_headers);
         if let Some(pattern) = patterns.find(|pattern| pattern.matches('*').count() > 1) {
-            return Err(CorsError::Wildcards { rule, pattern: pattern.clone() });
+            return Err(CorsError::Wildcards {
+                rule,
+                pattern: pattern.clone(),
+            });
         }
-        if let Some(method) = self.allowed_methods.iter().find(|method| !METHODS.contains(&method.as_str())) {
-            return Err(CorsError::Method { rule, method: method.clone() });
+        if let Some(method) = self
+            .allowed_methods
+            .iter()
+            .find(|method| !METHODS.contains(&method.as_str()))
+        {
+            return Err(CorsError::Method {
+                rule,
+                method: method.clone(),
+            });
         }
         Ok(())
     }
@@ -108,28 +134,58 @@ mod tests {
     }
 
     fn check(rule: CorsRule, expect: Result<(), &str>) {
-        assert_eq!(check_cors_rules(&[rule]).map_err(|e| e.to_string()), expect.map_err(str::to_owned));
+        assert_eq!(
+            check_cors_rules(&[rule]).map_err(|e| e.to_string()),
+            expect.map_err(str::to_owned)
+        );
     }
 
     #[test]
     fn a_rule_needs_an_origin_and_a_method() {
         check(rule(), Ok(()));
-        check(CorsRule::default(), Err("CORS rule 1: it names no origin or no method"));
+        check(
+            CorsRule::default(),
+            Err("CORS rule 1: it names no origin or no method"),
+        );
     }
 
     #[test]
     fn what_could_not_stand_in_a_header_is_refused() {
-        let text = "CORS rule 1: each list has at most 100 entries of 1 to 256 visible ASCII characters";
-        check(CorsRule { expose_headers: vec!["a\r\nb".to_owned()], ..rule() }, Err(text));
-        check(CorsRule { allowed_headers: vec!["a".to_owned(); 101], ..rule() }, Err(text));
+        let text =
+            "CORS rule 1: each list has at most 100 entries of 1 to 256 visible ASCII characters";
         check(
-            CorsRule { allowed_origins: vec!["*.*".to_owned()], ..rule() },
+            CorsRule {
+                expose_headers: vec!["a\r\nb".to_owned()],
+                ..rule()
+            },
+            Err(text),
+        );
+        check(
+            CorsRule {
+                allowed_headers: vec!["a".to_owned(); 101],
+                ..rule()
+            },
+            Err(text),
+        );
+        check(
+            CorsRule {
+                allowed_origins: vec!["*.*".to_owned()],
+                ..rule()
+            },
             Err("CORS rule 1: `*.*` has more than one `*`"),
         );
         check(
-            CorsRule { allowed_methods: vec!["get".to_owned()], ..rule() },
-            Err("CORS rule 1: `get` is not one of GET, HEAD, PUT, POST, DELETE, SEARCH, OPTIONS, *"),
+            CorsRule {
+                allowed_methods: vec!["get".to_owned()],
+                ..rule()
+            },
+            Err(
+                "CORS rule 1: `get` is not one of GET, HEAD, PUT, POST, DELETE, SEARCH, OPTIONS, *",
+            ),
         );
-        assert_eq!(check_cors_rules(&vec![rule(); 101]), Err(CorsError::TooMany));
+        assert_eq!(
+            check_cors_rules(&vec![rule(); 101]),
+            Err(CorsError::TooMany)
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! What a node has on its disk, and the changes that can be written there. A change counts only after its
-//! [`DurableState::commit`], so whatever is read here may be published and sent.
+//! What a node has on its disk, and the changes that can be written there. A change counts only
+//! after its [`DurableState::commit`], so whatever is read here may be published and sent.
 
 use super::decree::{Acceptor, Decree};
 use super::exchange::RowDigests;
@@ -65,7 +65,10 @@ impl DurableState {
             position: read_position(rows)?,
             acceptor: read_acceptor(rows)?,
             digests: RowDigests::of(&state.to_rows()),
-            row_bytes: rows.iter().map(|(key, value)| (key.clone(), value.len())).collect(),
+            row_bytes: rows
+                .iter()
+                .map(|(key, value)| (key.clone(), value.len()))
+                .collect(),
             program: SUPPORTED,
             store_format: SUPPORTED.oldest,
             state,
@@ -74,7 +77,11 @@ impl DurableState {
 
     #[cfg(test)]
     pub(super) fn of_program(self, program: FormatRange) -> DurableState {
-        DurableState { program, store_format: program.oldest, ..self }
+        DurableState {
+            program,
+            store_format: program.oldest,
+            ..self
+        }
     }
 
     pub(super) fn node(&self) -> NodeId {
@@ -116,7 +123,10 @@ impl DurableState {
 
     /// The first decree that this node accepted and its cluster id, while the outcome is unknown.
     pub(super) fn accepted_first_decree(&self) -> Option<(ClusterId, &Decree)> {
-        let accepted = self.acceptor.accepted(1).filter(|_| self.position.decided == 0)?;
+        let accepted = self
+            .acceptor
+            .accepted(1)
+            .filter(|_| self.position.decided == 0)?;
         let cluster = ControlState::from_peer(&accepted.decree.rows).cluster_id()?;
         Some((cluster, &accepted.decree))
     }
@@ -124,37 +134,67 @@ impl DurableState {
     /// The rows of a hash bucket.
     pub(super) fn rows_in(&self, bucket: u8) -> Vec<Row> {
         let keys = self.digests.keys(bucket);
-        keys.filter_map(|key| Some((key.to_vec(), self.state.to_row(key)?))).collect()
+        keys.filter_map(|key| Some((key.to_vec(), self.state.to_row(key)?)))
+            .collect()
     }
 
-    /// The change that applies the next decree: its rows and its number. The first decree also drops what was staged.
+    /// The change that applies the next decree: its rows and its number. The first decree also
+    /// drops what was staged.
     pub(super) fn applying(&self, decree: &Decree) -> Change {
-        debug_assert_eq!(decree.number, self.position.decided + 1, "decrees are applied in order");
+        debug_assert_eq!(
+            decree.number,
+            self.position.decided + 1,
+            "decrees are applied in order"
+        );
         let state = ControlState::from_peer(&decree.rows);
         let mut dropped = BTreeSet::new();
-        let mut position = DecreePosition { decided: decree.number, ..self.position };
+        let mut position = DecreePosition {
+            decided: decree.number,
+            ..self.position
+        };
         if decree.number == 1 {
             let is_kept = |key: &Vec<u8>| decree.rows.iter().any(|(kept, _)| kept == key);
             dropped.extend(self.keys().filter(|key| is_decreed(key) && !is_kept(key)));
             position.cluster = state.cluster_id().or(position.cluster);
         }
-        Change { delta: self.state.gain(&state), dropped, acceptor: None, position: Some(position) }
+        Change {
+            delta: self.state.gain(&state),
+            dropped,
+            acceptor: None,
+            position: Some(position),
+        }
     }
 
-    /// The change that records the decrees up to `decided`, whose rows came by gossip. `None` if they are recorded.
+    /// The change that records the decrees up to `decided`, whose rows came by gossip. `None` if
+    /// they are recorded.
     pub(super) fn advancing(&self, decided: u64) -> Option<Change> {
-        let position = Some(DecreePosition { decided, ..self.position });
-        (decided > self.position.decided).then(|| Change { position, ..Change::default() })
+        let position = Some(DecreePosition {
+            decided,
+            ..self.position
+        });
+        (decided > self.position.decided).then(|| Change {
+            position,
+            ..Change::default()
+        })
     }
 
-    /// The change that joins `cluster` and drops all rows. `None` if the node has a cluster, or may have founded one.
+    /// The change that joins `cluster` and drops all rows. `None` if the node has a cluster, or may
+    /// have founded one.
     pub(super) fn joining(&self, cluster: ClusterId) -> Option<Change> {
         let is_free = self.position.cluster.is_none() && self.accepted_first_decree().is_none();
-        let position = Some(DecreePosition { cluster: Some(cluster), decided: 0 });
-        is_free.then(|| Change { dropped: self.keys().collect(), position, ..Change::default() })
+        let position = Some(DecreePosition {
+            cluster: Some(cluster),
+            decided: 0,
+        });
+        is_free.then(|| Change {
+            dropped: self.keys().collect(),
+            position,
+            ..Change::default()
+        })
     }
 
-    /// The rows to write for a change. An empty change, which only raises the store, repeats the position.
+    /// The rows to write for a change. An empty change, which only raises the store, repeats the
+    /// position.
     pub(super) fn rows_of(&self, change: &Change) -> Vec<Row> {
         let mut rows = change.delta.to_rows();
         rows.extend(change.dropped.iter().map(|key| (key.clone(), Vec::new())));
@@ -168,30 +208,46 @@ impl DurableState {
     /// Local rows never count as growth: they are small, and the store reserves space for them.
     pub(super) fn grows_by(&self, rows: &[Row]) -> bool {
         rows.iter().any(|(key, value)| {
-            !is_local(key) && self.row_bytes.get(key).is_none_or(|bytes| value.len() > *bytes)
+            !is_local(key)
+                && self
+                    .row_bytes
+                    .get(key)
+                    .is_none_or(|bytes| value.len() > *bytes)
         })
     }
 
-    /// The version to which the store is raised before `change` is written. A target counts only once it is durable,
-    /// because a sole voter has decided nothing before that.
+    /// The version to which the store is raised before `change` is written. A target counts only
+    /// once it is durable, because a sole voter has decided nothing before that.
     pub(super) fn due_raise(&self, change: &Change) -> Option<FormatVersion> {
-        let due = change.delta.format.active.max(self.state.format.of_store(self.program));
+        let due = change
+            .delta
+            .format
+            .active
+            .max(self.state.format.of_store(self.program));
         (due > self.store_format).then_some(due)
     }
 
-    /// Takes in a change that has become durable. Returns the rows of its delta, and the previous layout if the layout
-    /// was computed again.
+    /// Takes in a change that has become durable. Returns the rows of its delta, and the previous
+    /// layout if the layout was computed again.
     pub(super) fn commit(&mut self, change: &Change) -> (Vec<Row>, Option<Layout>) {
-        let Change { delta, dropped, acceptor, position } = change;
+        let Change {
+            delta,
+            dropped,
+            acceptor,
+            position,
+        } = change;
         debug_assert!(
-            position
-                .is_none_or(|next| next.decided > self.position.decided || self.position.cluster.is_none()),
+            position.is_none_or(
+                |next| next.decided > self.position.decided || self.position.cluster.is_none()
+            ),
             "the decrees that a member of a cluster holds only grow"
         );
         let rows = delta.to_rows();
         self.store_format = self.due_raise(change).unwrap_or(self.store_format);
-        self.row_bytes.extend(rows.iter().map(|(key, value)| (key.clone(), value.len())));
-        self.row_bytes.extend(dropped.iter().map(|key| (key.clone(), 0)));
+        self.row_bytes
+            .extend(rows.iter().map(|(key, value)| (key.clone(), value.len())));
+        self.row_bytes
+            .extend(dropped.iter().map(|key| (key.clone(), 0)));
         self.position = position.unwrap_or(self.position);
         if let Some(acceptor) = acceptor {
             self.acceptor.clone_from(acceptor);

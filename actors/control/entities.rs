@@ -13,8 +13,8 @@ use troupe_base::ids::{BucketId, PartitionKey};
 use troupe_base::limits::TOKEN_KEYS_MAX;
 use troupe_base::mutation::{Mutation, is_on};
 
-/// A cluster secret, generated at a node's first start. If several nodes generated one before they met, the oldest
-/// seals new tokens, and tokens sealed with the others stay valid.
+/// A cluster secret, generated at a node's first start. If several nodes generated one before they
+/// met, the oldest seals new tokens, and tokens sealed with the others stay valid.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ClusterSecret {
     /// When and where it was generated.
@@ -25,7 +25,9 @@ pub struct ClusterSecret {
 
 impl std::fmt::Debug for ClusterSecret {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ClusterSecret").field("drawn", &self.drawn).finish_non_exhaustive()
+        f.debug_struct("ClusterSecret")
+            .field("drawn", &self.drawn)
+            .finish_non_exhaustive()
     }
 }
 
@@ -87,7 +89,8 @@ pub enum Closing {
     Open,
     /// It takes no writes, while a node checks that it is empty.
     Closed,
-    /// It does not exist for clients. Its permissions, quotas and rules are kept, so that it can be brought back.
+    /// It does not exist for clients. Its permissions, quotas and rules are kept, so that it can be
+    /// brought back.
     Deleted(BucketNames),
 }
 
@@ -135,7 +138,9 @@ impl Limits {
     #[must_use]
     pub fn with(self, changes: LimitChanges) -> Limits {
         Limits {
-            requests_per_second: changes.requests_per_second.unwrap_or(self.requests_per_second),
+            requests_per_second: changes
+                .requests_per_second
+                .unwrap_or(self.requests_per_second),
             bytes_per_second: changes.bytes_per_second.unwrap_or(self.bytes_per_second),
             stored_bytes: changes.stored_bytes.unwrap_or(self.stored_bytes),
         }
@@ -163,12 +168,13 @@ impl Merge for KeyState {
         self.created_ms = self.created_ms.min(other.created_ms);
         self.name.merge_with(&other.name);
         self.expires_ms.merge_with(&other.expires_ms);
-        self.may_create_buckets.merge_with(&other.may_create_buckets);
+        self.may_create_buckets
+            .merge_with(&other.may_create_buckets);
     }
 }
 
-/// The permission to read or to write, together with its prefix of partition keys. Both are one value, so no merge pairs
-/// a permission with a prefix that was given for another.
+/// The permission to read or to write, together with its prefix of partition keys. Both are one
+/// value, so no merge pairs a permission with a prefix that was given for another.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum ItemPermission {
     /// Not allowed.
@@ -192,19 +198,24 @@ impl ItemPermission {
     }
 
     pub(super) fn is_allowed(&self) -> bool {
-        matches!(self, ItemPermission::Allowed | ItemPermission::AllowedWithin(_))
+        matches!(
+            self,
+            ItemPermission::Allowed | ItemPermission::AllowedWithin(_)
+        )
     }
 
     pub(super) fn prefix(&self) -> Option<&PartitionKey> {
         match self {
             ItemPermission::Denied | ItemPermission::Allowed => None,
-            ItemPermission::AllowedWithin(prefix) | ItemPermission::DeniedWithin(prefix) => Some(prefix),
+            ItemPermission::AllowedWithin(prefix) | ItemPermission::DeniedWithin(prefix) => {
+                Some(prefix)
+            }
         }
     }
 }
 
-/// The permissions of one key on one bucket. Each is a register, so concurrent grants of different permissions all
-/// survive.
+/// The permissions of one key on one bucket. Each is a register, so concurrent grants of different
+/// permissions all survive.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PermissionState {
     /// Read items, list partitions, poll.
@@ -223,7 +234,8 @@ impl Merge for PermissionState {
     }
 }
 
-/// The mark of an entity that came from another server: see [`Command::Import`](crate::Command::Import).
+/// The mark of an entity that came from another server: see
+/// [`Command::Import`](crate::Command::Import).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Imported {
     Bucket(BucketId),
@@ -233,7 +245,8 @@ pub enum Imported {
 /// A bearer token of the admin API. Only a hash of its secret is kept.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct AdminTokenState {
-    /// SHA-256 of the whole token. The token holds 256 random bits, so a fast hash is as good as a slow one.
+    /// SHA-256 of the whole token. The token holds 256 random bits, so a fast hash is as good as a
+    /// slow one.
     pub secret_sha256: [u8; 32],
     /// The creation time, in milliseconds since 1970.
     pub created_ms: u64,
@@ -243,14 +256,15 @@ pub struct AdminTokenState {
     pub expires_ms: Latest<Option<u64>>,
     /// Names of endpoints that it may call; `*` for all of them.
     pub scope: Latest<Vec<String>>,
-    /// The token that created it, then that token's creator, and so on. Empty if an operator created it. Tokens that were
-    /// already deleted at its creation are left out.
+    /// The token that created it, then that token's creator, and so on. Empty if an operator
+    /// created it. Tokens that were already deleted at its creation are left out.
     pub creators: Vec<AdminTokenId>,
 }
 
 impl Merge for AdminTokenState {
     fn merge_with(&mut self, other: &AdminTokenState) {
-        // These three are set once, together with a random id; the choice only has to be the same everywhere.
+        // These three are set once, together with a random id; the choice only has to be the same
+        // everywhere.
         self.creators = (&self.creators).min(&other.creators).clone();
         self.secret_sha256 = self.secret_sha256.min(other.secret_sha256);
         self.created_ms = self.created_ms.min(other.created_ms);
@@ -263,15 +277,20 @@ impl Merge for AdminTokenState {
 /// A cluster's format version. Both fields only rise.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClusterFormat {
-    /// The version of everything that another node may read: messages, control rows, tokens and backups.
+    /// The version of everything that another node may read: messages, control rows, tokens and
+    /// backups.
     pub active: FormatVersion,
-    /// The version that was finalised. It is above `active` until every node with a role has raised its store.
+    /// The version that was finalised. It is above `active` until every node with a role has raised
+    /// its store.
     pub target: FormatVersion,
 }
 
 impl Default for ClusterFormat {
     fn default() -> ClusterFormat {
-        ClusterFormat { active: FormatVersion::FIRST, target: FormatVersion::FIRST }
+        ClusterFormat {
+            active: FormatVersion::FIRST,
+            target: FormatVersion::FIRST,
+        }
     }
 }
 
@@ -283,14 +302,22 @@ impl Merge for ClusterFormat {
 }
 
 impl ClusterFormat {
-    /// The format of a new cluster. It reaches the newest version like any other, because its founders' programs may differ.
+    /// The format of a new cluster. It reaches the newest version like any other, because its
+    /// founders' programs may differ.
     pub(super) fn founded_by(program: FormatRange) -> ClusterFormat {
-        ClusterFormat { active: program.oldest, target: program.newest }
+        ClusterFormat {
+            active: program.oldest,
+            target: program.newest,
+        }
     }
 
-    /// The format that `program` works with. A node that lacks the cluster's row writes the oldest version that it can.
+    /// The format that `program` works with. A node that lacks the cluster's row writes the oldest
+    /// version that it can.
     pub(super) fn seen_by(mut self, program: FormatRange) -> ClusterFormat {
-        self.merge_with(&ClusterFormat { active: program.oldest, target: program.oldest });
+        self.merge_with(&ClusterFormat {
+            active: program.oldest,
+            target: program.oldest,
+        });
         self
     }
 

@@ -27,7 +27,10 @@ pub enum Event {
     /// Every configured peer has turned out to be this node itself, so it has no peers to ask.
     PeersAreSelf,
     /// A caller submits a command.
-    Command { request: RequestId, command: Command },
+    Command {
+        request: RequestId,
+        command: Command,
+    },
     /// The rows of the last [`Effect::Persist`] are durable.
     Persisted,
     /// The rows of the last [`Effect::Persist`] are not known to be stored.
@@ -65,20 +68,25 @@ pub enum Event {
 /// An action for the shell. Effects run in order.
 #[derive(Clone, Debug)]
 pub enum Effect {
-    /// Make these rows durable in one transaction, then report [`Event::Persisted`] or [`Event::PersistFailed`].
-    /// Until then there is no other `Persist`.
+    /// Make these rows durable in one transaction, then report [`Event::Persisted`] or
+    /// [`Event::PersistFailed`]. Until then there is no other `Persist`.
     Persist {
         /// The new rows, each replacing the row with the same key.
         rows: Vec<Row>,
-        /// Whether a row is new or longer than the one it replaces. A full store refuses only such changes.
+        /// Whether a row is new or longer than the one it replaces. A full store refuses only such
+        /// changes.
         grows: bool,
         /// The format version to which the store must be raised first, if it may have an older one.
         raise_to: Option<FormatVersion>,
     },
     /// Use this snapshot for all later requests. Everything in it is durable.
     Publish(Arc<ControlSnapshot>),
-    /// Answer the caller. `Ok` means that the change is durable and published here and on a majority of the voters.
-    Answer { request: RequestId, result: Result<(), ControlError> },
+    /// Answer the caller. `Ok` means that the change is durable and published here and on a
+    /// majority of the voters.
+    Answer {
+        request: RequestId,
+        result: Result<(), ControlError>,
+    },
     /// Send a message, which may be lost. Any local rows that it describes are durable.
     Send { to: NodeId, envelope: Envelope },
     /// Publish this node's status.

@@ -1,4 +1,5 @@
-//! How peers converge on the same rows. Each change is broadcast at once, and digest exchanges find what was lost.
+//! How peers converge on the same rows. Each change is broadcast at once, and digest exchanges find
+//! what was lost.
 //!
 //! ```text
 //! A ── Summary ──▶ B      equal digests: B answers Same
@@ -8,8 +9,8 @@
 //! A ◀─ Summary ─▶ B       once the rows are durable, at most one per tick
 //! ```
 //!
-//! While decrees keep coming, the digests may never be equal. A still learns that it holds all that B held when it asked:
-//! each bucket has an equal digest, or arrives whole.
+//! While decrees keep coming, the digests may never be equal. A still learns that it holds all that
+//! B held when it asked: each bucket has an equal digest, or arrives whole.
 
 use super::rows::{Row, is_decreed};
 use sha2::{Digest, Sha256};
@@ -23,9 +24,10 @@ use troupe_base::limits::{
 
 /// Decides when to begin an exchange with which peer.
 ///
-/// A peer's rows are answered with a summary at once, but with at most one per tick. Otherwise an exchange whose rows
-/// span several messages, or that overlaps other changes, would begin another exchange per message. These would
-/// multiply until the actor only receives, never learns that a write is durable, and never converges.
+/// A peer's rows are answered with a summary at once, but with at most one per tick. Otherwise an
+/// exchange whose rows span several messages, or that overlaps other changes, would begin another
+/// exchange per message. These would multiply until the actor only receives, never learns that a
+/// write is durable, and never converges.
 #[derive(Debug)]
 pub(super) struct ExchangeSchedule {
     begun_in_this_tick: BTreeSet<NodeId>,
@@ -76,8 +78,11 @@ impl ExchangeSchedule {
 
     /// The next peers in the round robin over `linked`, if a periodic exchange is due.
     pub(super) fn periodic(&mut self, uptime_ms: u64, linked: &BTreeSet<NodeId>) -> Vec<NodeId> {
-        let quiet_ms =
-            if self.is_quiet(uptime_ms) { CONTROL_QUIET_MS / linked.len().max(1) as u64 } else { 0 };
+        let quiet_ms = if self.is_quiet(uptime_ms) {
+            CONTROL_QUIET_MS / linked.len().max(1) as u64
+        } else {
+            0
+        };
         if uptime_ms.saturating_sub(self.last_ms) < CONTROL_EXCHANGE_MS.max(quiet_ms) {
             return Vec::new();
         }
@@ -90,12 +95,18 @@ impl ExchangeSchedule {
     }
 }
 
-/// Packs whole buckets into messages, so that they converge one by one if one exchange cannot carry them all.
-pub(super) fn in_messages(buckets: impl Iterator<Item = (u8, Vec<Row>)>) -> Vec<(Vec<u8>, Vec<Row>)> {
+/// Packs whole buckets into messages, so that they converge one by one if one exchange cannot carry
+/// them all.
+pub(super) fn in_messages(
+    buckets: impl Iterator<Item = (u8, Vec<Row>)>,
+) -> Vec<(Vec<u8>, Vec<Row>)> {
     let mut messages: Vec<(Vec<u8>, Vec<Row>)> = Vec::new();
     let mut bytes = 0;
     for (bucket, rows) in buckets {
-        let added: usize = rows.iter().map(|(key, value)| key.len() + value.len()).sum();
+        let added: usize = rows
+            .iter()
+            .map(|(key, value)| key.len() + value.len())
+            .sum();
         let count = messages.len();
         match messages.last_mut() {
             Some(message) if bytes + added <= CONTROL_MESSAGE_BYTES_MAX => {
@@ -129,7 +140,11 @@ pub(super) struct RowDigests {
 
 impl RowDigests {
     pub(super) fn of(rows: &[Row]) -> RowDigests {
-        let mut digests = RowDigests { rows: BTreeMap::new(), buckets: [0; BUCKETS], decreed: 0 };
+        let mut digests = RowDigests {
+            rows: BTreeMap::new(),
+            buckets: [0; BUCKETS],
+            decreed: 0,
+        };
         digests.put(rows);
         digests
     }
@@ -167,8 +182,9 @@ impl RowDigests {
 
     /// The buckets that differ from a peer's, and the others.
     pub(super) fn compare(&self, theirs: &[u64]) -> (Vec<u8>, Vec<u8>) {
-        (0..=u8::MAX)
-            .partition(|bucket| theirs.get(usize::from(*bucket)) != self.buckets.get(usize::from(*bucket)))
+        (0..=u8::MAX).partition(|bucket| {
+            theirs.get(usize::from(*bucket)) != self.buckets.get(usize::from(*bucket))
+        })
     }
 }
 
@@ -197,7 +213,8 @@ mod tests {
         let linked = BTreeSet::from([1, 3, 4].map(node));
         let mut schedule = ExchangeSchedule::new(node(2));
         assert_eq!(schedule.periodic(CONTROL_EXCHANGE_MS - 1, &linked), []);
-        let visited = (1..=4).flat_map(|round| schedule.periodic(round * CONTROL_EXCHANGE_MS, &linked));
+        let visited =
+            (1..=4).flat_map(|round| schedule.periodic(round * CONTROL_EXCHANGE_MS, &linked));
         assert_eq!(visited.collect::<Vec<_>>(), [3, 4, 1, 3].map(node));
     }
 }

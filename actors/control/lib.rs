@@ -1,7 +1,8 @@
-//! The control plane: buckets, access keys, permissions and the layout. Every node with a role holds a full copy.
+//! The control plane: buckets, access keys, permissions and the layout. Every node with a role
+//! holds a full copy.
 //!
-//! Operators' changes are ordered by Paxos ([`decree`]). The state is a CRDT, so gossip can spread it in any order.
-//! Each entity is persisted as one row.
+//! Operators' changes are ordered by Paxos ([`decree`]). The state is a CRDT, so gossip can spread
+//! it in any order. Each entity is persisted as one row.
 //!
 //! ```text
 //! command ──▶ ControlCore ── Persist(rows) ──▶ lane
@@ -11,8 +12,8 @@
 //!                  └──▶ Rows ──▶ peers ── Held ──▶ Answer    once a majority of the voters hold it
 //! ```
 //!
-//! Invariants: merging is commutative, associative and idempotent; a deleted entity never comes back; a snapshot
-//! contains only durable state; a command is applied atomically.
+//! Invariants: merging is commutative, associative and idempotent; a deleted entity never comes
+//! back; a snapshot contains only durable state; a command is applied atomically.
 //!
 //! The control plane builds on [`layout`], which says which node holds which shard.
 

@@ -1,21 +1,21 @@
 //! Bounds of the control plane.
 
-/// A proposer that was outbid pauses this many times as long as it has run. That was about one flush, and its rival needs up
-/// to four until the decree is stored here, which ends the pause.
+/// A proposer that was outbid pauses this many times as long as it has run. That was about one
+/// flush, and its rival needs up to four until the decree is stored here, which ends the pause.
 pub(crate) const OUTBID_PAUSE_FACTOR: u32 = 4;
 
 /// The longest such pause, because the rival may have died or changed nothing.
 pub(crate) const OUTBID_PAUSE_TICKS_MAX: u32 = 8;
 
-/// A pause for a rival lasts until so many ticks in a row have found the node's disk idle. The rival's next request follows
-/// within a round trip and a flush.
+/// A pause for a rival lasts until so many ticks in a row have found the node's disk idle. The
+/// rival's next request follows within a round trip and a flush.
 pub(crate) const RIVAL_QUIET_TICKS: u32 = 2;
 
 /// A busy disk prolongs the pause only for this many ticks, since it may have other work.
 pub(crate) const RIVAL_WORK_TICKS_MAX: u32 = 16;
 
-/// An unanswered decree is sent again one tick later for each so many of its bytes, so that its copies do not fill a thin
-/// uplink. That is 0.5 Mbit/s for each peer.
+/// An unanswered decree is sent again one tick later for each so many of its bytes, so that its
+/// copies do not fill a thin uplink. That is 0.5 Mbit/s for each peer.
 pub(crate) const RESENT_BYTES_PER_TICK: usize = 16 << 10;
 
 /// The shortest id of an access key, as in Garage. Below it: 400.
@@ -30,10 +30,11 @@ pub(crate) const SECRET_CHARS_MIN: usize = 16;
 /// The longest secret key. Every node holds all secrets in memory. Beyond it: 400.
 pub(crate) const SECRET_CHARS_MAX: usize = 256;
 
-/// The longest chain of existing admin tokens above a new one. Each token stores its chain. Beyond it: 400.
+/// The longest chain of existing admin tokens above a new one. Each token stores its chain. Beyond
+/// it: 400.
 pub(crate) const TOKEN_CREATORS_MAX: usize = 64;
 
-/// How long a node that has started waits for its peers before it serves by its own rows, in the modes that allow that.
-/// Meanwhile: 503. It is no timeout: a node whose peers answer later accepts revoked keys until they do. It ends before the
-/// K2V port opens.
+/// How long a node that has started waits for its peers before it serves by its own rows, in the
+/// modes that allow that. Meanwhile: 503. It is no timeout: a node whose peers answer later accepts
+/// revoked keys until they do. It ends before the K2V port opens.
 pub(crate) const START_WITHOUT_PEERS_MS: u64 = 4000;

@@ -4,8 +4,8 @@ use troupe_base::ids::NodeId;
 
 /// State that replicas can change independently and then merge.
 ///
-/// `merge_with` is commutative, associative and idempotent, so the order and number of exchanges do not matter
-/// (Shapiro, Preguiça, Baquero, Zawirski: "Conflict-free replicated data types", 2011).
+/// `merge_with` is commutative, associative and idempotent, so the order and number of exchanges do
+/// not matter (Shapiro, Preguiça, Baquero, Zawirski: "Conflict-free replicated data types", 2011).
 pub trait Merge {
     /// Merges `other` into `self`.
     fn merge_with(&mut self, other: &Self);
@@ -22,7 +22,10 @@ pub struct Stamp {
 
 impl Stamp {
     /// A stamp below all others. No node has this id and no clock this time.
-    pub const ZERO: Stamp = Stamp { time_ms: 0, node: NodeId([0; 32]) };
+    pub const ZERO: Stamp = Stamp {
+        time_ms: 0,
+        node: NodeId([0; 32]),
+    };
 
     pub fn encode(&self) -> [u8; 40] {
         let mut bytes = [0; 40];
@@ -47,7 +50,10 @@ impl<T: Clone + Ord> Latest<T> {
 
     /// A default value that is older than every value that is set.
     pub fn unset(value: T) -> Latest<T> {
-        Latest { stamp: Stamp::ZERO, value }
+        Latest {
+            stamp: Stamp::ZERO,
+            value,
+        }
     }
 
     /// The current value.
@@ -60,12 +66,20 @@ impl<T: Clone + Ord> Latest<T> {
         self.stamp
     }
 
-    /// A register that overwrites `before` with `value`. Its stamp is above that of `before`, even if `stamp` is not.
-    /// An unchanged value is stamped again, because another node may have set a different one meanwhile.
+    /// A register that overwrites `before` with `value`. Its stamp is above that of `before`, even
+    /// if `stamp` is not. An unchanged value is stamped again, because another node may have set a
+    /// different one meanwhile.
     pub fn after(before: Option<&Latest<T>>, stamp: Stamp, value: T) -> Latest<T> {
-        // This never saturates: no stamp near the end of 64 bits is created or accepted (`stamps.rs`).
+        // This never saturates: no stamp near the end of 64 bits is created or accepted
+        // (`stamps.rs`).
         let above_ms = before.map_or(0, |before| before.stamp.time_ms.saturating_add(1));
-        Latest { stamp: Stamp { time_ms: stamp.time_ms.max(above_ms), ..stamp }, value }
+        Latest {
+            stamp: Stamp {
+                time_ms: stamp.time_ms.max(above_ms),
+                ..stamp
+            },
+            value,
+        }
     }
 
     /// Sets `value` at `stamp`.
@@ -76,7 +90,8 @@ impl<T: Clone + Ord> Latest<T> {
 
 impl<T: Clone + Ord> Merge for Latest<T> {
     fn merge_with(&mut self, other: &Latest<T>) {
-        // A stamp is minted once. Comparing the values too keeps merging commutative after a backup was restored.
+        // A stamp is minted once. Comparing the values too keeps merging commutative after a backup
+        // was restored.
         if (other.stamp, &other.value) > (self.stamp, &self.value) {
             *self = other.clone();
         }

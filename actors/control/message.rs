@@ -1,4 +1,5 @@
-//! Messages between control planes. They are one-way and may be lost: the next exchange repairs any loss.
+//! Messages between control planes. They are one-way and may be lost: the next exchange repairs any
+//! loss.
 //!
 //! ```text
 //! cluster (option of 32 bytes) ‖ decided ‖ digest of decreed rows ‖ wall clock ‖ ControlMessage      all as postcard
@@ -31,9 +32,9 @@ pub struct Envelope {
 pub enum ControlMessage {
     /// Rows to merge, durable at the sender.
     Rows {
-        /// `true` for a broadcast of rows that just became durable. `false` for a reply in an exchange, after which the
-        /// receiver compares digests again. Comparing after every broadcast would mostly send digests that are outdated
-        /// on arrival.
+        /// `true` for a broadcast of rows that just became durable. `false` for a reply in an
+        /// exchange, after which the receiver compares digests again. Comparing after every
+        /// broadcast would mostly send digests that are outdated on arrival.
         is_broadcast: bool,
         /// The rows in their persisted form.
         rows: Vec<Row>,
@@ -42,8 +43,8 @@ pub enum ControlMessage {
     },
     /// A decree that was chosen.
     Decided {
-        /// If a caller waits for the change: the number to return in [`ControlMessage::Held`] once the decree is
-        /// durable.
+        /// If a caller waits for the change: the number to return in [`ControlMessage::Held`] once
+        /// the decree is durable.
         change: Option<u64>,
         decree: Decree,
     },
@@ -56,11 +57,11 @@ pub enum ControlMessage {
     Summary {
         /// XOR over the rows' hashes.
         digest: u64,
-        /// The sender's uptime, echoed in the reply. A node that was paused can thus recognise replies from before the
-        /// pause.
+        /// The sender's uptime, echoed in the reply. A node that was paused can thus recognise
+        /// replies from before the pause.
         asked_ms: u64,
-        /// `false` if the sender may have lost rows that it once confirmed. Agreeing with it then does not count
-        /// towards a majority.
+        /// `false` if the sender may have lost rows that it once confirmed. Agreeing with it then
+        /// does not count towards a majority.
         is_intact: bool,
     },
     /// The receiver of a summary has the same rows.
@@ -78,7 +79,10 @@ pub enum ControlMessage {
         asked_ms: Option<u64>,
     },
     /// Asks for the rows of these buckets. `asked_ms` is echoed once more.
-    Wanted { buckets: Vec<u8>, asked_ms: Option<u64> },
+    Wanted {
+        buckets: Vec<u8>,
+        asked_ms: Option<u64>,
+    },
     /// A Paxos message about the next decree.
     Decree(DecreeMessage),
     /// Asks for the layout, which is public. Replaces a summary if either node has no role.
@@ -86,11 +90,13 @@ pub enum ControlMessage {
         /// The newest version that the sender holds.
         after: u64,
     },
-    /// A voter's report to the other voters, while a layout change waits for new nodes that are absent.
+    /// A voter's report to the other voters, while a layout change waits for new nodes that are
+    /// absent.
     Absent {
         /// The newest layout version that the sender holds.
         version: u64,
-        /// The nodes with a role that it has had no contact with for [`troupe_base::limits::NEWCOMER_ABSENT_MS`].
+        /// The nodes with a role that it has had no contact with for
+        /// [`troupe_base::limits::NEWCOMER_ABSENT_MS`].
         nodes: BTreeSet<NodeId>,
     },
     /// A node's report to the first voter, while a finalised format version is not active yet.
@@ -122,7 +128,9 @@ impl ControlMessage {
 
 impl Envelope {
     pub fn encode(&self) -> Bytes {
-        postcard::to_allocvec(self).expect("sequences know their lengths, and a vector grows").into()
+        postcard::to_allocvec(self)
+            .expect("sequences know their lengths, and a vector grows")
+            .into()
     }
 
     /// Decodes the output of [`Envelope::encode`]. Returns `None` for other bytes.

@@ -51,12 +51,18 @@ impl FromStr for Alias {
         let is_plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
         let bytes = text.as_bytes();
         let fits = ALIAS_BYTES.contains(&bytes.len())
-            && bytes.iter().all(|b| is_plain(*b) || matches!(b, b'-' | b'.'))
+            && bytes
+                .iter()
+                .all(|b| is_plain(*b) || matches!(b, b'-' | b'.'))
             && bytes.first().is_some_and(|b| is_plain(*b))
             && bytes.last().is_some_and(|b| is_plain(*b))
             && !text.contains("..")
             && text.parse::<Ipv4Addr>().is_err();
-        if fits { Ok(Alias(text.to_owned())) } else { Err(NameError::Alias) }
+        if fits {
+            Ok(Alias(text.to_owned()))
+        } else {
+            Err(NameError::Alias)
+        }
     }
 }
 
@@ -74,7 +80,9 @@ impl FromStr for AdminTokenId {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<AdminTokenId, NameError> {
-        lower_hex(text.as_bytes()).map(AdminTokenId).ok_or(NameError::AdminTokenId)
+        lower_hex(text.as_bytes())
+            .map(AdminTokenId)
+            .ok_or(NameError::AdminTokenId)
     }
 }
 
@@ -84,12 +92,16 @@ impl fmt::Display for AdminTokenId {
     }
 }
 
-/// Decodes 24 lower-case hex digits. Every request does so for its account, and the crate `hex` branches on each digit.
+/// Decodes 24 lower-case hex digits. Every request does so for its account, and the crate `hex`
+/// branches on each digit.
 fn lower_hex(digits: &[u8]) -> Option<[u8; 12]> {
     let digits: &[u8; 24] = digits.try_into().ok()?;
     let value = |digit: u8| (digit & 0xf) + 9 * (digit >> 6);
-    let are_digits = digits.iter().fold(true, |all, digit| all & matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
-    are_digits.then(|| std::array::from_fn(|at| value(digits[2 * at]) << 4 | value(digits[2 * at + 1])))
+    let are_digits = digits.iter().fold(true, |all, digit| {
+        all & matches!(digit, b'0'..=b'9' | b'a'..=b'f')
+    });
+    are_digits
+        .then(|| std::array::from_fn(|at| value(digits[2 * at]) << 4 | value(digits[2 * at + 1])))
 }
 
 /// The secret of an access key. Signatures are derived from the text, so its spelling is preserved.
@@ -114,7 +126,11 @@ impl FromStr for SecretKey {
     fn from_str(text: &str) -> Result<SecretKey, NameError> {
         let fits = (SECRET_CHARS_MIN..=SECRET_CHARS_MAX).contains(&text.len())
             && text.bytes().all(|b| b.is_ascii_graphic());
-        if fits { Ok(SecretKey(text.to_owned())) } else { Err(NameError::SecretKey) }
+        if fits {
+            Ok(SecretKey(text.to_owned()))
+        } else {
+            Err(NameError::SecretKey)
+        }
     }
 }
 
@@ -138,8 +154,13 @@ impl FromStr for FreeText {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<FreeText, NameError> {
-        let fits = (1..=CONTROL_TEXT_BYTES_MAX).contains(&text.len()) && !text.chars().any(char::is_control);
-        if fits { Ok(FreeText(text.to_owned())) } else { Err(NameError::FreeText) }
+        let fits = (1..=CONTROL_TEXT_BYTES_MAX).contains(&text.len())
+            && !text.chars().any(char::is_control);
+        if fits {
+            Ok(FreeText(text.to_owned()))
+        } else {
+            Err(NameError::FreeText)
+        }
     }
 }
 
@@ -156,7 +177,8 @@ impl fmt::Display for FreeText {
 // any other id                         "imported key" ‖ length varint ‖ text
 // ```
 
-/// The public id of an access key. Case matters. It is held inline, so that a request copies it without allocating.
+/// The public id of an access key. Case matters. It is held inline, so that a request copies it
+/// without allocating.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyId {
     /// Padded with zeros, so that ids sort as their texts do.
@@ -180,7 +202,10 @@ impl KeyId {
             text[3 + 2 * at] = DIGITS[bytes[at] as usize % 16];
             at += 1;
         }
-        KeyId { text, length: 2 + 2 * bytes.len() as u8 }
+        KeyId {
+            text,
+            length: 2 + 2 * bytes.len() as u8,
+        }
     }
 
     /// The id as requests spell it.
@@ -188,7 +213,8 @@ impl KeyId {
         std::str::from_utf8(self.as_bytes()).expect("an id is ASCII")
     }
 
-    /// Whether it is `GK` and at least 24 hex digits. Only such an id can be abbreviated, or told from a secret.
+    /// Whether it is `GK` and at least 24 hex digits. Only such an id can be abbreviated, or told
+    /// from a secret.
     pub fn looks_random(&self) -> bool {
         let digits = self.as_bytes().strip_prefix(b"GK");
         digits.is_some_and(|digits| digits.len() >= 24 && digits.iter().all(u8::is_ascii_hexdigit))
@@ -207,7 +233,10 @@ impl KeyId {
     }
 
     fn packed(&self) -> Option<[u8; 12]> {
-        self.as_bytes().strip_prefix(b"GK").and_then(lower_hex).filter(|bytes| *bytes != TEXT_FOLLOWS)
+        self.as_bytes()
+            .strip_prefix(b"GK")
+            .and_then(lower_hex)
+            .filter(|bytes| *bytes != TEXT_FOLLOWS)
     }
 }
 
@@ -216,13 +245,18 @@ impl FromStr for KeyId {
 
     fn from_str(given: &str) -> Result<KeyId, NameError> {
         let fits = (KEY_ID_CHARS_MIN..=KEY_ID_CHARS_MAX).contains(&given.len())
-            && given.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'));
+            && given
+                .bytes()
+                .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'));
         if !fits {
             return Err(NameError::KeyId);
         }
         let mut text = [0; KEY_ID_CHARS_MAX];
         text[..given.len()].copy_from_slice(given.as_bytes());
-        Ok(KeyId { text, length: given.len() as u8 })
+        Ok(KeyId {
+            text,
+            length: given.len() as u8,
+        })
     }
 }
 
@@ -269,11 +303,15 @@ impl<'de> Visitor<'de> for KeyIdVisitor {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut parts: A) -> Result<KeyId, A::Error> {
-        let bytes: [u8; 12] = parts.next_element()?.ok_or_else(|| A::Error::invalid_length(0, &self))?;
+        let bytes: [u8; 12] = parts
+            .next_element()?
+            .ok_or_else(|| A::Error::invalid_length(0, &self))?;
         if bytes != TEXT_FOLLOWS {
             return Ok(KeyId::from_random(bytes));
         }
-        let text: String = parts.next_element()?.ok_or_else(|| A::Error::invalid_length(1, &self))?;
+        let text: String = parts
+            .next_element()?
+            .ok_or_else(|| A::Error::invalid_length(1, &self))?;
         text.parse().map_err(A::Error::custom)
     }
 }
@@ -288,8 +326,18 @@ mod tests {
         for text in ["abc", "my-bucket", "a.b.c", "0-0", &"a".repeat(63)] {
             assert!(text.parse::<Alias>().is_ok(), "{text}");
         }
-        for text in ["", "ab", "My-bucket", "a_b", "-ab", "ab-", "a..b", "10.0.0.1", "é23", &"a".repeat(64)]
-        {
+        for text in [
+            "",
+            "ab",
+            "My-bucket",
+            "a_b",
+            "-ab",
+            "ab-",
+            "a..b",
+            "10.0.0.1",
+            "é23",
+            &"a".repeat(64),
+        ] {
             assert_eq!(text.parse::<Alias>(), Err(NameError::Alias), "{text}");
         }
     }
@@ -301,13 +349,21 @@ mod tests {
         assert_eq!(secret.reveal(), text);
         assert_eq!(format!("{secret:?}"), "SecretKey(…)");
         assert_eq!("AB".parse::<SecretKey>(), Err(NameError::SecretKey));
-        assert_eq!("é".repeat(32).parse::<SecretKey>(), Err(NameError::SecretKey));
+        assert_eq!(
+            "é".repeat(32).parse::<SecretKey>(),
+            Err(NameError::SecretKey)
+        );
     }
 
     #[test]
     fn free_text_is_bounded_and_holds_no_control_characters() {
         assert!("My key, 1st".parse::<FreeText>().is_ok());
-        for text in ["", "a\nb", "\u{1b}[31m", &"x".repeat(CONTROL_TEXT_BYTES_MAX + 1)] {
+        for text in [
+            "",
+            "a\nb",
+            "\u{1b}[31m",
+            &"x".repeat(CONTROL_TEXT_BYTES_MAX + 1),
+        ] {
             assert_eq!(text.parse::<FreeText>(), Err(NameError::FreeText));
         }
     }
@@ -318,8 +374,15 @@ mod tests {
 
     #[test]
     fn a_key_id_is_bounded_and_holds_no_separator_of_a_signature() {
-        for text in ["", "7-chars", "with/slash", "with:colon", "with space", "éééééééé", &"a".repeat(129)]
-        {
+        for text in [
+            "",
+            "7-chars",
+            "with/slash",
+            "with:colon",
+            "with space",
+            "éééééééé",
+            &"a".repeat(129),
+        ] {
             assert_eq!(text.parse::<KeyId>(), Err(NameError::KeyId), "{text}");
         }
     }
@@ -328,7 +391,10 @@ mod tests {
     fn key_ids_have_these_bytes() {
         assert_eq!(stored("GK1f1f1f1f1f1f1f1f1f1f1f1f"), [0x1f; 12]);
         assert_eq!(stored("My_app.1"), b"imported key\x08My_app.1");
-        assert_eq!(stored("GK696d706f72746564206b6579"), b"imported key\x1aGK696d706f72746564206b6579");
+        assert_eq!(
+            stored("GK696d706f72746564206b6579"),
+            b"imported key\x1aGK696d706f72746564206b6579"
+        );
     }
 
     proptest! {

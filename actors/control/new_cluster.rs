@@ -1,11 +1,14 @@
-//! Turns one node's data into a cluster of its own, after the permanent loss of a majority or to experiment on a copy.
+//! Turns one node's data into a cluster of its own, after the permanent loss of a majority or to
+//! experiment on a copy.
 
 use super::actor::{StartError, write_rows};
 use super::decree::Acceptor;
 use super::merge::{Merge, Stamp};
 use super::rows::{DecreePosition, Row, acceptor_row, is_local, position_row, read_position};
 use super::state::ControlState;
-use crate::layout::{AssignmentError, LayoutId, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
+use crate::layout::{
+    AssignmentError, LayoutId, LayoutParameters, LayoutVersion, NodeRole, StagedRole,
+};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,15 +17,16 @@ use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::limits::SHARD_COUNT;
 use troupe_store::lane::LaneHandle;
 
-/// A planned single-node cluster. Buckets, aliases, keys, grants and tokens are kept, temporary credentials are
-/// revoked, and the layout names only this node.
+/// A planned single-node cluster. Buckets, aliases, keys, grants and tokens are kept, temporary
+/// credentials are revoked, and the layout names only this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NewCluster {
     /// The node's current layout version, or 0 if it has none.
     pub version: u64,
     /// The other storage nodes of that version.
     pub others: BTreeSet<NodeId>,
-    /// The number of shards that the version gives this node. The new cluster has no data of the other shards.
+    /// The number of shards that the version gives this node. The new cluster has no data of the
+    /// other shards.
     pub shards_held: usize,
     /// The rows to write in one transaction.
     pub(super) rows: Vec<Row>,
@@ -43,17 +47,34 @@ pub enum NewClusterError {
 
 impl NewCluster {
     /// Plans a cluster from the rows of node `old`, which continues under the id `node`.
-    pub fn of(rows: &[Row], old: NodeId, node: NodeId, now: WallMs) -> Result<NewCluster, NewClusterError> {
+    pub fn of(
+        rows: &[Row],
+        old: NodeId,
+        node: NodeId,
+        now: WallMs,
+    ) -> Result<NewCluster, NewClusterError> {
         let state = ControlState::from_rows(rows).map_err(StartError::from)?;
         let position = read_position(rows).map_err(StartError::from)?;
         let current = state.current_layout();
-        let role = current.roles.get(&old).filter(|role| role.capacity_bytes.is_some());
+        let role = current
+            .roles
+            .get(&old)
+            .filter(|role| role.capacity_bytes.is_some());
         let role = role.ok_or(NewClusterError::NothingHeld)?.clone();
-        let others = current.storage_nodes().into_iter().filter(|other| *other != old).collect();
-        let stamp = Stamp { time_ms: now.0, node };
+        let others = current
+            .storage_nodes()
+            .into_iter()
+            .filter(|other| *other != old)
+            .collect();
+        let stamp = Stamp {
+            time_ms: now.0,
+            node,
+        };
         let layout = alone(node, role, current.number + 1, stamp)?;
-        let position =
-            DecreePosition { cluster: Some(ClusterId(layout.id().0)), decided: position.decided + 1 };
+        let position = DecreePosition {
+            cluster: Some(ClusterId(layout.id().0)),
+            decided: position.decided + 1,
+        };
         let mut after = ControlState {
             electorate: layout.number,
             layouts: [(layout.number, Arc::new(layout))].into(),
@@ -68,12 +89,19 @@ impl NewCluster {
         after.merge_with(&ControlState::revoking(None, now.0));
         let mut written = after.to_rows();
         let keys: BTreeSet<&[u8]> = written.iter().map(|(key, _)| key.as_slice()).collect();
-        let dropped = rows.iter().filter(|(key, _)| !is_local(key) && !keys.contains(key.as_slice()));
+        let dropped = rows
+            .iter()
+            .filter(|(key, _)| !is_local(key) && !keys.contains(key.as_slice()));
         let dropped: Vec<Row> = dropped.map(|(key, _)| (key.clone(), Vec::new())).collect();
         written.extend(dropped);
         written.extend([position_row(position), acceptor_row(&Acceptor::default())]);
         let shards_held = current.assignment.shards_on(old).min(SHARD_COUNT);
-        Ok(NewCluster { version: current.number, others, shards_held, rows: written })
+        Ok(NewCluster {
+            version: current.number,
+            others,
+            shards_held,
+            rows: written,
+        })
     }
 
     /// Persists the plan. At its next start the node belongs to the new cluster.
@@ -86,9 +114,16 @@ impl NewCluster {
 }
 
 /// A layout with one node and one replica. Its id is unique to the new cluster.
-fn alone(node: NodeId, role: NodeRole, number: u64, stamp: Stamp) -> Result<LayoutVersion, AssignmentError> {
-    let mut version =
-        LayoutVersion::empty().next([(&node, &StagedRole::Assign(role))], LayoutParameters::replicated(1))?;
+fn alone(
+    node: NodeId,
+    role: NodeRole,
+    number: u64,
+    stamp: Stamp,
+) -> Result<LayoutVersion, AssignmentError> {
+    let mut version = LayoutVersion::empty().next(
+        [(&node, &StagedRole::Assign(role))],
+        LayoutParameters::replicated(1),
+    )?;
     version.number = number;
     version.parent = LayoutId(Sha256::digest(stamp.encode()).into());
     Ok(version)

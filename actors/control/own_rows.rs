@@ -1,5 +1,5 @@
-//! The rows that a node writes without a decree: the cluster's first secret, its incarnation, and its progress through
-//! layout changes.
+//! The rows that a node writes without a decree: the cluster's first secret, its incarnation, and
+//! its progress through layout changes.
 
 use super::durable::DurableState;
 use super::entities::{ClusterSecret, Secrets};
@@ -27,8 +27,11 @@ pub(super) struct OwnRows {
 }
 
 impl OwnRows {
-    pub(super) const BEFORE_START: OwnRows =
-        OwnRows { token_key: [0; 32], incarnation: Incarnation(0), in_use: LayoutsInUse::NONE };
+    pub(super) const BEFORE_START: OwnRows = OwnRows {
+        token_key: [0; 32],
+        incarnation: Incarnation(0),
+        in_use: LayoutsInUse::NONE,
+    };
 
     pub(super) fn start(&mut self, token_key: [u8; 32], incarnation: Incarnation) {
         self.token_key = token_key;
@@ -44,13 +47,15 @@ impl OwnRows {
         self.in_use = in_use;
     }
 
-    /// Records that requests may still use a layout that was replaced. The shell reports later when they have ended.
+    /// Records that requests may still use a layout that was replaced. The shell reports later when
+    /// they have ended.
     pub(super) fn keep_in_use(&mut self, replaced: &Layout) {
         let replaced = replaced.watch();
         self.in_use = self.in_use.with(replaced.newest, replaced.reads_by);
     }
 
-    /// The delta of an update. A node that has joined adds its incarnation, if that is new and peers need it.
+    /// The delta of an update. A node that has joined adds its incarnation, if that is new and
+    /// peers need it.
     pub(super) fn delta(
         &self,
         durable: &DurableState,
@@ -63,7 +68,10 @@ impl OwnRows {
         let mut delta = ControlState::default();
         match update {
             OwnUpdate::Secret => {
-                let secret = ClusterSecret { drawn: clock.next_stamp(state), token_key: self.token_key };
+                let secret = ClusterSecret {
+                    drawn: clock.next_stamp(state),
+                    token_key: self.token_key,
+                };
                 if state.secrets.oldest().is_none() {
                     delta.secrets = Secrets::from_iter([secret]);
                 }
@@ -75,14 +83,25 @@ impl OwnRows {
                     delta.trackers.insert((node, self.incarnation), tracker);
                 }
             }
-            OwnUpdate::Synced { version, shards } if durable.layout().sync_version() == Some(version) => {
+            OwnUpdate::Synced { version, shards }
+                if durable.layout().sync_version() == Some(version) =>
+            {
                 let synced = BTreeMap::from([(version, shards)]);
-                delta.trackers.insert((node, self.incarnation), Tracker { synced, ..Tracker::default() });
+                delta.trackers.insert(
+                    (node, self.incarnation),
+                    Tracker {
+                        synced,
+                        ..Tracker::default()
+                    },
+                );
             }
             // The layout has moved on. The shards are compared again for the current version.
             OwnUpdate::Synced { .. } => {}
         }
-        let is_new = state.incarnations.get(&node).is_none_or(|current| *current.get() != self.incarnation);
+        let is_new = state
+            .incarnations
+            .get(&node)
+            .is_none_or(|current| *current.get() != self.incarnation);
         let is_needed = !delta.trackers.is_empty() || durable.layout().has_role(node);
         if is_new && has_joined && is_needed {
             self.stamp_incarnation(durable, clock, &mut delta);
@@ -104,6 +123,9 @@ impl OwnRows {
             // The users' revocations in these shards are gone.
             delta.revoked_up_to_ms.insert(None, stamp.time_ms);
         }
-        delta.incarnations.insert(durable.node(), Latest::after(current, stamp, self.incarnation));
+        delta.incarnations.insert(
+            durable.node(),
+            Latest::after(current, stamp, self.incarnation),
+        );
     }
 }

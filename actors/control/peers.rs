@@ -1,7 +1,7 @@
 //! Which peers are linked, and which are trusted.
 //!
-//! A peer without a role receives only the layout, and changes nothing. Every incoming message passes
-//! [`KnownPeers::admit`], and every outgoing one passes [`KnownPeers::restrict`].
+//! A peer without a role receives only the layout, and changes nothing. Every incoming message
+//! passes [`KnownPeers::admit`], and every outgoing one passes [`KnownPeers::restrict`].
 
 use super::durable::DurableState;
 use super::message::{ControlMessage, Envelope};
@@ -20,7 +20,8 @@ pub(super) struct KnownPeers {
     node: NodeId,
     linked: BTreeSet<NodeId>,
     trusted: Trusted,
-    /// The oldest layout version whose nodes are trusted because they vote, or did so until a moment ago.
+    /// The oldest layout version whose nodes are trusted because they vote, or did so until a
+    /// moment ago.
     trusted_electorate: u64,
     /// The peers that were sent the layout in this tick.
     layout_sent: BTreeSet<NodeId>,
@@ -71,14 +72,23 @@ impl KnownPeers {
 
     /// Recomputes the trusted nodes after a change. Returns the previous set if it differs.
     ///
-    /// Earlier voters stay trusted until this node holds the decree that replaced them (`has_decided`). Gossip may
-    /// deliver that row first, and the earlier voters may be the only holders of the decrees before it.
-    pub(super) fn update_trusted(&mut self, durable: &DurableState, has_decided: bool) -> Option<Trusted> {
+    /// Earlier voters stay trusted until this node holds the decree that replaced them
+    /// (`has_decided`). Gossip may deliver that row first, and the earlier voters may be the only
+    /// holders of the decrees before it.
+    pub(super) fn update_trusted(
+        &mut self,
+        durable: &DurableState,
+        has_decided: bool,
+    ) -> Option<Trusted> {
         let is_staying = durable.layout().has_role(self.node) && self.trusted.contains(self.node);
         if has_decided || !is_staying || self.trusted_electorate == 0 {
             self.trusted_electorate = durable.state().electorate;
         }
-        let trusted = Trusted::of(durable.state(), durable.cluster(), self.oldest_trusted_version(durable));
+        let trusted = Trusted::of(
+            durable.state(),
+            durable.cluster(),
+            self.oldest_trusted_version(durable),
+        );
         (trusted != self.trusted).then(|| std::mem::replace(&mut self.trusted, trusted))
     }
 
@@ -88,21 +98,30 @@ impl KnownPeers {
 
     /// The linked peers that this node shares all rows with, and did not while it trusted `before`.
     pub(super) fn newly_trusted(&self, before: &Trusted) -> Vec<NodeId> {
-        let shares = |trusted: &Trusted, peer| trusted.contains(self.node) && trusted.contains(peer);
+        let shares =
+            |trusted: &Trusted, peer| trusted.contains(self.node) && trusted.contains(peer);
         let linked = self.linked.iter().copied();
-        linked.filter(|peer| shares(&self.trusted, *peer) && !shares(before, *peer)).collect()
+        linked
+            .filter(|peer| shares(&self.trusted, *peer) && !shares(before, *peer))
+            .collect()
     }
 
-    /// Whether a message comes from a trusted peer. Before the first layout, it also removes rows that cannot exist
-    /// yet.
-    pub(super) fn admit(&self, durable: &DurableState, from: NodeId, envelope: &mut Envelope) -> bool {
+    /// Whether a message comes from a trusted peer. Before the first layout, it also removes rows
+    /// that cannot exist yet.
+    pub(super) fn admit(
+        &self,
+        durable: &DurableState,
+        from: NodeId,
+        envelope: &mut Envelope,
+    ) -> bool {
         if self.trusted != Trusted::Anyone {
             return self.trusted.contains(from) || is_on(Mutation::NodeWithoutRoleObeyed);
         }
         if envelope.cluster.is_some() {
             // The first layout is being persisted.
-            let first =
-                durable.accepted_first_decree().map(|(_, first)| ControlState::from_peer(&first.rows));
+            let first = durable
+                .accepted_first_decree()
+                .map(|(_, first)| ControlState::from_peer(&first.rows));
             return first.is_some_and(|first| first.current_layout().roles.contains_key(&from));
         }
         if let ControlMessage::Rows { rows, .. } = &mut envelope.message {
@@ -112,12 +131,17 @@ impl KnownPeers {
             let mut state = ControlState::from_peer(&decree.rows);
             let is_first = decree.number == 1 && state.layouts.remove(&1).is_some();
             is_first
-                && state == ControlState { electorate: 1, format: state.format, ..ControlState::default() }
+                && state
+                    == ControlState {
+                        electorate: 1,
+                        format: state.format,
+                        ..ControlState::default()
+                    }
         })
     }
 
-    /// What may be taken from a peer that was not admitted: the layout versions that can be verified, and the other rows
-    /// only if these versions give the sender a role.
+    /// What may be taken from a peer that was not admitted: the layout versions that can be
+    /// verified, and the other rows only if these versions give the sender a role.
     pub(super) fn proven(
         &self,
         durable: &DurableState,
@@ -125,12 +149,18 @@ impl KnownPeers {
         offered: ControlState,
     ) -> Option<ControlState> {
         let oldest = self.oldest_trusted_version(durable);
-        let proven = durable.state().proven_layouts(durable.cluster(), oldest, &offered);
-        let has_role = proven.layouts.values().any(|version| version.roles.contains_key(&from));
+        let proven = durable
+            .state()
+            .proven_layouts(durable.cluster(), oldest, &offered);
+        let has_role = proven
+            .layouts
+            .values()
+            .any(|version| version.roles.contains_key(&from));
         (!proven.layouts.is_empty()).then_some(if has_role { offered } else { proven })
     }
 
-    /// The message with the versions above `after` and the other public rows. Each peer gets at most one a tick.
+    /// The message with the versions above `after` and the other public rows. Each peer gets at
+    /// most one a tick.
     pub(super) fn layout_for(
         &mut self,
         durable: &DurableState,
@@ -157,9 +187,15 @@ impl KnownPeers {
         for (number, version) in newer.take(LAYOUT_ANSWER_VERSIONS_MAX) {
             public.layouts.insert(*number, Arc::clone(version));
             let signature = state.layout_signatures.get(number);
-            public.layout_signatures.extend(signature.map(|signature| (*number, signature.clone())));
+            public
+                .layout_signatures
+                .extend(signature.map(|signature| (*number, signature.clone())));
         }
-        Some(ControlMessage::Rows { is_broadcast: true, rows: public.to_rows(), whole: None })
+        Some(ControlMessage::Rows {
+            is_broadcast: true,
+            rows: public.to_rows(),
+            whole: None,
+        })
     }
 
     /// Reduces a message for an untrusted peer to what is public, which may be nothing.
@@ -174,13 +210,19 @@ impl KnownPeers {
         }
         let public = |mut rows: Vec<Row>| {
             rows.retain(|(key, _)| is_public(key));
-            (!rows.is_empty()).then_some(ControlMessage::Rows { is_broadcast: true, rows, whole: None })
+            (!rows.is_empty()).then_some(ControlMessage::Rows {
+                is_broadcast: true,
+                rows,
+                whole: None,
+            })
         };
         let message = match envelope.message {
             ControlMessage::Rows { rows, .. } => public(rows)?,
             ControlMessage::Decided { decree, .. } => public(decree.rows)?,
             ControlMessage::Summary { .. } => layout_wanted(durable),
-            message @ (ControlMessage::LayoutWanted { .. } | ControlMessage::Held { .. }) => message,
+            message @ (ControlMessage::LayoutWanted { .. } | ControlMessage::Held { .. }) => {
+                message
+            }
             ControlMessage::Same { .. }
             | ControlMessage::Buckets { .. }
             | ControlMessage::Wanted { .. }
@@ -188,11 +230,18 @@ impl KnownPeers {
             | ControlMessage::StoreRaised { .. }
             | ControlMessage::Decree(_) => return None,
         };
-        Some(Envelope { decided: 0, decreed: 0, message, ..envelope })
+        Some(Envelope {
+            decided: 0,
+            decreed: 0,
+            message,
+            ..envelope
+        })
     }
 }
 
 /// The request for newer layout versions: the only exchange between two nodes if one has no role.
 pub(super) fn layout_wanted(durable: &DurableState) -> ControlMessage {
-    ControlMessage::LayoutWanted { after: durable.layout().version().number }
+    ControlMessage::LayoutWanted {
+        after: durable.layout().version().number,
+    }
 }

@@ -31,7 +31,8 @@ pub(super) struct Proposals {
     /// Commands that are not proposed yet.
     commands: VecDeque<PendingCommand>,
     proposal: Option<Proposal>,
-    /// The number for which the acceptor holds a decree that is not known to be chosen, and the uptime since then.
+    /// The number for which the acceptor holds a decree that is not known to be chosen, and the
+    /// uptime since then.
     open_since: Option<(u64, u64)>,
 }
 
@@ -48,7 +49,8 @@ pub(super) struct PendingCommand {
 #[derive(Debug)]
 struct Proposal {
     number: u64,
-    /// The command behind the proposal. `None` if this node completes another node's abandoned proposal.
+    /// The command behind the proposal. `None` if this node completes another node's abandoned
+    /// proposal.
     pending: Option<PendingCommand>,
     /// The decree for the command, once it is computed.
     mine: Option<Decree>,
@@ -63,14 +65,24 @@ impl PendingCommand {
     }
 
     pub(super) fn answer(&self, result: Result<(), ControlError>) -> Vec<Action> {
-        self.request.map(|request| Action::Answer(request, result)).into_iter().collect()
+        self.request
+            .map(|request| Action::Answer(request, result))
+            .into_iter()
+            .collect()
     }
 }
 
 impl Proposals {
     pub(super) fn new(node: NodeId, first_parameters: LayoutParameters) -> Proposals {
         let commands = VecDeque::new();
-        Proposals { node, first_parameters, signing_key: None, commands, proposal: None, open_since: None }
+        Proposals {
+            node,
+            first_parameters,
+            signing_key: None,
+            commands,
+            proposal: None,
+            open_since: None,
+        }
     }
 
     pub(super) fn sign_with(&mut self, node_key: &[u8; 32]) {
@@ -84,7 +96,11 @@ impl Proposals {
         command: Command,
         uptime_ms: u64,
     ) -> Vec<Action> {
-        let pending = PendingCommand { request, command, since_ms: uptime_ms };
+        let pending = PendingCommand {
+            request,
+            command,
+            since_ms: uptime_ms,
+        };
         if request.is_some() && self.commands.len() >= CONTROL_QUEUE_MAX {
             return pending.answer(Err(ControlError::Busy));
         }
@@ -108,34 +124,50 @@ impl Proposals {
     }
 
     pub(super) fn refuse_next(&mut self, error: ControlError) -> Vec<Action> {
-        self.commands.pop_front().map(|pending| pending.answer(Err(error))).unwrap_or_default()
+        self.commands
+            .pop_front()
+            .map(|pending| pending.answer(Err(error)))
+            .unwrap_or_default()
     }
 
-    /// Begins the next command. With fewer than two voters it is written at once, so the disk must be idle.
+    /// Begins the next command. With fewer than two voters it is written at once, so the disk must
+    /// be idle.
     pub(super) fn begin_next(
         &mut self,
         durable: &DurableState,
         clock: &mut HybridClock,
         has_joined: bool,
     ) -> Vec<Action> {
-        let Some(pending) = self.commands.pop_front() else { return Vec::new() };
+        let Some(pending) = self.commands.pop_front() else {
+            return Vec::new();
+        };
         let voters = durable.state().voters();
         if voters.is_empty() {
             return self.begin_before_first_layout(durable, clock, has_joined, pending);
         }
         let number = durable.decided() + 1;
         if voters != BTreeSet::from([self.node]) {
-            let mut proposer = Proposer::new(self.node, voters, number, clock.next_attempt(durable.state()));
-            let has_rival = durable.acceptor().promised_to(number).is_some_and(|node| node != self.node);
+            let mut proposer = Proposer::new(
+                self.node,
+                voters,
+                number,
+                clock.next_attempt(durable.state()),
+            );
+            let has_rival = durable
+                .acceptor()
+                .promised_to(number)
+                .is_some_and(|node| node != self.node);
             if has_rival {
                 proposer.yield_to_rival();
             }
             let requests = self.open(number, pending, None, Some(proposer));
-            // A new ballot would undo the rival's flushes. The next tick decides whether to wait longer.
+            // A new ballot would undo the rival's flushes. The next tick decides whether to wait
+            // longer.
             return if has_rival { Vec::new() } else { requests };
         }
         if let Some(open) = durable.acceptor().accepted(number) {
-            // The only voter accepted this decree, so it is chosen. A node that does not vote proposed it.
+            // The only voter accepted this decree, so it is chosen. A node that does not vote
+            // proposed it.
             self.commands.push_front(pending);
             return vec![Action::Run(apply(&open.decree))];
         }
@@ -154,43 +186,64 @@ impl Proposals {
         answer: DecreeMessage,
     ) -> Vec<Action> {
         let is_refusal = matches!(answer, DecreeMessage::Refused { .. });
-        let proposer = self.proposal.as_mut().and_then(|proposal| proposal.proposer.as_mut());
-        let Some(proposer) = proposer else { return Vec::new() };
+        let proposer = self
+            .proposal
+            .as_mut()
+            .and_then(|proposal| proposal.proposer.as_mut());
+        let Some(proposer) = proposer else {
+            return Vec::new();
+        };
         if !proposer.on_reply(from, answer) {
             return Vec::new();
         }
         match proposer.stage() {
             ProposerPhase::Promised => self.propose(durable, clock),
-            ProposerPhase::Chosen => proposer.chosen().map(apply).map(Action::Queue).into_iter().collect(),
-            // Retry at a later tick. Two proposers that retried at once would preempt each other forever.
+            ProposerPhase::Chosen => proposer
+                .chosen()
+                .map(apply)
+                .map(Action::Queue)
+                .into_iter()
+                .collect(),
+            // Retry at a later tick. Two proposers that retried at once would preempt each other
+            // forever.
             ProposerPhase::Preparing if is_refusal => Vec::new(),
             ProposerPhase::Preparing | ProposerPhase::Proposed => self.requests(),
         }
     }
 
-    /// Records that some proposer is at work, so that an accepted decree does not count as abandoned yet.
+    /// Records that some proposer is at work, so that an accepted decree does not count as
+    /// abandoned yet.
     pub(super) fn record_activity(&mut self) {
         self.open_since = None;
     }
 
     /// See [`Proposer::record_busy_disk`].
     pub(super) fn record_busy_disk(&mut self) {
-        if let Some(Proposal { proposer: Some(proposer), .. }) = &mut self.proposal {
+        if let Some(Proposal {
+            proposer: Some(proposer),
+            ..
+        }) = &mut self.proposal
+        {
             proposer.record_busy_disk();
         }
     }
 
-    /// Ends the proposal if its number is decided. `chosen` is the decree of that number, if known. Returns the decree that
-    /// this node must announce, with its command if that has won.
+    /// Ends the proposal if its number is decided. `chosen` is the decree of that number, if known.
+    /// Returns the decree that this node must announce, with its command if that has won.
     pub(super) fn settle(
         &mut self,
         durable: &DurableState,
         chosen: Option<&Decree>,
     ) -> Option<(Decree, Option<PendingCommand>)> {
-        let proposal = self.proposal.take_if(|proposal| proposal.number <= durable.decided())?;
+        let proposal = self
+            .proposal
+            .take_if(|proposal| proposal.number <= durable.decided())?;
         let won = proposal.mine.filter(|mine| match chosen {
             Some(chosen) => mine == chosen,
-            None => mine.rows.iter().all(|(key, value)| durable.state().to_row(key).as_ref() == Some(value)),
+            None => mine
+                .rows
+                .iter()
+                .all(|(key, value)| durable.state().to_row(key).as_ref() == Some(value)),
         });
         if let Some(mine) = won {
             return Some((mine, proposal.pending));
@@ -201,7 +254,8 @@ impl Proposals {
         Some((proposal.proposer?.chosen()?.clone(), None))
     }
 
-    /// Answers the caller when a chosen decree cannot be stored. The node stores it once there is space.
+    /// Answers the caller when a chosen decree cannot be stored. The node stores it once there is
+    /// space.
     pub(super) fn on_not_stored(
         &mut self,
         durable: &DurableState,
@@ -209,23 +263,44 @@ impl Proposals {
         error: PersistError,
     ) -> Vec<Action> {
         let proposal = self.proposal.take_if(|proposal| proposal.number <= number);
-        let Some(pending) = proposal.and_then(|proposal| proposal.pending) else { return Vec::new() };
+        let Some(pending) = proposal.and_then(|proposal| proposal.pending) else {
+            return Vec::new();
+        };
         // For a sole voter, nothing is decided until it is written.
-        let is_alone = durable.state().voters().iter().all(|voter| *voter == self.node);
+        let is_alone = durable
+            .state()
+            .voters()
+            .iter()
+            .all(|voter| *voter == self.node);
         let missing = vec![self.node];
-        pending.answer(Err(if is_alone { error.into() } else { ControlError::Undecided { missing } }))
+        pending.answer(Err(if is_alone {
+            error.into()
+        } else {
+            ControlError::Undecided { missing }
+        }))
     }
 
-    /// Gives up the proposal because the node joins a cluster. Its command is computed again on the cluster's state.
+    /// Gives up the proposal because the node joins a cluster. Its command is computed again on the
+    /// cluster's state.
     pub(super) fn start_over(&mut self) {
-        self.commands.extend(self.proposal.take().and_then(|proposal| proposal.pending));
+        self.commands
+            .extend(self.proposal.take().and_then(|proposal| proposal.pending));
     }
 
-    /// Makes the storage nodes of the oldest live layout version the voters, once all older versions have retired. The
-    /// first reachable voter proposes the change.
-    pub(super) fn move_electorate(&mut self, durable: &DurableState, peers: &KnownPeers, uptime_ms: u64) {
+    /// Makes the storage nodes of the oldest live layout version the voters, once all older
+    /// versions have retired. The first reachable voter proposes the change.
+    pub(super) fn move_electorate(
+        &mut self,
+        durable: &DurableState,
+        peers: &KnownPeers,
+        uptime_ms: u64,
+    ) {
         let version = durable.layout().oldest_live();
-        let first = durable.state().voters().into_iter().find(|voter| peers.reaches(*voter));
+        let first = durable
+            .state()
+            .voters()
+            .into_iter()
+            .find(|voter| peers.reaches(*voter));
         if first == Some(self.node) && self.is_idle() && version > durable.state().electorate {
             self.submit(None, Command::MoveElectorate { version }, uptime_ms);
         }
@@ -239,15 +314,32 @@ impl Proposals {
         peers: &KnownPeers,
         uptime_ms: u64,
     ) -> Vec<Action> {
-        let is_late = |since_ms: u64| uptime_ms.saturating_sub(since_ms) >= CONTROL_CONFIRM_S * 1000;
+        let is_late =
+            |since_ms: u64| uptime_ms.saturating_sub(since_ms) >= CONTROL_CONFIRM_S * 1000;
         let mut actions = Vec::new();
-        while let Some(pending) = self.commands.pop_front_if(|pending| is_late(pending.since_ms)) {
-            let missing =
-                durable.state().voters().into_iter().filter(|voter| !peers.reaches(*voter)).collect();
-            actions.extend(pending.answer(Err(ControlError::NoMajority { needed: A_MAJORITY, missing })));
+        while let Some(pending) = self
+            .commands
+            .pop_front_if(|pending| is_late(pending.since_ms))
+        {
+            let missing = durable
+                .state()
+                .voters()
+                .into_iter()
+                .filter(|voter| !peers.reaches(*voter))
+                .collect();
+            actions.extend(pending.answer(Err(ControlError::NoMajority {
+                needed: A_MAJORITY,
+                missing,
+            })));
         }
         actions.extend(self.complete_abandoned(durable, clock, uptime_ms));
-        let Some(Proposal { since_ms, proposer: Some(proposer), number, .. }) = &mut self.proposal else {
+        let Some(Proposal {
+            since_ms,
+            proposer: Some(proposer),
+            number,
+            ..
+        }) = &mut self.proposal
+        else {
             return actions;
         };
         // A chosen decree waits for the disk. The proposal ends when it is stored or refused.
@@ -263,8 +355,14 @@ impl Proposals {
         let missing: Vec<NodeId> = proposer.waits_for().into_iter().collect();
         let error = match (proposer.has_proposed(), *number) {
             (true, _) => ControlError::Undecided { missing },
-            (false, 1) => ControlError::NoMajority { needed: "every node that is to hold shards", missing },
-            (false, _) => ControlError::NoMajority { needed: A_MAJORITY, missing },
+            (false, 1) => ControlError::NoMajority {
+                needed: "every node that is to hold shards",
+                missing,
+            },
+            (false, _) => ControlError::NoMajority {
+                needed: A_MAJORITY,
+                missing,
+            },
         };
         if let Some(pending) = self.proposal.take().and_then(|proposal| proposal.pending) {
             actions.extend(pending.answer(Err(error)));
@@ -272,7 +370,8 @@ impl Proposals {
         actions
     }
 
-    /// Handles a command before the first layout: staged roles spread by gossip, and applying them founds the cluster.
+    /// Handles a command before the first layout: staged roles spread by gossip, and applying them
+    /// founds the cluster.
     fn begin_before_first_layout(
         &mut self,
         durable: &DurableState,
@@ -280,28 +379,40 @@ impl Proposals {
         has_joined: bool,
         pending: PendingCommand,
     ) -> Vec<Action> {
-        let Some(request) = pending.request else { return Vec::new() };
+        let Some(request) = pending.request else {
+            return Vec::new();
+        };
         let refuse = |error| vec![Action::Answer(request, Err(error))];
         match &pending.command {
             Command::StageLayout { .. } | Command::RevertLayout => {
                 let stamp = clock.next_stamp(durable.state());
-                match change::delta_of(durable.state(), stamp, &self.first_parameters, pending.command) {
-                    Ok(delta) => vec![Action::Run(Job::Stage { delta: Box::new(delta), request })],
+                match change::delta_of(
+                    durable.state(),
+                    stamp,
+                    &self.first_parameters,
+                    pending.command,
+                ) {
+                    Ok(delta) => vec![Action::Run(Job::Stage {
+                        delta: Box::new(delta),
+                        request,
+                    })],
                     Err(error) => refuse(error),
                 }
             }
             Command::ApplyLayout { .. } if !has_joined => refuse(ControlError::Unacquainted),
-            Command::ApplyLayout { .. } => match self.compute_decree(durable, clock, &pending.command) {
-                Ok(Some(first)) => self.found_cluster(durable, clock, pending, first),
-                Ok(None) => refuse(ControlError::NothingStaged),
-                Err(error) => refuse(error),
-            },
+            Command::ApplyLayout { .. } => {
+                match self.compute_decree(durable, clock, &pending.command) {
+                    Ok(Some(first)) => self.found_cluster(durable, clock, pending, first),
+                    Ok(None) => refuse(ControlError::NothingStaged),
+                    Err(error) => refuse(error),
+                }
+            }
             _ => refuse(ControlError::NoLayout),
         }
     }
 
-    /// Proposes the first decree. It contains only the layout and the format version, and discards the staged changes on
-    /// every node.
+    /// Proposes the first decree. It contains only the layout and the format version, and discards
+    /// the staged changes on every node.
     fn found_cluster(
         &mut self,
         durable: &DurableState,
@@ -309,13 +420,26 @@ impl Proposals {
         pending: PendingCommand,
         mut first: Decree,
     ) -> Vec<Action> {
-        let ControlState { layouts, electorate, .. } = ControlState::from_peer(&first.rows);
-        first.founders = layouts.values().flat_map(|version| version.storage_nodes()).collect();
+        let ControlState {
+            layouts,
+            electorate,
+            ..
+        } = ControlState::from_peer(&first.rows);
+        first.founders = layouts
+            .values()
+            .flat_map(|version| version.storage_nodes())
+            .collect();
         let format = ClusterFormat::founded_by(durable.program());
-        first.rows = ControlState { layouts, electorate, format, ..ControlState::default() }.to_rows();
+        first.rows = ControlState {
+            layouts,
+            electorate,
+            format,
+            ..ControlState::default()
+        }
+        .to_rows();
         let attempt = clock.next_attempt(durable.state());
-        let is_alone =
-            first.founders == BTreeSet::from([self.node]) && durable.acceptor().accepted(1).is_none();
+        let is_alone = first.founders == BTreeSet::from([self.node])
+            && durable.acceptor().accepted(1).is_none();
         let proposer = (!is_alone).then(|| Proposer::founding(self.node, first.clone(), attempt));
         self.open(1, pending, Some(first), proposer)
     }
@@ -328,16 +452,28 @@ impl Proposals {
         mine: Option<Decree>,
         proposer: Option<Proposer>,
     ) -> Vec<Action> {
-        debug_assert!(self.proposal.is_none(), "a node makes one proposal at a time");
+        debug_assert!(
+            self.proposal.is_none(),
+            "a node makes one proposal at a time"
+        );
         let written = mine.as_ref().filter(|_| proposer.is_none()).map(apply);
         let since_ms = pending.since_ms;
-        self.proposal = Some(Proposal { number, pending: Some(pending), mine, proposer, since_ms });
+        self.proposal = Some(Proposal {
+            number,
+            pending: Some(pending),
+            mine,
+            proposer,
+            since_ms,
+        });
         written.map_or_else(|| self.requests(), |job| vec![Action::Run(job)])
     }
 
-    /// Computes and proposes the decree. At this point a majority, and this node, hold all earlier decrees.
+    /// Computes and proposes the decree. At this point a majority, and this node, hold all earlier
+    /// decrees.
     fn propose(&mut self, durable: &DurableState, clock: &mut HybridClock) -> Vec<Action> {
-        let Some(mut proposal) = self.proposal.take() else { return Vec::new() };
+        let Some(mut proposal) = self.proposal.take() else {
+            return Vec::new();
+        };
         if proposal.mine.is_none()
             && let Some(pending) = &proposal.pending
         {
@@ -353,7 +489,8 @@ impl Proposals {
         self.requests()
     }
 
-    /// Computes the decree for a command, or `None` if nothing changes. The state must include all earlier decrees.
+    /// Computes the decree for a command, or `None` if nothing changes. The state must include all
+    /// earlier decrees.
     fn compute_decree(
         &self,
         durable: &DurableState,
@@ -361,26 +498,39 @@ impl Proposals {
         command: &Command,
     ) -> Result<Option<Decree>, ControlError> {
         let state = durable.state();
-        let mut delta =
-            change::delta_of(state, clock.next_stamp(state), &self.first_parameters, command.clone())?;
+        let mut delta = change::delta_of(
+            state,
+            clock.next_stamp(state),
+            &self.first_parameters,
+            command.clone(),
+        )?;
         if let Some(version) = delta.layouts.values().find(|version| version.number > 1) {
-            // Every node that lacks the version must trust its signer. A withdrawal repeats a version that cannot have
-            // retired, and its nodes may be the only ones that run.
+            // Every node that lacks the version must trust its signer. A withdrawal repeats a
+            // version that cannot have retired, and its nodes may be the only ones that run.
             let is_withdrawal = !matches!(command.change(), Command::ApplyLayout { .. });
             let is_back = is_withdrawal && version.roles.contains_key(&self.node);
             if !durable.layout().version().roles.contains_key(&self.node) && !is_back {
                 return Err(ControlError::NoRole);
             }
-            let signature = self.signing_key.as_ref().map(|key| LayoutSignature::new(key, version));
-            delta.layout_signatures.extend(signature.map(|signature| (version.number, signature)));
+            let signature = self
+                .signing_key
+                .as_ref()
+                .map(|key| LayoutSignature::new(key, version));
+            delta
+                .layout_signatures
+                .extend(signature.map(|signature| (version.number, signature)));
         }
         let rows = state.gain(&delta).to_rows();
-        let decree = Decree { number: durable.decided() + 1, founders: BTreeSet::new(), rows };
+        let decree = Decree {
+            number: durable.decided() + 1,
+            founders: BTreeSet::new(),
+            rows,
+        };
         Ok((!decree.rows.is_empty()).then_some(decree))
     }
 
-    /// Completes a proposal that its proposer abandoned. Voters start at staggered times, so that they do not preempt
-    /// each other.
+    /// Completes a proposal that its proposer abandoned. Voters start at staggered times, so that
+    /// they do not preempt each other.
     fn complete_abandoned(
         &mut self,
         durable: &DurableState,
@@ -388,15 +538,23 @@ impl Proposals {
         uptime_ms: u64,
     ) -> Vec<Action> {
         let number = durable.decided() + 1;
-        let Some(accepted) = durable.acceptor().accepted(number) else { return Vec::new() };
+        let Some(accepted) = durable.acceptor().accepted(number) else {
+            return Vec::new();
+        };
         let Some((_, since_ms)) = self.open_since.filter(|(open, _)| *open == number) else {
             self.open_since = Some((number, uptime_ms));
             return Vec::new();
         };
         let decree = (*accepted.decree).clone();
-        let voters =
-            if decree.founders.is_empty() { durable.state().voters() } else { decree.founders.clone() };
-        let rank = voters.iter().position(|voter| *voter == self.node).unwrap_or(voters.len()) as u64;
+        let voters = if decree.founders.is_empty() {
+            durable.state().voters()
+        } else {
+            decree.founders.clone()
+        };
+        let rank = voters
+            .iter()
+            .position(|voter| *voter == self.node)
+            .unwrap_or(voters.len()) as u64;
         let due_ms = since_ms + DECREE_FINISHED_AFTER_MS + rank * DECREE_STAGGER_MS;
         if self.proposal.is_some() || uptime_ms < due_ms {
             return Vec::new();
@@ -407,22 +565,37 @@ impl Proposals {
             1 => Proposer::founding(self.node, decree.clone(), attempt),
             _ => Proposer::new(self.node, voters, number, attempt),
         });
-        self.proposal =
-            Some(Proposal { number, pending: None, mine: Some(decree), proposer, since_ms: uptime_ms });
+        self.proposal = Some(Proposal {
+            number,
+            pending: None,
+            mine: Some(decree),
+            proposer,
+            since_ms: uptime_ms,
+        });
         self.requests()
     }
 
     /// The proposer's unanswered requests.
     fn requests(&self) -> Vec<Action> {
-        let proposer = self.proposal.as_ref().and_then(|proposal| proposal.proposer.as_ref());
+        let proposer = self
+            .proposal
+            .as_ref()
+            .and_then(|proposal| proposal.proposer.as_ref());
         let ask = |(to, request)| match to == self.node {
             true => Action::Queue(Job::AcceptorRequest { from: to, request }),
             false => Action::Send(to, ControlMessage::Decree(request)),
         };
-        proposer.into_iter().flat_map(Proposer::requests).map(ask).collect()
+        proposer
+            .into_iter()
+            .flat_map(Proposer::requests)
+            .map(ask)
+            .collect()
     }
 }
 
 fn apply(decree: &Decree) -> Job {
-    Job::ApplyDecree { decree: Box::new(decree.clone()), sender: None }
+    Job::ApplyDecree {
+        decree: Box::new(decree.clone()),
+        sender: None,
+    }
 }

@@ -1,4 +1,5 @@
-//! The revocation of one user's temporary credentials. It is stored as an item, and sent to the other nodes.
+//! The revocation of one user's temporary credentials. It is stored as an item, and sent to the
+//! other nodes.
 
 use super::names::{Alias, KeyId};
 use super::snapshot::Bucket;
@@ -13,20 +14,37 @@ pub struct Revocation {
     /// `None` for the credentials for all partitions.
     pub prefix: Option<PartitionKey>,
     pub bucket: BucketId,
-    /// The names that it had. Credentials with one of them stay revoked if the name goes to another bucket.
+    /// The names that it had. Credentials with one of them stay revoked if the name goes to another
+    /// bucket.
     pub aliases: BTreeSet<Alias>,
     /// The latest time of issue that is refused, in milliseconds since 1970.
     pub up_to_ms: u64,
 }
 
 impl Revocation {
-    pub fn new(key: KeyId, prefix: Option<PartitionKey>, bucket: &Bucket, up_to_ms: u64) -> Revocation {
-        let local = bucket.local_aliases.iter().filter(|(owner, _)| *owner == key).map(|(_, alias)| alias);
+    pub fn new(
+        key: KeyId,
+        prefix: Option<PartitionKey>,
+        bucket: &Bucket,
+        up_to_ms: u64,
+    ) -> Revocation {
+        let local = bucket
+            .local_aliases
+            .iter()
+            .filter(|(owner, _)| *owner == key)
+            .map(|(_, alias)| alias);
         let aliases = local.chain(&bucket.global_aliases).cloned().collect();
-        Revocation { key, prefix, bucket: bucket.id, aliases, up_to_ms }
+        Revocation {
+            key,
+            prefix,
+            bucket: bucket.id,
+            aliases,
+            up_to_ms,
+        }
     }
 
-    /// Whether it ends credentials of its key and prefix. They call their bucket `name`, which now means `bucket`.
+    /// Whether it ends credentials of its key and prefix. They call their bucket `name`, which now
+    /// means `bucket`.
     pub fn covers(&self, name: &str, bucket: Option<BucketId>, issued_ms: u64) -> bool {
         let is_named = || self.aliases.iter().any(|alias| alias.as_str() == name);
         issued_ms <= self.up_to_ms && (Some(self.bucket) == bucket || is_named())

@@ -9,7 +9,8 @@
 //! ```
 //!
 //! A member of a set has no entity. A single value has no id, and no row while it is the default.
-//! `names.rs` has the form of a key id. A row whose value is empty was dropped: it counts as missing.
+//! `names.rs` has the form of a key id. A row whose value is empty was dropped: it counts as
+//! missing.
 
 use super::decree::Acceptor;
 use super::entities::{ClusterFormat, ClusterSecret, Secrets};
@@ -25,7 +26,8 @@ use troupe_base::ids::ClusterId;
 /// A row's key and value.
 pub type Row = (Vec<u8>, Vec<u8>);
 
-/// A persisted row cannot be decoded. The node must not start, as it would answer as if the entity had never existed.
+/// A persisted row cannot be decoded. The node must not start, as it would answer as if the entity
+/// had never existed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RowError {
     #[error("row {key_hex} of the control plane was written by a newer version of Troupe")]
@@ -47,7 +49,8 @@ macro_rules! kinds {
         $(const $name: u8 = $kind;)*
 
         impl ControlState {
-            /// The entities that merging `other` would change, with their merged values. Their rows are the ones to persist.
+            /// The entities that merging `other` would change, with their merged values. Their rows
+            /// are the ones to persist.
             pub fn gain(&self, other: &ControlState) -> ControlState {
                 ControlState { $($field: self.$field.gain(&other.$field),)* }
             }
@@ -133,12 +136,17 @@ pub(super) fn is_local(key: &[u8]) -> bool {
     key.first().is_some_and(|kind| *kind >= LOCAL)
 }
 
-/// Whether only decrees write a row. Nodes write the other rows themselves and spread them by gossip.
+/// Whether only decrees write a row. Nodes write the other rows themselves and spread them by
+/// gossip.
 pub(super) fn is_decreed(key: &[u8]) -> bool {
-    !matches!(key, [] | [CLUSTER_SECRET | INCARNATION | TRACKER | LOCAL.., ..] | [REVOKED_UP_TO, 0])
+    !matches!(
+        key,
+        [] | [CLUSTER_SECRET | INCARNATION | TRACKER | LOCAL.., ..] | [REVOKED_UP_TO, 0]
+    )
 }
 
-/// Whether nodes without a role may see a row: the layout, the progress of its changes, and the format version.
+/// Whether nodes without a role may see a row: the layout, the progress of its changes, and the
+/// format version.
 pub(super) fn is_public(key: &[u8]) -> bool {
     const PUBLIC: [u8; 9] = [
         LAYOUT,
@@ -156,7 +164,10 @@ pub(super) fn is_public(key: &[u8]) -> bool {
 
 /// Whether a row can exist before the first layout.
 pub(super) fn is_kept_before_layout(key: &[u8]) -> bool {
-    matches!(key.first(), Some(&(STAGED_ROLE | STAGED_PARAMETERS | CLUSTER_SECRET)))
+    matches!(
+        key.first(),
+        Some(&(STAGED_ROLE | STAGED_PARAMETERS | CLUSTER_SECRET))
+    )
 }
 
 impl ControlState {
@@ -168,7 +179,10 @@ impl ControlState {
     /// [`RowError`] names the row.
     pub fn from_rows(rows: &[Row]) -> Result<ControlState, RowError> {
         let mut state = ControlState::default();
-        for (key, value) in rows.iter().filter(|(key, value)| !is_local(key) && !value.is_empty()) {
+        for (key, value) in rows
+            .iter()
+            .filter(|(key, value)| !is_local(key) && !value.is_empty())
+        {
             state.read_row(key, value)?;
         }
         Ok(state)
@@ -178,15 +192,20 @@ impl ControlState {
     pub fn from_peer(rows: &[Row]) -> ControlState {
         let mut state = ControlState::default();
         for (key, value) in rows.iter().filter(|(key, _)| !is_local(key)) {
-            // A row that cannot be decoded changes nothing, because it is inserted only after decoding.
+            // A row that cannot be decoded changes nothing, because it is inserted only after
+            // decoding.
             let _ = state.read_row(key, value);
         }
         state
     }
 
     fn read_row(&mut self, key: &[u8], value: &[u8]) -> Result<(), RowError> {
-        let corrupt = || RowError::Corrupt { key_hex: hex::encode(key) };
-        let newer = || RowError::Newer { key_hex: hex::encode(key) };
+        let corrupt = || RowError::Corrupt {
+            key_hex: hex::encode(key),
+        };
+        let newer = || RowError::Newer {
+            key_hex: hex::encode(key),
+        };
         let (kind, id) = key.split_first().ok_or_else(corrupt)?;
         let (format, body) = value.split_first().ok_or_else(corrupt)?;
         if *format != FORMAT || *kind > KIND_MAX {
@@ -197,10 +216,15 @@ impl ControlState {
 
     fn read_entity(&mut self, kind: u8, id: &[u8], body: &[u8]) -> Option<()> {
         let is_sound = match kind {
-            LAYOUT => read::<LayoutVersion>(body)
-                .is_some_and(|version| read(id) == Some(version.number) && version.assignment.is_sound()),
-            TRACKER => read::<Tracker>(body)
-                .is_some_and(|tracker| tracker.synced.keys().all(|version| *version > tracker.retired)),
+            LAYOUT => read::<LayoutVersion>(body).is_some_and(|version| {
+                read(id) == Some(version.number) && version.assignment.is_sound()
+            }),
+            TRACKER => read::<Tracker>(body).is_some_and(|tracker| {
+                tracker
+                    .synced
+                    .keys()
+                    .all(|version| *version > tracker.retired)
+            }),
             _ => true,
         };
         is_sound.then(|| self.read_field(kind, id, body))?
@@ -212,7 +236,9 @@ trait Field {
     fn rows(&self) -> impl Iterator<Item = Row>;
 
     fn row(&self, id: &[u8]) -> Option<Vec<u8>> {
-        self.rows().find(|(own, _)| own == id).map(|(_, value)| value)
+        self.rows()
+            .find(|(own, _)| own == id)
+            .map(|(_, value)| value)
     }
 
     fn read(&mut self, id: &[u8], body: &[u8]) -> Option<()>;
@@ -227,7 +253,8 @@ where
     V: Clone + Merge + PartialEq + Serialize + DeserializeOwned,
 {
     fn rows(&self) -> impl Iterator<Item = Row> {
-        self.iter().map(|(id, entity)| (encode(id, Vec::new()), value(entity)))
+        self.iter()
+            .map(|(id, entity)| (encode(id, Vec::new()), value(entity)))
     }
 
     fn row(&self, id: &[u8]) -> Option<Vec<u8>> {
@@ -241,7 +268,9 @@ where
 
     fn gain(&self, other: &Self) -> Self {
         let gained = |(id, theirs): (&K, &V)| {
-            let entity = self.get(id).map_or_else(|| Some(theirs.clone()), |mine| changed(mine, theirs))?;
+            let entity = self
+                .get(id)
+                .map_or_else(|| Some(theirs.clone()), |mine| changed(mine, theirs))?;
             Some((id.clone(), entity))
         };
         other.iter().filter_map(gained).collect()
@@ -274,11 +303,15 @@ impl<T: Clone + Ord + Serialize + DeserializeOwned> SingleValue for Option<Lates
 
 impl<T: SingleValue> Field for T {
     fn rows(&self) -> impl Iterator<Item = Row> {
-        (*self != T::default()).then(|| (Vec::new(), value(self))).into_iter()
+        (*self != T::default())
+            .then(|| (Vec::new(), value(self)))
+            .into_iter()
     }
 
     fn read(&mut self, id: &[u8], body: &[u8]) -> Option<()> {
-        id.is_empty().then_some(read(body)?).map(|single| self.merge_with(&single))
+        id.is_empty()
+            .then_some(read(body)?)
+            .map(|single| self.merge_with(&single))
     }
 
     fn gain(&self, other: &T) -> T {
@@ -288,7 +321,8 @@ impl<T: SingleValue> Field for T {
 
 impl Field for Secrets {
     fn rows(&self) -> impl Iterator<Item = Row> {
-        self.iter().map(|secret| (secret_name(secret).to_vec(), value(secret)))
+        self.iter()
+            .map(|secret| (secret_name(secret).to_vec(), value(secret)))
     }
 
     fn read(&mut self, _: &[u8], body: &[u8]) -> Option<()> {
@@ -335,12 +369,22 @@ pub(super) fn read_position(rows: &[Row]) -> Result<DecreePosition, RowError> {
     local_row(rows, POSITION, DecreePosition::decode).map(Option::unwrap_or_default)
 }
 
-fn local_row<T>(rows: &[Row], kind: u8, read: impl Fn(&[u8]) -> Option<T>) -> Result<Option<T>, RowError> {
-    let Some((key, value)) = rows.iter().find(|(key, _)| key == &[kind]) else { return Ok(None) };
-    let corrupt = || RowError::Corrupt { key_hex: hex::encode(key) };
+fn local_row<T>(
+    rows: &[Row],
+    kind: u8,
+    read: impl Fn(&[u8]) -> Option<T>,
+) -> Result<Option<T>, RowError> {
+    let Some((key, value)) = rows.iter().find(|(key, _)| key == &[kind]) else {
+        return Ok(None);
+    };
+    let corrupt = || RowError::Corrupt {
+        key_hex: hex::encode(key),
+    };
     let (format, body) = value.split_first().ok_or_else(corrupt)?;
     if *format != FORMAT {
-        return Err(RowError::Newer { key_hex: hex::encode(key) });
+        return Err(RowError::Newer {
+            key_hex: hex::encode(key),
+        });
     }
     read(body).map(Some).ok_or_else(corrupt)
 }
@@ -383,6 +427,9 @@ impl DecreePosition {
     pub(super) fn decode(bytes: &[u8]) -> Option<DecreePosition> {
         let (cluster, decided) = bytes.split_first_chunk::<32>()?;
         let cluster = (*cluster != [0; 32]).then_some(ClusterId(*cluster));
-        Some(DecreePosition { cluster, decided: u64::from_be_bytes(decided.try_into().ok()?) })
+        Some(DecreePosition {
+            cluster,
+            decided: u64::from_be_bytes(decided.try_into().ok()?),
+        })
     }
 }

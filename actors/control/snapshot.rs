@@ -1,6 +1,7 @@
 //! The immutable view of the control plane that every request reads. Lookups do not allocate.
 //!
-//! A request makes about ten lookups. The maps use a fast hash instead of SipHash, because only operators choose their keys.
+//! A request makes about ten lookups. The maps use a fast hash instead of SipHash, because only
+//! operators choose their keys.
 
 use super::cors::CorsRule;
 use super::entities::{BucketNames, ClusterFormat, Imported, Limits, Quotas};
@@ -27,7 +28,11 @@ pub struct Permissions {
 }
 
 impl Permissions {
-    pub const ALL: Permissions = Permissions { read: true, write: true, owner: true };
+    pub const ALL: Permissions = Permissions {
+        read: true,
+        write: true,
+        owner: true,
+    };
 
     /// Whether anything is allowed at all.
     pub fn any(self) -> bool {
@@ -35,8 +40,8 @@ impl Permissions {
     }
 }
 
-/// The prefixes of partition keys to which a key's permissions on a bucket are restricted. `None` if the permission
-/// covers the whole bucket, or is not granted.
+/// The prefixes of partition keys to which a key's permissions on a bucket are restricted. `None`
+/// if the permission covers the whole bucket, or is not granted.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Prefixes {
     pub read: Option<PartitionKey>,
@@ -63,7 +68,9 @@ pub struct Bucket {
 impl Bucket {
     /// Its first global alias, or else its id.
     pub fn name(&self) -> String {
-        self.global_aliases.first().map_or_else(|| self.id.to_string(), ToString::to_string)
+        self.global_aliases
+            .first()
+            .map_or_else(|| self.id.to_string(), ToString::to_string)
     }
 }
 
@@ -112,16 +119,23 @@ impl AccessKey {
 
     /// Its permissions on `bucket`, or on a part of it: see [`AccessKey::prefixes`].
     pub fn permissions(&self, bucket: BucketId) -> Permissions {
-        self.permissions.get(&bucket).map(|(permissions, _)| *permissions).unwrap_or_default()
+        self.permissions
+            .get(&bucket)
+            .map(|(permissions, _)| *permissions)
+            .unwrap_or_default()
     }
 
     /// The prefixes to which its permissions on `bucket` are restricted.
     pub fn prefixes(&self, bucket: BucketId) -> &Prefixes {
-        const NONE: &Prefixes = &Prefixes { read: None, write: None };
+        const NONE: &Prefixes = &Prefixes {
+            read: None,
+            write: None,
+        };
         self.grant(bucket).map_or(NONE, |(_, prefixes)| prefixes)
     }
 
-    /// [`AccessKey::permissions`] and [`AccessKey::prefixes`] in one lookup; `None` without a permission.
+    /// [`AccessKey::permissions`] and [`AccessKey::prefixes`] in one lookup; `None` without a
+    /// permission.
     pub fn grant(&self, bucket: BucketId) -> Option<&(Permissions, Prefixes)> {
         self.permissions.get(&bucket)
     }
@@ -133,7 +147,9 @@ impl AccessKey {
 
     /// The aliases that are valid for this key only, in no particular order.
     pub fn local_aliases(&self) -> impl Iterator<Item = (&str, BucketId)> {
-        self.local_aliases.iter().map(|(alias, bucket)| (alias.as_str(), *bucket))
+        self.local_aliases
+            .iter()
+            .map(|(alias, bucket)| (alias.as_str(), *bucket))
     }
 }
 
@@ -178,12 +194,13 @@ pub struct ControlSnapshot {
     pub cluster: Option<ClusterId>,
     /// Every layout version that was applied, the oldest first.
     pub layout_history: Vec<Arc<LayoutVersion>>,
-    /// The version that the nodes withdrew because its new nodes were absent, until an operator applies or reverts a
-    /// change.
+    /// The version that the nodes withdrew because its new nodes were absent, until an operator
+    /// applies or reverts a change.
     pub withdrawn_version: Option<u64>,
     /// The storage nodes that vote on changes of the control plane.
     pub voters: BTreeSet<NodeId>,
-    /// The layout version whose storage nodes are the voters. Versions from this one on are still needed.
+    /// The layout version whose storage nodes are the voters. Versions from this one on are still
+    /// needed.
     pub electorate: u64,
     pub format: ClusterFormat,
     /// The nodes that may read and write items and make operators' calls.
@@ -225,7 +242,11 @@ impl ControlSnapshot {
 
     /// Resolves `name` for `key`: as a local alias, then as a global alias, then as an id in hex.
     pub fn resolve_bucket(&self, name: &str, key: &AccessKey) -> Option<&Bucket> {
-        let id = key.local_aliases.get(name).or_else(|| self.global_aliases.get(name)).copied();
+        let id = key
+            .local_aliases
+            .get(name)
+            .or_else(|| self.global_aliases.get(name))
+            .copied();
         self.buckets.get(&id.or_else(|| name.parse().ok())?)
     }
 
@@ -235,11 +256,15 @@ impl ControlSnapshot {
         self.buckets.get(&id.or_else(|| name.parse().ok())?)
     }
 
-    /// The CORS rules for a request that no key has signed: those of [`ControlSnapshot::resolve_global`], then of all
-    /// buckets that have `name` as a local alias. A missing bucket looks like one without rules.
+    /// The CORS rules for a request that no key has signed: those of
+    /// [`ControlSnapshot::resolve_global`], then of all buckets that have `name` as a local alias.
+    /// A missing bucket looks like one without rules.
     pub fn cors_rules(&self, name: &str) -> &[CorsRule] {
         let global = self.resolve_global(name).map(|bucket| &bucket.cors_rules);
-        self.local_cors_rules.get(name).or(global).map_or(&[], Vec::as_slice)
+        self.local_cors_rules
+            .get(name)
+            .or(global)
+            .map_or(&[], Vec::as_slice)
     }
 
     pub fn bucket(&self, id: BucketId) -> Option<&Bucket> {
@@ -283,15 +308,23 @@ impl ControlSnapshot {
         layout: &Layout,
         trusted: Trusted,
     ) -> ControlSnapshot {
-        let sealing = state.secrets.oldest().map_or(spare, |secret| &secret.token_key);
+        let sealing = state
+            .secrets
+            .oldest()
+            .map_or(spare, |secret| &secret.token_key);
         let others = state.secrets.iter().skip(1).map(|secret| &secret.token_key);
         let token_key = TokenKey::new(sealing).opening(others);
         let layout_history = state.layouts.values().cloned().collect();
-        let staged = state.staged_roles.iter().map(|(node, change)| (*node, change.get().clone()));
+        let staged = state
+            .staged_roles
+            .iter()
+            .map(|(node, change)| (*node, change.get().clone()));
         let mut snapshot = ControlSnapshot {
             layout: layout.clone(),
             token_key,
-            staged_roles: staged.filter(|(_, change)| *change != StagedRole::Unchanged).collect(),
+            staged_roles: staged
+                .filter(|(_, change)| *change != StagedRole::Unchanged)
+                .collect(),
             staged_parameters: state.staged_parameters(),
             cluster,
             layout_history,
@@ -325,24 +358,35 @@ impl ControlSnapshot {
     fn link_aliases(&mut self, state: &ControlState) {
         for (alias, target) in &state.global_aliases {
             if let Some(bucket) = target.get().and_then(|id| self.buckets.get_mut(&id)) {
-                self.global_aliases.insert(alias.as_str().to_owned(), bucket.id);
+                self.global_aliases
+                    .insert(alias.as_str().to_owned(), bucket.id);
                 bucket.global_aliases.push(alias.clone());
             }
         }
         for ((key, alias), target) in &state.local_aliases {
             let bucket = target.get().and_then(|id| self.buckets.get_mut(&id));
             if let (Some(bucket), Some(owner)) = (bucket, self.keys.get_mut(key)) {
-                owner.local_aliases.insert(alias.as_str().to_owned(), bucket.id);
+                owner
+                    .local_aliases
+                    .insert(alias.as_str().to_owned(), bucket.id);
                 bucket.local_aliases.push((*key, alias.clone()));
-                let rules = self.local_cors_rules.entry(alias.as_str().to_owned()).or_default();
+                let rules = self
+                    .local_cors_rules
+                    .entry(alias.as_str().to_owned())
+                    .or_default();
                 rules.extend_from_slice(&bucket.cors_rules);
             }
         }
         for (name, rules) in &mut self.local_cors_rules {
             rules.sort_unstable();
             rules.dedup();
-            // The first rule that matches answers, so no local alias changes what the global bucket allows.
-            if let Some(global) = self.global_aliases.get(name).and_then(|id| self.buckets.get(id)) {
+            // The first rule that matches answers, so no local alias changes what the global bucket
+            // allows.
+            if let Some(global) = self
+                .global_aliases
+                .get(name)
+                .and_then(|id| self.buckets.get(id))
+            {
                 rules.splice(..0, global.cors_rules.iter().cloned());
             }
         }
@@ -350,20 +394,28 @@ impl ControlSnapshot {
 
     fn link_permissions(&mut self, state: &ControlState) {
         for ((key, id), permission) in &state.permissions {
-            let Some(key) = self.keys.get_mut(key).filter(|_| permission.get().any()) else { continue };
+            let Some(key) = self.keys.get_mut(key).filter(|_| permission.get().any()) else {
+                continue;
+            };
             let grant = (permission.get(), permission.prefixes());
             if let Some(bucket) = self.buckets.get_mut(id) {
                 key.permissions.insert(*id, grant);
                 bucket.keys.push(key.id);
             } else {
-                self.former_grants.entry(*id).or_default().insert(key.id, grant);
+                self.former_grants
+                    .entry(*id)
+                    .or_default()
+                    .insert(key.id, grant);
             }
         }
     }
 }
 
 fn live_buckets(state: &ControlState) -> HashMap<BucketId, Bucket> {
-    let live = state.buckets.keys().filter_map(|id| Some((*id, state.live_bucket(*id).ok()?)));
+    let live = state
+        .buckets
+        .keys()
+        .filter_map(|id| Some((*id, state.live_bucket(*id).ok()?)));
     live.map(|(id, bucket)| {
         let created_ms = bucket.created_ms;
         let cors_rules = bucket.cors_rules.get().clone();
@@ -371,14 +423,33 @@ fn live_buckets(state: &ControlState) -> HashMap<BucketId, Bucket> {
         let local_aliases = Vec::new();
         let keys = Vec::new();
         let closed = state.closed_at(id);
-        let quotas = state.quotas.get(&id).map(|quotas| *quotas.get()).unwrap_or_default();
-        (id, Bucket { id, created_ms, global_aliases, local_aliases, keys, cors_rules, quotas, closed })
+        let quotas = state
+            .quotas
+            .get(&id)
+            .map(|quotas| *quotas.get())
+            .unwrap_or_default();
+        (
+            id,
+            Bucket {
+                id,
+                created_ms,
+                global_aliases,
+                local_aliases,
+                keys,
+                cors_rules,
+                quotas,
+                closed,
+            },
+        )
     })
     .collect()
 }
 
 fn live_keys(state: &ControlState) -> HashMap<KeyId, AccessKey> {
-    let live = state.keys.iter().filter_map(|(id, key)| Some((*id, key.live()?)));
+    let live = state
+        .keys
+        .iter()
+        .filter_map(|(id, key)| Some((*id, key.live()?)));
     live.map(|(id, key)| {
         let key = AccessKey {
             id,
@@ -402,7 +473,10 @@ fn live_keys(state: &ControlState) -> HashMap<KeyId, AccessKey> {
 }
 
 fn live_admin_tokens(state: &ControlState) -> BTreeMap<AdminTokenId, AdminToken> {
-    let live = state.admin_tokens.iter().filter_map(|(id, token)| Some((*id, Lifetime::live(token)?)));
+    let live = state
+        .admin_tokens
+        .iter()
+        .filter_map(|(id, token)| Some((*id, Lifetime::live(token)?)));
     live.map(|(id, token)| {
         let token = AdminToken {
             id,
@@ -441,7 +515,10 @@ impl Trusted {
         if cluster.is_none() && state.layouts.is_empty() {
             return Trusted::Anyone;
         }
-        let nodes = state.layouts.range(oldest..).flat_map(|(_, version)| version.roles.keys().copied());
+        let nodes = state
+            .layouts
+            .range(oldest..)
+            .flat_map(|(_, version)| version.roles.keys().copied());
         Trusted::Nodes(Arc::new(nodes.collect()))
     }
 }

@@ -1,11 +1,14 @@
-//! A hybrid logical clock that follows the cluster time, so that every stamp can be exceeded by a later one.
+//! A hybrid logical clock that follows the cluster time, so that every stamp can be exceeded by a
+//! later one.
 //!
-//! The cluster time is the [`majority_time`] of the voters' clocks, as their messages report them. Three rules use it:
+//! The cluster time is the [`majority_time`] of the voters' clocks, as their messages report them.
+//! Three rules use it:
 //!
 //! 1. A node whose clock is far from it stamps by the cluster time.
 //! 2. Voters refuse a proposal that is stamped far ahead of it.
-//! 3. No node accepts a stamp above a ceiling that rises with it. The ceiling is beyond every clock, because rows that
-//!    were decided while most clocks were wrong must still reach every node.
+//! 3. No node accepts a stamp above a ceiling that rises with it. The ceiling is beyond every
+//!    clock, because rows that were decided while most clocks were wrong must still reach every
+//!    node.
 
 use super::decree::Decree;
 use super::merge::Stamp;
@@ -19,7 +22,8 @@ use troupe_base::limits::{
 };
 use troupe_base::mutation::{Mutation, is_on};
 
-/// One node's source of stamps. In every method `state` is the node's durable state, which names the voters.
+/// One node's source of stamps. In every method `state` is the node's durable state, which names
+/// the voters.
 #[derive(Debug)]
 pub(super) struct HybridClock {
     node: NodeId,
@@ -27,7 +31,8 @@ pub(super) struct HybridClock {
     wall: WallMs,
     /// The time of the newest stamp that was made or seen.
     clock_ms: u64,
-    /// The time in the last proposal's ballot. Unlike `clock_ms`, it never steps back while the node runs.
+    /// The time in the last proposal's ballot. Unlike `clock_ms`, it never steps back while the
+    /// node runs.
     attempt_ms: u64,
     /// The last reading of each trusted peer's wall clock, while the peer is linked.
     peer_clocks_ms: BTreeMap<NodeId, u64>,
@@ -66,27 +71,44 @@ impl HybridClock {
         self.peer_clocks_ms.remove(&peer);
     }
 
-    /// A stamp above those seen so far, as long as that is near the cluster time. A register that is further ahead is
-    /// still overwritten: see [`Latest::after`](super::Latest::after).
+    /// A stamp above those seen so far, as long as that is near the cluster time. A register that
+    /// is further ahead is still overwritten: see [`Latest::after`](super::Latest::after).
     pub(super) fn next_stamp(&mut self, state: &ControlState) -> Stamp {
         let time_ms = self.time_ms(state);
-        self.clock_ms = self.clock_ms.saturating_add(1).clamp(time_ms, time_ms + CLOCK_PULL_MAX_MS);
-        Stamp { time_ms: self.clock_ms, node: self.node }
+        self.clock_ms = self
+            .clock_ms
+            .saturating_add(1)
+            .clamp(time_ms, time_ms + CLOCK_PULL_MAX_MS);
+        Stamp {
+            time_ms: self.clock_ms,
+            node: self.node,
+        }
     }
 
-    /// The attempt number for a new proposer: the low 32 bits of an ascending time, which repeat after seven weeks.
+    /// The attempt number for a new proposer: the low 32 bits of an ascending time, which repeat
+    /// after seven weeks.
     pub(super) fn next_attempt(&mut self, state: &ControlState) -> u32 {
-        self.attempt_ms = self.attempt_ms.wrapping_add(1).max(self.next_stamp(state).time_ms);
+        self.attempt_ms = self
+            .attempt_ms
+            .wrapping_add(1)
+            .max(self.next_stamp(state).time_ms);
         (self.attempt_ms & u64::from(u32::MAX)) as u32
     }
 
-    /// Whether `proposer` stamped a decree too far ahead. A decree that another node stamped may have been chosen
-    /// already, so it must not be refused.
-    pub(super) fn is_stamped_ahead(&self, state: &ControlState, proposer: NodeId, decree: &Decree) -> bool {
+    /// Whether `proposer` stamped a decree too far ahead. A decree that another node stamped may
+    /// have been chosen already, so it must not be refused.
+    pub(super) fn is_stamped_ahead(
+        &self,
+        state: &ControlState,
+        proposer: NodeId,
+        decree: &Decree,
+    ) -> bool {
         let proposed = ControlState::from_peer(&decree.rows);
         let own = proposed.stamps().filter(|stamp| stamp.node == proposer);
-        let earliest_ms =
-            own.map(|stamp| stamp.time_ms.saturating_sub(STAMP_AHEAD_MS_MAX)).max().unwrap_or(0);
+        let earliest_ms = own
+            .map(|stamp| stamp.time_ms.saturating_sub(STAMP_AHEAD_MS_MAX))
+            .max()
+            .unwrap_or(0);
         earliest_ms > self.wall.0.max(self.time_ms(state)) && earliest_ms > state.newest_ms()
     }
 
@@ -98,16 +120,23 @@ impl HybridClock {
             || is_on(Mutation::EveryStampTaken)
     }
 
-    /// This node's clock, or the cluster time if that is known and far from it. At most [`WALL_MS_MAX`].
+    /// This node's clock, or the cluster time if that is known and far from it. At most
+    /// [`WALL_MS_MAX`].
     fn time_ms(&self, state: &ControlState) -> u64 {
         let voters = state.voters();
         let peers = voters.iter().filter(|voter| **voter != self.node);
-        let mut peers_ms: Vec<u64> =
-            peers.filter_map(|peer| self.peer_clocks_ms.get(peer)).copied().collect();
+        let mut peers_ms: Vec<u64> = peers
+            .filter_map(|peer| self.peer_clocks_ms.get(peer))
+            .copied()
+            .collect();
         peers_ms.sort_unstable();
-        majority_time(voters.len(), &peers_ms, voters.contains(&self.node).then_some(self.wall.0))
-            .filter(|cluster_ms| cluster_ms.abs_diff(self.wall.0) > CLOCK_OFF_MS)
-            .unwrap_or(self.wall.0)
-            .min(WALL_MS_MAX)
+        majority_time(
+            voters.len(),
+            &peers_ms,
+            voters.contains(&self.node).then_some(self.wall.0),
+        )
+        .filter(|cluster_ms| cluster_ms.abs_diff(self.wall.0) > CLOCK_OFF_MS)
+        .unwrap_or(self.wall.0)
+        .min(WALL_MS_MAX)
     }
 }

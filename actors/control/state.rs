@@ -1,21 +1,24 @@
 use super::entities::{
-    AdminTokenState, BucketState, Closing, ClusterFormat, Imported, KeyState, Limits, PermissionState,
-    Quotas, Secrets,
+    AdminTokenState, BucketState, Closing, ClusterFormat, Imported, KeyState, Limits,
+    PermissionState, Quotas, Secrets,
 };
 use super::layout::LayoutVersion;
 use super::merge::{Latest, Lifetime, Merge, Stamp};
 use super::names::{AdminTokenId, Alias, KeyId};
-use crate::layout::{Incarnation, Layout, NodeProgress, ParameterChanges, Skipped, StagedRole, Tracker};
+use crate::layout::{
+    Incarnation, Layout, NodeProgress, ParameterChanges, Skipped, StagedRole, Tracker,
+};
 use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use troupe_base::ids::{BucketId, ClusterId, NodeId};
 
-/// The whole state of the control plane, or a *delta*: a state that holds only the changed entities.
+/// The whole state of the control plane, or a *delta*: a state that holds only the changed
+/// entities.
 ///
-/// Merging a delta applies the change, whether it is local or came from a peer (Almeida, Shoker, Baquero: "Delta state
-/// replicated data types", 2018).
+/// Merging a delta applies the change, whether it is local or came from a peer (Almeida, Shoker,
+/// Baquero: "Delta state replicated data types", 2018).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ControlState {
     /// Secrets that nodes generated at their first start.
@@ -50,15 +53,18 @@ pub struct ControlState {
     pub trackers: BTreeMap<(NodeId, Incarnation), Tracker>,
     /// Dead nodes for which a change of the layout does not wait.
     pub skipped: BTreeMap<NodeId, Skipped>,
-    /// The layout version that the nodes withdrew by themselves, until an operator applies or reverts a change.
+    /// The layout version that the nodes withdrew by themselves, until an operator applies or
+    /// reverts a change.
     pub withdrawn: Option<Latest<Option<u64>>>,
-    /// What has been provisioned and is never provisioned again: see [`Command::Provision`](super::Command::Provision).
+    /// What has been provisioned and is never provisioned again: see
+    /// [`Command::Provision`](super::Command::Provision).
     pub provisioned: BTreeSet<String>,
     /// The keys and buckets that imports may change.
     pub imported: BTreeSet<Imported>,
     /// The number of imports so far.
     pub import_revision: u64,
-    /// The number of the layout version whose storage nodes vote on decrees; 0 before the first one.
+    /// The number of the layout version whose storage nodes vote on decrees; 0 before the first
+    /// one.
     pub electorate: u64,
     pub format: ClusterFormat,
 }
@@ -94,27 +100,39 @@ impl Merge for Skipped {
 
 impl ControlState {
     pub(super) fn revoking(key: Option<KeyId>, up_to_ms: u64) -> ControlState {
-        ControlState { revoked_up_to_ms: [(key, up_to_ms)].into(), ..ControlState::default() }
+        ControlState {
+            revoked_up_to_ms: [(key, up_to_ms)].into(),
+            ..ControlState::default()
+        }
     }
 
-    /// The versions of `offered` that provably follow this state's newest one, with their signatures. A signer needs a
-    /// role in some version from `oldest_trusted` on.
+    /// The versions of `offered` that provably follow this state's newest one, with their
+    /// signatures. A signer needs a role in some version from `oldest_trusted` on.
     pub(super) fn proven_layouts(
         &self,
         cluster: Option<ClusterId>,
         oldest_trusted: u64,
         offered: &ControlState,
     ) -> ControlState {
-        let trusted = self.layouts.range(oldest_trusted..).flat_map(|(_, version)| version.roles.keys());
+        let trusted = self
+            .layouts
+            .range(oldest_trusted..)
+            .flat_map(|(_, version)| version.roles.keys());
         let mut signers: BTreeSet<NodeId> = trusted.copied().collect();
         let mut proven = ControlState::default();
         let mut newest = self.layouts.values().next_back();
         let known = newest.map_or(0, |newest| newest.number);
-        for version in offered.layouts.values().filter(|version| version.number > known) {
+        for version in offered
+            .layouts
+            .values()
+            .filter(|version| version.number > known)
+        {
             match (newest, offered.layout_signatures.get(&version.number)) {
                 (None, _) if cluster == Some(ClusterId(version.id().0)) => {}
                 (Some(parent), Some(signature)) if signature.links(parent, version, &signers) => {
-                    proven.layout_signatures.insert(version.number, signature.clone());
+                    proven
+                        .layout_signatures
+                        .insert(version.number, signature.clone());
                 }
                 _ => break,
             }
@@ -127,46 +145,78 @@ impl ControlState {
 
     /// The layout that requests are routed by: the live versions, according to the nodes' trackers.
     pub fn layout(&self) -> Layout {
-        Layout::of(self.layouts.values().cloned(), self.progress_of_all(), self.retired_below())
+        Layout::of(
+            self.layouts.values().cloned(),
+            self.progress_of_all(),
+            self.retired_below(),
+        )
     }
 
     /// Like [`ControlState::layout`], but reuses the unchanged parts of `before`.
     pub(super) fn layout_after(&self, before: &Layout) -> Layout {
-        before.followed_by(self.layouts.values().cloned(), self.progress_of_all(), self.retired_below())
+        before.followed_by(
+            self.layouts.values().cloned(),
+            self.progress_of_all(),
+            self.retired_below(),
+        )
     }
 
     /// The number below which some node knows all versions to be retired.
     fn retired_below(&self) -> u64 {
-        self.trackers.values().map(|tracker| tracker.retired).max().unwrap_or(0)
+        self.trackers
+            .values()
+            .map(|tracker| tracker.retired)
+            .max()
+            .unwrap_or(0)
     }
 
     fn progress_of_all(&self) -> BTreeMap<NodeId, NodeProgress> {
         let with_a_word = self.incarnations.keys().chain(self.skipped.keys());
-        with_a_word.map(|node| (*node, self.progress(*node))).collect()
+        with_a_word
+            .map(|node| (*node, self.progress(*node)))
+            .collect()
     }
 
-    /// The nodes that vote on decrees: the storage nodes of the electorate's layout version, or none before the first
-    /// version. Nodes that a newer version adds start voting once the older version has retired, and nodes that it
-    /// removes vote until then.
+    /// The nodes that vote on decrees: the storage nodes of the electorate's layout version, or
+    /// none before the first version. Nodes that a newer version adds start voting once the older
+    /// version has retired, and nodes that it removes vote until then.
     pub fn voters(&self) -> BTreeSet<NodeId> {
-        self.layouts.get(&self.electorate).map(|version| version.storage_nodes()).unwrap_or_default()
+        self.layouts
+            .get(&self.electorate)
+            .map(|version| version.storage_nodes())
+            .unwrap_or_default()
     }
 
-    /// The cluster's identity: the id of its first layout version. Before that, a node may join any cluster.
+    /// The cluster's identity: the id of its first layout version. Before that, a node may join any
+    /// cluster.
     pub fn cluster_id(&self) -> Option<ClusterId> {
         self.layouts.get(&1).map(|first| ClusterId(first.id().0))
     }
 
     fn progress(&self, node: NodeId) -> NodeProgress {
-        let tracker = self.incarnations.get(&node).and_then(|now| self.trackers.get(&(node, *now.get())));
+        let tracker = self
+            .incarnations
+            .get(&node)
+            .and_then(|now| self.trackers.get(&(node, *now.get())));
         let skipped = self.skipped.get(&node).copied().unwrap_or_default();
-        NodeProgress { tracker: tracker.cloned().unwrap_or_default(), skipped }
+        NodeProgress {
+            tracker: tracker.cloned().unwrap_or_default(),
+            skipped,
+        }
     }
 
     /// The newest time in any stamp.
     pub fn newest_ms(&self) -> u64 {
-        let created_ms = self.buckets.values().filter_map(Lifetime::live).map(|bucket| bucket.created_ms);
-        self.stamps().map(|stamp| stamp.time_ms).chain(created_ms).max().unwrap_or(0)
+        let created_ms = self
+            .buckets
+            .values()
+            .filter_map(Lifetime::live)
+            .map(|bucket| bucket.created_ms);
+        self.stamps()
+            .map(|stamp| stamp.time_ms)
+            .chain(created_ms)
+            .max()
+            .unwrap_or(0)
     }
 
     /// The stamps of all registers.
@@ -176,35 +226,65 @@ impl ControlState {
         let buckets = buckets.map(|bucket| bucket.cors_rules.stamp());
         let global = self.global_aliases.values().map(Latest::stamp);
         let local = self.local_aliases.values().map(Latest::stamp);
-        let keys = self.keys.values().filter_map(Lifetime::live).flat_map(|key| {
-            [key.secret.stamp(), key.name.stamp(), key.expires_ms.stamp(), key.may_create_buckets.stamp()]
-        });
-        let permissions =
-            self.permissions.values().flat_map(|p| [p.read.stamp(), p.write.stamp(), p.owner.stamp()]);
+        let keys = self
+            .keys
+            .values()
+            .filter_map(Lifetime::live)
+            .flat_map(|key| {
+                [
+                    key.secret.stamp(),
+                    key.name.stamp(),
+                    key.expires_ms.stamp(),
+                    key.may_create_buckets.stamp(),
+                ]
+            });
+        let permissions = self
+            .permissions
+            .values()
+            .flat_map(|p| [p.read.stamp(), p.write.stamp(), p.owner.stamp()]);
         let tokens = self
             .admin_tokens
             .values()
             .filter_map(Lifetime::live)
-            .flat_map(|token| [token.name.stamp(), token.expires_ms.stamp(), token.scope.stamp()]);
+            .flat_map(|token| {
+                [
+                    token.name.stamp(),
+                    token.expires_ms.stamp(),
+                    token.scope.stamp(),
+                ]
+            });
         let roles = self.staged_roles.values().map(Latest::stamp);
         let parameters = self.staged_parameters.iter().map(Latest::stamp);
         let incarnations = self.incarnations.values().map(Latest::stamp);
         let closing = self.closing.values().map(Latest::stamp);
         let quotas = self.quotas.values().map(Latest::stamp);
-        let stamps = secret.chain(buckets).chain(global).chain(local).chain(keys).chain(permissions);
-        let stamps = stamps.chain(tokens).chain(roles).chain(parameters).chain(incarnations).chain(closing);
+        let stamps = secret
+            .chain(buckets)
+            .chain(global)
+            .chain(local)
+            .chain(keys)
+            .chain(permissions);
+        let stamps = stamps
+            .chain(tokens)
+            .chain(roles)
+            .chain(parameters)
+            .chain(incarnations)
+            .chain(closing);
         let stamps = stamps.chain(self.key_limits.values().map(Latest::stamp));
-        stamps.chain(quotas).chain(self.withdrawn.iter().map(Latest::stamp))
+        stamps
+            .chain(quotas)
+            .chain(self.withdrawn.iter().map(Latest::stamp))
     }
 }
 
 // Signature chains, with which a lagging node verifies newer layout versions from any peer.
 //
-// The first version's hash is the cluster id. Each later one names the hash of its parent and is signed by a node that
-// has a role in that parent, or gets its role back by a withdrawal. So a node that was restored from an old snapshot can trust peers that joined since.
+// The first version's hash is the cluster id. Each later one names the hash of its parent and is
+// signed by a node that has a role in that parent, or gets its role back by a withdrawal. So a node
+// that was restored from an old snapshot can trust peers that joined since.
 
-/// The Ed25519 signature of the node at which a layout version was applied. Persisted as postcard, fields in this
-/// order.
+/// The Ed25519 signature of the node at which a layout version was applied. Persisted as postcard,
+/// fields in this order.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct LayoutSignature {
     signer: NodeId,
@@ -215,7 +295,10 @@ impl LayoutSignature {
     pub(super) fn new(key: &SigningKey, version: &LayoutVersion) -> LayoutSignature {
         let signature = key.sign(&signed_bytes(version));
         let signer = NodeId(key.verifying_key().to_bytes());
-        LayoutSignature { signer, halves: [*signature.r_bytes(), *signature.s_bytes()] }
+        LayoutSignature {
+            signer,
+            halves: [*signature.r_bytes(), *signature.s_bytes()],
+        }
     }
 
     /// Whether one of `signers` has signed `version` as the successor of `parent`.
@@ -229,7 +312,9 @@ impl LayoutSignature {
         let verify = |key: VerifyingKey| key.verify_strict(&signed_bytes(version), &signature);
         signers.contains(&self.signer)
             && version.parent == parent.id()
-            && VerifyingKey::from_bytes(&self.signer.0).and_then(verify).is_ok()
+            && VerifyingKey::from_bytes(&self.signer.0)
+                .and_then(verify)
+                .is_ok()
     }
 }
 

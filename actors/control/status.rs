@@ -15,8 +15,8 @@ use troupe_base::limits::CUT_OFF_AFTER_MS;
 pub enum Readiness {
     /// The node has not caught up with the cluster yet, or has no role.
     Joining,
-    /// The node agreed with enough voters at this uptime in milliseconds, and serves for [`CUT_OFF_AFTER_MS`] from
-    /// then.
+    /// The node agreed with enough voters at this uptime in milliseconds, and serves for
+    /// [`CUT_OFF_AFTER_MS`] from then.
     AgreedAt(u64),
     /// The node needs no agreement, because nothing can be decided without it.
     Alone,
@@ -37,20 +37,25 @@ impl Readiness {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ControlStatus {
     pub readiness: Readiness,
-    /// Whether it serves whatever its readiness, with the keys that it knows, because its consistency mode asks for that.
+    /// Whether it serves whatever its readiness, with the keys that it knows, because its
+    /// consistency mode asks for that.
     pub serves_when_cut_off: bool,
     /// Peers of another cluster, whose messages are ignored.
     pub foreign: BTreeSet<NodeId>,
-    /// Whether the node lost its promises, and votes on no decree until it has recovered them from the other voters.
+    /// Whether the node lost its promises, and votes on no decree until it has recovered them from
+    /// the other voters.
     pub is_recovering_promises: bool,
 }
 
-/// Collects the observations that a [`ControlStatus`] is computed from, and tracks when it must be computed again.
+/// Collects the observations that a [`ControlStatus`] is computed from, and tracks when it must be
+/// computed again.
 #[derive(Debug, Default)]
 pub(super) struct StatusTracker {
-    /// Whether the local state does not count as the cluster's yet. The node must first agree with a peer.
+    /// Whether the local state does not count as the cluster's yet. The node must first agree with
+    /// a peer.
     is_joining: bool,
-    /// Whether this node may lack rows that it has confirmed. Agreeing with such a node proves nothing.
+    /// Whether this node may lack rows that it has confirmed. Agreeing with such a node proves
+    /// nothing.
     may_have_lost_data: bool,
     /// Whether a peer has refused this node as removed since it last agreed with one.
     is_turned_away: bool,
@@ -83,18 +88,23 @@ impl StatusTracker {
         self.is_stale = true;
     }
 
-    /// Records that this node holds what `peer` held in some buckets. Returns the uptime for which that is true of all.
+    /// Records that this node holds what `peer` held in some buckets. Returns the uptime for which
+    /// that is true of all.
     pub(super) fn record_buckets(&mut self, peer: NodeId, held: &BucketsAsOf) -> Option<u64> {
         let agreed_ms = self.buckets_agreed_ms.entry(peer).or_default();
         for bucket in &held.buckets {
             let latest = agreed_ms.entry(*bucket).or_default();
             *latest = held.asked_ms.max(*latest);
         }
-        agreed_ms.values().min().copied().filter(|_| agreed_ms.len() == BUCKETS)
+        agreed_ms
+            .values()
+            .min()
+            .copied()
+            .filter(|_| agreed_ms.len() == BUCKETS)
     }
 
-    /// Records that this node holds what `peer` held at `uptime_ms`. A node that already serves reports the later time at
-    /// its next tick.
+    /// Records that this node holds what `peer` held at `uptime_ms`. A node that already serves
+    /// reports the later time at its next tick.
     pub(super) fn record_agreement(&mut self, peer: NodeId, uptime_ms: u64) {
         let latest = self.agreed_ms.entry(peer).or_default();
         *latest = uptime_ms.max(*latest);
@@ -104,7 +114,9 @@ impl StatusTracker {
 
     /// Whether the last reported readiness lets the node serve at this uptime.
     pub(super) fn is_ready(&self, uptime_ms: u64) -> bool {
-        self.reported.as_ref().is_some_and(|status| status.readiness.serves(uptime_ms))
+        self.reported
+            .as_ref()
+            .is_some_and(|status| status.readiness.serves(uptime_ms))
     }
 
     pub(super) fn record_turned_away(&mut self) {
@@ -112,7 +124,8 @@ impl StatusTracker {
         self.is_stale = true;
     }
 
-    /// Drops all agreements. A node without a role misses changes, so it must agree again before it serves.
+    /// Drops all agreements. A node without a role misses changes, so it must agree again before it
+    /// serves.
     pub(super) fn clear_agreements(&mut self) {
         self.agreed_ms.clear();
         self.buckets_agreed_ms.clear();
@@ -151,31 +164,44 @@ impl StatusTracker {
         }
         self.is_stale = false;
         let readiness = self.readiness(durable, peers);
-        let serves_when_cut_off = uptime_ms >= START_WITHOUT_PEERS_MS && self.may_serve_cut_off(durable);
+        let serves_when_cut_off =
+            uptime_ms >= START_WITHOUT_PEERS_MS && self.may_serve_cut_off(durable);
         let foreign = self.foreign.clone();
-        let status = ControlStatus { readiness, serves_when_cut_off, foreign, is_recovering_promises };
+        let status = ControlStatus {
+            readiness,
+            serves_when_cut_off,
+            foreign,
+            is_recovering_promises,
+        };
         let has_changed = self.reported.as_ref() != Some(&status);
         self.reported = Some(status.clone());
         has_changed.then_some(status)
     }
 
-    /// Whether the acceptor may answer for a decree number. The node must first agree with a majority, which reveals
-    /// lost promises. The first decree has no voters to ask.
-    pub(super) fn may_promise(&self, durable: &DurableState, peers: &KnownPeers, number: u64) -> bool {
+    /// Whether the acceptor may answer for a decree number. The node must first agree with a
+    /// majority, which reveals lost promises. The first decree has no voters to ask.
+    pub(super) fn may_promise(
+        &self,
+        durable: &DurableState,
+        peers: &KnownPeers,
+        number: u64,
+    ) -> bool {
         match number {
             1 => self.has_joined() && durable.cluster().is_none(),
             _ => self.readiness_with(durable, peers, |voters| voters / 2) != Readiness::Joining,
         }
     }
 
-    /// Whether this node may serve. Every acknowledged change is on a majority, so this node and the peers that it
-    /// agreed with must intersect every majority. One of two voters therefore needs no peer.
+    /// Whether this node may serve. Every acknowledged change is on a majority, so this node and
+    /// the peers that it agreed with must intersect every majority. One of two voters therefore
+    /// needs no peer.
     fn readiness(&self, durable: &DurableState, peers: &KnownPeers) -> Readiness {
         self.readiness_with(durable, peers, |voters| voters.div_ceil(2) - 1)
     }
 
-    /// Whether every live version has a mode that prefers availability, and this node is an established member. A new
-    /// node is none until its version votes, because the voters rely on it to stop when it is cut off (`newcomers.rs`).
+    /// Whether every live version has a mode that prefers availability, and this node is an
+    /// established member. A new node is none until its version votes, because the voters rely on
+    /// it to stop when it is cut off (`newcomers.rs`).
     fn may_serve_cut_off(&self, durable: &DurableState) -> bool {
         let state = durable.state();
         let is_member = state.layouts.contains_key(&state.electorate)
@@ -184,11 +210,18 @@ impl StatusTracker {
                 .range(state.electorate..)
                 .all(|(_, version)| version.roles.contains_key(&durable.node()));
         let has_state = self.has_joined() && durable.decided() > 0;
-        let mut modes = durable.layout().live_versions().map(|version| version.parameters.consistency);
-        is_member && has_state && !self.is_turned_away && modes.all(|mode| mode != Consistency::Consistent)
+        let mut modes = durable
+            .layout()
+            .live_versions()
+            .map(|version| version.parameters.consistency);
+        is_member
+            && has_state
+            && !self.is_turned_away
+            && modes.all(|mode| mode != Consistency::Consistent)
     }
 
-    /// `others` maps the number of voters to the number of other voters that a voter must agree with.
+    /// `others` maps the number of voters to the number of other voters that a voter must agree
+    /// with.
     fn readiness_with(
         &self,
         durable: &DurableState,
@@ -212,7 +245,8 @@ impl StatusTracker {
             0 => Readiness::Alone,
             needed => {
                 let is_other_voter = |peer| peer != durable.node() && voters.contains(&peer);
-                self.agreed_with(needed, is_other_voter).map_or(Readiness::Joining, Readiness::AgreedAt)
+                self.agreed_with(needed, is_other_voter)
+                    .map_or(Readiness::Joining, Readiness::AgreedAt)
             }
         }
     }
@@ -224,7 +258,11 @@ impl StatusTracker {
         }
         let counted = self.agreed_ms.iter().filter(|(peer, _)| counts(**peer));
         let mut agreed_ms: Vec<u64> = counted.map(|(_, at)| *at).collect();
-        (needed <= agreed_ms.len()).then(|| *agreed_ms.select_nth_unstable_by(needed - 1, |a, b| b.cmp(a)).1)
+        (needed <= agreed_ms.len()).then(|| {
+            *agreed_ms
+                .select_nth_unstable_by(needed - 1, |a, b| b.cmp(a))
+                .1
+        })
     }
 }
 
@@ -237,24 +275,40 @@ mod tests {
 
     /// The readiness of one of `voters` voters that agrees with `agreeing` others.
     fn readiness(voters: u8, agreeing: u8) -> Readiness {
-        let role = NodeRole { zone: "here".to_owned(), capacity_bytes: Some(1_000_000), tags: Vec::new() };
+        let role = NodeRole {
+            zone: "here".to_owned(),
+            capacity_bytes: Some(1_000_000),
+            tags: Vec::new(),
+        };
         let role = StagedRole::Assign(role);
         let nodes: Vec<NodeId> = (1..=voters).map(|number| NodeId([number; 32])).collect();
         let parameters = LayoutParameters::replicated(1);
-        let version =
-            LayoutVersion::empty().next(nodes.iter().map(|node| (node, &role)), parameters).unwrap();
+        let version = LayoutVersion::empty()
+            .next(nodes.iter().map(|node| (node, &role)), parameters)
+            .unwrap();
         let layouts = [(1, Arc::new(version))].into();
-        let state = ControlState { electorate: 1, layouts, ..ControlState::default() };
+        let state = ControlState {
+            electorate: 1,
+            layouts,
+            ..ControlState::default()
+        };
         let durable = DurableState::load(nodes[0], &state.to_rows()).unwrap();
         let mut status = StatusTracker::default();
-        nodes.iter().skip(1).take(usize::from(agreeing)).for_each(|node| status.record_agreement(*node, 1));
+        nodes
+            .iter()
+            .skip(1)
+            .take(usize::from(agreeing))
+            .for_each(|node| status.record_agreement(*node, 1));
         status.readiness(&durable, &KnownPeers::new(&durable))
     }
 
-    /// Every decision needs both of two voters, so the remaining one knows every acknowledged change and keeps serving.
+    /// Every decision needs both of two voters, so the remaining one knows every acknowledged
+    /// change and keeps serving.
     #[test]
     fn a_voter_serves_while_no_change_can_be_acknowledged_without_its_knowledge() {
-        let needed = |voters| (0..voters).find(|agreeing| readiness(voters, *agreeing) != Readiness::Joining);
+        let needed = |voters| {
+            (0..voters).find(|agreeing| readiness(voters, *agreeing) != Readiness::Joining)
+        };
         assert_eq!([1, 2, 3, 4, 5].map(needed), [0, 0, 1, 1, 2].map(Some));
     }
 }

@@ -4,9 +4,9 @@
 //! operator ─▶ decree: target ─▶ each node raises its store ── StoreRaised ──▶ first voter ─▶ decree: active
 //! ```
 //!
-//! One decree would not do: a node may go back to the older program after any check. That program refuses a raised
-//! store, so a node that has reported cannot go back. A node that went back earlier keeps serving, and the second decree
-//! waits for it.
+//! One decree would not do: a node may go back to the older program after any check. That program
+//! refuses a raised store, so a node that has reported cannot go back. A node that went back
+//! earlier keeps serving, and the second decree waits for it.
 
 use super::command::{Command, ControlError};
 use super::durable::DurableState;
@@ -37,13 +37,17 @@ impl Upgrade {
         self.peer_stores.remove(&peer);
     }
 
-    /// This node's next step towards the finalised version. `under_way` are the commands that it has not ended yet.
+    /// This node's next step towards the finalised version. `under_way` are the commands that it
+    /// has not ended yet.
     pub(super) fn next_step<'c>(
         &self,
         durable: &DurableState,
         mut under_way: impl Iterator<Item = &'c Command>,
     ) -> Option<Action> {
-        let ClusterFormat { active, target: version } = durable.state().format;
+        let ClusterFormat {
+            active,
+            target: version,
+        } = durable.state().format;
         if version <= active || !durable.program().contains(version) {
             return None;
         }
@@ -52,26 +56,46 @@ impl Upgrade {
         }
         let first_voter = *durable.state().voters().first()?;
         if first_voter != durable.node() {
-            return Some(Action::Send(first_voter, ControlMessage::StoreRaised { version }));
+            return Some(Action::Send(
+                first_voter,
+                ControlMessage::StoreRaised { version },
+            ));
         }
-        let peers = self.peer_stores.iter().filter(|(_, theirs)| **theirs >= version);
-        let raised = peers.map(|(peer, _)| *peer).chain([durable.node()]).collect();
-        let is_under_way = under_way.any(|command| matches!(command, Command::ActivateFormat { .. }));
+        let peers = self
+            .peer_stores
+            .iter()
+            .filter(|(_, theirs)| **theirs >= version);
+        let raised = peers
+            .map(|(peer, _)| *peer)
+            .chain([durable.node()])
+            .collect();
+        let is_under_way =
+            under_way.any(|command| matches!(command, Command::ActivateFormat { .. }));
         let is_due = !is_under_way && are_all(durable.state(), durable.layout(), &raised);
         is_due.then(|| Action::Submit(Box::new(Command::ActivateFormat { version, raised })))
     }
 }
 
 /// The delta of the first decree.
-pub(super) fn finalize(state: &ControlState, target: FormatVersion) -> Result<ControlState, ControlError> {
+pub(super) fn finalize(
+    state: &ControlState,
+    target: FormatVersion,
+) -> Result<ControlState, ControlError> {
     let active = state.format.active;
     if !matches!(target.0.checked_sub(active.0), Some(0 | 1)) {
-        return Err(ControlError::WrongFormatVersion { given: target, active });
+        return Err(ControlError::WrongFormatVersion {
+            given: target,
+            active,
+        });
     }
-    Ok(ControlState { format: ClusterFormat { active, target }, ..ControlState::default() })
+    Ok(ControlState {
+        format: ClusterFormat { active, target },
+        ..ControlState::default()
+    })
 }
 
-/// The delta of the second decree. It is empty if a node has got a role since the reports were counted.
+/// The delta of the second decree. It is empty if a node has got a role since the reports were
+/// counted.
 pub(super) fn activate(
     state: &ControlState,
     version: FormatVersion,
@@ -79,13 +103,20 @@ pub(super) fn activate(
 ) -> ControlState {
     let mut delta = ControlState::default();
     if are_all(state, &state.layout(), raised) {
-        delta.format = ClusterFormat { active: version, target: version };
+        delta.format = ClusterFormat {
+            active: version,
+            target: version,
+        };
     }
     delta
 }
 
-/// Whether the stores of all nodes with a role are raised, and those of voters that have just lost theirs.
+/// Whether the stores of all nodes with a role are raised, and those of voters that have just lost
+/// theirs.
 fn are_all(state: &ControlState, layout: &Layout, raised: &BTreeSet<NodeId>) -> bool {
-    layout.nodes().union(&state.voters()).all(|node| raised.contains(node))
+    layout
+        .nodes()
+        .union(&state.voters())
+        .all(|node| raised.contains(node))
         || is_on(Mutation::FormatActivatedWithoutAllNodes)
 }

@@ -38,16 +38,28 @@ pub(super) enum Job {
         /// The cluster that the first sender belonged to.
         cluster: Option<ClusterId>,
     },
-    /// Persist a command's change that needs no decree, such as staged roles before the first layout.
-    Stage { delta: Box<ControlState>, request: RequestId },
-    /// Persist a chosen decree. `sender` is a peer that waits for a confirmation, with its change number.
-    ApplyDecree { decree: Box<Decree>, sender: Option<(NodeId, u64)> },
-    /// Record that this node has the rows of all decrees up to `decided`, which it received by gossip.
+    /// Persist a command's change that needs no decree, such as staged roles before the first
+    /// layout.
+    Stage {
+        delta: Box<ControlState>,
+        request: RequestId,
+    },
+    /// Persist a chosen decree. `sender` is a peer that waits for a confirmation, with its change
+    /// number.
+    ApplyDecree {
+        decree: Box<Decree>,
+        sender: Option<(NodeId, u64)>,
+    },
+    /// Record that this node has the rows of all decrees up to `decided`, which it received by
+    /// gossip.
     AdvancePosition { decided: u64 },
     /// Join the cluster of `peer`.
     Join { cluster: ClusterId, peer: NodeId },
     /// Pass a proposer's request to this node's acceptor.
-    AcceptorRequest { from: NodeId, request: DecreeMessage },
+    AcceptorRequest {
+        from: NodeId,
+        request: DecreeMessage,
+    },
     /// Restore the acceptor from a finished recovery.
     RestoreAcceptor,
     /// Raise the store to the finalised format version.
@@ -68,7 +80,10 @@ pub(super) enum AfterPersist {
     /// Compare digests with the peers that sent the rows.
     Compare(Vec<(NodeId, Option<BucketsAsOf>)>),
     /// Confirm the decree to its sender and continue with the next one.
-    DecreeApplied { decree: Box<Decree>, sender: Option<(NodeId, u64)> },
+    DecreeApplied {
+        decree: Box<Decree>,
+        sender: Option<(NodeId, u64)>,
+    },
     /// Reply to a proposer.
     Reply { to: NodeId, answer: DecreeMessage },
 }
@@ -105,21 +120,28 @@ impl DiskQueue {
         }
     }
 
-    /// Queues rows that this node has asked for. It must not stop serving behind more decrees than its disk can take.
+    /// Queues rows that this node has asked for. It must not stop serving behind more decrees than
+    /// its disk can take.
     pub(super) fn push_first(&mut self, job: Job) {
         if self.waiting.len() < 2 * CONTROL_INBOX_MAX {
             self.waiting.push_front(job);
         }
     }
 
-    /// The next job, if the disk is idle. Rows are merged with those queued right behind them. An update that every node
-    /// broadcasts then costs one transaction and one snapshot, not one per node.
+    /// The next job, if the disk is idle. Rows are merged with those queued right behind them. An
+    /// update that every node broadcasts then costs one transaction and one snapshot, not one per
+    /// node.
     pub(super) fn pop(&mut self) -> Option<Job> {
         let mut job = self.waiting.pop_front_if(|_| self.in_flight.is_none())?;
         if let Job::MergeRows { senders, state, .. } = &mut job {
             for _ in 1..CONTROL_MERGE_BATCH_MAX {
-                let Some(Job::MergeRows { senders: more, state: next, .. }) =
-                    self.waiting.pop_front_if(|job| matches!(job, Job::MergeRows { .. }))
+                let Some(Job::MergeRows {
+                    senders: more,
+                    state: next,
+                    ..
+                }) = self
+                    .waiting
+                    .pop_front_if(|job| matches!(job, Job::MergeRows { .. }))
                 else {
                     break;
                 };
@@ -132,7 +154,8 @@ impl DiskQueue {
 
     /// Drops the waiting rows of nodes without a cluster.
     pub(super) fn drop_rows_without_cluster(&mut self) {
-        self.waiting.retain(|job| !matches!(job, Job::MergeRows { cluster: None, .. }));
+        self.waiting
+            .retain(|job| !matches!(job, Job::MergeRows { cluster: None, .. }));
     }
 
     pub(super) fn in_flight(&self) -> Option<&Change> {
@@ -140,7 +163,10 @@ impl DiskQueue {
     }
 
     pub(super) fn begin(&mut self, change: Change, then: AfterPersist) {
-        debug_assert!(self.in_flight.is_none(), "one change is persisted at a time");
+        debug_assert!(
+            self.in_flight.is_none(),
+            "one change is persisted at a time"
+        );
         self.in_flight = Some((change, then));
     }
 

@@ -5,8 +5,9 @@
 //! leave:  replication (drained) ─▶ membership ─▶ data loss detection
 //! ```
 //!
-//! The caller provides what lies underneath: stores, a transport, a clock and threads. The server passes files and
-//! sockets, and tests pass memory. No safety rule can be switched off, and all of them hold before a peer is served.
+//! The caller provides what lies underneath: stores, a transport, a clock and threads. The server
+//! passes files and sockets, and tests pass memory. No safety rule can be switched off, and all of
+//! them hold before a peer is served.
 
 mod quotas;
 
@@ -83,7 +84,8 @@ pub struct EngineTransport {
 pub struct EngineSettings {
     /// The secret key to the node's id.
     pub node_key: [u8; 32],
-    /// The source of all random numbers, including a new cluster's token key. It must be secret, and new at each start.
+    /// The source of all random numbers, including a new cluster's token key. It must be secret,
+    /// and new at each start.
     pub seed: [u8; 32],
     /// What the node tells its peers about itself.
     pub about: About,
@@ -95,7 +97,8 @@ pub struct EngineSettings {
     pub limits: ShardLimits,
     /// The threads of the shards; at least one.
     pub shard_threads: Vec<ArbiterHandle>,
-    /// The thread of anti-entropy, tombstone collection, expiry and purges, which block it with store reads.
+    /// The thread of anti-entropy, tombstone collection, expiry and purges, which block it with
+    /// store reads.
     pub background_thread: ArbiterHandle,
 }
 
@@ -111,19 +114,28 @@ pub enum EngineError {
 }
 
 impl Engine {
-    /// Starts the actors, on the current arbiter unless `settings` names a thread for them. Start the transport
-    /// afterwards, with the services that this returns.
+    /// Starts the actors, on the current arbiter unless `settings` names a thread for them. Start
+    /// the transport afterwards, with the services that this returns.
     pub async fn start(
         stores: EngineStores,
         transport: EngineTransport,
         clock: ClusterClock,
         settings: EngineSettings,
     ) -> Result<(Engine, Services), EngineError> {
-        let EngineTransport { peers, own, on_cluster } = transport;
+        let EngineTransport {
+            peers,
+            own,
+            on_cluster,
+        } = transport;
         let node = own.node;
         let mut rng = StdRng::from_seed(settings.seed);
         let control = start_control(node, &stores, &peers, on_cluster, &settings, &mut rng).await?;
-        let EngineStores { store, lane, positions, incarnation } = stores;
+        let EngineStores {
+            store,
+            lane,
+            positions,
+            incarnation,
+        } = stores;
         let quotas = QuotaTracker::new(node, control.clone(), Arc::clone(&store));
         let parts = ShardParts {
             node,
@@ -141,23 +153,49 @@ impl Engine {
         let shards = Shards::start(parts, &mut rng)?;
         let about = settings.about.clone();
         let seed = rng.next_u64();
-        let (membership, membership_service) =
-            Membership::start(Arc::clone(&peers), own, about, seed, clock, incarnation.handle());
+        let (membership, membership_service) = Membership::start(
+            Arc::clone(&peers),
+            own,
+            about,
+            seed,
+            clock,
+            incarnation.handle(),
+        );
         let verdict = incarnation.handle();
         let data_loss = DataLossStatus::new(node, control.clone(), shards.clone(), verdict.clone());
-        let forwarding = data_loss.start(incarnation, Arc::clone(&peers), positions).await;
+        let forwarding = data_loss
+            .start(incarnation, Arc::clone(&peers), positions)
+            .await;
         let data_loss_task = actix_rt::spawn(forwarding).abort_handle();
-        let (replicas, replica_service) =
-            Replicas::new(node, shards.clone(), Arc::clone(&peers), current_layout(&control));
+        let (replicas, replica_service) = Replicas::new(
+            node,
+            shards.clone(),
+            Arc::clone(&peers),
+            current_layout(&control),
+        );
 
         let layout = current_layout(&control);
         let thread = &settings.background_thread;
         let expirer = expiries::start(node, shards.clone(), Arc::clone(&layout), thread);
-        let (entropy, entropy_service) =
-            start_entropy(node, control.clone(), shards.clone(), verdict, peers, rng.next_u64(), thread)?;
+        let (entropy, entropy_service) = start_entropy(
+            node,
+            control.clone(),
+            shards.clone(),
+            verdict,
+            peers,
+            rng.next_u64(),
+            thread,
+        )?;
         let delay = Duration::from_millis(settings.limits.tombstone_delay_ms);
-        let tombstone_collector =
-            tombstones::start(CollectorParts { node, shards: shards.clone(), layout, delay }, thread);
+        let tombstone_collector = tombstones::start(
+            CollectorParts {
+                node,
+                shards: shards.clone(),
+                layout,
+                delay,
+            },
+            thread,
+        );
         thread.spawn(keep_purging(shards.clone()));
         actix_rt::spawn(row_check::verify_all_shards(shards.clone()));
         actix_rt::spawn(replicas.clone().keep_revocations_fresh());
@@ -173,7 +211,10 @@ impl Engine {
             .with(Subsystem::Control, control.service())
             .with(Subsystem::Replication, Arc::new(replica_service))
             .with(Subsystem::Membership, Arc::new(membership_service))
-            .with(Subsystem::Merge, Arc::new(MergeServer::new(shards.clone(), holds)))
+            .with(
+                Subsystem::Merge,
+                Arc::new(MergeServer::new(shards.clone(), holds)),
+            )
             .with(Subsystem::AntiEntropy, Arc::new(entropy_service));
         let engine = Engine {
             control,
@@ -189,8 +230,8 @@ impl Engine {
         Ok((engine, services))
     }
 
-    /// Finishes the writes that this node serves for others, and tells the peers that it stops. Close the transport
-    /// afterwards. The actors end with their threads.
+    /// Finishes the writes that this node serves for others, and tells the peers that it stops.
+    /// Close the transport afterwards. The actors end with their threads.
     pub async fn leave(&self) {
         self.replicas.drain().await;
         self.membership.leave().await;
@@ -234,7 +275,18 @@ fn start_entropy(
         let control = control.clone();
         actix_rt::spawn(async move { control.synced(version, synced).await });
     });
-    AntiEntropy::start(AntiEntropyParts { node, boot, shards, peers, layout, voided_by, on_synced }, thread)
+    AntiEntropy::start(
+        AntiEntropyParts {
+            node,
+            boot,
+            shards,
+            peers,
+            layout,
+            voided_by,
+            on_synced,
+        },
+        thread,
+    )
 }
 
 fn current_layout(control: &Control) -> CurrentLayout {

@@ -1,7 +1,8 @@
 //! Estimates the cluster-wide usage of buckets that have a quota.
 //!
-//! Every second, one replica of each shard is asked for its totals. In between, a bucket is assumed to grow as this
-//! node's replicas of it do. If no replica of a shard responds, its usage is extrapolated from the other shards.
+//! Every second, one replica of each shard is asked for its totals. In between, a bucket is assumed
+//! to grow as this node's replicas of it do. If no replica of a shard responds, its usage is
+//! extrapolated from the other shards.
 
 use arc_swap::ArcSwap;
 use std::collections::BTreeMap;
@@ -16,7 +17,8 @@ use troupe_shard::{OutcomeLimits, Quota, QuotaLookup, QuotaOwner};
 use troupe_store::Store;
 use troupe_store::totals::Growth;
 
-/// The interval between refreshes. For this long, a node may not know of writes that other nodes accepted.
+/// The interval between refreshes. For this long, a node may not know of writes that other nodes
+/// accepted.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The interval per node, which applies in a large cluster.
@@ -43,8 +45,16 @@ struct LastRefresh {
 
 impl QuotaTracker {
     pub(super) fn new(node: NodeId, control: Control, store: Arc<dyn Store>) -> QuotaTracker {
-        let last_refresh = LastRefresh { own_copies: copies(node, &control), ..LastRefresh::default() };
-        QuotaTracker { node, control, store, last_refresh: Arc::new(ArcSwap::from_pointee(last_refresh)) }
+        let last_refresh = LastRefresh {
+            own_copies: copies(node, &control),
+            ..LastRefresh::default()
+        };
+        QuotaTracker {
+            node,
+            control,
+            store,
+            last_refresh: Arc::new(ArcSwap::from_pointee(last_refresh)),
+        }
     }
 
     /// What the shards consult before a write.
@@ -58,14 +68,29 @@ impl QuotaTracker {
     }
 
     fn room(&self, bucket: BucketId) -> Option<Quota> {
-        let control::Quotas { bytes_max, items_max } = self.control.snapshot().bucket(bucket)?.quotas;
+        let control::Quotas {
+            bytes_max,
+            items_max,
+        } = self.control.snapshot().bucket(bucket)?.quotas;
         if bytes_max.is_none() && items_max.is_none() {
             return None;
         }
         let used = self.last_refresh.load().estimate(bucket, self.own(bucket));
-        let quota = Quota::new(QuotaOwner::Bucket, items_max, bytes_max, used, self.store.free_bytes());
+        let quota = Quota::new(
+            QuotaOwner::Bucket,
+            items_max,
+            bytes_max,
+            used,
+            self.store.free_bytes(),
+        );
         let bucket = bytes_max.map(|max| max.max(QUOTA_ALLOWANCE_BYTES_MIN));
-        Some(Quota { outcomes: OutcomeLimits { bucket, ..quota.outcomes }, ..quota })
+        Some(Quota {
+            outcomes: OutcomeLimits {
+                bucket,
+                ..quota.outcomes
+            },
+            ..quota
+        })
     }
 
     /// Runs forever.
@@ -76,10 +101,16 @@ impl QuotaTracker {
             let buckets: Vec<BucketId> = with_quota(&snapshot).collect();
             drop(snapshot);
             if !buckets.is_empty() {
-                let own = buckets.iter().map(|bucket| (*bucket, self.own(*bucket))).collect();
+                let own = buckets
+                    .iter()
+                    .map(|bucket| (*bucket, self.own(*bucket)))
+                    .collect();
                 let CollectedTotals { held, shards } = replicas.bucket_totals(&buckets).await;
                 let whole = |total| extrapolate(Growth::from(total), shards.len());
-                let held = held.into_iter().map(|(bucket, total)| (bucket, whole(total))).collect();
+                let held = held
+                    .into_iter()
+                    .map(|(bucket, total)| (bucket, whole(total)))
+                    .collect();
                 self.last_refresh.store(Arc::new(LastRefresh {
                     held,
                     own,
@@ -97,24 +128,36 @@ impl LastRefresh {
     fn estimate(&self, bucket: BucketId, own: Growth) -> Growth {
         let held = self.held.get(&bucket).copied().unwrap_or_default();
         let before = self.own.get(&bucket).copied().unwrap_or_default();
-        held.and(extrapolate(own.combine(before, i64::saturating_sub), self.own_copies))
+        held.and(extrapolate(
+            own.combine(before, i64::saturating_sub),
+            self.own_copies,
+        ))
     }
 }
 
-/// Extrapolates a bucket's usage from its usage in `copies` shards. With no shards, the value is taken as the total.
+/// Extrapolates a bucket's usage from its usage in `copies` shards. With no shards, the value is
+/// taken as the total.
 fn extrapolate(usage: Growth, copies: usize) -> Growth {
-    if copies == 0 { usage } else { usage.map(|sum| sum.saturating_mul(SHARD_COUNT as i64) / copies as i64) }
+    if copies == 0 {
+        usage
+    } else {
+        usage.map(|sum| sum.saturating_mul(SHARD_COUNT as i64) / copies as i64)
+    }
 }
 
 fn with_quota(snapshot: &ControlSnapshot) -> impl Iterator<Item = BucketId> {
     let buckets = snapshot.buckets().into_iter();
-    buckets.filter(|bucket| bucket.quotas != control::Quotas::default()).map(|bucket| bucket.id)
+    buckets
+        .filter(|bucket| bucket.quotas != control::Quotas::default())
+        .map(|bucket| bucket.id)
 }
 
 /// How many shards this node holds.
 fn copies(node: NodeId, control: &Control) -> usize {
     let layout = &control.snapshot().layout;
-    ShardIndex::all().filter(|shard| layout.is_holder(node, *shard)).count()
+    ShardIndex::all()
+        .filter(|shard| layout.is_holder(node, *shard))
+        .count()
 }
 
 #[cfg(test)]
@@ -123,26 +166,50 @@ mod tests {
 
     #[test]
     fn missing_shards_are_extrapolated_from_those_that_respond() {
-        let held = Growth { items: 7, bytes: 1000, tombstone_bytes: 30 };
+        let held = Growth {
+            items: 7,
+            bytes: 1000,
+            tombstone_bytes: 30,
+        };
         assert_eq!(extrapolate(held, SHARD_COUNT), held);
         // No replica responds for half of the shards.
         let twice = held.and(held);
         assert_eq!(extrapolate(held, SHARD_COUNT / 2), twice);
-        assert_eq!(extrapolate(Growth { items: i64::MAX, ..held }, 1).items, i64::MAX);
+        assert_eq!(
+            extrapolate(
+                Growth {
+                    items: i64::MAX,
+                    ..held
+                },
+                1
+            )
+            .items,
+            i64::MAX
+        );
         assert_eq!(extrapolate(held, 0), held);
     }
 
     #[test]
     fn between_refreshes_the_estimate_follows_the_local_replicas() {
         let bucket = BucketId([1; 32]);
-        let total = |items, bytes| Growth { items, bytes, tombstone_bytes: bytes };
+        let total = |items, bytes| Growth {
+            items,
+            bytes,
+            tombstone_bytes: bytes,
+        };
         let last_refresh = LastRefresh {
             held: BTreeMap::from([(bucket, total(100, 1000))]),
             own: BTreeMap::from([(bucket, total(50, 500))]),
             own_copies: SHARD_COUNT / 2,
         };
-        assert_eq!(last_refresh.estimate(bucket, total(50, 500)), total(100, 1000));
-        assert_eq!(last_refresh.estimate(bucket, total(51, 400)), total(102, 800));
+        assert_eq!(
+            last_refresh.estimate(bucket, total(50, 500)),
+            total(100, 1000)
+        );
+        assert_eq!(
+            last_refresh.estimate(bucket, total(51, 400)),
+            total(102, 800)
+        );
         assert_eq!(
             last_refresh.estimate(BucketId([2; 32]), total(3, 4)),
             total(6, 8),

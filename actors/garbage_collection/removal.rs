@@ -1,4 +1,5 @@
-//! Removes a shard that no live layout version assigns to this node: its rows in bounded batches, then its clock.
+//! Removes a shard that no live layout version assigns to this node: its rows in bounded batches,
+//! then its clock.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -17,16 +18,22 @@ pub async fn remove(shards: Shards, shard: ShardIndex) {
     }
     let mut is_drained = false;
     job::repeat(async move || {
-        // An empty removal waits for all staged writes to commit. Otherwise the scan would miss their rows.
-        let page = if is_drained { rows_of(&shards, shard) } else { Ok(Vec::new()) };
+        // An empty removal waits for all staged writes to commit. Otherwise the scan would miss
+        // their rows.
+        let page = if is_drained {
+            rows_of(&shards, shard)
+        } else {
+            Ok(Vec::new())
+        };
         let outcome = match page {
             Ok(page) if is_drained && page.is_empty() => match shards.finish_removal(shard).await {
                 Ok(()) => return None,
                 Err(_) => return std::future::pending().await,
             },
-            Ok(page) => {
-                shards.remove(shard, Removal::Dropped, page).await.map_err(|error| error.with_source())
-            }
+            Ok(page) => shards
+                .remove(shard, Removal::Dropped, page)
+                .await
+                .map_err(|error| error.with_source()),
             Err(error) => Err(error.to_string()),
         };
         if let Err(error) = outcome {
@@ -50,26 +57,43 @@ pub fn rows_of(
     let snapshot = shards.view(shard)?.snapshot;
     let mut keys: Vec<ItemKey> = Vec::new();
     let take = |keys: &mut Vec<ItemKey>, partition, name: &str| {
-        keys.extend(SortKey::new(name).map(|sort_key| ItemKey { partition, sort_key }));
+        keys.extend(SortKey::new(name).map(|sort_key| ItemKey {
+            partition,
+            sort_key,
+        }));
         if keys.len() < ANTI_ENTROPY_REMOVED_ROWS {
             ControlFlow::Continue(())
         } else {
             ControlFlow::Break(())
         }
     };
-    // Segments with a non-zero digest come first: a full scan also walks rows whose removal is not checkpointed yet.
-    for segment in Segment::all_of(shard).filter(|segment| digests[usize::from(segment.index)] != 0) {
-        snapshot.scan_segment(segment, None, &mut |partition, name, _| take(&mut keys, partition, name))?;
+    // Segments with a non-zero digest come first: a full scan also walks rows whose removal is not
+    // checkpointed yet.
+    for segment in Segment::all_of(shard).filter(|segment| digests[usize::from(segment.index)] != 0)
+    {
+        snapshot.scan_segment(segment, None, &mut |partition, name, _| {
+            take(&mut keys, partition, name)
+        })?;
         if keys.len() >= ANTI_ENTROPY_REMOVED_ROWS {
             break;
         }
     }
     if keys.is_empty() {
-        snapshot.scan_shard(shard, &mut |partition, name, _| take(&mut keys, partition, name))?;
+        snapshot.scan_shard(shard, &mut |partition, name, _| {
+            take(&mut keys, partition, name)
+        })?;
     }
     let mut rows = Vec::with_capacity(keys.len());
-    for ItemKey { partition, sort_key } in keys {
-        rows.extend(snapshot.partition(partition)?.map(|stored| (stored.partition, sort_key)));
+    for ItemKey {
+        partition,
+        sort_key,
+    } in keys
+    {
+        rows.extend(
+            snapshot
+                .partition(partition)?
+                .map(|stored| (stored.partition, sort_key)),
+        );
     }
     Ok(rows)
 }

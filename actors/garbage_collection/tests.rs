@@ -1,4 +1,5 @@
-//! The passes over a store that find tombstones, due values and the rows of a shard, a page at a time.
+//! The passes over a store that find tombstones, due values and the rows of a shard, a page at a
+//! time.
 
 use crate::expiries::{DuePage, ExpiryPass};
 use crate::removal::rows_of;
@@ -11,7 +12,9 @@ use troupe_base::limits::{
 };
 use troupe_causality::{Context, Dot, Expiry, Item, Value};
 use troupe_shard::{Completeness, Moment, Register, ReplicaStatus, StoredShards, View};
-use troupe_store::{Epoch, Position, ShardMeta, ShardState, Store, StoreError, StoreSnapshot, Write};
+use troupe_store::{
+    Epoch, Position, ShardMeta, ShardState, Store, StoreError, StoreSnapshot, Write,
+};
 use troupe_test_kit::store::{MemoryStore, memory_store};
 
 const WRITER: WriterId = WriterId(1);
@@ -25,8 +28,16 @@ impl StoredShards for Shelf {
     }
 
     fn view(&self, _: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError> {
-        let clock = Context::of(Dot { writer: WRITER, time: 1 });
-        Ok(View { snapshot: self.store().snapshot()?, clock, writer: WRITER, committed: 1 })
+        let clock = Context::of(Dot {
+            writer: WRITER,
+            time: 1,
+        });
+        Ok(View {
+            snapshot: self.store().snapshot()?,
+            clock,
+            writer: WRITER,
+            committed: 1,
+        })
     }
 
     fn moment(&self, _: ShardIndex) -> Moment {
@@ -58,23 +69,50 @@ impl Shelf {
     /// The shard has announced that it collects tombstones up to position 10.
     fn new() -> Shelf {
         let store = memory_store(Epoch(1));
-        let meta = ShardMeta { collected_upto: Position(10), ..ShardMeta::new(Epoch(1), vec![WRITER], 0) };
-        Store::commit(&store, &mut [Write::PutShardMeta { shard: shard(), meta }].iter()).unwrap();
+        let meta = ShardMeta {
+            collected_upto: Position(10),
+            ..ShardMeta::new(Epoch(1), vec![WRITER], 0)
+        };
+        Store::commit(
+            &store,
+            &mut [Write::PutShardMeta {
+                shard: shard(),
+                meta,
+            }]
+            .iter(),
+        )
+        .unwrap();
         Shelf(store)
     }
 
     /// Stores `count` items that changed at `position`, under keys that begin with it.
     fn add(&self, partition: &Partition, position: u64, count: usize, value: Value<'_>) {
         let mut item = Item::empty();
-        item.write(Dot { writer: WRITER, time: 1 }, &Context::empty(), value);
+        item.write(
+            Dot {
+                writer: WRITER,
+                time: 1,
+            },
+            &Context::empty(),
+            value,
+        );
         let put = |number| {
             let key = SortKey::new(&format!("{position:02}/{number:04}")).unwrap();
-            Write::put_item(partition.clone(), key, Position(position), &Item::empty(), &item)
+            Write::put_item(
+                partition.clone(),
+                key,
+                Position(position),
+                &Item::empty(),
+                &item,
+            )
         };
-        self.store().commit(&mut (0..count).map(put).collect::<Vec<_>>().iter()).unwrap();
+        self.store()
+            .commit(&mut (0..count).map(put).collect::<Vec<_>>().iter())
+            .unwrap();
     }
 
-    /// For each page of a sweep up to position 20: how many rows it removes and keeps, and the next horizon.
+    /// For each page of a sweep up to position 20: how many rows it removes and keeps, and the next
+    /// horizon.
     fn sweep(&self) -> Vec<(usize, u64, u64)> {
         let mut sweep = Sweep::new(self, shard(), Position(20)).unwrap();
         let mut pages = Vec::new();
@@ -94,7 +132,10 @@ fn live() -> Value<'static> {
 }
 
 fn due(at_ms: u64, bytes: u64) -> Value<'static> {
-    Value::Expiring(vec![0; bytes.try_into().unwrap()].into(), Expiry::at_ms(at_ms).unwrap())
+    Value::Expiring(
+        vec![0; bytes.try_into().unwrap()].into(),
+        Expiry::at_ms(at_ms).unwrap(),
+    )
 }
 
 fn of_user(name: &str) -> Partition {
@@ -108,7 +149,10 @@ fn shard() -> ShardIndex {
 /// Partitions of one shard, found by trying names.
 fn partitions(count: usize) -> Vec<Partition> {
     let names = (0..).map(|number| of_user(&format!("p{number}")));
-    names.filter(|partition| partition.shard() == shard()).take(count).collect()
+    names
+        .filter(|partition| partition.shard() == shard())
+        .take(count)
+        .collect()
 }
 
 fn row_count(page: &DuePage) -> usize {
@@ -122,10 +166,18 @@ fn a_sweep_removes_the_tombstones_that_were_announced_and_announces_the_next() {
     partitions.sort_by_key(|partition| partition.hash);
     shelf.add(&partitions[0], 1, 1, live());
     assert_eq!(shelf.sweep(), [(0, 0, 0)]);
-    shelf.add(&partitions[1], 10, ANTI_ENTROPY_REMOVED_ROWS + 1, Value::Tombstone);
+    shelf.add(
+        &partitions[1],
+        10,
+        ANTI_ENTROPY_REMOVED_ROWS + 1,
+        Value::Tombstone,
+    );
     shelf.add(&partitions[2], 11, 1, Value::Tombstone);
     shelf.add(&partitions[2], 21, 2, Value::Tombstone);
-    assert_eq!(shelf.sweep(), [(ANTI_ENTROPY_REMOVED_ROWS, 0, 0), (1, 2, 11)]);
+    assert_eq!(
+        shelf.sweep(),
+        [(ANTI_ENTROPY_REMOVED_ROWS, 0, 0), (1, 2, 11)]
+    );
 }
 
 #[test]
@@ -138,17 +190,26 @@ fn a_position_that_is_years_ahead_is_old_a_delay_after_it_was_seen() {
         ages.note(Position(1000 + hour), at(hour + 24));
         upto.0
     };
-    assert_eq!([0, 23, 24, 47, 48].map(&mut sweep), [0, 0, 1000, 1000, 1024]);
+    assert_eq!(
+        [0, 23, 24, 47, 48].map(&mut sweep),
+        [0, 0, 1000, 1000, 1024]
+    );
 }
 
 #[test]
-fn a_step_of_a_sweep_reads_a_bounded_number_of_rows_and_no_items_of_a_partition_without_tombstones() {
+fn a_step_of_a_sweep_reads_a_bounded_number_of_rows_and_no_items_of_a_partition_without_tombstones()
+{
     let shelf = Shelf::new();
     let mut partitions = partitions(4);
     partitions.sort_by_key(|partition| partition.hash);
     shelf.add(&partitions[0], 1, 5, live());
     // With the rows of the first three partitions, these are one step.
-    shelf.add(&partitions[1], 21, TOMBSTONE_STEP_ROWS - 3, Value::Tombstone);
+    shelf.add(
+        &partitions[1],
+        21,
+        TOMBSTONE_STEP_ROWS - 3,
+        Value::Tombstone,
+    );
     shelf.add(&partitions[2], 1, 1, live());
     shelf.add(&partitions[3], 21, 1, Value::Tombstone);
     let step = TOMBSTONE_STEP_ROWS as u64;
@@ -167,8 +228,13 @@ fn the_rows_of_a_shard_are_removed_in_batches_of_a_bounded_size() {
     }
     counts.push(rows_of(&shelf, shard()).unwrap().len());
     assert_eq!(counts, [0, 100, 200, ANTI_ENTROPY_REMOVED_ROWS]);
-    partitions(3).iter().for_each(|partition| shelf.add(partition, 2, ANTI_ENTROPY_REMOVED_ROWS, live()));
-    assert_eq!(rows_of(&shelf, shard()).unwrap().len(), ANTI_ENTROPY_REMOVED_ROWS);
+    partitions(3)
+        .iter()
+        .for_each(|partition| shelf.add(partition, 2, ANTI_ENTROPY_REMOVED_ROWS, live()));
+    assert_eq!(
+        rows_of(&shelf, shard()).unwrap().len(),
+        ANTI_ENTROPY_REMOVED_ROWS
+    );
 }
 
 #[test]
@@ -179,11 +245,19 @@ fn a_pass_finds_the_due_values_in_pages_of_bounded_rows_and_bytes() {
     let snapshot = shelf.store().snapshot().unwrap();
     let mut pass = ExpiryPass::new(WallMs(5_000));
     let next = |pass: &mut ExpiryPass| {
-        pass.next_page(&snapshot).unwrap().map(|page| (row_count(&page), page.is_full))
+        pass.next_page(&snapshot)
+            .unwrap()
+            .map(|page| (row_count(&page), page.is_full))
     };
-    assert_eq!([(); 3].map(|()| next(&mut pass)), [Some((EXPIRY_STEP_ROWS, true)), Some((1, false)), None]);
+    assert_eq!(
+        [(); 3].map(|()| next(&mut pass)),
+        [Some((EXPIRY_STEP_ROWS, true)), Some((1, false)), None]
+    );
     pass.extend_to(WallMs(20_000));
-    assert_eq!([(); 3].map(|()| next(&mut pass)), [Some((4, true)), Some((1, false)), None]);
+    assert_eq!(
+        [(); 3].map(|()| next(&mut pass)),
+        [Some((4, true)), Some((1, false)), None]
+    );
 }
 
 #[test]
@@ -191,7 +265,9 @@ fn the_due_values_of_other_users_overtake_those_that_fill_a_page() {
     let shelf = Shelf::new();
     shelf.add(&of_user("u/ann"), 1, 2, due(1_000, 1));
     shelf.add(&of_user("u/eve"), 1, EXPIRY_STEP_ROWS, due(3_000, 1));
-    let page =
-        ExpiryPass::new(WallMs(5_000)).next_overtaking(&shelf.store().snapshot().unwrap()).unwrap().unwrap();
+    let page = ExpiryPass::new(WallMs(5_000))
+        .next_overtaking(&shelf.store().snapshot().unwrap())
+        .unwrap()
+        .unwrap();
     assert_eq!(row_count(&page), 2);
 }

@@ -1,4 +1,5 @@
-//! The checksums of a snapshot, in the format of `sha256sum`. The first start from the snapshot checks and removes them.
+//! The checksums of a snapshot, in the format of `sha256sum`. The first start from the snapshot
+//! checks and removes them.
 //!
 //! The folder `store` has a file of its own, because it is often restored alone.
 
@@ -34,21 +35,30 @@ pub fn write(home: &Path) -> io::Result<()> {
 
 /// Call it before the store is opened. The error has the file of checksums that does not hold.
 pub fn check_and_remove(home: &Path) -> Result<(), (PathBuf, io::Error)> {
-    let folders: Vec<PathBuf> =
-        [home.to_owned(), home.join(STORE)].into_iter().filter(|folder| folder.join(FILE).exists()).collect();
-    let remove =
-        |folder: &Path| fs::remove_file(folder.join(FILE)).and_then(|()| whole_file::sync_dir(folder));
+    let folders: Vec<PathBuf> = [home.to_owned(), home.join(STORE)]
+        .into_iter()
+        .filter(|folder| folder.join(FILE).exists())
+        .collect();
+    let remove = |folder: &Path| {
+        fs::remove_file(folder.join(FILE)).and_then(|()| whole_file::sync_dir(folder))
+    };
     for step in [check, remove] {
-        folders.iter().try_for_each(|folder| step(folder).map_err(|error| (folder.join(FILE), error)))?;
+        folders
+            .iter()
+            .try_for_each(|folder| step(folder).map_err(|error| (folder.join(FILE), error)))?;
     }
     Ok(())
 }
 
 fn check(folder: &Path) -> io::Result<()> {
     log::info!("checking the snapshot in {}", folder.display());
-    for line in fs::read_to_string(folder.join(FILE))?.trim_end_matches('\n').split('\n') {
-        let (expected, name) =
-            line.split_once("  ").ok_or_else(|| io::Error::other("a line is no checksum"))?;
+    for line in fs::read_to_string(folder.join(FILE))?
+        .trim_end_matches('\n')
+        .split('\n')
+    {
+        let (expected, name) = line
+            .split_once("  ")
+            .ok_or_else(|| io::Error::other("a line is no checksum"))?;
         match checksum(&folder.join(name)) {
             Ok(found) if found == expected => {}
             Ok(_) => return Err(io::Error::other(format!("{name} has changed"))),
@@ -76,10 +86,12 @@ mod tests {
     #[test]
     fn every_flipped_bit_is_refused_and_an_intact_snapshot_is_checked_once() {
         let home = tempfile::tempdir().unwrap();
-        let files =
-            ["node_key", "store/lane/data.mdb", FILE, "store/SHA256SUMS"].map(|name| home.path().join(name));
+        let files = ["node_key", "store/lane/data.mdb", FILE, "store/SHA256SUMS"]
+            .map(|name| home.path().join(name));
         fs::create_dir_all(files[1].parent().unwrap()).unwrap();
-        files[..2].iter().for_each(|file| fs::write(file, "content").unwrap());
+        files[..2]
+            .iter()
+            .for_each(|file| fs::write(file, "content").unwrap());
         write(home.path()).unwrap();
         for file in &files {
             let intact = fs::read(file).unwrap();
@@ -87,7 +99,11 @@ mod tests {
                 let mut flipped = intact.clone();
                 flipped[bit / 8] ^= 1 << (bit % 8);
                 fs::write(file, flipped).unwrap();
-                assert!(check_and_remove(home.path()).is_err(), "bit {bit} of {}", file.display());
+                assert!(
+                    check_and_remove(home.path()).is_err(),
+                    "bit {bit} of {}",
+                    file.display()
+                );
             }
             fs::write(file, intact).unwrap();
         }

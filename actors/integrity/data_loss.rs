@@ -1,4 +1,5 @@
-//! Connects data loss detection ([`troupe_membership::incarnation`]) to this node's shards and control plane.
+//! Connects data loss detection ([`troupe_membership::incarnation`]) to this node's shards and
+//! control plane.
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
@@ -19,7 +20,8 @@ use troupe_membership::incarnation::{DataState, IncarnationHandle, LocalShards};
 use troupe_shard::{PollError, Shards, Transition, Votes};
 use troupe_transport::Peers;
 
-/// The shortest time between two checks of this node's shards and peers. A layout change takes many small steps.
+/// The shortest time between two checks of this node's shards and peers. A layout change takes many
+/// small steps.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How often a node that lost data checks whether it has joined the cluster.
@@ -37,13 +39,17 @@ pub struct DataLossStatus {
     incarnation: IncarnationHandle,
 }
 
-/// A shard votes only while the node's data is intact, unless it has no other replica that could reveal a loss.
+/// A shard votes only while the node's data is intact, unless it has no other replica that could
+/// reveal a loss.
 pub fn may_vote(node: NodeId, control: Control, incarnation: IncarnationHandle) -> Votes {
-    Arc::new(move |shard| incarnation.may_vote() || control.snapshot().layout.is_sole_holder(node, shard))
+    Arc::new(move |shard| {
+        incarnation.may_vote() || control.snapshot().layout.is_sole_holder(node, shard)
+    })
 }
 
-/// A shard also answers reads if no peer has verified the node, but the node serves when it is cut off. Transactions and
-/// anti-entropy still wait, because they rely on complete replicas in every consistency mode.
+/// A shard also answers reads if no peer has verified the node, but the node serves when it is cut
+/// off. Transactions and anti-entropy still wait, because they rely on complete replicas in every
+/// consistency mode.
 pub fn may_read(node: NodeId, control: Control, incarnation: IncarnationHandle) -> Votes {
     let may_vote = may_vote(node, control.clone(), incarnation.clone());
     Arc::new(move |shard| may_vote(shard) || reads_unverified(&control, &incarnation))
@@ -61,18 +67,29 @@ impl DataLossStatus {
         shards: Shards,
         incarnation: IncarnationHandle,
     ) -> DataLossStatus {
-        DataLossStatus { node, control, shards, incarnation }
+        DataLossStatus {
+            node,
+            control,
+            shards,
+            incarnation,
+        }
     }
 
     pub fn recovering_shards(&self) -> usize {
-        ShardIndex::all().filter(|shard| self.shards.status(*shard).is_recovering()).count()
+        ShardIndex::all()
+            .filter(|shard| self.shards.status(*shard).is_recovering())
+            .count()
     }
 
-    /// Why this node does not vote in some or all reads. `None` if it votes, or shares no shard with another node.
+    /// Why this node does not vote in some or all reads. `None` if it votes, or shares no shard
+    /// with another node.
     pub fn warning(&self) -> Option<String> {
         let data = self.incarnation.status().data;
         if data != DataState::Intact {
-            let shares_shards = self.other_replicas().iter().any(|others| !others.is_empty());
+            let shares_shards = self
+                .other_replicas()
+                .iter()
+                .any(|others| !others.is_empty());
             let meanwhile = match reads_unverified(&self.control, &self.incarnation) {
                 true => "it answers reads from what its disk has",
                 false => "it votes in no read",
@@ -88,21 +105,28 @@ impl DataLossStatus {
         })
     }
 
-    /// Lets the shards and the control plane vote again, because an operator has accepted the possible loss.
+    /// Lets the shards and the control plane vote again, because an operator has accepted the
+    /// possible loss.
     ///
     /// # Errors
     /// The revocation of all temporary credentials up to `now`, which comes first, was not stored.
     pub async fn accept(&self, now: WallMs) -> Result<(), ControlError> {
         if self.control.snapshot().layout.is_assigned() {
-            self.control.change(Command::RevokeAll { key: None, up_to_ms: now.0 }).await?;
+            self.control
+                .change(Command::RevokeAll {
+                    key: None,
+                    up_to_ms: now.0,
+                })
+                .await?;
         }
         self.incarnation.trust().await;
         self.control.accept_lost_promises().await;
         Ok(())
     }
 
-    /// After the first start on a copy of the store: revokes the temporary credentials from before this call, because the
-    /// copy may lack revocations. Peers that know a later state of this node make that needless.
+    /// After the first start on a copy of the store: revokes the temporary credentials from before
+    /// this call, because the copy may lack revocations. Peers that know a later state of this node
+    /// make that needless.
     pub async fn revoke_after_restore(&self) {
         let started = monotonic_now();
         if !self.control.snapshot().layout.holds_any_alone(self.node) {
@@ -115,13 +139,25 @@ impl DataLossStatus {
         }
         loop {
             let now = self.shards.time().now().current();
-            if let Some(now) = now.ok().filter(|_| self.control.snapshot().layout.is_assigned()) {
+            if let Some(now) = now
+                .ok()
+                .filter(|_| self.control.snapshot().layout.is_assigned())
+            {
                 let waited_ms = monotonic_now().duration_since(started).as_millis();
                 let up_to_ms = now.0.saturating_sub(waited_ms.try_into().unwrap_or(0));
-                match self.control.change(Command::RevokeAll { key: None, up_to_ms }).await {
+                match self
+                    .control
+                    .change(Command::RevokeAll {
+                        key: None,
+                        up_to_ms,
+                    })
+                    .await
+                {
                     Ok(_) => return,
                     Err(error) => {
-                        log::warn!("temporary credentials get 503 until a restore is recorded: {error}");
+                        log::warn!(
+                            "temporary credentials get 503 until a restore is recorded: {error}"
+                        );
                     }
                 }
             }
@@ -137,7 +173,12 @@ impl DataLossStatus {
         store: CommitPositions,
     ) -> impl Future<Output = ()> + use<> {
         let wrap = |message| Message::Incarnation(message).encode();
-        opened.start(IncarnationParts { peers, wrap, store, shards: Arc::new(self.clone()) });
+        opened.start(IncarnationParts {
+            peers,
+            wrap,
+            store,
+            shards: Arc::new(self.clone()),
+        });
         self.incarnation.set_replicas(self.other_replicas()).await;
         // The control plane must know this before it contacts any peer.
         let forwarded = Forwarded::of(self, None);
@@ -171,10 +212,16 @@ impl DataLossStatus {
     /// The distinct sets of other replicas of this node's shards.
     fn other_replicas(&self) -> BTreeSet<BTreeSet<NodeId>> {
         let snapshot = self.control.snapshot();
-        held(self.node, &snapshot.layout).map(|(_, others)| others).collect()
+        held(self.node, &snapshot.layout)
+            .map(|(_, others)| others)
+            .collect()
     }
 
-    fn transition(&self, shards: Vec<ShardIndex>, transition: Transition) -> BoxFuture<'static, ()> {
+    fn transition(
+        &self,
+        shards: Vec<ShardIndex>,
+        transition: Transition,
+    ) -> BoxFuture<'static, ()> {
         let all = self.shards.clone();
         notify_each(shards, move |shard| {
             let all = all.clone();
@@ -208,17 +255,34 @@ impl Forwarded {
         let shares_shards = held.values().any(|others| !others.is_empty());
         let is_intact = status.incarnation.status().data == DataState::Intact || !shares_shards;
         let remembers = is_intact && snapshot.layout.version().number > 0;
-        Forwarded { snapshot, held, remembers }
+        Forwarded {
+            snapshot,
+            held,
+            remembers,
+        }
     }
 }
 
 /// Every shard that a live version assigns to `node`, with its other replicas.
-fn held(node: NodeId, layout: &Layout) -> impl Iterator<Item = (ShardIndex, BTreeSet<NodeId>)> + '_ {
+fn held(
+    node: NodeId,
+    layout: &Layout,
+) -> impl Iterator<Item = (ShardIndex, BTreeSet<NodeId>)> + '_ {
     let mine = ShardIndex::all().filter(move |shard| layout.is_holder(node, *shard));
-    mine.map(move |shard| (shard, layout.holders(shard).into_iter().filter(|other| *other != node).collect()))
+    mine.map(move |shard| {
+        (
+            shard,
+            layout
+                .holders(shard)
+                .into_iter()
+                .filter(|other| *other != node)
+                .collect(),
+        )
+    })
 }
 
-/// Notifies shards concurrently. In sequence, each of a thousand shards would wait for a busy thread in turn.
+/// Notifies shards concurrently. In sequence, each of a thousand shards would wait for a busy
+/// thread in turn.
 fn notify_each<T: Future<Output = Result<(), PollError>> + Send + 'static>(
     shards: Vec<ShardIndex>,
     notify: impl Fn(ShardIndex) -> T + Send + 'static,
@@ -244,7 +308,10 @@ impl LocalShards for DataLossStatus {
     fn recover(&self) -> BoxFuture<'static, ()> {
         let layout = self.control.snapshot().layout.clone();
         let shared = held(self.node, &layout).filter(|(_, others)| !others.is_empty());
-        let reported = self.transition(shared.map(|(shard, _)| shard).collect(), Transition::DataLost);
+        let reported = self.transition(
+            shared.map(|(shard, _)| shard).collect(),
+            Transition::DataLost,
+        );
         let node = self.clone();
         Box::pin(async move {
             reported.await;
@@ -262,8 +329,9 @@ impl LocalShards for DataLossStatus {
     }
 }
 
-// The file `last-restore` in `metadata_dir`. With it, a node tells a restore from a crash, which the store's content
-// cannot: followers carry on after a crash, and must start over after a restore.
+// The file `last-restore` in `metadata_dir`. With it, a node tells a restore from a crash, which
+// the store's content cannot: followers carry on after a crash, and must start over after a
+// restore.
 //
 // ```text
 // 1798761600123456789 0     which folder `store` is, and when it replaced another one or a loss was accepted, in milliseconds (0: never)
@@ -276,14 +344,23 @@ pub fn has_store(metadata_dir: &Path) -> bool {
     folder_identity(metadata_dir).is_some()
 }
 
-/// When the node first started on this copy of its store; 0 if it created the store itself. `None` if that may be now.
+/// When the node first started on this copy of its store; 0 if it created the store itself. `None`
+/// if that may be now.
 pub fn last_restore_ms(metadata_dir: &Path, had_store: bool) -> Option<u64> {
     if !had_store {
         return Some(record_restore(metadata_dir, 0));
     }
-    let folder = folder_identity(metadata_dir).unwrap_or_default().to_string();
+    let folder = folder_identity(metadata_dir)
+        .unwrap_or_default()
+        .to_string();
     let saved = std::fs::read_to_string(metadata_dir.join(FILE)).ok()?;
-    saved.trim().split_once(' ').filter(|(saved, _)| *saved == folder)?.1.parse().ok()
+    saved
+        .trim()
+        .split_once(' ')
+        .filter(|(saved, _)| *saved == folder)?
+        .1
+        .parse()
+        .ok()
 }
 
 /// Makes the next start count as the first on a copy.
@@ -294,15 +371,25 @@ pub fn forget_restore(metadata_dir: &Path) -> std::io::Result<()> {
 /// Saves `time_ms` as the result of later calls of [`last_restore_ms`], and returns it.
 pub fn record_restore(metadata_dir: &Path, time_ms: u64) -> u64 {
     let folder = folder_identity(metadata_dir).unwrap_or_default();
-    if let Err(error) = whole_file::replace(metadata_dir, FILE, format!("{folder} {time_ms}\n").as_bytes()) {
-        log::warn!("cannot write the file `{FILE}`: {error}. Followers may misjudge the next start");
+    if let Err(error) = whole_file::replace(
+        metadata_dir,
+        FILE,
+        format!("{folder} {time_ms}\n").as_bytes(),
+    ) {
+        log::warn!(
+            "cannot write the file `{FILE}`: {error}. Followers may misjudge the next start"
+        );
     }
     time_ms
 }
 
-/// What no copy of the folder has: its time of creation, or its inode if the file system keeps none.
+/// What no copy of the folder has: its time of creation, or its inode if the file system keeps
+/// none.
 fn folder_identity(metadata_dir: &Path) -> Option<u128> {
     let metadata = std::fs::metadata(metadata_dir.join("store")).ok()?;
-    let created = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    let created = metadata
+        .created()
+        .ok()
+        .and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     Some(created.map_or(u128::from(metadata.ino()), |time| time.as_nanos()))
 }

@@ -9,9 +9,9 @@
 //! | a damaged row that a reader met | [`repair`] | every second | The other replicas' state replaces it. |
 //! | any damaged row, or wrong counters | [`repair`], by an [`audit`] of each partition | on an operator's order | Rows are replaced, and counters corrected. |
 //!
-//! Two parts lie in lower crates, because those cannot work without them. The store verifies its own files and rows
-//! ([`troupe_store::integrity`]). Membership carries the protocol in which peers remember each other's commits
-//! ([`troupe_membership::incarnation`]).
+//! Two parts lie in lower crates, because those cannot work without them. The store verifies its
+//! own files and rows ([`troupe_store::integrity`]). Membership carries the protocol in which peers
+//! remember each other's commits ([`troupe_membership::incarnation`]).
 
 pub mod audit;
 pub mod checksums;

@@ -4,8 +4,8 @@
 //! metadata_dir/repair      KIND STATE SHARD DAMAGED REPLACED CORRECTED, or nothing
 //! ```
 //!
-//! Both correct the counters and digests of partitions. A scrub also replaces damaged rows with those of the other
-//! replicas.
+//! Both correct the counters and digests of partitions. A scrub also replaces damaged rows with
+//! those of the other replicas.
 
 use crate::audit::{AuditReport, AuditStep, PartitionAudit};
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,15 +77,16 @@ pub enum RepairCommand {
 
 struct RepairsInner {
     parts: RepairParts,
-    /// Held while one partition is repaired. Two concurrent corrections would each subtract the same excess.
+    /// Held while one partition is repaired. Two concurrent corrections would each subtract the
+    /// same excess.
     partition_lock: Arc<Mutex<()>>,
     bytes_per_s: AtomicU64,
     progress: Progress<RepairProgress>,
 }
 
 impl Repairs {
-    /// Resumes a repair that the node's last run did not finish, and begins to replace the damaged rows that readers
-    /// find. Call it on an arbiter.
+    /// Resumes a repair that the node's last run did not finish, and begins to replace the damaged
+    /// rows that readers find. Call it on an arbiter.
     pub fn start(parts: RepairParts) -> Repairs {
         let repairs = Repairs(Arc::new(RepairsInner {
             parts,
@@ -93,7 +94,8 @@ impl Repairs {
             bytes_per_s: AtomicU64::new(REPAIR_BYTES_PER_S),
             progress: Progress::new(RepairProgress::new(RepairKind::Scrub, RepairState::Idle, 0)),
         }));
-        let kept = std::fs::read_to_string(repairs.0.parts.metadata_dir.join(FILE)).unwrap_or_default();
+        let kept =
+            std::fs::read_to_string(repairs.0.parts.metadata_dir.join(FILE)).unwrap_or_default();
         if let Some(kept) = RepairProgress::of_text(&kept) {
             let is_running = kept.state == RepairState::Running;
             *repairs.0.progress.lock() = kept;
@@ -127,9 +129,13 @@ impl Repairs {
         match command {
             RepairCommand::Start if progress.state != RepairState::Idle => {
                 let RepairProgress { kind, shards, .. } = &*progress;
-                return Err(format!("a {kind} has done {shards} of {SHARD_COUNT} shards: cancel it first"));
+                return Err(format!(
+                    "a {kind} has done {shards} of {SHARD_COUNT} shards: cancel it first"
+                ));
             }
-            RepairCommand::Start => *progress = RepairProgress::new(kind, RepairState::Running, progress.run),
+            RepairCommand::Start => {
+                *progress = RepairProgress::new(kind, RepairState::Running, progress.run)
+            }
             _ if is_other => return Err(format!("no {kind} is under way")),
             RepairCommand::Pause => progress.state = RepairState::Paused,
             RepairCommand::Resume => progress.state = RepairState::Running,
@@ -149,17 +155,22 @@ impl Repairs {
         Ok(())
     }
 
-    /// Replaces the damaged items of one partition and recounts it, interleaved with any repair in progress. Blocks
-    /// until it is done.
+    /// Replaces the damaged items of one partition and recounts it, interleaved with any repair in
+    /// progress. Blocks until it is done.
     fn repair_partition(&self, partition: PartitionHash) -> Result<(), String> {
         let found = RepairsInner {
             parts: self.0.parts.clone(),
             partition_lock: Arc::clone(&self.0.partition_lock),
             bytes_per_s: AtomicU64::new(self.bytes_per_s()),
-            progress: Progress::new(RepairProgress::new(RepairKind::Scrub, RepairState::Running, 0)),
+            progress: Progress::new(RepairProgress::new(
+                RepairKind::Scrub,
+                RepairState::Running,
+                0,
+            )),
         };
         let mut run = RepairRun::new(&found, 0);
-        run.partition(RepairKind::Scrub, &found.parts.store, partition).map(|_| ())
+        run.partition(RepairKind::Scrub, &found.parts.store, partition)
+            .map(|_| ())
     }
 
     fn spawn(&self) {
@@ -172,7 +183,15 @@ impl Repairs {
         let mut copied = 0;
         self.0.parts.runtime.spawn(job::repeat(async move || {
             let inner = Arc::clone(&shared);
-            match blocking::run(move || RepairRun { copied, ..RepairRun::new(&inner, run) }.pass()).await {
+            match blocking::run(move || {
+                RepairRun {
+                    copied,
+                    ..RepairRun::new(&inner, run)
+                }
+                .pass()
+            })
+            .await
+            {
                 Ok(so_far) => copied = so_far?,
                 Err(error) => {
                     let mut progress = shared.progress.lock();
@@ -198,7 +217,8 @@ impl RepairsInner {
     }
 }
 
-/// The result of a step: the number of finished shards, `Break` if the repair was stopped, or an error message.
+/// The result of a step: the number of finished shards, `Break` if the repair was stopped, or an
+/// error message.
 type Outcome = Result<ControlFlow<(), usize>, String>;
 
 /// One thread's work on a repair.
@@ -208,16 +228,24 @@ struct RepairRun<'p> {
     /// Bytes that the compaction has written.
     copied: u64,
     pace: Pace,
-    /// The last shard that was marked as incomplete. This is needed only once for all of its partitions.
+    /// The last shard that was marked as incomplete. This is needed only once for all of its
+    /// partitions.
     marked_incomplete: Option<ShardIndex>,
 }
 
 impl RepairRun<'_> {
     fn new(shared: &RepairsInner, run: u64) -> RepairRun<'_> {
-        RepairRun { shared, run, copied: 0, pace: Pace::default(), marked_incomplete: None }
+        RepairRun {
+            shared,
+            run,
+            copied: 0,
+            pace: Pace::default(),
+            marked_incomplete: None,
+        }
     }
 
-    /// Works for [`SAVE_INTERVAL`] and saves the progress. Returns `copied` for the next pass, or `None` if the run ends.
+    /// Works for [`SAVE_INTERVAL`] and saves the progress. Returns `copied` for the next pass, or
+    /// `None` if the run ends.
     fn pass(mut self) -> Option<u64> {
         let began = monotonic_now();
         while self.is_wanted() {
@@ -243,11 +271,18 @@ impl RepairRun<'_> {
                     progress.failure = Some(error);
                 }
                 None if kind == RepairKind::Compact => {
-                    log::info!("the store is compacted: the node uses the shorter file after its next stop");
+                    log::info!(
+                        "the store is compacted: the node uses the shorter file after its next stop"
+                    );
                     progress.state = RepairState::Idle;
                 }
                 None => {
-                    let RepairProgress { damaged, replaced, corrected, .. } = *progress;
+                    let RepairProgress {
+                        damaged,
+                        replaced,
+                        corrected,
+                        ..
+                    } = *progress;
                     log::info!(
                         "{kind} done: {damaged} damaged items, {replaced} replaced, {corrected} partitions corrected"
                     );
@@ -275,13 +310,22 @@ impl RepairRun<'_> {
     fn compact(&mut self) -> Option<Outcome> {
         let tree = self.shared.parts.store.tree();
         let step = match tree.compact_step() {
-            Ok(CompactionStep { bytes: 0, is_complete: true }) => return None,
+            Ok(CompactionStep {
+                bytes: 0,
+                is_complete: true,
+            }) => return None,
             Ok(step) => step,
             Err(error) => return Some(Err(error.to_string())),
         };
         self.copied += step.bytes as u64;
-        let used = tree.stats().map_or(u64::MAX, |stats| stats.used_bytes.max(1));
-        let copied = if step.is_complete { used } else { self.copied.min(used - 1) };
+        let used = tree
+            .stats()
+            .map_or(u64::MAX, |stats| stats.used_bytes.max(1));
+        let copied = if step.is_complete {
+            used
+        } else {
+            self.copied.min(used - 1)
+        };
         let done = (u128::from(copied) * SHARD_COUNT as u128 / u128::from(used)) as usize;
         Some(Ok(self.spend(step.bytes).map_continue(|()| done)))
     }
@@ -312,8 +356,16 @@ impl RepairRun<'_> {
         store: &NodeStore,
         partition: PartitionHash,
     ) -> Result<ControlFlow<()>, String> {
-        let RepairsInner { partition_lock, parts: RepairParts { runtime, shards, .. }, .. } = self.shared;
-        let _guard = partition_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let RepairsInner {
+            partition_lock,
+            parts: RepairParts {
+                runtime, shards, ..
+            },
+            ..
+        } = self.shared;
+        let _guard = partition_lock
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         runtime.block_on(shards.verify_rows(partition.shard(), SegmentSet::of([partition])));
         let mut replaced: Vec<SortKey> = Vec::new();
         loop {
@@ -332,7 +384,9 @@ impl RepairRun<'_> {
                 }
             }
             if let Some(write) = audit.correction() {
-                let lacks_rows = store.snapshot().and_then(|snapshot| audit.lacks_rows(&snapshot, &replaced));
+                let lacks_rows = store
+                    .snapshot()
+                    .and_then(|snapshot| audit.lacks_rows(&snapshot, &replaced));
                 if lacks_rows.map_err(|error| error.to_string())? {
                     self.mark_incomplete(partition.shard())?;
                 }
@@ -349,11 +403,14 @@ impl RepairRun<'_> {
         store: &NodeStore,
         partition: PartitionHash,
     ) -> Result<ControlFlow<(), Option<AuditReport>>, String> {
-        // If writes keep interfering, the last attempt reads the partition at once and sleeps afterwards.
+        // If writes keep interfering, the last attempt reads the partition at once and sleeps
+        // afterwards.
         for step_bytes in [AUDIT_STEP_BYTES, AUDIT_STEP_BYTES, usize::MAX] {
             let mut audit = PartitionAudit::new(partition);
             loop {
-                let step = store.snapshot().and_then(|snapshot| audit.step(&snapshot, step_bytes));
+                let step = store
+                    .snapshot()
+                    .and_then(|snapshot| audit.step(&snapshot, step_bytes));
                 let AuditStep { bytes, is_done } = step.map_err(|error| error.to_string())?;
                 if self.spend(bytes).is_break() {
                     return Ok(ControlFlow::Break(()));
@@ -370,16 +427,33 @@ impl RepairRun<'_> {
     }
 
     /// Replaces a damaged item. Returns whether it is intact now.
-    fn replace_damaged_item(&self, kind: RepairKind, partition: &Partition, sort_key: &SortKey) -> bool {
+    fn replace_damaged_item(
+        &self,
+        kind: RepairKind,
+        partition: &Partition,
+        sort_key: &SortKey,
+    ) -> bool {
         let outcome = match kind {
             RepairKind::Scrub => {
-                let replaced = self.shared.parts.replicas.replace_damaged_row(partition, sort_key);
-                self.shared.parts.runtime.block_on(replaced).map_err(|error| error.to_string())
+                let replaced = self
+                    .shared
+                    .parts
+                    .replicas
+                    .replace_damaged_row(partition, sort_key);
+                self.shared
+                    .parts
+                    .runtime
+                    .block_on(replaced)
+                    .map_err(|error| error.to_string())
             }
             RepairKind::Recount | RepairKind::Compact => Err("a scrub replaces it".to_owned()),
         };
         let Partition { bucket, key, .. } = partition;
-        let name = format!("item {:?} of partition {:?} in bucket {bucket}", sort_key.as_str(), key.as_str());
+        let name = format!(
+            "item {:?} of partition {:?} in bucket {bucket}",
+            sort_key.as_str(),
+            key.as_str()
+        );
         let mut progress = self.shared.progress.lock();
         progress.damaged += 1;
         match &outcome {
@@ -399,21 +473,36 @@ impl RepairRun<'_> {
         outcome.is_ok()
     }
 
-    /// Marks a shard as incomplete. Rows that its clock covers may be missing, and other replicas would treat them as
-    /// deleted.
+    /// Marks a shard as incomplete. Rows that its clock covers may be missing, and other replicas
+    /// would treat them as deleted.
     fn mark_incomplete(&mut self, shard: ShardIndex) -> Result<(), String> {
-        let RepairParts { control, shards, runtime, .. } = &self.shared.parts;
-        if self.marked_incomplete == Some(shard) || control.snapshot().layout.holders(shard).len() <= 1 {
+        let RepairParts {
+            control,
+            shards,
+            runtime,
+            ..
+        } = &self.shared.parts;
+        if self.marked_incomplete == Some(shard)
+            || control.snapshot().layout.holders(shard).len() <= 1
+        {
             return Ok(());
         }
         self.marked_incomplete = Some(shard);
-        log::warn!("shard {} lacks rows: it is compared with its other replicas", shard.index());
-        runtime.block_on(shards.distrust(shard)).map_err(|error| error.to_string())
+        log::warn!(
+            "shard {} lacks rows: it is compared with its other replicas",
+            shard.index()
+        );
+        runtime
+            .block_on(shards.distrust(shard))
+            .map_err(|error| error.to_string())
     }
 
     fn correct(&self, write: Write) -> Result<(), PersistError> {
         let lane = &self.shared.parts.lane;
-        self.shared.parts.runtime.block_on(lane.store(Owner::Repair, vec![write]))
+        self.shared
+            .parts
+            .runtime
+            .block_on(lane.store(Owner::Repair, vec![write]))
     }
 }
 
@@ -433,8 +522,9 @@ fn partitions(store: &NodeStore, shard: ShardIndex) -> Result<Vec<PartitionHash>
 /// How often the reported damage is collected.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The pause between two attempts on the same partition doubles up to this. It begins short, because the first attempt
-/// often comes right after a start, when the other replicas cannot answer yet.
+/// The pause between two attempts on the same partition doubles up to this. It begins short,
+/// because the first attempt often comes right after a start, when the other replicas cannot answer
+/// yet.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// Runs until the runtime ends.
@@ -452,7 +542,8 @@ async fn keep_replacing(repairs: Repairs) {
             };
             let repairs = repairs.clone();
             // The outcome for each item is logged there.
-            if let Ok(Err(error)) = blocking::run(move || repairs.repair_partition(partition)).await {
+            if let Ok(Err(error)) = blocking::run(move || repairs.repair_partition(partition)).await
+            {
                 log::error!("a partition with damaged items cannot be read: {error}");
             }
             tried.insert(partition, (monotonic_now(), pause));
@@ -507,24 +598,53 @@ impl RepairProgress {
     pub(super) fn new(kind: RepairKind, state: RepairState, run: u64) -> RepairProgress {
         let left = Vec::new();
         let failure = None;
-        RepairProgress { kind, state, shards: 0, damaged: 0, replaced: 0, corrected: 0, left, failure, run }
+        RepairProgress {
+            kind,
+            state,
+            shards: 0,
+            damaged: 0,
+            replaced: 0,
+            corrected: 0,
+            left,
+            failure,
+            run,
+        }
     }
 
     /// The text that is saved; empty for a finished repair.
     fn to_text(&self) -> String {
-        let RepairProgress { kind, state, shards, damaged, replaced, corrected, .. } = self;
+        let RepairProgress {
+            kind,
+            state,
+            shards,
+            damaged,
+            replaced,
+            corrected,
+            ..
+        } = self;
         match state {
             RepairState::Idle => String::new(),
-            RepairState::Running => format!("{kind} running {shards} {damaged} {replaced} {corrected}\n"),
-            RepairState::Paused => format!("{kind} paused {shards} {damaged} {replaced} {corrected}\n"),
+            RepairState::Running => {
+                format!("{kind} running {shards} {damaged} {replaced} {corrected}\n")
+            }
+            RepairState::Paused => {
+                format!("{kind} paused {shards} {damaged} {replaced} {corrected}\n")
+            }
         }
     }
 
     fn of_text(text: &str) -> Option<RepairProgress> {
         let words: Vec<&str> = text.split_whitespace().collect();
-        let [kind, state, numbers @ ..] = words.as_slice() else { return None };
-        let numbers: Vec<u64> = numbers.iter().map(|number| number.parse().ok()).collect::<Option<_>>()?;
-        let [shards, damaged, replaced, corrected] = *numbers else { return None };
+        let [kind, state, numbers @ ..] = words.as_slice() else {
+            return None;
+        };
+        let numbers: Vec<u64> = numbers
+            .iter()
+            .map(|number| number.parse().ok())
+            .collect::<Option<_>>()?;
+        let [shards, damaged, replaced, corrected] = *numbers else {
+            return None;
+        };
         let kind = [RepairKind::Scrub, RepairKind::Recount, RepairKind::Compact]
             .into_iter()
             .find(|known| known.to_string() == *kind)?;
@@ -533,8 +653,16 @@ impl RepairProgress {
             "paused" => RepairState::Paused,
             _ => return None,
         };
-        let shards = usize::try_from(shards).ok().filter(|shards| *shards <= SHARD_COUNT)?;
-        Some(RepairProgress { shards, damaged, replaced, corrected, ..RepairProgress::new(kind, state, 0) })
+        let shards = usize::try_from(shards)
+            .ok()
+            .filter(|shards| *shards <= SHARD_COUNT)?;
+        Some(RepairProgress {
+            shards,
+            damaged,
+            replaced,
+            corrected,
+            ..RepairProgress::new(kind, state, 0)
+        })
     }
 }
 
@@ -554,9 +682,10 @@ mod tests {
 
     #[test]
     fn saved_progress_survives_a_round_trip() {
-        for (kind, state) in
-            [(RepairKind::Scrub, RepairState::Running), (RepairKind::Recount, RepairState::Paused)]
-        {
+        for (kind, state) in [
+            (RepairKind::Scrub, RepairState::Running),
+            (RepairKind::Recount, RepairState::Paused),
+        ] {
             let progress = RepairProgress {
                 shards: 1000,
                 damaged: 3,
@@ -568,9 +697,12 @@ mod tests {
         }
         let over = RepairProgress::new(RepairKind::Scrub, RepairState::Idle, 0);
         assert_eq!(RepairProgress::of_text(&over.to_text()), None);
-        for text in
-            ["scrub running 1025 0 0 0", "scrub running 1 0 0", "wash running 1 0 0 0", "scrub idle 1 0 0 0"]
-        {
+        for text in [
+            "scrub running 1025 0 0 0",
+            "scrub running 1 0 0",
+            "wash running 1 0 0 0",
+            "scrub idle 1 0 0 0",
+        ] {
             assert_eq!(RepairProgress::of_text(text), None, "{text}");
         }
     }

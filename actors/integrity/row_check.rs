@@ -1,4 +1,5 @@
-//! Runs the row check in the background after a start, for the segments that no request uses and for the index.
+//! Runs the row check in the background after a start, for the segments that no request uses and
+//! for the index.
 
 use std::sync::Arc;
 use troupe_base::clock::monotonic_now;

@@ -29,8 +29,8 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// Starts the actor on the current arbiter. It reports the wall clock in each peer's gossip to `time`, and passes the
-    /// messages of data loss detection to `incarnation`.
+    /// Starts the actor on the current arbiter. It reports the wall clock in each peer's gossip to
+    /// `time`, and passes the messages of data loss detection to `incarnation`.
     pub fn start(
         peers: Peers,
         own: MemberId,
@@ -55,9 +55,21 @@ impl Membership {
                 alarm: None,
             }
         });
-        let service =
-            MembershipService { events: sender.clone(), incarnation, peers, time, has_missed_links };
-        (Membership { members, events: sender, started }, service)
+        let service = MembershipService {
+            events: sender.clone(),
+            incarnation,
+            peers,
+            time,
+            has_missed_links,
+        };
+        (
+            Membership {
+                members,
+                events: sender,
+                started,
+            },
+            service,
+        )
     }
 
     /// The other nodes as of now.
@@ -85,7 +97,8 @@ pub struct MembershipService {
     incarnation: IncarnationHandle,
     peers: Peers,
     time: ClusterClock,
-    /// Whether a link event was dropped because the inbox was full. The actor must then reread the links.
+    /// Whether a link event was dropped because the inbox was full. The actor must then reread the
+    /// links.
     has_missed_links: Arc<AtomicBool>,
 }
 
@@ -96,12 +109,28 @@ impl PeerService for MembershipService {
 
     fn on_tell(&self, from: NodeId, body: Bytes) {
         let event = match Message::decode(&body) {
-            Ok(Message::Gossip { wall_ms, distrusted_ms, packet }) => {
+            Ok(Message::Gossip {
+                wall_ms,
+                distrusted_ms,
+                packet,
+            }) => {
                 // The whole round trip, because one direction may take most of it.
-                let round_trip_us = self.peers.links().get(&from).and_then(|link| link.round_trip_us);
-                let report = ClockReport { wall: WallMs(wall_ms), distrusted_ms };
-                self.time.report(from, report, round_trip_us.unwrap_or(0) / 1000);
-                Event::Gossip { from, wall_ms, packet }
+                let round_trip_us = self
+                    .peers
+                    .links()
+                    .get(&from)
+                    .and_then(|link| link.round_trip_us);
+                let report = ClockReport {
+                    wall: WallMs(wall_ms),
+                    distrusted_ms,
+                };
+                self.time
+                    .report(from, report, round_trip_us.unwrap_or(0) / 1000);
+                Event::Gossip {
+                    from,
+                    wall_ms,
+                    packet,
+                }
             }
             Ok(Message::About(about)) => Event::About { from, about },
             Ok(Message::Incarnation(message)) => return self.incarnation.deliver(from, message),
@@ -129,7 +158,11 @@ impl PeerService for MembershipService {
 
     fn link(&self, peer: NodeId, is_up: bool) {
         self.incarnation.link(peer, is_up);
-        let event = if is_up { Event::LinkUp(peer) } else { Event::LinkDown(peer) };
+        let event = if is_up {
+            Event::LinkUp(peer)
+        } else {
+            Event::LinkDown(peer)
+        };
         if self.events.try_send(event).is_err() {
             self.has_missed_links.store(true, Ordering::Release);
         }
@@ -169,10 +202,18 @@ impl StreamHandler<Event> for MembershipActor {
 }
 
 impl MembershipActor {
-    /// Reports the state of every link to the core. Peers that are already members simply answer again.
+    /// Reports the state of every link to the core. Peers that are already members simply answer
+    /// again.
     fn sync_links(&mut self, context: &mut Context<Self>) {
         for (peer, link) in self.peers.links().iter() {
-            self.run(if link.is_up { Event::LinkUp(*peer) } else { Event::LinkDown(*peer) }, context);
+            self.run(
+                if link.is_up {
+                    Event::LinkUp(*peer)
+                } else {
+                    Event::LinkDown(*peer)
+                },
+                context,
+            );
         }
     }
 
@@ -180,8 +221,10 @@ impl MembershipActor {
         let links = self.peers.links();
         let up = || links.values().filter(|link| link.is_up);
         let now = monotonic_now();
-        let silences =
-            up().map(|link| link.answered_at.map_or(Duration::MAX, |at| now.saturating_duration_since(at)));
+        let silences = up().map(|link| {
+            link.answered_at
+                .map_or(Duration::MAX, |at| now.saturating_duration_since(at))
+        });
         let silence = silences.max().unwrap_or_default();
         let transit = up().map(LinkState::transit).max().unwrap_or_default();
         self.run(Event::Links { silence, transit }, context);
@@ -189,8 +232,15 @@ impl MembershipActor {
     }
 
     fn run(&mut self, event: Event, context: &mut Context<Self>) {
-        let ClockReport { wall, distrusted_ms } = self.time.own_report();
-        let now = Now { monotone: self.started.elapsed(), wall, distrusted_ms };
+        let ClockReport {
+            wall,
+            distrusted_ms,
+        } = self.time.own_report();
+        let now = Now {
+            monotone: self.started.elapsed(),
+            wall,
+            distrusted_ms,
+        };
         for effect in self.core.step(now, event) {
             match effect {
                 Effect::Tell { to, message } => {
@@ -200,7 +250,9 @@ impl MembershipActor {
                 Effect::WakeAt(at) => {
                     let after = at.saturating_sub(now.monotone);
                     let alarm = context.run_later(after, Self::tick);
-                    self.alarm.replace(alarm).map(|replaced| context.cancel_future(replaced));
+                    self.alarm
+                        .replace(alarm)
+                        .map(|replaced| context.cancel_future(replaced));
                 }
                 Effect::Changed(members) => self.publish(&members),
                 Effect::Dropped { from, why } => {
@@ -213,7 +265,10 @@ impl MembershipActor {
     fn publish(&mut self, members: &Arc<Members>) {
         let before = self.members.swap(Arc::clone(members));
         for (node, member) in members.iter() {
-            if before.get(node).is_none_or(|before| before.state != member.state) {
+            if before
+                .get(node)
+                .is_none_or(|before| before.state != member.state)
+            {
                 log::info!("node {node} is {}", member.state);
             }
         }

@@ -1,8 +1,8 @@
 use super::identity::{About, Member, MemberId, MemberState, Members};
 use super::message::Message;
 use foca::{
-    Config, Foca, Header, Identity, NoCustomBroadcast, Notification, PeriodicParams, PostcardCodec, Runtime,
-    State, Timer,
+    Config, Foca, Header, Identity, NoCustomBroadcast, Notification, PeriodicParams, PostcardCodec,
+    Runtime, State, Timer,
 };
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -13,18 +13,19 @@ use std::time::Duration;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::{
-    LINK_TICK_MS, MEMBERS_MAX, MEMBERSHIP_PACKET_BYTES_MAX, PEER_CLOCK_DELAY_MS_MAX, PING_INTERVAL_MS,
+    LINK_TICK_MS, MEMBERS_MAX, MEMBERSHIP_PACKET_BYTES_MAX, PEER_CLOCK_DELAY_MS_MAX,
+    PING_INTERVAL_MS,
 };
 
 /// The smallest change of a peer's clock offset that is published, in milliseconds.
 const CLOCK_STEP_MS: u64 = 500;
 
-/// Changes within this interval are published together. When a thousand nodes start at once, a new table for each
-/// update would take most of a node's time.
+/// Changes within this interval are published together. When a thousand nodes start at once, a new
+/// table for each update would take most of a node's time.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How often this node announces itself to linked peers that it does not consider up. The first announcement may be
-/// lost, and foca does not repeat it for a node that knows no live member.
+/// How often this node announces itself to linked peers that it does not consider up. The first
+/// announcement may be lost, and foca does not repeat it for a node that knows no live member.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The time of an event.
@@ -43,7 +44,8 @@ pub struct Now {
 pub enum Event {
     /// A link to a node came up. This node announces itself to it.
     LinkUp(NodeId),
-    /// The last link to a node went down. The node is not suspected for that, as others may still reach it.
+    /// The last link to a node went down. The node is not suspected for that, as others may still
+    /// reach it.
     LinkDown(NodeId),
     /// A node sent a [`Message::Gossip`].
     Gossip {
@@ -126,14 +128,16 @@ pub struct MembershipCore {
     announce_at: Duration,
     /// When this node last resumed after a pause.
     resumed_at: Duration,
-    /// The factor of all waits for an answer: 1, unless the links are too slow for [`PROBE_PERIOD`].
+    /// The factor of all waits for an answer: 1, unless the links are too slow for
+    /// [`PROBE_PERIOD`].
     stretch: f64,
     /// Until then every linked peer is known to run.
     vouched_until: Duration,
     /// Until then no probe is put off, because a link or this node's clock has changed.
     probes_until: Duration,
     probed_at: Duration,
-    /// The offsets of this node's wall clock and of its trusted time from the monotonic clock, as last announced.
+    /// The offsets of this node's wall clock and of its trusted time from the monotonic clock, as
+    /// last announced.
     own_clock_ms: Option<[i128; 2]>,
 }
 
@@ -174,7 +178,11 @@ impl MembershipCore {
 
     /// Handles one event and returns the effects to run.
     pub fn step(&mut self, now: Now, event: Event) -> Vec<Effect> {
-        let abandoned = if event == Event::Tick { self.abandoned_suspects(now) } else { Vec::new() };
+        let abandoned = if event == Event::Tick {
+            self.abandoned_suspects(now)
+        } else {
+            Vec::new()
+        };
         let has_clock_changed = event == Event::Tick && self.has_clock_changed(now);
         if has_clock_changed || matches!(event, Event::LinkUp(_) | Event::LinkDown(_)) {
             // Long enough to probe every member twice.
@@ -183,8 +191,13 @@ impl MembershipCore {
         }
         let is_quiet = event == Event::Tick && self.is_quiet(now.monotone);
         let stretch = self.stretch;
-        let mut runtime =
-            FocaRuntime { now, stretch, timers: &mut self.timers, effects: Vec::new(), has_rejoined: false };
+        let mut runtime = FocaRuntime {
+            now,
+            stretch,
+            timers: &mut self.timers,
+            effects: Vec::new(),
+            has_rejoined: false,
+        };
         let outcome = match event {
             Event::Links { silence, transit } => {
                 self.vouched_until = now.monotone + PONG_OVERDUE.saturating_sub(silence);
@@ -193,14 +206,21 @@ impl MembershipCore {
             }
             Event::LinkUp(peer) => {
                 self.linked.insert(peer);
-                runtime.effects.push(Effect::Tell { to: peer, message: Message::About(self.about.clone()) });
+                runtime.effects.push(Effect::Tell {
+                    to: peer,
+                    message: Message::About(self.about.clone()),
+                });
                 self.foca.announce(MemberId::any(peer), &mut runtime)
             }
             Event::LinkDown(peer) => {
                 self.linked.remove(&peer);
                 Ok(())
             }
-            Event::Gossip { from, wall_ms, packet } => match drop_reason(&self.members, from, &packet) {
+            Event::Gossip {
+                from,
+                wall_ms,
+                packet,
+            } => match drop_reason(&self.members, from, &packet) {
                 Some(why) => {
                     runtime.effects.push(Effect::Dropped { from, why });
                     Ok(())
@@ -212,13 +232,19 @@ impl MembershipCore {
                     self.is_stale |= before.map(clock_steps) != Some(clock_steps(ahead_ms));
                     let outcome = self.foca.handle_data(&packet, &mut runtime);
                     if outcome.is_err() {
-                        runtime.effects.push(Effect::Dropped { from, why: Dropped::Malformed });
+                        runtime.effects.push(Effect::Dropped {
+                            from,
+                            why: Dropped::Malformed,
+                        });
                     }
                     outcome
                 }
             },
             Event::About { from, about } => {
-                self.is_stale |= self.abouts.get(&from).is_none_or(|before| **before != about);
+                self.is_stale |= self
+                    .abouts
+                    .get(&from)
+                    .is_none_or(|before| **before != about);
                 self.abouts.insert(from, Arc::new(about));
                 Ok(())
             }
@@ -239,22 +265,33 @@ impl MembershipCore {
                 if let Some(probe) = postponed {
                     // It shares the wake-up of the next gossip.
                     let latest = now.monotone + GOSSIP_PERIOD;
-                    runtime
-                        .timers
-                        .insert(runtime.timers.next().map_or(latest, |next| next.min(latest)), probe);
+                    runtime.timers.insert(
+                        runtime
+                            .timers
+                            .next()
+                            .map_or(latest, |next| next.min(latest)),
+                        probe,
+                    );
                 }
-                self.foca.apply_many(abandoned.into_iter(), true, &mut runtime)
+                self.foca
+                    .apply_many(abandoned.into_iter(), true, &mut runtime)
             }
             Event::Leave => self.foca.leave_cluster(&mut runtime),
         };
-        // Except for unreadable packets, foca recovers from its errors by itself: a late probe starts again.
+        // Except for unreadable packets, foca recovers from its errors by itself: a late probe
+        // starts again.
         drop(outcome);
         let is_time = now.monotone >= self.announce_at;
         if is_time {
             self.announce_at = now.monotone + ANNOUNCE_INTERVAL;
         }
         if is_time || runtime.has_rejoined || has_clock_changed {
-            Self::announce_to_linked(&mut self.foca, &self.linked, has_clock_changed, &mut runtime);
+            Self::announce_to_linked(
+                &mut self.foca,
+                &self.linked,
+                has_clock_changed,
+                &mut runtime,
+            );
         }
         let effects = runtime.effects;
         self.finish(now, effects)
@@ -263,7 +300,12 @@ impl MembershipCore {
     /// Whether the next probe can wait, because the links' pings show what it would.
     fn is_quiet(&self, now: Duration) -> bool {
         let is_confirmed = |(node, member): (NodeId, &Member)| {
-            member.state == if self.linked.contains(&node) { MemberState::Up } else { MemberState::Down }
+            member.state
+                == if self.linked.contains(&node) {
+                    MemberState::Up
+                } else {
+                    MemberState::Down
+                }
         };
         let until = self.vouched_until.min(self.probed_at + QUIET_PROBE_PERIOD);
         (self.probes_until..until).contains(&now) && self.members.iter().all(is_confirmed)
@@ -282,29 +324,37 @@ impl MembershipCore {
         has_changed
     }
 
-    /// The members that have been suspected for too long, marked as down. Only the node that raised a suspicion waits
-    /// for its refutation. If that node stops or renews its identity, the others would suspect forever a member that
-    /// never learned of the suspicion. A live member that is declared down rejoins.
+    /// The members that have been suspected for too long, marked as down. Only the node that raised
+    /// a suspicion waits for its refutation. If that node stops or renews its identity, the others
+    /// would suspect forever a member that never learned of the suspicion. A live member that is
+    /// declared down rejoins.
     fn abandoned_suspects(&mut self, now: Now) -> Vec<foca::Member<MemberId>> {
         if self.timers.pause(now.monotone).is_some() {
             self.resumed_at = now.monotone;
         }
         let is_abandoned = |node: NodeId| {
-            let member = self.members.get(node).filter(|member| member.state == MemberState::Suspected);
+            let member = self
+                .members
+                .get(node)
+                .filter(|member| member.state == MemberState::Suspected);
             member.is_some_and(|member| {
-                now.monotone.saturating_sub(member.since.max(self.resumed_at))
+                now.monotone
+                    .saturating_sub(member.since.max(self.resumed_at))
                     >= SUSPICION_OF_OTHERS.mul_f64(self.stretch)
             })
         };
-        let suspects = self.foca.iter_membership_state().filter(|known| known.state() == State::Suspect);
+        let suspects = self
+            .foca
+            .iter_membership_state()
+            .filter(|known| known.state() == State::Suspect);
         let abandoned = suspects.filter(|known| is_abandoned(known.id().node));
         abandoned
             .map(|known| foca::Member::new(known.id().clone(), known.incarnation(), State::Down))
             .collect()
     }
 
-    /// Announces this node `to_all` linked peers, or to those that it does not consider up, as each may have declared the
-    /// other down.
+    /// Announces this node `to_all` linked peers, or to those that it does not consider up, as each
+    /// may have declared the other down.
     fn announce_to_linked(
         foca: &mut Protocol,
         linked: &BTreeSet<NodeId>,
@@ -312,7 +362,10 @@ impl MembershipCore {
         runtime: &mut FocaRuntime<'_>,
     ) {
         let active: BTreeSet<NodeId> = foca.iter_members().map(|member| member.id().node).collect();
-        for peer in linked.iter().filter(|peer| to_all || !active.contains(peer)) {
+        for peer in linked
+            .iter()
+            .filter(|peer| to_all || !active.contains(peer))
+        {
             // An identity without an address fits into any packet.
             let _ = foca.announce(MemberId::any(*peer), &mut *runtime);
         }
@@ -346,7 +399,11 @@ impl MembershipCore {
         self.is_stale = false;
         let own = self.foca.identity().node;
         let mut members = BTreeMap::new();
-        for known in self.foca.iter_membership_state().filter(|known| known.id().node != own) {
+        for known in self
+            .foca
+            .iter_membership_state()
+            .filter(|known| known.id().node != own)
+        {
             let id = known.id();
             let state = state_of(known.state());
             let before = self.members.get(id.node);
@@ -375,18 +432,31 @@ impl MembershipCore {
     /// An order-independent hash of all member states in foca.
     fn fingerprint(&self) -> u64 {
         let mixed = |known: &foca::Member<MemberId>| {
-            let word = known.id().node.0.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
+            let word = known
+                .id()
+                .node
+                .0
+                .first_chunk()
+                .map_or(0, |bytes| u64::from_le_bytes(*bytes));
             let kind = (state_of(known.state()) as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
             let folded = word ^ known.id().generation().rotate_left(17) ^ kind;
-            folded.wrapping_mul(0xff51_afd7_ed55_8ccd).rotate_left(31).wrapping_mul(0xc4ce_b9fe_1a85_ec53)
+            folded
+                .wrapping_mul(0xff51_afd7_ed55_8ccd)
+                .rotate_left(31)
+                .wrapping_mul(0xc4ce_b9fe_1a85_ec53)
         };
-        self.foca.iter_membership_state().map(mixed).fold(0, u64::wrapping_add)
+        self.foca
+            .iter_membership_state()
+            .map(mixed)
+            .fold(0, u64::wrapping_add)
     }
 }
 
 impl std::fmt::Debug for MembershipCore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("MembershipCore").field("own", self.foca.identity()).finish_non_exhaustive()
+        f.debug_struct("MembershipCore")
+            .field("own", self.foca.identity())
+            .finish_non_exhaustive()
     }
 }
 
@@ -432,22 +502,41 @@ impl Runtime<MemberId> for FocaRuntime<'_> {
     }
 
     fn send_to(&mut self, to: MemberId, packet: &[u8]) {
-        let Now { wall, distrusted_ms, .. } = self.now;
-        let message = Message::Gossip { wall_ms: wall.0, distrusted_ms, packet: packet.to_vec() };
-        self.effects.push(Effect::Tell { to: to.addr(), message });
+        let Now {
+            wall,
+            distrusted_ms,
+            ..
+        } = self.now;
+        let message = Message::Gossip {
+            wall_ms: wall.0,
+            distrusted_ms,
+            packet: packet.to_vec(),
+        };
+        self.effects.push(Effect::Tell {
+            to: to.addr(),
+            message,
+        });
     }
 
     fn submit_after(&mut self, timer: Timer<MemberId>, after: Duration) {
         let awaits_answer = matches!(
             timer,
-            Timer::ProbeRandomMember(_) | Timer::SendIndirectProbe { .. } | Timer::ChangeSuspectToDown { .. }
+            Timer::ProbeRandomMember(_)
+                | Timer::SendIndirectProbe { .. }
+                | Timer::ChangeSuspectToDown { .. }
         );
-        let after = if awaits_answer { after.mul_f64(self.stretch) } else { after };
-        self.timers.insert(self.now.monotone.saturating_add(after), timer);
+        let after = if awaits_answer {
+            after.mul_f64(self.stretch)
+        } else {
+            after
+        };
+        self.timers
+            .insert(self.now.monotone.saturating_add(after), timer);
     }
 }
 
-/// A timer that is this late means that the process was paused: stopped, suspended, or starved of CPU.
+/// A timer that is this late means that the process was paused: stopped, suspended, or starved of
+/// CPU.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 
 /// The timers that foca has set, the earliest last.
@@ -457,18 +546,22 @@ struct Timers {
 }
 
 impl Timers {
-    /// Sets `timer` for `due`. Only one removal timer is kept per node, so a flapping node costs one timer.
+    /// Sets `timer` for `due`. Only one removal timer is kept per node, so a flapping node costs
+    /// one timer.
     fn insert(&mut self, due: Duration, timer: Timer<MemberId>) {
         if let Timer::RemoveDown(down) = &timer {
-            self.waiting
-                .retain(|(_, other)| !matches!(other, Timer::RemoveDown(other) if other.node == down.node));
+            self.waiting.retain(
+                |(_, other)| !matches!(other, Timer::RemoveDown(other) if other.node == down.node),
+            );
         }
-        let place = self.waiting.partition_point(|(other_due, _)| *other_due > due);
+        let place = self
+            .waiting
+            .partition_point(|(other_due, _)| *other_due > due);
         self.waiting.insert(place, (due, timer));
     }
 
-    /// Takes the timers that are due. After a pause, suspicion timers are extended by its length, because this node
-    /// could not receive refutations.
+    /// Takes the timers that are due. After a pause, suspicion timers are extended by its length,
+    /// because this node could not receive refutations.
     fn due(&mut self, now: Duration) -> Vec<Timer<MemberId>> {
         if let Some(pause) = self.pause(now) {
             let (suspicions, others) = std::mem::take(&mut self.waiting)
@@ -480,12 +573,20 @@ impl Timers {
             }
         }
         let first_due = self.waiting.partition_point(|(due, _)| *due > now);
-        self.waiting.split_off(first_due).into_iter().rev().map(|(_, timer)| timer).collect()
+        self.waiting
+            .split_off(first_due)
+            .into_iter()
+            .rev()
+            .map(|(_, timer)| timer)
+            .collect()
     }
 
-    /// The length of the pause, if the next timer is so late that the process must have been paused.
+    /// The length of the pause, if the next timer is so late that the process must have been
+    /// paused.
     fn pause(&self, now: Duration) -> Option<Duration> {
-        self.next().map(|due| now.saturating_sub(due)).filter(|late| *late >= PAUSE_MIN)
+        self.next()
+            .map(|due| now.saturating_sub(due))
+            .filter(|late| *late >= PAUSE_MIN)
     }
 
     /// When the next timer is due.
@@ -494,28 +595,33 @@ impl Timers {
     }
 }
 
-/// The probe period. A member that has not answered by its end is suspected. It holds a direct and an indirect probe,
-/// which are three round trips. If four measured ones take longer, this and the following waits grow in proportion.
+/// The probe period. A member that has not answered by its end is suspected. It holds a direct and
+/// an indirect probe, which are three round trips. If four measured ones take longer, this and the
+/// following waits grow in proportion.
 const PROBE_PERIOD: Duration = Duration::from_secs(1);
 
-/// The probe period while every member answers the pings of its link. These probes only keep the clocks known.
+/// The probe period while every member answers the pings of its link. These probes only keep the
+/// clocks known.
 const QUIET_PROBE_PERIOD: Duration = Duration::from_secs(10);
 
-/// How long a pong shows that its sender runs: until the next one should have come and been published.
+/// How long a pong shows that its sender runs: until the next one should have come and been
+/// published.
 const PONG_OVERDUE: Duration = Duration::from_millis(PING_INTERVAL_MS + 2 * LINK_TICK_MS);
 
-/// How long a direct probe waits before other members are asked to probe indirectly. A later answer still counts.
+/// How long a direct probe waits before other members are asked to probe indirectly. A later answer
+/// still counts.
 const PROBE_ROUND_TRIP: Duration = Duration::from_millis(400);
 
-/// How long a suspect has to refute. The suspicion must reach it and its refutation must reach all members, each in
-/// some ten gossip rounds in a cluster of a thousand.
+/// How long a suspect has to refute. The suspicion must reach it and its refutation must reach all
+/// members, each in some ten gossip rounds in a cluster of a thousand.
 const SUSPICION: Duration = Duration::from_secs(3);
 
-/// How long the other members wait for the verdict of the member that raised a suspicion. The verdict comes after
-/// [`SUSPICION`] and reaches all members within some ten gossip rounds.
+/// How long the other members wait for the verdict of the member that raised a suspicion. The
+/// verdict comes after [`SUSPICION`] and reaches all members within some ten gossip rounds.
 const SUSPICION_OF_OTHERS: Duration = Duration::from_secs(10);
 
-/// How long a member that is down is remembered. It comes back with a higher generation at any time.
+/// How long a member that is down is remembered. It comes back with a higher generation at any
+/// time.
 const DOWN_REMEMBERED: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// How often pending updates are gossiped.
@@ -525,7 +631,10 @@ const GOSSIP_PERIOD: Duration = Duration::from_millis(200);
 const TRANSMISSIONS: u8 = 12;
 
 pub(super) fn config() -> Config {
-    let every = |frequency, members| PeriodicParams { frequency, num_members: at_least_one(members) };
+    let every = |frequency, members| PeriodicParams {
+        frequency,
+        num_members: at_least_one(members),
+    };
     Config {
         probe_period: PROBE_PERIOD,
         probe_rtt: PROBE_ROUND_TRIP,
@@ -578,15 +687,34 @@ mod tests {
         let node = |number: usize| NodeId(std::array::from_fn(|at| number.to_le_bytes()[at % 4]));
         let state = MemberState::Up;
         let since = Duration::ZERO;
-        let member =
-            Member { state, since, boot: 0, generation: 0, addr: None, clock_ahead_ms: None, about: None };
-        let members = Members((0..MEMBERS_MAX).map(|number| (node(number), member.clone())).collect());
+        let member = Member {
+            state,
+            since,
+            boot: 0,
+            generation: 0,
+            addr: None,
+            clock_ahead_ms: None,
+            about: None,
+        };
+        let members = Members(
+            (0..MEMBERS_MAX)
+                .map(|number| (node(number), member.clone()))
+                .collect(),
+        );
         let reason = |from| {
             let src = MemberId::any(from);
             let dst = MemberId::any(node(1));
-            let header = Header { src, src_incarnation: 0, dst, message: foca::Message::Gossip };
+            let header = Header {
+                src,
+                src_incarnation: 0,
+                dst,
+                message: foca::Message::Gossip,
+            };
             drop_reason(&members, from, &postcard::to_allocvec(&header).unwrap())
         };
-        assert_eq!([0, MEMBERS_MAX].map(node).map(reason), [None, Some(Dropped::TooManyMembers)]);
+        assert_eq!(
+            [0, MEMBERS_MAX].map(node).map(reason),
+            [None, Some(Dropped::TooManyMembers)]
+        );
     }
 }

@@ -60,7 +60,8 @@ impl fmt::Display for AdvertisedAddr {
     }
 }
 
-/// One generation of a node. Of two ids of the same node, the one with the higher [`MemberId::generation`] wins.
+/// One generation of a node. Of two ids of the same node, the one with the higher
+/// [`MemberId::generation`] wins.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MemberId {
     pub node: NodeId,
@@ -75,7 +76,12 @@ pub struct MemberId {
 impl MemberId {
     /// A node that has just started.
     pub fn new(node: NodeId, boot: u64, addr: Option<AdvertisedAddr>) -> MemberId {
-        MemberId { node, boot, renewal: 0, addr }
+        MemberId {
+            node,
+            boot,
+            renewal: 0,
+            addr,
+        }
     }
 
     /// The addressee of a first packet: the node in any generation.
@@ -88,12 +94,15 @@ impl MemberId {
         self.boot.saturating_add(self.renewal)
     }
 
-    /// The node's next generation. The step doubles each time, so a node whose clock was set back by an hour exceeds
-    /// its earlier generation after some twenty round trips.
+    /// The node's next generation. The step doubles each time, so a node whose clock was set back
+    /// by an hour exceeds its earlier generation after some twenty round trips.
     #[must_use]
     pub fn renewed(&self) -> MemberId {
         let renewal = self.renewal.saturating_mul(2).saturating_add(1);
-        MemberId { renewal, ..self.clone() }
+        MemberId {
+            renewal,
+            ..self.clone()
+        }
     }
 }
 
@@ -102,7 +111,8 @@ impl foca::Identity for MemberId {
 
     fn renew(&self) -> Option<MemberId> {
         let renewed = self.renewed();
-        let is_later = renewed.generation() > self.generation() && !is_on(Mutation::IdentityNotRenewed);
+        let is_later =
+            renewed.generation() > self.generation() && !is_on(Mutation::IdentityNotRenewed);
         coverage::reach_if(Situation::MemberRenewsIdentity, || is_later);
         is_later.then_some(renewed)
     }
@@ -161,8 +171,8 @@ pub struct Member {
     pub boot: u64,
     pub generation: u64,
     pub addr: Option<AdvertisedAddr>,
-    /// How far its wall clock is ahead of this node's, in milliseconds, give or take the time of a message; `None`
-    /// before the first message.
+    /// How far its wall clock is ahead of this node's, in milliseconds, give or take the time of a
+    /// message; `None` before the first message.
     pub clock_ahead_ms: Option<i64>,
     /// Its description of itself, once received.
     pub about: Option<Arc<About>>,
@@ -185,6 +195,8 @@ impl Members {
 
     /// The state of `node`. An unknown node counts as down.
     pub fn state(&self, node: NodeId) -> MemberState {
-        self.0.get(&node).map_or(MemberState::Down, |member| member.state)
+        self.0
+            .get(&node)
+            .map_or(MemberState::Down, |member| member.state)
     }
 }

@@ -1,6 +1,6 @@
-//! Which nodes are up, as this node sees it: SWIM with suspicion and infection-style dissemination (Das, Gupta,
-//! Motivala: "SWIM: Scalable weakly-consistent infection-style process group membership protocol", DSN 2002), by the
-//! crate `foca`.
+//! Which nodes are up, as this node sees it: SWIM with suspicion and infection-style dissemination
+//! (Das, Gupta, Motivala: "SWIM: Scalable weakly-consistent infection-style process group
+//! membership protocol", DSN 2002), by the crate `foca`.
 //!
 //! ```text
 //! link up, packet, time ──▶ MembershipCore ──▶ Tell ──▶ transport
@@ -10,12 +10,13 @@
 //! Invariants:
 //!
 //! * **Membership is informational.** It does not order routes, move data or count in quorums.
-//! * **A node that was declared down rejoins by itself.** Its identity carries a generation, which it raises when it
-//!   learns that it is down. Each start also begins with a higher generation.
-//! * **The core is deterministic.** Time, randomness and packets are passed in, and the same inputs give the same
-//!   effects.
+//! * **A node that was declared down rejoins by itself.** Its identity carries a generation, which
+//!   it raises when it learns that it is down. Each start also begins with a higher generation.
+//! * **The core is deterministic.** Time, randomness and packets are passed in, and the same inputs
+//!   give the same effects.
 //!
-//! A second actor, [`incarnation`], detects that this node has lost data. Its messages travel with those of membership.
+//! A second actor, [`incarnation`], detects that this node has lost data. Its messages travel with
+//! those of membership.
 
 mod actor;
 mod core;

@@ -7,8 +7,9 @@
 //!   2 Incarnation   a message of `incarnation`
 //! ```
 //!
-//! A foca packet is a header (sender, its SWIM incarnation, receiver, kind) followed by member updates: their count
-//! (u16 BE), then each member with its SWIM incarnation and state. The variant order is the wire format: append only.
+//! A foca packet is a header (sender, its SWIM incarnation, receiver, kind) followed by member
+//! updates: their count (u16 BE), then each member with its SWIM incarnation and state. The variant
+//! order is the wire format: append only.
 
 use super::identity::About;
 use crate::incarnation;
@@ -41,7 +42,9 @@ pub struct MembershipDecodeError;
 impl Message {
     /// The body to send.
     pub fn encode(&self) -> Bytes {
-        postcard::to_allocvec(self).expect("sequences know their lengths, and a vector grows").into()
+        postcard::to_allocvec(self)
+            .expect("sequences know their lengths, and a vector grows")
+            .into()
     }
 
     /// Reads a body.

@@ -10,8 +10,9 @@ pub enum ReadError {
     /// Fewer replicas answered than a read quorum needs.
     #[error("too few replicas can be reached: try again")]
     Unavailable,
-    /// The item, or the first item of a page, has this many bytes, which exceeds the caller's limit. The caller may reserve
-    /// the memory and repeat the call: a reader continues at that item.
+    /// The item, or the first item of a page, has this many bytes, which exceeds the caller's
+    /// limit. The caller may reserve the memory and repeat the call: a reader continues at that
+    /// item.
     #[error("there is no memory for an item of {0} bytes: try again")]
     TooLarge(usize),
     /// The result has a value that may have expired.

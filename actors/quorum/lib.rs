@@ -12,8 +12,9 @@
 //! | [`message`] | all requests to replicas, also those of transactions and polls |
 //! | [`page`] | limits, filters and merges pages |
 //!
-//! An operation has a core, which decides whom to ask and what to answer, and a shell, which sends the requests. If this
-//! node is the only replica, a shell takes a shortcut: it passes borrowed items from a snapshot straight to the caller.
+//! An operation has a core, which decides whom to ask and what to answer, and a shell, which sends
+//! the requests. If this node is the only replica, a shell takes a shortcut: it passes borrowed
+//! items from a snapshot straight to the caller.
 
 mod error;
 pub mod index;

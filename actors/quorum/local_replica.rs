@@ -1,5 +1,5 @@
-//! Reads of this node's own replica. The shells of this node call these functions directly; `ReplicaService` calls the same ones
-//! for other nodes and encodes the result.
+//! Reads of this node's own replica. The shells of this node call these functions directly;
+//! `ReplicaService` calls the same ones for other nodes and encodes the result.
 //!
 //! Each read first has its rows fetched, so that the calling thread does not wait for the disk.
 
@@ -25,8 +25,8 @@ use troupe_store::{FailureCause, ScannedItem, Snapshot, StoreError, StoreSnapsho
 
 /// One replica's reply to a read.
 pub struct Vote<T> {
-    /// Whether the reply counts towards a quorum. It is read after the snapshot was taken: a replica that loses rows gives
-    /// up its vote first.
+    /// Whether the reply counts towards a quorum. It is read after the snapshot was taken: a
+    /// replica that loses rows gives up its vote first.
     pub counts: bool,
     pub reply: T,
 }
@@ -34,7 +34,10 @@ pub struct Vote<T> {
 impl<T> Vote<T> {
     fn of(shards: &Shards, shard: ShardIndex, reply: T) -> Vote<T> {
         shards.count_client_request();
-        Vote { counts: shards.may_read(shard), reply }
+        Vote {
+            counts: shards.may_read(shard),
+            reply,
+        }
     }
 
     /// The reply, if it counts towards a quorum.
@@ -55,7 +58,8 @@ pub struct PageRequest<'r> {
 /// One replica's reply to a [`PageRequest`].
 pub struct PageReply<'a> {
     pub pages: Pages<'a>,
-    /// The sum of the state hashes of the tombstones that were read and left out. `None` if the queries exceed the limits.
+    /// The sum of the state hashes of the tombstones that were read and left out. `None` if the
+    /// queries exceed the limits.
     pub omitted: Option<u64>,
 }
 
@@ -72,15 +76,26 @@ impl PageReply<'_> {
     pub(super) fn into_owned(self) -> PageReply<'static> {
         let owned = |key: Cow<'_, str>| Cow::Owned(key.into_owned());
         let owned_page = |page: SourcePage<'_>| {
-            let items = page.items.into_iter().map(|(key, item)| (owned(key), item.into_owned()));
-            SourcePage { items: items.collect(), upto: page.upto.map(owned) }
+            let items = page
+                .items
+                .into_iter()
+                .map(|(key, item)| (owned(key), item.into_owned()));
+            SourcePage {
+                items: items.collect(),
+                upto: page.upto.map(owned),
+            }
         };
         let pages = match self.pages {
-            Pages::States(clock, pages) => Pages::States(clock, pages.into_iter().map(owned_page).collect()),
+            Pages::States(clock, pages) => {
+                Pages::States(clock, pages.into_iter().map(owned_page).collect())
+            }
             Pages::Hashes(pages) => Pages::Hashes(pages),
             Pages::TooLarge(bytes) => Pages::TooLarge(bytes),
         };
-        PageReply { pages, omitted: self.omitted }
+        PageReply {
+            pages,
+            omitted: self.omitted,
+        }
     }
 }
 
@@ -98,7 +113,10 @@ pub(super) fn or_log<T>(reply: Result<T, StoreError>) -> Option<T> {
 
 /// Brings an item into memory.
 pub(super) fn fetch_item(shards: &Shards, key: &ItemKey) -> Fetch {
-    shards.fetch(|| key.clone(), |key, snapshot| _ = snapshot.stored_item(key))
+    shards.fetch(
+        || key.clone(),
+        |key, snapshot| _ = snapshot.stored_item(key),
+    )
 }
 
 /// Brings into memory what [`read_items`] reads for each of `readers`, until the budget is spent.
@@ -113,8 +131,14 @@ pub fn fetch_items(
         let mut budget = budget.clone();
         for mut reader in readers.iter().cloned() {
             if !budget.is_spent() {
-                let _ =
-                    read_items(snapshot, *partition, &mut reader, usize::MAX, &mut budget, &mut |_, _| ());
+                let _ = read_items(
+                    snapshot,
+                    *partition,
+                    &mut reader,
+                    usize::MAX,
+                    &mut budget,
+                    &mut |_, _| (),
+                );
             }
         }
     })
@@ -128,17 +152,35 @@ fn fetch_pages(
     budget: &PageBudget,
 ) -> Fetch {
     let owned = |query: &PageQuery<'_>| {
-        (query.selection.clone(), query.items_max, query.unseen, query.with_tombstones)
+        (
+            query.selection.clone(),
+            query.items_max,
+            query.unseen,
+            query.with_tombstones,
+        )
     };
-    let request = || (partition, queries.iter().map(owned).collect::<Vec<_>>(), budget.clone());
+    let request = || {
+        (
+            partition,
+            queries.iter().map(owned).collect::<Vec<_>>(),
+            budget.clone(),
+        )
+    };
     shards.fetch(request, |(partition, queries, budget), snapshot| {
         let mut budget = budget.clone();
         for &(ref selection, items_max, unseen, with_tombstones) in queries {
-            let query = PageQuery { selection, items_max, unseen, with_tombstones };
+            let query = PageQuery {
+                selection,
+                items_max,
+                unseen,
+                with_tombstones,
+            };
             if !budget.is_spent()
                 && let Ok(page) = items_page(snapshot, *partition, query, &mut budget)
             {
-                page.items.iter().for_each(|(key, item)| budget.take_item(key, item));
+                page.items
+                    .iter()
+                    .for_each(|(key, item)| budget.take_item(key, item));
             }
         }
     })
@@ -148,11 +190,15 @@ fn fetch_pages(
 pub async fn item_hash(shards: &Shards, key: &ItemKey) -> Result<Vote<Option<u64>>, StoreError> {
     fetch_item(shards, key).done().await?;
     let shard = key.partition.shard();
-    let hash = shards.rows(key.partition)?.item(key)?.map(|item| item.state_hash());
+    let hash = shards
+        .rows(key.partition)?
+        .item(key)?
+        .map(|item| item.state_hash());
     Ok(Vote::of(shards, shard, hash))
 }
 
-/// Passes an item's stripped state and the shard clock to `take`, as `item_within` returns the state.
+/// Passes an item's stripped state and the shard clock to `take`, as `item_within` returns the
+/// state.
 pub async fn item_state<T>(
     shards: &Shards,
     key: &ItemKey,
@@ -161,12 +207,15 @@ pub async fn item_state<T>(
 ) -> Result<T, StoreError> {
     fetch_item(shards, key).done().await?;
     let shard = key.partition.shard();
-    let View { snapshot, clock, .. } = shards.view(shard, SegmentSet::of([key.partition]))?;
+    let View {
+        snapshot, clock, ..
+    } = shards.view(shard, SegmentSet::of([key.partition]))?;
     let item = item_within(&snapshot, key, bytes_max)?;
     Ok(take(Vote::of(shards, shard, (item, clock))))
 }
 
-/// The item, which is empty if it has no row; or its size, if its values have more than `bytes_max` bytes.
+/// The item, which is empty if it has no row; or its size, if its values have more than `bytes_max`
+/// bytes.
 pub(super) fn item_within<'s>(
     snapshot: &'s impl Snapshot,
     key: &ItemKey,
@@ -174,7 +223,11 @@ pub(super) fn item_within<'s>(
 ) -> Result<Result<Item<'s>, usize>, StoreError> {
     let item = snapshot.item(key)?.unwrap_or_default();
     let bytes = weight("", &item);
-    Ok(if bytes > bytes_max { Err(bytes) } else { Ok(item) })
+    Ok(if bytes > bytes_max {
+        Err(bytes)
+    } else {
+        Ok(item)
+    })
 }
 
 /// Passes the pages of one snapshot to `take`. States borrow from the snapshot.
@@ -184,17 +237,30 @@ pub async fn pages<T>(
     form: PageForm,
     take: impl FnOnce(Vote<PageReply<'_>>) -> T,
 ) -> Result<T, StoreError> {
-    let PageRequest { partition, queries, limits } = request;
+    let PageRequest {
+        partition,
+        queries,
+        limits,
+    } = request;
     // A query limits the items that are listed. Omitted tombstones count only against a full page.
-    let mut budget = PageBudget::new(PageLimits { items_max: PAGE_ITEMS_MAX, ..limits });
-    fetch_pages(shards, partition, queries, &budget).done().await?;
-    let View { snapshot, clock, .. } = shards.view(partition.shard(), SegmentSet::of([partition]))?;
+    let mut budget = PageBudget::new(PageLimits {
+        items_max: PAGE_ITEMS_MAX,
+        ..limits
+    });
+    fetch_pages(shards, partition, queries, &budget)
+        .done()
+        .await?;
+    let View {
+        snapshot, clock, ..
+    } = shards.view(partition.shard(), SegmentSet::of([partition]))?;
     let mut pages = Vec::new();
     let mut omitted = 0_u64;
     for query in queries {
         let mut on_omitted = |item: &Item<'_>| omitted = omitted.wrapping_add(item.state_hash());
         let page = scan_page(&snapshot, partition, *query, &mut budget, &mut on_omitted)?;
-        page.items.iter().for_each(|(key, item)| budget.take_item(key, item));
+        page.items
+            .iter()
+            .for_each(|(key, item)| budget.take_item(key, item));
         pages.push(page);
         if budget.is_spent() {
             break;
@@ -215,28 +281,44 @@ pub async fn pages<T>(
         }
         PageForm::Hashes => Pages::Hashes(pages.iter().map(HashPage::of).collect()),
         PageForm::Outlines => {
-            pages.iter_mut().flat_map(|page| &mut page.items).for_each(|(_, item)| *item = outline(item));
+            pages
+                .iter_mut()
+                .flat_map(|page| &mut page.items)
+                .for_each(|(_, item)| *item = outline(item));
             Pages::States(clock, pages)
         }
     };
-    Ok(take(Vote::of(shards, partition.shard(), PageReply { pages, omitted })))
+    Ok(take(Vote::of(
+        shards,
+        partition.shard(),
+        PageReply { pages, omitted },
+    )))
 }
 
-/// The state hashes of the first of `keys`, as far as one page goes. An item without a row has the hash zero.
+/// The state hashes of the first of `keys`, as far as one page goes. An item without a row has the
+/// hash zero.
 pub async fn key_hashes(shards: &Shards, partition: PartitionHash, keys: &[SortKey]) -> Vec<u64> {
     let selection = Selection::Keys(keys.to_vec());
     let queries = &[PageQuery::new(&selection, PAGE_ITEMS_MAX, true)];
-    let request = PageRequest { partition, queries, limits: PageLimits::default() };
+    let request = PageRequest {
+        partition,
+        queries,
+        limits: PageLimits::default(),
+    };
     let first = |vote: Vote<PageReply<'_>>| match vote.reply.pages {
         Pages::Hashes(mut pages) => pages.pop(),
         Pages::States(..) | Pages::TooLarge(_) => None,
     };
     // The reader asks for the items whose hashes are missing, and gets the error then.
-    let page = pages(shards, request, PageForm::Hashes, first).await.ok().flatten();
+    let page = pages(shards, request, PageForm::Hashes, first)
+        .await
+        .ok()
+        .flatten();
     page.map_or(Vec::new(), |page| page.hashes_of(keys))
 }
 
-/// The keys of a page that changed since the pairs `seen` of a seen marker; without pairs, all keys.
+/// The keys of a page that changed since the pairs `seen` of a seen marker; without pairs, all
+/// keys.
 pub async fn changed_keys(
     shards: &Shards,
     partition: PartitionHash,
@@ -250,16 +332,34 @@ pub async fn changed_keys(
             Selection::Range(range) => range.clone(),
             Selection::Keys(_) => KeyRange::all(),
         };
-        unseen = shards.changes(partition, range, SeenMarker { seen }).await?.unseen;
+        unseen = shards
+            .changes(partition, range, SeenMarker { seen })
+            .await?
+            .unseen;
     }
-    // Scan the rows instead of using the shard's list of recent commits: there may be newer commits by now.
-    let query = PageQuery { selection, items_max: limits.items_max, unseen, with_tombstones: true };
+    // Scan the rows instead of using the shard's list of recent commits: there may be newer commits
+    // by now.
+    let query = PageQuery {
+        selection,
+        items_max: limits.items_max,
+        unseen,
+        with_tombstones: true,
+    };
     let mut budget = PageBudget::new(limits);
-    fetch_pages(shards, partition, &[query], &budget).done().await?;
+    fetch_pages(shards, partition, &[query], &budget)
+        .done()
+        .await?;
     let snapshot = shards.rows(partition)?;
     let page = items_page(&snapshot, partition, query, &mut budget)?;
-    let keys = page.items.into_iter().map(|(key, _)| key.into_owned()).collect();
-    Ok(ChangedKeys { keys, upto: page.upto.map(Cow::into_owned) })
+    let keys = page
+        .items
+        .into_iter()
+        .map(|(key, _)| key.into_owned())
+        .collect();
+    Ok(ChangedKeys {
+        keys,
+        upto: page.upto.map(Cow::into_owned),
+    })
 }
 
 /// At most `rows_max` partitions of a bucket that have entries.
@@ -269,8 +369,14 @@ pub async fn partitions(
     range: &KeyRange,
     rows_max: usize,
 ) -> Result<PartitionsPage, StoreError> {
-    let voteless = ShardIndex::all().filter(|shard| !shards.may_read(*shard)).collect();
-    let mut page = PartitionsPage { voteless, upto: None, rows: Vec::new() };
+    let voteless = ShardIndex::all()
+        .filter(|shard| !shards.may_read(*shard))
+        .collect();
+    let mut page = PartitionsPage {
+        voteless,
+        upto: None,
+        rows: Vec::new(),
+    };
     let mut reader = LocalIndexReader::new(range, Some(rows_max as u64));
     loop {
         match reader.proceed() {
@@ -278,7 +384,11 @@ pub async fn partitions(
                 reader.page(fetch_index_page(shards, bucket, &range, rows_max).await?);
             }
             LocalIndexStep::Emit(key, state) => {
-                page.rows.push(CountedPartition { key, counters: state.counters, digest: state.digest });
+                page.rows.push(CountedPartition {
+                    key,
+                    counters: state.counters,
+                    digest: state.digest,
+                });
             }
             LocalIndexStep::End(next) => {
                 page.upto = next.and_then(|_| page.rows.last().map(|row| row.key.clone()));
@@ -299,7 +409,12 @@ pub(super) async fn fetch_index_page(
     let now = shards.time().now().earliest;
     let read = move |snapshot: &StoreSnapshot<'_>, range: &KeyRange, due_rows_max| {
         let budget = &mut PageBudget::new(PageLimits::default());
-        index_page(snapshot, bucket, range, rows_max, budget)?.expire(snapshot, bucket, now, due_rows_max)
+        index_page(snapshot, bucket, range, rows_max, budget)?.expire(
+            snapshot,
+            bucket,
+            now,
+            due_rows_max,
+        )
     };
     let rehearsal = || {
         let range = range.clone();
@@ -310,15 +425,18 @@ pub(super) async fn fetch_index_page(
     if let Some(page) = page {
         return Ok(page);
     }
-    // The counters and the backlog must come from one snapshot, so this read cannot be cut into slices.
+    // The counters and the backlog must come from one snapshot, so this read cannot be cut into
+    // slices.
     let store = Arc::clone(store);
     let range = range.clone();
     let whole = move || read(&store.snapshot()?, &range, usize::MAX);
-    Ok(Box::pin(shards.readers().run_long(whole)).await??.expect("no store has that many rows"))
+    Ok(Box::pin(shards.readers().run_long(whole))
+        .await??
+        .expect("no store has that many rows"))
 }
 
-/// Advances a reader over one snapshot, until the budget is spent, the selection ends, or the next item exceeds
-/// `item_bytes_max`.
+/// Advances a reader over one snapshot, until the budget is spent, the selection ends, or the next
+/// item exceeds `item_bytes_max`.
 ///
 /// # Errors
 /// [`ReadError::TooLarge`] if that item is the first, or [`ReadError::Store`].
@@ -345,8 +463,8 @@ pub fn read_items<'s>(
     Ok(ReadProgress::End)
 }
 
-/// Reads a page of items. It borrows from the snapshot, so no value is copied. Skipped items are charged to the budget here;
-/// the reader charges the returned ones.
+/// Reads a page of items. It borrows from the snapshot, so no value is copied. Skipped items are
+/// charged to the budget here; the reader charges the returned ones.
 ///
 /// # Errors
 /// [`StoreError`] if the snapshot cannot be read.
@@ -367,12 +485,18 @@ fn scan_page<'s>(
     budget: &mut PageBudget,
     on_omitted: &mut dyn FnMut(&Item<'_>),
 ) -> Result<SourcePage<'s>, StoreError> {
-    let mut page = SourcePage { items: Vec::new(), upto: None };
+    let mut page = SourcePage {
+        items: Vec::new(),
+        upto: None,
+    };
     let mut left = budget.clone();
     let mut visit = |items: &mut Vec<ItemEntry<'s>>, key: Cow<'s, str>, stored: StoredItem<'s>| {
         left.take_item(&key, &stored.item);
-        let is_unseen = |unseen: Unseen| unseen.is_unseen(stored.changed) && stored.item.sibling_count() > 0;
-        if query.unseen.is_none_or(is_unseen) && (query.with_tombstones || !stored.item.is_tombstone()) {
+        let is_unseen =
+            |unseen: Unseen| unseen.is_unseen(stored.changed) && stored.item.sibling_count() > 0;
+        if query.unseen.is_none_or(is_unseen)
+            && (query.with_tombstones || !stored.item.is_tombstone())
+        {
             items.push((key, stored.item));
         } else {
             budget.take_item(&key, &stored.item);
@@ -414,9 +538,16 @@ fn scan_page<'s>(
                     page.upto = Some(Cow::Owned(keys[at - 1].as_str().to_owned()));
                     break;
                 }
-                let key = ItemKey { partition, sort_key: sort_key.clone() };
+                let key = ItemKey {
+                    partition,
+                    sort_key: sort_key.clone(),
+                };
                 if let Some(stored) = snapshot.stored_item(&key)? {
-                    is_spent = visit(&mut page.items, Cow::Owned(sort_key.as_str().to_owned()), stored);
+                    is_spent = visit(
+                        &mut page.items,
+                        Cow::Owned(sort_key.as_str().to_owned()),
+                        stored,
+                    );
                 }
             }
         }

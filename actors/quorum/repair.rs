@@ -16,12 +16,13 @@ use troupe_transport::{Link, Subsystem};
 pub enum RepairTime {
     /// Every later read includes what this one returns.
     BeforeAnswer,
-    /// The read includes every acknowledged write. A later one may lack any other write that it returns.
+    /// The read includes every acknowledged write. A later one may lack any other write that it
+    /// returns.
     Background,
 }
 
-/// Asks the replica `node` to merge filled states. Resolves to whether they are durable there, for which it has
-/// [`READ_REPAIR_TIMEOUT_MS`]. They may still become durable later.
+/// Asks the replica `node` to merge filled states. Resolves to whether they are durable there, for
+/// which it has [`READ_REPAIR_TIMEOUT_MS`]. They may still become durable later.
 pub fn read_repair<'a>(
     router: &Router,
     node: NodeId,
@@ -32,7 +33,8 @@ pub fn read_repair<'a>(
     let states = encode(partition, states);
     let deadline = Duration::from_millis(READ_REPAIR_TIMEOUT_MS);
     if node == router.node() {
-        // The layout version that the read uses may have retired. Rows that arrive after that would never be removed.
+        // The layout version that the read uses may have retired. Rows that arrive after that would
+        // never be removed.
         if !router.layout().is_holder(node, shard) {
             return Box::pin(std::future::ready(false));
         }
@@ -43,9 +45,14 @@ pub fn read_repair<'a>(
         });
     }
     let body = Bytes::from(MergeRequest::encode(shard, &states));
-    let answer = router.peers().request(node, Link::Request, Subsystem::Merge, body, deadline);
+    let answer = router
+        .peers()
+        .request(node, Link::Request, Subsystem::Merge, body, deadline);
     Box::pin(async move {
-        let answer = answer.await.ok().and_then(|body| MergeAnswer::decode(&body).ok());
+        let answer = answer
+            .await
+            .ok()
+            .and_then(|body| MergeAnswer::decode(&body).ok());
         answer == Some(MergeAnswer::Stored)
     })
 }
@@ -56,7 +63,11 @@ pub fn encode<'a>(
     states: impl IntoIterator<Item = (&'a SortKey, &'a Item<'a>)>,
 ) -> States {
     let items = states.into_iter().filter_map(|(sort_key, item)| {
-        ItemState::new(partition.clone(), sort_key.clone(), Bytes::from(item.encode()))
+        ItemState::new(
+            partition.clone(),
+            sort_key.clone(),
+            Bytes::from(item.encode()),
+        )
     });
     States::new(Context::empty(), items.collect())
 }

@@ -1,7 +1,8 @@
-//! The entry point to replicated data. It joins `troupe-quorum`, `troupe-transactions` and `troupe-polls`.
+//! The entry point to replicated data. It joins `troupe-quorum`, `troupe-transactions` and
+//! `troupe-polls`.
 //!
-//! [`Replicas`] serves the requests of this node, and [`ReplicaService`] those of other nodes. [`quota`] reserves room for
-//! writes, by the counts of `totals`.
+//! [`Replicas`] serves the requests of this node, and [`ReplicaService`] those of other nodes.
+//! [`quota`] reserves room for writes, by the counts of `totals`.
 
 pub mod quota;
 mod replicas;

@@ -27,13 +27,16 @@ use troupe_quorum::router::{ReplicaCounts, Router};
 use troupe_quorum::subscription::QuorumSubscription;
 use troupe_quorum::write::Writer;
 use troupe_quorum::{ReadError, range_read};
-use troupe_shard::{BatchPart, ItemWrite, LogPosition, Quota, Receipt, Shards, Watched, WriteError};
+use troupe_shard::{
+    BatchPart, ItemWrite, LogPosition, Quota, Receipt, Shards, Watched, WriteError,
+};
 use troupe_store::range::KeyRange;
 use troupe_transactions::batch_gate::RunningBatch;
 use troupe_transactions::{AdmittedWrite, TakeWaiter, Transactions};
 use troupe_transport::Peers;
 
-/// The replicas of all shards, as one node reaches them. Cheap to clone. Every wait for another node has a deadline.
+/// The replicas of all shards, as one node reaches them. Cheap to clone. Every wait for another
+/// node has a deadline.
 #[derive(Clone)]
 pub struct Replicas {
     operations: Arc<Operations>,
@@ -50,8 +53,8 @@ struct Operations {
 }
 
 impl Replicas {
-    /// Returns the handle for this node's requests, and the service that answers other nodes. Background tasks run on the
-    /// current Tokio runtime.
+    /// Returns the handle for this node's requests, and the service that answers other nodes.
+    /// Background tasks run on the current Tokio runtime.
     ///
     /// # Panics
     /// Outside of a Tokio runtime.
@@ -64,49 +67,83 @@ impl Replicas {
         let router = Arc::new(Router::new(node, shards, peers, layouts));
         let transactions = Arc::new(Transactions::start(Arc::clone(&router)));
         let revocations = Arc::default();
-        let service =
-            ReplicaService::new(Arc::clone(&router), Arc::clone(&transactions), Arc::clone(&revocations));
+        let service = ReplicaService::new(
+            Arc::clone(&router),
+            Arc::clone(&transactions),
+            Arc::clone(&revocations),
+        );
         let (watched_buckets, quotas) = Default::default();
-        let operations = Arc::new(Operations { router, transactions, watched_buckets, quotas, revocations });
-        (Replicas { operations, repair_time: RepairTime::BeforeAnswer, quota: None }, service)
+        let operations = Arc::new(Operations {
+            router,
+            transactions,
+            watched_buckets,
+            quotas,
+            revocations,
+        });
+        (
+            Replicas {
+                operations,
+                repair_time: RepairTime::BeforeAnswer,
+                quota: None,
+            },
+            service,
+        )
     }
 
-    /// A handle whose reads of items and ranges do not wait for their repairs. They include every acknowledged write, but a
-    /// later read may lack any other write that they return.
+    /// A handle whose reads of items and ranges do not wait for their repairs. They include every
+    /// acknowledged write, but a later read may lack any other write that they return.
     #[must_use]
     pub fn non_monotonic(&self) -> Replicas {
-        Replicas { repair_time: RepairTime::Background, ..self.clone() }
+        Replicas {
+            repair_time: RepairTime::Background,
+            ..self.clone()
+        }
     }
 
     /// A handle whose plain writes must also fit the quota of a reservation.
     #[must_use]
     pub fn within(self, reservation: Option<&QuotaReservation>) -> Replicas {
-        Replicas { quota: reservation.map(|reservation| Arc::new(reservation.quota())), ..self }
+        Replicas {
+            quota: reservation.map(|reservation| Arc::new(reservation.quota())),
+            ..self
+        }
     }
 
-    /// Reserves room for a write, as far as there is any. It refuses nothing, because only the coordinator knows whether
-    /// the write grows its items. It may wait for a count of what the caller stores.
+    /// Reserves room for a write, as far as there is any. It refuses nothing, because only the
+    /// coordinator knows whether the write grows its items. It may wait for a count of what the
+    /// caller stores.
     pub async fn reserve(&self, caller: &CallerQuotas, demand: WriteDemand) -> QuotaReservation {
-        self.operations.quotas.reserve(&self.operations.router, caller, demand).await
+        self.operations
+            .quotas
+            .reserve(&self.operations.router, caller, demand)
+            .await
     }
 
-    /// Waits for a new count of a key's scope, unless the scope is large and has been counted before.
+    /// Waits for a new count of a key's scope, unless the scope is large and has been counted
+    /// before.
     pub async fn recount_key(&self, scope: &QuotaScope) {
-        self.operations.quotas.recount_key(&self.operations.router, scope).await;
+        self.operations
+            .quotas
+            .recount_key(&self.operations.router, scope)
+            .await;
     }
 
-    /// The bytes in a key's scope by the last count, or zero before the first. An old count is renewed in the background.
+    /// The bytes in a key's scope by the last count, or zero before the first. An old count is
+    /// renewed in the background.
     pub fn stored_bytes_of_key(&self, scope: &QuotaScope) -> u64 {
-        self.operations.quotas.stored_bytes_of_key(&self.operations.router, scope)
+        self.operations
+            .quotas
+            .stored_bytes_of_key(&self.operations.router, scope)
     }
 
-    /// The totals and the largest of a bucket's partitions. Each node that is asked reads at most `rows_max`.
+    /// The totals and the largest of a bucket's partitions. Each node that is asked reads at most
+    /// `rows_max`.
     pub async fn largest_partitions(&self, bucket: BucketId, rows_max: u64) -> RangeTotals {
         totals::of_prefix(self.router(), bucket, "", rows_max).await
     }
 
-    /// The current layout. A layout change waits until older values are dropped, so take a new one for each page of a long
-    /// response.
+    /// The current layout. A layout change waits until older values are dropped, so take a new one
+    /// for each page of a long response.
     pub fn layout(&self) -> Layout {
         self.router().layout()
     }
@@ -121,8 +158,8 @@ impl Replicas {
         marker_renewal(self.router())
     }
 
-    /// Writes items of one shard in one transaction, at the nearest replica that can coordinate them. Returns a
-    /// receipt for each write, in their order.
+    /// Writes items of one shard in one transaction, at the nearest replica that can coordinate
+    /// them. Returns a receipt for each write, in their order.
     ///
     /// # Errors
     /// [`WriteError`] says whether the write may have been stored.
@@ -135,8 +172,8 @@ impl Replicas {
         self.writer().write(layout, shard, writes).await
     }
 
-    /// Writes each part of a batch as [`Replicas::write`] does. Returns the outcomes in the order of the
-    /// parts, with receipts only if `wants_receipts`.
+    /// Writes each part of a batch as [`Replicas::write`] does. Returns the outcomes in the order
+    /// of the parts, with receipts only if `wants_receipts`.
     pub async fn write_all(
         &self,
         layout: &Layout,
@@ -146,7 +183,8 @@ impl Replicas {
         self.writer().write_all(layout, parts, wants_receipts).await
     }
 
-    /// Checks, without writing, that no part of a batch would be refused now and that the whole fits the quotas.
+    /// Checks, without writing, that no part of a batch would be refused now and that the whole
+    /// fits the quotas.
     ///
     /// # Errors
     /// The error that [`Replicas::write`] would return.
@@ -154,17 +192,23 @@ impl Replicas {
         self.writer().check_all(layout, parts).await
     }
 
-    /// Has the leader of the partition's shard decide a transaction. Dropping the future withdraws it, unless it is proposed
-    /// already. A take has no results only if every item that it could get when it began has been deleted or moved.
+    /// Has the leader of the partition's shard decide a transaction. Dropping the future withdraws
+    /// it, unless it is proposed already. A take has no results only if every item that it could
+    /// get when it began has been deleted or moved.
     ///
     /// # Errors
     /// [`WriteError`] says whether this copy of the request may have taken effect.
     pub async fn transact(&self, transaction: Arc<Transaction>) -> RequestOutcome {
         let outcome = self.operations.transactions.run(&transaction).await;
-        if transaction.operations().iter().any(|operation| operation.condition.is_some()) {
+        if transaction
+            .operations()
+            .iter()
+            .any(|operation| operation.condition.is_some())
+        {
             let mut counts = self.router().counts();
             counts.conditional_writes += 1;
-            counts.conditions_failed += u64::from(matches!(outcome, Err(WriteError::ConditionFailed(_))));
+            counts.conditions_failed +=
+                u64::from(matches!(outcome, Err(WriteError::ConditionFailed(_))));
         }
         outcome
     }
@@ -174,13 +218,13 @@ impl Replicas {
         self.operations.transactions.take_waiter(partition, kind)
     }
 
-    /// Reads an item at a quorum and passes it to `render`, which may borrow from a snapshot. An item without siblings does
-    /// not exist. `key` lies in `partition`. Also returns the replicas that were read, for
-    /// [`Replicas::subscribe_at_readers`].
+    /// Reads an item at a quorum and passes it to `render`, which may borrow from a snapshot. An
+    /// item without siblings does not exist. `key` lies in `partition`. Also returns the replicas
+    /// that were read, for [`Replicas::subscribe_at_readers`].
     ///
     /// # Errors
-    /// [`ReadError::TooLarge`] if one replica's state has more than `bytes_max` bytes of values. A merge of several states
-    /// may exceed the limit.
+    /// [`ReadError::TooLarge`] if one replica's state has more than `bytes_max` bytes of values. A
+    /// merge of several states may exceed the limit.
     pub async fn read_item<T>(
         &self,
         partition: &Partition,
@@ -188,13 +232,22 @@ impl Replicas {
         bytes_max: usize,
         render: impl FnOnce(&Item<'_>) -> T,
     ) -> Result<(T, Vec<NodeId>), ReadError> {
-        let read = item_read::read(self.router(), partition, key, bytes_max, self.repair_time, render).await;
+        let read = item_read::read(
+            self.router(),
+            partition,
+            key,
+            bytes_max,
+            self.repair_time,
+            render,
+        )
+        .await;
         read.map(|(rendered, sources)| (rendered, sources.readers))
     }
 
-    /// The read of a poll: as [`Replicas::read_item`], but it ends early, and names no replicas, if the signals of `subscription`
-    /// prove a state that `is_wanted`. That state includes what the last read with this subscription returned, and is stored at
-    /// a write quorum. It may lack a write that was acknowledged after that read began.
+    /// The read of a poll: as [`Replicas::read_item`], but it ends early, and names no replicas, if
+    /// the signals of `subscription` prove a state that `is_wanted`. That state includes what the
+    /// last read with this subscription returned, and is stored at a write quorum. It may lack a
+    /// write that was acknowledged after that read began.
     ///
     /// # Errors
     /// As [`Replicas::read_item`].
@@ -219,7 +272,8 @@ impl Replicas {
         Ok((rendered, sources.readers))
     }
 
-    /// Advances `reader` at a quorum and passes its items to `emit`, until `budget` is spent or the range ends.
+    /// Advances `reader` at a quorum and passes its items to `emit`, until `budget` is spent or the
+    /// range ends.
     ///
     /// # Errors
     /// [`ReadError::TooLarge`] if the next item exceeds `limits.item_bytes_max`.
@@ -236,14 +290,17 @@ impl Replicas {
         range_read::read_one(router, partition, reader, limits, repair_time, budget, emit).await
     }
 
-    /// Advances `readers` one after the other as [`Replicas::read_range`] does, and passes each item to `emit` with its
-    /// reader's position. Returns the progress of the first readers, of at least one. Only the last of them may have more.
+    /// Advances `readers` one after the other as [`Replicas::read_range`] does, and passes each
+    /// item to `emit` with its reader's position. Returns the progress of the first readers, of at
+    /// least one. Only the last of them may have more.
     ///
-    /// With a whole budget and at most [`troupe_base::limits::PAGE_ITEMS_MAX`] readers whose rows, tombstones included, fit into
-    /// one page together, all items come from one snapshot of each replica.
+    /// With a whole budget and at most [`troupe_base::limits::PAGE_ITEMS_MAX`] readers whose rows,
+    /// tombstones included, fit into one page together, all items come from one snapshot of each
+    /// replica.
     ///
     /// # Errors
-    /// As [`Replicas::read_range`]. After [`ReadError::TooLarge`], no reader but the first has advanced.
+    /// As [`Replicas::read_range`]. After [`ReadError::TooLarge`], no reader but the first has
+    /// advanced.
     pub async fn read_ranges(
         &self,
         partition: &Partition,
@@ -252,25 +309,37 @@ impl Replicas {
         budget: &mut PageBudget,
         emit: &mut (dyn FnMut(usize, &str, &Item<'_>) + Send),
     ) -> Result<Vec<ReadProgress>, ReadError> {
-        range_read::read(self.router(), partition, readers, limits, self.repair_time, budget, emit).await
+        range_read::read(
+            self.router(),
+            partition,
+            readers,
+            limits,
+            self.repair_time,
+            budget,
+            emit,
+        )
+        .await
     }
 
-    /// Reads at most [`troupe_base::limits::PAGE_ITEMS_MAX`] numbered queries at the same time. Each partition gets an equal part
-    /// of `budget`. Returns, by number, what `render` made of a query's items and how the query ended.
+    /// Reads at most [`troupe_base::limits::PAGE_ITEMS_MAX`] numbered queries at the same time.
+    /// Each partition gets an equal part of `budget`. Returns, by number, what `render` made of a
+    /// query's items and how the query ended.
     ///
-    /// The queries of a partition are answered together, from one snapshot of each replica. They are left out, and cost
-    /// no budget, if they exceed their part or their read fails: [`Replicas::read_ranges`] then reads them, or says why not.
+    /// The queries of a partition are answered together, from one snapshot of each replica. They
+    /// are left out, and cost no budget, if they exceed their part or their read fails:
+    /// [`Replicas::read_ranges`] then reads them, or says why not.
     pub async fn read_side_by_side<T: Send>(
         &self,
         queries: Vec<(usize, &Partition, ItemsReader)>,
         budget: &mut PageBudget,
         render: impl Fn(usize, &str, &Item<'_>) -> T + Sync,
     ) -> BTreeMap<usize, (Vec<T>, ReadProgress)> {
-        range_read::read_side_by_side(self.router(), queries, self.repair_time, budget, &render).await
+        range_read::read_side_by_side(self.router(), queries, self.repair_time, budget, &render)
+            .await
     }
 
-    /// Lets other tasks run, and then reads as [`Replicas::read_range`] does, with a whole budget. A loop over it yields
-    /// once for each budget, however little it finds.
+    /// Lets other tasks run, and then reads as [`Replicas::read_range`] does, with a whole budget.
+    /// A loop over it yields once for each budget, however little it finds.
     ///
     /// # Errors
     /// As [`Replicas::read_range`].
@@ -282,7 +351,14 @@ impl Replicas {
         emit: &mut (dyn FnMut(&str, &Item<'_>) + Send),
     ) -> Result<ReadProgress, ReadError> {
         tokio::task::yield_now().await;
-        self.read_range(partition, reader, limits, &mut PageBudget::new(limits), emit).await
+        self.read_range(
+            partition,
+            reader,
+            limits,
+            &mut PageBudget::new(limits),
+            emit,
+        )
+        .await
     }
 
     /// Lists at most `limit` partitions of a bucket.
@@ -290,27 +366,37 @@ impl Replicas {
         IndexPages::new(Arc::clone(self.router()), bucket, range, limit)
     }
 
-    /// The totals of buckets in the whole cluster, as far as a complete replica of each shard responds.
+    /// The totals of buckets in the whole cluster, as far as a complete replica of each shard
+    /// responds.
     pub async fn bucket_totals(&self, buckets: &[BucketId]) -> CollectedTotals {
         totals::collect(self.router(), buckets).await
     }
 
-    /// The bytes of a pool's outcomes that this node has recorded as a leader, and that are not purged yet.
+    /// The bytes of a pool's outcomes that this node has recorded as a leader, and that are not
+    /// purged yet.
     pub fn own_outcome_bytes(&self, pool: OutcomePool) -> u64 {
         self.operations.transactions.leaders.outcomes().bytes(pool)
     }
 
     /// The same for all nodes that respond.
     pub async fn outcome_bytes(&self, pool: OutcomePool) -> u64 {
-        totals::outcomes_of_others(self.router(), pool).await.saturating_add(self.own_outcome_bytes(pool))
+        totals::outcomes_of_others(self.router(), pool)
+            .await
+            .saturating_add(self.own_outcome_bytes(pool))
     }
 
-    /// A bucket in which this node has lately refused an outcome, because a pool had no room for it.
+    /// A bucket in which this node has lately refused an outcome, because a pool had no room for
+    /// it.
     pub fn short_of_outcomes(&self) -> Option<BucketId> {
-        self.operations.transactions.leaders.outcomes().short_bucket()
+        self.operations
+            .transactions
+            .leaders
+            .outcomes()
+            .short_bucket()
     }
 
-    /// Subscribes at a read quorum. Every write that is acknowledged after this returns wakes the subscription.
+    /// Subscribes at a read quorum. Every write that is acknowledged after this returns wakes the
+    /// subscription.
     ///
     /// # Errors
     /// [`ReadError::Unavailable`], or [`ReadError::Poll`] if this node's shard refuses.
@@ -318,8 +404,9 @@ impl Replicas {
         QuorumSubscription::new(self.router(), watched).await
     }
 
-    /// A poller calls this before it waits, with the replicas of its last read. It adds subscriptions until a read quorum
-    /// of those is subscribed. [`QuorumSubscription::wait`] reports the outcome. If this is cancelled, call it again.
+    /// A poller calls this before it waits, with the replicas of its last read. It adds
+    /// subscriptions until a read quorum of those is subscribed. [`QuorumSubscription::wait`]
+    /// reports the outcome. If this is cancelled, call it again.
     pub async fn subscribe_at_readers(
         &self,
         subscription: &mut QuorumSubscription,
@@ -352,8 +439,19 @@ impl Replicas {
     }
 
     /// See [`BucketFeed::new`].
-    pub fn bucket_feed(&self, bucket: BucketId, prefix: String, position: BucketPosition) -> BucketFeed {
-        BucketFeed::new(Arc::clone(self.router()), &self.operations.watched_buckets, bucket, prefix, position)
+    pub fn bucket_feed(
+        &self,
+        bucket: BucketId,
+        prefix: String,
+        position: BucketPosition,
+    ) -> BucketFeed {
+        BucketFeed::new(
+            Arc::clone(self.router()),
+            &self.operations.watched_buckets,
+            bucket,
+            prefix,
+            position,
+        )
     }
 
     /// See [`PartitionsFeed::new`].
@@ -363,11 +461,16 @@ impl Replicas {
         partitions: impl IntoIterator<Item = (Partition, PartitionPosition)>,
         prunes: bool,
     ) -> PartitionsFeed {
-        PartitionsFeed::new(Arc::clone(self.router()), layout_changes, partitions, prunes)
+        PartitionsFeed::new(
+            Arc::clone(self.router()),
+            layout_changes,
+            partitions,
+            prunes,
+        )
     }
 
-    /// What has changed in a bucket since `positions`, up to about `bytes_max` of keys. Unlike a feed, it costs writers no
-    /// message between two calls.
+    /// What has changed in a bucket since `positions`, up to about `bytes_max` of keys. Unlike a
+    /// feed, it costs writers no message between two calls.
     ///
     /// # Errors
     /// [`ReadError::Unavailable`].
@@ -384,8 +487,9 @@ impl Replicas {
             .await
     }
 
-    /// Reads a page of the items that [`Replicas::logged_changes`] has named, at every replica: a quorum may still lack the
-    /// commit that one of them has logged. Adds the replicas that did not answer to `unread`.
+    /// Reads a page of the items that [`Replicas::logged_changes`] has named, at every replica: a
+    /// quorum may still lack the commit that one of them has logged. Adds the replicas that did not
+    /// answer to `unread`.
     ///
     /// # Errors
     /// As [`Replicas::read_range`].
@@ -400,7 +504,8 @@ impl Replicas {
         range_read::read_logged(self.router(), partition, reader, limits, unread, emit).await
     }
 
-    /// Waits for the turn of a batch without conditions. Keep the result until the batch is written.
+    /// Waits for the turn of a batch without conditions. Keep the result until the batch is
+    /// written.
     ///
     /// # Errors
     /// [`WriteError::Overloaded`].
@@ -408,27 +513,35 @@ impl Replicas {
         self.operations.transactions.admit_batch(parts).await
     }
 
-    /// Call it before writes that a backup must hold together. It waits while the bucket's batches are held, at most for
-    /// [`troupe_transactions::batch_gate::BATCH_HOLD`].
+    /// Call it before writes that a backup must hold together. It waits while the bucket's batches
+    /// are held, at most for [`troupe_transactions::batch_gate::BATCH_HOLD`].
     pub async fn begin_batch(&self, bucket: BucketId) -> RunningBatch {
         self.operations.transactions.batch_gate.enter(bucket).await
     }
 
-    /// Whether this node was cut off since `batch` began, and has returned. A backup may then have read a part of a plain
-    /// batch, so that must not be acknowledged.
+    /// Whether this node was cut off since `batch` began, and has returned. A backup may then have
+    /// read a part of a plain batch, so that must not be acknowledged.
     pub fn was_cut_off(&self, batch: &RunningBatch) -> bool {
         batch.was_cut_off(self.router().node(), &self.layout())
     }
 
-    /// Holds back a bucket's new batches at those of `nodes` that can be reached, and returns whether the running ones have
-    /// ended. `hold` is a random number. Release it also after a failure.
+    /// Holds back a bucket's new batches at those of `nodes` that can be reached, and returns
+    /// whether the running ones have ended. `hold` is a random number. Release it also after a
+    /// failure.
     pub async fn hold_batches(&self, nodes: &[NodeId], bucket: BucketId, hold: u64) -> bool {
-        self.operations.transactions.set_hold(nodes, bucket, hold, true).await
+        self.operations
+            .transactions
+            .set_hold(nodes, bucket, hold, true)
+            .await
     }
 
-    /// Ends a hold, and returns whether it has lasted at all of `nodes` that can be reached, while none of their links changed.
+    /// Ends a hold, and returns whether it has lasted at all of `nodes` that can be reached, while
+    /// none of their links changed.
     pub async fn release_batches(&self, nodes: &[NodeId], bucket: BucketId, hold: u64) -> bool {
-        self.operations.transactions.set_hold(nodes, bucket, hold, false).await
+        self.operations
+            .transactions
+            .set_hold(nodes, bucket, hold, false)
+            .await
     }
 
     /// Whether requests are sent to this node at present.
@@ -436,7 +549,8 @@ impl Replicas {
         !self.router().nearest(&[node]).is_empty()
     }
 
-    /// Replaces this node's row of an item, if it is damaged, by the merged states of all other replicas.
+    /// Replaces this node's row of an item, if it is damaged, by the merged states of all other
+    /// replicas.
     ///
     /// # Errors
     /// [`ReplaceRowError`]: the row stays damaged.
@@ -453,26 +567,45 @@ impl Replicas {
         if others.is_empty() {
             return Err(ReplaceRowError::Sole);
         }
-        let key = ItemKey { partition: partition.hash, sort_key: sort_key.clone() };
-        let votes =
-            join_all(others.into_iter().map(|node| remote_state(router, node, &key, usize::MAX))).await;
-        let votes: Vec<_> = votes.into_iter().collect::<Option<_>>().ok_or(ReplaceRowError::Unavailable)?;
-        // An incomplete replica may be waiting for this very item, so its state is merged, too. One replica must be complete.
+        let key = ItemKey {
+            partition: partition.hash,
+            sort_key: sort_key.clone(),
+        };
+        let votes = join_all(
+            others
+                .into_iter()
+                .map(|node| remote_state(router, node, &key, usize::MAX)),
+        )
+        .await;
+        let votes: Vec<_> = votes
+            .into_iter()
+            .collect::<Option<_>>()
+            .ok_or(ReplaceRowError::Unavailable)?;
+        // An incomplete replica may be waiting for this very item, so its state is merged, too. One
+        // replica must be complete.
         if !votes.iter().any(|vote| vote.counts) {
             return Err(ReplaceRowError::Incomplete);
         }
-        let states: Option<Vec<ReplicaItem>> = votes.into_iter().map(|vote| vote.reply.ok()).collect();
-        let merged = states.as_ref().and_then(ReplicaItem::merge_all).ok_or(ReplaceRowError::Unavailable)?;
+        let states: Option<Vec<ReplicaItem>> =
+            votes.into_iter().map(|vote| vote.reply.ok()).collect();
+        let merged = states
+            .as_ref()
+            .and_then(ReplicaItem::merge_all)
+            .ok_or(ReplaceRowError::Unavailable)?;
         Ok(router
             .shards()
             .replace_damaged_rows(partition.shard(), encode(partition, [(sort_key, &merged)]))
             .await?)
     }
 
-    /// Sends other nodes' writes and transactions to other replicas from now on, and waits for those that have begun here. A
-    /// node calls this before it closes its links, so that its stop leaves no outcome unknown.
+    /// Sends other nodes' writes and transactions to other replicas from now on, and waits for
+    /// those that have begun here. A node calls this before it closes its links, so that its stop
+    /// leaves no outcome unknown.
     pub async fn drain(&self) {
-        self.router().calls().drain_after(self.operations.transactions.leaders.drain()).await;
+        self.router()
+            .calls()
+            .drain_after(self.operations.transactions.leaders.drain())
+            .await;
     }
 
     /// Counters since the node started.
@@ -481,7 +614,10 @@ impl Replicas {
     }
 
     fn writer(&self) -> Writer<'_> {
-        Writer { router: self.router(), quota: self.quota.as_deref().copied() }
+        Writer {
+            router: self.router(),
+            quota: self.quota.as_deref().copied(),
+        }
     }
 
     pub(crate) fn revocation_cache(&self) -> &RevocationCache {

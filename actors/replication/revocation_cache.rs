@@ -14,7 +14,8 @@ use troupe_quorum::ReadError;
 /// A key, and the prefix of its temporary credentials.
 pub(crate) type User = (KeyId, Option<PartitionKey>);
 
-/// What this node knows of one user's revocations. It is kept up to date while a request holds a clone.
+/// What this node knows of one user's revocations. It is kept up to date while a request holds a
+/// clone.
 #[derive(Clone, Debug, Default)]
 pub struct UserRevocations(Arc<watch::Sender<Known>>);
 
@@ -44,7 +45,11 @@ impl UserRevocations {
     /// [`ReadError::Unavailable`] if this node may have missed one.
     pub fn any(&self, covers: impl FnMut(&Revocation) -> bool) -> Result<bool, ReadError> {
         let is_revoked = self.0.borrow().revocations.iter().any(covers);
-        if is_revoked || self.is_fresh() { Ok(is_revoked) } else { Err(ReadError::Unavailable) }
+        if is_revoked || self.is_fresh() {
+            Ok(is_revoked)
+        } else {
+            Err(ReadError::Unavailable)
+        }
     }
 
     /// Waits until this node learns of another revocation, counted from this call.
@@ -56,7 +61,10 @@ impl UserRevocations {
 
     pub(crate) fn is_fresh(&self) -> bool {
         let is_recent = |at| lease_now() < at + Duration::from_millis(CUT_OFF_AFTER_MS);
-        self.0.borrow().read_at.is_some_and(|at| is_recent(at) || is_on(Mutation::StaleRevocationsTrusted))
+        self.0
+            .borrow()
+            .read_at
+            .is_some_and(|at| is_recent(at) || is_on(Mutation::StaleRevocationsTrusted))
     }
 
     pub(crate) fn learn(&self, revocations: Vec<Revocation>, read_at: Option<Instant>) {
@@ -65,7 +73,9 @@ impl UserRevocations {
             if read_at.is_some() && is_on(Mutation::RevocationsReplacedByRead) {
                 known.revocations.clear();
             }
-            revocations.into_iter().for_each(|revocation| revocation.add_to(&mut known.revocations));
+            revocations
+                .into_iter()
+                .for_each(|revocation| revocation.add_to(&mut known.revocations));
             known.read_at = known.read_at.max(read_at);
             known.revocations != before
         });
@@ -75,7 +85,11 @@ impl UserRevocations {
 impl RevocationCache {
     /// A user who is not cached needs no update: a read that begins later finds the revocation.
     pub(crate) fn learn(&self, revocation: Revocation) {
-        if let Some(known) = self.lock().users.get(&(revocation.key, revocation.prefix.clone())) {
+        if let Some(known) = self
+            .lock()
+            .users
+            .get(&(revocation.key, revocation.prefix.clone()))
+        {
             known.learn(vec![revocation], None);
         }
     }
@@ -98,7 +112,8 @@ impl CachedUsers {
     }
 
     pub(crate) fn drop_idle(&mut self) -> &BTreeMap<User, UserRevocations> {
-        self.users.retain(|_, known| Arc::strong_count(&known.0) > 1);
+        self.users
+            .retain(|_, known| Arc::strong_count(&known.0) > 1);
         self.added = 0;
         &self.users
     }

@@ -5,8 +5,9 @@
 //! item     the prefix and "r", or "/" and "all" for all partitions  →  postcard: [Revocation], one for each bucket
 //! ```
 //!
-//! Promise: no node admits revoked credentials `CUT_OFF_AFTER_MS` after the revocation was acknowledged. A node relies on
-//! a quorum read for that long from its start. It usually learns of a revocation at once, by [`Message::Revoked`].
+//! Promise: no node admits revoked credentials `CUT_OFF_AFTER_MS` after the revocation was
+//! acknowledged. A node relies on a quorum read for that long from its start. It usually learns of
+//! a revocation at once, by [`Message::Revoked`].
 
 use crate::quota::{CallerQuotas, QuotaScope, WriteDemand};
 use crate::replicas::Replicas;
@@ -24,36 +25,75 @@ use troupe_shard::{ItemWrite, WriteError};
 use troupe_transport::Subsystem;
 
 impl Replicas {
-    /// Stores a revocation, and tells all nodes. The revocations of its key may take `bytes_max` together.
+    /// Stores a revocation, and tells all nodes. The revocations of its key may take `bytes_max`
+    /// together.
     ///
     /// # Errors
     /// As [`Replicas::write`].
-    pub async fn revoke(&self, revocation: Revocation, bytes_max: Option<u64>) -> Result<(), WriteError> {
+    pub async fn revoke(
+        &self,
+        revocation: Revocation,
+        bytes_max: Option<u64>,
+    ) -> Result<(), WriteError> {
         let user = (revocation.key, revocation.prefix.clone());
-        let (earlier, context) = self.read_revocations(&user).await.ok_or(WriteError::NoCoordinator)?;
+        let (earlier, context) = self
+            .read_revocations(&user)
+            .await
+            .ok_or(WriteError::NoCoordinator)?;
         let mut merged = vec![revocation.clone()];
-        earlier.into_iter().for_each(|other| other.add_to(&mut merged));
+        earlier
+            .into_iter()
+            .for_each(|other| other.add_to(&mut merged));
         let (partition, sort_key) = item_of(&user).ok_or(WriteError::NoCoordinator)?;
         let bucket = partition.bucket;
         let shard = partition.shard();
         let value = Value::Bytes(encode(&merged).into());
-        let writes = Arc::new(vec![ItemWrite { partition, sort_key, context, value }]);
+        let writes = Arc::new(vec![ItemWrite {
+            partition,
+            sort_key,
+            context,
+            value,
+        }]);
         let key = bytes_max.map(|max| (QuotaScope::of_prefix(bucket, ""), max));
-        let caller = CallerQuotas { bucket, key, user: None, has_neighbours: false };
-        let room = self.reserve(&caller, WriteDemand::of_writes(&*writes)).await;
-        let written = self.clone().within(Some(&room)).write(&self.layout(), shard, writes).await;
-        room.end(!written.as_ref().is_err_and(WriteError::is_certainly_not_stored));
+        let caller = CallerQuotas {
+            bucket,
+            key,
+            user: None,
+            has_neighbours: false,
+        };
+        let room = self
+            .reserve(&caller, WriteDemand::of_writes(&*writes))
+            .await;
+        let written = self
+            .clone()
+            .within(Some(&room))
+            .write(&self.layout(), shard, writes)
+            .await;
+        room.end(
+            !written
+                .as_ref()
+                .is_err_and(WriteError::is_certainly_not_stored),
+        );
         written?;
         let message = Message::Revoked(Box::new(revocation.clone())).encode();
-        for node in self.layout().nodes().into_iter().filter(|node| *node != self.router().node()) {
+        for node in self
+            .layout()
+            .nodes()
+            .into_iter()
+            .filter(|node| *node != self.router().node())
+        {
             // A node that misses it finds the revocation with its next read.
-            let _ = self.router().peers().tell(node, Subsystem::Replication, message.clone().into());
+            let _ =
+                self.router()
+                    .peers()
+                    .tell(node, Subsystem::Replication, message.clone().into());
         }
         self.revocation_cache().learn(revocation);
         Ok(())
     }
 
-    /// The revocations of a key's credentials for a prefix. They are read, unless this node has done so lately.
+    /// The revocations of a key's credentials for a prefix. They are read, unless this node has
+    /// done so lately.
     pub async fn revocations(&self, key: KeyId, prefix: Option<PartitionKey>) -> UserRevocations {
         let user = (key, prefix);
         let known = self.revocation_cache().lock().get(&user);
@@ -64,17 +104,21 @@ impl Replicas {
         known
     }
 
-    /// Forgets the users who have no request under way, and reads the revocations of the others. Never returns.
+    /// Forgets the users who have no request under way, and reads the revocations of the others.
+    /// Never returns.
     pub async fn keep_revocations_fresh(self) {
         loop {
             tokio::time::sleep(Duration::from_millis(REVOCATION_REFRESH_MS)).await;
             let users = self.revocation_cache().lock().drop_idle().clone();
             let reads = stream::iter(&users).map(|(user, known)| self.refresh(user, known));
-            reads.for_each_concurrent(REVOCATION_READS_MAX, |read| read).await;
+            reads
+                .for_each_concurrent(REVOCATION_READS_MAX, |read| read)
+                .await;
         }
     }
 
-    /// Admits no temporary credentials from this call until `repair` has ended. Call it before the node serves.
+    /// Admits no temporary credentials from this call until `repair` has ended. Call it before the
+    /// node serves.
     pub fn distrust_revocations_during<F: Future>(self, repair: F) -> impl Future<Output = ()> {
         self.revocation_cache().lock().is_distrusted = true;
         async move {
@@ -95,19 +139,31 @@ impl Replicas {
 
     async fn read_revocations(&self, user: &User) -> Option<(Vec<Revocation>, Context)> {
         let (partition, sort_key) = item_of(user)?;
-        let key = ItemKey { partition: partition.hash, sort_key };
+        let key = ItemKey {
+            partition: partition.hash,
+            sort_key,
+        };
         let render = |item: &Item<'_>| {
             let values = item.values().into_iter().filter_map(Value::bytes);
             let lists: Result<Vec<Vec<Revocation>>, _> = values.map(decode).collect();
             Some((lists.ok()?.concat(), item.token_context()))
         };
-        self.non_monotonic().read_item(&partition, &key, ITEM_BYTES_MAX_DEFAULT, render).await.ok()?.0
+        self.non_monotonic()
+            .read_item(&partition, &key, ITEM_BYTES_MAX_DEFAULT, render)
+            .await
+            .ok()?
+            .0
     }
 }
 
 fn item_of((key, prefix): &User) -> Option<(Partition, SortKey)> {
     let hash = Partition::new(BucketId([0; 32]), PartitionKey::new(key.as_str()).ok()?).hash;
     let bucket = BucketId([hash.0, *b"revocation store"].concat().try_into().ok()?);
-    let (name, sort_key) = prefix.as_ref().map_or(("/", "all"), |prefix| (prefix.as_str(), "r"));
-    Some((Partition::new(bucket, PartitionKey::new(name).ok()?), SortKey::new(sort_key).ok()?))
+    let (name, sort_key) = prefix
+        .as_ref()
+        .map_or(("/", "all"), |prefix| (prefix.as_str(), "r"));
+    Some((
+        Partition::new(bucket, PartitionKey::new(name).ok()?),
+        SortKey::new(sort_key).ok()?,
+    ))
 }

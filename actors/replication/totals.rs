@@ -1,8 +1,8 @@
 //! The cluster-wide totals of buckets and of prefixes, computed without reading an item.
 //!
-//! Each node keeps the totals of buckets in memory, by shard. For a prefix it reads the rows of the partitions. One
-//! replica of each shard is asked: the nearest, and another if that one is unreachable or incomplete. The result is exact
-//! once the replicas are equal.
+//! Each node keeps the totals of buckets in memory, by shard. For a prefix it reads the rows of the
+//! partitions. One replica of each shard is asked: the nearest, and another if that one is
+//! unreachable or incomplete. The result is exact once the replicas are equal.
 
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
@@ -23,10 +23,12 @@ use troupe_store::range::KeyRange;
 use troupe_store::totals::{BucketTotal, Growth};
 use troupe_transport::LinkState;
 
-/// How long another node may take for totals from its memory, beyond the transit. Then the next replica is asked.
+/// How long another node may take for totals from its memory, beyond the transit. Then the next
+/// replica is asked.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The totals of some buckets in some shards. It is also the answer to [`Message::BucketTotals`], fields in this order.
+/// The totals of some buckets in some shards. It is also the answer to [`Message::BucketTotals`],
+/// fields in this order.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct CollectedTotals {
     pub held: BTreeMap<BucketId, BucketTotal>,
@@ -34,15 +36,16 @@ pub struct CollectedTotals {
     pub shards: ShardSet,
 }
 
-/// The totals of a range of partitions, including those with only tombstones. It is also the answer to
-/// [`Message::RangeTotals`], fields in this order.
+/// The totals of a range of partitions, including those with only tombstones. It is also the answer
+/// to [`Message::RangeTotals`], fields in this order.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct RangeTotals {
     /// What quotas charge for them.
     pub stored: Growth,
     /// Their number.
     pub partitions: u64,
-    /// The [`LARGEST_PARTITIONS_MAX`] largest, in descending order: the charged bytes, the key and the state.
+    /// The [`LARGEST_PARTITIONS_MAX`] largest, in descending order: the charged bytes, the key and
+    /// the state.
     pub largest: Vec<(u64, String, PartitionState)>,
     /// If the count ended before the range did, a key at which it ended.
     pub upto: Option<String>,
@@ -72,7 +75,10 @@ pub(super) async fn collect(router: &Router, buckets: &[BucketId]) -> CollectedT
     let mut tried = vec![router.node()];
     while let Some(asked) = next_replicas(router, &found.shards, &mut tried) {
         let answers = asked.into_iter().map(|(node, shards)| {
-            let request = Message::BucketTotals { buckets: buckets.to_vec(), shards: Box::new(shards) };
+            let request = Message::BucketTotals {
+                buckets: buckets.to_vec(),
+                shards: Box::new(shards),
+            };
             ask_briefly::<CollectedTotals>(router, node, request)
         });
         for answer in join_all(answers).await.into_iter().flatten() {
@@ -88,8 +94,12 @@ pub(super) async fn collect(router: &Router, buckets: &[BucketId]) -> CollectedT
 
 /// The bytes of a pool's outcomes that the other nodes have recorded, as far as they respond.
 pub(super) async fn outcomes_of_others(router: &Router, pool: OutcomePool) -> u64 {
-    let nodes: Vec<NodeId> =
-        router.layout().nodes().into_iter().filter(|node| *node != router.node()).collect();
+    let nodes: Vec<NodeId> = router
+        .layout()
+        .nodes()
+        .into_iter()
+        .filter(|node| *node != router.node())
+        .collect();
     let ask = |node| ask_briefly::<u64>(router, node, Message::OutcomeBytes { pool });
     join_all(router.nearest(&nodes).into_iter().map(ask))
         .await
@@ -99,12 +109,31 @@ pub(super) async fn outcomes_of_others(router: &Router, pool: OutcomePool) -> u6
 }
 
 /// The totals of a prefix in the whole cluster. Each node reads at most `rows_max` partitions.
-pub(super) async fn of_prefix(router: &Router, bucket: BucketId, prefix: &str, rows_max: u64) -> RangeTotals {
-    let count = |(node, shards)| count_at(router, node, (bucket, KeyRange::prefix(prefix)), shards, rows_max);
-    let mut found = count((router.node(), ShardIndex::all().collect())).await.unwrap_or_default();
+pub(super) async fn of_prefix(
+    router: &Router,
+    bucket: BucketId,
+    prefix: &str,
+    rows_max: u64,
+) -> RangeTotals {
+    let count = |(node, shards)| {
+        count_at(
+            router,
+            node,
+            (bucket, KeyRange::prefix(prefix)),
+            shards,
+            rows_max,
+        )
+    };
+    let mut found = count((router.node(), ShardIndex::all().collect()))
+        .await
+        .unwrap_or_default();
     let mut tried = vec![router.node()];
     while let Some(asked) = next_replicas(router, &found.shards, &mut tried) {
-        for answer in join_all(asked.into_iter().map(count)).await.into_iter().flatten() {
+        for answer in join_all(asked.into_iter().map(count))
+            .await
+            .into_iter()
+            .flatten()
+        {
             found.add(answer);
         }
     }
@@ -115,8 +144,16 @@ pub(super) async fn of_prefix(router: &Router, bucket: BucketId, prefix: &str, r
 pub(super) fn own(router: &Router, buckets: &[BucketId], asked: &ShardSet) -> CollectedTotals {
     let totals = router.shards().store().digests().buckets();
     let shards = complete_shards(router, asked);
-    let total = |bucket| (bucket, totals.of_shards(bucket, |shard| shards.contains(shard)));
-    CollectedTotals { held: buckets.iter().copied().map(total).collect(), shards }
+    let total = |bucket| {
+        (
+            bucket,
+            totals.of_shards(bucket, |shard| shards.contains(shard)),
+        )
+    };
+    CollectedTotals {
+        held: buckets.iter().copied().map(total).collect(),
+        shards,
+    }
 }
 
 /// As [`own`], for the first `rows_max` partitions of a range. `None` if the store cannot be read.
@@ -130,26 +167,40 @@ pub(super) async fn own_page(
     let store = Arc::clone(router.shards().store());
     let shards = complete_shards(router, asked);
     let count = move || {
-        let mut page = StoredPartition::page(&store.snapshot().ok()?, bucket, &range, rows_max + 1).ok()?;
-        let mut found = RangeTotals { shards, ..RangeTotals::default() };
+        let mut page =
+            StoredPartition::page(&store.snapshot().ok()?, bucket, &range, rows_max + 1).ok()?;
+        let mut found = RangeTotals {
+            shards,
+            ..RangeTotals::default()
+        };
         if page.len() > rows_max {
             page.pop();
-            found.upto = page.last().map(|last| last.partition.key.as_str().to_owned());
+            found.upto = page
+                .last()
+                .map(|last| last.partition.key.as_str().to_owned());
         }
-        for StoredPartition { partition, state } in
-            page.iter().filter(|one| shards.contains(one.partition.shard()))
+        for StoredPartition { partition, state } in page
+            .iter()
+            .filter(|one| shards.contains(one.partition.shard()))
         {
             let charged = Growth::of(partition, PartitionState::default().to(*state));
             found.stored = found.stored.and(charged);
             found.partitions += 1;
             let bytes = charged.bytes.saturating_add(charged.tombstone_bytes);
-            found.largest.push((bytes.unsigned_abs(), partition.key.as_str().to_owned(), *state));
+            found.largest.push((
+                bytes.unsigned_abs(),
+                partition.key.as_str().to_owned(),
+                *state,
+            ));
         }
         found.keep_largest();
         Some(found)
     };
     let counted = router.shards().readers().run(count);
-    timeout(Duration::from_secs(DISK_READ_TIMEOUT_S), counted).await.ok()?.ok()?
+    timeout(Duration::from_secs(DISK_READ_TIMEOUT_S), counted)
+        .await
+        .ok()?
+        .ok()?
 }
 
 /// Has one node count a range, page by page.
@@ -168,7 +219,17 @@ async fn count_at(
         } else {
             let range = WireRange::owned(&range);
             let shards = Box::new(shards);
-            ask(router, node, Message::RangeTotals { bucket, range, shards, rows_max }).await?
+            ask(
+                router,
+                node,
+                Message::RangeTotals {
+                    bucket,
+                    range,
+                    shards,
+                    rows_max,
+                },
+            )
+            .await?
         };
         // A replica that became incomplete between two pages would be counted in part.
         if found.upto.take().is_some() && page.shards != shards {
@@ -192,21 +253,31 @@ fn complete_shards(router: &Router, asked: &ShardSet) -> ShardSet {
             || router.is_sole(&layout, shard)
             || (layout.is_holder(router.node(), shard) && router.shards().may_read(shard))
     };
-    ShardIndex::all().filter(|shard| asked.contains(*shard) && is_complete(*shard)).collect()
+    ShardIndex::all()
+        .filter(|shard| asked.contains(*shard) && is_complete(*shard))
+        .collect()
 }
 
-/// For each uncounted shard, picks the nearest replica that was not tried yet. `None` if there is none for any.
+/// For each uncounted shard, picks the nearest replica that was not tried yet. `None` if there is
+/// none for any.
 fn next_replicas(
     router: &Router,
     counted: &ShardSet,
     tried: &mut Vec<NodeId>,
 ) -> Option<BTreeMap<NodeId, ShardSet>> {
     let layout = router.layout();
-    let untried: Vec<NodeId> = layout.nodes().into_iter().filter(|node| !tried.contains(node)).collect();
+    let untried: Vec<NodeId> = layout
+        .nodes()
+        .into_iter()
+        .filter(|node| !tried.contains(node))
+        .collect();
     let nearest = router.nearest(&untried);
     let mut asked = BTreeMap::<NodeId, ShardSet>::new();
     for shard in ShardIndex::all().filter(|shard| !counted.contains(*shard)) {
-        if let Some(node) = nearest.iter().find(|node| layout.read_set(shard).nodes.contains(node)) {
+        if let Some(node) = nearest
+            .iter()
+            .find(|node| layout.read_set(shard).nodes.contains(node))
+        {
             asked.entry(*node).or_default().insert(shard);
         }
     }
@@ -220,10 +291,21 @@ async fn ask_briefly<T: DeserializeOwned>(
     node: NodeId,
     request: Message<'static>,
 ) -> Option<T> {
-    let transit = router.peers().links().get(&node).map(LinkState::transit).unwrap_or_default();
-    timeout(RESPONSE_TIMEOUT + transit, ask(router, node, request)).await.ok()?
+    let transit = router
+        .peers()
+        .links()
+        .get(&node)
+        .map(LinkState::transit)
+        .unwrap_or_default();
+    timeout(RESPONSE_TIMEOUT + transit, ask(router, node, request))
+        .await
+        .ok()?
 }
 
-async fn ask<T: DeserializeOwned>(router: &Router, node: NodeId, request: Message<'static>) -> Option<T> {
+async fn ask<T: DeserializeOwned>(
+    router: &Router,
+    node: NodeId,
+    request: Message<'static>,
+) -> Option<T> {
     decode(&router.ask(node, &request).await.ok()?).ok()
 }

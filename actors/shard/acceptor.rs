@@ -1,4 +1,5 @@
-//! A shard's part in Paxos: the requests of a leader, and the rules by which its [`Register`] follows them.
+//! A shard's part in Paxos: the requests of a leader, and the rules by which its [`Register`]
+//! follows them.
 
 use super::BatchId;
 use super::head::RangeHead;
@@ -18,10 +19,12 @@ use troupe_store::segments::SegmentSet;
 /// A request of a leader. The order of the variants is the wire format.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum RegisterRequest {
-    /// Promise the ballot, and return the register, items and outcomes. It costs no commit if the ballot is promised already.
+    /// Promise the ballot, and return the register, items and outcomes. It costs no commit if the
+    /// ballot is promised already.
     Prepare {
         ballot: RegisterBallot,
-        /// The newest proposal that the leader knows to be finished. A request that reads nothing stores this fact.
+        /// The newest proposal that the leader knows to be finished. A request that reads nothing
+        /// stores this fact.
         finished: ProposalId,
         lineage: Lineage,
         items: Vec<ItemQuery>,
@@ -29,8 +32,9 @@ pub enum RegisterRequest {
         ids: Vec<TransactionId>,
         /// The ranges in which the replica looks for values that the leader lacks.
         heads: Vec<RangeHead>,
-        /// A proposal that the leader has evaluated on its own replica alone. The replica accepts it if its promise would
-        /// tell the leader nothing new. Any other reply means that it never will, because no request is delivered twice.
+        /// A proposal that the leader has evaluated on its own replica alone. The replica accepts
+        /// it if its promise would tell the leader nothing new. Any other reply means that it never
+        /// will, because no request is delivered twice.
         offer: Option<Box<Register>>,
     },
     Accept {
@@ -47,7 +51,8 @@ pub struct ItemQuery {
     pub key: ItemKey,
     /// A state with this hash is only confirmed.
     pub hash: Option<u64>,
-    /// The values that this covers are sent empty. The leader has them, or knows that they are overwritten.
+    /// The values that this covers are sent empty. The leader has them, or knows that they are
+    /// overwritten.
     pub known: Context,
 }
 
@@ -55,8 +60,12 @@ impl ItemQuery {
     /// The entry of [`RegisterPromise::items`].
     pub(super) fn answer(&self, mut item: Item<'_>) -> Option<ByteBuf> {
         (self.hash != Some(item.state_hash())).then(|| {
-            let known = item.siblings_mut().filter(|(dot, _)| self.known.covers(*dot));
-            known.filter_map(|(_, value)| value.bytes_mut()).for_each(|bytes| *bytes = Cow::Borrowed(&[]));
+            let known = item
+                .siblings_mut()
+                .filter(|(dot, _)| self.known.covers(*dot));
+            known
+                .filter_map(|(_, value)| value.bytes_mut())
+                .for_each(|bytes| *bytes = Cow::Borrowed(&[]));
             item.encode().into()
         })
     }
@@ -65,7 +74,11 @@ impl ItemQuery {
 impl RegisterRequest {
     /// The ranges that it asks about.
     pub fn heads(&self) -> &[RangeHead] {
-        if let RegisterRequest::Prepare { heads, .. } = self { heads } else { &[] }
+        if let RegisterRequest::Prepare { heads, .. } = self {
+            heads
+        } else {
+            &[]
+        }
     }
 
     /// The proposal that the replica may accept with it.
@@ -115,20 +128,22 @@ pub struct RegisterPromise {
     pub newer: Option<Register>,
     /// The newest time that the replica knows to be used. The leader mints above it.
     pub newest_time: u64,
-    /// The first items of the request, as many as fit into [`super::ShardLimits::proposal_bytes_max`] and at least one.
-    /// Each is encoded and stripped by `clock`, or `None`: see [`ItemQuery`].
+    /// The first items of the request, as many as fit into
+    /// [`super::ShardLimits::proposal_bytes_max`] and at least one. Each is encoded and stripped by
+    /// `clock`, or `None`: see [`ItemQuery`].
     pub items: Vec<Option<ByteBuf>>,
     /// The replica's shard clock; empty if no item needs it.
     pub clock: Context,
     /// What it knows about the first ids of the request, again as many as fit and at least one.
     pub outcomes: Vec<KnownOutcome>,
-    /// Whether a range of the request may have a value, here or at a third replica, that the leader has not listed.
+    /// Whether a range of the request may have a value, here or at a third replica, that the leader
+    /// has not listed.
     pub has_unlisted_keys: bool,
 }
 
 impl RegisterPromise {
-    /// The promise of a complete replica to a leader that knows `finished`. The replica itself knows that the proposals
-    /// up to `finished_time` are.
+    /// The promise of a complete replica to a leader that knows `finished`. The replica itself
+    /// knows that the proposals up to `finished_time` are.
     pub(super) fn new(
         register: Register,
         finished: ProposalId,
@@ -140,14 +155,19 @@ impl RegisterPromise {
             is_complete: true,
             newest_time: register.accepted.time.max(finished_time),
             newer: (register.accepted > finished).then_some(register),
-            clock: if items.iter().any(Option::is_some) { clock } else { Context::empty() },
+            clock: if items.iter().any(Option::is_some) {
+                clock
+            } else {
+                Context::empty()
+            },
             items,
             outcomes,
             has_unlisted_keys: false,
         }
     }
 
-    /// Whether a leader that knows `finished` evaluates its group in the same way with this promise and without it.
+    /// Whether a leader that knows `finished` evaluates its group in the same way with this promise
+    /// and without it.
     pub(super) fn tells_nothing_new(&self, finished: ProposalId) -> bool {
         let is_new = |known: &KnownOutcome| match known {
             KnownOutcome::Unseen => false,
@@ -157,13 +177,15 @@ impl RegisterPromise {
         self.is_complete
             && self.newer.is_none()
             && self.newest_time <= finished.time
-            && (self.items.iter().all(Option::is_none) || is_on(Mutation::OfferAcceptedOverOtherRows))
+            && (self.items.iter().all(Option::is_none)
+                || is_on(Mutation::OfferAcceptedOverOtherRows))
             && !self.outcomes.iter().any(is_new)
             && !self.has_unlisted_keys
     }
 }
 
-/// Looks up a request id in a snapshot. Uncommitted outcomes may be missing, because their proposal is not finished here.
+/// Looks up a request id in a snapshot. Uncommitted outcomes may be missing, because their proposal
+/// is not finished here.
 pub type ReadOutcome<'r> = &'r dyn Fn(TransactionId) -> Result<KnownOutcome, StoreError>;
 
 /// [`RegisterPromise::items`] and [`RegisterPromise::outcomes`].
@@ -178,8 +200,17 @@ pub(super) fn read_for_leader(
     read: impl FnMut(&ItemQuery) -> Result<Option<ByteBuf>, StoreError>,
 ) -> Result<PromisedRows, StoreError> {
     let items = queries.iter().map(read);
-    let items = first_within(items, bytes_max, |item| item.as_ref().map_or(0, |encoded| encoded.len()))?;
-    Ok((items, first_within(ids.iter().copied().map(read_outcome), bytes_max, KnownOutcome::bytes)?))
+    let items = first_within(items, bytes_max, |item| {
+        item.as_ref().map_or(0, |encoded| encoded.len())
+    })?;
+    Ok((
+        items,
+        first_within(
+            ids.iter().copied().map(read_outcome),
+            bytes_max,
+            KnownOutcome::bytes,
+        )?,
+    ))
 }
 
 /// As many rows as fit into `bytes_max`, and at least one.
@@ -205,7 +236,9 @@ impl RegisterRequest {
     /// Whether a request of another node is within its bounds, and all its items belong to `shard`.
     pub fn is_of(&self, shard: ShardIndex) -> bool {
         let reads_within_it = match self {
-            RegisterRequest::Prepare { items, ids, heads, .. } => {
+            RegisterRequest::Prepare {
+                items, ids, heads, ..
+            } => {
                 items.len().max(ids.len()).max(heads.len()) <= CONDITIONAL_ITEMS_MAX
                     && items.iter().all(|item| item.key.partition.shard() == shard)
                     && heads.iter().all(|head| head.is_of(shard))
@@ -226,8 +259,8 @@ impl RegisterRequest {
 pub(super) struct ShardAcceptor {
     /// Everything that was answered, and what was copied from other replicas.
     kept: Register,
-    /// The registers in batches that are not committed yet, oldest first. A refused batch takes its change with it, so a
-    /// full disk is not asked again and again to store a proposal.
+    /// The registers in batches that are not committed yet, oldest first. A refused batch takes its
+    /// change with it, so a full disk is not asked again and again to store a proposal.
     pending: Vec<(BatchId, Register)>,
     /// Whether `kept` has something that no stored or pending register has.
     is_dirty: bool,
@@ -238,14 +271,19 @@ pub(super) struct ShardAcceptor {
 
 impl ShardAcceptor {
     pub(super) fn new(stored: Register) -> ShardAcceptor {
-        ShardAcceptor { stored_promise: stored.promised, kept: stored, ..ShardAcceptor::default() }
+        ShardAcceptor {
+            stored_promise: stored.promised,
+            kept: stored,
+            ..ShardAcceptor::default()
+        }
     }
 
     pub(super) fn kept(&self) -> &Register {
         &self.kept
     }
 
-    /// Whether the promise of [`ShardAcceptor::kept`] is durable. One that was copied may not be yet.
+    /// Whether the promise of [`ShardAcceptor::kept`] is durable. One that was copied may not be
+    /// yet.
     pub(super) fn is_promise_stored(&self) -> bool {
         self.kept.promised == self.stored_promise
     }
@@ -257,7 +295,10 @@ impl ShardAcceptor {
     /// The register that the next request builds on.
     pub(super) fn current(&self) -> Register {
         let mut current = self.kept.clone();
-        self.pending.last().into_iter().for_each(|(_, pending)| current.join(pending));
+        self.pending
+            .last()
+            .into_iter()
+            .for_each(|(_, pending)| current.join(pending));
         current
     }
 
@@ -267,9 +308,15 @@ impl ShardAcceptor {
         let promised = register.promised;
         match request {
             RegisterRequest::Prepare { ballot, .. } if *ballot < promised => return Err(promised),
-            // The next proposal will record the end of this one, so a leader that goes on causes no commit here.
+            // The next proposal will record the end of this one, so a leader that goes on causes no
+            // commit here.
             RegisterRequest::Prepare { ballot, .. } if *ballot == promised && request.reads() => {}
-            RegisterRequest::Prepare { ballot, finished, lineage, .. } => {
+            RegisterRequest::Prepare {
+                ballot,
+                finished,
+                lineage,
+                ..
+            } => {
                 register.join(&Register {
                     promised: *ballot,
                     accepted: *finished,
@@ -282,9 +329,18 @@ impl ShardAcceptor {
             {
                 return Err(promised);
             }
-            RegisterRequest::Accept { id, proposal, lineage } => {
+            RegisterRequest::Accept {
+                id,
+                proposal,
+                lineage,
+            } => {
                 let open = Some(proposal.clone());
-                register.join(&Register { promised: id.ballot, accepted: *id, open, lineage: *lineage });
+                register.join(&Register {
+                    promised: id.ballot,
+                    accepted: *id,
+                    open,
+                    lineage: *lineage,
+                });
             }
         }
         Ok(register)
@@ -304,7 +360,11 @@ impl ShardAcceptor {
     /// Empties the register, because the shard has moved to other nodes.
     pub(super) fn clear(&mut self) {
         let is_dirty = self.is_dirty || self.current() != Register::default();
-        *self = ShardAcceptor { is_dirty, revision: self.revision + 1, ..ShardAcceptor::default() };
+        *self = ShardAcceptor {
+            is_dirty,
+            revision: self.revision + 1,
+            ..ShardAcceptor::default()
+        };
     }
 
     /// Whether the next batch has to store the register.
@@ -324,8 +384,14 @@ impl ShardAcceptor {
 
     /// Records that `batch` stores `register`, which includes the current one.
     pub(super) fn begin(&mut self, batch: BatchId, register: Register) {
-        debug_assert!(self.pending_batch() < Some(batch), "registers are stored in order");
-        debug_assert!(register.promised >= self.kept.promised, "a promise is never taken back");
+        debug_assert!(
+            self.pending_batch() < Some(batch),
+            "registers are stored in order"
+        );
+        debug_assert!(
+            register.promised >= self.kept.promised,
+            "a promise is never taken back"
+        );
         debug_assert!(
             register.accepted >= self.kept.accepted,
             "an accepted proposal yields only to a later one"
@@ -337,10 +403,17 @@ impl ShardAcceptor {
     /// Returns whether the batch has stored the register.
     pub(super) fn committed(&mut self, batch: BatchId) -> bool {
         debug_assert!(
-            self.pending.iter().skip(1).all(|(later, _)| *later != batch),
+            self.pending
+                .iter()
+                .skip(1)
+                .all(|(later, _)| *later != batch),
             "batches commit in order"
         );
-        if self.pending.first().is_none_or(|(first, _)| *first != batch) {
+        if self
+            .pending
+            .first()
+            .is_none_or(|(first, _)| *first != batch)
+        {
             return false;
         }
         let (_, stored) = self.pending.remove(0);

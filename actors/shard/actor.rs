@@ -1,9 +1,10 @@
 //! The shell of a shard: an actix actor that turns messages into events and carries out effects.
 //!
-//! actix drains an actor's mailbox before it runs anything else on the thread, and each clone of an address may exceed
-//! the mailbox's capacity. So the mailbox takes only the outcomes of work that the shard has begun, which that work
-//! bounds. Requests wait in a bounded channel, and the actor takes them in turns whenever its mailbox is empty. A
-//! flooded shard therefore handles its commits first, and yields to the other shards of its thread.
+//! actix drains an actor's mailbox before it runs anything else on the thread, and each clone of an
+//! address may exceed the mailbox's capacity. So the mailbox takes only the outcomes of work that
+//! the shard has begun, which that work bounds. Requests wait in a bounded channel, and the actor
+//! takes them in turns whenever its mailbox is empty. A flooded shard therefore handles its commits
+//! first, and yields to the other shards of its thread.
 
 use super::batch_sender::{BatchSender, OutgoingMerge, PeerAnswered};
 use super::change_log::ChangeLogs;
@@ -12,8 +13,8 @@ use super::published::Publisher;
 use super::request::{ReplyTo, ShardRequest};
 use super::row_check::RowChecker;
 use super::{
-    Acceptors, BatchId, Effect, Event, Fence, HeadScan, PollError, PollId, ReadRow, Receipt, RegisterReply,
-    RegisterRequest, RequestId, ShardCore, Staged, States, Watched, WriteError,
+    Acceptors, BatchId, Effect, Event, Fence, HeadScan, PollError, PollId, ReadRow, Receipt,
+    RegisterReply, RegisterRequest, RequestId, ShardCore, Staged, States, Watched, WriteError,
 };
 use actix::dev::channel::channel;
 use actix::prelude::*;
@@ -60,15 +61,15 @@ pub(super) struct ShardActor {
     requests: BTreeMap<RequestId, PendingReply>,
     next_request: RequestId,
     polls: BTreeMap<PollId, Arc<Notify>>,
-    /// Lane capacity for the next batch. It is reserved before the batch takes effect, so that the lane never turns one
-    /// away.
+    /// Lane capacity for the next batch. It is reserved before the batch takes effect, so that the
+    /// lane never turns one away.
     permit: Option<LanePermit>,
     /// While a chosen proposal is submitted: the replicas that have it already, and its states.
     chosen: Option<(Acceptors, Arc<States>)>,
 }
 
-/// The sending end of a shard's queue of requests. They are boxed because a channel allocates 32 slots at a time, and a
-/// node has a thousand shards.
+/// The sending end of a shard's queue of requests. They are boxed because a channel allocates 32
+/// slots at a time, and a node has a thousand shards.
 pub(super) type RequestSender = mpsc::Sender<Box<ShardRequest>>;
 
 /// Where the outcomes of a shard's own work go.
@@ -89,8 +90,12 @@ struct Tick;
 enum RowCheckResult {
     /// No row is missing, or the loss is recorded on disk.
     Verified,
-    /// Rows are missing. Lane capacity for the corrections is reserved, unless the lane has stopped.
-    RowsMissing { recounts: Vec<Write>, permit: Option<LanePermit> },
+    /// Rows are missing. Lane capacity for the corrections is reserved, unless the lane has
+    /// stopped.
+    RowsMissing {
+        recounts: Vec<Write>,
+        permit: Option<LanePermit>,
+    },
     /// The repair could not be stored.
     Failed,
 }
@@ -119,7 +124,11 @@ pub(super) struct ShardServices {
 }
 
 impl RowCheckResult {
-    fn after_repair(row_checker: &RowChecker, shard: ShardIndex, is_stored: bool) -> RowCheckResult {
+    fn after_repair(
+        row_checker: &RowChecker,
+        shard: ShardIndex,
+        is_stored: bool,
+    ) -> RowCheckResult {
         if !is_stored {
             return RowCheckResult::Failed;
         }
@@ -170,11 +179,14 @@ impl ActorFuture<ShardActor> for RequestTurns {
     ) -> Poll<()> {
         shard.turn_bytes = 0;
         for _ in 0..SHARD_YIELD_MESSAGES {
-            // The result of the row check comes through the mailbox, so this is polled again after it.
+            // The result of the row check comes through the mailbox, so this is polled again after
+            // it.
             if shard.paused.is_some() {
                 return Poll::Pending;
             }
-            let Some(request) = ready!(self.0.poll_next(task)) else { return Poll::Ready(()) };
+            let Some(request) = ready!(self.0.poll_next(task)) else {
+                return Poll::Ready(());
+            };
             let account = request.account();
             let before = shard.turn_bytes;
             shard.handle(request, ctx);
@@ -183,7 +195,8 @@ impl ActorFuture<ShardActor> for RequestTurns {
                 break;
             }
         }
-        // A task that simply woke itself would get 30 turns for each turn of a shard that another thread has woken.
+        // A task that simply woke itself would get 30 turns for each turn of a shard that another
+        // thread has woken.
         ctx.wait(tokio::task::yield_now().into_actor(shard));
         Poll::Pending
     }
@@ -197,7 +210,10 @@ impl Handler<Box<ShardRequest>> for ShardActor {
     type Result = ();
 
     fn handle(&mut self, request: Box<ShardRequest>, _: &mut Context<Self>) {
-        let due = self.services.row_checker.due(self.shard, || request.segments());
+        let due = self
+            .services
+            .row_checker
+            .due(self.shard, || request.segments());
         if matches!(*request, ShardRequest::RepairRows(_)) {
             self.verify_rows_first(request, None);
         } else if !due.is_empty() {
@@ -211,7 +227,15 @@ impl Handler<Box<ShardRequest>> for ShardActor {
 impl Handler<Persisted> for ShardActor {
     type Result = ();
 
-    fn handle(&mut self, Persisted { batch, outcome, permit }: Persisted, _: &mut Context<Self>) {
+    fn handle(
+        &mut self,
+        Persisted {
+            batch,
+            outcome,
+            permit,
+        }: Persisted,
+        _: &mut Context<Self>,
+    ) {
         self.persisted(batch, outcome);
         drop(permit);
     }
@@ -220,8 +244,20 @@ impl Handler<Persisted> for ShardActor {
 impl Handler<PeerAnswered> for ShardActor {
     type Result = ();
 
-    fn handle(&mut self, PeerAnswered { batch, peer, durable }: PeerAnswered, _: &mut Context<Self>) {
-        self.step(Event::PeerAnswered { batch, peer, durable });
+    fn handle(
+        &mut self,
+        PeerAnswered {
+            batch,
+            peer,
+            durable,
+        }: PeerAnswered,
+        _: &mut Context<Self>,
+    ) {
+        self.step(Event::PeerAnswered {
+            batch,
+            peer,
+            durable,
+        });
     }
 }
 
@@ -254,9 +290,9 @@ impl Handler<RowCheckResult> for ShardActor {
 }
 
 impl ShardActor {
-    /// Returns the shard's queue, which takes requests at once, and a function that starts the actor on the thread that
-    /// calls it. The actor runs until that thread stops. Requests that are still queued then are dropped, which fails
-    /// them.
+    /// Returns the shard's queue, which takes requests at once, and a function that starts the
+    /// actor on the thread that calls it. The actor runs until that thread stops. Requests that are
+    /// still queued then are dropped, which fails them.
     pub(super) fn prepare(
         shard: ShardIndex,
         core: ShardCore,
@@ -296,9 +332,16 @@ impl ShardActor {
     fn handle_request(&mut self, request: ShardRequest) {
         let now = self.services.time.now().for_dots;
         match request {
-            ShardRequest::Write { writes, plan, timing, answer } => {
+            ShardRequest::Write {
+                writes,
+                plan,
+                timing,
+                answer,
+            } => {
                 let staged = self.with_rows(writes.len(), |core, read| {
-                    core.stage(now, &writes, plan, &mut |key| Ok(read(key)?.map(|row| row.item)))
+                    core.stage(now, &writes, plan, &mut |key| {
+                        Ok(read(key)?.map(|row| row.item))
+                    })
                 });
                 let account = timing.as_ref().and_then(TimedWrite::account);
                 let bytes = staged.as_ref().map_or(0, Staged::bytes);
@@ -311,24 +354,44 @@ impl ShardActor {
                 }
                 self.submit(staged, answer, timing);
             }
-            ShardRequest::Check { writes, plan, answer } => {
+            ShardRequest::Check {
+                writes,
+                plan,
+                answer,
+            } => {
                 let growth = self.with_rows(writes.len(), |core, read| {
-                    core.check(now, &writes, &plan, &mut |key| Ok(read(key)?.map(|row| row.item)))
+                    core.check(now, &writes, &plan, &mut |key| {
+                        Ok(read(key)?.map(|row| row.item))
+                    })
                 });
                 send(answer, growth);
             }
             ShardRequest::Merge { states, answer } => {
                 let items = states.items.len();
-                let staged = self.with_rows(items, |core, read| core.stage_merge(now, &states, read));
+                let staged =
+                    self.with_rows(items, |core, read| core.stage_merge(now, &states, read));
                 self.submit(staged, answer, None);
             }
-            ShardRequest::Decided { states, acceptors, layout, timing, answer } => {
-                let staged = self.with_rows(0, |core, read| core.stage_decided(now, &states, layout, read));
+            ShardRequest::Decided {
+                states,
+                acceptors,
+                layout,
+                timing,
+                answer,
+            } => {
+                let staged = self.with_rows(0, |core, read| {
+                    core.stage_decided(now, &states, layout, read)
+                });
                 self.chosen = acceptors.map(|acceptors| (acceptors, states));
                 self.submit(staged, answer, timing);
                 self.chosen = None;
             }
-            ShardRequest::Register { request, is_sole, reply, answer } => {
+            ShardRequest::Register {
+                request,
+                is_sole,
+                reply,
+                answer,
+            } => {
                 let staged = self.stage_register(now, &request, is_sole);
                 let staged = staged.map(|(staged, replied)| {
                     send(reply, replied);
@@ -337,11 +400,13 @@ impl ShardActor {
                 self.submit(staged, answer, None);
             }
             ShardRequest::Replace { states, answer } => {
-                let staged = self.with_rows(0, |core, read| core.stage_replacement(now, &states, read));
+                let staged =
+                    self.with_rows(0, |core, read| core.stage_replacement(now, &states, read));
                 self.submit(staged, answer, None);
             }
             ShardRequest::Remove { why, rows, answer } => {
-                let staged = self.with_rows(0, |core, read| core.stage_removal(now, why, &rows, read));
+                let staged =
+                    self.with_rows(0, |core, read| core.stage_removal(now, why, &rows, read));
                 self.submit(staged, answer, None);
             }
             ShardRequest::Expire { upto, rows, answer } => {
@@ -353,24 +418,38 @@ impl ShardActor {
                 self.store_row();
                 send(answer, ());
             }
-            ShardRequest::Subscribe { poll, watched, signal, answer } => {
+            ShardRequest::Subscribe {
+                poll,
+                watched,
+                signal,
+                answer,
+            } => {
                 send(answer, self.subscribe(poll, watched, signal));
             }
             ShardRequest::Unsubscribe(poll) => self.unsubscribe(poll),
-            ShardRequest::Changes { partition, range, marker, answer } => {
-                let changes =
-                    match self.core.is_before_restore(&marker, self.address.change_logs.restored_at_ms()) {
-                        true => Err(PollError::MarkerLost),
-                        false => self.core.changes(now, partition, &range, &marker),
-                    };
+            ShardRequest::Changes {
+                partition,
+                range,
+                marker,
+                answer,
+            } => {
+                let changes = match self
+                    .core
+                    .is_before_restore(&marker, self.address.change_logs.restored_at_ms())
+                {
+                    true => Err(PollError::MarkerLost),
+                    false => self.core.changes(now, partition, &range, &marker),
+                };
                 send(answer, changes);
             }
-            ShardRequest::VerifyRows(_, answer) | ShardRequest::RepairRows(answer) => send(answer, ()),
+            ShardRequest::VerifyRows(_, answer) | ShardRequest::RepairRows(answer) => {
+                send(answer, ())
+            }
         }
     }
 
-    /// Runs `stage` on a snapshot that is taken now, after every earlier event. Up to `new_items` of the rows that it
-    /// reads may not exist yet.
+    /// Runs `stage` on a snapshot that is taken now, after every earlier event. Up to `new_items`
+    /// of the rows that it reads may not exist yet.
     fn with_rows<T>(
         &mut self,
         new_items: usize,
@@ -392,7 +471,8 @@ impl ShardActor {
         let outcome = &|id| outcomes::lookup(&snapshot, shard, id);
         let read = &mut |key: &ItemKey| snapshot.stored_item(key);
         let unlisted = HeadScan::new(&snapshot).unlisted(request.heads());
-        self.core.stage_register(now, request, is_sole, read, outcome, unlisted.as_deref())
+        self.core
+            .stage_register(now, request, is_sole, read, outcome, unlisted.as_deref())
     }
 
     fn stage_expiry(
@@ -403,11 +483,17 @@ impl ShardActor {
     ) -> Result<Staged, WriteError> {
         let snapshot = self.services.store.snapshot()?;
         let due = still_scheduled(&snapshot, rows)?;
-        self.core.stage_expiry(now, upto, &due, &mut |key| snapshot.stored_item(key))
+        self.core
+            .stage_expiry(now, upto, &due, &mut |key| snapshot.stored_item(key))
     }
 
     /// Reserves lane capacity for what was staged and submits it, or answers with the refusal.
-    fn submit(&mut self, staged: Result<Staged, WriteError>, answer: ReplyTo, timing: Option<TimedWrite>) {
+    fn submit(
+        &mut self,
+        staged: Result<Staged, WriteError>,
+        answer: ReplyTo,
+        timing: Option<TimedWrite>,
+    ) {
         let mut staged = match staged {
             Ok(staged) => staged,
             Err(error) => return answer.send(Err(error)),
@@ -419,11 +505,16 @@ impl ShardActor {
             };
             self.permit = Some(permit.for_write(timing.clone()));
         }
-        let request = self.register(PendingReply { answer, timing, receipts: staged.take_receipts() });
+        let request = self.register(PendingReply {
+            answer,
+            timing,
+            receipts: staged.take_receipts(),
+        });
         self.step(Event::Submit { request, staged });
     }
 
-    /// Whether the rest of the shard's or the lane's bytes is reserved for small writes and for keys' own credentials.
+    /// Whether the rest of the shard's or the lane's bytes is reserved for small writes and for
+    /// keys' own credentials.
     fn is_half_full(&self) -> bool {
         self.core.bytes_in_flight() > SHARD_BYTES_IN_FLIGHT_MAX / 2
             || self.services.lane.waiting_bytes() > LANE_BYTES_MAX / 2
@@ -437,8 +528,16 @@ impl ShardActor {
     }
 
     fn step(&mut self, event: Event) {
-        let answered_by = if let Event::PeerAnswered { peer, .. } = event { Some(peer) } else { None };
-        let submitted = if let Event::Submit { request, .. } = event { Some(request) } else { None };
+        let answered_by = if let Event::PeerAnswered { peer, .. } = event {
+            Some(peer)
+        } else {
+            None
+        };
+        let submitted = if let Event::Submit { request, .. } = event {
+            Some(request)
+        } else {
+            None
+        };
         let effects = self.core.step(event);
         self.publisher.publish(&self.core);
         for effect in effects {
@@ -446,18 +545,40 @@ impl ShardActor {
         }
     }
 
-    /// The cause of the effect may be a request that was `submitted`, or the answer of the replica `answered_by`.
+    /// The cause of the effect may be a request that was `submitted`, or the answer of the replica
+    /// `answered_by`.
     fn run(&mut self, effect: Effect, submitted: Option<RequestId>, answered_by: Option<NodeId>) {
         match effect {
-            Effect::Persist { batch, fence, writes } => self.persist(batch, fence, writes),
-            Effect::SendMerge { batch, peers, states } => {
-                let timing = submitted.and_then(|request| self.requests.get(&request)?.timing.as_ref());
-                let ids = timing.map(|timing| timing.context().ids().clone()).unwrap_or_default();
-                let merge = OutgoingMerge { shard: self.shard, batch, states, chosen: self.chosen.take() };
+            Effect::Persist {
+                batch,
+                fence,
+                writes,
+            } => self.persist(batch, fence, writes),
+            Effect::SendMerge {
+                batch,
+                peers,
+                states,
+            } => {
+                let timing =
+                    submitted.and_then(|request| self.requests.get(&request)?.timing.as_ref());
+                let ids = timing
+                    .map(|timing| timing.context().ids().clone())
+                    .unwrap_or_default();
+                let merge = OutgoingMerge {
+                    shard: self.shard,
+                    batch,
+                    states,
+                    chosen: self.chosen.take(),
+                };
                 self.sender.send(merge, peers, &ids, &self.peer_answers);
             }
             Effect::Answer { request, outcome } => {
-                if let Some(PendingReply { answer, timing, receipts }) = self.requests.remove(&request) {
+                if let Some(PendingReply {
+                    answer,
+                    timing,
+                    receipts,
+                }) = self.requests.remove(&request)
+                {
                     free_if_empty(&mut self.requests);
                     if let Some((timing, peer)) = timing.zip(answered_by) {
                         timing.decided_by(peer);
@@ -485,14 +606,19 @@ impl ShardActor {
         let Some(permit) = self.permit.take() else {
             return self.persisted(batch, Err(PersistError::Stopping));
         };
-        let completion = Completion { batch, permit, done: Arc::<ShardAddress>::clone(&self.address) };
+        let completion = Completion {
+            batch,
+            permit,
+            done: Arc::<ShardAddress>::clone(&self.address),
+        };
         let batch = Batch::new(Owner::Shard(self.shard), fence, writes, completion);
         self.sender.persist(batch);
     }
 
     fn persisted(&mut self, batch: BatchId, outcome: Result<(), PersistError>) {
         if outcome == Err(PersistError::Stopping) {
-            // The disk will not remember the dots of this batch, so the writer ids of this epoch must not be resumed.
+            // The disk will not remember the dots of this batch, so the writer ids of this epoch
+            // must not be resumed.
             self.services.store.end_epoch();
         }
         self.step(Event::Persisted { batch, outcome });
@@ -508,23 +634,39 @@ impl ShardActor {
         }
     }
 
-    /// Runs the row check before `request` relies on absent rows. Later requests wait as well. The whole shard is
-    /// checked if `segments` is `None` or has a fault.
+    /// Runs the row check before `request` relies on absent rows. Later requests wait as well. The
+    /// whole shard is checked if `segments` is `None` or has a fault.
     fn verify_rows_first(&mut self, request: Box<ShardRequest>, segments: Option<SegmentSet>) {
         self.paused = Some(request);
-        let ShardServices { store, lane, row_checker, .. } = self.services.clone();
+        let ShardServices {
+            store,
+            lane,
+            row_checker,
+            ..
+        } = self.services.clone();
         let shard = self.shard;
         self.send_to_self(async move {
             if let Some(segments) = segments
-                && row_checker.verify(Arc::clone(&store), shard, segments).await
+                && row_checker
+                    .verify(Arc::clone(&store), shard, segments)
+                    .await
             {
                 return RowCheckResult::Verified;
             }
             let stored = match row_checker.plan_repair(store, shard).await {
                 None => Ok(()),
-                Some(Repair { is_loss: false, writes }) => lane.store(Owner::Repair, writes).await,
-                Some(Repair { is_loss: true, writes: recounts }) => {
-                    let permit = lane.reserve_next(recounts.iter().map(Write::bytes).sum()).await.ok();
+                Some(Repair {
+                    is_loss: false,
+                    writes,
+                }) => lane.store(Owner::Repair, writes).await,
+                Some(Repair {
+                    is_loss: true,
+                    writes: recounts,
+                }) => {
+                    let permit = lane
+                        .reserve_next(recounts.iter().map(Write::bytes).sum())
+                        .await
+                        .ok();
                     return RowCheckResult::RowsMissing { recounts, permit };
                 }
             };
@@ -535,8 +677,11 @@ impl ShardActor {
     /// The shard may be used again once the loss is recorded on disk.
     fn record_missing_rows(&mut self, recounts: Vec<Write>) {
         let (answer, stored) = oneshot::channel();
-        let request =
-            self.register(PendingReply { answer: answer.into(), timing: None, receipts: Vec::new() });
+        let request = self.register(PendingReply {
+            answer: answer.into(),
+            timing: None,
+            receipts: Vec::new(),
+        });
         self.step(Event::RowsMissing { request, recounts });
         let row_checker = Arc::clone(&self.services.row_checker);
         let shard = self.shard;
@@ -546,15 +691,22 @@ impl ShardActor {
     }
 
     /// Runs `work` beside the actor, and puts its result into the mailbox.
-    fn send_to_self<M: Message<Result = ()> + Send + 'static>(&self, work: impl Future<Output = M> + 'static)
-    where
+    fn send_to_self<M: Message<Result = ()> + Send + 'static>(
+        &self,
+        work: impl Future<Output = M> + 'static,
+    ) where
         Self: Handler<M>,
     {
         let address = Arc::clone(&self.address);
         actix::spawn(async move { address.send(work.await) });
     }
 
-    fn subscribe(&mut self, poll: PollId, watched: Watched, signal: Arc<Notify>) -> Result<(), PollError> {
+    fn subscribe(
+        &mut self,
+        poll: PollId,
+        watched: Watched,
+        signal: Arc<Notify>,
+    ) -> Result<(), PollError> {
         self.core.admit_poller()?;
         self.polls.insert(poll, signal);
         self.services.poller_gauge.fetch_add(1, Ordering::Relaxed);
@@ -575,9 +727,11 @@ fn send<T>(answer: oneshot::Sender<T>, outcome: T) {
     let _ = answer.send(outcome);
 }
 
-// The order in which a shard takes its requests: as they arrive, unless a user's write has others behind it.
+// The order in which a shard takes its requests: as they arrive, unless a user's write has others
+// behind it.
 //
-// Only writes of clients change their places, which is the same as if they had arrived at another time.
+// Only writes of clients change their places, which is the same as if they had arrived at another
+// time.
 
 /// The receiving end of a shard's queue.
 pub(super) struct Inbox {
@@ -589,17 +743,30 @@ pub(super) struct Inbox {
 }
 
 impl Inbox {
-    pub(super) fn new(channel: mpsc::Receiver<Box<ShardRequest>>, gauge: Arc<AtomicUsize>) -> Inbox {
-        Inbox { channel, sorted: None, gauge }
+    pub(super) fn new(
+        channel: mpsc::Receiver<Box<ShardRequest>>,
+        gauge: Arc<AtomicUsize>,
+    ) -> Inbox {
+        Inbox {
+            channel,
+            sorted: None,
+            gauge,
+        }
     }
 
     /// The next request; `None` once the node has stopped.
-    pub(super) fn poll_next(&mut self, task: &mut task::Context<'_>) -> Poll<Option<Box<ShardRequest>>> {
+    pub(super) fn poll_next(
+        &mut self,
+        task: &mut task::Context<'_>,
+    ) -> Poll<Option<Box<ShardRequest>>> {
         self.sorted.take_if(|sorted| sorted.is_empty());
         let sorted = match &mut self.sorted {
             Some(sorted) => sorted,
             None => match ready!(self.channel.poll_recv(task)) {
-                Some(first) if first.account().is_some_and(Account::is_user) && !self.channel.is_empty() => {
+                Some(first)
+                    if first.account().is_some_and(Account::is_user)
+                        && !self.channel.is_empty() =>
+                {
                     let sorted = self.sorted.insert(Box::default());
                     sorted.push(first.account(), first);
                     sorted
@@ -607,9 +774,16 @@ impl Inbox {
                 first => return Poll::Ready(first),
             },
         };
-        // Requests without an account cannot be refused here, so they stay in the channel when there are too many.
-        for _ in 0..self.channel.len().min((SHARD_REQUESTS_MAX / 2).saturating_sub(sorted.len_of(None))) {
-            let Ok(request) = self.channel.try_recv() else { break };
+        // Requests without an account cannot be refused here, so they stay in the channel when
+        // there are too many.
+        for _ in 0..self
+            .channel
+            .len()
+            .min((SHARD_REQUESTS_MAX / 2).saturating_sub(sorted.len_of(None)))
+        {
+            let Ok(request) = self.channel.try_recv() else {
+                break;
+            };
             sorted.push(request.account(), request);
             if sorted.len() > SHARD_REQUESTS_MAX && !refuse_heaviest(sorted) {
                 break;
@@ -620,7 +794,8 @@ impl Inbox {
         Poll::Ready(next)
     }
 
-    /// Charges the bytes of new states that the last request has made. A small write to a large item makes many.
+    /// Charges the bytes of new states that the last request has made. A small write to a large
+    /// item makes many.
     fn charge(&mut self, account: Option<Account>, bytes: usize) {
         if let Some(sorted) = &mut self.sorted {
             sorted.charge(account, (ITEM_COST + bytes) as u64);
@@ -630,7 +805,9 @@ impl Inbox {
 
 /// Returns whether it has made room.
 fn refuse_heaviest(sorted: &mut FairQueue<Box<ShardRequest>>) -> bool {
-    let Some((account, request)) = sorted.pop_heaviest() else { return false };
+    let Some((account, request)) = sorted.pop_heaviest() else {
+        return false;
+    };
     if let ShardRequest::Write { answer, .. } = *request {
         answer.send(Err(WriteError::Overloaded));
         return true;
@@ -641,8 +818,9 @@ fn refuse_heaviest(sorted: &mut FairQueue<Box<ShardRequest>>) -> bool {
 
 // Reading the items of a batch from a snapshot.
 //
-// The new items of a batch are mostly adjacent, in a range that has no rows yet. So after a miss the lookup searches
-// once for the next row. The items of the batch before that row are misses too, and need no search of their own.
+// The new items of a batch are mostly adjacent, in a range that has no rows yet. So after a miss
+// the lookup searches once for the next row. The items of the batch before that row are misses too,
+// and need no search of their own.
 
 /// Batches of fewer items are read one by one.
 const ITEMS_MIN: usize = 8;
@@ -651,7 +829,8 @@ const ITEMS_MIN: usize = 8;
 struct BatchLookup<'s, V> {
     snapshot: &'s V,
     gap: Option<Gap>,
-    /// Turned off once a gap contained no other item: the keys are then scattered, and each gap costs a search.
+    /// Turned off once a gap contained no other item: the keys are then scattered, and each gap
+    /// costs a search.
     searches_gaps: bool,
 }
 
@@ -669,14 +848,21 @@ impl Gap {
     fn holds(&self, key: &ItemKey) -> bool {
         self.partition == key.partition
             && self.first <= key.sort_key
-            && self.end.as_deref().is_none_or(|end| key.sort_key.as_str() < end)
+            && self
+                .end
+                .as_deref()
+                .is_none_or(|end| key.sort_key.as_str() < end)
     }
 }
 
 impl<'s, V: Snapshot> BatchLookup<'s, V> {
     /// For a batch of `items` items.
     fn new(snapshot: &'s V, items: usize) -> BatchLookup<'s, V> {
-        BatchLookup { snapshot, gap: None, searches_gaps: items >= ITEMS_MIN }
+        BatchLookup {
+            snapshot,
+            gap: None,
+            searches_gaps: items >= ITEMS_MIN,
+        }
     }
 
     /// Reads an item with the position of its last change.
@@ -688,7 +874,11 @@ impl<'s, V: Snapshot> BatchLookup<'s, V> {
         let row = self.snapshot.stored_item(key)?;
         if row.is_none() && self.searches_gaps {
             self.searches_gaps = self.gap.as_ref().is_none_or(|gap| gap.has_helped);
-            self.gap = if self.searches_gaps { self.gap_from(key) } else { None };
+            self.gap = if self.searches_gaps {
+                self.gap_from(key)
+            } else {
+                None
+            };
         }
         Ok(row)
     }
@@ -698,12 +888,19 @@ impl<'s, V: Snapshot> BatchLookup<'s, V> {
         let mut behind = KeyRange::all();
         behind.pass(key.sort_key.as_str());
         let mut end = None;
-        let scanned = self.snapshot.scan_items(key.partition, &behind, &mut |next, _| {
-            end = Some(next.to_owned());
-            ControlFlow::Break(())
-        });
+        let scanned = self
+            .snapshot
+            .scan_items(key.partition, &behind, &mut |next, _| {
+                end = Some(next.to_owned());
+                ControlFlow::Break(())
+            });
         scanned.ok()?;
-        Some(Gap { partition: key.partition, first: key.sort_key.clone(), end, has_helped: false })
+        Some(Gap {
+            partition: key.partition,
+            first: key.sort_key.clone(),
+            end,
+            has_helped: false,
+        })
     }
 }
 
@@ -718,15 +915,27 @@ mod tests {
     use troupe_test_kit::store::memory_store;
 
     fn partition(name: u8) -> Partition {
-        Partition::new(BucketId([1; 32]), PartitionKey::new(&name.to_string()).unwrap())
+        Partition::new(
+            BucketId([1; 32]),
+            PartitionKey::new(&name.to_string()).unwrap(),
+        )
     }
 
     fn put((of, name): (u8, u8)) -> Write {
         let mut item = Item::empty();
-        let dot = Dot { writer: WriterId(1), time: 1 + u64::from(name) };
+        let dot = Dot {
+            writer: WriterId(1),
+            time: 1 + u64::from(name),
+        };
         item.write(dot, &Context::empty(), Value::Bytes(vec![name].into()));
         let sort_key = SortKey::new(&name.to_string()).unwrap();
-        Write::put_item(partition(of), sort_key, Position(dot.time), &Item::empty(), &item)
+        Write::put_item(
+            partition(of),
+            sort_key,
+            Position(dot.time),
+            &Item::empty(),
+            &item,
+        )
     }
 
     proptest! {

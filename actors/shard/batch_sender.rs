@@ -1,8 +1,9 @@
-//! Sends the output of all shards of one thread: batches to the lane, merges to other nodes, and answers.
+//! Sends the output of all shards of one thread: batches to the lane, merges to other nodes, and
+//! answers.
 //!
-//! A client's batch over many partitions produces one of each for every shard that it touches. Those that are produced
-//! at about the same time share one message, and merges also share one answer. That spreads the cost of a message over
-//! all of them, at both ends.
+//! A client's batch over many partitions produces one of each for every shard that it touches.
+//! Those that are produced at about the same time share one message, and merges also share one
+//! answer. That spreads the cost of a message over all of them, at both ends.
 
 use super::message::{self, MergeAnswer, MergeRequest, Omitted};
 use super::request::{ReplyTo, WriteOutcome};
@@ -17,8 +18,8 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use troupe_base::ids::{NodeId, ShardIndex, WriterId};
 use troupe_base::limits::{
-    MERGE_BULK_BYTES_MIN, MERGES_PER_MESSAGE_MAX, PEER_TICK_MS, PIECE_BYTES_MAX, UNSHARED_WRITERS_MERGES_MAX,
-    WRITE_TIMEOUT_S,
+    MERGE_BULK_BYTES_MIN, MERGES_PER_MESSAGE_MAX, PEER_TICK_MS, PIECE_BYTES_MAX,
+    UNSHARED_WRITERS_MERGES_MAX, WRITE_TIMEOUT_S,
 };
 use troupe_base::request_context::CorrelationIds;
 use troupe_base::request_context::RequestContext;
@@ -44,7 +45,8 @@ pub(super) struct OutgoingMerge {
     pub(super) chosen: Option<(Acceptors, Arc<States>)>,
 }
 
-/// Collects what the shards of one thread send, and sends it once the shards that are ready have had their turns.
+/// Collects what the shards of one thread send, and sends it once the shards that are ready have
+/// had their turns.
 pub(super) struct BatchSender {
     sender: Arc<MergeSender>,
     peer_batches: RefCell<BTreeMap<NodeId, PeerBatch>>,
@@ -75,15 +77,27 @@ struct PendingMerge {
 
 impl Drop for PendingMerge {
     fn drop(&mut self) {
-        let PendingMerge { batch, peer, is_durable: durable, .. } = *self;
+        let PendingMerge {
+            batch,
+            peer,
+            is_durable: durable,
+            ..
+        } = *self;
         // The mailbox has no limit, and a shard that has stopped needs no answer.
-        let _ = self.shard.try_send(PeerAnswered { batch, peer, durable });
+        let _ = self.shard.try_send(PeerAnswered {
+            batch,
+            peer,
+            durable,
+        });
     }
 }
 
 impl BatchSender {
     pub(super) fn new(peers: Peers, lane: LaneHandle) -> BatchSender {
-        let sender = Arc::new(MergeSender { peers, unshared: Mutex::default() });
+        let sender = Arc::new(MergeSender {
+            peers,
+            unshared: Mutex::default(),
+        });
         BatchSender {
             sender,
             peer_batches: RefCell::default(),
@@ -94,11 +108,17 @@ impl BatchSender {
         }
     }
 
-    /// Resolves when peers have had one more tick to answer. Time in which a link works off a backlog does not count.
+    /// Resolves when peers have had one more tick to answer. Time in which a link works off a
+    /// backlog does not count.
     pub(super) fn peer_tick(&self) -> impl Future<Output = ()> + use<> {
         let peers = Arc::clone(&self.sender.peers);
         async move {
-            wait_for_peers(&*peers, Duration::from_millis(PEER_TICK_MS), std::future::pending::<()>()).await;
+            wait_for_peers(
+                &*peers,
+                Duration::from_millis(PEER_TICK_MS),
+                std::future::pending::<()>(),
+            )
+            .await;
         }
     }
 
@@ -120,7 +140,8 @@ impl BatchSender {
         }
         let sender = Rc::clone(self);
         actix::spawn(async move {
-            // A new task runs before the shards that other threads have woken. One that has yielded runs after them.
+            // A new task runs before the shards that other threads have woken. One that has yielded
+            // runs after them.
             tokio::task::yield_now().await;
             sender.is_flush_scheduled.set(false);
             sender.flush();
@@ -136,7 +157,10 @@ impl BatchSender {
 
     fn flush_within_node(&self) {
         self.flush_lane();
-        self.replies.take().into_iter().for_each(|(to, outcome)| to.send(outcome));
+        self.replies
+            .take()
+            .into_iter()
+            .for_each(|(to, outcome)| to.send(outcome));
     }
 
     fn flush_lane(&self) {
@@ -149,7 +173,12 @@ impl BatchSender {
     /// Queues a merge for the other replicas of a shard.
     pub(super) fn send(
         self: &Rc<Self>,
-        OutgoingMerge { shard, batch, states, chosen }: OutgoingMerge,
+        OutgoingMerge {
+            shard,
+            batch,
+            states,
+            chosen,
+        }: OutgoingMerge,
         to: Vec<NodeId>,
         ids: &CorrelationIds,
         address: &Arc<Recipient<PeerAnswered>>,
@@ -161,9 +190,12 @@ impl BatchSender {
         let mut encoded = None;
         for peer in to {
             let short = self.sender.shorten(peer, shard, &states.clock);
-            let accepted = chosen.as_ref().filter(|(acceptors, _)| acceptors.nodes.contains(&peer));
+            let accepted = chosen
+                .as_ref()
+                .filter(|(acceptors, _)| acceptors.nodes.contains(&peer));
             let accepted = accepted.map(|(acceptors, proposed)| (acceptors.id, &**proposed));
-            let whole = (short.is_some() || accepted.is_some()).then(|| (shard, Arc::clone(&states)));
+            let whole =
+                (short.is_some() || accepted.is_some()).then(|| (shard, Arc::clone(&states)));
             let form = Some((short.clone(), accepted.is_some()));
             if encoded != form {
                 body = MergeRequest::encode_short(shard, &states, short, accepted).into();
@@ -190,7 +222,11 @@ impl BatchSender {
         let peer_batch = peer_batches.entry(peer).or_default();
         let is_full = peer_batch.body.len() + body.len() > PIECE_BYTES_MAX
             || peer_batch.merges.len() >= MERGES_PER_MESSAGE_MAX;
-        let full = if is_full { std::mem::take(peer_batch) } else { PeerBatch::default() };
+        let full = if is_full {
+            std::mem::take(peer_batch)
+        } else {
+            PeerBatch::default()
+        };
         peer_batch.body.extend_from_slice(body);
         peer_batch.merges.push(merge);
         drop(peer_batches);
@@ -200,7 +236,8 @@ impl BatchSender {
     }
 
     fn send_now(&self, peer: NodeId, body: Bytes, merges: Vec<PendingMerge>) {
-        // Whatever other nodes receive must already be on its way to this node's disk, even if this thread stops now.
+        // Whatever other nodes receive must already be on its way to this node's disk, even if this
+        // thread stops now.
         self.flush_lane();
         self.sender.send(peer, body, merges);
     }
@@ -226,7 +263,12 @@ struct UnsharedWriters {
 }
 
 impl MergeSender {
-    fn shorten(&self, peer: NodeId, shard: ShardIndex, clock: &Context) -> Option<(Context, Omitted)> {
+    fn shorten(
+        &self,
+        peer: NodeId,
+        shard: ShardIndex,
+        clock: &Context,
+    ) -> Option<(Context, Omitted)> {
         let mut all = self.unshared.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(unshared) = all.get_mut(&(peer, shard)) else {
             return message::shorten(clock, &BTreeSet::new());
@@ -240,13 +282,19 @@ impl MergeSender {
     }
 
     fn send(self: &Arc<Self>, peer: NodeId, body: Bytes, merges: Vec<PendingMerge>) {
-        let link = if body.len() < MERGE_BULK_BYTES_MIN { Link::Request } else { Link::Bulk };
+        let link = if body.len() < MERGE_BULK_BYTES_MIN {
+            Link::Request
+        } else {
+            Link::Bulk
+        };
         let deadline = Duration::from_secs(WRITE_TIMEOUT_S);
         let sender = Arc::clone(self);
         let runtime = Handle::current();
         let ids: CorrelationIds = merges.iter().flat_map(|merge| merge.ids.iter()).collect();
         let on_outcome: OnOutcome = Box::new(move |outcome| {
-            let answers = outcome.ok().and_then(|body| MergeAnswer::decode_all(&body, merges.len()).ok());
+            let answers = outcome
+                .ok()
+                .and_then(|body| MergeAnswer::decode_all(&body, merges.len()).ok());
             for (mut merge, answer) in merges.into_iter().zip(answers.unwrap_or_default()) {
                 merge.is_durable = answer == MergeAnswer::Stored;
                 let theirs = match answer {
@@ -258,22 +306,34 @@ impl MergeSender {
                 runtime.spawn(async move { sender.repeat(merge, theirs) });
             }
         });
-        // Merges that cannot be sent are dropped, which reports them to their shards as not durable.
-        let _ = RequestContext::new(ids)
-            .enter(|| self.peers.ask(peer, link, Subsystem::Merge, body, deadline, on_outcome));
+        // Merges that cannot be sent are dropped, which reports them to their shards as not
+        // durable.
+        let _ = RequestContext::new(ids).enter(|| {
+            self.peers
+                .ask(peer, link, Subsystem::Merge, body, deadline, on_outcome)
+        });
     }
 
     /// Sends a merge once more, whole. The peer may have answered with `theirs`, its clock.
     fn repeat(self: &Arc<Self>, mut merge: PendingMerge, theirs: Option<Context>) {
-        let Some((shard, states)) = merge.whole.take() else { return };
+        let Some((shard, states)) = merge.whole.take() else {
+            return;
+        };
         if let Some(theirs) = theirs {
             let writers = message::unshared(&states.clock, &theirs);
-            let unshared = UnsharedWriters { writers, merges_left: UNSHARED_WRITERS_MERGES_MAX };
+            let unshared = UnsharedWriters {
+                writers,
+                merges_left: UNSHARED_WRITERS_MERGES_MAX,
+            };
             self.unshared
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
                 .insert((merge.peer, shard), unshared);
         }
-        self.send(merge.peer, MergeRequest::encode(shard, &states).into(), vec![merge]);
+        self.send(
+            merge.peer,
+            MergeRequest::encode(shard, &states).into(),
+            vec![merge],
+        );
     }
 }

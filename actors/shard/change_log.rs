@@ -1,12 +1,15 @@
-//! The change logs of this node: for each bucket that is watched, the items that were committed here, in order.
+//! The change logs of this node: for each bucket that is watched, the items that were committed
+//! here, in order.
 //!
-//! A log lives in memory and holds only keys. It begins when the first node subscribes to it, and its id is never used
-//! again. So a [`LogPosition`] either names everything that was committed here since, or is recognised as unusable. A
-//! bucket without a log costs a commit one lookup.
+//! A log lives in memory and holds only keys. It begins when the first node subscribes to it, and
+//! its id is never used again. So a [`LogPosition`] either names everything that was committed here
+//! since, or is recognised as unusable. A bucket without a log costs a commit one lookup.
 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
+use std::sync::{
+    Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
+};
 use tokio::sync::Notify;
 use troupe_base::ids::{BucketId, PartitionKey, SortKey};
 use troupe_base::limits::{
@@ -30,7 +33,8 @@ pub struct LogPosition {
 /// A part of a change log.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LogPage {
-    /// Whether the page begins at the requested position. If not, it is empty and `reached` is the end of the log.
+    /// Whether the page begins at the requested position. If not, it is empty and `reached` is the
+    /// end of the log.
     pub is_continuous: bool,
     /// The items that changed. An item may be listed more than once.
     pub changes: Vec<(PartitionKey, SortKey)>,
@@ -71,12 +75,14 @@ struct ChangeLog {
 }
 
 impl ChangeLogs {
-    /// Sets the id of the next log. It must be random, so that no position of an earlier process is recognised.
+    /// Sets the id of the next log. It must be random, so that no position of an earlier process is
+    /// recognised.
     pub(super) fn seed(&self, next_id: u64) {
         self.table_mut().next_id = next_id;
     }
 
-    /// When this node's store was last replaced by a copy, or an operator accepted a loss; 0 if never.
+    /// When this node's store was last replaced by a copy, or an operator accepted a loss; 0 if
+    /// never.
     pub fn restored_at_ms(&self) -> u64 {
         self.table().restored_at_ms
     }
@@ -88,15 +94,17 @@ impl ChangeLogs {
         table.logs.values().for_each(|log| lock(log).signal());
     }
 
-    /// Subscribes to a bucket's log. Every commit after this returns is in the log, and is signalled until the first result
-    /// is dropped. The second is whether the log is new: the caller must then see to [`ChangeLogs::drop_if_unused`].
+    /// Subscribes to a bucket's log. Every commit after this returns is in the log, and is
+    /// signalled until the first result is dropped. The second is whether the log is new: the
+    /// caller must then see to [`ChangeLogs::drop_if_unused`].
     pub fn subscribe(&self, bucket: BucketId) -> (Arc<Notify>, bool) {
         let mut table = self.table_mut();
         let signals = Arc::new(Notify::new());
         if let Some(log) = table.logs.get(&bucket) {
             let mut log = lock(log);
             log.was_used = true;
-            log.subscribers.retain(|subscriber| subscriber.strong_count() > 0);
+            log.subscribers
+                .retain(|subscriber| subscriber.strong_count() > 0);
             log.subscribers.push(Arc::downgrade(&signals));
             return (signals, false);
         }
@@ -124,7 +132,10 @@ impl ChangeLogs {
         let mut table = self.table_mut();
         let is_kept = table.logs.get(&bucket).is_some_and(|log| {
             let mut log = lock(log);
-            let is_used = log.subscribers.iter().any(|subscriber| subscriber.strong_count() > 0);
+            let is_used = log
+                .subscribers
+                .iter()
+                .any(|subscriber| subscriber.strong_count() > 0);
             std::mem::replace(&mut log.was_used, is_used) || is_used
         });
         if !is_kept {
@@ -133,8 +144,8 @@ impl ChangeLogs {
         !is_kept
     }
 
-    /// The changes after `from` in partitions that begin with `prefix`, until they exceed `bytes_max`. `None` if the
-    /// bucket has no log.
+    /// The changes after `from` in partitions that begin with `prefix`, until they exceed
+    /// `bytes_max`. `None` if the bucket has no log.
     pub fn read(
         &self,
         bucket: BucketId,
@@ -146,18 +157,26 @@ impl ChangeLogs {
         Some(lock(table.logs.get(&bucket)?).read(from, prefix, bytes_max, table.restored_at_ms))
     }
 
-    /// Appends the items of a batch that snapshots already contain. A removed tombstone is no change: readers have
-    /// received it. A removed value is one: its tombstone was collected elsewhere before it came here.
+    /// Appends the items of a batch that snapshots already contain. A removed tombstone is no
+    /// change: readers have received it. A removed value is one: its tombstone was collected
+    /// elsewhere before it came here.
     pub(super) fn record(&self, writes: &[Write]) {
         let table = self.table();
         if table.logs.is_empty() {
             return;
         }
         let items = writes.iter().filter_map(|write| match write {
-            Write::PutItem { partition, sort_key, .. } => Some((partition, sort_key)),
-            Write::RemoveItem { partition, sort_key, delta, .. } => {
-                (delta.counters.entries < 0).then_some((partition, sort_key))
-            }
+            Write::PutItem {
+                partition,
+                sort_key,
+                ..
+            } => Some((partition, sort_key)),
+            Write::RemoveItem {
+                partition,
+                sort_key,
+                delta,
+                ..
+            } => (delta.counters.entries < 0).then_some((partition, sort_key)),
             Write::PutShardMeta { .. }
             | Write::PutRegister { .. }
             | Write::Outcomes { .. }
@@ -168,14 +187,18 @@ impl ChangeLogs {
         });
         let mut items = items.peekable();
         while let Some(bucket) = items.peek().map(|(partition, _)| partition.bucket) {
-            let of_bucket = std::iter::from_fn(|| items.next_if(|(partition, _)| partition.bucket == bucket));
+            let of_bucket =
+                std::iter::from_fn(|| items.next_if(|(partition, _)| partition.bucket == bucket));
             let Some(log) = table.logs.get(&bucket) else {
                 of_bucket.for_each(drop);
                 continue;
             };
             let mut log = lock(log);
             for (partition, sort_key) in of_bucket {
-                log.append((partition.key.clone(), sort_key.clone()), table.log_bytes_max());
+                log.append(
+                    (partition.key.clone(), sort_key.clone()),
+                    table.log_bytes_max(),
+                );
             }
             log.signal();
         }
@@ -198,7 +221,10 @@ impl LogTable {
 
 impl ChangeLog {
     fn signal(&self) {
-        self.subscribers.iter().filter_map(Weak::upgrade).for_each(|signals| signals.notify_one());
+        self.subscribers
+            .iter()
+            .filter_map(Weak::upgrade)
+            .for_each(|signals| signals.notify_one());
     }
 
     fn append(&mut self, change: (PartitionKey, SortKey), bytes_max: usize) {
@@ -215,7 +241,8 @@ impl ChangeLog {
             self.overflow.push(self.first, oldest);
             self.first += 1;
         }
-        self.overflow.trim(bytes_max / CHANGE_OVERFLOW_DIVISOR, self.first);
+        self.overflow
+            .trim(bytes_max / CHANGE_OVERFLOW_DIVISOR, self.first);
         if self.changes.capacity() > 4 * self.changes.len().max(1) {
             self.changes.shrink_to_fit();
         }
@@ -228,7 +255,10 @@ impl ChangeLog {
         bytes_max: usize,
         restored_at_ms: u64,
     ) -> LogPage {
-        let end = LogPosition { log: self.id, offset: self.first + self.changes.len() as u64 };
+        let end = LogPosition {
+            log: self.id,
+            offset: self.first + self.changes.len() as u64,
+        };
         let from = from.filter(|from| from.log == self.id && from.offset <= end.offset);
         let older = from.and_then(|from| self.overflow.since(from.offset, prefix));
         let Some((from, older)) = from.zip(older) else {
@@ -242,7 +272,10 @@ impl ChangeLog {
         };
         let start = from.offset.max(self.first);
         let newer = (start..).zip(self.changes.range((start - self.first) as usize..));
-        let mut unread = older.iter().map(|(offset, change)| (*offset, change)).chain(newer);
+        let mut unread = older
+            .iter()
+            .map(|(offset, change)| (*offset, change))
+            .chain(newer);
         let mut changes = Vec::new();
         let mut bytes = 0;
         for (_, change) in unread.by_ref().take(CHANGE_LOG_SCAN_MAX) {
@@ -254,8 +287,16 @@ impl ChangeLog {
                 }
             }
         }
-        let reached = unread.next().map_or(end, |(offset, _)| LogPosition { offset, ..end });
-        LogPage { is_continuous: true, changes, reached, is_end: reached == end, restored_at_ms }
+        let reached = unread
+            .next()
+            .map_or(end, |(offset, _)| LogPosition { offset, ..end });
+        LogPage {
+            is_continuous: true,
+            changes,
+            reached,
+            is_end: reached == end,
+            restored_at_ms,
+        }
     }
 }
 
@@ -267,8 +308,8 @@ fn lock(log: &Mutex<ChangeLog>) -> MutexGuard<'_, ChangeLog> {
     log.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-// The changes that have left a full log. Those of busy prefixes are dropped first, so that a flood under one prefix does
-// not cost the readers of other prefixes their place.
+// The changes that have left a full log. Those of busy prefixes are dropped first, so that a flood
+// under one prefix does not cost the readers of other prefixes their place.
 //
 // Merges and expiries have no account, so the busy prefix is found among the keys themselves.
 
@@ -290,13 +331,19 @@ impl Overflow {
         self.changes.push((offset, change));
     }
 
-    /// Brings the changes and the gaps down to `bytes_max` each. All changes lie before the offset `end`.
+    /// Brings the changes and the gaps down to `bytes_max` each. All changes lie before the offset
+    /// `end`.
     fn trim(&mut self, bytes_max: usize, end: u64) {
         while self.bytes > bytes_max {
             let prefix = self.busy_prefix();
-            self.changes.retain(|(_, (key, _))| !key.as_str().as_bytes().starts_with(&prefix));
+            self.changes
+                .retain(|(_, (key, _))| !key.as_str().as_bytes().starts_with(&prefix));
             self.changes.shrink_to(bytes_max / CHANGE_BYTES_FIXED + 1);
-            self.bytes = self.changes.iter().map(|(_, change)| change_bytes(change)).sum();
+            self.bytes = self
+                .changes
+                .iter()
+                .map(|(_, change)| change_bytes(change))
+                .sum();
             self.gap_bytes += CHANGE_BYTES_FIXED + prefix.len();
             self.gaps.push_back((end, prefix));
         }
@@ -309,10 +356,17 @@ impl Overflow {
     }
 
     /// The changes from the offset `from` on; `None` if one under `prefix` may be missing.
-    pub(super) fn since(&self, from: u64, prefix: &str) -> Option<&[(u64, (PartitionKey, SortKey))]> {
+    pub(super) fn since(
+        &self,
+        from: u64,
+        prefix: &str,
+    ) -> Option<&[(u64, (PartitionKey, SortKey))]> {
         let mut later = self.gaps.iter().rev().take_while(|(end, _)| from < *end);
-        let has_gap =
-            later.any(|(_, gap)| gap.iter().zip(prefix.as_bytes()).all(|(one, other)| one == other));
+        let has_gap = later.any(|(_, gap)| {
+            gap.iter()
+                .zip(prefix.as_bytes())
+                .all(|(one, other)| one == other)
+        });
         let skipped = self.changes.partition_point(|(offset, _)| *offset < from);
         (from >= self.first && !has_gap).then(|| &self.changes[skipped..])
     }
@@ -320,25 +374,39 @@ impl Overflow {
     /// The longest prefix that many of the changes share. There must be a change.
     fn busy_prefix(&self) -> Box<[u8]> {
         let sample = |number: usize| {
-            self.changes[(2 * number + 1) * self.changes.len() / (2 * CHANGE_SAMPLES)].1.0.as_str().as_bytes()
+            self.changes[(2 * number + 1) * self.changes.len() / (2 * CHANGE_SAMPLES)]
+                .1
+                .0
+                .as_str()
+                .as_bytes()
         };
         let mut samples: [&[u8]; CHANGE_SAMPLES] = std::array::from_fn(sample);
         samples.sort_unstable();
         // The second step leaves out a quiet neighbour that has completed the run of a busy prefix.
-        shared_prefix(closest(closest(&samples, CHANGE_SAMPLES_BUSY), CHANGE_SAMPLES_BUSY / 2)).into()
+        shared_prefix(closest(
+            closest(&samples, CHANGE_SAMPLES_BUSY),
+            CHANGE_SAMPLES_BUSY / 2,
+        ))
+        .into()
     }
 }
 
 /// The `count` neighbours among sorted keys that share the longest prefix.
 fn closest<'k>(keys: &'k [&'k [u8]], count: usize) -> &'k [&'k [u8]] {
-    keys.windows(count).max_by_key(|run| shared_prefix(run).len()).unwrap_or(keys)
+    keys.windows(count)
+        .max_by_key(|run| shared_prefix(run).len())
+        .unwrap_or(keys)
 }
 
 /// The keys are sorted, and there is one at least.
 fn shared_prefix<'k>(keys: &[&'k [u8]]) -> &'k [u8] {
     let low = keys[0];
     let high = keys[keys.len() - 1];
-    &low[..low.iter().zip(high).take_while(|(one, other)| one == other).count()]
+    &low[..low
+        .iter()
+        .zip(high)
+        .take_while(|(one, other)| one == other)
+        .count()]
 }
 
 #[cfg(test)]
@@ -354,9 +422,22 @@ mod tests {
 
     fn put(bucket: BucketId, partition_key: &str) -> Write {
         let mut item = Item::empty();
-        item.write(Dot { writer: WriterId(1), time: 1 }, &Context::empty(), Value::Tombstone);
+        item.write(
+            Dot {
+                writer: WriterId(1),
+                time: 1,
+            },
+            &Context::empty(),
+            Value::Tombstone,
+        );
         let partition = Partition::new(bucket, PartitionKey::new(partition_key).unwrap());
-        Write::put_item(partition, SortKey::new("s").unwrap(), Position(1), &Item::empty(), &item)
+        Write::put_item(
+            partition,
+            SortKey::new("s").unwrap(),
+            Position(1),
+            &Item::empty(),
+            &item,
+        )
     }
 
     fn end(logs: &ChangeLogs) -> LogPosition {
@@ -381,7 +462,10 @@ mod tests {
         ]);
         assert!(signals.notified().now_or_never().is_some());
         assert_eq!(logs.read(BucketId([2; 32]), None, "", 0), None);
-        assert_eq!(keys(&logs.read(WATCHED, start, "", usize::MAX).unwrap()), ["u/a", "v", "u/b"]);
+        assert_eq!(
+            keys(&logs.read(WATCHED, start, "", usize::MAX).unwrap()),
+            ["u/a", "v", "u/b"]
+        );
         let first = logs.read(WATCHED, start, "u/", 1).unwrap();
         let second = logs.read(WATCHED, Some(first.reached), "u/", 1).unwrap();
         assert_eq!((keys(&first), first.is_end), (vec!["u/a"], false));
@@ -392,9 +476,22 @@ mod tests {
     fn a_removed_value_is_a_change_and_a_removed_tombstone_is_none() {
         let remove = |partition_key, value| {
             let mut old = Item::empty();
-            old.write(Dot { writer: WriterId(1), time: 1 }, &Context::empty(), value);
+            old.write(
+                Dot {
+                    writer: WriterId(1),
+                    time: 1,
+                },
+                &Context::empty(),
+                value,
+            );
             let partition = Partition::new(WATCHED, PartitionKey::new(partition_key).unwrap());
-            Write::put_item(partition, SortKey::new("s").unwrap(), Position(2), &old, &Item::empty())
+            Write::put_item(
+                partition,
+                SortKey::new("s").unwrap(),
+                Position(2),
+                &old,
+                &Item::empty(),
+            )
         };
         let logs = ChangeLogs::default();
         logs.subscribe(WATCHED);
@@ -403,7 +500,10 @@ mod tests {
             remove("tombstone", Value::Tombstone),
             remove("value", Value::Bytes(b"v".as_slice().into())),
         ]);
-        assert_eq!(keys(&logs.read(WATCHED, start, "", usize::MAX).unwrap()), ["value"]);
+        assert_eq!(
+            keys(&logs.read(WATCHED, start, "", usize::MAX).unwrap()),
+            ["value"]
+        );
     }
 
     #[test]
@@ -417,7 +517,10 @@ mod tests {
         (0..CHANGE_LOGS_BYTES_MAX / 64 / 1000).for_each(|_| logs.record(&write));
         assert!(is_continued(start));
         (2..=64).for_each(|other| _ = logs.subscribe(BucketId([other; 32])));
-        assert!(!is_continued(start), "each of 64 logs has a 64th of the memory");
+        assert!(
+            !is_continued(start),
+            "each of 64 logs has a 64th of the memory"
+        );
         assert!(is_continued(end(&logs)));
     }
 
@@ -431,13 +534,21 @@ mod tests {
         assert!(!logs.drop_if_unused(WATCHED));
         assert!(logs.drop_if_unused(WATCHED));
         assert!(logs.subscribe(WATCHED).1);
-        assert!(!logs.read(WATCHED, Some(start), "", 0).unwrap().is_continuous);
+        assert!(
+            !logs
+                .read(WATCHED, Some(start), "", 0)
+                .unwrap()
+                .is_continuous
+        );
     }
 
     fn filled(keys: impl IntoIterator<Item = String>, bytes_max: usize) -> Overflow {
         let mut overflow = Overflow::default();
         for (offset, key) in (0..).zip(keys) {
-            overflow.push(offset, (PartitionKey::new(&key).unwrap(), SortKey::new("s").unwrap()));
+            overflow.push(
+                offset,
+                (PartitionKey::new(&key).unwrap(), SortKey::new("s").unwrap()),
+            );
             overflow.trim(bytes_max, offset + 1);
             assert!(overflow.bytes <= bytes_max && overflow.gap_bytes <= bytes_max);
         }
@@ -446,10 +557,14 @@ mod tests {
 
     #[test]
     fn four_users_who_flood_many_partitions_lose_only_their_own_changes() {
-        let flood = (0..20_000).map(|number| format!("u/{}/{number}", ["a", "annie", "b", "c"][number % 4]));
+        let flood = (0..20_000)
+            .map(|number| format!("u/{}/{number}", ["a", "annie", "b", "c"][number % 4]));
         let overflow = filled(std::iter::once("u/ann/x".to_owned()).chain(flood), 64 << 10);
         assert_eq!(overflow.since(0, "u/ann/").unwrap()[0].0, 0);
-        assert_eq!(["", "u/", "u/annie/"].map(|prefix| overflow.since(0, prefix)), [None; 3]);
+        assert_eq!(
+            ["", "u/", "u/annie/"].map(|prefix| overflow.since(0, prefix)),
+            [None; 3]
+        );
     }
 
     proptest! {

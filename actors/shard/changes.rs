@@ -16,7 +16,8 @@ pub struct Changes {
     pub marker: SeenMarker,
     /// Where the changes are.
     pub since: Since,
-    /// Selects the rows that changed since the old marker; `None` if that marker covers nothing of this replica.
+    /// Selects the rows that changed since the old marker; `None` if that marker covers nothing of
+    /// this replica.
     pub unseen: Option<Unseen>,
 }
 
@@ -31,8 +32,8 @@ pub enum Since {
     Unseen,
 }
 
-/// Selects the rows of this replica that a reader has not seen. An item's live dots cannot do that: a merge may bring
-/// dots that are older than the marker, or bring none and only remove values.
+/// Selects the rows of this replica that a reader has not seen. An item's live dots cannot do that:
+/// a merge may bring dots that are older than the marker, or bring none and only remove values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Unseen {
     /// The reader has seen everything up to this position.
@@ -63,7 +64,8 @@ pub(super) struct RecentChanges {
     changes: VecDeque<(u64, ItemKey)>,
     /// The newest committed position.
     committed: Option<Dot>,
-    /// The writer id that was minting when the shard was opened, and the position that it had reached.
+    /// The writer id that was minting when the shard was opened, and the position that it had
+    /// reached.
     opened: Option<Dot>,
     /// The first position that was committed since.
     first_commit: Option<u64>,
@@ -71,7 +73,8 @@ pub(super) struct RecentChanges {
 }
 
 impl RecentChanges {
-    /// Starts with a history that reaches up to `committed`, and remembers at most `changes_max` commits.
+    /// Starts with a history that reaches up to `committed`, and remembers at most `changes_max`
+    /// commits.
     pub(super) fn new(committed: Option<Dot>, changes_max: usize) -> RecentChanges {
         RecentChanges {
             floor: committed.map_or(0, |dot| dot.time),
@@ -83,8 +86,8 @@ impl RecentChanges {
         }
     }
 
-    /// Records a commit, with its item unless nothing of the item is left to return. Commits come in the order of
-    /// minting.
+    /// Records a commit, with its item unless nothing of the item is left to return. Commits come
+    /// in the order of minting.
     pub(super) fn committed(&mut self, dot: Dot, key: Option<ItemKey>) {
         self.committed = Some(dot);
         self.first_commit.get_or_insert(dot.time);
@@ -106,16 +109,30 @@ impl RecentChanges {
         range: &KeyRange,
         marker: &SeenMarker,
     ) -> Changes {
-        // A marker that names a writer id no longer in the history would not be recognised. Positions continue under the
-        // newest writer id.
-        let named = |dot: &Dot| (dots.end_of(dot.writer).map_or(dots.writer(), |_| dot.writer), dot.time);
-        let reach = SeenMarker { seen: self.committed.iter().map(named).collect() };
+        // A marker that names a writer id no longer in the history would not be recognised.
+        // Positions continue under the newest writer id.
+        let named = |dot: &Dot| {
+            (
+                dots.end_of(dot.writer)
+                    .map_or(dots.writer(), |_| dot.writer),
+                dot.time,
+            )
+        };
+        let reach = SeenMarker {
+            seen: self.committed.iter().map(named).collect(),
+        };
         let position = |(writer, time): (WriterId, u64)| {
-            let end = dots.end_of(writer).or(is_on(Mutation::MarkerOfAnotherReplica).then_some(time))?;
+            let end = dots
+                .end_of(writer)
+                .or(is_on(Mutation::MarkerOfAnotherReplica).then_some(time))?;
             Some(time.min(end))
         };
         let Some(after) = marker.positions().filter_map(position).max() else {
-            return Changes { marker: reach, since: Since::Everything, unseen: None };
+            return Changes {
+                marker: reach,
+                since: Since::Everything,
+                unseen: None,
+            };
         };
         let since = if self.floor <= after {
             Since::Recent(self.recent(after, partition, range))
@@ -123,24 +140,36 @@ impl RecentChanges {
             coverage::reach(Situation::MarkerOlderThanRecentChanges);
             Since::Unseen
         };
-        Changes { marker: reach, since, unseen: Some(Unseen { after: Position(after) }) }
+        Changes {
+            marker: reach,
+            since,
+            unseen: Some(Unseen {
+                after: Position(after),
+            }),
+        }
     }
 
-    /// Whether `marker` has a position that this history never reached, so that a restore has undone what its holder received.
+    /// Whether `marker` has a position that this history never reached, so that a restore has
+    /// undone what its holder received.
     pub(super) fn is_ahead(&self, dots: &Dots, marker: &SeenMarker) -> bool {
         let is_ahead = |(writer, time): (WriterId, u64)| {
             let was_opened = self.opened.is_some_and(|opened| opened.writer == writer);
-            dots.end_of(writer).is_some_and(|end| time > end) || (was_opened && !self.has_reached(time))
+            dots.end_of(writer).is_some_and(|end| time > end)
+                || (was_opened && !self.has_reached(time))
         };
-        marker.issued().is_some() && marker.positions().any(is_ahead) && !is_on(Mutation::MarkerAheadLowered)
+        marker.issued().is_some()
+            && marker.positions().any(is_ahead)
+            && !is_on(Mutation::MarkerAheadLowered)
     }
 
-    /// Whether this history can have had `position`. A disk that was rolled back to a clean stop resumes its epoch. The
-    /// positions that it lost are beyond its watermark, and before the time of its first new commit.
+    /// Whether this history can have had `position`. A disk that was rolled back to a clean stop
+    /// resumes its epoch. The positions that it lost are beyond its watermark, and before the time
+    /// of its first new commit.
     fn has_reached(&self, position: u64) -> bool {
         let is_within = |end: Option<Dot>| end.is_some_and(|end| position <= end.time);
         is_within(self.opened)
-            || (self.first_commit.is_some_and(|first| first <= position) && is_within(self.committed))
+            || (self.first_commit.is_some_and(|first| first <= position)
+                && is_within(self.committed))
     }
 
     fn recent(&self, after: u64, partition: PartitionHash, range: &KeyRange) -> Vec<SortKey> {
@@ -166,28 +195,60 @@ mod tests {
 
     fn dots_of(writer: u64) -> Dots {
         let meta = ShardMeta::new(Epoch(1), vec![WriterId(writer)], 50);
-        Dots::open(ShardIndex::new(0).unwrap(), Some(&meta), Epoch(1), ShardLimits::default(), [0; 32])
+        Dots::open(
+            ShardIndex::new(0).unwrap(),
+            Some(&meta),
+            Epoch(1),
+            ShardLimits::default(),
+            [0; 32],
+        )
     }
 
     #[test]
     fn a_marker_from_after_the_clean_stop_that_a_disk_was_rolled_back_to_is_undone() {
-        let dot = |time| Dot { writer: WriterId(1), time };
+        let dot = |time| Dot {
+            writer: WriterId(1),
+            time,
+        };
         let undone = |recent: &RecentChanges| {
-            let marker = |time| SeenMarker { seen: vec![(WriterId(1), time)] }.issued_at(WallMs(100));
+            let marker = |time| {
+                SeenMarker {
+                    seen: vec![(WriterId(1), time)],
+                }
+                .issued_at(WallMs(100))
+            };
             [49, 50, 51, 89, 90, 95, 96].map(|time| recent.is_ahead(&dots_of(1), &marker(time)))
         };
         let mut recent = RecentChanges::new(Some(dot(50)), 8);
-        assert_eq!(undone(&recent), [false, false, true, true, true, true, true]);
+        assert_eq!(
+            undone(&recent),
+            [false, false, true, true, true, true, true]
+        );
         recent.committed(dot(90), None);
         recent.committed(dot(95), None);
-        assert_eq!(undone(&recent), [false, false, true, true, false, false, true]);
+        assert_eq!(
+            undone(&recent),
+            [false, false, true, true, false, false, true]
+        );
     }
 
     #[test]
     fn a_position_continues_under_the_newest_writer_once_its_own_has_left_the_history() {
-        let recent = RecentChanges::new(Some(Dot { writer: WriterId(1), time: 5 }), 8);
-        let since =
-            |marker: &SeenMarker| recent.since(&dots_of(2), PartitionHash([0; 16]), &KeyRange::all(), marker);
+        let recent = RecentChanges::new(
+            Some(Dot {
+                writer: WriterId(1),
+                time: 5,
+            }),
+            8,
+        );
+        let since = |marker: &SeenMarker| {
+            recent.since(
+                &dots_of(2),
+                PartitionHash([0; 16]),
+                &KeyRange::all(),
+                marker,
+            )
+        };
         let marker = since(&SeenMarker::default()).marker;
         assert_eq!(since(&marker).unseen, Some(Unseen { after: Position(5) }));
     }

@@ -1,4 +1,5 @@
-//! The shard clock: for each writer id, the time up to which this replica has taken in all its dots.
+//! The shard clock: for each writer id, the time up to which this replica has taken in all its
+//! dots.
 //!
 //! ```text
 //!                      own commits ──▶ committed ─┐
@@ -6,22 +7,25 @@
 //!                               └─▶ strips the rows of the batch that stores it, and of later batches
 //! ```
 //!
-//! * The own entry is what is *committed*, not what is minted. Otherwise a read would declare a peer's copy of an
-//!   uncommitted write dead.
-//! * A *round* of anti-entropy with another writer id's node raises that writer id's entry to what was committed there when the
-//!   round began. This happens once everything that the round brought is stored here.
-//! * A writer id that has *ended* mints no more. It is *closed* once this replica has been compared with every other one,
-//!   in rounds that began after the end, each with a complete replica.
-//! * A round does not compare values that were *under way* when it began, so it does not count towards closing their
-//!   writer ids (`in_flight.rs`). An ended writer id has no new values, so those run out however busy the shard is. From then
-//!   on each of its values is in some store, and another replica can only get it from one that this replica is compared
-//!   with.
-//! * The dots of conditional writes belong to [`WriterId::REGISTER`], which has no node. A finished proposal is stored at
-//!   a majority. So the entry may rise to a time after rounds with a majority, each replica complete and aware that the
-//!   proposals up to that time are finished. That would lose a proposal which a damaged disk has lost and an absent replica
-//!   still has, so the entry waits for all replicas until a tombstone is overdue.
-//! * Rows are stripped only by a clock that is stored before them or in the same batch. Otherwise a crash could roll
-//!   back the clock and keep the rows, and nothing would record what they had overwritten.
+//! * The own entry is what is *committed*, not what is minted. Otherwise a read would declare a
+//!   peer's copy of an uncommitted write dead.
+//! * A *round* of anti-entropy with another writer id's node raises that writer id's entry to what
+//!   was committed there when the round began. This happens once everything that the round brought
+//!   is stored here.
+//! * A writer id that has *ended* mints no more. It is *closed* once this replica has been compared
+//!   with every other one, in rounds that began after the end, each with a complete replica.
+//! * A round does not compare values that were *under way* when it began, so it does not count
+//!   towards closing their writer ids (`in_flight.rs`). An ended writer id has no new values, so
+//!   those run out however busy the shard is. From then on each of its values is in some store, and
+//!   another replica can only get it from one that this replica is compared with.
+//! * The dots of conditional writes belong to [`WriterId::REGISTER`], which has no node. A finished
+//!   proposal is stored at a majority. So the entry may rise to a time after rounds with a
+//!   majority, each replica complete and aware that the proposals up to that time are finished.
+//!   That would lose a proposal which a damaged disk has lost and an absent replica still has, so
+//!   the entry waits for all replicas until a tombstone is overdue.
+//! * Rows are stripped only by a clock that is stored before them or in the same batch. Otherwise a
+//!   crash could roll back the clock and keep the rows, and nothing would record what they had
+//!   overwritten.
 
 use super::RoundEnd;
 use serde::{Deserialize, Serialize};
@@ -33,8 +37,8 @@ use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::{CLOSED, Context};
 use troupe_control::layout::ReplicaSet;
 
-/// A logical time of one shard clock. It grows whenever the shard learns something, so a repeated round that began at the
-/// same moment has no effect.
+/// A logical time of one shard clock. It grows whenever the shard learns something, so a repeated
+/// round that began at the same moment has no effect.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Moment(pub u64);
 
@@ -65,13 +69,14 @@ struct OpenWriter {
     first_seen: Moment,
     /// When this replica learned that the writer id mints no more.
     ended: Option<Moment>,
-    /// Before `ended`: replicas known not to own this writer id. After it: complete replicas that this one was compared
-    /// with. Ascending.
+    /// Before `ended`: replicas known not to own this writer id. After it: complete replicas that
+    /// this one was compared with. Ascending.
     replicas: Vec<NodeId>,
 }
 
 impl OpenWriter {
-    /// Allocates no spare capacity, because every shard has an open writer id for each recent crash.
+    /// Allocates no spare capacity, because every shard has an open writer id for each recent
+    /// crash.
     fn add(&mut self, replica: NodeId) {
         if let Err(at) = self.replicas.binary_search(&replica) {
             self.replicas.reserve_exact(1);
@@ -80,7 +85,9 @@ impl OpenWriter {
     }
 
     fn has_all(&self, replicas: &BTreeSet<NodeId>) -> bool {
-        replicas.iter().all(|replica| self.replicas.contains(replica))
+        replicas
+            .iter()
+            .all(|replica| self.replicas.contains(replica))
     }
 
     fn end(&mut self, now: Moment) {
@@ -111,9 +118,14 @@ pub struct ShardClock {
 }
 
 impl ShardClock {
-    /// The clock of a shard whose row holds `stored`. `writer` mints now, and has committed everything up to
-    /// `committed`. The `earlier` writer ids minted on this node before.
-    pub fn open(stored: Context, writer: WriterId, committed: u64, earlier: &[WriterId]) -> ShardClock {
+    /// The clock of a shard whose row holds `stored`. `writer` mints now, and has committed
+    /// everything up to `committed`. The `earlier` writer ids minted on this node before.
+    pub fn open(
+        stored: Context,
+        writer: WriterId,
+        committed: u64,
+        earlier: &[WriterId],
+    ) -> ShardClock {
         let mut clock = ShardClock {
             writer,
             committed,
@@ -128,18 +140,26 @@ impl ShardClock {
         for &earlier in earlier.iter().filter(|&&earlier| earlier != writer) {
             clock.has_ended(earlier);
         }
-        clock.taken_in.clone().dots().for_each(|dot| clock.observe(dot.writer));
+        clock
+            .taken_in
+            .clone()
+            .dots()
+            .for_each(|dot| clock.observe(dot.writer));
         clock
     }
 
     /// Starts over with an empty clock, in which `writer` mints.
     pub(super) fn reset(&mut self, writer: WriterId) {
         let since = self.now.advance();
-        *self = ShardClock { now: since, since, ..ShardClock::open(Context::empty(), writer, 0, &[]) };
+        *self = ShardClock {
+            now: since,
+            since,
+            ..ShardClock::open(Context::empty(), writer, 0, &[])
+        };
     }
 
-    /// Whether a round that began at `began` was with this copy. A round with a removed copy would raise the clock over
-    /// values that were removed with it.
+    /// Whether a round that began at `began` was with this copy. A round with a removed copy would
+    /// raise the clock over values that were removed with it.
     pub fn is_of_this_copy(&self, began: Moment) -> bool {
         began >= self.since
     }
@@ -154,22 +174,23 @@ impl ShardClock {
         self.committed
     }
 
-    /// The clock that other nodes receive, and fill this replica's states with. It holds what the own writer id has
-    /// committed, and what was taken in of other writer ids.
+    /// The clock that other nodes receive, and fill this replica's states with. It holds what the
+    /// own writer id has committed, and what was taken in of other writer ids.
     pub fn advertised(&self) -> Context {
         self.known(self.committed)
     }
 
-    /// The clock that fills this replica's state before another replica's state is merged into it. `minted` is the
-    /// newest time of the current writer id: everything that it minted is in a row or in flight.
+    /// The clock that fills this replica's state before another replica's state is merged into it.
+    /// `minted` is the newest time of the current writer id: everything that it minted is in a row
+    /// or in flight.
     pub fn known(&self, minted: u64) -> Context {
         let mut known = self.taken_in.clone();
         known.raise(self.writer, minted);
         known
     }
 
-    /// The clock that strips the rows of the next batch. If [`ShardClock::is_dirty`], that batch also stores the
-    /// shard's row.
+    /// The clock that strips the rows of the next batch. If [`ShardClock::is_dirty`], that batch
+    /// also stores the shard's row.
     pub fn strips_by(&self) -> &Context {
         &self.taken_in
     }
@@ -203,15 +224,22 @@ impl ShardClock {
         self.committed = 0;
     }
 
-    /// Records a writer id that a state or another node's clock named. Only rounds can establish that it has ended. At
-    /// most [`OPEN_WRITERS_MAX`] writer ids are tracked; the items keep their own entries for the others until a slot is
-    /// free.
+    /// Records a writer id that a state or another node's clock named. Only rounds can establish
+    /// that it has ended. At most [`OPEN_WRITERS_MAX`] writer ids are tracked; the items keep their
+    /// own entries for the others until a slot is free.
     pub fn observe(&mut self, writer: WriterId) {
-        let is_open =
-            writer != self.writer && writer != WriterId::REGISTER && self.taken_in.time_of(writer) != CLOSED;
+        let is_open = writer != self.writer
+            && writer != WriterId::REGISTER
+            && self.taken_in.time_of(writer) != CLOSED;
         if is_open && !self.open.contains_key(&writer) && self.open.len() < OPEN_WRITERS_MAX {
             let first_seen = self.now.advance();
-            self.open.insert(writer, OpenWriter { first_seen, ..OpenWriter::default() });
+            self.open.insert(
+                writer,
+                OpenWriter {
+                    first_seen,
+                    ..OpenWriter::default()
+                },
+            );
         }
     }
 
@@ -221,7 +249,10 @@ impl ShardClock {
         self.cover_finished(end);
         // The round has brought everything that the other replica's clock covers.
         let own = self.writer;
-        end.clock.dots().filter(|dot| dot.writer != own).for_each(|dot| self.raise(dot.writer, dot.time));
+        end.clock
+            .dots()
+            .filter(|dot| dot.writer != own)
+            .for_each(|dot| self.raise(dot.writer, dot.time));
     }
 
     fn cover_finished(&mut self, end: &RoundEnd) {
@@ -230,17 +261,24 @@ impl ShardClock {
         if !side.is_complete || side.finished == 0 {
             return;
         }
-        self.finished_at.retain(|replica, _| others.contains(replica));
+        self.finished_at
+            .retain(|replica, _| others.contains(replica));
         let newest = self.finished_at.entry(side.peer).or_default();
         *newest = side.finished.max(*newest);
-        let at_all = others.iter().map(|replica| self.finished_at.get(replica).copied().unwrap_or(0)).min();
-        let time =
-            if is_on(Mutation::RegisterCoveredByOneRound) { side.finished } else { at_all.unwrap_or(0) };
+        let at_all = others
+            .iter()
+            .map(|replica| self.finished_at.get(replica).copied().unwrap_or(0))
+            .min();
+        let time = if is_on(Mutation::RegisterCoveredByOneRound) {
+            side.finished
+        } else {
+            at_all.unwrap_or(0)
+        };
         self.raise(WriterId::REGISTER, time);
     }
 
-    /// Covers the conditional writes up to `time`, as far as a majority of the read set has shown them. This replica, on
-    /// `node`, must be complete.
+    /// Covers the conditional writes up to `time`, as far as a majority of the read set has shown
+    /// them. This replica, on `node`, must be complete.
     pub fn cover_by_majority(&mut self, time: u64, node: NodeId, read_set: &ReplicaSet) {
         let shown = |replica: &NodeId| match self.finished_at.get(replica) {
             _ if *replica == node => self.finished,
@@ -248,15 +286,27 @@ impl ShardClock {
         };
         let mut times: Vec<u64> = read_set.nodes.iter().map(shown).collect();
         times.sort_unstable();
-        let majority = read_set.majority() - usize::from(is_on(Mutation::RegisterCoveredByAMinority));
-        let by_majority = times.into_iter().nth_back(majority.saturating_sub(1)).unwrap_or(0);
+        let majority =
+            read_set.majority() - usize::from(is_on(Mutation::RegisterCoveredByAMinority));
+        let by_majority = times
+            .into_iter()
+            .nth_back(majority.saturating_sub(1))
+            .unwrap_or(0);
         self.raise(WriterId::REGISTER, time.min(by_majority));
     }
 
     fn compared(&mut self, end: &RoundEnd) {
-        let &RoundEnd { began, side, ref others, ref under_way, is_answer, .. } = end;
-        // This node's own writer id is known by its own commits. A writer id that has committed nothing is not tracked until a
-        // state names it. Otherwise each crash would leave a closed writer id in every idle shard.
+        let &RoundEnd {
+            began,
+            side,
+            ref others,
+            ref under_way,
+            is_answer,
+            ..
+        } = end;
+        // This node's own writer id is known by its own commits. A writer id that has committed
+        // nothing is not tracked until a state names it. Otherwise each crash would leave a closed
+        // writer id in every idle shard.
         if side.writer != self.writer && side.committed > 0 {
             self.raise(side.writer, side.committed);
         }
@@ -265,14 +315,24 @@ impl ShardClock {
             return;
         }
         coverage::reach_if(Situation::WriterKeptOpenByWritesInFlight, || {
-            self.open.keys().any(|writer| *writer != side.writer && under_way.contains(writer))
+            self.open
+                .keys()
+                .any(|writer| *writer != side.writer && under_way.contains(writer))
         });
         let mut closed = Vec::new();
-        let is_at_rest =
-            |writer: &WriterId| *writer != side.writer && (!under_way.contains(writer) || closes_early);
-        for (&writer, open) in self.open.iter_mut().filter(|(writer, _)| is_at_rest(writer)) {
+        let is_at_rest = |writer: &WriterId| {
+            *writer != side.writer && (!under_way.contains(writer) || closes_early)
+        };
+        for (&writer, open) in self
+            .open
+            .iter_mut()
+            .filter(|(writer, _)| is_at_rest(writer))
+        {
             let counts = side.is_complete || is_on(Mutation::IncompleteReplicaClosesWriters);
-            if open.ended.map_or(open.first_seen <= began, |ended| counts && ended <= began) {
+            if open
+                .ended
+                .map_or(open.first_seen <= began, |ended| counts && ended <= began)
+            {
                 open.add(side.peer);
             }
             if open.ended.is_none() && open.has_all(others) {
@@ -283,16 +343,26 @@ impl ShardClock {
                 closed.push(writer);
             }
         }
-        closed.into_iter().for_each(|writer| self.raise(writer, CLOSED));
+        closed
+            .into_iter()
+            .for_each(|writer| self.raise(writer, CLOSED));
     }
 
-    /// Closes every writer id that has ended. Valid only if no other node holds the shard, as far as this node knows. The
-    /// other open writer ids may belong to replicas in a layout version that this node has not received yet.
+    /// Closes every writer id that has ended. Valid only if no other node holds the shard, as far
+    /// as this node knows. The other open writer ids may belong to replicas in a layout version
+    /// that this node has not received yet.
     pub fn close_ended_writers(&mut self) {
         // A sole replica is the majority that has the finished conditional writes.
         self.raise(WriterId::REGISTER, self.finished);
-        let ended = self.open.iter().filter(|(_, open)| open.ended.is_some()).map(|(writer, _)| *writer);
-        ended.collect::<Vec<_>>().into_iter().for_each(|writer| self.raise(writer, CLOSED));
+        let ended = self
+            .open
+            .iter()
+            .filter(|(_, open)| open.ended.is_some())
+            .map(|(writer, _)| *writer);
+        ended
+            .collect::<Vec<_>>()
+            .into_iter()
+            .for_each(|writer| self.raise(writer, CLOSED));
     }
 
     /// Whether the next batch has to store the shard's row.
@@ -307,12 +377,14 @@ impl ShardClock {
         self.taken_in.clone()
     }
 
-    /// Has the next batch store the shard's row, because that batch removes tombstones and the clock takes their place.
+    /// Has the next batch store the shard's row, because that batch removes tombstones and the
+    /// clock takes their place.
     pub fn require_stored(&mut self) {
         self.is_dirty |= !is_on(Mutation::DroppedWithoutTheClock);
     }
 
-    /// Has the next batch store the shard's row, for example because the batch that carried it may have been refused.
+    /// Has the next batch store the shard's row, for example because the batch that carried it may
+    /// have been refused.
     pub fn mark_dirty(&mut self) {
         self.is_dirty = true;
         // A round makes the shard store its row, so the next one is no repetition.
@@ -332,7 +404,10 @@ impl ShardClock {
             self.observe(writer);
         }
         if time == CLOSED {
-            debug_assert_ne!(writer, self.writer, "the writer id that mints is never closed");
+            debug_assert_ne!(
+                writer, self.writer,
+                "the writer id that mints is never closed"
+            );
             self.open.remove(&writer);
         }
     }

@@ -6,13 +6,15 @@
 //!                 └── no row is left ── Dropping ◀── Dropped
 //! ```
 //!
-//! Other actors report what happened as a [`Transition`]. Only the shard changes the state. It stores the state in its
-//! row and publishes it as a [`ReplicaStatus`]. See `docs/design/replica-completeness.md`.
+//! Other actors report what happened as a [`Transition`]. Only the shard changes the state. It
+//! stores the state in its row and publishes it as a [`ReplicaStatus`]. See
+//! `docs/design/replica-completeness.md`.
 
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_store::ShardState;
 
-/// How often a shard has lost data since it was opened. It is not stored, because no comparison outlives the process.
+/// How often a shard has lost data since it was opened. It is not stored, because no comparison
+/// outlives the process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LossCount(pub u64);
 
@@ -32,9 +34,11 @@ pub enum Transition {
     Gained,
     /// No live layout version assigns the shard to this node.
     Dropped,
-    /// The node lost data. No effect on a replica that is not live: it is being compared or removed anyway.
+    /// The node lost data. No effect on a replica that is not live: it is being compared or removed
+    /// anyway.
     DataLost,
-    /// Anti-entropy has finished the comparisons that it began after this many losses. Refused after a further loss.
+    /// Anti-entropy has finished the comparisons that it began after this many losses. Refused
+    /// after a further loss.
     CaughtUp(LossCount),
     /// An operator accepted the loss. No effect on a replica that is not recovering.
     LossAccepted,
@@ -43,7 +47,8 @@ pub enum Transition {
 impl ReplicaStatus {
     /// Whether the replica is complete.
     pub fn may_vote(self) -> bool {
-        self.state == ShardState::Live || (self.is_recovering() && is_on(Mutation::RecoveringReplicaVotes))
+        self.state == ShardState::Live
+            || (self.is_recovering() && is_on(Mutation::RecoveringReplicaVotes))
     }
 
     /// Whether it lost data and waits to be compared with the others.
@@ -67,7 +72,13 @@ pub struct Completeness {
 impl Completeness {
     /// A replica whose stored state is `state`.
     pub fn new(state: ShardState) -> Completeness {
-        Completeness { status: ReplicaStatus { state, losses: LossCount(0) }, is_dirty: false }
+        Completeness {
+            status: ReplicaStatus {
+                state,
+                losses: LossCount(0),
+            },
+            is_dirty: false,
+        }
     }
 
     /// The state, with the count of losses.
@@ -90,7 +101,9 @@ impl Completeness {
             Transition::DataLost if self.status.state == ShardState::Live => {
                 self.lose(ShardState::Recovering);
             }
-            Transition::CaughtUp(losses) if losses == self.status.losses => self.set(ShardState::Live),
+            Transition::CaughtUp(losses) if losses == self.status.losses => {
+                self.set(ShardState::Live)
+            }
             Transition::LossAccepted if self.status.is_recovering() => self.set(ShardState::Live),
             Transition::DataLost | Transition::CaughtUp(_) | Transition::LossAccepted => {}
         }
@@ -137,7 +150,8 @@ impl Completeness {
 mod tests {
     use super::*;
 
-    /// Regression: the end of earlier comparisons made a replica vote that had lost rows in the meantime.
+    /// Regression: the end of earlier comparisons made a replica vote that had lost rows in the
+    /// meantime.
     #[test]
     fn comparisons_from_before_a_loss_do_not_complete_a_replica() {
         let mut replica = Completeness::new(ShardState::Receiving);
@@ -149,13 +163,19 @@ mod tests {
         assert!(replica.status().may_vote());
     }
 
-    /// Regression: a shard whose row check failed during its removal refused to remove any further row.
+    /// Regression: a shard whose row check failed during its removal refused to remove any further
+    /// row.
     #[test]
     fn nothing_interrupts_a_removal() {
         let mut replica = Completeness::new(ShardState::Dropping);
         replica.lose_clock();
         let caught_up = Transition::CaughtUp(replica.status().losses);
-        for transition in [Transition::Gained, Transition::DataLost, caught_up, Transition::LossAccepted] {
+        for transition in [
+            Transition::Gained,
+            Transition::DataLost,
+            caught_up,
+            Transition::LossAccepted,
+        ] {
             replica.apply(transition);
             assert!(replica.is_dropping(), "{transition:?}");
         }

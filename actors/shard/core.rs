@@ -1,14 +1,14 @@
 //! The state machine of one shard.
 //!
-//! Every change of rows takes the same three steps, whether it is a client's write, a merge of another replica's states
-//! or a removal:
+//! Every change of rows takes the same three steps, whether it is a client's write, a merge of
+//! another replica's states or a removal:
 //!
-//! 1. **Stage** ([`ShardCore::stage`] and its siblings). The core computes the new states, or refuses. A refusal leaves
-//!    no trace.
-//! 2. **Submit** ([`Event::Submit`]). The new states enter the overlay and go to the lane. A client's write also goes
-//!    to the other replicas.
-//! 3. **Settle** ([`Event::Persisted`], [`Event::PeerAnswered`]). The request is answered once its quorum is durable or
-//!    can no longer be reached.
+//! 1. **Stage** ([`ShardCore::stage`] and its siblings). The core computes the new states, or
+//!    refuses. A refusal leaves no trace.
+//! 2. **Submit** ([`Event::Submit`]). The new states enter the overlay and go to the lane. A
+//!    client's write also goes to the other replicas.
+//! 3. **Settle** ([`Event::Persisted`], [`Event::PeerAnswered`]). The request is answered once its
+//!    quorum is durable or can no longer be reached.
 
 use super::acceptor::{ReadOutcome, ShardAcceptor, read_for_leader};
 use super::changes::{Changes, RecentChanges};
@@ -18,9 +18,9 @@ use super::in_flight::{InFlightBatch, InFlightBatches, Quorum, QuorumStatus, fre
 use super::tombstones::{CollectionHorizon, may_collect};
 use super::write::quota_charge;
 use super::{
-    BatchId, Effect, Event, Fence, ItemState, ItemWrite, PollError, PollId, Quota, Receipt, Register,
-    RegisterPromise, RegisterReply, RegisterRequest, RequestId, ShardClock, States, UnknownCause, Watched,
-    WriteError, WritePlan,
+    BatchId, Effect, Event, Fence, ItemState, ItemWrite, PollError, PollId, Quota, Receipt,
+    Register, RegisterPromise, RegisterReply, RegisterRequest, RequestId, ShardClock, States,
+    UnknownCause, Watched, WriteError, WritePlan,
 };
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,13 +43,15 @@ use troupe_store::schedule::ScheduleKey;
 use troupe_store::totals::Growth;
 use troupe_store::{Epoch, Position, ShardMeta, ShardState, StoreError, StoredItem, Write};
 
-/// The bounds of a shard. An operator may set the first two. The simulator sets all of them so low that it reaches
-/// them.
+/// The bounds of a shard. An operator may set the first two. The simulator sets all of them so low
+/// that it reaches them.
 #[derive(Clone, Copy, Debug)]
 pub struct ShardLimits {
-    /// Concurrent values that one item may hold before a client write without a covering token is refused.
+    /// Concurrent values that one item may hold before a client write without a covering token is
+    /// refused.
     pub concurrent_values_max: usize,
-    /// Bytes that the concurrent values of one item may hold together before such a write is refused.
+    /// Bytes that the concurrent values of one item may hold together before such a write is
+    /// refused.
     pub item_bytes_max: usize,
     /// Commits that a shard remembers for range polls.
     pub recent_changes_max: usize,
@@ -77,38 +79,44 @@ impl Default for ShardLimits {
     }
 }
 
-/// Reads an item from a snapshot that was taken after the shard handled every earlier event. `None` if the item has no
-/// row.
+/// Reads an item from a snapshot that was taken after the shard handled every earlier event. `None`
+/// if the item has no row.
 pub type ReadItem<'r, 's> = &'r mut dyn FnMut(&ItemKey) -> Result<Option<Item<'s>>, StoreError>;
 
 /// Like [`ReadItem`], with the position of the item's last change at this replica.
-pub type ReadRow<'r, 's> = &'r mut dyn FnMut(&ItemKey) -> Result<Option<StoredItem<'s>>, StoreError>;
+pub type ReadRow<'r, 's> =
+    &'r mut dyn FnMut(&ItemKey) -> Result<Option<StoredItem<'s>>, StoreError>;
 
 /// Why rows are removed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Removal {
-    /// Tombstone collection: [`may_collect`] holds for them, up to the position of the last [`Event::AllowCollection`].
+    /// Tombstone collection: [`may_collect`] holds for them, up to the position of the last
+    /// [`Event::AllowCollection`].
     Collected,
-    /// No live layout version gives the shard to this node. Valid only while the shard is [`ShardState::Dropping`].
+    /// No live layout version gives the shard to this node. Valid only while the shard is
+    /// [`ShardState::Dropping`].
     Dropped,
 }
 
-/// The new states that one request produces. Either [`Event::Submit`] carries it as the shard's very next event, or it
-/// is dropped.
+/// The new states that one request produces. Either [`Event::Submit`] carries it as the shard's
+/// very next event, or it is dropped.
 #[derive(Clone, Debug)]
 pub struct Staged {
     id: BatchId,
-    /// Whether it is a client's write that this replica coordinates, rather than a merge or a removal.
+    /// Whether it is a client's write that this replica coordinates, rather than a merge or a
+    /// removal.
     is_write: bool,
     /// One row for each item that changes.
     writes: Vec<Write>,
-    /// The same states for the other replicas, if they are to receive them. The clock is added when they are sent.
+    /// The same states for the other replicas, if they are to receive them. The clock is added when
+    /// they are sent.
     states: States,
     /// The newest uncommitted batch that the answer must wait for if `writes` is empty.
     after: Option<BatchId>,
     /// One for each write in the client's order, if the plan asks for them.
     receipts: Box<[Receipt]>,
-    /// The collection horizon that a merge implies, because another replica has already collected tombstones.
+    /// The collection horizon that a merge implies, because another replica has already collected
+    /// tombstones.
     collected_upto: Position,
     /// The register to store, and whether it grows the store.
     register: Option<Box<(Register, bool)>>,
@@ -146,8 +154,9 @@ pub struct ShardCore {
     completeness: Completeness,
     horizon: CollectionHorizon,
     acceptor: ShardAcceptor,
-    /// The uncommitted batch in which a sole replica accepts and stores a proposal. Only its commit chooses the proposal, so
-    /// until then no write may carry its states to a replica of a newer layout version.
+    /// The uncommitted batch in which a sole replica accepts and stores a proposal. Only its commit
+    /// chooses the proposal, so until then no write may carry its states to a replica of a newer
+    /// layout version.
     unchosen: Option<BatchId>,
     overlay: Overlay,
     in_flight: InFlightBatches,
@@ -162,9 +171,9 @@ pub struct ShardCore {
 impl ShardCore {
     /// Opens the replica of a shard on `node`.
     ///
-    /// `meta` is the shard's stored row, `epoch` the store's current epoch, and `fence` the fence of the first batch.
-    /// `seed` generates further writer ids within the epoch: it is unpredictable in production and fixed in a
-    /// simulation.
+    /// `meta` is the shard's stored row, `epoch` the store's current epoch, and `fence` the fence
+    /// of the first batch. `seed` generates further writer ids within the epoch: it is
+    /// unpredictable in production and fixed in a simulation.
     pub fn open(
         shard: ShardIndex,
         node: NodeId,
@@ -179,7 +188,12 @@ impl ShardCore {
             .map_or((Context::empty(), ShardState::Live, Position(0)), |meta| {
                 (meta.clock, meta.state, meta.collected_upto)
             });
-        let clock = ShardClock::open(stored, dots.writer(), dots.committed_before(), dots.writers());
+        let clock = ShardClock::open(
+            stored,
+            dots.writer(),
+            dots.committed_before(),
+            dots.writers(),
+        );
         let recent = RecentChanges::new(dots.newest(), limits.recent_changes_max);
         ShardCore {
             shard,
@@ -201,8 +215,8 @@ impl ShardCore {
         }
     }
 
-    /// Restores the stored register of a shard that was just opened; `None` if its row is damaged. What the replica had
-    /// promised is then lost, so it has to be compared with the others.
+    /// Restores the stored register of a shard that was just opened; `None` if its row is damaged.
+    /// What the replica had promised is then lost, so it has to be compared with the others.
     pub fn restore_register(&mut self, stored: Option<Register>) {
         let Some(stored) = stored else {
             self.acceptor.mark_dirty();
@@ -217,13 +231,23 @@ impl ShardCore {
         let mut effects = Vec::new();
         match event {
             Event::Submit { request, staged } => self.submit(request, staged, &mut effects),
-            Event::Persisted { batch, outcome: Ok(()) } => self.persisted(batch, &mut effects),
-            Event::Persisted { batch, outcome: Err(error) } => self.refused(batch, &error, &mut effects),
+            Event::Persisted {
+                batch,
+                outcome: Ok(()),
+            } => self.persisted(batch, &mut effects),
+            Event::Persisted {
+                batch,
+                outcome: Err(error),
+            } => self.refused(batch, &error, &mut effects),
             Event::StoreRow if self.has_row_to_store() => {
                 self.persist(Vec::new(), self.local_batch(None), &mut effects);
             }
             Event::StoreRow => {}
-            Event::PeerAnswered { batch, peer, durable } => {
+            Event::PeerAnswered {
+                batch,
+                peer,
+                durable,
+            } => {
                 self.in_flight.peer_answered(batch, peer, durable);
                 self.settle(batch, &mut effects);
             }
@@ -246,7 +270,10 @@ impl ShardCore {
                 self.reset(Completeness::lose_clock);
                 self.persist(recounts, self.local_batch(Some(request)), &mut effects);
             }
-            Event::AllowCollection { upto, is_sole_replica } => {
+            Event::AllowCollection {
+                upto,
+                is_sole_replica,
+            } => {
                 self.horizon.raise(upto);
                 if is_sole_replica {
                     self.clock.close_ended_writers();
@@ -269,14 +296,27 @@ impl ShardCore {
 
     fn assert_invariants(&self) {
         let is_writing = || self.in_flight.newest_unstored().is_some();
-        debug_assert_eq!(self.clock.writer(), self.dots.writer(), "the clock follows the writer id");
-        debug_assert!(self.clock.committed() <= self.dots.newest_time(), "only minted dots are committed");
+        debug_assert_eq!(
+            self.clock.writer(),
+            self.dots.writer(),
+            "the clock follows the writer id"
+        );
+        debug_assert!(
+            self.clock.committed() <= self.dots.newest_time(),
+            "only minted dots are committed"
+        );
         debug_assert!(
             self.overlay.items.is_empty() || is_writing(),
             "the overlay holds only uncommitted states"
         );
-        debug_assert!(self.unchosen.is_none() || is_writing(), "an unchosen proposal awaits its commit");
-        debug_assert!(self.tick_is_scheduled || !self.in_flight.await_peers(), "a wait for peers times out");
+        debug_assert!(
+            self.unchosen.is_none() || is_writing(),
+            "an unchosen proposal awaits its commit"
+        );
+        debug_assert!(
+            self.tick_is_scheduled || !self.in_flight.await_peers(),
+            "a wait for peers times out"
+        );
     }
 
     /// Checks that one more poller may subscribe.
@@ -284,7 +324,11 @@ impl ShardCore {
     /// # Errors
     /// [`PollError::TooMany`].
     pub fn admit_poller(&self) -> Result<(), PollError> {
-        if self.pollers.len() < SHARD_POLLERS_MAX { Ok(()) } else { Err(PollError::TooMany) }
+        if self.pollers.len() < SHARD_POLLERS_MAX {
+            Ok(())
+        } else {
+            Err(PollError::TooMany)
+        }
     }
 
     /// The number of subscribed pollers.
@@ -292,7 +336,8 @@ impl ShardCore {
         self.pollers.len()
     }
 
-    /// The changes in a range since `marker`, and a new marker that any snapshot taken from now on covers.
+    /// The changes in a range since `marker`, and a new marker that any snapshot taken from now on
+    /// covers.
     ///
     /// # Errors
     /// [`PollError::MarkerLost`], or else [`PollError::MarkerExpired`].
@@ -312,25 +357,36 @@ impl ShardCore {
             return Err(PollError::MarkerExpired);
         }
         if is_on(Mutation::MarkerOfWhatWasMinted) {
-            changes.marker.seen = self.dots.newest().map(|dot| (dot.writer, dot.time)).into_iter().collect();
+            changes.marker.seen = self
+                .dots
+                .newest()
+                .map(|dot| (dot.writer, dot.time))
+                .into_iter()
+                .collect();
         }
         Ok(changes)
     }
 
-    /// Whether `marker` was issued before the store lost writes. If it names the present writer id, it was not: the clock
-    /// that dated it was behind.
+    /// Whether `marker` was issued before the store lost writes. If it names the present writer id,
+    /// it was not: the clock that dated it was behind.
     pub fn is_before_restore(&self, marker: &SeenMarker, restored_at_ms: u64) -> bool {
-        marker.issued().is_some_and(|issued| issued.0 < restored_at_ms)
-            && marker.positions().all(|(writer, _)| writer != self.dots.writer())
+        marker
+            .issued()
+            .is_some_and(|issued| issued.0 < restored_at_ms)
+            && marker
+                .positions()
+                .all(|(writer, _)| writer != self.dots.writer())
             && !is_on(Mutation::MarkerFromBeforeRestoreAccepted)
     }
 
-    /// Whether the shard's stored row or register is out of date. Item rows written from now on may rely on what it lacks.
+    /// Whether the shard's stored row or register is out of date. Item rows written from now on may
+    /// rely on what it lacks.
     pub fn has_row_to_store(&self) -> bool {
         self.is_row_dirty() || self.acceptor.is_dirty()
     }
 
-    /// The register, with everything that this replica has answered to a leader or copied from another replica.
+    /// The register, with everything that this replica has answered to a leader or copied from
+    /// another replica.
     pub fn register(&self) -> &Register {
         self.acceptor.kept()
     }
@@ -350,14 +406,14 @@ impl ShardCore {
         &self.clock
     }
 
-    /// The writer ids with values in flight, ascending. No comparison sees these values yet, but some replica will store
-    /// them.
+    /// The writer ids with values in flight, ascending. No comparison sees these values yet, but
+    /// some replica will store them.
     pub fn under_way(&self) -> impl Iterator<Item = WriterId> {
         self.in_flight.writers()
     }
 
-    /// Whether a request or a comparison is waiting for the answers of other replicas. If not, their answers have no
-    /// effect yet.
+    /// Whether a request or a comparison is waiting for the answers of other replicas. If not,
+    /// their answers have no effect yet.
     pub fn awaits_answers(&self) -> bool {
         self.in_flight.await_answers()
     }
@@ -367,28 +423,30 @@ impl ShardCore {
         self.completeness.status()
     }
 
-    /// A replica that has finished receiving the shard mints under a new writer id. A node that still used an older layout
-    /// version did not count this node as a replica, so it may have taken the old writer id for an ended one and closed it.
-    /// By now every node knows the version that gave this node the shard.
+    /// A replica that has finished receiving the shard mints under a new writer id. A node that
+    /// still used an older layout version did not count this node as a replica, so it may have
+    /// taken the old writer id for an ended one and closed it. By now every node knows the version
+    /// that gave this node the shard.
     fn transition(&mut self, transition: Transition) {
         let before = self.status().state;
         self.completeness.apply(transition);
-        let is_received = (before, self.status().state) == (ShardState::Receiving, ShardState::Live);
+        let is_received =
+            (before, self.status().state) == (ShardState::Receiving, ShardState::Live);
         if is_received && !is_on(Mutation::ReceivedUnderTheSameWriter) {
             self.retire_writer();
         }
     }
 
-    /// Starts over with an empty clock, as if this node had never held the shard, and keeps the rows that exist. This
-    /// follows the removal of the shard, or the loss of an unknown part of it: what the old clock covered is missing,
-    /// not dead.
+    /// Starts over with an empty clock, as if this node had never held the shard, and keeps the
+    /// rows that exist. This follows the removal of the shard, or the loss of an unknown part of
+    /// it: what the old clock covered is missing, not dead.
     fn reset(&mut self, cause: fn(&mut Completeness)) {
         self.dots.retire();
         self.clock.reset(self.dots.writer());
         self.clock.mark_dirty();
         cause(&mut self.completeness);
-        // Range polls will see the rows that anti-entropy brings back, but not the tombstones that were collected by
-        // then.
+        // Range polls will see the rows that anti-entropy brings back, but not the tombstones that
+        // were collected by then.
         self.horizon.raise(Position(self.dots.newest_time()));
     }
 
@@ -407,8 +465,8 @@ impl ShardCore {
 
 // Step 1: staging.
 impl ShardCore {
-    /// Stages a client's writes on top of the stored items that `read` returns. [`Event::Submit`] must be the next
-    /// event.
+    /// Stages a client's writes on top of the stored items that `read` returns. [`Event::Submit`]
+    /// must be the next event.
     ///
     /// # Errors
     /// [`WriteError`]. Nothing was applied.
@@ -419,12 +477,22 @@ impl ShardCore {
         plan: WritePlan,
         read: ReadItem<'_, '_>,
     ) -> Result<Staged, WriteError> {
-        let WritePlan { layout, quota, wants_receipts, expiry_time } = plan;
+        let WritePlan {
+            layout,
+            quota,
+            wants_receipts,
+            expiry_time,
+        } = plan;
         self.admit_write(&layout)?;
-        let mut staged = Staged { is_write: true, ..self.empty_staged(Some(layout)) };
+        let mut staged = Staged {
+            is_write: true,
+            ..self.empty_staged(Some(layout))
+        };
         if self.unchosen.is_some()
             && staged.batch.quorum.has_peers()
-            && writes.iter().any(|write| self.overlay.batch_of(&write.key()) >= self.unchosen)
+            && writes
+                .iter()
+                .any(|write| self.overlay.batch_of(&write.key()) >= self.unchosen)
         {
             return Err(WriteError::Overloaded);
         }
@@ -435,7 +503,10 @@ impl ShardCore {
         let applied = self.apply_writes(now, expiry_time, writes, quota, read, Some(&mut staged));
         self.sync_writer();
         applied?;
-        staged.batch.writers.extend(staged.batch.dots.iter().map(|(dot, _)| dot.writer));
+        staged
+            .batch
+            .writers
+            .extend(staged.batch.dots.iter().map(|(dot, _)| dot.writer));
         Ok(staged)
     }
 
@@ -456,9 +527,9 @@ impl ShardCore {
         applied
     }
 
-    /// Stages the merge of another replica's states into the stored items that `read` returns. [`Event::Submit`] must
-    /// be the next event. The caps on an item never refuse a merge, and an item that the merge does not change is not
-    /// stored again.
+    /// Stages the merge of another replica's states into the stored items that `read` returns.
+    /// [`Event::Submit`] must be the next event. The caps on an item never refuse a merge, and an
+    /// item that the merge does not change is not stored again.
     ///
     /// # Errors
     /// [`WriteError`]. Nothing was applied.
@@ -471,9 +542,9 @@ impl ShardCore {
         self.merge_states(now, states, false, None, read)
     }
 
-    /// Like [`ShardCore::stage_merge`], but replaces rows that are damaged. Each state must be filled, and must be the
-    /// merge of *all* other replicas of the item: a single one may lack a write that this replica and a third one
-    /// acknowledged.
+    /// Like [`ShardCore::stage_merge`], but replaces rows that are damaged. Each state must be
+    /// filled, and must be the merge of *all* other replicas of the item: a single one may lack a
+    /// write that this replica and a third one acknowledged.
     ///
     /// # Errors
     /// As [`ShardCore::stage_merge`].
@@ -486,8 +557,9 @@ impl ShardCore {
         self.merge_states(now, states, true, None, read)
     }
 
-    /// Stages the states that a leader has decided. They are merged, and the whole results go to the other replicas as
-    /// those of a write do. The request is answered once a majority of each live layout version has them.
+    /// Stages the states that a leader has decided. They are merged, and the whole results go to
+    /// the other replicas as those of a write do. The request is answered once a majority of each
+    /// live layout version has them.
     ///
     /// # Errors
     /// As [`ShardCore::stage_merge`].
@@ -504,16 +576,17 @@ impl ShardCore {
         Ok(staged)
     }
 
-    /// Stages a leader's request. The reply is valid once [`Effect::Answer`] reports success. [`Event::Submit`] must be
-    /// the next event.
+    /// Stages a leader's request. The reply is valid once [`Effect::Answer`] reports success.
+    /// [`Event::Submit`] must be the next event.
     ///
-    /// `is_sole` says that the leader is this node, and that its layout has no other replica. This one then counts as complete
-    /// even if it has lost data, as it does for reads, and stores a proposal in the commit that accepts it.
-    /// `unlisted` is [`super::HeadScan::unlisted`] for the request's ranges, from the snapshot of `read`.
+    /// `is_sole` says that the leader is this node, and that its layout has no other replica. This
+    /// one then counts as complete even if it has lost data, as it does for reads, and stores a
+    /// proposal in the commit that accepts it. `unlisted` is [`super::HeadScan::unlisted`] for the
+    /// request's ranges, from the snapshot of `read`.
     ///
     /// # Errors
-    /// [`WriteError`]. Nothing was promised or accepted. A replica that has lost data refuses until it has the others'
-    /// registers, because it may have promised more than it remembers.
+    /// [`WriteError`]. Nothing was promised or accepted. A replica that has lost data refuses until
+    /// it has the others' registers, because it may have promised more than it remembers.
     pub fn stage_register(
         &mut self,
         now: WallMs,
@@ -539,12 +612,21 @@ impl ShardCore {
         let reply = match request {
             RegisterRequest::Accept { id, proposal, .. } if is_sole && register.accepted == *id => {
                 let merged = self.merge_states(now, &proposal.states, false, None, read)?;
-                staged = Staged { after: merged.after.max(staged.after), ..merged };
+                staged = Staged {
+                    after: merged.after.max(staged.after),
+                    ..merged
+                };
                 register.open = None;
                 RegisterReply::Finished
             }
             RegisterRequest::Accept { .. } => RegisterReply::Accepted { is_complete },
-            RegisterRequest::Prepare { finished, items, ids, offer, .. } => {
+            RegisterRequest::Prepare {
+                finished,
+                items,
+                ids,
+                offer,
+                ..
+            } => {
                 // The answer waits for an item that is not committed yet.
                 let mut uncommitted = |key: &ItemKey| {
                     staged.after = staged.after.max(self.overlay.batch_of(key));
@@ -558,14 +640,23 @@ impl ShardCore {
                     })
                 })?;
                 // The last take may still be on its way to this disk.
-                let is_deleted =
-                    |key| uncommitted(key).is_some_and(|item| decode_uncommitted(&item).is_tombstone());
+                let is_deleted = |key| {
+                    uncommitted(key).is_some_and(|item| decode_uncommitted(&item).is_tombstone())
+                };
                 let has_unlisted_keys = !unlisted.is_some_and(|keys| keys.iter().all(is_deleted));
                 let clock = self.clock.advertised();
                 let finished_time = self.clock.finished();
-                let promise = RegisterPromise::new(register.clone(), *finished, finished_time, rows, clock);
-                let promise = RegisterPromise { is_complete, has_unlisted_keys, ..promise };
-                match offer.as_deref().filter(|_| promise.tells_nothing_new(*finished)) {
+                let promise =
+                    RegisterPromise::new(register.clone(), *finished, finished_time, rows, clock);
+                let promise = RegisterPromise {
+                    is_complete,
+                    has_unlisted_keys,
+                    ..promise
+                };
+                match offer
+                    .as_deref()
+                    .filter(|_| promise.tells_nothing_new(*finished))
+                {
                     Some(offer) => {
                         register.join(offer);
                         RegisterReply::Accepted { is_complete }
@@ -579,14 +670,17 @@ impl ShardCore {
             self.admit_bytes(staged.batch.bytes)?;
             let grows = register.open.is_some() && request.grows();
             staged.register = Some(Box::new((register, grows)));
-            self.unchosen = (reply == RegisterReply::Finished).then_some(staged.id).or(self.unchosen);
+            self.unchosen = (reply == RegisterReply::Finished)
+                .then_some(staged.id)
+                .or(self.unchosen);
         }
         Ok((staged, reply))
     }
 
-    /// Stages the removal of rows, and skips those that may not be removed or have a write in flight. [`Event::Submit`]
-    /// must be the next event. The request is answered once every batch staged before it is stored. So a shard that is
-    /// [`ShardState::Dropping`] stores no more items after it has answered the removal of no rows.
+    /// Stages the removal of rows, and skips those that may not be removed or have a write in
+    /// flight. [`Event::Submit`] must be the next event. The request is answered once every batch
+    /// staged before it is stored. So a shard that is [`ShardState::Dropping`] stores no more items
+    /// after it has answered the removal of no rows.
     ///
     /// # Errors
     /// [`WriteError`]. Nothing was applied.
@@ -601,9 +695,15 @@ impl ShardCore {
             self.admit_batch()?;
         }
         let clock = self.clock.advertised();
-        let mut staged = Staged { after: self.in_flight.newest_unstored(), ..self.empty_staged(None) };
+        let mut staged = Staged {
+            after: self.in_flight.newest_unstored(),
+            ..self.empty_staged(None)
+        };
         for (partition, sort_key) in rows {
-            let key = ItemKey { partition: partition.hash, sort_key: sort_key.clone() };
+            let key = ItemKey {
+                partition: partition.hash,
+                sort_key: sort_key.clone(),
+            };
             if self.overlay.get(&key).is_some() {
                 continue;
             }
@@ -621,7 +721,13 @@ impl ShardCore {
             let changed = self.dots.mint_position(now);
             let partition = partition.clone();
             let sort_key = sort_key.clone();
-            let put = Write::put_item(partition, sort_key, Position(changed.time), &old.item, &Item::empty());
+            let put = Write::put_item(
+                partition,
+                sort_key,
+                Position(changed.time),
+                &old.item,
+                &Item::empty(),
+            );
             staged.batch.bytes += put.bytes();
             staged.writes.push(put);
             staged.batch.emptied.insert(key.clone());
@@ -633,9 +739,10 @@ impl ShardCore {
         Ok(staged)
     }
 
-    /// Stages the deletion of the values that are due at `upto` in the items that `due` names. [`Event::Submit`] must be
-    /// the next event. `due` are rows of the stored schedule, each with its partition. No other replica is told: each has
-    /// its own schedule. An item whose row is not due yet is stored again as it is, which only wakes its followers.
+    /// Stages the deletion of the values that are due at `upto` in the items that `due` names.
+    /// [`Event::Submit`] must be the next event. `due` are rows of the stored schedule, each with
+    /// its partition. No other replica is told: each has its own schedule. An item whose row is not
+    /// due yet is stored again as it is, which only wakes its followers.
     ///
     /// # Errors
     /// [`WriteError`]. Nothing was applied.
@@ -652,13 +759,15 @@ impl ShardCore {
             return Ok(staged);
         }
         let mut handled = BTreeSet::new();
-        for (partition, ScheduleKey { at, item: key }) in due.iter().filter(|due| handled.insert(&due.1.item))
+        for (partition, ScheduleKey { at, item: key }) in
+            due.iter().filter(|due| handled.insert(&due.1.item))
         {
             let uncommitted = self.uncommitted(key);
             let old = match &uncommitted {
                 Some(encoded) => decode_uncommitted(encoded),
                 None => match read(key) {
-                    // The read has reported the row. Once it is replaced, a later pass finds it again.
+                    // The read has reported the row. Once it is replaced, a later pass finds it
+                    // again.
                     Err(StoreError::Corrupt { .. }) => continue,
                     row => row?.unwrap_or_default().item,
                 },
@@ -670,8 +779,13 @@ impl ShardCore {
             staged.batch.bytes += row_bytes(partition, &key.sort_key, &new);
             self.admit_bytes(staged.batch.bytes)?;
             let changed = self.dots.mint_position(now);
-            let mut put =
-                Write::put_item(partition.clone(), key.sort_key.clone(), Position(changed.time), &old, &new);
+            let mut put = Write::put_item(
+                partition.clone(),
+                key.sort_key.clone(),
+                Position(changed.time),
+                &old,
+                &new,
+            );
             // An item row that was lost or replaced has left its rows in the schedule.
             if at.is_due(upto) {
                 put.unschedule(*at);
@@ -691,14 +805,23 @@ impl ShardCore {
     }
 
     fn admit_batch(&self) -> Result<(), WriteError> {
-        if self.in_flight.len() < SHARD_WRITES_IN_FLIGHT_MAX { Ok(()) } else { Err(WriteError::Overloaded) }
+        if self.in_flight.len() < SHARD_WRITES_IN_FLIGHT_MAX {
+            Ok(())
+        } else {
+            Err(WriteError::Overloaded)
+        }
     }
 
-    /// New states stay in memory until they are stored. A request is always admitted if nothing else is in flight.
+    /// New states stay in memory until they are stored. A request is always admitted if nothing
+    /// else is in flight.
     fn admit_bytes(&self, bytes: usize) -> Result<(), WriteError> {
         let in_flight = self.in_flight.bytes();
         let fits = in_flight == 0 || in_flight + bytes <= SHARD_BYTES_IN_FLIGHT_MAX;
-        if fits { Ok(()) } else { Err(WriteError::Overloaded) }
+        if fits {
+            Ok(())
+        } else {
+            Err(WriteError::Overloaded)
+        }
     }
 
     fn admit_write(&mut self, layout: &Layout) -> Result<(), WriteError> {
@@ -712,11 +835,12 @@ impl ShardCore {
         Ok(())
     }
 
-    /// Applies the writes item by item, adds the new states to `staged` unless this is a dry run, and returns the quota
-    /// that they need (zero if there is no quota).
+    /// Applies the writes item by item, adds the new states to `staged` unless this is a dry run,
+    /// and returns the quota that they need (zero if there is no quota).
     ///
-    /// Each item is read once, however often the request names it, and its old state is dropped before the next item is
-    /// read. The first refusal ends the request. The dots that were minted for it are never used again.
+    /// Each item is read once, however often the request names it, and its old state is dropped
+    /// before the next item is read. The first refusal ends the request. The dots that were minted
+    /// for it are never used again.
     fn apply_writes(
         &mut self,
         now: WallMs,
@@ -728,10 +852,12 @@ impl ShardCore {
     ) -> Result<Growth, WriteError> {
         let mut sorted: Vec<(usize, &ItemWrite)> = writes.iter().enumerate().collect();
         // The sort is stable: writes to one item keep the client's order.
-        sorted
-            .sort_by(|(_, a), (_, b)| (a.partition.hash, &a.sort_key).cmp(&(b.partition.hash, &b.sort_key)));
-        let items = sorted
-            .chunk_by(|(_, a), (_, b)| a.partition.hash == b.partition.hash && a.sort_key == b.sort_key);
+        sorted.sort_by(|(_, a), (_, b)| {
+            (a.partition.hash, &a.sort_key).cmp(&(b.partition.hash, &b.sort_key))
+        });
+        let items = sorted.chunk_by(|(_, a), (_, b)| {
+            a.partition.hash == b.partition.hash && a.sort_key == b.sort_key
+        });
         let mut bytes = 0;
         let mut growth = Growth::default();
         for (index, item_writes) in items.enumerate() {
@@ -757,19 +883,36 @@ impl ShardCore {
             bytes += row_bytes(&first.partition, &first.sort_key, &new);
             // A single item is never too large for a batch.
             if index > 0 && bytes > BATCH_BYTES_MAX {
-                return Err(WriteError::BatchTooLarge { bytes_max: BATCH_BYTES_MAX });
+                return Err(WriteError::BatchTooLarge {
+                    bytes_max: BATCH_BYTES_MAX,
+                });
             }
             self.admit_bytes(bytes)?;
             if quota.is_some() {
-                let only_deletes = item_writes.iter().all(|(_, write)| write.value.bytes().is_none());
-                growth =
-                    growth.and(quota_charge(&first.partition, &first.sort_key, only_deletes, &old, &new));
+                let only_deletes = item_writes
+                    .iter()
+                    .all(|(_, write)| write.value.bytes().is_none());
+                growth = growth.and(quota_charge(
+                    &first.partition,
+                    &first.sort_key,
+                    only_deletes,
+                    &old,
+                    &new,
+                ));
             }
             if let Some(staged) = &mut staged {
-                let put =
-                    Write::put_item(first.partition.clone(), first.sort_key.clone(), changed, &old, &new);
+                let put = Write::put_item(
+                    first.partition.clone(),
+                    first.sort_key.clone(),
+                    changed,
+                    &old,
+                    &new,
+                );
                 if staged.batch.quorum.has_peers() {
-                    staged.states.items.extend(state_to_send(&put, &new, &first.context));
+                    staged
+                        .states
+                        .items
+                        .extend(state_to_send(&put, &new, &first.context));
                 }
                 staged.writes.push(put);
                 staged.batch.bytes = bytes;
@@ -789,10 +932,13 @@ impl ShardCore {
         item: &mut Item<'i>,
         write: &'i ItemWrite,
     ) -> Result<Dot, WriteError> {
-        let applied =
-            write.apply(item, &self.limits, expiry_time, |context, item| self.dots.mint(now, context, item));
-        let is_missed = |dot| !item.covers(dot) && !self.clock.known(self.dots.newest_time()).covers(dot);
-        // The writes that this replica has missed may have overwritten its surplus values. Another replica decides.
+        let applied = write.apply(item, &self.limits, expiry_time, |context, item| {
+            self.dots.mint(now, context, item)
+        });
+        let is_missed =
+            |dot| !item.covers(dot) && !self.clock.known(self.dots.newest_time()).covers(dot);
+        // The writes that this replica has missed may have overwritten its surplus values. Another
+        // replica decides.
         if applied.is_err() && write.context.dots().any(is_missed) {
             return Err(WriteError::NoCoordinator);
         }
@@ -812,14 +958,27 @@ impl ShardCore {
         if self.completeness.is_dropping() {
             return Err(WriteError::NotHere);
         }
-        let mut staged = Staged { is_write: layout.is_some(), ..self.empty_staged(layout) };
-        let mut theirs: Vec<_> = states.items.iter().map(|state| (state, state.item())).collect();
-        // The sort is stable: several states of one item are merged in the order in which they came.
-        theirs
-            .sort_by(|(a, _), (b, _)| (a.partition.hash, &a.sort_key).cmp(&(b.partition.hash, &b.sort_key)));
+        let mut staged = Staged {
+            is_write: layout.is_some(),
+            ..self.empty_staged(layout)
+        };
+        let mut theirs: Vec<_> = states
+            .items
+            .iter()
+            .map(|state| (state, state.item()))
+            .collect();
+        // The sort is stable: several states of one item are merged in the order in which they
+        // came.
+        theirs.sort_by(|(a, _), (b, _)| {
+            (a.partition.hash, &a.sort_key).cmp(&(b.partition.hash, &b.sort_key))
+        });
         self.observe_writers(&states.clock, theirs.iter().map(|(_, item)| item));
         let ours = self.clock.known(self.dots.newest_time());
-        let ours = if is_on(Mutation::OwnClockLeftOutOfMerges) { Context::empty() } else { ours };
+        let ours = if is_on(Mutation::OwnClockLeftOutOfMerges) {
+            Context::empty()
+        } else {
+            ours
+        };
         let mut theirs = theirs.into_iter().peekable();
         while let Some((state, first)) = theirs.next() {
             let key = state.key();
@@ -831,11 +990,19 @@ impl ShardCore {
                     item: decode_uncommitted(encoded),
                 },
                 None => match read(&key) {
-                    // Merge without this replica's clock, which would declare dead whatever the damaged row held.
+                    // Merge without this replica's clock, which would declare dead whatever the
+                    // damaged row held.
                     Err(StoreError::Corrupt { .. }) if replaces_damaged_rows => {
                         let mut new = Item::empty();
                         self.merge_item(&mut new, first, &Context::empty(), &states.clock);
-                        self.put_merged(now, state, key, &StoredItem::default(), &new, &mut staged)?;
+                        self.put_merged(
+                            now,
+                            state,
+                            key,
+                            &StoredItem::default(),
+                            &new,
+                            &mut staged,
+                        )?;
                         continue;
                     }
                     row => row?.unwrap_or_default(),
@@ -849,11 +1016,16 @@ impl ShardCore {
             if staged.batch.quorum.has_peers() {
                 let partition = state.partition.clone();
                 let sort_key = state.sort_key.clone();
-                staged.states.items.push(ItemState::own(partition, sort_key, new.encode().into()));
+                staged
+                    .states
+                    .items
+                    .push(ItemState::own(partition, sort_key, new.encode().into()));
             }
             if new == old.item {
                 staged.after = staged.after.max(self.overlay.batch_of(&key));
-                coverage::reach_if(Situation::MergeAwaitsEarlierBatch, || staged.after.is_some());
+                coverage::reach_if(Situation::MergeAwaitsEarlierBatch, || {
+                    staged.after.is_some()
+                });
             } else {
                 self.put_merged(now, state, key, &old, &new, &mut staged)?;
             }
@@ -873,11 +1045,22 @@ impl ShardCore {
         }
         let added = states.outcomes.clone();
         let grows = states.are_only_outcomes();
-        staged.writes.push(Write::Outcomes { shard: self.shard, added, purged: Vec::new(), grows });
+        staged.writes.push(Write::Outcomes {
+            shard: self.shard,
+            added,
+            purged: Vec::new(),
+            grows,
+        });
         Ok(())
     }
 
-    fn merge_item<'i>(&self, item: &mut Item<'i>, other: Item<'i>, ours: &Context, theirs: &Context) {
+    fn merge_item<'i>(
+        &self,
+        item: &mut Item<'i>,
+        other: Item<'i>,
+        ours: &Context,
+        theirs: &Context,
+    ) {
         if is_on(Mutation::MergeReplaces) {
             *item = other;
             return;
@@ -897,11 +1080,18 @@ impl ShardCore {
         staged.batch.bytes += row_bytes(&state.partition, &state.sort_key, new);
         self.admit_bytes(staged.batch.bytes)?;
         let changed = self.dots.mint_position(now);
-        staged.batch.writers.extend(new.writers_of_other_values(&old.item));
+        staged
+            .batch
+            .writers
+            .extend(new.writers_of_other_values(&old.item));
         if new.sibling_count() == 0 && old.item.sibling_count() > 0 {
             coverage::reach(Situation::MergeRemovesLastSibling);
             // A range poll that has seen a tombstone's row has seen the deletion.
-            let deleted_at = if old.item.is_tombstone() { old.changed } else { Position(changed.time) };
+            let deleted_at = if old.item.is_tombstone() {
+                old.changed
+            } else {
+                Position(changed.time)
+            };
             staged.collected_upto = staged.collected_upto.max(deleted_at);
         }
         if new.sibling_count() == 0 {
@@ -915,25 +1105,44 @@ impl ShardCore {
         Ok(())
     }
 
-    /// Records the writer ids that another replica names. If that replica knows dots of the current writer id that were never
-    /// minted here, this shard has lost data without the store noticing. The writer id is then retired before anything is
-    /// merged. Otherwise those dots would count as known here, and their values would be discarded.
-    fn observe_writers<'i>(&mut self, theirs: &Context, items: impl Iterator<Item = &'i Item<'i>> + Clone) {
+    /// Records the writer ids that another replica names. If that replica knows dots of the current
+    /// writer id that were never minted here, this shard has lost data without the store noticing.
+    /// The writer id is then retired before anything is merged. Otherwise those dots would count as
+    /// known here, and their values would be discarded.
+    fn observe_writers<'i>(
+        &mut self,
+        theirs: &Context,
+        items: impl Iterator<Item = &'i Item<'i>> + Clone,
+    ) {
         let writer = self.dots.writer();
-        let newest = items.clone().map(|item| item.newest_time_of(writer)).max().unwrap_or(0);
-        self.dots.retire_if_behind(newest.max(theirs.time_of(writer)));
+        let newest = items
+            .clone()
+            .map(|item| item.newest_time_of(writer))
+            .max()
+            .unwrap_or(0);
+        self.dots
+            .retire_if_behind(newest.max(theirs.time_of(writer)));
         self.sync_writer();
-        theirs.pairs().iter().for_each(|pair| self.clock.observe(pair.0));
-        items.flat_map(Item::writers).for_each(|writer| self.clock.observe(writer));
+        theirs
+            .pairs()
+            .iter()
+            .for_each(|pair| self.clock.observe(pair.0));
+        items
+            .flat_map(Item::writers)
+            .for_each(|writer| self.clock.observe(writer));
     }
 
-    /// The encoded state of an item that has a change in flight. It takes precedence over the stored row.
+    /// The encoded state of an item that has a change in flight. It takes precedence over the
+    /// stored row.
     fn uncommitted(&self, key: &ItemKey) -> Option<Bytes> {
-        self.overlay.get(key).filter(|_| !is_on(Mutation::OverlayIgnored)).cloned()
+        self.overlay
+            .get(key)
+            .filter(|_| !is_on(Mutation::OverlayIgnored))
+            .cloned()
     }
 
-    /// The next batch, still without rows. With a layout it needs a write quorum, without one only this replica's
-    /// commit.
+    /// The next batch, still without rows. With a layout it needs a write quorum, without one only
+    /// this replica's commit.
     fn empty_staged(&self, layout: Option<Layout>) -> Staged {
         Staged {
             id: self.next_batch,
@@ -953,8 +1162,20 @@ impl ShardCore {
 impl ShardCore {
     fn submit(&mut self, request: RequestId, staged: Staged, effects: &mut Vec<Effect>) {
         let needs_lane = staged.needs_lane();
-        let Staged { id, is_write, mut writes, states, after, mut batch, .. } = staged;
-        debug_assert_eq!((id, batch.fence), (self.next_batch, self.fence), "another event came in between");
+        let Staged {
+            id,
+            is_write,
+            mut writes,
+            states,
+            after,
+            mut batch,
+            ..
+        } = staged;
+        debug_assert_eq!(
+            (id, batch.fence),
+            (self.next_batch, self.fence),
+            "another event came in between"
+        );
         if is_write && is_on(Mutation::NotifyBeforeCommit) {
             self.wake(&batch.dots, effects);
         }
@@ -962,23 +1183,37 @@ impl ShardCore {
             self.clock.committed_up_to(self.dots.newest_time());
         }
         if !is_write && is_on(Mutation::MergeAcknowledgedBeforeTheCommit) {
-            effects.push(Effect::Answer { request, outcome: Ok(()) });
+            effects.push(Effect::Answer {
+                request,
+                outcome: Ok(()),
+            });
         }
         if !needs_lane {
-            // The request changes nothing, so it is answered as soon as the states that it found are stored.
+            // The request changes nothing, so it is answered as soon as the states that it found
+            // are stored.
             match after.and_then(|after| self.in_flight.get_mut(after)) {
                 Some(earlier) => earlier.waiting.push(request),
-                None => effects.push(Effect::Answer { request, outcome: Ok(()) }),
+                None => effects.push(Effect::Answer {
+                    request,
+                    outcome: Ok(()),
+                }),
             }
             return;
         }
         self.horizon.raise(staged.collected_upto);
         for write in &writes {
             let (partition, sort_key, item) = match write {
-                Write::PutItem { partition, sort_key, row, .. } => (partition, sort_key, row.item()),
-                Write::RemoveItem { partition, sort_key, .. } => {
-                    (partition, sort_key, Item::empty().encode().into())
-                }
+                Write::PutItem {
+                    partition,
+                    sort_key,
+                    row,
+                    ..
+                } => (partition, sort_key, row.item()),
+                Write::RemoveItem {
+                    partition,
+                    sort_key,
+                    ..
+                } => (partition, sort_key, Item::empty().encode().into()),
                 Write::PutShardMeta { .. }
                 | Write::PutRegister { .. }
                 | Write::Outcomes { .. }
@@ -987,7 +1222,14 @@ impl ShardCore {
                 | Write::Recount { .. }
                 | Write::Rebuild { .. } => continue,
             };
-            self.overlay.put(id, ItemKey { partition: partition.hash, sort_key: sort_key.clone() }, item);
+            self.overlay.put(
+                id,
+                ItemKey {
+                    partition: partition.hash,
+                    sort_key: sort_key.clone(),
+                },
+                item,
+            );
         }
         if let Some(register) = staged.register {
             let (register, grows) = *register;
@@ -997,16 +1239,27 @@ impl ShardCore {
         let peers: Vec<NodeId> = batch.quorum.awaited().collect();
         self.persist(writes, batch, effects);
         if !peers.is_empty() {
-            let clock =
-                if is_on(Mutation::StateSentStripped) { Context::empty() } else { self.clock.advertised() };
-            effects.push(Effect::SendMerge { batch: id, peers, states: States { clock, ..states } });
+            let clock = if is_on(Mutation::StateSentStripped) {
+                Context::empty()
+            } else {
+                self.clock.advertised()
+            };
+            effects.push(Effect::SendMerge {
+                batch: id,
+                peers,
+                states: States { clock, ..states },
+            });
             self.schedule_tick(effects);
         }
     }
 
     /// A batch that changes no item and needs no other replica.
     fn local_batch(&self, request: Option<RequestId>) -> InFlightBatch {
-        InFlightBatch::new(request, self.fence, Quorum::new(self.node, self.shard, None))
+        InFlightBatch::new(
+            request,
+            self.fence,
+            Quorum::new(self.node, self.shard, None),
+        )
     }
 
     /// Hands a batch to the lane, together with the shard's row if that is out of date.
@@ -1020,14 +1273,25 @@ impl ShardCore {
             let clock = self.clock.for_row();
             let state = self.completeness.for_row();
             let meta = self.dots.for_row(clock, state, self.horizon.for_row());
-            writes.push(Write::PutShardMeta { shard: self.shard, meta });
+            writes.push(Write::PutShardMeta {
+                shard: self.shard,
+                meta,
+            });
         }
-        effects.push(Effect::Persist { batch: id, fence: batch.fence, writes });
+        effects.push(Effect::Persist {
+            batch: id,
+            fence: batch.fence,
+            writes,
+        });
         self.in_flight.begin(id, batch);
     }
 
     fn put_register(&mut self, batch: BatchId, register: Register, grows: bool) -> Write {
-        let put = Write::PutRegister { shard: self.shard, register: register.encode(), grows };
+        let put = Write::PutRegister {
+            shard: self.shard,
+            register: register.encode(),
+            grows,
+        };
         self.acceptor.begin(batch, register);
         put
     }
@@ -1035,12 +1299,18 @@ impl ShardCore {
     fn persisted(&mut self, id: BatchId, effects: &mut Vec<Effect>) {
         self.unchosen.take_if(|batch| *batch == id);
         if self.acceptor.committed(id) {
-            self.clock.finished_up_to(self.acceptor.kept().finished_time());
+            self.clock
+                .finished_up_to(self.acceptor.kept().finished_time());
         }
-        let Some(batch) = self.in_flight.stored(id) else { return };
+        let Some(batch) = self.in_flight.stored(id) else {
+            return;
+        };
         let dots = std::mem::take(&mut batch.dots);
         let emptied = std::mem::take(&mut batch.emptied);
-        if let Some((last, _)) = dots.last().filter(|(last, _)| last.writer == self.clock.writer()) {
+        if let Some((last, _)) = dots
+            .last()
+            .filter(|(last, _)| last.writer == self.clock.writer())
+        {
             self.clock.committed_up_to(last.time);
         }
         self.settle(id, effects);
@@ -1049,7 +1319,8 @@ impl ShardCore {
         }
         for (dot, key) in dots {
             self.overlay.committed(id, &key);
-            self.recent.committed(dot, Some(key).filter(|key| !emptied.contains(key)));
+            self.recent
+                .committed(dot, Some(key).filter(|key| !emptied.contains(key)));
         }
     }
 
@@ -1059,18 +1330,25 @@ impl ShardCore {
             return;
         }
         let mut woken = BTreeSet::new();
-        changes.iter().for_each(|(_, key)| self.pollers.collect(key, &mut woken));
+        changes
+            .iter()
+            .for_each(|(_, key)| self.pollers.collect(key, &mut woken));
         effects.extend(woken.into_iter().map(|poll| Effect::Wake { poll }));
     }
 
     fn refused(&mut self, id: BatchId, cause: &PersistError, effects: &mut Vec<Effect>) {
-        let Some(batch) = self.in_flight.refused(id) else { return };
+        let Some(batch) = self.in_flight.refused(id) else {
+            return;
+        };
         let writer = self.dots.writer();
         let mut has_sent_dots = batch.has_sent_dots_of(writer);
-        // Every uncommitted item was staged under this fence, on top of the refused batch. The lane will refuse those
-        // too.
+        // Every uncommitted item was staged under this fence, on top of the refused batch. The lane
+        // will refuse those too.
         if batch.fence == self.fence {
-            has_sent_dots |= self.in_flight.unstored().any(|later| later.has_sent_dots_of(writer));
+            has_sent_dots |= self
+                .in_flight
+                .unstored()
+                .any(|later| later.has_sent_dots_of(writer));
             self.fence = self.fence.raised();
             if !is_on(Mutation::OverlayKeptAfterRefusal) {
                 self.overlay.clear();
@@ -1084,7 +1362,8 @@ impl ShardCore {
             self.unchosen = None;
         }
         if has_sent_dots {
-            // Other replicas may hold dots that this replica lacks, so its clock must never cover them.
+            // Other replicas may hold dots that this replica lacks, so its clock must never cover
+            // them.
             self.retire_writer();
         }
         let error = match batch.quorum.has_peers() {
@@ -1092,10 +1371,14 @@ impl ShardCore {
             false => WriteError::from(cause.clone()),
         };
         let requests = batch.request.into_iter().chain(batch.waiting);
-        effects.extend(requests.map(|request| Effect::Answer { request, outcome: Err(error.clone()) }));
+        effects.extend(requests.map(|request| Effect::Answer {
+            request,
+            outcome: Err(error.clone()),
+        }));
     }
 
-    /// Gives up on peers that take too long, so that they block neither a batch nor a client for ever.
+    /// Gives up on peers that take too long, so that they block neither a batch nor a client for
+    /// ever.
     fn tick(&mut self, effects: &mut Vec<Effect>) {
         self.tick_is_scheduled = false;
         for id in self.in_flight.tick() {
@@ -1115,7 +1398,9 @@ impl ShardCore {
 
     /// Answers a batch's request, once, as soon as its quorum is reached or has become unreachable.
     fn settle(&mut self, id: BatchId, effects: &mut Vec<Effect>) {
-        let Some(batch) = self.in_flight.get_mut(id) else { return };
+        let Some(batch) = self.in_flight.get_mut(id) else {
+            return;
+        };
         let outcome = match batch.quorum.status() {
             QuorumStatus::Pending => None,
             QuorumStatus::Reached => Some(Ok(())),
@@ -1127,8 +1412,10 @@ impl ShardCore {
             effects.push(Effect::Answer { request, outcome });
         }
         if batch.quorum.is_own_durable() {
-            effects
-                .extend(batch.waiting.drain(..).map(|request| Effect::Answer { request, outcome: Ok(()) }));
+            effects.extend(batch.waiting.drain(..).map(|request| Effect::Answer {
+                request,
+                outcome: Ok(()),
+            }));
             // Once the request is answered, later answers of other replicas no longer matter.
             if batch.request.is_none() {
                 self.in_flight.end(id);
@@ -1145,16 +1432,26 @@ fn row_bytes(partition: &Partition, sort_key: &SortKey, item: &Item<'_>) -> usiz
     partition.key.as_str().len() + sort_key.as_str().len() + item.encoded_bytes()
 }
 
-/// Other replicas receive the item's whole state, which shares its bytes with the row. If they received only the new
-/// value, a replica could hold a newer dot of a writer id without an older one. A token read there would then cover a
-/// value that was never read.
+/// Other replicas receive the item's whole state, which shares its bytes with the row. If they
+/// received only the new value, a replica could hold a newer dot of a writer id without an older
+/// one. A token read there would then cover a value that was never read.
 fn state_to_send(put: &Write, new: &Item<'_>, context: &Context) -> Option<ItemState> {
-    let Write::PutItem { partition, sort_key, row, .. } = put else { return None };
+    let Write::PutItem {
+        partition,
+        sort_key,
+        row,
+        ..
+    } = put
+    else {
+        return None;
+    };
     let partition = partition.clone();
     let sort_key = sort_key.clone();
     if is_on(Mutation::MergeSentAsDelta) {
         let mut delta = Item::empty();
-        let (dot, value) = new.siblings().find(|(dot, _)| dot.time == row.changed().0)?;
+        let (dot, value) = new
+            .siblings()
+            .find(|(dot, _)| dot.time == row.changed().0)?;
         delta.write(dot, context, value.borrowed());
         return Some(ItemState::own(partition, sort_key, delta.encode().into()));
     }
@@ -1181,16 +1478,21 @@ impl Overlay {
         self.items.insert(key, (batch, item));
     }
 
-    /// The batch is stored, so snapshots return the item now. It stays in the overlay if a later batch has changed it
-    /// again.
+    /// The batch is stored, so snapshots return the item now. It stays in the overlay if a later
+    /// batch has changed it again.
     fn committed(&mut self, batch: BatchId, key: &ItemKey) {
-        if self.items.get(key).is_some_and(|(newest, _)| *newest == batch) {
+        if self
+            .items
+            .get(key)
+            .is_some_and(|(newest, _)| *newest == batch)
+        {
             self.items.remove(key);
         }
         free_if_empty(&mut self.items);
     }
 
-    /// Called when a batch is refused. Every later batch will be refused too, so only the stored state remains.
+    /// Called when a batch is refused. Every later batch will be refused too, so only the stored
+    /// state remains.
     fn clear(&mut self) {
         self.items.clear();
     }
@@ -1210,7 +1512,10 @@ impl Pollers {
                 self.by_item.entry(key.clone()).or_default().insert(poll);
             }
             Watched::Range(partition, range) => {
-                self.by_partition.entry(*partition).or_default().insert(poll, range.clone());
+                self.by_partition
+                    .entry(*partition)
+                    .or_default()
+                    .insert(poll, range.clone());
             }
         }
         self.watched.insert(poll, watched);
@@ -1244,7 +1549,9 @@ impl Pollers {
             woken.extend(polls);
         }
         if let Some(polls) = self.by_partition.get(&key.partition) {
-            let hit = polls.iter().filter(|(_, range)| range.contains(key.sort_key.as_str()));
+            let hit = polls
+                .iter()
+                .filter(|(_, range)| range.contains(key.sort_key.as_str()));
             woken.extend(hit.map(|(poll, _)| *poll));
         }
     }

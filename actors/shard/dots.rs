@@ -12,9 +12,10 @@ use troupe_store::{Epoch, Position, ShardMeta, ShardState};
 
 /// A shard's source of times, and the writer ids that it has minted under.
 ///
-/// Times follow the cluster's time and never step back: `max(newest + 1, time)`, a hybrid logical clock (Kulkarni et
-/// al., "Logical Physical Clocks", 2014) without its receive rule, as no input may advance it. A durable watermark runs
-/// ahead of the newest time, so that a clean restart resumes above everything that was minted.
+/// Times follow the cluster's time and never step back: `max(newest + 1, time)`, a hybrid logical
+/// clock (Kulkarni et al., "Logical Physical Clocks", 2014) without its receive rule, as no input
+/// may advance it. A durable watermark runs ahead of the newest time, so that a clean restart
+/// resumes above everything that was minted.
 #[derive(Clone, Debug)]
 pub(super) struct Dots {
     epoch: Epoch,
@@ -34,11 +35,12 @@ pub(super) struct Dots {
 }
 
 impl Dots {
-    /// Resumes the stored writer id if it belongs to this epoch, and begins the epoch's first writer id otherwise.
+    /// Resumes the stored writer id if it belongs to this epoch, and begins the epoch's first
+    /// writer id otherwise.
     ///
-    /// The new writer id is stored with its first dot. Until then it is derived from the epoch, so that a clean restart
-    /// still recognises the markers that name it. Restoring another image changes the epoch, so a reader of one image
-    /// is not assumed to have seen the other.
+    /// The new writer id is stored with its first dot. Until then it is derived from the epoch, so
+    /// that a clean restart still recognises the markers that name it. Restoring another image
+    /// changes the epoch, so a reader of one image is not assumed to have seen the other.
     pub(super) fn open(
         shard: ShardIndex,
         meta: Option<&ShardMeta>,
@@ -47,16 +49,35 @@ impl Dots {
         seed: [u8; 32],
     ) -> Dots {
         let is_epoch = |stored| stored == epoch || is_on(Mutation::WriterIdReusedAfterDataLoss);
-        let is_resumed = meta.as_ref().is_some_and(|meta| is_epoch(meta.epoch) && !meta.writers.is_empty());
-        let (writers, ends, watermark) = meta
-            .map_or_else(Default::default, |meta| (meta.writers.clone(), meta.ends.clone(), meta.watermark));
-        let newest = if is_on(Mutation::WatermarkIgnored) { 0 } else { watermark };
+        let is_resumed = meta
+            .as_ref()
+            .is_some_and(|meta| is_epoch(meta.epoch) && !meta.writers.is_empty());
+        let (writers, ends, watermark) = meta.map_or_else(Default::default, |meta| {
+            (meta.writers.clone(), meta.ends.clone(), meta.watermark)
+        });
+        let newest = if is_on(Mutation::WatermarkIgnored) {
+            0
+        } else {
+            watermark
+        };
         let writers_max = limits.writer_history_max;
-        let mut dots =
-            Dots { epoch, writers, ends, newest, watermark, writers_max, seed, drawn: 0, is_resumed };
+        let mut dots = Dots {
+            epoch,
+            writers,
+            ends,
+            newest,
+            watermark,
+            writers_max,
+            seed,
+            drawn: 0,
+            is_resumed,
+        };
         if !is_resumed {
             let is_reused = is_on(Mutation::WriterIdReusedAfterDataLoss);
-            dots.begin_writer(first_writer(shard, if is_reused { Epoch(0) } else { epoch }));
+            dots.begin_writer(first_writer(
+                shard,
+                if is_reused { Epoch(0) } else { epoch },
+            ));
         }
         dots
     }
@@ -68,11 +89,15 @@ impl Dots {
 
     /// The newest time of the newest writer id: nothing above it was minted.
     pub(super) fn newest(&self) -> Option<Dot> {
-        self.writers.last().map(|&writer| Dot { writer, time: self.newest })
+        self.writers.last().map(|&writer| Dot {
+            writer,
+            time: self.newest,
+        })
     }
 
-    /// The highest position of `writer` that the rows may have; `None` if it is none of this shard's. The rows are a prefix
-    /// of its history, which a restored image cuts off at its watermark.
+    /// The highest position of `writer` that the rows may have; `None` if it is none of this
+    /// shard's. The rows are a prefix of its history, which a restored image cuts off at its
+    /// watermark.
     pub(super) fn end_of(&self, writer: WriterId) -> Option<u64> {
         let at = self.writers.iter().rposition(|known| *known == writer)?;
         Some(self.ends.get(at).copied().unwrap_or(u64::MAX))
@@ -88,17 +113,17 @@ impl Dots {
         self.newest
     }
 
-    /// The time up to which the current writer id's dots were committed before the shard was opened. After a clean close,
-    /// that is all of them.
+    /// The time up to which the current writer id's dots were committed before the shard was
+    /// opened. After a clean close, that is all of them.
     pub(super) fn committed_before(&self) -> u64 {
         if self.is_resumed { self.newest } else { 0 }
     }
 
     /// A new dot for a write with `context` onto `item`.
     ///
-    /// If either contains a dot of the current writer id that this shard never minted, the shard has lost data without the
-    /// store noticing (an image of the whole disk was restored). The writer id may then have minted any dot, so it is
-    /// retired.
+    /// If either contains a dot of the current writer id that this shard never minted, the shard
+    /// has lost data without the store noticing (an image of the whole disk was restored). The
+    /// writer id may then have minted any dot, so it is retired.
     pub(super) fn mint(&mut self, now: WallMs, context: &Context, item: &Item<'_>) -> Dot {
         let writer = match self.writers.last().copied() {
             Some(writer) if self.newest >= newest_known_time(writer, context, item) => writer,
@@ -112,24 +137,32 @@ impl Dots {
             self.newest > now.0.saturating_add(WATERMARK_STEP_MS)
         });
         self.newest = self.newest.saturating_add(1).max(now.0);
-        Dot { writer, time: self.newest }
+        Dot {
+            writer,
+            time: self.newest,
+        }
     }
 
-    /// The position of a change that has no dot of its own, such as a merge. It names the current writer id, which mints no
-    /// dot at that time.
+    /// The position of a change that has no dot of its own, such as a merge. It names the current
+    /// writer id, which mints no dot at that time.
     pub(super) fn mint_position(&mut self, now: WallMs) -> Dot {
         self.newest = self.newest.saturating_add(1).max(now.0);
-        Dot { writer: self.writer(), time: self.newest }
+        Dot {
+            writer: self.writer(),
+            time: self.newest,
+        }
     }
 
-    /// Retires the current writer id if another replica knows a dot of it, at `known`, that was never minted here.
+    /// Retires the current writer id if another replica knows a dot of it, at `known`, that was
+    /// never minted here.
     pub(super) fn retire_if_behind(&mut self, known: u64) {
         if known > self.newest && !is_on(Mutation::UnknownDotOfMineTaken) {
             self.draw_writer();
         }
     }
 
-    /// Begins a new writer id. Needed when other replicas may hold dots of the current writer id that this replica lacks.
+    /// Begins a new writer id. Needed when other replicas may hold dots of the current writer id
+    /// that this replica lacks.
     pub(super) fn retire(&mut self) {
         self.draw_writer();
     }
@@ -149,7 +182,11 @@ impl Dots {
         if self.newest > self.watermark {
             self.watermark = self.newest.saturating_add(WATERMARK_STEP_MS);
         }
-        let watermark = if is_on(Mutation::WatermarkNotAhead) { self.newest } else { self.watermark };
+        let watermark = if is_on(Mutation::WatermarkNotAhead) {
+            self.newest
+        } else {
+            self.watermark
+        };
         ShardMeta {
             epoch: self.epoch,
             writers: self.writers.clone(),
@@ -161,7 +198,8 @@ impl Dots {
         }
     }
 
-    /// Has the next batch store the watermark again, because the batch that carried it may have been refused.
+    /// Has the next batch store the watermark again, because the batch that carried it may have
+    /// been refused.
     pub(super) fn mark_dirty(&mut self) {
         self.watermark = 0;
     }
@@ -189,8 +227,8 @@ impl Dots {
     }
 }
 
-/// The first writer id of a shard in an epoch. Epochs are random, so it is as unique as a random id. Seen markers
-/// name it before it is stored, so the hashed text must not change.
+/// The first writer id of a shard in an epoch. Epochs are random, so it is as unique as a random
+/// id. Seen markers name it before it is stored, so the hashed text must not change.
 fn first_writer(shard: ShardIndex, epoch: Epoch) -> WriterId {
     let mut hasher = Sha256::new();
     hasher.update(b"troupe first actor of an epoch");
@@ -214,6 +252,9 @@ mod tests {
 
     #[test]
     fn the_first_writer_id_of_an_epoch_is_the_same_in_every_build() {
-        assert_eq!(first_writer(ShardIndex::new(2).unwrap(), Epoch(1)), WriterId(0x8cd7_2fa2_12fd_348a));
+        assert_eq!(
+            first_writer(ShardIndex::new(2).unwrap(), Epoch(1)),
+            WriterId(0x8cd7_2fa2_12fd_348a)
+        );
     }
 }

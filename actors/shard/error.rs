@@ -1,8 +1,8 @@
 //! Why a write or a poll was refused.
 //!
-//! [`WriteError`] is the only error on the write path: the shard returns it, nodes send it to each other, and the
-//! gateway maps it to an HTTP status. A new refusal needs a variant at the end of the enum, its [`WriteError::class`],
-//! and a row in the gateway's table.
+//! [`WriteError`] is the only error on the write path: the shard returns it, nodes send it to each
+//! other, and the gateway maps it to an HTTP status. A new refusal needs a variant at the end of
+//! the enum, its [`WriteError::class`], and a row in the gateway's table.
 
 use super::{FailedCondition, QuotaExceeded};
 use serde::{Deserialize, Serialize};
@@ -14,8 +14,8 @@ use troupe_store::lane::PersistError;
 
 /// Why a write, a merge or a removal was not acknowledged.
 ///
-/// The message is meant for clients. The source is meant for the log: it stays on the node where the error arose, and
-/// is not sent to other nodes. The order of the variants is the wire format.
+/// The message is meant for clients. The source is meant for the log: it stays on the node where
+/// the error arose, and is not sent to other nodes. The order of the variants is the wire format.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum WriteError {
     /// The item would hold too many concurrent values.
@@ -43,7 +43,9 @@ pub enum WriteError {
     #[error(transparent)]
     QuotaExceeded(#[from] QuotaExceeded),
     /// The replica's disk or map is full.
-    #[error("a node that holds the item has no free space, nothing was stored: deletions still work")]
+    #[error(
+        "a node that holds the item has no free space, nothing was stored: deletions still work"
+    )]
     InsufficientStorage(
         #[serde(skip)]
         #[source]
@@ -70,8 +72,8 @@ pub enum WriteError {
          then `troupe layout apply`"
     )]
     NoLayout,
-    /// None of the replicas that were tried can coordinate the write. A coordinator must be reachable, be in the read
-    /// set, and reach a write quorum.
+    /// None of the replicas that were tried can coordinate the write. A coordinator must be
+    /// reachable, be in the read set, and reach a write quorum.
     #[error("too few replicas of the item can be reached, nothing was stored: try again")]
     NoCoordinator,
     /// The write may or may not be stored.
@@ -84,11 +86,17 @@ pub enum WriteError {
     /// The conditions of these items did not hold. There is at least one.
     #[error("an item is not what the condition of its write expects, nothing was stored")]
     ConditionFailed(Vec<FailedCondition>),
-    /// Too many conditional writes wait for the shard, or another node keeps taking over as its leader.
-    #[error("too many conditional writes compete for the item's shard, nothing was stored: try again")]
+    /// Too many conditional writes wait for the shard, or another node keeps taking over as its
+    /// leader.
+    #[error(
+        "too many conditional writes compete for the item's shard, nothing was stored: try again"
+    )]
     Contended,
-    /// The answer needs more memory than the caller has reserved. It may reserve this much, and ask again.
-    #[error("the answer would have {bytes} bytes of values, nothing was stored: ask for fewer items")]
+    /// The answer needs more memory than the caller has reserved. It may reserve this much, and ask
+    /// again.
+    #[error(
+        "the answer would have {bytes} bytes of values, nothing was stored: ask for fewer items"
+    )]
     AnswerTooLarge {
         /// The bytes of its values and keys.
         bytes: usize,
@@ -117,11 +125,13 @@ pub enum WriteError {
 /// What the receiver of a [`WriteError`] may conclude and do next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteErrorClass {
-    /// Nothing was stored, and the request has to change or wait: asking another replica does not help.
+    /// Nothing was stored, and the request has to change or wait: asking another replica does not
+    /// help.
     CallerFault,
     /// Nothing was stored. Another replica may accept the same write.
     NotApplied,
-    /// The write may be stored. No other replica may be tried, because it would mint a second dot for the same write.
+    /// The write may be stored. No other replica may be tried, because it would mint a second dot
+    /// for the same write.
     OutcomeUnknown,
 }
 
@@ -157,7 +167,8 @@ impl WriteError {
 
     /// The message followed by its source, for operators.
     pub fn with_source(&self) -> String {
-        self.source().map_or_else(|| self.to_string(), |source| format!("{self}: {source}"))
+        self.source()
+            .map_or_else(|| self.to_string(), |source| format!("{self}: {source}"))
     }
 }
 
@@ -171,7 +182,9 @@ impl From<StoreError> for WriteError {
 impl From<PersistError> for WriteError {
     fn from(cause: PersistError) -> WriteError {
         match cause {
-            PersistError::Full(_) | PersistError::Fenced => WriteError::InsufficientStorage(Some(cause)),
+            PersistError::Full(_) | PersistError::Fenced => {
+                WriteError::InsufficientStorage(Some(cause))
+            }
             PersistError::Broken(_) | PersistError::Stopping => {
                 WriteError::Unknown(UnknownCause::Lane(cause))
             }
@@ -194,7 +207,8 @@ pub enum UnknownCause {
     /// The shard stopped before it answered.
     #[error("the node is stopping")]
     Stopping,
-    /// Another node handled the write, and either did not answer or does not know the outcome itself.
+    /// Another node handled the write, and either did not answer or does not know the outcome
+    /// itself.
     #[default]
     #[error("the replica that coordinates the write did not report its outcome")]
     Remote,
@@ -239,11 +253,18 @@ mod tests {
         };
         let errors = [
             (WriteError::TooManyConcurrentValues { max: 9 }, "0009"),
-            (WriteError::TooManyConcurrentBytes { bytes_max: 300 }, "01ac02"),
+            (
+                WriteError::TooManyConcurrentBytes { bytes_max: 300 },
+                "01ac02",
+            ),
             (WriteError::BatchTooLarge { bytes_max: 7 }, "0207"),
             (
-                QuotaExceeded::Bytes(crate::QuotaLimit { max: 5, used: 4, owner: crate::QuotaOwner::User })
-                    .into(),
+                QuotaExceeded::Bytes(crate::QuotaLimit {
+                    max: 5,
+                    used: 4,
+                    owner: crate::QuotaOwner::User,
+                })
+                .into(),
                 "0301050402",
             ),
             (WriteError::InsufficientStorage(None), "04"),
@@ -254,7 +275,10 @@ mod tests {
             (WriteError::NoLayout, "09"),
             (WriteError::NoCoordinator, "0a"),
             (WriteError::Unknown(UnknownCause::Remote), "0b"),
-            (WriteError::ConditionFailed(vec![failed]), "0c01016b0500000000000000000500"),
+            (
+                WriteError::ConditionFailed(vec![failed]),
+                "0c01016b0500000000000000000500",
+            ),
             (WriteError::Contended, "0d"),
             (WriteError::AnswerTooLarge { bytes: 7 }, "0e07"),
             (WriteError::IdReused, "0f"),
@@ -264,7 +288,10 @@ mod tests {
         ];
         for (error, bytes) in errors {
             assert_eq!(hex::encode(postcard::to_allocvec(&error).unwrap()), bytes);
-            assert_eq!(postcard::from_bytes(&hex::decode(bytes).unwrap()), Ok(error));
+            assert_eq!(
+                postcard::from_bytes(&hex::decode(bytes).unwrap()),
+                Ok(error)
+            );
         }
     }
 
@@ -273,11 +300,19 @@ mod tests {
         let errors: [WriteError; 3] = [
             PersistError::Full(CommitError::DiskFull).into(),
             PersistError::Stopping.into(),
-            StoreError::Corrupt { keyspace: "items", key: "secret".to_owned() }.into(),
+            StoreError::Corrupt {
+                keyspace: "items",
+                key: "secret".to_owned(),
+            }
+            .into(),
         ];
         for sent in errors {
-            let received: WriteError = postcard::from_bytes(&postcard::to_allocvec(&sent).unwrap()).unwrap();
-            assert_eq!((received.class(), received.to_string()), (sent.class(), sent.to_string()));
+            let received: WriteError =
+                postcard::from_bytes(&postcard::to_allocvec(&sent).unwrap()).unwrap();
+            assert_eq!(
+                (received.class(), received.to_string()),
+                (sent.class(), sent.to_string())
+            );
             let source = sent.source().unwrap().to_string();
             assert!(sent.with_source().ends_with(&source));
             assert!(!received.with_source().contains(&source));

@@ -12,8 +12,8 @@ use super::request::{ReplyTo, ShardRequest, Tally, WriteOutcome};
 use super::row_check::{HasPeers, RowChecker};
 use super::{
     Acceptors, BatchPart, Changes, Event, HeadScan, ItemState, ItemWrite, PollError, PollId, Quota,
-    QuotaLookup, Receipt, RegisterPromise, RegisterReply, RegisterRequest, Removal, RoundEnd, ShardCore,
-    ShardLimits, States, Transition, UnknownCause, Watched, WriteError, WritePlan,
+    QuotaLookup, Receipt, RegisterPromise, RegisterReply, RegisterRequest, Removal, RoundEnd,
+    ShardCore, ShardLimits, States, Transition, UnknownCause, Watched, WriteError, WritePlan,
 };
 use actix::ArbiterHandle;
 use rand::Rng;
@@ -30,7 +30,9 @@ use tokio::time::timeout;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::{BucketId, NodeId, Partition, PartitionHash, ShardIndex, SortKey, WriterId};
-use troupe_base::limits::{ROW_CHECK_WAIT_MS, SHARD_REQUESTS_MAX, WATERMARK_STEP_MS, WRITE_TIMEOUT_S};
+use troupe_base::limits::{
+    ROW_CHECK_WAIT_MS, SHARD_REQUESTS_MAX, WATERMARK_STEP_MS, WRITE_TIMEOUT_S,
+};
 use troupe_base::request_context::TimedWrite;
 use troupe_causality::{Context, SeenMarker};
 use troupe_control::layout::{Layout, ReplicaSet};
@@ -42,7 +44,8 @@ use troupe_store::schedule::ScheduleKey;
 use troupe_store::segments::SegmentSet;
 use troupe_store::totals::Growth;
 use troupe_store::{
-    FailureCause, Position, ShardMeta, Snapshot, Store, StoreError, StoreSnapshot, outcomes, rehearse_writes,
+    FailureCause, Position, ShardMeta, Snapshot, Store, StoreError, StoreSnapshot, outcomes,
+    rehearse_writes,
 };
 use troupe_transport::{Peers, wait_for_peers};
 
@@ -96,7 +99,8 @@ pub struct ShardParts {
     pub lane: LaneHandle,
     /// The threads that the shards are spread over.
     pub threads: Vec<ArbiterHandle>,
-    /// Consulted by [`Shards::may_vote`], because the node knows of data losses that its shards do not.
+    /// Consulted by [`Shards::may_vote`], because the node knows of data losses that its shards do
+    /// not.
     pub may_vote: Votes,
     /// The same for [`Shards::may_read`].
     pub may_read: Votes,
@@ -165,23 +169,38 @@ impl Shards {
             let (meta, is_damaged) = match store.snapshot()?.shard_meta(shard) {
                 Err(error @ StoreError::Corrupt { .. }) => {
                     log::error!("{error}: the shard is compared with its other replicas");
-                    // Above every position that the shard can have used. Positions may run ahead of the wall clock.
+                    // Above every position that the shard can have used. Positions may run ahead of
+                    // the wall clock.
                     let watermark = inner.time.now().estimate.0 + WATERMARK_STEP_MS;
-                    (Some(ShardMeta::new(store.epoch(), Vec::new(), watermark)), true)
+                    (
+                        Some(ShardMeta::new(store.epoch(), Vec::new(), watermark)),
+                        true,
+                    )
                 }
                 meta => (meta?, false),
             };
             let mut seed = [0; 32];
             rng.fill_bytes(&mut seed);
-            let mut core =
-                ShardCore::open(shard, node, meta, store.epoch(), limits, lane.fresh_fence(), seed);
+            let mut core = ShardCore::open(
+                shard,
+                node,
+                meta,
+                store.epoch(),
+                limits,
+                lane.fresh_fence(),
+                seed,
+            );
             core.restore_register(stored_register(&*store, shard)?);
             if is_damaged {
                 core.step(Event::Distrusted);
             }
-            let publisher =
-                Publisher::new(&core, inner.status_changed.clone(), Arc::clone(&inner.proposal_accepted));
-            // An empty shard needs no row check. A damaged one may still have items that no partition accounts for.
+            let publisher = Publisher::new(
+                &core,
+                inner.status_changed.clone(),
+                Arc::clone(&inner.proposal_accepted),
+            );
+            // An empty shard needs no row check. A damaged one may still have items that no
+            // partition accounts for.
             if !is_damaged && !store.digests().holds_any(shard) {
                 inner.row_checker.set_verified(shard, SegmentSet::ALL);
             }
@@ -209,17 +228,21 @@ impl Shards {
             let lane = lane.clone();
             arbiter.spawn_fn(move || {
                 let sender = Rc::new(BatchSender::new(peers, lane));
-                starts.into_iter().for_each(|start| start(Rc::clone(&sender)));
+                starts
+                    .into_iter()
+                    .for_each(|start| start(Rc::clone(&sender)));
             });
         }
-        Ok(Shards { inner: Arc::new(inner) })
+        Ok(Shards {
+            inner: Arc::new(inner),
+        })
     }
 }
 
 // Writes, merges and removals.
 impl Shards {
-    /// Writes items of one shard in one transaction, and returns once the plan's quorum is durable. A write that times
-    /// out, or whose future is dropped, may still be stored.
+    /// Writes items of one shard in one transaction, and returns once the plan's quorum is durable.
+    /// A write that times out, or whose future is dropped, may still be stored.
     pub async fn write(
         &self,
         shard: ShardIndex,
@@ -227,12 +250,22 @@ impl Shards {
         plan: WritePlan,
     ) -> Result<Vec<Receipt>, WriteError> {
         self.count_client_request();
-        self.admit_write(shard, ItemWrite::segments(&writes)).await?;
+        self.admit_write(shard, ItemWrite::segments(&writes))
+            .await?;
         in_memory(self.fetch_writes(&writes)).await?;
         let expiry_time = self.time().now();
-        let plan = WritePlan { quota: self.quota_of(&writes, plan.quota), expiry_time, ..plan };
+        let plan = WritePlan {
+            quota: self.quota_of(&writes, plan.quota),
+            expiry_time,
+            ..plan
+        };
         let timing = TimedWrite::begin();
-        let request = |answer| ShardRequest::Write { writes, plan, timing: timing.clone(), answer };
+        let request = |answer| ShardRequest::Write {
+            writes,
+            plan,
+            timing: timing.clone(),
+            answer,
+        };
         let outcome = self.commit(shard, request).await;
         if let Some(timing) = timing {
             timing.answered();
@@ -240,20 +273,29 @@ impl Shards {
         outcome
     }
 
-    /// Like [`Shards::write`] for each part of one client's batch, but wakes the caller only once. Returns the outcomes
-    /// in the order of the parts.
+    /// Like [`Shards::write`] for each part of one client's batch, but wakes the caller only once.
+    /// Returns the outcomes in the order of the parts.
     pub async fn write_all(
         &self,
         parts: &[BatchPart],
         plan: WritePlan,
     ) -> Vec<Result<Vec<Receipt>, WriteError>> {
         self.count_client_request();
-        let fetches = parts.iter().map(|part| self.fetch_writes(&part.writes)).collect();
+        let fetches = parts
+            .iter()
+            .map(|part| self.fetch_writes(&part.writes))
+            .collect();
         if let Err(error) = all_in_memory(fetches).await {
             return parts.iter().map(|_| Err(error.clone())).collect();
         }
-        let quota = parts.first().and_then(|part| self.quota_of(&part.writes, plan.quota));
-        let plan = WritePlan { quota, expiry_time: self.time().now(), ..plan };
+        let quota = parts
+            .first()
+            .and_then(|part| self.quota_of(&part.writes, plan.quota));
+        let plan = WritePlan {
+            quota,
+            expiry_time: self.time().now(),
+            ..plan
+        };
         let (tally, answers) = Tally::new(parts.len());
         let timing = TimedWrite::begin();
         for (BatchPart { shard, writes }, answer) in parts.iter().zip(answers) {
@@ -275,8 +317,8 @@ impl Shards {
         outcomes
     }
 
-    /// A dry run of [`Shards::write`], which a batch over several shards does at all of them first. Returns how much of
-    /// the bucket's quota the writes need.
+    /// A dry run of [`Shards::write`], which a batch over several shards does at all of them first.
+    /// Returns how much of the bucket's quota the writes need.
     ///
     /// # Errors
     /// The error that [`Shards::write`] would return.
@@ -286,23 +328,36 @@ impl Shards {
         writes: Arc<Vec<ItemWrite>>,
         plan: WritePlan,
     ) -> Result<Growth, WriteError> {
-        self.admit_write(shard, ItemWrite::segments(&writes)).await?;
+        self.admit_write(shard, ItemWrite::segments(&writes))
+            .await?;
         in_memory(self.fetch_writes(&writes)).await?;
         let (answer, answered) = oneshot::channel();
-        let plan =
-            WritePlan { quota: self.quota_of(&writes, plan.quota), expiry_time: self.time().now(), ..plan };
-        self.reserve(shard)?.send(Box::new(ShardRequest::Check { writes, plan, answer }));
+        let plan = WritePlan {
+            quota: self.quota_of(&writes, plan.quota),
+            expiry_time: self.time().now(),
+            ..plan
+        };
+        self.reserve(shard)?.send(Box::new(ShardRequest::Check {
+            writes,
+            plan,
+            answer,
+        }));
         answered.await.unwrap_or(Err(WriteError::Stopping))
     }
 
-    /// For each part of one client's batch, whether a dry run could find no reason to refuse it: its items have no rows,
-    /// its shard's queue is not full, and its bucket has no quota.
+    /// For each part of one client's batch, whether a dry run could find no reason to refuse it:
+    /// its items have no rows, its shard's queue is not full, and its bucket has no quota.
     pub async fn can_skip_check(&self, parts: &[&BatchPart]) -> Vec<bool> {
-        let fetches = parts.iter().map(|part| self.fetch_writes(&part.writes)).collect();
+        let fetches = parts
+            .iter()
+            .map(|part| self.fetch_writes(&part.writes))
+            .collect();
         if all_in_memory(fetches).await.is_err() {
             return vec![false; parts.len()];
         }
-        let has_quota = parts.first().is_some_and(|part| self.quota_of(&part.writes, None).is_some());
+        let has_quota = parts
+            .first()
+            .is_some_and(|part| self.quota_of(&part.writes, None).is_some());
         // One snapshot, so that the batch is read as of one moment.
         let snapshot = self.store().snapshot().ok();
         let is_new = |write: &ItemWrite| {
@@ -311,14 +366,22 @@ impl Shards {
         };
         let can_skip = |part: &&BatchPart| {
             let has_capacity = self.queue(part.shard).capacity() > 0;
-            !has_quota && has_capacity && part.writes.iter().all(|write| is_new(write).unwrap_or(false))
+            !has_quota
+                && has_capacity
+                && part
+                    .writes
+                    .iter()
+                    .all(|write| is_new(write).unwrap_or(false))
         };
         parts.iter().map(can_skip).collect()
     }
 
     /// The quota of the one bucket that a request writes to, together with that of its `caller`.
     pub fn quota_of(&self, writes: &[ItemWrite], caller: Option<Quota>) -> Option<Quota> {
-        self.quota(writes.first()?.partition.bucket).into_iter().chain(caller).reduce(Quota::and)
+        self.quota(writes.first()?.partition.bucket)
+            .into_iter()
+            .chain(caller)
+            .reduce(Quota::and)
     }
 
     /// The quota of a bucket, if it has one.
@@ -326,28 +389,45 @@ impl Shards {
         (self.inner.quotas)(bucket)
     }
 
-    /// Merges another replica's states of one shard in one transaction, and returns once they are durable.
+    /// Merges another replica's states of one shard in one transaction, and returns once they are
+    /// durable.
     ///
     /// # Errors
     /// [`WriteError`]. The caps on the values and bytes of an item never refuse a merge.
     pub async fn merge(&self, shard: ShardIndex, states: States) -> Result<(), WriteError> {
         in_memory(self.fetch_states(&states)).await?;
-        self.commit(shard, |answer| ShardRequest::Merge { states, answer }).await.map(drop)
+        self.commit(shard, |answer| ShardRequest::Merge { states, answer })
+            .await
+            .map(drop)
     }
 
-    /// Like [`Shards::merge`] for several shards, but wakes the caller only once. Returns the outcomes in the order of
-    /// the merges.
-    pub(super) async fn merge_all(&self, merges: Vec<(ShardIndex, States)>) -> Vec<Result<(), WriteError>> {
+    /// Like [`Shards::merge`] for several shards, but wakes the caller only once. Returns the
+    /// outcomes in the order of the merges.
+    pub(super) async fn merge_all(
+        &self,
+        merges: Vec<(ShardIndex, States)>,
+    ) -> Vec<Result<(), WriteError>> {
         self.count_client_request();
-        let fetches = merges.iter().map(|(_, states)| self.fetch_states(states)).collect();
+        let fetches = merges
+            .iter()
+            .map(|(_, states)| self.fetch_states(states))
+            .collect();
         if let Err(error) = all_in_memory(fetches).await {
             return merges.iter().map(|_| Err(error.clone())).collect();
         }
         let (tally, answers) = Tally::new(merges.len());
         for ((shard, states), answer) in merges.into_iter().zip(answers) {
-            self.send_or_refuse(shard, answer, |answer| ShardRequest::Merge { states, answer });
+            self.send_or_refuse(shard, answer, |answer| ShardRequest::Merge {
+                states,
+                answer,
+            });
         }
-        tally.outcomes(&*self.inner.peers).await.into_iter().map(|outcome| outcome.map(drop)).collect()
+        tally
+            .outcomes(&*self.inner.peers)
+            .await
+            .into_iter()
+            .map(|outcome| outcome.map(drop))
+            .collect()
     }
 
     /// Replaces damaged rows of one shard in one transaction, and returns once that is durable.
@@ -355,12 +435,19 @@ impl Shards {
     ///
     /// # Errors
     /// As [`Shards::merge`].
-    pub async fn replace_damaged_rows(&self, shard: ShardIndex, states: States) -> Result<(), WriteError> {
+    pub async fn replace_damaged_rows(
+        &self,
+        shard: ShardIndex,
+        states: States,
+    ) -> Result<(), WriteError> {
         in_memory(self.fetch_states(&states)).await?;
-        self.commit(shard, |answer| ShardRequest::Replace { states, answer }).await.map(drop)
+        self.commit(shard, |answer| ShardRequest::Replace { states, answer })
+            .await
+            .map(drop)
     }
 
-    /// Removes those of the rows that [`Removal`] allows, and returns once they are gone from the disk.
+    /// Removes those of the rows that [`Removal`] allows, and returns once they are gone from the
+    /// disk.
     pub async fn remove(
         &self,
         shard: ShardIndex,
@@ -368,13 +455,20 @@ impl Shards {
         rows: Vec<(Partition, SortKey)>,
     ) -> Result<(), WriteError> {
         let rehearsal = |rows: &Vec<(Partition, SortKey)>, snapshot: &StoreSnapshot<'_>| {
-            rehearse_writes(snapshot, rows.iter().map(|(partition, sort_key)| (partition, sort_key)));
+            rehearse_writes(
+                snapshot,
+                rows.iter()
+                    .map(|(partition, sort_key)| (partition, sort_key)),
+            );
         };
         in_memory(self.fetch(|| rows.clone(), rehearsal)).await?;
-        self.commit(shard, |answer| ShardRequest::Remove { why, rows, answer }).await.map(drop)
+        self.commit(shard, |answer| ShardRequest::Remove { why, rows, answer })
+            .await
+            .map(drop)
     }
 
-    /// Deletes the values that are due at `upto` in the items that `rows` name, and returns once that is durable.
+    /// Deletes the values that are due at `upto` in the items that `rows` name, and returns once
+    /// that is durable.
     pub async fn expire(
         &self,
         shard: ShardIndex,
@@ -384,23 +478,42 @@ impl Shards {
         let rehearsal = |rows: &Vec<ScheduleKey>, snapshot: &StoreSnapshot<'_>| {
             for row in rows {
                 let _ = snapshot.is_scheduled(row);
-                let _ = (snapshot.partition(row.item.partition), snapshot.stored_item(&row.item));
+                let _ = (
+                    snapshot.partition(row.item.partition),
+                    snapshot.stored_item(&row.item),
+                );
             }
         };
         in_memory(self.fetch(|| rows.clone(), rehearsal)).await?;
-        self.commit(shard, |answer| ShardRequest::Expire { upto, rows, answer }).await.map(drop)
+        self.commit(shard, |answer| ShardRequest::Expire { upto, rows, answer })
+            .await
+            .map(drop)
     }
 
     /// If this replica is not verified soon, another one coordinates the write.
     async fn admit_write(&self, shard: ShardIndex, segments: SegmentSet) -> Result<(), WriteError> {
-        if self.is_soon_verified(shard, segments).await { Ok(()) } else { Err(WriteError::Overloaded) }
+        if self.is_soon_verified(shard, segments).await {
+            Ok(())
+        } else {
+            Err(WriteError::Overloaded)
+        }
     }
 
     /// Sends a request that changes rows, and waits for its outcome.
-    async fn commit(&self, shard: ShardIndex, request: impl FnOnce(ReplyTo) -> ShardRequest) -> WriteOutcome {
+    async fn commit(
+        &self,
+        shard: ShardIndex,
+        request: impl FnOnce(ReplyTo) -> ShardRequest,
+    ) -> WriteOutcome {
         let (answer, answered) = oneshot::channel();
         self.send_or_refuse(shard, answer.into(), request);
-        match wait_for_peers(&*self.inner.peers, Duration::from_secs(WRITE_TIMEOUT_S), answered).await {
+        match wait_for_peers(
+            &*self.inner.peers,
+            Duration::from_secs(WRITE_TIMEOUT_S),
+            answered,
+        )
+        .await
+        {
             Some(Ok(outcome)) => outcome,
             Some(Err(_)) => Err(WriteError::Unknown(UnknownCause::Stopping)),
             None => Err(WriteError::Unknown(UnknownCause::Timeout)),
@@ -419,12 +532,18 @@ impl Shards {
         }
     }
 
-    /// A request that changes rows does not wait for queue capacity: if the queue is full, it is refused at once.
-    fn reserve(&self, shard: ShardIndex) -> Result<mpsc::Permit<'_, Box<ShardRequest>>, WriteError> {
-        self.queue(shard).try_reserve().map_err(|refused| match refused {
-            TrySendError::Full(()) => WriteError::Overloaded,
-            TrySendError::Closed(()) => WriteError::Stopping,
-        })
+    /// A request that changes rows does not wait for queue capacity: if the queue is full, it is
+    /// refused at once.
+    fn reserve(
+        &self,
+        shard: ShardIndex,
+    ) -> Result<mpsc::Permit<'_, Box<ShardRequest>>, WriteError> {
+        self.queue(shard)
+            .try_reserve()
+            .map_err(|refused| match refused {
+                TrySendError::Full(()) => WriteError::Overloaded,
+                TrySendError::Closed(()) => WriteError::Stopping,
+            })
     }
 
     /// Waits for queue capacity, and then for the answer to a request that changes no rows.
@@ -434,7 +553,10 @@ impl Shards {
         request: impl FnOnce(oneshot::Sender<T>) -> ShardRequest,
     ) -> Result<T, PollError> {
         let (answer, answered) = oneshot::channel();
-        self.queue(shard).send(Box::new(request(answer))).await.map_err(|_| PollError::Stopping)?;
+        self.queue(shard)
+            .send(Box::new(request(answer)))
+            .await
+            .map_err(|_| PollError::Stopping)?;
         answered.await.map_err(|_| PollError::Stopping)
     }
 
@@ -448,7 +570,8 @@ impl Shards {
     /// Has the shard's register answer a leader. [`ShardCore::stage_register`] explains `is_sole`.
     ///
     /// # Errors
-    /// [`WriteError`]. A node that may have lost data refuses, because its register may have forgotten a promise.
+    /// [`WriteError`]. A node that may have lost data refuses, because its register may have
+    /// forgotten a promise.
     pub async fn ask_register(
         &self,
         shard: ShardIndex,
@@ -458,13 +581,18 @@ impl Shards {
         self.count_client_request();
         self.admit_write(shard, request.segments()).await?;
         match &request {
-            RegisterRequest::Prepare { items, ids, heads, .. } => {
+            RegisterRequest::Prepare {
+                items, ids, heads, ..
+            } => {
                 let fetch = self.fetch(
                     || (shard, items.clone(), ids.clone(), heads.clone()),
                     |(shard, items, ids, heads), snapshot| {
                         HeadScan::new(snapshot).unlisted(heads);
-                        items.iter().for_each(|item| _ = snapshot.stored_item(&item.key));
-                        ids.iter().for_each(|id| _ = outcomes::lookup(snapshot, *shard, *id));
+                        items
+                            .iter()
+                            .for_each(|item| _ = snapshot.stored_item(&item.key));
+                        ids.iter()
+                            .for_each(|id| _ = outcomes::lookup(snapshot, *shard, *id));
                     },
                 );
                 in_memory(fetch).await?;
@@ -488,39 +616,59 @@ impl Shards {
             answer,
         })
         .await?;
-        replied.try_recv().map_err(|_| WriteError::Unknown(UnknownCause::Stopping))
+        replied
+            .try_recv()
+            .map_err(|_| WriteError::Unknown(UnknownCause::Stopping))
     }
 
-    /// Answers a leader that only reads under the ballot which is promised already. That changes nothing, so like any
-    /// read it uses a snapshot and not the shard's actor. A write that the snapshot lacks is not acknowledged here, and
-    /// a promise that is still on its way rejects the leader's proposal later.
+    /// Answers a leader that only reads under the ballot which is promised already. That changes
+    /// nothing, so like any read it uses a snapshot and not the shard's actor. A write that the
+    /// snapshot lacks is not acknowledged here, and a promise that is still on its way rejects the
+    /// leader's proposal later.
     fn standing_promise(
         &self,
         shard: ShardIndex,
         request: &RegisterRequest,
     ) -> Result<Option<RegisterPromise>, StoreError> {
-        let RegisterRequest::Prepare { ballot, finished, items, ids, heads, offer: None, .. } = request
+        let RegisterRequest::Prepare {
+            ballot,
+            finished,
+            items,
+            ids,
+            heads,
+            offer: None,
+            ..
+        } = request
         else {
             return Ok(None);
         };
         // Only the actor knows that the keys of the last take are about to be deleted.
-        let register = self.published(shard).register_if_promised(*ballot).filter(|_| heads.is_empty());
+        let register = self
+            .published(shard)
+            .register_if_promised(*ballot)
+            .filter(|_| heads.is_empty());
         let Some(register) = register.filter(|_| request.reads() && self.may_vote(shard)) else {
             return Ok(None);
         };
-        let View { snapshot, clock, .. } = self.view(shard, request.segments())?;
+        let View {
+            snapshot, clock, ..
+        } = self.view(shard, request.segments())?;
         let outcome = &|id| outcomes::lookup(&snapshot, shard, id);
-        let rows = read_for_leader(items, ids, self.inner.limits.proposal_bytes_max, outcome, |query| {
-            Ok(query.answer(snapshot.item(&query.key)?.unwrap_or_default()))
-        })?;
+        let rows = read_for_leader(
+            items,
+            ids,
+            self.inner.limits.proposal_bytes_max,
+            outcome,
+            |query| Ok(query.answer(snapshot.item(&query.key)?.unwrap_or_default())),
+        )?;
         // The replica may have lost rows, or begun to remove them, before the snapshot was taken.
         Ok(self
             .may_vote(shard)
             .then(|| RegisterPromise::new(register, *finished, self.finished(shard), rows, clock)))
     }
 
-    /// Merges the states that this node has decided as a leader, and returns once they are durable at a majority of each
-    /// live version of `layout`.
+    /// Merges the states that this node has decided as a leader, and returns once they are durable
+    /// at a majority of each live version of `layout`.
     pub async fn store_decided(
         &self,
         shard: ShardIndex,
@@ -530,7 +678,13 @@ impl Shards {
     ) -> Result<(), WriteError> {
         in_memory(self.fetch_states(&states)).await?;
         let timing = TimedWrite::begin();
-        let request = |answer| ShardRequest::Decided { states, acceptors, layout, timing, answer };
+        let request = |answer| ShardRequest::Decided {
+            states,
+            acceptors,
+            layout,
+            timing,
+            answer,
+        };
         self.commit(shard, request).await.map(drop)
     }
 
@@ -566,7 +720,13 @@ impl Shards {
 
     /// A random number, derived from the generator that the shards were started with.
     pub fn random(&self) -> u64 {
-        self.inner.random.hash(&self.inner.drawn.fetch_add(1, Ordering::Relaxed).to_be_bytes())
+        self.inner.random.hash(
+            &self
+                .inner
+                .drawn
+                .fetch_add(1, Ordering::Relaxed)
+                .to_be_bytes(),
+        )
     }
 }
 
@@ -596,10 +756,12 @@ impl Shards {
         &self.inner.time
     }
 
-    /// A snapshot of a shard, with the clock that fills its states when they are sent to another node.
+    /// A snapshot of a shard, with the clock that fills its states when they are sent to another
+    /// node.
     ///
     /// # Errors
-    /// [`StoreError`] if no snapshot can be taken, or the `segments` to be read are not verified yet ([`Shards::verify_rows`]).
+    /// [`StoreError`] if no snapshot can be taken, or the `segments` to be read are not verified
+    /// yet ([`Shards::verify_rows`]).
     pub fn view(
         &self,
         shard: ShardIndex,
@@ -619,14 +781,14 @@ impl Shards {
         self.store().snapshot()
     }
 
-    /// The clock of a shard. A value that it covers and no row holds is dead here. To read rows with it, use
-    /// [`Shards::view`].
+    /// The clock of a shard. A value that it covers and no row holds is dead here. To read rows
+    /// with it, use [`Shards::view`].
     pub fn clock(&self, shard: ShardIndex) -> Context {
         self.published(shard).clock()
     }
 
-    /// Whether this node's replica counts towards the quorum of a client's read. In the modes whose reads may miss writes,
-    /// it can do so without [`Shards::may_vote`].
+    /// Whether this node's replica counts towards the quorum of a client's read. In the modes whose
+    /// reads may miss writes, it can do so without [`Shards::may_vote`].
     pub fn may_read(&self, shard: ShardIndex) -> bool {
         (self.inner.may_read)(shard) && self.status(shard).may_vote()
     }
@@ -640,7 +802,8 @@ impl Shards {
         !(self.inner.may_vote)(shard)
     }
 
-    /// The status that the shard has published. Reads must use [`Shards::may_read`], which also asks the node.
+    /// The status that the shard has published. Reads must use [`Shards::may_read`], which also
+    /// asks the node.
     pub fn status(&self, shard: ShardIndex) -> ReplicaStatus {
         self.published(shard).status()
     }
@@ -662,9 +825,12 @@ impl Shards {
     /// The number of queued requests: of all shards together, and of the shard with the most.
     pub fn waiting(&self) -> (usize, usize) {
         let shards = self.inner.queues.iter().zip(&self.inner.sorted);
-        let waiting = shards
-            .map(|(queue, sorted)| SHARD_REQUESTS_MAX - queue.capacity() + sorted.load(Ordering::Relaxed));
-        waiting.fold((0, 0), |(sum, most), waiting| (sum + waiting, most.max(waiting)))
+        let waiting = shards.map(|(queue, sorted)| {
+            SHARD_REQUESTS_MAX - queue.capacity() + sorted.load(Ordering::Relaxed)
+        });
+        waiting.fold((0, 0), |(sum, most), waiting| {
+            (sum + waiting, most.max(waiting))
+        })
     }
 
     /// Records that a replica of this node works for a client, of this node or of another one.
@@ -682,15 +848,16 @@ impl Shards {
     }
 }
 
-// Rows that are not in memory. They are fetched before a request reaches a thread that serves others.
+// Rows that are not in memory. They are fetched before a request reaches a thread that serves
+// others.
 impl Shards {
     /// The threads that wait for the disk.
     pub fn readers(&self) -> &Readers {
         &self.inner.readers
     }
 
-    /// Brings the rows of a shard's store that `rehearsal` reads into memory ([`Readers::fetch`]). `request` is called only
-    /// if that may be needed.
+    /// Brings the rows of a shard's store that `rehearsal` reads into memory ([`Readers::fetch`]).
+    /// `request` is called only if that may be needed.
     pub fn fetch<R: Send + 'static>(
         &self,
         request: impl FnOnce() -> R,
@@ -704,14 +871,24 @@ impl Shards {
 
     fn fetch_writes(&self, writes: &Arc<Vec<ItemWrite>>) -> Fetch {
         let rehearsal = |writes: &Arc<Vec<ItemWrite>>, snapshot: &StoreSnapshot<'_>| {
-            rehearse_writes(snapshot, writes.iter().map(|write| (&write.partition, &write.sort_key)));
+            rehearse_writes(
+                snapshot,
+                writes
+                    .iter()
+                    .map(|write| (&write.partition, &write.sort_key)),
+            );
         };
         self.fetch(|| Arc::clone(writes), rehearsal)
     }
 
     fn fetch_states(&self, states: &States) -> Fetch {
         let rehearsal = |items: &Vec<ItemState>, snapshot: &StoreSnapshot<'_>| {
-            rehearse_writes(snapshot, items.iter().map(|state| (&state.partition, &state.sort_key)));
+            rehearse_writes(
+                snapshot,
+                items
+                    .iter()
+                    .map(|state| (&state.partition, &state.sort_key)),
+            );
         };
         self.fetch(|| states.items.clone(), rehearsal)
     }
@@ -739,44 +916,62 @@ impl Shards {
         self.inner.row_checker.due(shard, || segments).is_empty()
     }
 
-    /// Waits briefly for the row check of segments, and returns whether it ended in time. If not, other replicas can
-    /// serve the request.
+    /// Waits briefly for the row check of segments, and returns whether it ended in time. If not,
+    /// other replicas can serve the request.
     pub async fn is_soon_verified(&self, shard: ShardIndex, segments: SegmentSet) -> bool {
         let patience = Duration::from_millis(ROW_CHECK_WAIT_MS);
         self.is_verified(shard, segments)
-            || timeout(patience, self.verify_rows(shard, segments)).await.is_ok()
+            || timeout(patience, self.verify_rows(shard, segments))
+                .await
+                .is_ok()
     }
 
-    /// Runs the row check of segments if it is due. Returns once the check has ended or the shard has stopped.
+    /// Runs the row check of segments if it is due. Returns once the check has ended or the shard
+    /// has stopped.
     pub async fn verify_rows(&self, shard: ShardIndex, segments: SegmentSet) {
         if !self.is_verified(shard, segments) {
             // A shard that has stopped stays unverified, so its reads keep failing.
-            let _ = self.ask(shard, |answer| ShardRequest::VerifyRows(segments, answer)).await;
+            let _ = self
+                .ask(shard, |answer| ShardRequest::VerifyRows(segments, answer))
+                .await;
         }
     }
 
-    /// Like [`Shards::verify_rows`], for a thread that may wait for the disk. It does not wait for a repair, so segments
-    /// with a fault stay unverified for a while.
+    /// Like [`Shards::verify_rows`], for a thread that may wait for the disk. It does not wait for
+    /// a repair, so segments with a fault stay unverified for a while.
     pub fn verify_rows_here(&self, shard: ShardIndex, segments: SegmentSet) {
         let checker = &self.inner.row_checker;
         let due = checker.due(shard, || segments);
         if !due.is_empty() && !checker.verify_here(&**self.store(), shard, due) {
             // If the queue is full, the caller's next attempt asks again.
-            let _ = self.queue(shard).try_send(Box::new(ShardRequest::VerifyRows(due, oneshot::channel().0)));
+            let _ = self
+                .queue(shard)
+                .try_send(Box::new(ShardRequest::VerifyRows(
+                    due,
+                    oneshot::channel().0,
+                )));
         }
     }
 
-    /// Checks the next few of `segments` and their partitions' rows in the index, whether or not a check is due. The
-    /// shard's requests wait only if it has a fault, which is repaired when this returns.
+    /// Checks the next few of `segments` and their partitions' rows in the index, whether or not a
+    /// check is due. The shard's requests wait only if it has a fault, which is repaired when this
+    /// returns.
     pub async fn verify_some_rows(&self, shard: ShardIndex, segments: SegmentSet) -> Findings {
         let store = Arc::clone(self.store());
-        let (findings, needs_repair) = self.inner.row_checker.verify_some(store, shard, segments).await;
+        let (findings, needs_repair) = self
+            .inner
+            .row_checker
+            .verify_some(store, shard, segments)
+            .await;
         if !needs_repair {
             return findings;
         }
         // After a failure, the segments with a fault stay unverified.
         let _ = self.ask(shard, ShardRequest::RepairRows).await;
-        Findings { checked: SegmentSet::ALL, ..findings }
+        Findings {
+            checked: SegmentSet::ALL,
+            ..findings
+        }
     }
 
     fn ensure_verified(&self, shard: ShardIndex, segments: SegmentSet) -> Result<(), StoreError> {
@@ -789,7 +984,8 @@ impl Shards {
 
 // Polls.
 impl Shards {
-    /// The changes in a range since `marker`, and a new marker that any snapshot taken afterwards covers.
+    /// The changes in a range since `marker`, and a new marker that any snapshot taken afterwards
+    /// covers.
     ///
     /// # Errors
     /// [`PollError::MarkerLost`], [`PollError::MarkerExpired`], [`PollError::Stopping`].
@@ -799,8 +995,13 @@ impl Shards {
         range: KeyRange,
         marker: SeenMarker,
     ) -> Result<Changes, PollError> {
-        self.ask(partition.shard(), |answer| ShardRequest::Changes { partition, range, marker, answer })
-            .await?
+        self.ask(partition.shard(), |answer| ShardRequest::Changes {
+            partition,
+            range,
+            marker,
+            answer,
+        })
+        .await?
     }
 
     /// The keys of this node's commits, for the buckets that are watched.
@@ -812,22 +1013,34 @@ impl Shards {
         self.inner.pollers.load(Ordering::Relaxed)
     }
 
-    /// Subscribes to an item or a range. Every commit to it after this returns notifies the subscription.
+    /// Subscribes to an item or a range. Every commit to it after this returns notifies the
+    /// subscription.
     pub async fn subscribe(&self, watched: Watched) -> Result<Subscription, PollError> {
         let shard = watched.shard();
         let poll = PollId(self.inner.next_poll.fetch_add(1, Ordering::Relaxed));
         let signal = Arc::new(Notify::new());
-        // Created before the request is sent, so that a poller that hangs up meanwhile is still unsubscribed.
-        let subscription =
-            Subscription { poll, queue: self.queue(shard).clone(), signal: Arc::clone(&signal) };
-        self.ask(shard, |answer| ShardRequest::Subscribe { poll, watched, signal, answer }).await??;
+        // Created before the request is sent, so that a poller that hangs up meanwhile is still
+        // unsubscribed.
+        let subscription = Subscription {
+            poll,
+            queue: self.queue(shard).clone(),
+            signal: Arc::clone(&signal),
+        };
+        self.ask(shard, |answer| ShardRequest::Subscribe {
+            poll,
+            watched,
+            signal,
+            answer,
+        })
+        .await??;
         Ok(subscription)
     }
 }
 
 // Events about a shard's replicas. Each returns once the shard has handled it.
 impl Shards {
-    /// Raises the shard's clock, because everything that a round of anti-entropy brought is stored here.
+    /// Raises the shard's clock, because everything that a round of anti-entropy brought is stored
+    /// here.
     ///
     /// # Errors
     /// [`PollError::Stopping`].
@@ -835,8 +1048,8 @@ impl Shards {
         self.notify(shard, Event::RoundStored(end)).await
     }
 
-    /// Voids a peer's acknowledgements of the shard's unanswered writes, because the peer has lost data. The round that
-    /// ends the peer's recovery must begin after this returns.
+    /// Voids a peer's acknowledgements of the shard's unanswered writes, because the peer has lost
+    /// data. The round that ends the peer's recovery must begin after this returns.
     ///
     /// # Errors
     /// [`PollError::Stopping`].
@@ -845,15 +1058,21 @@ impl Shards {
         self.notify(shard, Event::PeerLostData { peer }).await
     }
 
-    /// Reports an event that may change whether the replica is complete. The outcome is published when this returns.
+    /// Reports an event that may change whether the replica is complete. The outcome is published
+    /// when this returns.
     ///
     /// # Errors
     /// [`PollError::Stopping`].
-    pub async fn transition(&self, shard: ShardIndex, transition: Transition) -> Result<(), PollError> {
+    pub async fn transition(
+        &self,
+        shard: ShardIndex,
+        transition: Transition,
+    ) -> Result<(), PollError> {
         self.notify(shard, Event::Transition(transition)).await
     }
 
-    /// Has a shard compared with every other replica, because part of what it stored is damaged or missing.
+    /// Has a shard compared with every other replica, because part of what it stored is damaged or
+    /// missing.
     ///
     /// # Errors
     /// [`PollError::Stopping`].
@@ -861,8 +1080,8 @@ impl Shards {
         self.notify(shard, Event::Distrusted).await
     }
 
-    /// Allows the collection of the tombstones that this replica stored up to `upto`, and so expires older seen
-    /// markers. A sole replica also closes the writer ids that have ended.
+    /// Allows the collection of the tombstones that this replica stored up to `upto`, and so
+    /// expires older seen markers. A sole replica also closes the writer ids that have ended.
     ///
     /// # Errors
     /// [`PollError::Stopping`].
@@ -872,7 +1091,14 @@ impl Shards {
         upto: Position,
         is_sole_replica: bool,
     ) -> Result<(), PollError> {
-        self.notify(shard, Event::AllowCollection { upto, is_sole_replica }).await
+        self.notify(
+            shard,
+            Event::AllowCollection {
+                upto,
+                is_sole_replica,
+            },
+        )
+        .await
     }
 
     /// Sends [`Event::TombstonesOverdue`].
@@ -885,7 +1111,8 @@ impl Shards {
         time: u64,
         read_set: ReplicaSet,
     ) -> Result<(), PollError> {
-        self.notify(shard, Event::TombstonesOverdue { time, read_set }).await
+        self.notify(shard, Event::TombstonesOverdue { time, read_set })
+            .await
     }
 
     /// Resets the clock of a shard that this node is dropping, once its last row has been removed.
@@ -897,7 +1124,11 @@ impl Shards {
     }
 
     async fn notify(&self, shard: ShardIndex, event: Event) -> Result<(), PollError> {
-        self.ask(shard, |answer| ShardRequest::Replica { event: Box::new(event), answer }).await
+        self.ask(shard, |answer| ShardRequest::Replica {
+            event: Box::new(event),
+            answer,
+        })
+        .await
     }
 }
 
@@ -909,7 +1140,8 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    /// Waits for the next commit. Returns at once if there was one since the last return, or since subscribing.
+    /// Waits for the next commit. Returns at once if there was one since the last return, or since
+    /// subscribing.
     pub async fn changed(&self) {
         self.signal.notified().await;
     }
@@ -920,8 +1152,8 @@ impl Drop for Subscription {
         let request = Box::new(ShardRequest::Unsubscribe(self.poll));
         if let Err(TrySendError::Full(request)) = self.queue.try_send(request) {
             let queue = self.queue.clone();
-            // Another node's subscription is dropped on a thread without actors. Without a runtime, the node has
-            // stopped.
+            // Another node's subscription is dropped on a thread without actors. Without a runtime,
+            // the node has stopped.
             if let Ok(runtime) = Handle::try_current() {
                 // A shard that has stopped has no pollers left.
                 runtime.spawn(async move { queue.send(request).await.ok() });
@@ -937,15 +1169,20 @@ pub trait StoredShards {
     /// A snapshot of a shard with the clock that belongs to it.
     ///
     /// # Errors
-    /// [`StoreError`] if no snapshot can be taken, or the row check finds a fault. After a start, that check reads the
-    /// whole shard first.
+    /// [`StoreError`] if no snapshot can be taken, or the row check finds a fault. After a start,
+    /// that check reads the whole shard first.
     fn view(&self, shard: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError>;
 
-    /// Like [`StoredShards::view`], for a caller that relies on the absence of rows only in some segments.
+    /// Like [`StoredShards::view`], for a caller that relies on the absence of rows only in some
+    /// segments.
     ///
     /// # Errors
     /// As [`StoredShards::view`].
-    fn view_of(&self, shard: ShardIndex, _: SegmentSet) -> Result<View<StoreSnapshot<'_>>, StoreError> {
+    fn view_of(
+        &self,
+        shard: ShardIndex,
+        _: SegmentSet,
+    ) -> Result<View<StoreSnapshot<'_>>, StoreError> {
         self.view(shard)
     }
 

@@ -1,4 +1,5 @@
-//! The first keys of a range that have a value. A leader lists them for a take, and another replica checks the list.
+//! The first keys of a range that have a value. A leader lists them for a take, and another replica
+//! checks the list.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -42,9 +43,9 @@ impl<'s, S: Snapshot> HeadScan<'s, S> {
         HeadScan { snapshot, cost: 0 }
     }
 
-    /// Visits the items that have a value, expired or not, until `visit` breaks. Returns the sum of the state hashes of the
-    /// tombstones between them that plain writes have left, which a majority may lack. `None` if a row cannot be read, or
-    /// the limit is reached first.
+    /// Visits the items that have a value, expired or not, until `visit` breaks. Returns the sum of
+    /// the state hashes of the tombstones between them that plain writes have left, which a
+    /// majority may lack. `None` if a row cannot be read, or the limit is reached first.
     pub fn values(
         &mut self,
         partition: PartitionHash,
@@ -54,30 +55,47 @@ impl<'s, S: Snapshot> HeadScan<'s, S> {
         let cost = &mut self.cost;
         let mut omitted = 0_u64;
         let mut has_failed = false;
-        let scanned = self.snapshot.scan_items_skipping_runs(partition, range, &mut |key, row| {
-            let item = row.ok().map(|row| row.item).filter(|_| *cost <= HEAD_SCAN_COST_MAX);
-            *cost += ITEM_COST + item.as_ref().map_or(0, Item::encoded_bytes);
-            if let Some(tombstone) = item.as_ref().filter(|item| item.is_tombstone()) {
-                if tombstone.siblings().any(|(dot, _)| dot.writer != WriterId::REGISTER) {
-                    omitted = omitted.wrapping_add(tombstone.state_hash());
+        let scanned = self
+            .snapshot
+            .scan_items_skipping_runs(partition, range, &mut |key, row| {
+                let item = row
+                    .ok()
+                    .map(|row| row.item)
+                    .filter(|_| *cost <= HEAD_SCAN_COST_MAX);
+                *cost += ITEM_COST + item.as_ref().map_or(0, Item::encoded_bytes);
+                if let Some(tombstone) = item.as_ref().filter(|item| item.is_tombstone()) {
+                    if tombstone
+                        .siblings()
+                        .any(|(dot, _)| dot.writer != WriterId::REGISTER)
+                    {
+                        omitted = omitted.wrapping_add(tombstone.state_hash());
+                    }
+                    return ControlFlow::Continue(());
                 }
-                return ControlFlow::Continue(());
-            }
-            let found = SortKey::new(key).ok().zip(item);
-            has_failed = found.is_none();
-            found.map_or(ControlFlow::Break(()), |(key, item)| visit(key, item))
-        });
+                let found = SortKey::new(key).ok().zip(item);
+                has_failed = found.is_none();
+                found.map_or(ControlFlow::Break(()), |(key, item)| visit(key, item))
+            });
         (scanned.is_ok() && !has_failed).then_some(omitted)
     }
 
-    /// The items within `heads` that have a value here and are not listed. `None` if the scan fails, or passes
-    /// other tombstones than the leader's.
+    /// The items within `heads` that have a value here and are not listed. `None` if the scan
+    /// fails, or passes other tombstones than the leader's.
     pub fn unlisted(mut self, heads: &[RangeHead]) -> Option<Vec<ItemKey>> {
         let mut unlisted = Vec::new();
-        for RangeHead { partition, range, keys, omitted } in heads {
+        for RangeHead {
+            partition,
+            range,
+            keys,
+            omitted,
+        } in heads
+        {
             let own = self.values(*partition, range, |sort_key, _| {
                 if !keys.contains(&sort_key) {
-                    unlisted.push(ItemKey { partition: *partition, sort_key });
+                    unlisted.push(ItemKey {
+                        partition: *partition,
+                        sort_key,
+                    });
                 }
                 ControlFlow::Continue(())
             })?;

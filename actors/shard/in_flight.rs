@@ -1,8 +1,9 @@
 //! The batches of a shard between their submission and their last answer.
 //!
-//! A value is *under way* if no comparison of replicas can see it yet, although some replica will store it. Either it
-//! is on its way to this replica's disk, or it was sent to other replicas in a batch that the local lane then refused.
-//! [`super::ShardClock`] does not close a writer id that has values under way.
+//! A value is *under way* if no comparison of replicas can see it yet, although some replica will
+//! store it. Either it is on its way to this replica's disk, or it was sent to other replicas in a
+//! batch that the local lane then refused. [`super::ShardClock`] does not close a writer id that
+//! has values under way.
 
 use super::{BatchId, Fence, RequestId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -14,8 +15,8 @@ use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::Dot;
 use troupe_control::layout::{Layout, ReplicaSet};
 
-/// Frees the node that an empty map keeps. By the shard's next turn that memory would be out of the cache, whereas the
-/// allocator hands out what another shard has just freed.
+/// Frees the node that an empty map keeps. By the shard's next turn that memory would be out of the
+/// cache, whereas the allocator hands out what another shard has just freed.
 pub(super) fn free_if_empty<K, V>(map: &mut BTreeMap<K, V>) {
     if map.is_empty() {
         map.clear();
@@ -27,8 +28,8 @@ pub(super) fn free_if_empty<K, V>(map: &mut BTreeMap<K, V>) {
 pub(super) struct InFlightBatch {
     /// The request to answer; `None` once it is answered.
     pub(super) request: Option<RequestId>,
-    /// Requests that changed nothing themselves, and are answered after this batch's local commit. If the
-    /// commit fails, so do they.
+    /// Requests that changed nothing themselves, and are answered after this batch's local commit.
+    /// If the commit fails, so do they.
     pub(super) waiting: Vec<RequestId>,
     pub(super) fence: Fence,
     /// The changes, in the order of minting. The local commit takes them.
@@ -74,7 +75,8 @@ pub(super) struct InFlightBatches {
     bytes: usize,
     /// How many of them are committed locally and wait for other replicas.
     stored: usize,
-    /// Batches that the local lane refused, with their writer ids and the peers that may still store them.
+    /// Batches that the local lane refused, with their writer ids and the peers that may still
+    /// store them.
     orphans: BTreeMap<BatchId, (BTreeSet<WriterId>, BTreeSet<NodeId>)>,
     /// The writer ids of `batches` and `orphans`.
     under_way: WriterCounts,
@@ -97,21 +99,30 @@ impl InFlightBatches {
 
     /// The batches that are not committed locally yet.
     pub(super) fn unstored(&self) -> impl Iterator<Item = &InFlightBatch> {
-        self.batches.iter().map(|(_, batch)| batch).filter(|batch| !batch.quorum.is_own_durable())
+        self.batches
+            .iter()
+            .map(|(_, batch)| batch)
+            .filter(|batch| !batch.quorum.is_own_durable())
     }
 
     /// The newest batch that is not committed locally yet.
     pub(super) fn newest_unstored(&self) -> Option<BatchId> {
-        self.batches.iter().rfind(|(_, batch)| !batch.quorum.is_own_durable()).map(|(id, _)| *id)
+        self.batches
+            .iter()
+            .rfind(|(_, batch)| !batch.quorum.is_own_durable())
+            .map(|(id, _)| *id)
     }
 
-    /// Whether an answer of another replica can have an effect now. Before a batch's local commit it cannot.
+    /// Whether an answer of another replica can have an effect now. Before a batch's local commit
+    /// it cannot.
     pub(super) fn await_answers(&self) -> bool {
         self.stored > 0 || !self.orphans.is_empty()
     }
 
     pub(super) fn await_peers(&self) -> bool {
-        self.batches.iter().any(|(_, batch)| batch.quorum.awaits_peers())
+        self.batches
+            .iter()
+            .any(|(_, batch)| batch.quorum.awaits_peers())
     }
 
     pub(super) fn get_mut(&mut self, id: BatchId) -> Option<&mut InFlightBatch> {
@@ -122,7 +133,10 @@ impl InFlightBatches {
     pub(super) fn begin(&mut self, id: BatchId, batch: InFlightBatch) {
         self.bytes += batch.bytes;
         self.under_way.add(&batch.writers);
-        debug_assert!(self.batches.back().is_none_or(|(last, _)| *last < id), "batches ascend");
+        debug_assert!(
+            self.batches.back().is_none_or(|(last, _)| *last < id),
+            "batches ascend"
+        );
         self.batches.push_back((id, batch));
     }
 
@@ -138,21 +152,33 @@ impl InFlightBatches {
         Some(batch)
     }
 
-    /// Removes a batch that the local lane refused. Peers may still store it, or a later batch that builds on it.
+    /// Removes a batch that the local lane refused. Peers may still store it, or a later batch that
+    /// builds on it.
     pub(super) fn refused(&mut self, id: BatchId) -> Option<InFlightBatch> {
         let batch = self.end(id)?;
-        debug_assert!(!batch.quorum.is_own_durable(), "a committed batch is never refused");
+        debug_assert!(
+            !batch.quorum.is_own_durable(),
+            "a committed batch is never refused"
+        );
         let builds_on_it =
             |later: &&mut InFlightBatch| later.fence == batch.fence && later.quorum.has_peers();
         let first = self.batches.partition_point(|(other, _)| *other < id);
-        for later in self.batches.range_mut(first..).map(|(_, later)| later).filter(builds_on_it) {
+        for later in self
+            .batches
+            .range_mut(first..)
+            .map(|(_, later)| later)
+            .filter(builds_on_it)
+        {
             self.under_way.remove(&later.writers);
             later.writers.extend(&batch.writers);
             self.under_way.add(&later.writers);
         }
         if batch.quorum.awaits_peers() {
             self.under_way.add(&batch.writers);
-            self.orphans.insert(id, (batch.writers.clone(), batch.quorum.awaited().collect()));
+            self.orphans.insert(
+                id,
+                (batch.writers.clone(), batch.quorum.awaited().collect()),
+            );
         }
         Some(batch)
     }
@@ -171,14 +197,20 @@ impl InFlightBatches {
 
     /// Voids the peer's acknowledgements, and returns all batches.
     pub(super) fn peer_lost_data(&mut self, peer: NodeId) -> Vec<BatchId> {
-        self.batches.iter_mut().for_each(|(_, batch)| batch.quorum.peer_lost_data(peer));
+        self.batches
+            .iter_mut()
+            .for_each(|(_, batch)| batch.quorum.peer_lost_data(peer));
         self.batches.iter().map(|(id, _)| *id).collect()
     }
 
     /// Counts one tick, and returns the batches whose peers have now timed out.
     pub(super) fn tick(&mut self) -> Vec<BatchId> {
         let mut timed_out = Vec::new();
-        for (id, batch) in self.batches.iter_mut().filter(|(_, batch)| batch.quorum.awaits_peers()) {
+        for (id, batch) in self
+            .batches
+            .iter_mut()
+            .filter(|(_, batch)| batch.quorum.awaits_peers())
+        {
             batch.ticks += 1;
             if batch.ticks >= PEER_TICKS_MAX {
                 batch.quorum.time_out();
@@ -197,12 +229,17 @@ impl InFlightBatches {
         self.stored -= usize::from(batch.quorum.is_own_durable());
         self.bytes -= batch.bytes;
         self.under_way.remove(&batch.writers);
-        debug_assert!(self.len() > 0 || (self.bytes == 0 && self.stored == 0), "the sums cover the batches");
+        debug_assert!(
+            self.len() > 0 || (self.bytes == 0 && self.stored == 0),
+            "the sums cover the batches"
+        );
         Some(batch)
     }
 
     fn index_of(&self, id: BatchId) -> Option<usize> {
-        self.batches.binary_search_by_key(&id, |(other, _)| *other).ok()
+        self.batches
+            .binary_search_by_key(&id, |(other, _)| *other)
+            .ok()
     }
 }
 
@@ -212,12 +249,17 @@ struct WriterCounts(BTreeMap<WriterId, usize>);
 
 impl WriterCounts {
     fn add(&mut self, writers: &BTreeSet<WriterId>) {
-        writers.iter().for_each(|writer| *self.0.entry(*writer).or_default() += 1);
+        writers
+            .iter()
+            .for_each(|writer| *self.0.entry(*writer).or_default() += 1);
     }
 
     fn remove(&mut self, writers: &BTreeSet<WriterId>) {
         for writer in writers {
-            debug_assert!(self.0.contains_key(writer), "each writer id under way is counted");
+            debug_assert!(
+                self.0.contains_key(writer),
+                "each writer id under way is counted"
+            );
             if let Some(batches) = self.0.get_mut(writer) {
                 *batches -= 1;
                 if *batches == 0 {
@@ -261,9 +303,19 @@ pub(super) enum QuorumStatus {
 impl Quorum {
     /// The quorum of a batch that `node` coordinates.
     pub(super) fn new(node: NodeId, shard: ShardIndex, layout: Option<Layout>) -> Quorum {
-        let mut quorum =
-            Quorum { node, shard, layout, is_own_durable: false, needs_majority: false, peers: Vec::new() };
-        let others = quorum.sets().iter().flat_map(|set| set.nodes.iter()).filter(|peer| **peer != node);
+        let mut quorum = Quorum {
+            node,
+            shard,
+            layout,
+            is_own_durable: false,
+            needs_majority: false,
+            peers: Vec::new(),
+        };
+        let others = quorum
+            .sets()
+            .iter()
+            .flat_map(|set| set.nodes.iter())
+            .filter(|peer| **peer != node);
         quorum.peers = others.map(|peer| (*peer, PeerAck::Pending)).collect();
         quorum.peers.sort_unstable_by_key(|(peer, _)| *peer);
         quorum.peers.dedup();
@@ -275,23 +327,40 @@ impl Quorum {
         self.needs_majority = true;
     }
 
-    /// A write quorum of each replica set must be durable. This node's own commit is always required, because its shard
-    /// has to remember the dot. That commit counts in each set that contains the node.
+    /// A write quorum of each replica set must be durable. This node's own commit is always
+    /// required, because its shard has to remember the dot. That commit counts in each set that
+    /// contains the node.
     pub(super) fn status(&self) -> QuorumStatus {
         if is_on(Mutation::QuorumCountedOverVersionsTogether) {
             return self.status_over_all_sets();
         }
         let mut is_reached = self.is_own_durable;
         for set in self.sets() {
-            let durable = set.nodes.iter().filter(|node| self.ack(**node) == PeerAck::Durable).count();
-            let possible = set.nodes.iter().filter(|node| self.ack(**node) != PeerAck::Failed).count();
-            let needed = set.write_quorum.max(if self.needs_majority { set.majority() } else { 0 });
+            let durable = set
+                .nodes
+                .iter()
+                .filter(|node| self.ack(**node) == PeerAck::Durable)
+                .count();
+            let possible = set
+                .nodes
+                .iter()
+                .filter(|node| self.ack(**node) != PeerAck::Failed)
+                .count();
+            let needed = set.write_quorum.max(if self.needs_majority {
+                set.majority()
+            } else {
+                0
+            });
             if possible < needed {
                 return QuorumStatus::Unreachable;
             }
             is_reached &= durable >= needed;
         }
-        if is_reached { QuorumStatus::Reached } else { QuorumStatus::Pending }
+        if is_reached {
+            QuorumStatus::Reached
+        } else {
+            QuorumStatus::Pending
+        }
     }
 
     /// Whether the batch is sent to other replicas.
@@ -309,7 +378,10 @@ impl Quorum {
 
     /// The peers that may still answer.
     pub(super) fn awaited(&self) -> impl Iterator<Item = NodeId> {
-        self.peers.iter().filter(|(_, ack)| *ack == PeerAck::Pending).map(|(peer, _)| *peer)
+        self.peers
+            .iter()
+            .filter(|(_, ack)| *ack == PeerAck::Pending)
+            .map(|(peer, _)| *peer)
     }
 
     fn set_own_durable(&mut self) {
@@ -317,43 +389,79 @@ impl Quorum {
     }
 
     pub(super) fn peer_answered(&mut self, peer: NodeId, durable: bool) {
-        if let Some((_, ack @ PeerAck::Pending)) = self.peers.iter_mut().find(|(node, _)| *node == peer) {
-            *ack = if durable { PeerAck::Durable } else { PeerAck::Failed };
+        if let Some((_, ack @ PeerAck::Pending)) =
+            self.peers.iter_mut().find(|(node, _)| *node == peer)
+        {
+            *ack = if durable {
+                PeerAck::Durable
+            } else {
+                PeerAck::Failed
+            };
         }
     }
 
-    /// Voids the peer's acknowledgement, which came from a disk that may no longer exist. No later one counts either.
+    /// Voids the peer's acknowledgement, which came from a disk that may no longer exist. No later
+    /// one counts either.
     pub(super) fn peer_lost_data(&mut self, peer: NodeId) {
         coverage::reach_if(Situation::PeerRestartsDuringWrite, || {
             self.peers.iter().any(|(node, _)| *node == peer)
         });
-        let counts = |ack| ack == PeerAck::Durable && is_on(Mutation::AckOfAnEarlierIncarnationCounted);
-        if let Some((_, ack)) = self.peers.iter_mut().find(|(node, ack)| *node == peer && !counts(*ack)) {
+        let counts =
+            |ack| ack == PeerAck::Durable && is_on(Mutation::AckOfAnEarlierIncarnationCounted);
+        if let Some((_, ack)) = self
+            .peers
+            .iter_mut()
+            .find(|(node, ack)| *node == peer && !counts(*ack))
+        {
             *ack = PeerAck::Failed;
         }
     }
 
     /// Counts the peers that have not answered as failed.
     fn time_out(&mut self) {
-        let pending = self.peers.iter_mut().filter(|(_, ack)| *ack == PeerAck::Pending);
+        let pending = self
+            .peers
+            .iter_mut()
+            .filter(|(_, ack)| *ack == PeerAck::Pending);
         pending.for_each(|(_, ack)| *ack = PeerAck::Failed);
     }
 
     fn sets(&self) -> &[ReplicaSet] {
-        self.layout.as_ref().map_or(&[], |layout| layout.write_sets(self.shard))
+        self.layout
+            .as_ref()
+            .map_or(&[], |layout| layout.write_sets(self.shard))
     }
 
     fn ack(&self, node: NodeId) -> PeerAck {
         if node == self.node {
-            return if self.is_own_durable { PeerAck::Durable } else { PeerAck::Pending };
+            return if self.is_own_durable {
+                PeerAck::Durable
+            } else {
+                PeerAck::Pending
+            };
         }
-        self.peers.iter().find(|(peer, _)| *peer == node).map_or(PeerAck::Failed, |(_, ack)| *ack)
+        self.peers
+            .iter()
+            .find(|(peer, _)| *peer == node)
+            .map_or(PeerAck::Failed, |(_, ack)| *ack)
     }
 
     fn status_over_all_sets(&self) -> QuorumStatus {
-        let needed = self.sets().iter().map(|set| set.write_quorum).max().unwrap_or(0);
-        let peers = self.peers.iter().filter(|(_, ack)| *ack == PeerAck::Durable);
+        let needed = self
+            .sets()
+            .iter()
+            .map(|set| set.write_quorum)
+            .max()
+            .unwrap_or(0);
+        let peers = self
+            .peers
+            .iter()
+            .filter(|(_, ack)| *ack == PeerAck::Durable);
         let durable = usize::from(self.is_own_durable) + peers.count();
-        if self.is_own_durable && durable >= needed { QuorumStatus::Reached } else { QuorumStatus::Pending }
+        if self.is_own_durable && durable >= needed {
+            QuorumStatus::Reached
+        } else {
+            QuorumStatus::Pending
+        }
     }
 }

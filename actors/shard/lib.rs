@@ -9,8 +9,10 @@
 //!  other replicas ◀─ SendMerge ◀────┘  └─ PeerAnswered ◀── other replicas
 //! ```
 //!
-//! * [`ShardCore`] decides: the next state of an item, its dot, and when requests are answered and pollers woken.
-//! * `ShardActor` reads the items that the core asks for, and carries out the core's effects. It is an actix actor.
+//! * [`ShardCore`] decides: the next state of an item, its dot, and when requests are answered and
+//!   pollers woken.
+//! * `ShardActor` reads the items that the core asks for, and carries out the core's effects. It is
+//!   an actix actor.
 //! * [`Shards`] is the handle through which the rest of the node reaches all shards.
 
 mod acceptor;
@@ -58,7 +60,8 @@ pub use serve::{Holds, MergeServer};
 pub use states::{ItemState, States};
 pub use tombstones::may_collect;
 pub use write::{
-    BatchPart, Condition, FailedCondition, FailureReason, ItemWrite, Receipt, WritePlan, quota_charge,
+    BatchPart, Condition, FailedCondition, FailureReason, ItemWrite, Receipt, WritePlan,
+    quota_charge,
 };
 
 use troupe_base::ids::{ItemKey, PartitionHash, ShardIndex};

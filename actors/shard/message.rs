@@ -10,8 +10,9 @@
 //! answer  = (0 stored | 1 ‖ WriteError | 2 ‖ clock | 3)+    one for each message, in their order
 //! ```
 //!
-//! The order of the variants is the wire format, so new ones are appended. Every length is checked against the
-//! remaining input before anything is allocated. The body is no longer than [`troupe_base::limits::MESSAGE_BYTES_MAX`].
+//! The order of the variants is the wire format, so new ones are appended. Every length is checked
+//! against the remaining input before anything is allocated. The body is no longer than
+//! [`troupe_base::limits::MESSAGE_BYTES_MAX`].
 
 use super::{ItemState, ProposalId, States, WriteError};
 use bytes::Bytes;
@@ -21,7 +22,9 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::hash::Hasher;
 use troupe_base::ids::{BucketId, Partition, PartitionKey, ShardIndex, SortKey, WriterId};
-use troupe_base::limits::{CLOCK_WRITERS_MAX, MERGES_PER_MESSAGE_MAX, NAMED_WRITERS_MAX, SHARD_COUNT};
+use troupe_base::limits::{
+    CLOCK_WRITERS_MAX, MERGES_PER_MESSAGE_MAX, NAMED_WRITERS_MAX, SHARD_COUNT,
+};
 use troupe_causality::{CLOSED, Context};
 use troupe_store::outcomes::Outcomes;
 
@@ -54,9 +57,11 @@ pub struct MergeRequest {
     pub shard: ShardIndex,
     /// The states and the sender's clock.
     pub states: States,
-    /// The digest of the entries that the clock omits. The receiver has to restore them before it merges.
+    /// The digest of the entries that the clock omits. The receiver has to restore them before it
+    /// merges.
     pub omitted: Option<Omitted>,
-    /// The proposal whose values and outcomes the states omit. The receiver has to restore them from its register.
+    /// The proposal whose values and outcomes the states omit. The receiver has to restore them
+    /// from its register.
     pub proposal: Option<ProposalId>,
 }
 
@@ -66,9 +71,11 @@ pub enum MergeAnswer {
     Stored,
     /// They are not known to be durable.
     Refused(WriteError),
-    /// Nothing was merged, because the omitted entries differ from those in this clock of the replica. It needs the whole clock.
+    /// Nothing was merged, because the omitted entries differ from those in this clock of the
+    /// replica. It needs the whole clock.
     OtherClock(Context),
-    /// Nothing was merged, because the replica's register does not hold the proposal. The replica needs the values.
+    /// Nothing was merged, because the replica's register does not hold the proposal. The replica
+    /// needs the values.
     OtherProposal,
 }
 
@@ -83,7 +90,8 @@ impl MergeRequest {
         MergeRequest::encode_short(shard, states, None, None)
     }
 
-    /// Like [`MergeRequest::encode`], with `short` in place of the clock, and without what the `accepted` proposal has.
+    /// Like [`MergeRequest::encode`], with `short` in place of the clock, and without what the
+    /// `accepted` proposal has.
     pub(super) fn encode_short(
         shard: ShardIndex,
         states: &States,
@@ -91,19 +99,27 @@ impl MergeRequest {
         accepted: Option<(ProposalId, &States)>,
     ) -> Vec<u8> {
         let emptied = accepted.map(|(_, proposed)| states.replace_values_of(proposed, |_| &[]));
-        let wire = emptied.as_ref().unwrap_or(&states.items).iter().map(|state| WireItemState {
-            bucket: state.partition.bucket,
-            partition_key: state.partition.key.as_str(),
-            sort_key: state.sort_key.as_str(),
-            item: state.encoded(),
-        });
+        let wire = emptied
+            .as_ref()
+            .unwrap_or(&states.items)
+            .iter()
+            .map(|state| WireItemState {
+                bucket: state.partition.bucket,
+                partition_key: state.partition.key.as_str(),
+                sort_key: state.sort_key.as_str(),
+                item: state.encoded(),
+            });
         let (clock, omitted) = short.unzip();
         let message = Message {
             shard,
             clock: clock.unwrap_or_else(|| states.clock.clone()),
             omitted,
             states: wire.collect(),
-            outcomes: if accepted.is_some() { Cow::default() } else { Cow::Borrowed(&states.outcomes) },
+            outcomes: if accepted.is_some() {
+                Cow::default()
+            } else {
+                Cow::Borrowed(&states.outcomes)
+            },
             proposal: accepted.map(|(proposal, _)| proposal),
         };
         to_bytes(&message)
@@ -129,8 +145,17 @@ impl MergeRequest {
 
     /// Decodes the first merge in `bytes`, which is a suffix of `body`.
     fn take<'b>(body: &Bytes, bytes: &'b [u8]) -> Result<(MergeRequest, &'b [u8]), MalformedMerge> {
-        let (Message { shard, clock, omitted, states, outcomes, proposal }, rest) =
-            postcard::take_from_bytes(bytes).map_err(|_| MalformedMerge)?;
+        let (
+            Message {
+                shard,
+                clock,
+                omitted,
+                states,
+                outcomes,
+                proposal,
+            },
+            rest,
+        ) = postcard::take_from_bytes(bytes).map_err(|_| MalformedMerge)?;
         if shard.index() >= SHARD_COUNT || clock.pairs().len() > CLOCK_WRITERS_MAX {
             return Err(MalformedMerge);
         }
@@ -143,12 +168,25 @@ impl MergeRequest {
         };
         let items: Option<Vec<ItemState>> = states.into_iter().map(open).collect();
         let items = items.ok_or(MalformedMerge)?;
-        let states = States { clock, items, outcomes: outcomes.into_owned() };
-        Ok((MergeRequest { shard, states, omitted, proposal }, rest))
+        let states = States {
+            clock,
+            items,
+            outcomes: outcomes.into_owned(),
+        };
+        Ok((
+            MergeRequest {
+                shard,
+                states,
+                omitted,
+                proposal,
+            },
+            rest,
+        ))
     }
 }
 
-/// Serialising into a slice copies an item at once. Serialising into a vector would copy it byte by byte.
+/// Serialising into a slice copies an item at once. Serialising into a vector would copy it byte by
+/// byte.
 pub(super) fn to_bytes(value: &impl Serialize) -> Vec<u8> {
     let size = postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default());
     let mut bytes = vec![0; size.expect("it is made of what postcard knows")];
@@ -163,12 +201,17 @@ impl MergeAnswer {
 
     /// Decodes what [`MergeAnswer::encode`] wrote.
     pub fn decode(body: &[u8]) -> Result<MergeAnswer, MalformedMerge> {
-        MergeAnswer::decode_all(body, 1)?.pop().ok_or(MalformedMerge)
+        MergeAnswer::decode_all(body, 1)?
+            .pop()
+            .ok_or(MalformedMerge)
     }
 
     /// Encodes the answers to several merges as one body.
     pub fn encode_all(answers: impl IntoIterator<Item = MergeAnswer>) -> Vec<u8> {
-        answers.into_iter().flat_map(|answer| answer.encode()).collect()
+        answers
+            .into_iter()
+            .flat_map(|answer| answer.encode())
+            .collect()
     }
 
     /// Decodes `count` answers.
@@ -182,15 +225,20 @@ impl MergeAnswer {
             (answer, body) = postcard::take_from_bytes(body).map_err(|_| MalformedMerge)?;
             answers.push(answer);
         }
-        if body.is_empty() { Ok(answers) } else { Err(MalformedMerge) }
+        if body.is_empty() {
+            Ok(answers)
+        } else {
+            Err(MalformedMerge)
+        }
     }
 }
 
 // A shard clock without the old entries that the receiver has as well.
 //
-// Each restart of a replica ends a writer id, which stays in every clock: closed, or open while a replica is away. A merge
-// carries one digest in place of all of them. The receiver puts its own old entries back in and compares the digest. It either
-// gets exactly the sender's clock or asks for the whole one. So this changes the size of a merge, never its meaning.
+// Each restart of a replica ends a writer id, which stays in every clock: closed, or open while a
+// replica is away. A merge carries one digest in place of all of them. The receiver puts its own
+// old entries back in and compares the digest. It either gets exactly the sender's clock or asks
+// for the whole one. So this changes the size of a merge, never its meaning.
 
 /// The entries that a clock leaves out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -206,7 +254,10 @@ impl Omitted {
         for (writer, time) in pairs {
             hasher.write([writer.0, *time].map(u64::to_le_bytes).as_flattened());
         }
-        Omitted { before, digest: hasher.finish128().as_u128().to_le_bytes() }
+        Omitted {
+            before,
+            digest: hasher.finish128().as_u128().to_le_bytes(),
+        }
     }
 }
 
@@ -214,23 +265,48 @@ fn is_old(time: u64, before: u64) -> bool {
     time == CLOSED || time < before
 }
 
-/// Leaves the old entries out of `clock`; `None` if there are none. The `unshared` writer ids are named in any case, with
-/// the time 0 where the clock lacks them.
-pub(super) fn shorten(clock: &Context, unshared: &BTreeSet<WriterId>) -> Option<(Context, Omitted)> {
-    let mut open: Vec<u64> = clock.dots().map(|dot| dot.time).filter(|time| *time != CLOSED).collect();
+/// Leaves the old entries out of `clock`; `None` if there are none. The `unshared` writer ids are
+/// named in any case, with the time 0 where the clock lacks them.
+pub(super) fn shorten(
+    clock: &Context,
+    unshared: &BTreeSet<WriterId>,
+) -> Option<(Context, Omitted)> {
+    let mut open: Vec<u64> = clock
+        .dots()
+        .map(|dot| dot.time)
+        .filter(|time| *time != CLOSED)
+        .collect();
     open.sort_unstable();
-    let before = open.into_iter().nth_back(NAMED_WRITERS_MAX).map_or(0, |newest_omitted| newest_omitted + 1);
-    let is_omitted = |(writer, time): &&(WriterId, u64)| is_old(*time, before) && !unshared.contains(writer);
+    let before = open
+        .into_iter()
+        .nth_back(NAMED_WRITERS_MAX)
+        .map_or(0, |newest_omitted| newest_omitted + 1);
+    let is_omitted =
+        |(writer, time): &&(WriterId, u64)| is_old(*time, before) && !unshared.contains(writer);
     clock.pairs().iter().find(is_omitted)?;
     let (omitted, mut named): (Vec<_>, Vec<_>) = clock.pairs().iter().partition(is_omitted);
-    named.extend(unshared.iter().filter(|writer| clock.time_of(**writer) == 0).map(|writer| (*writer, 0)));
+    named.extend(
+        unshared
+            .iter()
+            .filter(|writer| clock.time_of(**writer) == 0)
+            .map(|writer| (*writer, 0)),
+    );
     named.sort_unstable();
-    Some((Context::from_ascending(named)?, Omitted::of(before, &omitted)))
+    Some((
+        Context::from_ascending(named)?,
+        Omitted::of(before, &omitted),
+    ))
 }
 
-/// The clock that was shortened to `named`; `None` if `own`, the receiver's clock, has other old entries than were omitted.
+/// The clock that was shortened to `named`; `None` if `own`, the receiver's clock, has other old
+/// entries than were omitted.
 pub(super) fn restore(named: &Context, omitted: Omitted, own: &Context) -> Option<Context> {
-    let is_named = |writer: &WriterId| named.pairs().binary_search_by_key(writer, |pair| pair.0).is_ok();
+    let is_named = |writer: &WriterId| {
+        named
+            .pairs()
+            .binary_search_by_key(writer, |pair| pair.0)
+            .is_ok()
+    };
     let mut pairs = own.pairs().to_vec();
     pairs.retain(|(writer, time)| is_old(*time, omitted.before) && !is_named(writer));
     if Omitted::of(omitted.before, &pairs) != omitted {
@@ -244,7 +320,9 @@ pub(super) fn restore(named: &Context, omitted: Omitted, own: &Context) -> Optio
 /// The writer ids whose entries differ.
 pub(super) fn unshared(ours: &Context, theirs: &Context) -> BTreeSet<WriterId> {
     let writers = ours.dots().chain(theirs.dots()).map(|dot| dot.writer);
-    writers.filter(|writer| ours.time_of(*writer) != theirs.time_of(*writer)).collect()
+    writers
+        .filter(|writer| ours.time_of(*writer) != theirs.time_of(*writer))
+        .collect()
 }
 
 #[cfg(test)]
@@ -254,8 +332,12 @@ mod tests {
     use proptest::prelude::*;
 
     fn clock() -> impl Strategy<Value = Context> {
-        btree_map((0..16_u64).prop_map(WriterId), prop_oneof![3 => 1..9_u64, 1 => Just(CLOSED)], 0..16)
-            .prop_map(|pairs| Context::from_ascending(pairs.into_iter().collect()).unwrap())
+        btree_map(
+            (0..16_u64).prop_map(WriterId),
+            prop_oneof![3 => 1..9_u64, 1 => Just(CLOSED)],
+            0..16,
+        )
+        .prop_map(|pairs| Context::from_ascending(pairs.into_iter().collect()).unwrap())
     }
 
     proptest! {

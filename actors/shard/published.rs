@@ -12,8 +12,9 @@ use tokio::sync::{Notify, watch};
 use troupe_base::ids::WriterId;
 use troupe_causality::Context;
 
-/// The clock and status of one shard, as its actor last published them. The actor publishes a clock after a commit and
-/// before its answer, and before it hands the lane any row that was stripped by that clock.
+/// The clock and status of one shard, as its actor last published them. The actor publishes a clock
+/// after a commit and before its answer, and before it hands the lane any row that was stripped by
+/// that clock.
 pub(super) struct PublishedShard {
     clock: ArcSwap<PublishedClock>,
     moment: AtomicU64,
@@ -32,7 +33,10 @@ struct PublishedRegister {
 
 impl PublishedRegister {
     fn of(acceptor: &ShardAcceptor) -> PublishedRegister {
-        PublishedRegister { kept: acceptor.kept().clone(), is_promise_stored: acceptor.is_promise_stored() }
+        PublishedRegister {
+            kept: acceptor.kept().clone(),
+            is_promise_stored: acceptor.is_promise_stored(),
+        }
     }
 }
 
@@ -42,7 +46,8 @@ struct PublishedClock {
     committed: AtomicU64,
 }
 
-/// A consistent view of one shard: its rows, and the clock that fills them when they are sent to another node.
+/// A consistent view of one shard: its rows, and the clock that fills them when they are sent to
+/// another node.
 pub struct View<T> {
     pub snapshot: T,
     pub clock: Context,
@@ -62,8 +67,8 @@ impl PublishedClock {
     }
 }
 
-/// The shard's own end of its [`PublishedShard`]. It remembers what it has published, and so touches only the shared
-/// memory that has to change.
+/// The shard's own end of its [`PublishedShard`]. It remembers what it has published, and so
+/// touches only the shared memory that has to change.
 pub(super) struct Publisher {
     shared: Arc<PublishedShard>,
     clock: Arc<PublishedClock>,
@@ -95,7 +100,15 @@ impl Publisher {
             peer_losses: AtomicU64::new(0),
         });
         let register_revision = core.acceptor().revision();
-        Publisher { shared, clock, moment, status, register_revision, status_changed, proposal_accepted }
+        Publisher {
+            shared,
+            clock,
+            moment,
+            status,
+            register_revision,
+            status_changed,
+            proposal_accepted,
+        }
     }
 
     pub(super) fn shared(&self) -> &Arc<PublishedShard> {
@@ -105,20 +118,29 @@ impl Publisher {
     /// Call this after every event of the core, before running its effects.
     pub(super) fn publish(&mut self, core: &ShardCore) {
         let clock = core.clock();
-        // Publish this before the clock: a reader that sees the next writer id must also see the values under way of this one.
-        *self.shared.under_way.lock().unwrap_or_else(PoisonError::into_inner) = core.under_way().collect();
+        // Publish this before the clock: a reader that sees the next writer id must also see the
+        // values under way of this one.
+        *self
+            .shared
+            .under_way
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = core.under_way().collect();
         // Before the status: a replica that is complete has the registers of the others.
         if self.register_revision != core.acceptor().revision() {
             self.publish_register(core.acceptor());
         }
-        self.shared.finished.store(clock.finished(), Ordering::Release);
+        self.shared
+            .finished
+            .store(clock.finished(), Ordering::Release);
         if self.status != core.status() {
             self.status = core.status();
             self.shared.status.store(Arc::new(self.status));
             self.status_changed.send_replace(());
         }
         if self.moment == clock.moment() && self.clock.writer == clock.writer() {
-            self.clock.committed.store(clock.committed(), Ordering::Release);
+            self.clock
+                .committed
+                .store(clock.committed(), Ordering::Release);
         } else {
             self.clock = Arc::new(PublishedClock::of(clock));
             self.moment = clock.moment();
@@ -130,7 +152,11 @@ impl Publisher {
     fn publish_register(&mut self, acceptor: &ShardAcceptor) {
         let register = PublishedRegister::of(acceptor);
         let is_open = register.kept.open.is_some();
-        *self.shared.register.lock().unwrap_or_else(PoisonError::into_inner) = register;
+        *self
+            .shared
+            .register
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = register;
         self.register_revision = acceptor.revision();
         if is_open {
             self.proposal_accepted.notify_one();
@@ -140,13 +166,18 @@ impl Publisher {
 
 impl PublishedShard {
     pub(super) fn register(&self) -> Register {
-        self.register.lock().unwrap_or_else(PoisonError::into_inner).kept.clone()
+        self.register
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .kept
+            .clone()
     }
 
     /// The register, if it has durably promised exactly `ballot`.
     pub(super) fn register_if_promised(&self, ballot: RegisterBallot) -> Option<Register> {
         let register = self.register.lock().unwrap_or_else(PoisonError::into_inner);
-        (register.is_promise_stored && register.kept.promised == ballot).then(|| register.kept.clone())
+        (register.is_promise_stored && register.kept.promised == ballot)
+            .then(|| register.kept.clone())
     }
 
     pub(super) fn finished(&self) -> u64 {
@@ -170,7 +201,12 @@ impl PublishedShard {
     }
 
     pub(super) fn under_way(&self) -> BTreeSet<WriterId> {
-        self.under_way.lock().unwrap_or_else(PoisonError::into_inner).iter().copied().collect()
+        self.under_way
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .iter()
+            .copied()
+            .collect()
     }
 
     pub(super) fn clock(&self) -> Context {
@@ -180,9 +216,10 @@ impl PublishedShard {
         clock
     }
 
-    /// Takes a snapshot together with its clock. The own entry is read before the snapshot is taken, so it covers no
-    /// commit that the snapshot lacks. The other entries must be the same before and after: an older clock does not
-    /// cover what the rows were stripped by, and a newer one covers values that the rows lack.
+    /// Takes a snapshot together with its clock. The own entry is read before the snapshot is
+    /// taken, so it covers no commit that the snapshot lacks. The other entries must be the same
+    /// before and after: an older clock does not cover what the rows were stripped by, and a newer
+    /// one covers values that the rows lack.
     pub(super) fn view<T, E>(&self, snapshot: impl Fn() -> Result<T, E>) -> Result<View<T>, E> {
         loop {
             let before = self.clock.load_full();
@@ -192,7 +229,12 @@ impl PublishedShard {
                 let writer = before.writer;
                 let mut clock = before.taken_in.clone();
                 clock.raise(writer, committed);
-                return Ok(View { snapshot, clock, writer, committed });
+                return Ok(View {
+                    snapshot,
+                    clock,
+                    writer,
+                    committed,
+                });
             }
         }
     }

@@ -1,14 +1,17 @@
-//! Quotas, as the coordinator of a write enforces them. It knows the bucket's, and the write brings those of its caller.
+//! Quotas, as the coordinator of a write enforces them. It knows the bucket's, and the write brings
+//! those of its caller.
 
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use troupe_base::ids::BucketId;
 use troupe_base::limits::{
-    FREE_SPACE_DIVISOR, QUOTA_ALLOWANCE_BYTES_MIN, QUOTA_TOMBSTONE_BYTES, QUOTA_USER_ALLOWANCE_BYTES_MIN,
+    FREE_SPACE_DIVISOR, QUOTA_ALLOWANCE_BYTES_MIN, QUOTA_TOMBSTONE_BYTES,
+    QUOTA_USER_ALLOWANCE_BYTES_MIN,
 };
 use troupe_store::totals::Growth;
 
-/// What one write may add: the tightest of the quotas that apply to it. The order of fields is the wire format.
+/// What one write may add: the tightest of the quotas that apply to it. The order of fields is the
+/// wire format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Quota {
     /// Items that have a value.
@@ -80,8 +83,9 @@ impl QuotaExceeded {
     /// The refusal for a user, whose message must not tell what others store.
     #[must_use]
     pub fn for_user(self) -> QuotaExceeded {
-        let (QuotaExceeded::Items(limit) | QuotaExceeded::Bytes(limit) | QuotaExceeded::Tombstones(limit)) =
-            self
+        let (QuotaExceeded::Items(limit)
+        | QuotaExceeded::Bytes(limit)
+        | QuotaExceeded::Tombstones(limit)) = self
         else {
             return self;
         };
@@ -93,8 +97,8 @@ impl QuotaExceeded {
 }
 
 impl Quota {
-    /// The limits of `owner`, who stores `used`, with their allowance for tombstones. `free_bytes` is the space of this
-    /// node's store.
+    /// The limits of `owner`, who stores `used`, with their allowance for tombstones. `free_bytes`
+    /// is the space of this node's store.
     pub fn new(
         owner: QuotaOwner,
         items_max: Option<u64>,
@@ -102,14 +106,19 @@ impl Quota {
         used: Growth,
         free_bytes: u64,
     ) -> Quota {
-        let limit = |max, used: i64| QuotaLimit { max, used: used.max(0).unsigned_abs(), owner };
+        let limit = |max, used: i64| QuotaLimit {
+            max,
+            used: used.max(0).unsigned_abs(),
+            owner,
+        };
         let least = if owner == QuotaOwner::User {
             QUOTA_USER_ALLOWANCE_BYTES_MIN
         } else {
             QUOTA_ALLOWANCE_BYTES_MIN
         };
         let least = least.min(free_bytes / FREE_SPACE_DIVISOR);
-        let tombstones_max = bytes_max.or(items_max.map(|max| max.saturating_mul(QUOTA_TOMBSTONE_BYTES)));
+        let tombstones_max =
+            bytes_max.or(items_max.map(|max| max.saturating_mul(QUOTA_TOMBSTONE_BYTES)));
         Quota {
             items: items_max.map(|max| limit(max, used.items)),
             bytes: bytes_max.map(|max| limit(max, used.bytes)),
@@ -121,7 +130,9 @@ impl Quota {
     /// Refuses growth that does not fit. Shrinking always fits.
     pub fn check(self, growth: Growth) -> Result<(), QuotaExceeded> {
         let fits = |limit: Option<QuotaLimit>, amount| {
-            limit.filter(|limit| amount > limit.room()).map_or(Ok(()), Err)
+            limit
+                .filter(|limit| amount > limit.room())
+                .map_or(Ok(()), Err)
         };
         fits(self.items, growth.items).map_err(QuotaExceeded::Items)?;
         fits(self.bytes, growth.bytes).map_err(QuotaExceeded::Bytes)?;
@@ -138,10 +149,12 @@ impl Quota {
         }
     }
 
-    /// The quota that allows only what both allow. If both have the same room, a refusal names this one.
+    /// The quota that allows only what both allow. If both have the same room, a refusal names this
+    /// one.
     #[must_use]
     pub fn and(self, other: Quota) -> Quota {
-        let tighter = |both: [Option<QuotaLimit>; 2]| both.into_iter().flatten().min_by_key(|one| one.room());
+        let tighter =
+            |both: [Option<QuotaLimit>; 2]| both.into_iter().flatten().min_by_key(|one| one.room());
         Quota {
             items: tighter([self.items, other.items]),
             bytes: tighter([self.bytes, other.bytes]),
@@ -157,7 +170,10 @@ impl Quota {
     /// The quota with `factor` times as many items, bytes and tombstones.
     #[must_use]
     pub fn times(self, factor: u64) -> Quota {
-        self.map(Growth::default(), |one, _| QuotaLimit { max: one.max.saturating_mul(factor), ..one })
+        self.map(Growth::default(), |one, _| QuotaLimit {
+            max: one.max.saturating_mul(factor),
+            ..one
+        })
     }
 
     /// Changes each limit, given its quantity in `amounts`.
@@ -166,7 +182,9 @@ impl Quota {
         Quota {
             items: self.items.map(|limit| change(limit, amounts.items)),
             bytes: self.bytes.map(|limit| change(limit, amounts.bytes)),
-            tombstone_bytes: self.tombstone_bytes.map(|limit| change(limit, amounts.tombstone_bytes)),
+            tombstone_bytes: self
+                .tombstone_bytes
+                .map(|limit| change(limit, amounts.tombstone_bytes)),
             outcomes: self.outcomes,
         }
     }
@@ -187,7 +205,9 @@ impl QuotaLimit {
         };
         // The size of a share follows from what the others store.
         if owner == QuotaOwner::UserShare {
-            return format!("{name} holds {used} {unit} and would exceed its share of a common quota");
+            return format!(
+                "{name} holds {used} {unit} and would exceed its share of a common quota"
+            );
         }
         format!("{name} may hold {max} {unit} and holds {used}")
     }
@@ -204,24 +224,44 @@ mod tests {
             used,
             owner: QuotaOwner::Bucket,
         });
-        let quota = Quota { items: Some(items), bytes: Some(wide), ..Quota::default() };
-        let quota = quota.and(Quota { bytes: Some(bytes), ..Quota::default() });
-        let growth = |items, bytes| Growth { items, bytes, tombstone_bytes: 0 };
+        let quota = Quota {
+            items: Some(items),
+            bytes: Some(wide),
+            ..Quota::default()
+        };
+        let quota = quota.and(Quota {
+            bytes: Some(bytes),
+            ..Quota::default()
+        });
+        let growth = |items, bytes| Growth {
+            items,
+            bytes,
+            tombstone_bytes: 0,
+        };
         assert_eq!(quota.check(growth(1, 0)), Ok(()));
         assert_eq!(quota.check(growth(2, 0)), Err(QuotaExceeded::Items(items)));
         assert_eq!(quota.check(growth(0, 1)), Err(QuotaExceeded::Bytes(bytes)));
         assert_eq!(quota.check(growth(-1, -50)), Ok(()));
-        assert_eq!(Quota::default().check(growth(i64::MAX, i64::MAX)), Ok(()), "there is no quota");
+        assert_eq!(
+            Quota::default().check(growth(i64::MAX, i64::MAX)),
+            Ok(()),
+            "there is no quota"
+        );
     }
 
     #[test]
     fn tombstones_get_as_much_as_the_quota_and_more_while_the_disk_has_room() {
         let room = |owner, items, bytes, free| {
-            Quota::new(owner, items, bytes, Growth::default(), free).room().tombstone_bytes
+            Quota::new(owner, items, bytes, Growth::default(), free)
+                .room()
+                .tombstone_bytes
         };
         assert_eq!(room(QuotaOwner::User, None, Some(100), u64::MAX), 128 << 20);
         assert_eq!(room(QuotaOwner::Key, None, Some(100), u64::MAX), 1 << 30);
-        assert_eq!([0, 8000].map(|free| room(QuotaOwner::Key, None, Some(100), free)), [100, 1000]);
+        assert_eq!(
+            [0, 8000].map(|free| room(QuotaOwner::Key, None, Some(100), free)),
+            [100, 1000]
+        );
         assert_eq!(room(QuotaOwner::Bucket, Some(2), None, 0), 512);
     }
 }

@@ -1,7 +1,8 @@
-//! The Paxos register of a shard, which orders its conditional writes (`docs/design/conditional-writes.md`).
+//! The Paxos register of a shard, which orders its conditional writes
+//! (`docs/design/conditional-writes.md`).
 //!
-//! The register holds one proposal: the newest. A leader proposes only after the proposal before it is stored in the
-//! rows of a majority, so older proposals need not be kept.
+//! The register holds one proposal: the newest. A leader proposes only after the proposal before it
+//! is stored in the rows of a majority, so older proposals need not be kept.
 //!
 //! ```text
 //! register = postcard: promised ballot ‖ accepted id ‖ (0 | 1 ‖ proposal) ‖ id*          the ids are its lineage
@@ -17,7 +18,9 @@ use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, LINEAGE_LEADERS_MAX};
 
 /// A Paxos ballot. No two leaders use the same one.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
+)]
 pub struct RegisterBallot {
     /// Above every round that the leader has seen.
     pub round: u64,
@@ -26,9 +29,12 @@ pub struct RegisterBallot {
 }
 
 /// The place of a proposal in the order of Paxos.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
+)]
 pub struct ProposalId {
-    /// The ballot under which it is proposed. A leader that finishes another leader's proposal uses its own.
+    /// The ballot under which it is proposed. A leader that finishes another leader's proposal uses
+    /// its own.
     pub ballot: RegisterBallot,
     /// A time above those of its dots. Times ascend from one chosen proposal to the next.
     pub time: u64,
@@ -37,25 +43,31 @@ pub struct ProposalId {
 /// The result of a group of transactions. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Proposal {
-    /// The ballot under which it was first proposed. With its time, this identifies it under any later ballot.
+    /// The ballot under which it was first proposed. With its time, this identifies it under any
+    /// later ballot.
     pub origin: RegisterBallot,
     /// The time of the proposal before it, which is finished.
     pub previous: u64,
-    /// The new states of the items with their dots and contexts, and the outcomes of the requests. The clock is empty.
-    #[serde(serialize_with = "serialize_states", deserialize_with = "deserialize_states")]
+    /// The new states of the items with their dots and contexts, and the outcomes of the requests.
+    /// The clock is empty.
+    #[serde(
+        serialize_with = "serialize_states",
+        deserialize_with = "deserialize_states"
+    )]
     pub states: Arc<States>,
 }
 
-/// The other replicas to which a leader has sent a proposal. They are not sent its values again when it is stored.
+/// The other replicas to which a leader has sent a proposal. They are not sent its values again
+/// when it is stored.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Acceptors {
     pub id: ProposalId,
     pub nodes: Vec<NodeId>,
 }
 
-/// The newest proposal of each of the last leaders, newest first, each under the ballot of its origin. A proposal's
-/// lineage is that of the chosen proposal before it, and the proposal itself. So a leader that was interrupted can find
-/// out whether its own proposal was chosen.
+/// The newest proposal of each of the last leaders, newest first, each under the ballot of its
+/// origin. A proposal's lineage is that of the chosen proposal before it, and the proposal itself.
+/// So a leader that was interrupted can find out whether its own proposal was chosen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Lineage([ProposalId; LINEAGE_LEADERS_MAX]);
 
@@ -72,18 +84,30 @@ impl Lineage {
     /// The lineage of the next proposal.
     #[must_use]
     pub fn followed_by(self, next: ProposalId) -> Lineage {
-        let others = self.0.into_iter().filter(|id| id.ballot.leader != next.ballot.leader);
+        let others = self
+            .0
+            .into_iter()
+            .filter(|id| id.ballot.leader != next.ballot.leader);
         let mut ids = std::iter::once(next).chain(others);
         Lineage(std::array::from_fn(|_| ids.next().unwrap_or_default()))
     }
 
-    /// What became of the proposal `id`, which followed the one of the time `previous`. This must be the lineage of a
-    /// finished proposal that outranks it. `None` if later proposals have displaced its record.
+    /// What became of the proposal `id`, which followed the one of the time `previous`. This must
+    /// be the lineage of a finished proposal that outranks it. `None` if later proposals have
+    /// displaced its record.
     pub fn verdict(&self, id: ProposalId, previous: u64) -> Option<Verdict> {
-        match self.0.iter().find(|newest| newest.ballot.leader == id.ballot.leader) {
+        match self
+            .0
+            .iter()
+            .find(|newest| newest.ballot.leader == id.ballot.leader)
+        {
             Some(newest) if *newest == id => Some(Verdict::Finished),
             Some(newest) => (*newest < id).then_some(Verdict::Void),
-            None => self.0.iter().any(|other| other.time <= previous).then_some(Verdict::Void),
+            None => self
+                .0
+                .iter()
+                .any(|other| other.time <= previous)
+                .then_some(Verdict::Void),
         }
     }
 }
@@ -95,7 +119,8 @@ pub struct Register {
     pub promised: RegisterBallot,
     /// The newest proposal that the replica knows.
     pub accepted: ProposalId,
-    /// That proposal; `None` once it is known to be *finished*: chosen, and stored at a majority of the replicas.
+    /// That proposal; `None` once it is known to be *finished*: chosen, and stored at a majority of
+    /// the replicas.
     pub open: Option<Proposal>,
     pub lineage: Lineage,
 }
@@ -103,17 +128,31 @@ pub struct Register {
 impl Proposal {
     /// Its approximate size.
     pub fn bytes(&self) -> usize {
-        self.states.items.iter().map(ItemState::bytes).sum::<usize>() + self.states.outcomes.bytes()
+        self.states
+            .items
+            .iter()
+            .map(ItemState::bytes)
+            .sum::<usize>()
+            + self.states.outcomes.bytes()
     }
 
-    /// Whether a full disk must refuse it: it adds a value, or records outcomes without deleting anything.
+    /// Whether a full disk must refuse it: it adds a value, or records outcomes without deleting
+    /// anything.
     pub fn grows(&self) -> bool {
-        self.states.are_only_outcomes() || self.states.items.iter().any(|state| !state.item().is_tombstone())
+        self.states.are_only_outcomes()
+            || self
+                .states
+                .items
+                .iter()
+                .any(|state| !state.item().is_tombstone())
     }
 
-    /// Whether it is within its bounds, and all its items belong to `shard`. An operation that moves a job changes two items.
+    /// Whether it is within its bounds, and all its items belong to `shard`. An operation that
+    /// moves a job changes two items.
     pub fn is_of(&self, shard: ShardIndex) -> bool {
-        let States { items, outcomes, .. } = &*self.states;
+        let States {
+            items, outcomes, ..
+        } = &*self.states;
         items.len() <= 2 * CONDITIONAL_ITEMS_MAX
             && outcomes.recorded.len() <= CONDITIONAL_ITEMS_MAX
             && items.iter().all(|state| state.partition.shard() == shard)
@@ -133,12 +172,17 @@ impl Register {
 
     /// The id under which the open proposal was first proposed.
     pub fn origin(&self) -> Option<ProposalId> {
-        Some(ProposalId { ballot: self.open.as_ref()?.origin, time: self.accepted.time })
+        Some(ProposalId {
+            ballot: self.open.as_ref()?.origin,
+            time: self.accepted.time,
+        })
     }
 
     /// A time up to which all chosen proposals are finished.
     pub fn finished_time(&self) -> u64 {
-        self.open.as_ref().map_or(self.accepted.time, |open| open.previous)
+        self.open
+            .as_ref()
+            .map_or(self.accepted.time, |open| open.previous)
     }
 
     /// The size of its open proposal.
@@ -154,8 +198,14 @@ impl Register {
     /// The bytes that are stored.
     pub fn encode(&self) -> Vec<u8> {
         let bytes = to_bytes(&(self.promised, self.accepted, &self.open));
-        let ids = self.lineage.0.iter().take_while(|id| **id != ProposalId::default());
-        ids.fold(bytes, |bytes, id| postcard::to_extend(id, bytes).expect("a vector grows"))
+        let ids = self
+            .lineage
+            .0
+            .iter()
+            .take_while(|id| **id != ProposalId::default());
+        ids.fold(bytes, |bytes, id| {
+            postcard::to_extend(id, bytes).expect("a vector grows")
+        })
     }
 
     /// Reads what [`Register::encode`] wrote; `None` for any other bytes.
@@ -167,7 +217,12 @@ impl Register {
                 (*id, rest) = postcard::take_from_bytes(rest).ok()?;
             }
         }
-        rest.is_empty().then_some(Register { promised, accepted, open, lineage })
+        rest.is_empty().then_some(Register {
+            promised,
+            accepted,
+            open,
+            lineage,
+        })
     }
 }
 
@@ -177,7 +232,11 @@ fn serialize_states<S: Serializer>(states: &States, serializer: S) -> Result<S::
 
 fn deserialize_states<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<States>, D::Error> {
     let (items, outcomes) = Deserialize::deserialize(deserializer)?;
-    Ok(Arc::new(States { items, outcomes, ..States::default() }))
+    Ok(Arc::new(States {
+        items,
+        outcomes,
+        ..States::default()
+    }))
 }
 
 #[cfg(test)]
@@ -191,11 +250,21 @@ mod tests {
         let ballot = RegisterBallot { round, leader: 9 };
         let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap());
         let items = vec![ItemState::lacking(partition, SortKey::new("k").unwrap())];
-        let states = Arc::new(States { items, ..States::default() });
+        let states = Arc::new(States {
+            items,
+            ..States::default()
+        });
         Register {
-            promised: RegisterBallot { round: promised, leader: 9 },
+            promised: RegisterBallot {
+                round: promised,
+                leader: 9,
+            },
             accepted: ProposalId { ballot, time },
-            open: is_open.then_some(Proposal { origin: ballot, previous: time / 2, states }),
+            open: is_open.then_some(Proposal {
+                origin: ballot,
+                previous: time / 2,
+                states,
+            }),
             lineage: Lineage::default().followed_by(ProposalId { ballot, time }),
         }
     }
@@ -209,21 +278,37 @@ mod tests {
     #[test]
     fn the_bytes_of_a_register_never_change() {
         assert_eq!(hex::encode(Register::default().encode()), "000000000000");
-        let expected = format!("03090209ac02010209960101{}0170016b010000000209ac02", "01".repeat(32));
+        let expected = format!(
+            "03090209ac02010209960101{}0170016b010000000209ac02",
+            "01".repeat(32)
+        );
         assert_eq!(hex::encode(register((3, 2, 300, true)).encode()), expected);
     }
 
     #[test]
     fn a_lineage_tells_what_became_of_a_proposal_until_its_record_is_displaced() {
-        let id = |leader, time| ProposalId { ballot: RegisterBallot { round: time, leader }, time };
+        let id = |leader, time| ProposalId {
+            ballot: RegisterBallot {
+                round: time,
+                leader,
+            },
+            time,
+        };
         let before = Lineage::default().followed_by(id(1, 10));
-        assert_eq!(before.followed_by(id(2, 12)).verdict(id(1, 11), 10), Some(Verdict::Void));
-        assert_eq!(before.followed_by(id(2, 12)).verdict(id(3, 11), 10), Some(Verdict::Void));
+        assert_eq!(
+            before.followed_by(id(2, 12)).verdict(id(1, 11), 10),
+            Some(Verdict::Void)
+        );
+        assert_eq!(
+            before.followed_by(id(2, 12)).verdict(id(3, 11), 10),
+            Some(Verdict::Void)
+        );
         let mut lineage = before.followed_by(id(1, 11));
         for other in 0..LINEAGE_LEADERS_MAX as u64 {
             assert_eq!(lineage.verdict(id(1, 11), 10), Some(Verdict::Finished));
-            lineage =
-                lineage.followed_by(id(2 + other, 20 + 2 * other)).followed_by(id(2 + other, 21 + 2 * other));
+            lineage = lineage
+                .followed_by(id(2 + other, 20 + 2 * other))
+                .followed_by(id(2 + other, 21 + 2 * other));
         }
         assert_eq!(lineage.verdict(id(1, 11), 10), None);
     }

@@ -1,8 +1,8 @@
 //! The requests that wait in a shard's queue.
 
 use super::{
-    Acceptors, Changes, Event, ItemWrite, PollError, PollId, Receipt, RegisterReply, RegisterRequest,
-    Removal, States, UnknownCause, Watched, WriteError, WritePlan,
+    Acceptors, Changes, Event, ItemWrite, PollError, PollId, Receipt, RegisterReply,
+    RegisterRequest, Removal, States, UnknownCause, Watched, WriteError, WritePlan,
 };
 use futures_util::task::AtomicWaker;
 use std::pin::Pin;
@@ -26,7 +26,12 @@ use troupe_transport::{Transport, wait_for_peers};
 /// A request to a shard, with the channel for its answer if it has one.
 pub(super) enum ShardRequest {
     /// Write items, all in one transaction.
-    Write { writes: Arc<Vec<ItemWrite>>, plan: WritePlan, timing: Option<TimedWrite>, answer: ReplyTo },
+    Write {
+        writes: Arc<Vec<ItemWrite>>,
+        plan: WritePlan,
+        timing: Option<TimedWrite>,
+        answer: ReplyTo,
+    },
     /// A dry run of a write.
     Check {
         writes: Arc<Vec<ItemWrite>>,
@@ -53,11 +58,22 @@ pub(super) enum ShardRequest {
     /// A merge that replaces damaged rows.
     Replace { states: States, answer: ReplyTo },
     /// Remove rows, and answer once they are gone from the disk.
-    Remove { why: Removal, rows: Vec<(Partition, SortKey)>, answer: ReplyTo },
+    Remove {
+        why: Removal,
+        rows: Vec<(Partition, SortKey)>,
+        answer: ReplyTo,
+    },
     /// Delete the values that are due at `upto` in these items, and answer once that is durable.
-    Expire { upto: WallMs, rows: Vec<ScheduleKey>, answer: ReplyTo },
+    Expire {
+        upto: WallMs,
+        rows: Vec<ScheduleKey>,
+        answer: ReplyTo,
+    },
     /// An event about the shard's replicas. It is answered once it is handled.
-    Replica { event: Box<Event>, answer: oneshot::Sender<()> },
+    Replica {
+        event: Box<Event>,
+        answer: oneshot::Sender<()>,
+    },
     /// Add a poller.
     Subscribe {
         poll: PollId,
@@ -83,22 +99,35 @@ pub(super) enum ShardRequest {
 impl ShardRequest {
     /// The account of a client's write.
     pub(super) fn account(&self) -> Option<Account> {
-        if let ShardRequest::Write { timing: Some(timing), .. } = self { timing.account() } else { None }
+        if let ShardRequest::Write {
+            timing: Some(timing),
+            ..
+        } = self
+        {
+            timing.account()
+        } else {
+            None
+        }
     }
 
-    /// The segments in which it relies on the stored rows, and on what the shard clock implies about absent ones.
+    /// The segments in which it relies on the stored rows, and on what the shard clock implies
+    /// about absent ones.
     pub(super) fn segments(&self) -> SegmentSet {
         match self {
             ShardRequest::Write { writes, .. } | ShardRequest::Check { writes, .. } => {
                 ItemWrite::segments(writes)
             }
-            ShardRequest::Merge { states, .. } | ShardRequest::Replace { states, .. } => states.segments(),
+            ShardRequest::Merge { states, .. } | ShardRequest::Replace { states, .. } => {
+                states.segments()
+            }
             ShardRequest::Decided { states, .. } => states.segments(),
             ShardRequest::Register { request, .. } => request.segments(),
             ShardRequest::Remove { rows, .. } => {
                 SegmentSet::of(rows.iter().map(|(partition, _)| partition.hash))
             }
-            ShardRequest::Expire { rows, .. } => SegmentSet::of(rows.iter().map(|row| row.item.partition)),
+            ShardRequest::Expire { rows, .. } => {
+                SegmentSet::of(rows.iter().map(|row| row.item.partition))
+            }
             ShardRequest::Changes { partition, .. } => SegmentSet::of([*partition]),
             ShardRequest::VerifyRows(segments, _) => *segments,
             ShardRequest::RepairRows(_)
@@ -137,8 +166,8 @@ impl From<oneshot::Sender<WriteOutcome>> for ReplyTo {
     }
 }
 
-/// Collects the answers of several shards, and wakes the caller only with the last one. Otherwise a batch over a
-/// hundred partitions would wake its request a hundred times.
+/// Collects the answers of several shards, and wakes the caller only with the last one. Otherwise a
+/// batch over a hundred partitions would wake its request a hundred times.
 #[derive(Debug)]
 pub(super) struct Tally(Arc<TallyShared>);
 
@@ -165,20 +194,36 @@ pub(super) struct TallySlot {
 impl Tally {
     /// A tally with one reply channel for each of `parts`.
     pub(super) fn new(parts: usize) -> (Tally, impl Iterator<Item = ReplyTo>) {
-        let state = TallyState { outcomes: vec![None; parts], open: parts };
-        let tally = Arc::new(TallyShared { parts: Mutex::new(state), task: AtomicWaker::new() });
+        let state = TallyState {
+            outcomes: vec![None; parts],
+            open: parts,
+        };
+        let tally = Arc::new(TallyShared {
+            parts: Mutex::new(state),
+            task: AtomicWaker::new(),
+        });
         let shared = Arc::clone(&tally);
-        let part = move |at| ReplyTo::Part(TallySlot { tally: Arc::clone(&shared), at, is_answered: false });
+        let part = move |at| {
+            ReplyTo::Part(TallySlot {
+                tally: Arc::clone(&shared),
+                at,
+                is_answered: false,
+            })
+        };
         (Tally(tally), (0..parts).map(part))
     }
 
-    /// The outcome of each part, in order. Waits for the write timeout, and for backlogs of `peers`.
+    /// The outcome of each part, in order. Waits for the write timeout, and for backlogs of
+    /// `peers`.
     pub(super) async fn outcomes(mut self, peers: &dyn Transport) -> Vec<WriteOutcome> {
         // Only the parts that time out have an unknown outcome.
         wait_for_peers(peers, Duration::from_secs(WRITE_TIMEOUT_S), &mut self).await;
         let outcomes = std::mem::take(&mut self.0.parts().outcomes);
         let late = || Err(WriteError::Unknown(UnknownCause::Timeout));
-        outcomes.into_iter().map(|outcome| outcome.unwrap_or_else(late)).collect()
+        outcomes
+            .into_iter()
+            .map(|outcome| outcome.unwrap_or_else(late))
+            .collect()
     }
 }
 
@@ -187,7 +232,11 @@ impl Future for Tally {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         self.0.task.register(cx.waker());
-        if self.0.parts().open == 0 { Poll::Ready(()) } else { Poll::Pending }
+        if self.0.parts().open == 0 {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
     }
 }
 
@@ -221,7 +270,8 @@ impl TallySlot {
 impl Drop for TallySlot {
     fn drop(&mut self) {
         if !self.is_answered {
-            self.tally.record(self.at, Err(WriteError::Unknown(UnknownCause::Stopping)));
+            self.tally
+                .record(self.at, Err(WriteError::Unknown(UnknownCause::Stopping)));
         }
     }
 }
@@ -242,7 +292,10 @@ mod tests {
         assert!(outcomes.as_mut().now_or_never().is_none(), "one is open");
         drop(answers);
         let stopped = Err(WriteError::Unknown(UnknownCause::Stopping));
-        assert_eq!(outcomes.await, [Ok(vec![]), Err(WriteError::Overloaded), stopped]);
+        assert_eq!(
+            outcomes.await,
+            [Ok(vec![]), Err(WriteError::Overloaded), stopped]
+        );
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,23 +1,27 @@
-//! The row check: a replica treats an absent row as deleted only after it has verified that it lost no rows.
+//! The row check: a replica treats an absent row as deleted only after it has verified that it lost
+//! no rows.
 //!
 //! ```text
 //! first request that ─▶ the queue waits ─▶ check on a reader ───────┬─ nothing is missing ───────────────┬─▶ the queue resumes
 //! relies on a segment                                               └─ rows are missing ─▶ store repair ─┘
 //! ```
 //!
-//! The shard clock declares an absent value dead. That is wrong for rows that the disk lost while the store was closed,
-//! and a read, merge or write that relies on it spreads the loss. So before a segment of a shard with other replicas is
-//! first used, its items are checked against their stored count and digest. Until then the replica returns nothing of it.
+//! The shard clock declares an absent value dead. That is wrong for rows that the disk lost while
+//! the store was closed, and a read, merge or write that relies on it spreads the loss. So before a
+//! segment of a shard with other replicas is first used, its items are checked against their stored
+//! count and digest. Until then the replica returns nothing of it.
 //!
-//! A shard without other replicas cannot spread a loss, so its requests wait for no check. A shard that was empty when the
-//! store was opened needs none.
+//! A shard without other replicas cannot spread a loss, so its requests wait for no check. A shard
+//! that was empty when the store was opened needs none.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Semaphore;
 use troupe_base::ids::ShardIndex;
 use troupe_base::limits::{ROW_CHECKS_MAX, SHARD_COUNT};
-use troupe_store::integrity::row_check::{CheckDepth, Findings, Repair, check, check_some, plan_repair};
+use troupe_store::integrity::row_check::{
+    CheckDepth, Findings, Repair, check, check_some, plan_repair,
+};
 use troupe_store::readers::Readers;
 use troupe_store::segments::SegmentSet;
 use troupe_store::{Store, StoreError};
@@ -28,8 +32,8 @@ pub type HasPeers = Arc<dyn Fn(ShardIndex) -> bool + Send + Sync>;
 /// Runs the row checks of a node's shards, and remembers which segments have passed.
 pub(super) struct RowChecker {
     has_peers: HasPeers,
-    /// By shard: whether all segments are verified. Every request reads it, so it lies apart from the state that shards
-    /// write to.
+    /// By shard: whether all segments are verified. Every request reads it, so it lies apart from
+    /// the state that shards write to.
     is_verified: Box<[AtomicBool]>,
     /// By shard.
     verified: Box<[Mutex<SegmentSet>]>,
@@ -41,12 +45,22 @@ impl RowChecker {
     pub(super) fn new(has_peers: HasPeers, readers: Readers) -> RowChecker {
         let is_verified = (0..SHARD_COUNT).map(|_| AtomicBool::new(false)).collect();
         let verified = (0..SHARD_COUNT).map(|_| Mutex::default()).collect();
-        RowChecker { has_peers, is_verified, verified, readers, permits: Semaphore::new(ROW_CHECKS_MAX) }
+        RowChecker {
+            has_peers,
+            is_verified,
+            verified,
+            readers,
+            permits: Semaphore::new(ROW_CHECKS_MAX),
+        }
     }
 
-    /// Those of the segments that have to be verified before they are used. `segments` is called only shortly after a
-    /// start.
-    pub(super) fn due(&self, shard: ShardIndex, segments: impl FnOnce() -> SegmentSet) -> SegmentSet {
+    /// Those of the segments that have to be verified before they are used. `segments` is called
+    /// only shortly after a start.
+    pub(super) fn due(
+        &self,
+        shard: ShardIndex,
+        segments: impl FnOnce() -> SegmentSet,
+    ) -> SegmentSet {
         if self.is_verified[shard.index()].load(Ordering::Acquire) || !(self.has_peers)(shard) {
             return SegmentSet::NONE;
         }
@@ -61,7 +75,12 @@ impl RowChecker {
     }
 
     /// Checks segments on this thread. Returns whether all of them are intact.
-    pub(super) fn verify_here(&self, store: &dyn Store, shard: ShardIndex, segments: SegmentSet) -> bool {
+    pub(super) fn verify_here(
+        &self,
+        store: &dyn Store,
+        shard: ShardIndex,
+        segments: SegmentSet,
+    ) -> bool {
         let findings = check(store, shard, segments, CheckDepth::Items).unwrap_or_default();
         self.set_verified(shard, findings.intact());
         findings.intact() == segments
@@ -75,20 +94,34 @@ impl RowChecker {
         segments: SegmentSet,
     ) -> bool {
         let checker = Arc::clone(self);
-        self.run(shard, move || Ok(checker.verify_here(&*store, shard, segments))).await.unwrap_or(false)
+        self.run(shard, move || {
+            Ok(checker.verify_here(&*store, shard, segments))
+        })
+        .await
+        .unwrap_or(false)
     }
 
-    /// Checks the next few of `segments` with their rows in the index. Returns the findings, and whether the shard
-    /// needs a repair.
+    /// Checks the next few of `segments` with their rows in the index. Returns the findings, and
+    /// whether the shard needs a repair.
     pub(super) async fn verify_some(
         &self,
         store: Arc<dyn Store>,
         shard: ShardIndex,
         segments: SegmentSet,
     ) -> (Findings, bool) {
-        let checked = self.run(shard, move || check_some(&*store, shard, segments, CheckDepth::Index)).await;
+        let checked = self
+            .run(shard, move || {
+                check_some(&*store, shard, segments, CheckDepth::Index)
+            })
+            .await;
         let Some(findings) = checked else {
-            return (Findings { checked: segments, ..Findings::default() }, true);
+            return (
+                Findings {
+                    checked: segments,
+                    ..Findings::default()
+                },
+                true,
+            );
         };
         self.set_verified(shard, findings.intact());
         if !findings.lacking.is_empty() && !(self.has_peers)(shard) {
@@ -99,18 +132,35 @@ impl RowChecker {
         (findings, lacks_rows || !findings.misfiled.is_empty())
     }
 
-    /// Checks a whole shard, and returns its repair if it needs one. A shard that cannot be read counts as missing an
-    /// unknown part. A shard without other replicas keeps its clock, because nothing can come back.
-    pub(super) async fn plan_repair(&self, store: Arc<dyn Store>, shard: ShardIndex) -> Option<Repair> {
+    /// Checks a whole shard, and returns its repair if it needs one. A shard that cannot be read
+    /// counts as missing an unknown part. A shard without other replicas keeps its clock, because
+    /// nothing can come back.
+    pub(super) async fn plan_repair(
+        &self,
+        store: Arc<dyn Store>,
+        shard: ShardIndex,
+    ) -> Option<Repair> {
         let has_peers = (self.has_peers)(shard);
-        let planned = self.run(shard, move || plan_repair(&*store, shard, has_peers)).await;
-        let repair = planned.unwrap_or(Some(Repair { is_loss: true, writes: Vec::new() }))?;
+        let planned = self
+            .run(shard, move || plan_repair(&*store, shard, has_peers))
+            .await;
+        let repair = planned.unwrap_or(Some(Repair {
+            is_loss: true,
+            writes: Vec::new(),
+        }))?;
         if repair.is_loss {
-            log::error!("shard {shard} lacks rows: it is compared with its other replicas, if it has any");
+            log::error!(
+                "shard {shard} lacks rows: it is compared with its other replicas, if it has any"
+            );
         } else {
-            log::warn!("the disk lost rows of partitions in shard {shard}: they are rebuilt from the items");
+            log::warn!(
+                "the disk lost rows of partitions in shard {shard}: they are rebuilt from the items"
+            );
         }
-        Some(Repair { is_loss: repair.is_loss && has_peers, ..repair })
+        Some(Repair {
+            is_loss: repair.is_loss && has_peers,
+            ..repair
+        })
     }
 
     /// `None` after an error, which it logs.
@@ -123,11 +173,15 @@ impl RowChecker {
         let _permit = self.permits.acquire().await;
         let outcome = self.readers.run(work).await.and_then(|outcome| outcome);
         outcome
-            .inspect_err(|error| log::error!("shard {shard} cannot be checked for missing rows: {error}"))
+            .inspect_err(|error| {
+                log::error!("shard {shard} cannot be checked for missing rows: {error}")
+            })
             .ok()
     }
 
     fn verified(&self, shard: ShardIndex) -> MutexGuard<'_, SegmentSet> {
-        self.verified[shard.index()].lock().unwrap_or_else(PoisonError::into_inner)
+        self.verified[shard.index()]
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }

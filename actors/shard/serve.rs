@@ -41,11 +41,18 @@ impl PeerService for MergeServer {
                 };
                 refusals.push(states.map(|states| taken.push((shard, states))).err());
             }
-            let mut outcomes = shards.merge_all(taken).await.into_iter().map(|outcome| match outcome {
-                Ok(()) => MergeAnswer::Stored,
-                Err(error) => MergeAnswer::Refused(error),
-            });
-            let answers = refusals.into_iter().filter_map(|refusal| refusal.or_else(|| outcomes.next()));
+            let mut outcomes =
+                shards
+                    .merge_all(taken)
+                    .await
+                    .into_iter()
+                    .map(|outcome| match outcome {
+                        Ok(()) => MergeAnswer::Stored,
+                        Err(error) => MergeAnswer::Refused(error),
+                    });
+            let answers = refusals
+                .into_iter()
+                .filter_map(|refusal| refusal.or_else(|| outcomes.next()));
             Ok(MergeAnswer::encode_all(answers).into())
         }
         .boxed()
@@ -62,15 +69,26 @@ impl PeerService for MergeServer {
 
 /// The states of a merge with all that the sender has left out, or the answer that asks for it.
 fn restored(shards: &Shards, merge: MergeRequest) -> Result<States, MergeAnswer> {
-    let MergeRequest { shard, mut states, omitted, proposal } = merge;
+    let MergeRequest {
+        shard,
+        mut states,
+        omitted,
+        proposal,
+    } = merge;
     if let Some(id) = proposal {
         let Register { accepted, open, .. } = shards.register(shard);
-        let proposed = open.filter(|_| accepted == id).ok_or(MergeAnswer::OtherProposal)?.states;
+        let proposed = open
+            .filter(|_| accepted == id)
+            .ok_or(MergeAnswer::OtherProposal)?
+            .states;
         states.items = states.replace_values_of(&proposed, |value| value);
         states.outcomes = proposed.outcomes.clone();
     }
-    let Some(omitted) = omitted else { return Ok(states) };
+    let Some(omitted) = omitted else {
+        return Ok(states);
+    };
     let own = shards.clock(shard);
-    let clock = message::restore(&states.clock, omitted, &own).ok_or(MergeAnswer::OtherClock(own))?;
+    let clock =
+        message::restore(&states.clock, omitted, &own).ok_or(MergeAnswer::OtherClock(own))?;
     Ok(States { clock, ..states })
 }

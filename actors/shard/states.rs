@@ -20,20 +20,33 @@ pub struct ItemState {
 }
 
 impl ItemState {
-    /// Takes the output of [`Item::encode`], and returns `None` for any other bytes. An empty item stands for one that
-    /// the sender does not hold.
+    /// Takes the output of [`Item::encode`], and returns `None` for any other bytes. An empty item
+    /// stands for one that the sender does not hold.
     pub fn new(partition: Partition, sort_key: SortKey, encoded: Bytes) -> Option<ItemState> {
-        Item::decode(&encoded).is_some().then_some(ItemState { partition, sort_key, encoded })
+        Item::decode(&encoded).is_some().then_some(ItemState {
+            partition,
+            sort_key,
+            encoded,
+        })
     }
 
-    /// The state of an item that the sender does not hold. The sender's clock alone says which values it has discarded.
+    /// The state of an item that the sender does not hold. The sender's clock alone says which
+    /// values it has discarded.
     pub fn lacking(partition: Partition, sort_key: SortKey) -> ItemState {
-        ItemState { partition, sort_key, encoded: Bytes::from(Item::empty().encode()) }
+        ItemState {
+            partition,
+            sort_key,
+            encoded: Bytes::from(Item::empty().encode()),
+        }
     }
 
     /// Takes bytes that this node encoded itself, without checking them.
     pub fn own(partition: Partition, sort_key: SortKey, encoded: Bytes) -> ItemState {
-        ItemState { partition, sort_key, encoded }
+        ItemState {
+            partition,
+            sort_key,
+            encoded,
+        }
     }
 
     pub fn item(&self) -> Item<'_> {
@@ -45,7 +58,10 @@ impl ItemState {
     }
 
     pub fn key(&self) -> ItemKey {
-        ItemKey { partition: self.partition.hash, sort_key: self.sort_key.clone() }
+        ItemKey {
+            partition: self.partition.hash,
+            sort_key: self.sort_key.clone(),
+        }
     }
 
     /// Its approximate size.
@@ -57,8 +73,8 @@ impl ItemState {
 /// States of one shard, to be merged in one transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct States {
-    /// The sender's shard clock. A value that it covers and the state lacks is dead. Without the clock, overwritten
-    /// values would come back.
+    /// The sender's shard clock. A value that it covers and the state lacks is dead. Without the
+    /// clock, overwritten values would come back.
     pub clock: Context,
     pub items: Vec<ItemState>,
     /// Outcomes of requests that are stored with them.
@@ -68,32 +84,53 @@ pub struct States {
 impl States {
     /// States without outcomes.
     pub fn new(clock: Context, items: Vec<ItemState>) -> States {
-        States { clock, items, outcomes: Outcomes::default() }
+        States {
+            clock,
+            items,
+            outcomes: Outcomes::default(),
+        }
     }
 
     pub(super) fn segments(&self) -> SegmentSet {
         SegmentSet::of(self.items.iter().map(|state| state.partition.hash))
     }
 
-    /// The items, in which each value that `other` has under the same dot is replaced by a `part` of that one.
-    pub(super) fn replace_values_of(&self, other: &States, part: fn(&[u8]) -> &[u8]) -> Vec<ItemState> {
-        let others: BTreeMap<_, _> =
-            other.items.iter().map(|state| ((state.partition.hash, &state.sort_key), state)).collect();
+    /// The items, in which each value that `other` has under the same dot is replaced by a `part`
+    /// of that one.
+    pub(super) fn replace_values_of(
+        &self,
+        other: &States,
+        part: fn(&[u8]) -> &[u8],
+    ) -> Vec<ItemState> {
+        let others: BTreeMap<_, _> = other
+            .items
+            .iter()
+            .map(|state| ((state.partition.hash, &state.sort_key), state))
+            .collect();
         let replace = |state: &ItemState| {
-            let theirs = others.get(&(state.partition.hash, &state.sort_key)).map(|theirs| theirs.item());
+            let theirs = others
+                .get(&(state.partition.hash, &state.sort_key))
+                .map(|theirs| theirs.item());
             let theirs: BTreeMap<_, _> = theirs.iter().flat_map(Item::siblings).collect();
             let mut item = state.item();
             for (dot, value) in item.siblings_mut() {
-                if let Some((own, theirs)) = value.bytes_mut().zip(theirs.get(&dot).and_then(|v| v.bytes())) {
+                if let Some((own, theirs)) = value
+                    .bytes_mut()
+                    .zip(theirs.get(&dot).and_then(|v| v.bytes()))
+                {
                     *own = Cow::Borrowed(part(theirs));
                 }
             }
-            ItemState { encoded: item.encode().into(), ..state.clone() }
+            ItemState {
+                encoded: item.encode().into(),
+                ..state.clone()
+            }
         };
         self.items.iter().map(replace).collect()
     }
 
-    /// Whether there are outcomes and no items. A full store refuses those, and accepts the outcomes of deletions.
+    /// Whether there are outcomes and no items. A full store refuses those, and accepts the
+    /// outcomes of deletions.
     pub fn are_only_outcomes(&self) -> bool {
         self.items.is_empty() && !self.outcomes.recorded.is_empty()
     }
@@ -101,7 +138,11 @@ impl States {
 
 impl Serialize for ItemState {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let ItemState { partition, sort_key, encoded } = self;
+        let ItemState {
+            partition,
+            sort_key,
+            encoded,
+        } = self;
         let encoded = serde_bytes::Bytes::new(encoded);
         (partition.bucket, &partition.key, sort_key, encoded).serialize(serializer)
     }

@@ -1,13 +1,13 @@
 //! Tombstone collection at one replica, and the seen markers that it expires.
 //!
-//! A tombstone keeps an overwritten value dead while another replica may still send that value. Once this replica's
-//! clock covers the item's whole context, the clock does the same job. So each replica collects tombstones on its own,
-//! without agreement and without waiting for others.
+//! A tombstone keeps an overwritten value dead while another replica may still send that value.
+//! Once this replica's clock covers the item's whole context, the clock does the same job. So each
+//! replica collects tombstones on its own, without agreement and without waiting for others.
 //!
-//! Tombstones are kept for a while for the sake of range polls, which cannot report a deletion whose tombstone is gone.
-//! So collection takes two steps. First the shard records the *horizon*, the position up to which tombstones may be
-//! removed. From then on a poll with an older marker has to start over. Only the next pass removes the rows, by which
-//! time earlier reads have finished.
+//! Tombstones are kept for a while for the sake of range polls, which cannot report a deletion
+//! whose tombstone is gone. So collection takes two steps. First the shard records the *horizon*,
+//! the position up to which tombstones may be removed. From then on a poll with an older marker has
+//! to start over. Only the next pass removes the rows, by which time earlier reads have finished.
 
 use super::changes::Changes;
 use troupe_base::clock::WallMs;
@@ -15,9 +15,9 @@ use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::{Context, Item, SeenMarker};
 use troupe_store::Position;
 
-/// Whether an item's row may be collected: it holds only tombstones, it last changed at or before the horizon `upto`,
-/// and the replica's own clock covers its whole context. The time of a dot is not used, because another replica's wall
-/// clock may be wrong.
+/// Whether an item's row may be collected: it holds only tombstones, it last changed at or before
+/// the horizon `upto`, and the replica's own clock covers its whole context. The time of a dot is
+/// not used, because another replica's wall clock may be wrong.
 pub fn may_collect(item: &Item<'_>, changed: Position, upto: Position, clock: &Context) -> bool {
     let is_known = item.is_known_to(clock) || is_on(Mutation::UnknownTombstoneDropped);
     changed <= upto && item.is_tombstone() && is_known
@@ -35,7 +35,11 @@ pub(super) struct CollectionHorizon {
 
 impl CollectionHorizon {
     pub(super) fn new(upto: Position, delay_ms: u64) -> CollectionHorizon {
-        CollectionHorizon { upto, delay_ms, is_dirty: false }
+        CollectionHorizon {
+            upto,
+            delay_ms,
+            is_dirty: false,
+        }
     }
 
     pub(super) fn upto(&self) -> Position {
@@ -48,33 +52,36 @@ impl CollectionHorizon {
         self.upto = self.upto.max(upto);
     }
 
-    /// Whether the holder of `marker` may have missed a deletion whose tombstone is gone. `changes` is this replica's
-    /// answer to the marker.
+    /// Whether the holder of `marker` may have missed a deletion whose tombstone is gone. `changes`
+    /// is this replica's answer to the marker.
     ///
-    /// If this replica knows no pair of the marker, other replicas issued it. It is then trusted for half the delay,
-    /// after which they may have collected something. (Half, because the nodes' wall clocks differ. A marker that far
-    /// in the future is not trusted either.) The same holds if this replica's pair is behind but other replicas issued
-    /// the marker too: a replica that was away finds out only now about deletions that they reported long ago.
+    /// If this replica knows no pair of the marker, other replicas issued it. It is then trusted
+    /// for half the delay, after which they may have collected something. (Half, because the nodes'
+    /// wall clocks differ. A marker that far in the future is not trusted either.) The same holds
+    /// if this replica's pair is behind but other replicas issued the marker too: a replica that
+    /// was away finds out only now about deletions that they reported long ago.
     pub(super) fn expires(&self, now: WallMs, marker: &SeenMarker, changes: &Changes) -> bool {
         if is_on(Mutation::CollectedDeletionNotReported) {
             return false;
         }
         let newest = |marker: &SeenMarker| marker.positions().map(|pair| pair.1).max();
         let is_old = |time: u64| time.abs_diff(now.0) > self.delay_ms / 2;
-        let issued =
-            marker.issued().map(|time| time.0).filter(|_| !is_on(Mutation::MarkerAgedByItsPositions));
+        let issued = marker
+            .issued()
+            .map(|time| time.0)
+            .filter(|_| !is_on(Mutation::MarkerAgedByItsPositions));
         if marker.positions().count() > 1 && issued.is_some_and(|time| !is_old(time)) {
             return false;
         }
         match (changes.unseen, issued.or_else(|| newest(marker))) {
-            // Cap the horizon at what is committed: an uncommitted change may never be stored, so no marker could cover
-            // it.
-            (Some(unseen), _) => {
-                newest(&changes.marker).is_some_and(|reach| unseen.is_unseen(self.upto.min(Position(reach))))
-            }
+            // Cap the horizon at what is committed: an uncommitted change may never be stored, so
+            // no marker could cover it.
+            (Some(unseen), _) => newest(&changes.marker)
+                .is_some_and(|reach| unseen.is_unseen(self.upto.min(Position(reach)))),
             (None, None) => false,
-            // Nothing was stored when the marker was issued. The poll may have returned slightly newer items, and no
-            // time says how old they are. So anything collected here counts as later.
+            // Nothing was stored when the marker was issued. The poll may have returned slightly
+            // newer items, and no time says how old they are. So anything collected here counts as
+            // later.
             (None, Some(0)) => self.upto > Position(0),
             (None, Some(time)) => is_old(time),
         }
@@ -103,13 +110,25 @@ mod tests {
     use troupe_causality::{Dot, Value};
 
     fn clock(pairs: &[(u64, u64)]) -> Context {
-        Context::from_ascending(pairs.iter().map(|(writer, time)| (WriterId(*writer), *time)).collect())
-            .unwrap()
+        Context::from_ascending(
+            pairs
+                .iter()
+                .map(|(writer, time)| (WriterId(*writer), *time))
+                .collect(),
+        )
+        .unwrap()
     }
 
     fn item(value: Value<'static>) -> Item<'static> {
         let mut item = Item::empty();
-        item.write(Dot { writer: WriterId(1), time: 5 }, &clock(&[(2, 7)]), value);
+        item.write(
+            Dot {
+                writer: WriterId(1),
+                time: 5,
+            },
+            &clock(&[(2, 7)]),
+            value,
+        );
         item
     }
 
@@ -117,11 +136,15 @@ mod tests {
     fn a_tombstone_is_collected_once_the_clock_covers_it_and_what_it_discarded() {
         let tombstone = item(Value::Tombstone);
         let upto = Position(900);
-        let is_collected =
-            |changed, pairs: &[(u64, u64)]| may_collect(&tombstone, Position(changed), upto, &clock(pairs));
+        let is_collected = |changed, pairs: &[(u64, u64)]| {
+            may_collect(&tombstone, Position(changed), upto, &clock(pairs))
+        };
         assert!(is_collected(900, &[(1, 5), (2, 7)]));
         assert!(!is_collected(901, &[(1, 5), (2, 7)]), "too young");
-        assert!(!is_collected(0, &[(1, 4), (2, 7)]), "its dot is not covered");
+        assert!(
+            !is_collected(0, &[(1, 4), (2, 7)]),
+            "its dot is not covered"
+        );
         assert!(!is_collected(0, &[(1, 5), (2, 6)]), "nor what it discarded");
         turn_on(Some(Mutation::UnknownTombstoneDropped));
         assert!(is_collected(0, &[(1, 5), (2, 6)]), "the mutation is caught");
@@ -130,17 +153,30 @@ mod tests {
     #[test]
     fn a_value_stays() {
         let value = item(Value::Bytes(b"v".as_slice().into()));
-        assert!(!may_collect(&value, Position(0), Position(900), &clock(&[(1, 5), (2, 7)])));
+        assert!(!may_collect(
+            &value,
+            Position(0),
+            Position(900),
+            &clock(&[(1, 5), (2, 7)])
+        ));
     }
 
     fn changes(after: Option<u64>, reach: u64) -> Changes {
-        let marker = SeenMarker { seen: vec![(WriterId(1), reach)] };
-        Changes { marker, since: Since::Unseen, unseen: after.map(|after| Unseen::after(Position(after))) }
+        let marker = SeenMarker {
+            seen: vec![(WriterId(1), reach)],
+        };
+        Changes {
+            marker,
+            since: Since::Unseen,
+            unseen: after.map(|after| Unseen::after(Position(after))),
+        }
     }
 
     #[test]
     fn a_marker_that_covers_the_collected_tombstones_stays_valid() {
-        let marker = SeenMarker { seen: vec![(WriterId(1), 30)] };
+        let marker = SeenMarker {
+            seen: vec![(WriterId(1), 30)],
+        };
         let expires = |after, reach| {
             CollectionHorizon::new(Position(40), 100).expires(
                 WallMs(0),
@@ -157,31 +193,50 @@ mod tests {
     fn a_marker_is_as_old_as_its_issue_and_not_as_the_last_commit() {
         let horizon = CollectionHorizon::new(Position(40), 100);
         let expires = |now, seen: &[(WriterId, u64)], after| {
-            let marker = SeenMarker { seen: seen.to_vec() }.issued_at(WallMs(1000));
+            let marker = SeenMarker {
+                seen: seen.to_vec(),
+            }
+            .issued_at(WallMs(1000));
             horizon.expires(WallMs(now), &marker, &changes(after, 90))
         };
         let mine = (WriterId(1), 30);
         let theirs = (WriterId(9), 20);
         assert!(!expires(1050, &[theirs], None));
         assert!(expires(1051, &[theirs], None));
-        assert!(!expires(1050, &[mine, theirs], Some(30)), "this replica was away");
+        assert!(
+            !expires(1050, &[mine, theirs], Some(30)),
+            "this replica was away"
+        );
         assert!(expires(1051, &[mine, theirs], Some(30)));
-        assert!(expires(1000, &[mine], Some(30)), "no other replica has reported the deletions");
+        assert!(
+            expires(1000, &[mine], Some(30)),
+            "no other replica has reported the deletions"
+        );
     }
 
     #[test]
     fn a_marker_of_other_replicas_is_trusted_for_half_the_delay() {
         let horizon = CollectionHorizon::new(Position(0), 100);
-        let expires = |now, marker: &SeenMarker| horizon.expires(WallMs(now), marker, &changes(None, 90));
-        let marker = SeenMarker { seen: vec![(WriterId(8), 20), (WriterId(9), 50)] };
+        let expires =
+            |now, marker: &SeenMarker| horizon.expires(WallMs(now), marker, &changes(None, 90));
+        let marker = SeenMarker {
+            seen: vec![(WriterId(8), 20), (WriterId(9), 50)],
+        };
         assert!(!expires(100, &marker));
         assert!(expires(101, &marker));
         assert!(!expires(0, &marker));
-        let later = SeenMarker { seen: vec![(WriterId(9), 51)] };
+        let later = SeenMarker {
+            seen: vec![(WriterId(9), 51)],
+        };
         assert!(expires(0, &later), "a clock was set back by more than that");
         assert!(!expires(101, &SeenMarker::default()), "it has seen nothing");
-        let of_nothing = SeenMarker { seen: vec![(WriterId(9), 0)] };
-        assert!(!expires(101, &of_nothing), "nothing was stored when it was issued");
+        let of_nothing = SeenMarker {
+            seen: vec![(WriterId(9), 0)],
+        };
+        assert!(
+            !expires(101, &of_nothing),
+            "nothing was stored when it was issued"
+        );
         let has_collected = CollectionHorizon::new(Position(1), 100);
         assert!(
             has_collected.expires(WallMs(0), &of_nothing, &changes(None, 90)),

@@ -1,4 +1,5 @@
-//! A client's write as it travels from the gateway to its shard, and the rules that apply to a single item.
+//! A client's write as it travels from the gateway to its shard, and the rules that apply to a
+//! single item.
 
 use super::{Quota, ShardLimits, WriteError};
 use serde::{Deserialize, Serialize};
@@ -17,7 +18,8 @@ pub struct ItemWrite {
     pub partition: Partition,
     /// The item within the partition.
     pub sort_key: SortKey,
-    /// The values that the writer has seen. The write overwrites those, and the values that have expired.
+    /// The values that the writer has seen. The write overwrites those, and the values that have
+    /// expired.
     pub context: Context,
     pub value: Value<'static>,
 }
@@ -67,7 +69,8 @@ pub enum FailureReason {
 /// What a writer needs in order to write the same item again without reading it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Receipt {
-    /// The context of a causality token. It covers the new value, and no value that the writer has not seen.
+    /// The context of a causality token. It covers the new value, and no value that the writer has
+    /// not seen.
     pub context: Context,
     /// The tag that the item has if the write is its only sibling.
     pub etag: ETag,
@@ -85,10 +88,11 @@ pub struct BatchPart {
 /// How a shard coordinates a write.
 #[derive(Clone, Debug)]
 pub struct WritePlan {
-    /// The write is acknowledged once a write quorum of *each* of [`Layout::write_sets`] is durable.
+    /// The write is acknowledged once a write quorum of *each* of [`Layout::write_sets`] is
+    /// durable.
     ///
-    /// The shard holds the layout until the write has ended, even if the client has hung up. A node acknowledges a
-    /// newer layout version only once nothing holds an older layout.
+    /// The shard holds the layout until the write has ended, even if the client has hung up. A node
+    /// acknowledges a newer layout version only once nothing holds an older layout.
     pub layout: Layout,
     /// The caller's quota, if it has one. [`super::Shards`] adds the bucket's.
     pub quota: Option<Quota>,
@@ -116,14 +120,18 @@ impl ItemWrite {
     }
 
     pub fn key(&self) -> ItemKey {
-        ItemKey { partition: self.partition.hash, sort_key: self.sort_key.clone() }
+        ItemKey {
+            partition: self.partition.hash,
+            sort_key: self.sort_key.clone(),
+        }
     }
 
-    /// Applies the write to `item`, and returns its dot. `mint` receives the context that is overwritten and the item
-    /// before the write.
+    /// Applies the write to `item`, and returns its dot. `mint` receives the context that is
+    /// overwritten and the item before the write.
     ///
     /// # Errors
-    /// The item would exceed a limit on concurrent values. It may have been changed, and must be discarded.
+    /// The item would exceed a limit on concurrent values. It may have been changed, and must be
+    /// discarded.
     pub fn apply<'i>(
         &'i self,
         item: &mut Item<'i>,
@@ -133,7 +141,8 @@ impl ItemWrite {
     ) -> Result<Dot, WriteError> {
         item.discard_expired(now);
         if self.check(item, limits).is_err() {
-            // A heartbeat may repeat its value more often within a time to live than an item holds values.
+            // A heartbeat may repeat its value more often within a time to live than an item holds
+            // values.
             item.discard_repeated(&self.value);
             self.check(item, limits)?;
         }
@@ -141,32 +150,49 @@ impl ItemWrite {
         item.write(dot, &self.context, self.value.borrowed());
         // With more writer ids, the item's causality token would be too long to be accepted again.
         if item.live_writer_count() > TOKEN_WRITERS_MAX {
-            return Err(WriteError::TooManyConcurrentValues { max: TOKEN_WRITERS_MAX });
+            return Err(WriteError::TooManyConcurrentValues {
+                max: TOKEN_WRITERS_MAX,
+            });
         }
         Ok(dot)
     }
 
     /// The receipt for this write, given its dot and the state that [`ItemWrite::apply`] left.
     ///
-    /// Like the token of a read, it covers the earlier dots of the writer id too, unless one of them is a value that survived
-    /// the write. A surviving tombstone may be covered, because it holds nothing that could be lost.
+    /// Like the token of a read, it covers the earlier dots of the writer id too, unless one of
+    /// them is a value that survived the write. A surviving tombstone may be covered, because it
+    /// holds nothing that could be lost.
     pub fn receipt(&self, dot: Dot, item: &Item<'_>) -> Receipt {
         let covers_unseen_value = item.siblings().any(|(other, value)| {
             other.writer == dot.writer && other.time < dot.time && value.bytes().is_some()
         });
-        let context = if covers_unseen_value { Context::only(dot) } else { Context::of(dot) };
+        let context = if covers_unseen_value {
+            Context::only(dot)
+        } else {
+            Context::of(dot)
+        };
         if item.sibling_count() == 1 {
-            return Receipt { context, etag: item.etag() };
+            return Receipt {
+                context,
+                etag: item.etag(),
+            };
         }
         let mut alone = Item::empty();
         alone.write(dot, &Context::empty(), self.value.borrowed());
-        Receipt { context, etag: alone.etag() }
+        Receipt {
+            context,
+            etag: alone.etag(),
+        }
     }
 
-    /// Checks the write against the item's current state, before a dot is minted. A write that leaves a single value
-    /// always passes. Otherwise a low limit would make the store read-only.
+    /// Checks the write against the item's current state, before a dot is minted. A write that
+    /// leaves a single value always passes. Otherwise a low limit would make the store read-only.
     fn check(&self, item: &Item<'_>, limits: &ShardLimits) -> Result<(), WriteError> {
-        let ShardLimits { concurrent_values_max: max, item_bytes_max: bytes_max, .. } = *limits;
+        let ShardLimits {
+            concurrent_values_max: max,
+            item_bytes_max: bytes_max,
+            ..
+        } = *limits;
         let mut values = 1_usize;
         let mut bytes = self.value.bytes().map_or(0, <[u8]>::len);
         for (_, value) in item.siblings_not_covered_by(&self.context) {
@@ -186,12 +212,18 @@ impl ItemWrite {
 impl WritePlan {
     /// A plan by `layout`, without a quota and without receipts.
     pub fn new(layout: Layout) -> WritePlan {
-        WritePlan { layout, quota: None, wants_receipts: false, expiry_time: ClusterTime::default() }
+        WritePlan {
+            layout,
+            quota: None,
+            wants_receipts: false,
+            expiry_time: ClusterTime::default(),
+        }
     }
 }
 
-/// How much of the quota the writes to one item need. Deleting a stored item needs none, even if a stale token leaves
-/// the tombstone beside a few other siblings. So a new item needs room for the tombstone that it may leave.
+/// How much of the quota the writes to one item need. Deleting a stored item needs none, even if a
+/// stale token leaves the tombstone beside a few other siblings. So a new item needs room for the
+/// tombstone that it may leave.
 pub fn quota_charge(
     partition: &Partition,
     sort_key: &SortKey,
@@ -199,12 +231,18 @@ pub fn quota_charge(
     old: &Item<'_>,
     new: &Item<'_>,
 ) -> Growth {
-    let growth = Growth::of(partition, PartitionDelta::between(partition.hash, sort_key, old, new));
+    let growth = Growth::of(
+        partition,
+        PartitionDelta::between(partition.hash, sort_key, old, new),
+    );
     let is_free = only_deletes && !old.is_empty() && new.sibling_count() <= QUOTA_FREE_SIBLINGS_MAX;
     if is_free {
         growth.map(|amount| amount.min(0))
     } else if growth.items > 0 {
-        Growth { bytes: growth.bytes, ..Growth::of_new_item(partition, sort_key.as_str().len(), 0, false) }
+        Growth {
+            bytes: growth.bytes,
+            ..Growth::of_new_item(partition, sort_key.as_str().len(), 0, false)
+        }
     } else {
         growth
     }

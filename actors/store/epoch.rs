@@ -1,20 +1,21 @@
 //! Epochs: deciding whether a reopened store provably lost nothing.
 //!
-//! A clean close writes a nonce into the environment (the *mark*) and a *witness* file next to it. The witness repeats
-//! the nonce and records the inode and change time of the data file. An older data file has another mark or none. A
-//! restored folder has another inode or change time, which a copy cannot reproduce.
+//! A clean close writes a nonce into the environment (the *mark*) and a *witness* file next to it.
+//! The witness repeats the nonce and records the inode and change time of the data file. An older
+//! data file has another mark or none. A restored folder has another inode or change time, which a
+//! copy cannot reproduce.
 //!
-//! One case is undetectable: the whole disk of a stopped machine is rolled back to a time when the node was also
-//! stopped. Its next dots would cover those that it has forgotten, and its peers would delete their values. So only a
-//! node without peers resumes an epoch.
+//! One case is undetectable: the whole disk of a stopped machine is rolled back to a time when the
+//! node was also stopped. Its next dots would cover those that it has forgotten, and its peers
+//! would delete their values. So only a node without peers resumes an epoch.
 
 use serde::{Deserialize, Serialize};
 use troupe_base::mutation::{Mutation, is_on};
 
 /// A period during which a store provably lost nothing.
 ///
-/// A random new epoch begins when an environment is new, was restored, or was not closed cleanly. A writer id from
-/// another epoch never mints dots again.
+/// A random new epoch begins when an environment is new, was restored, or was not closed cleanly. A
+/// writer id from another epoch never mints dots again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Epoch(pub u64);
 
@@ -48,8 +49,8 @@ pub struct CloseEvidence {
 }
 
 impl CloseEvidence {
-    /// Returns the stored epoch if the environment was closed cleanly and is still the same file, else `fresh`. The
-    /// caller must remove the mark and the witness before it writes anything.
+    /// Returns the stored epoch if the environment was closed cleanly and is still the same file,
+    /// else `fresh`. The caller must remove the mark and the witness before it writes anything.
     pub fn epoch(&self, fresh: Epoch) -> Epoch {
         let is_proven = match (self.mark, self.witness, self.file) {
             (Some(_), _, _) if is_on(Mutation::WitnessAlwaysTrue) => true,
@@ -64,28 +65,83 @@ impl CloseEvidence {
 mod tests {
     use super::*;
 
-    const FILE: FileIdentity = FileIdentity { inode: 3, changed_ns: 4 };
+    const FILE: FileIdentity = FileIdentity {
+        inode: 3,
+        changed_ns: 4,
+    };
     const CLOSED: CloseEvidence = CloseEvidence {
         epoch: Some(Epoch(1)),
         mark: Some(7),
-        witness: Some(CloseWitness { nonce: 7, file: FILE }),
+        witness: Some(CloseWitness {
+            nonce: 7,
+            file: FILE,
+        }),
         file: Some(FILE),
     };
 
     #[track_caller]
     fn check(left: CloseEvidence, is_resumed: bool) {
-        assert_eq!(left.epoch(Epoch(2)), Epoch(if is_resumed { 1 } else { 2 }), "{left:?}");
+        assert_eq!(
+            left.epoch(Epoch(2)),
+            Epoch(if is_resumed { 1 } else { 2 }),
+            "{left:?}"
+        );
     }
 
     #[test]
     fn an_epoch_is_resumed_only_if_all_evidence_agrees() {
         check(CLOSED, true);
-        check(CloseEvidence { mark: None, ..CLOSED }, false);
-        check(CloseEvidence { mark: Some(6), ..CLOSED }, false);
-        check(CloseEvidence { witness: None, ..CLOSED }, false);
-        check(CloseEvidence { file: None, ..CLOSED }, false);
-        check(CloseEvidence { file: Some(FileIdentity { inode: 4, ..FILE }), ..CLOSED }, false);
-        check(CloseEvidence { file: Some(FileIdentity { changed_ns: 5, ..FILE }), ..CLOSED }, false);
-        check(CloseEvidence { epoch: None, ..CLOSED }, false);
+        check(
+            CloseEvidence {
+                mark: None,
+                ..CLOSED
+            },
+            false,
+        );
+        check(
+            CloseEvidence {
+                mark: Some(6),
+                ..CLOSED
+            },
+            false,
+        );
+        check(
+            CloseEvidence {
+                witness: None,
+                ..CLOSED
+            },
+            false,
+        );
+        check(
+            CloseEvidence {
+                file: None,
+                ..CLOSED
+            },
+            false,
+        );
+        check(
+            CloseEvidence {
+                file: Some(FileIdentity { inode: 4, ..FILE }),
+                ..CLOSED
+            },
+            false,
+        );
+        check(
+            CloseEvidence {
+                file: Some(FileIdentity {
+                    changed_ns: 5,
+                    ..FILE
+                }),
+                ..CLOSED
+            },
+            false,
+        );
+        check(
+            CloseEvidence {
+                epoch: None,
+                ..CLOSED
+            },
+            false,
+        );
     }
 }

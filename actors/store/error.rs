@@ -27,7 +27,10 @@ pub enum StoreError {
 
 impl StoreError {
     pub(super) fn corrupt(keyspace: &'static str, key: &[u8]) -> StoreError {
-        StoreError::Corrupt { keyspace, key: hex::encode(key) }
+        StoreError::Corrupt {
+            keyspace,
+            key: hex::encode(key),
+        }
     }
 }
 

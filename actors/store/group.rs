@@ -50,18 +50,26 @@ impl<'w> ItemChange<'w> {
         row: Option<&'w [u8]>,
         replaces_out_of_line: bool,
     ) -> ItemChange<'w> {
-        ItemChange { partition: partition.hash, sort_key: sort_key.as_str(), row, replaces_out_of_line }
+        ItemChange {
+            partition: partition.hash,
+            sort_key: sort_key.as_str(),
+            row,
+            replaces_out_of_line,
+        }
     }
 }
 
-/// The summed deltas of a partition overflow. Real values are far too small for that, so a write is invalid.
+/// The summed deltas of a partition overflow. Real values are far too small for that, so a write is
+/// invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the changes of a partition's counters overflow")]
 pub(crate) struct DeltaOverflow;
 
 impl<'w> Group<'w> {
     /// Sorts the writes, keeps the last one of each row, and sums up the changes of each partition.
-    pub(crate) fn of(writes: &mut dyn Iterator<Item = &'w Write>) -> Result<Group<'w>, DeltaOverflow> {
+    pub(crate) fn of(
+        writes: &mut dyn Iterator<Item = &'w Write>,
+    ) -> Result<Group<'w>, DeltaOverflow> {
         let mut group = Group {
             items: Vec::new(),
             partitions: Vec::new(),
@@ -80,14 +88,30 @@ impl<'w> Group<'w> {
             group.grows |= write.grows();
             match write {
                 Write::PutItem {
-                    partition, sort_key, row, delta, replaces_out_of_line, schedule, ..
+                    partition,
+                    sort_key,
+                    row,
+                    delta,
+                    replaces_out_of_line,
+                    schedule,
+                    ..
                 } => {
                     group.reschedule(partition, sort_key, schedule);
-                    let change =
-                        ItemChange::new(partition, sort_key, Some(row.as_bytes()), *replaces_out_of_line);
+                    let change = ItemChange::new(
+                        partition,
+                        sort_key,
+                        Some(row.as_bytes()),
+                        *replaces_out_of_line,
+                    );
                     changes.push((change, partition, *delta));
                 }
-                Write::RemoveItem { partition, sort_key, delta, replaces_out_of_line, schedule } => {
+                Write::RemoveItem {
+                    partition,
+                    sort_key,
+                    delta,
+                    replaces_out_of_line,
+                    schedule,
+                } => {
                     group.reschedule(partition, sort_key, schedule);
                     let change = ItemChange::new(partition, sort_key, None, *replaces_out_of_line);
                     changes.push((change, partition, *delta));
@@ -98,46 +122,78 @@ impl<'w> Group<'w> {
                 Write::PutShardMeta { shard, meta } => {
                     group.shards.insert(*shard, meta);
                 }
-                Write::PutRegister { shard, register, .. } => {
+                Write::PutRegister {
+                    shard, register, ..
+                } => {
                     group.registers.insert(*shard, register);
                 }
-                Write::Outcomes { shard, added, purged, .. } => group.outcomes.push((*shard, added, purged)),
+                Write::Outcomes {
+                    shard,
+                    added,
+                    purged,
+                    ..
+                } => group.outcomes.push((*shard, added, purged)),
                 Write::PutControl { key, value, .. } => {
                     group.control.insert(key, value);
                 }
             }
         }
         // The sort is stable, so the later of two writes to a row stays last.
-        changes.sort_by(|(a, ..), (b, ..)| (a.partition, a.sort_key).cmp(&(b.partition, b.sort_key)));
+        changes
+            .sort_by(|(a, ..), (b, ..)| (a.partition, a.sort_key).cmp(&(b.partition, b.sort_key)));
         group.items.reserve_exact(changes.len());
         for (change, partition, delta) in changes {
             group.change(partition, delta)?;
             match group.items.last_mut() {
-                Some(last) if (last.partition, last.sort_key) == (change.partition, change.sort_key) => {
-                    let replaces_out_of_line = last.replaces_out_of_line || change.replaces_out_of_line;
-                    *last = ItemChange { replaces_out_of_line, ..change };
+                Some(last)
+                    if (last.partition, last.sort_key) == (change.partition, change.sort_key) =>
+                {
+                    let replaces_out_of_line =
+                        last.replaces_out_of_line || change.replaces_out_of_line;
+                    *last = ItemChange {
+                        replaces_out_of_line,
+                        ..change
+                    };
                 }
                 Some(_) | None => group.items.push(change),
             }
         }
         for (partition, delta) in recounts {
-            match group.partitions.iter_mut().find(|(changed, _)| changed.hash == partition.hash) {
+            match group
+                .partitions
+                .iter_mut()
+                .find(|(changed, _)| changed.hash == partition.hash)
+            {
                 Some((_, sum)) => *sum = sum.checked_add(delta).ok_or(DeltaOverflow)?,
                 None => group.partitions.push((partition, delta)),
             }
         }
-        group.partitions.retain(|(_, delta)| *delta != PartitionDelta::default());
-        group.partitions.sort_unstable_by(|(a, _), (b, _)| (a.bucket, &a.key).cmp(&(b.bucket, &b.key)));
+        group
+            .partitions
+            .retain(|(_, delta)| *delta != PartitionDelta::default());
+        group
+            .partitions
+            .sort_unstable_by(|(a, _), (b, _)| (a.bucket, &a.key).cmp(&(b.bucket, &b.key)));
         Ok(group)
     }
 
-    fn reschedule(&mut self, partition: &Partition, sort_key: &SortKey, changes: &[ScheduleChange]) {
+    fn reschedule(
+        &mut self,
+        partition: &Partition,
+        sort_key: &SortKey,
+        changes: &[ScheduleChange],
+    ) {
         for &(at, delta) in changes {
-            self.schedule.insert(expiries::key(at, partition.hash, sort_key.as_str()), delta);
+            self.schedule
+                .insert(expiries::key(at, partition.hash, sort_key.as_str()), delta);
         }
     }
 
-    fn change(&mut self, partition: &'w Partition, delta: PartitionDelta) -> Result<(), DeltaOverflow> {
+    fn change(
+        &mut self,
+        partition: &'w Partition,
+        delta: PartitionDelta,
+    ) -> Result<(), DeltaOverflow> {
         match self.partitions.last_mut() {
             Some((last, sum)) if last.hash == partition.hash => {
                 *sum = sum.checked_add(delta).ok_or(DeltaOverflow)?;
@@ -157,13 +213,27 @@ mod tests {
     use troupe_causality::{Context, Dot, Item, Value};
 
     fn put(partition_key: &str, sort_key: &str, value: &'static [u8], bytes: i64) -> Write {
-        let partition = Partition::new(BucketId([1; 32]), PartitionKey::new(partition_key).unwrap());
+        let partition =
+            Partition::new(BucketId([1; 32]), PartitionKey::new(partition_key).unwrap());
         let sort_key = SortKey::new(sort_key).unwrap();
         let mut item = Item::empty();
-        item.write(Dot { writer: WriterId(1), time: 1 }, &Context::empty(), Value::Bytes(value.into()));
+        item.write(
+            Dot {
+                writer: WriterId(1),
+                time: 1,
+            },
+            &Context::empty(),
+            Value::Bytes(value.into()),
+        );
         let row = ItemRow::new(partition.hash, &sort_key, Position(1), &item);
-        let counters = CountersDelta { bytes, ..CountersDelta::default() };
-        let delta = PartitionDelta { counters, ..PartitionDelta::default() };
+        let counters = CountersDelta {
+            bytes,
+            ..CountersDelta::default()
+        };
+        let delta = PartitionDelta {
+            counters,
+            ..PartitionDelta::default()
+        };
         Write::PutItem {
             partition,
             sort_key,
@@ -176,8 +246,22 @@ mod tests {
     }
 
     fn remove(put: &Write) -> Write {
-        let Write::PutItem { partition, sort_key, delta, .. } = put.clone() else { panic!("{put:?}") };
-        Write::RemoveItem { partition, sort_key, delta, replaces_out_of_line: false, schedule: Vec::new() }
+        let Write::PutItem {
+            partition,
+            sort_key,
+            delta,
+            ..
+        } = put.clone()
+        else {
+            panic!("{put:?}")
+        };
+        Write::RemoveItem {
+            partition,
+            sort_key,
+            delta,
+            replaces_out_of_line: false,
+            schedule: Vec::new(),
+        }
     }
 
     fn holds(change: &ItemChange<'_>, value: &[u8]) -> bool {
@@ -186,15 +270,32 @@ mod tests {
 
     #[test]
     fn the_last_write_of_a_row_wins_and_every_change_counts() {
-        let writes =
-            [put("b", "y", b"1", 4), put("a", "x", b"2", 1), put("b", "x", b"3", 2), put("b", "y", b"4", -3)];
+        let writes = [
+            put("b", "y", b"1", 4),
+            put("a", "x", b"2", 1),
+            put("b", "x", b"3", 2),
+            put("b", "y", b"4", -3),
+        ];
         let group = Group::of(&mut writes.iter()).unwrap();
         let of_y = |change: &&ItemChange<'_>| change.sort_key == "y";
-        let sums: Vec<_> =
-            group.partitions.iter().map(|(at, delta)| (at.key.as_str(), delta.counters.bytes)).collect();
-        assert!(group.items.is_sorted_by(|a, b| (a.partition, a.sort_key) < (b.partition, b.sort_key)));
+        let sums: Vec<_> = group
+            .partitions
+            .iter()
+            .map(|(at, delta)| (at.key.as_str(), delta.counters.bytes))
+            .collect();
+        assert!(
+            group
+                .items
+                .is_sorted_by(|a, b| (a.partition, a.sort_key) < (b.partition, b.sort_key))
+        );
         assert_eq!(group.items.len(), 3);
-        assert!(group.items.iter().find(of_y).is_some_and(|change| holds(change, b"4")));
+        assert!(
+            group
+                .items
+                .iter()
+                .find(of_y)
+                .is_some_and(|change| holds(change, b"4"))
+        );
         assert_eq!(sums, [("a", 1), ("b", 3)]);
         assert!(group.grows);
     }
@@ -205,7 +306,11 @@ mod tests {
         let removed = [&writes[0], &remove(&writes[0])];
         let put = [&remove(&writes[1]), &writes[1]];
         let group = Group::of(&mut removed.into_iter().chain(put)).unwrap();
-        let rows: Vec<_> = group.items.iter().map(|change| (change.sort_key, change.row.is_some())).collect();
+        let rows: Vec<_> = group
+            .items
+            .iter()
+            .map(|change| (change.sort_key, change.row.is_some()))
+            .collect();
         assert_eq!(rows, [("x", false), ("y", true)]);
     }
 
@@ -216,11 +321,24 @@ mod tests {
             shard: ShardIndex::new(at).unwrap(),
             meta: ShardMeta::new(Epoch(1), Vec::new(), watermark),
         };
-        let control =
-            |value: &[u8]| Write::PutControl { key: b"k".into(), value: value.into(), grows: false };
-        let writes = [shard(7, 1), control(b"old"), shard(3, 2), shard(7, 3), control(b"new")];
+        let control = |value: &[u8]| Write::PutControl {
+            key: b"k".into(),
+            value: value.into(),
+            grows: false,
+        };
+        let writes = [
+            shard(7, 1),
+            control(b"old"),
+            shard(3, 2),
+            shard(7, 3),
+            control(b"new"),
+        ];
         let group = Group::of(&mut writes.iter()).unwrap();
-        let shards: Vec<_> = group.shards.iter().map(|(at, meta)| (at.index(), meta.watermark)).collect();
+        let shards: Vec<_> = group
+            .shards
+            .iter()
+            .map(|(at, meta)| (at.index(), meta.watermark))
+            .collect();
         assert_eq!(shards, [(3, 2), (7, 3)]);
         assert_eq!(group.control, [(&b"k"[..], &b"new"[..])].into());
     }

@@ -1,10 +1,11 @@
 //! Local storage: durable commits, snapshots, and the keyspaces they share.
 //!
-//! Writers go through a [`lane`], which commits everything queued as one group. Readers take a [`Snapshot`] and never
-//! wait for a writer.
+//! Writers go through a [`lane`], which commits everything queued as one group. Readers take a
+//! [`Snapshot`] and never wait for a writer.
 //!
-//! There is one implementation, [`journalled`]: a [`journal`] and memtables in front of a [`tree`]. A node uses a file
-//! and [`lmdb`] for them; tests and the simulator substitute their own, from `tests/kit`.
+//! There is one implementation, [`journalled`]: a [`journal`] and memtables in front of a [`tree`].
+//! A node uses a file and [`lmdb`] for them; tests and the simulator substitute their own, from
+//! `tests/kit`.
 
 mod deleted_runs;
 pub mod epoch;
@@ -48,12 +49,14 @@ use std::ops::{ControlFlow, RangeInclusive};
 use std::sync::atomic::AtomicBool;
 use troupe_base::clock::WallMs;
 use troupe_base::format::FormatVersion;
-use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionHash, ShardIndex, SortKey, WriterId};
+use troupe_base::ids::{
+    BucketId, ItemKey, Partition, PartitionHash, ShardIndex, SortKey, WriterId,
+};
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::{Context, Expiry, Item};
 
-/// A position in the order in which a shard's items changed on this node. It is local: it is neither replicated nor
-/// part of a digest.
+/// A position in the order in which a shard's items changed on this node. It is local: it is
+/// neither replicated nor part of a digest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Position(pub u64);
 
@@ -77,7 +80,8 @@ pub enum ShardState {
     Dropping,
     /// The replica lost data and is being repaired from the other replicas.
     Recovering,
-    /// The replica also lost its shard clock, so its remaining rows no longer record what they overwrote.
+    /// The replica also lost its shard clock, so its remaining rows no longer record what they
+    /// overwrote.
     Clockless,
 }
 
@@ -92,8 +96,8 @@ pub struct ShardMeta {
     pub ends: Vec<u64>,
     /// No dot of the newest writer id has a larger time.
     pub watermark: u64,
-    /// The shard clock: for each writer id, the time up to which all of its dots in this shard were stored here when this
-    /// row was written.
+    /// The shard clock: for each writer id, the time up to which all of its dots in this shard were
+    /// stored here when this row was written.
     pub clock: Context,
     pub state: ShardState,
     /// Tombstones up to this position may have been collected.
@@ -106,11 +110,20 @@ impl ShardMeta {
         let clock = Context::empty();
         let state = ShardState::Live;
         let ends = vec![watermark; writers.len().saturating_sub(1)];
-        ShardMeta { epoch, writers, ends, watermark, clock, state, collected_upto: Position(0) }
+        ShardMeta {
+            epoch,
+            writers,
+            ends,
+            watermark,
+            clock,
+            state,
+            collected_upto: Position(0),
+        }
     }
 }
 
-/// The notes by which a cluster knows its own backups. A backup outlives a power cut, so they are synced at any durability.
+/// The notes by which a cluster knows its own backups. A backup outlives a power cut, so they are
+/// synced at any durability.
 pub const BACKUP_NOTES: BucketId = BucketId(*b"the notes of a cluster's backups");
 
 /// One change to a store.
@@ -132,7 +145,8 @@ pub enum Write {
         /// Whether the write grows the store ([`Write::grows`]).
         grows: bool,
     },
-    /// Removes an item's row entirely, for example to collect tombstones that no replica needs any more.
+    /// Removes an item's row entirely, for example to collect tombstones that no replica needs any
+    /// more.
     RemoveItem {
         partition: Partition,
         sort_key: SortKey,
@@ -162,22 +176,23 @@ pub enum Write {
         /// Whether a full store refuses it.
         grows: bool,
     },
-    /// Corrects a partition's stored state that differs from its rows. Other writes change rows and state alike, so the
-    /// delta stays valid until it is applied.
+    /// Corrects a partition's stored state that differs from its rows. Other writes change rows and
+    /// state alike, so the delta stays valid until it is applied.
     Recount {
         partition: Partition,
         /// The counted state minus the stored state.
         delta: PartitionDelta,
     },
-    /// Rebuilds the rows of a shard's partitions, its digests and its totals from its items, before the other writes of
-    /// the commit. The commit reads the whole shard. Missing items leave no trace afterwards.
+    /// Rebuilds the rows of a shard's partitions, its digests and its totals from its items, before
+    /// the other writes of the commit. The commit reads the whole shard. Missing items leave no
+    /// trace afterwards.
     Rebuild {
         shard: ShardIndex,
         /// Its partitions that have lost their row in the names, but not in the index.
         unnamed: Vec<Partition>,
     },
-    /// Raises the store to this format version, unless it has it. Older programs refuse the store from then on. This
-    /// precedes the other writes of the commit, and may stay if they fail.
+    /// Raises the store to this format version, unless it has it. Older programs refuse the store
+    /// from then on. This precedes the other writes of the commit, and may stay if they fail.
     RaiseFormat(FormatVersion),
     /// Replaces a row of the control plane.
     PutControl {
@@ -190,8 +205,8 @@ pub enum Write {
 }
 
 impl Write {
-    /// The write that changes an item from `old` to `new` at position `changed`. If `new` is empty, the row is removed.
-    /// The new state is copied once, here.
+    /// The write that changes an item from `old` to `new` at position `changed`. If `new` is empty,
+    /// the row is removed. The new state is copied once, here.
     pub fn put_item(
         partition: Partition,
         sort_key: SortKey,
@@ -203,11 +218,25 @@ impl Write {
         let replaces_out_of_line = out_of_line::has_out_of_line_values(old);
         let schedule = schedule::changes(old, new);
         if new.is_empty() {
-            return Write::RemoveItem { partition, sort_key, delta, replaces_out_of_line, schedule };
+            return Write::RemoveItem {
+                partition,
+                sort_key,
+                delta,
+                replaces_out_of_line,
+                schedule,
+            };
         }
         let row = ItemRow::new(partition.hash, &sort_key, changed, new);
         let grows = item_grows(old, new) || schedule::grows(old, new);
-        Write::PutItem { partition, sort_key, row, delta, replaces_out_of_line, schedule, grows }
+        Write::PutItem {
+            partition,
+            sort_key,
+            row,
+            delta,
+            replaces_out_of_line,
+            schedule,
+            grows,
+        }
     }
 
     /// Has the write of an item also remove the item's row for `at` from the schedule.
@@ -217,16 +246,16 @@ impl Write {
         }
     }
 
-    /// Whether the write takes more space than it frees. A full store refuses such writes; the others may use the
-    /// reserve.
+    /// Whether the write takes more space than it frees. A full store refuses such writes; the
+    /// others may use the reserve.
     pub fn grows(&self) -> bool {
         match self {
             Write::PutItem { grows, .. }
             | Write::PutControl { grows, .. }
             | Write::Outcomes { grows, .. }
             | Write::PutRegister { grows, .. } => *grows,
-            // Shard metadata grows by a few bytes at the first write after an unclean stop. Refusing that would block
-            // deletions too.
+            // Shard metadata grows by a few bytes at the first write after an unclean stop.
+            // Refusing that would block deletions too.
             Write::RemoveItem { .. }
             | Write::PutShardMeta { .. }
             | Write::Recount { .. }
@@ -238,25 +267,35 @@ impl Write {
     /// The approximate size of the written rows.
     pub fn bytes(&self) -> usize {
         match self {
-            Write::PutItem { partition, sort_key, row, .. } => {
-                partition.key.as_str().len() + sort_key.as_str().len() + row.as_bytes().len()
+            Write::PutItem {
+                partition,
+                sort_key,
+                row,
+                ..
+            } => partition.key.as_str().len() + sort_key.as_str().len() + row.as_bytes().len(),
+            Write::RemoveItem {
+                partition,
+                sort_key,
+                ..
+            } => partition.key.as_str().len() + sort_key.as_str().len(),
+            Write::PutShardMeta { meta, .. } => {
+                16 * (meta.writers.len() + meta.clock.pairs().len())
             }
-            Write::RemoveItem { partition, sort_key, .. } => {
-                partition.key.as_str().len() + sort_key.as_str().len()
-            }
-            Write::PutShardMeta { meta, .. } => 16 * (meta.writers.len() + meta.clock.pairs().len()),
             Write::RaiseFormat(version) => size_of_val(version),
             Write::PutRegister { register, .. } => register.len(),
             Write::Outcomes { added, purged, .. } => added.bytes() + size_of_val(&purged[..]),
             Write::Recount { partition, .. } => partition.key.as_str().len(),
-            Write::Rebuild { unnamed, .. } => unnamed.iter().map(|named| named.key.as_str().len()).sum(),
+            Write::Rebuild { unnamed, .. } => {
+                unnamed.iter().map(|named| named.key.as_str().len()).sum()
+            }
             Write::PutControl { key, value, .. } => key.len() + value.len(),
         }
     }
 }
 
-/// A new or longer row grows the store, unless a tombstone replaces a value. That can lengthen the row of a very short
-/// value by a few bytes, but only once for each value that was admitted as growth.
+/// A new or longer row grows the store, unless a tombstone replaces a value. That can lengthen the
+/// row of a very short value by a few bytes, but only once for each value that was admitted as
+/// growth.
 fn item_grows(old: &Item<'_>, new: &Item<'_>) -> bool {
     let deletes = new.is_tombstone() && !old.is_tombstone();
     if is_on(Mutation::NewTombstoneTakesReserve) && new.is_tombstone() {
@@ -268,10 +307,12 @@ fn item_grows(old: &Item<'_>, new: &Item<'_>) -> bool {
     old.is_empty() || (!deletes && new.encoded_bytes() > old.encoded_bytes())
 }
 
-/// A consistent view of a [`Store`], as of the last commit before it was taken. Read it through [`Snapshot`].
+/// A consistent view of a [`Store`], as of the last commit before it was taken. Read it through
+/// [`Snapshot`].
 pub type StoreSnapshot<'s> = Box<dyn rows::RowView + 's>;
 
-/// The store of a node, with its tree and journal types erased. One thread commits while any number take snapshots.
+/// The store of a node, with its tree and journal types erased. One thread commits while any number
+/// take snapshots.
 pub trait Store: Send + Sync + 'static {
     /// Takes a snapshot. Drop it soon: it keeps replaced pages from being reused.
     ///
@@ -279,8 +320,9 @@ pub trait Store: Send + Sync + 'static {
     /// [`StoreError::Unreadable`].
     fn snapshot(&self) -> Result<StoreSnapshot<'_>, StoreError>;
 
-    /// A view whose reads never wait for the disk: one that would fails, and sets `has_missed`. Its rows may be
-    /// inconsistent. `None` if the store expects the next read to find its pages in memory. See [`readers`].
+    /// A view whose reads never wait for the disk: one that would fails, and sets `has_missed`. Its
+    /// rows may be inconsistent. `None` if the store expects the next read to find its pages in
+    /// memory. See [`readers`].
     fn probe<'s>(&'s self, _has_missed: &'s AtomicBool) -> Option<StoreSnapshot<'s>> {
         None
     }
@@ -296,13 +338,15 @@ pub trait Store: Send + Sync + 'static {
     /// [`CommitError`]; none of the writes is stored.
     fn commit(&self, writes: &mut dyn Iterator<Item = &Write>) -> Result<(), CommitError>;
 
-    /// Checks whether a growing write would be accepted now. Only the committing thread may call this.
+    /// Checks whether a growing write would be accepted now. Only the committing thread may call
+    /// this.
     ///
     /// # Errors
     /// The [`CommitError`] that the write would be refused with.
     fn check_free_space(&self) -> Result<(), CommitError>;
 
-    /// About how many bytes of rows still fitted at the last [`Store::check_free_space`]. It does not wait for the disk.
+    /// About how many bytes of rows still fitted at the last [`Store::check_free_space`]. It does
+    /// not wait for the disk.
     fn free_bytes(&self) -> u64 {
         u64::MAX
     }
@@ -318,19 +362,23 @@ pub trait Store: Send + Sync + 'static {
     /// The epoch that opening the store began or resumed.
     fn epoch(&self) -> Epoch;
 
-    /// Makes the next opening begin a new epoch, even after a clean close. Needed once a batch is refused: its dots
-    /// were minted and perhaps sent to other replicas, but are not stored here.
+    /// Makes the next opening begin a new epoch, even after a clean close. Needed once a batch is
+    /// refused: its dots were minted and perhaps sent to other replicas, but are not stored here.
     fn end_epoch(&self);
 }
 
-/// Reads the rows that staging and committing a write of these items reads. A rehearsal for [`readers`].
+/// Reads the rows that staging and committing a write of these items reads. A rehearsal for
+/// [`readers`].
 pub fn rehearse_writes<'w>(
     snapshot: &StoreSnapshot<'_>,
     items: impl Iterator<Item = (&'w Partition, &'w SortKey)>,
 ) {
     let mut last = None;
     for (partition, sort_key) in items {
-        let _ = snapshot.stored_item(&ItemKey { partition: partition.hash, sort_key: sort_key.clone() });
+        let _ = snapshot.stored_item(&ItemKey {
+            partition: partition.hash,
+            sort_key: sort_key.clone(),
+        });
         if last.replace(partition.hash) != Some(partition.hash) {
             let _ = keys::names::read_state(snapshot, partition);
         }
@@ -340,13 +388,14 @@ pub fn rehearse_writes<'w>(
 /// Keys and values of the control plane, ascending by key.
 pub type ControlRows = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// An item visited by a scan, or [`StoreError::Corrupt`] if its row is damaged. The scan continues after it.
+/// An item visited by a scan, or [`StoreError::Corrupt`] if its row is damaged. The scan continues
+/// after it.
 pub type ScannedItem<'s> = Result<StoredItem<'s>, StoreError>;
 
 /// A consistent view of a store.
 ///
-/// A damaged item row is reported as [`StoreError::Corrupt`]: the item's state is unknown here, and another replica's
-/// may replace it.
+/// A damaged item row is reported as [`StoreError::Corrupt`]: the item's state is unknown here, and
+/// another replica's may replace it.
 pub trait Snapshot {
     /// One item; `None` if it has no row.
     fn item(&self, key: &ItemKey) -> Result<Option<Item<'_>>, StoreError> {
@@ -356,8 +405,8 @@ pub trait Snapshot {
     /// One item with the position of its last change; `None` if it has no row.
     fn stored_item(&self, key: &ItemKey) -> Result<Option<StoredItem<'_>>, StoreError>;
 
-    /// Visits a partition's items in `range`, in its direction, until `visit` breaks. Items borrow from the snapshot,
-    /// so a page can be kept without copying values.
+    /// Visits a partition's items in `range`, in its direction, until `visit` breaks. Items borrow
+    /// from the snapshot, so a page can be kept without copying values.
     ///
     /// # Errors
     /// [`StoreError`]; a damaged row is passed to `visit` instead.
@@ -368,8 +417,8 @@ pub trait Snapshot {
         visit: &mut dyn FnMut(&'s str, ScannedItem<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
 
-    /// Like [`Snapshot::scan_items`], but skips all but the first few tombstones of each long run of them. Every item
-    /// that holds a value is visited.
+    /// Like [`Snapshot::scan_items`], but skips all but the first few tombstones of each long run
+    /// of them. Every item that holds a value is visited.
     ///
     /// # Errors
     /// [`StoreError`]; a damaged row is passed to `visit` instead.
@@ -380,7 +429,8 @@ pub trait Snapshot {
         visit: &mut dyn FnMut(&'s str, ScannedItem<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
 
-    /// Visits a segment's items after `after`, by partition hash and sort key, until `visit` breaks.
+    /// Visits a segment's items after `after`, by partition hash and sort key, until `visit`
+    /// breaks.
     ///
     /// # Errors
     /// [`StoreError`]; a damaged row is passed to `visit` instead.
@@ -393,7 +443,8 @@ pub trait Snapshot {
         self.scan_segments(segment..=segment, after, visit)
     }
 
-    /// Like [`Snapshot::scan_segment`], for consecutive segments. One long scan reads further ahead than many short ones.
+    /// Like [`Snapshot::scan_segment`], for consecutive segments. One long scan reads further ahead
+    /// than many short ones.
     ///
     /// # Errors
     /// [`StoreError`]; a damaged row is passed to `visit` instead.
@@ -441,7 +492,8 @@ pub trait Snapshot {
         visit: &mut dyn FnMut(&str, PartitionState) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
 
-    /// Visits the rows of the schedule after `after` that are due at `now`, the earliest first, until `visit` breaks.
+    /// Visits the rows of the schedule after `after` that are due at `now`, the earliest first,
+    /// until `visit` breaks.
     ///
     /// # Errors
     /// [`StoreError::Unreadable`].

@@ -1,8 +1,9 @@
 //! The memtable: sorted rows that are in the journal and not yet in the tree.
 //!
-//! A memtable keeps the journal records that hold its rows, and an index of them by key. Both only grow, and all clones
-//! of a memtable share them. A clone is a snapshot: it remembers how many records there were, and ignores the later
-//! ones. So neither a snapshot nor the next insert copies anything.
+//! A memtable keeps the journal records that hold its rows, and an index of them by key. Both only
+//! grow, and all clones of a memtable share them. A clone is a snapshot: it remembers how many
+//! records there were, and ignores the later ones. So neither a snapshot nor the next insert copies
+//! anything.
 //!
 //! Most lookups are for new items, and a Bloom filter answers those without a search.
 
@@ -16,7 +17,8 @@ use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
-/// Memory per key in addition to its records: the key, a place, and a share of nodes that are two thirds full.
+/// Memory per key in addition to its records: the key, a place, and a share of nodes that are two
+/// thirds full.
 const KEY_OVERHEAD_BYTES: u64 = 128;
 
 /// Memory for each further state of a row.
@@ -28,8 +30,8 @@ pub(crate) struct Memtable {
     shared: Arc<SharedRows>,
     /// How many of the shared records this clone sees.
     records: u32,
-    /// The rows of deleted runs once more, without removals. A long run may have absorbed thousands of shorter ones,
-    /// and a search for its beginning must not pass them all.
+    /// The rows of deleted runs once more, without removals. A long run may have absorbed thousands
+    /// of shorter ones, and a search for its beginning must not pass them all.
     deleted_runs: OrdMap<Vec<u8>, RowPlace>,
     /// Bloom filter of the item keys.
     items: BloomFilter,
@@ -54,7 +56,13 @@ impl Memtable {
         assert_eq!(number, self.records as usize, "a snapshot does not insert");
         let mut at = HEAD_BYTES;
         while let Some((row, next)) = record::row_at(record, at) {
-            self.insert_row(row, RowPlace { record: self.records, at: at as u32 });
+            self.insert_row(
+                row,
+                RowPlace {
+                    record: self.records,
+                    at: at as u32,
+                },
+            );
             at = next;
         }
         self.records += 1;
@@ -78,15 +86,27 @@ impl Memtable {
                 None => self.deleted_runs.remove(row.key),
             };
         }
-        let is_new = self.shared.indexes[row.keyspace.index()].insert(IndexKey::new(row.key), place);
-        self.bytes += if is_new { KEY_OVERHEAD_BYTES } else { VERSION_OVERHEAD_BYTES };
+        let is_new =
+            self.shared.indexes[row.keyspace.index()].insert(IndexKey::new(row.key), place);
+        self.bytes += if is_new {
+            KEY_OVERHEAD_BYTES
+        } else {
+            VERSION_OVERHEAD_BYTES
+        };
     }
 
-    /// The changes of the [summary](crate::summary), oldest first. A record that has one begins with it.
+    /// The changes of the [summary](crate::summary), oldest first. A record that has one begins
+    /// with it.
     pub(crate) fn summaries(&self) -> impl Iterator<Item = &[u8]> {
-        let firsts =
-            (0..self.records).filter_map(|record| self.change(RowPlace { record, at: HEAD_BYTES as u32 }));
-        firsts.filter(|row| row.keyspace == Keyspace::Environment).filter_map(|row| row.value)
+        let firsts = (0..self.records).filter_map(|record| {
+            self.change(RowPlace {
+                record,
+                at: HEAD_BYTES as u32,
+            })
+        });
+        firsts
+            .filter(|row| row.keyspace == Keyspace::Environment)
+            .filter_map(|row| row.value)
     }
 
     /// Whether no row is in the table.
@@ -115,7 +135,8 @@ impl Memtable {
         if keyspace == Keyspace::Items && !self.items.may_contain(key) {
             return None;
         }
-        self.change(index.get(&IndexKey::new(key), self.records)?).map(|change| change.value)
+        self.change(index.get(&IndexKey::new(key), self.records)?)
+            .map(|change| change.value)
     }
 
     /// The rows of a keyspace between two bounds, ascending or descending.
@@ -126,9 +147,14 @@ impl Memtable {
         descending: bool,
     ) -> impl Iterator<Item = RowChange<'t>> + use<'t> {
         let key = |bound: &Bound<Vec<u8>>| bound.as_ref().map(|key| IndexKey::new(key));
-        let scan =
-            |index: &'t RowIndex| index.scan((key(&bounds.0), key(&bounds.1)), descending, self.records);
-        self.index(keyspace).map(scan).into_iter().flatten().filter_map(|place| self.change(place))
+        let scan = |index: &'t RowIndex| {
+            index.scan((key(&bounds.0), key(&bounds.1)), descending, self.records)
+        };
+        self.index(keyspace)
+            .map(scan)
+            .into_iter()
+            .flatten()
+            .filter_map(|place| self.change(place))
     }
 
     /// The last row of a deleted run between two bounds that this table does not remove.
@@ -139,13 +165,22 @@ impl Memtable {
     }
 
     /// The rows of all keyspaces after the [`ordered_key`] `after`, or all rows.
-    pub(crate) fn after<'t>(&'t self, after: Option<&[u8]>) -> impl Iterator<Item = RowChange<'t>> + use<'t> {
+    pub(crate) fn after<'t>(
+        &'t self,
+        after: Option<&[u8]>,
+    ) -> impl Iterator<Item = RowChange<'t>> + use<'t> {
         let (first, key) = after.and_then(<[u8]>::split_first).unwrap_or((&0, &[]));
         let first = *first;
         let key = key.to_vec();
-        let keyspaces = Keyspace::ALL.into_iter().filter(move |keyspace| *keyspace as u8 >= first);
+        let keyspaces = Keyspace::ALL
+            .into_iter()
+            .filter(move |keyspace| *keyspace as u8 >= first);
         keyspaces.flat_map(move |keyspace| {
-            let low = if keyspace as u8 == first { Bound::Excluded(key.clone()) } else { Bound::Unbounded };
+            let low = if keyspace as u8 == first {
+                Bound::Excluded(key.clone())
+            } else {
+                Bound::Unbounded
+            };
             self.range(keyspace, &(low, Bound::Unbounded), false)
         })
     }
@@ -170,11 +205,11 @@ pub(crate) fn ordered_key(keyspace: Keyspace, key: &[u8]) -> Vec<u8> {
 
 // The index of one keyspace of a memtable: where each state of each row is.
 //
-// It is a B-tree behind a lock. The writer holds the lock for one row, and a reader for one lookup or a few rows of a
-// scan. Neither holds it while it waits for anything else.
+// It is a B-tree behind a lock. The writer holds the lock for one row, and a reader for one lookup
+// or a few rows of a scan. Neither holds it while it waits for anything else.
 
-/// The bytes of a key that the tree's nodes hold themselves. Most item and partition keys fit, so a search touches
-/// no other memory.
+/// The bytes of a key that the tree's nodes hold themselves. Most item and partition keys fit, so a
+/// search touches no other memory.
 const INLINE_BYTES: usize = 48;
 
 /// How many keys a scan visits under one lock: few at first, because many scans want only one row.
@@ -196,7 +231,8 @@ struct IndexKey {
     rest: KeyRest,
 }
 
-/// Of two keys with the same head, the shorter one is a prefix of the other, unless both go beyond the head.
+/// Of two keys with the same head, the shorter one is a prefix of the other, unless both go beyond
+/// the head.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum KeyRest {
     EndsAt(u8),
@@ -213,7 +249,10 @@ impl IndexKey {
         } else {
             KeyRest::Continues(rest.into())
         };
-        IndexKey { head: padded.map(u64::from_be_bytes), rest }
+        IndexKey {
+            head: padded.map(u64::from_be_bytes),
+            rest,
+        }
     }
 }
 
@@ -247,10 +286,14 @@ impl RowVersions {
 impl RowIndex {
     /// Adds the newest state of a row, and returns whether the key is new.
     fn insert(&self, key: IndexKey, place: RowPlace) -> bool {
-        let RowVersions { newest, replaced } = &mut *self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let RowVersions { newest, replaced } =
+            &mut *self.0.write().unwrap_or_else(PoisonError::into_inner);
         match newest.entry(key) {
             Entry::Vacant(entry) => {
-                entry.insert(RowVersion { place, previous: None });
+                entry.insert(RowVersion {
+                    place,
+                    previous: None,
+                });
                 true
             }
             Entry::Occupied(mut entry) => {
@@ -270,7 +313,14 @@ impl RowIndex {
     /// The states of the rows between two bounds after the first `records`.
     fn scan(&self, bounds: IndexBounds, descending: bool, records: u32) -> IndexScan<'_> {
         let left = Some(bounds);
-        IndexScan { index: self, left, descending, records, keys: SCAN_KEYS_MIN, found: Vec::new() }
+        IndexScan {
+            index: self,
+            left,
+            descending,
+            records,
+            keys: SCAN_KEYS_MIN,
+            found: Vec::new(),
+        }
     }
 
     fn read(&self) -> RwLockReadGuard<'_, RowVersions> {
@@ -299,12 +349,22 @@ impl IndexScan<'_> {
         let mut range = versions.newest.range((low.as_ref(), high.as_ref()));
         let mut last = None;
         for _ in 0..self.keys {
-            last = if self.descending { range.next_back() } else { range.next() };
+            last = if self.descending {
+                range.next_back()
+            } else {
+                range.next()
+            };
             let Some((_, newest)) = last else { break };
             self.found.extend(versions.visible(newest, self.records));
         }
         let last = last.map(|(key, _)| Bound::Excluded(key.clone()));
-        self.left = last.map(|last| if self.descending { (low, last) } else { (last, high) });
+        self.left = last.map(|last| {
+            if self.descending {
+                (low, last)
+            } else {
+                (last, high)
+            }
+        });
         self.keys = SCAN_KEYS_MAX.min(self.keys * 8);
         self.found.reverse();
     }
@@ -326,19 +386,20 @@ impl Iterator for IndexScan<'_> {
 fn may_hold_keys(bounds: &IndexBounds) -> bool {
     match bounds {
         (Bound::Included(low), Bound::Included(high)) => low <= high,
-        (Bound::Included(low) | Bound::Excluded(low), Bound::Included(high) | Bound::Excluded(high)) => {
-            low < high
-        }
+        (
+            Bound::Included(low) | Bound::Excluded(low),
+            Bound::Included(high) | Bound::Excluded(high),
+        ) => low < high,
         (Bound::Unbounded, _) | (_, Bound::Unbounded) => true,
     }
 }
 
 // A scalable Bloom filter.
 //
-// Each key sets two bits in one word of the newest layer. A full layer is followed by a larger one, so keys are never
-// rehashed (P. S. Almeida, C. Baquero, N. Preguiça, D. Hutchison: "Scalable Bloom Filters", Information Processing
-// Letters 101, 2007). Clones share their layers: a key added to one clone may be a false positive in another, which
-// only costs a search.
+// Each key sets two bits in one word of the newest layer. A full layer is followed by a larger one,
+// so keys are never rehashed (P. S. Almeida, C. Baquero, N. Preguiça, D. Hutchison: "Scalable Bloom
+// Filters", Information Processing Letters 101, 2007). Clones share their layers: a key added to
+// one clone may be a false positive in another, which only costs a search.
 
 /// Words of the first layer.
 const WORDS_MIN: usize = 512;
@@ -349,7 +410,8 @@ const WORDS_MAX: usize = 1 << 18;
 /// The size ratio between successive layers.
 const GROWTH: usize = 8;
 
-/// Keys for each word of a layer. They set at most six of its 64 bits, for about 1 % false positives.
+/// Keys for each word of a layer. They set at most six of its 64 bits, for about 1 % false
+/// positives.
 const KEYS_PER_WORD: usize = 3;
 
 /// A set of keys that only grows.
@@ -378,8 +440,9 @@ impl BloomFilter {
         let layer = match &self.newest {
             Some(newest) if self.keys_left > 0 => newest,
             full => {
-                let words =
-                    full.as_ref().map_or(WORDS_MIN, |full| (full.words.len() * GROWTH).min(WORDS_MAX));
+                let words = full
+                    .as_ref()
+                    .map_or(WORDS_MIN, |full| (full.words.len() * GROWTH).min(WORDS_MAX));
                 self.keys_left = words * KEYS_PER_WORD;
                 let words = (0..words).map(|_| AtomicU64::new(0)).collect();
                 let older = self.newest.take();
@@ -388,14 +451,16 @@ impl BloomFilter {
         };
         self.keys_left -= 1;
         let (hash, bits) = locate(key);
-        // Relaxed ordering suffices: readers get the filter with its memtable, which is published afterwards.
+        // Relaxed ordering suffices: readers get the filter with its memtable, which is published
+        // afterwards.
         layer.word(hash).fetch_or(bits, Ordering::Relaxed);
     }
 
     /// `false` means that the key is certainly absent.
     fn may_contain(&self, key: &[u8]) -> bool {
         let (hash, bits) = locate(key);
-        let mut layers = std::iter::successors(self.newest.as_deref(), |layer| layer.older.as_deref());
+        let mut layers =
+            std::iter::successors(self.newest.as_deref(), |layer| layer.older.as_deref());
         layers.any(|layer| layer.word(hash).load(Ordering::Relaxed) & bits == bits)
     }
 }
@@ -435,7 +500,10 @@ mod tests {
         });
         let key = (
             prop::sample::select(
-                Keyspace::ALL.into_iter().filter(|at| *at != Keyspace::Environment).collect::<Vec<_>>(),
+                Keyspace::ALL
+                    .into_iter()
+                    .filter(|at| *at != Keyspace::Environment)
+                    .collect::<Vec<_>>(),
             ),
             bytes,
         );
@@ -446,7 +514,11 @@ mod tests {
     fn record(rows: &[(Key, Option<Vec<u8>>)]) -> Arc<[u8]> {
         let mut builder = RecordBuilder::with_capacity(0);
         for ((keyspace, key), value) in rows {
-            builder.push(&RowChange { keyspace: *keyspace, key, value: value.as_deref() });
+            builder.push(&RowChange {
+                keyspace: *keyspace,
+                key,
+                value: value.as_deref(),
+            });
         }
         let mut record = builder.finish(1, RecordStamp::default(), 0);
         record.truncate(record::RecordHead::decode(&record).unwrap().bytes());
@@ -454,22 +526,37 @@ mod tests {
     }
 
     fn owned(change: RowChange<'_>) -> (Key, Option<Vec<u8>>) {
-        ((change.keyspace, change.key.to_vec()), change.value.map(<[u8]>::to_vec))
+        (
+            (change.keyspace, change.key.to_vec()),
+            change.value.map(<[u8]>::to_vec),
+        )
     }
 
     #[test]
     fn a_scan_keeps_its_snapshot_while_rows_are_inserted_and_replaced_around_it() {
-        let row =
-            |number: u16, value: u8| ((Keyspace::Items, number.to_be_bytes().to_vec()), Some(vec![value]));
+        let row = |number: u16, value: u8| {
+            (
+                (Keyspace::Items, number.to_be_bytes().to_vec()),
+                Some(vec![value]),
+            )
+        };
         let old: Vec<_> = (0..500).map(|number| row(200 + 2 * number, 0)).collect();
         for descending in [false, true] {
             let mut table = Memtable::default();
             table.insert(&record(&old));
             let snapshot = table.clone();
-            let mut scan = snapshot.range(Keyspace::Items, &(Bound::Unbounded, Bound::Unbounded), descending);
+            let mut scan = snapshot.range(
+                Keyspace::Items,
+                &(Bound::Unbounded, Bound::Unbounded),
+                descending,
+            );
             let mut scanned = Vec::new();
             for value in 1..=10 {
-                table.insert(&record(&(0..1400).map(|number| row(number, value)).collect::<Vec<_>>()));
+                table.insert(&record(
+                    &(0..1400)
+                        .map(|number| row(number, value))
+                        .collect::<Vec<_>>(),
+                ));
                 scanned.extend(scan.by_ref().take(50).map(owned));
             }
             assert_eq!(scan.next(), None);
@@ -487,7 +574,10 @@ mod tests {
         let one = vec![1];
         let two = vec![2];
         let excluded = Bound::Excluded(one.clone());
-        for bounds in [(excluded.clone(), excluded), (Bound::Included(two), Bound::Included(one))] {
+        for bounds in [
+            (excluded.clone(), excluded),
+            (Bound::Included(two), Bound::Included(one)),
+        ] {
             assert_eq!(table.range(Keyspace::Items, &bounds, false).count(), 0);
         }
     }
@@ -545,7 +635,9 @@ mod tests {
         }
         assert!((0..100_000).all(|number| filter.may_contain(&key(number))));
         assert!(!earlier.may_contain(&key(0)), "it had no layer to share");
-        let wrong = (100_000..200_000).filter(|number| filter.may_contain(&key(*number))).count();
+        let wrong = (100_000..200_000)
+            .filter(|number| filter.may_contain(&key(*number)))
+            .count();
         assert!(wrong < 4_000, "{wrong} of 100,000 others seem to be there");
     }
 }

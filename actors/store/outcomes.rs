@@ -1,7 +1,8 @@
-//! The outcomes of requests with an id (`docs/design/transactions.md`). To the store they are opaque bytes that never change.
+//! The outcomes of requests with an id (`docs/design/transactions.md`). To the store they are
+//! opaque bytes that never change.
 //!
-//! The commit that removes an outcome also records its id as *forgotten*. So a store never takes a request that it has known
-//! for a new one, whatever the clocks do.
+//! The commit that removes an outcome also records its id as *forgotten*. So a store never takes a
+//! request that it has known for a new one, whatever the clocks do.
 
 use super::StoreError;
 use super::keys::outcomes as rows;
@@ -22,8 +23,8 @@ pub struct TransactionId {
     pub hash: [u8; 16],
 }
 
-/// What one replica knows about an id. Of two replicas, the greater one knows more. The order of the variants is the wire
-/// format.
+/// What one replica knows about an id. Of two replicas, the greater one knows more. The order of
+/// the variants is the wire format.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum KnownOutcome {
     /// It has never stored an outcome for it.
@@ -44,7 +45,8 @@ pub struct Outcomes {
 
 /// Spans of time that include the times of all purged ids.
 ///
-/// A single horizon would be as safe. But after clocks were a year ahead for a while, it would refuse every id for a year.
+/// A single horizon would be as safe. But after clocks were a year ahead for a while, it would
+/// refuse every id for a year.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ForgottenIds(Vec<(u64, u64)>);
 
@@ -62,7 +64,11 @@ pub(crate) type OutcomeChange<'w> = (ShardIndex, &'w Outcomes, &'w [TransactionI
 
 impl KnownOutcome {
     pub fn bytes(&self) -> usize {
-        if let KnownOutcome::Recorded(outcome) = self { outcome.len() } else { 0 }
+        if let KnownOutcome::Recorded(outcome) = self {
+            outcome.len()
+        } else {
+            0
+        }
     }
 }
 
@@ -74,14 +80,19 @@ impl Outcomes {
 
     /// Their approximate size.
     pub fn bytes(&self) -> usize {
-        self.recorded.iter().map(|(id, outcome)| size_of_val(id) + outcome.len()).sum()
+        self.recorded
+            .iter()
+            .map(|(id, outcome)| size_of_val(id) + outcome.len())
+            .sum()
     }
 }
 
 impl ForgottenIds {
     /// Whether the outcome of `id` may have been purged.
     pub fn covers(&self, id: TransactionId) -> bool {
-        self.0.iter().any(|(first, last)| (*first..=*last).contains(&id.time_ms))
+        self.0
+            .iter()
+            .any(|(first, last)| (*first..=*last).contains(&id.time_ms))
     }
 
     /// Covers `id` too.
@@ -91,10 +102,14 @@ impl ForgottenIds {
 
     /// Covers the ids of `other` too.
     pub fn join(&mut self, other: &ForgottenIds) {
-        other.0.iter().for_each(|(first, last)| self.cover(*first, *last.max(first)));
+        other
+            .0
+            .iter()
+            .for_each(|(first, last)| self.cover(*first, *last.max(first)));
     }
 
-    /// Keeps the spans ascending and apart. If they are too many, it closes the gap that is smallest for its age.
+    /// Keeps the spans ascending and apart. If they are too many, it closes the gap that is
+    /// smallest for its age.
     fn cover(&mut self, first: u64, last: u64) {
         let spans = &mut self.0;
         spans.insert(spans.partition_point(|span| span.0 < first), (first, last));
@@ -105,9 +120,12 @@ impl ForgottenIds {
             }
             overlaps
         });
-        let Some(&(_, newest)) = spans.get(FORGOTTEN_SPANS_MAX) else { return };
+        let Some(&(_, newest)) = spans.get(FORGOTTEN_SPANS_MAX) else {
+            return;
+        };
         let relative_gap = |at: &usize| {
-            (u128::from(spans[*at].0 - spans[at - 1].1) << 64) / (u128::from(newest - spans[*at].0) + 1)
+            (u128::from(spans[*at].0 - spans[at - 1].1) << 64)
+                / (u128::from(newest - spans[*at].0) + 1)
         };
         if let Some(at) = (1..spans.len()).min_by_key(relative_gap) {
             let (_, last) = spans.remove(at);
@@ -119,8 +137,13 @@ impl ForgottenIds {
 impl OutcomeSpan {
     fn bounds(self, shard: ShardIndex) -> RowBounds {
         let first = || Bound::Included(rows::key(shard, 0, &[0; 16]));
-        let low = self.after.map_or_else(first, |after| Bound::Excluded(key(shard, after)));
-        (low, Bound::Included(rows::key(shard, self.upto_ms, &[0xff; 16])))
+        let low = self
+            .after
+            .map_or_else(first, |after| Bound::Excluded(key(shard, after)));
+        (
+            low,
+            Bound::Included(rows::key(shard, self.upto_ms, &[0xff; 16])),
+        )
     }
 }
 
@@ -128,13 +151,22 @@ impl OutcomeSpan {
 ///
 /// # Errors
 /// [`StoreError::Unreadable`].
-pub fn lookup(view: &impl RowView, shard: ShardIndex, id: TransactionId) -> Result<KnownOutcome, StoreError> {
+pub fn lookup(
+    view: &impl RowView,
+    shard: ShardIndex,
+    id: TransactionId,
+) -> Result<KnownOutcome, StoreError> {
     let key = key(shard, id);
-    Ok(match view.row(Keyspace::Outcomes, &key)?.map(|row| rows::decode(&key, row)) {
-        Some(Some(outcome)) => KnownOutcome::Recorded(ByteBuf::from(outcome)),
-        None if !forgotten(view, shard)?.covers(id) => KnownOutcome::Unseen,
-        Some(None) | None => KnownOutcome::Forgotten,
-    })
+    Ok(
+        match view
+            .row(Keyspace::Outcomes, &key)?
+            .map(|row| rows::decode(&key, row))
+        {
+            Some(Some(outcome)) => KnownOutcome::Recorded(ByteBuf::from(outcome)),
+            None if !forgotten(view, shard)?.covers(id) => KnownOutcome::Unseen,
+            Some(None) | None => KnownOutcome::Forgotten,
+        },
+    )
 }
 
 /// The time of the newest id that a shard has recorded or forgotten; `None` if there is none.
@@ -142,14 +174,20 @@ pub fn lookup(view: &impl RowView, shard: ShardIndex, id: TransactionId) -> Resu
 /// # Errors
 /// [`StoreError::Unreadable`].
 pub fn newest_ms(view: &impl RowView, shard: ShardIndex) -> Result<Option<u64>, StoreError> {
-    let all = OutcomeSpan { after: None, upto_ms: u64::MAX };
-    let last = view.range(Keyspace::Outcomes, all.bounds(shard), true)?.next().transpose()?;
+    let all = OutcomeSpan {
+        after: None,
+        upto_ms: u64::MAX,
+    };
+    let last = view
+        .range(Keyspace::Outcomes, all.bounds(shard), true)?
+        .next()
+        .transpose()?;
     let recorded = last.map(|(key, _)| id_of(key).map_or(u64::MAX, |id| id.time_ms));
     Ok(recorded.max(forgotten(view, shard)?.0.last().map(|(_, last)| *last)))
 }
 
-/// The first outcomes of a span with the shard's forgotten ids, and whether the span has more. The page ends with the
-/// outcome that reaches one of the limits.
+/// The first outcomes of a span with the shard's forgotten ids, and whether the span has more. The
+/// page ends with the outcome that reaches one of the limits.
 ///
 /// # Errors
 /// [`StoreError::Unreadable`].
@@ -160,7 +198,10 @@ pub fn page(
     rows_max: usize,
     bytes_max: usize,
 ) -> Result<(Outcomes, bool), StoreError> {
-    let mut page = Outcomes { recorded: Vec::new(), forgotten: forgotten(view, shard)? };
+    let mut page = Outcomes {
+        recorded: Vec::new(),
+        forgotten: forgotten(view, shard)?,
+    };
     let mut bytes = 0;
     for row in view.range(Keyspace::Outcomes, span.bounds(shard), false)? {
         if page.recorded.len() >= rows_max || bytes > bytes_max {
@@ -190,10 +231,14 @@ pub fn ids(
     rows_max: usize,
 ) -> Result<Vec<TransactionId>, StoreError> {
     let found = view.range(Keyspace::Outcomes, span.bounds(shard), false)?;
-    found.filter_map(|row| row.map(|(key, _)| id_of(key)).transpose()).take(rows_max).collect()
+    found
+        .filter_map(|row| row.map(|(key, _)| id_of(key)).transpose())
+        .take(rows_max)
+        .collect()
 }
 
-/// The final state of the rows that a commit changes; `None` removes one. `view` is the store before the commit.
+/// The final state of the rows that a commit changes; `None` removes one. `view` is the store
+/// before the commit.
 pub(crate) fn changed_rows(
     view: &impl RowView,
     changes: &[OutcomeChange<'_>],
@@ -207,7 +252,9 @@ pub(crate) fn changed_rows(
             changed.insert(key, Some(row));
         }
         if !purged.is_empty() || !added.forgotten.0.is_empty() {
-            let ids = forgotten_now.entry(shard).or_insert(forgotten(view, shard)?);
+            let ids = forgotten_now
+                .entry(shard)
+                .or_insert(forgotten(view, shard)?);
             ids.join(&added.forgotten);
             for id in purged {
                 ids.insert(*id);
@@ -223,11 +270,16 @@ pub(crate) fn changed_rows(
     Ok(changed)
 }
 
-/// A damaged row counts as empty. Old ids are then refused by the other replicas' rows, and by the leader's clock.
+/// A damaged row counts as empty. Old ids are then refused by the other replicas' rows, and by the
+/// leader's clock.
 fn forgotten(view: &impl RowView, shard: ShardIndex) -> Result<ForgottenIds, StoreError> {
     let key = rows::forgotten_key(shard);
-    let spans = view.row(Keyspace::Outcomes, &key)?.and_then(|row| rows::decode(&key, row));
-    Ok(spans.and_then(|spans| postcard::from_bytes(spans).ok()).unwrap_or_default())
+    let spans = view
+        .row(Keyspace::Outcomes, &key)?
+        .and_then(|row| rows::decode(&key, row));
+    Ok(spans
+        .and_then(|spans| postcard::from_bytes(spans).ok())
+        .unwrap_or_default())
 }
 
 fn key(shard: ShardIndex, id: TransactionId) -> Vec<u8> {
@@ -247,10 +299,16 @@ mod tests {
     use crate::{Store, Write};
     use proptest::prelude::*;
 
-    const ALL: OutcomeSpan = OutcomeSpan { after: None, upto_ms: u64::MAX };
+    const ALL: OutcomeSpan = OutcomeSpan {
+        after: None,
+        upto_ms: u64::MAX,
+    };
 
     fn id(time_ms: u64) -> TransactionId {
-        TransactionId { time_ms, hash: [1; 16] }
+        TransactionId {
+            time_ms,
+            hash: [1; 16],
+        }
     }
 
     fn shard() -> ShardIndex {
@@ -258,7 +316,17 @@ mod tests {
     }
 
     fn change(store: &impl Store, added: Outcomes, purged: Vec<TransactionId>) {
-        store.commit(&mut [Write::Outcomes { shard: shard(), added, purged, grows: false }].iter()).unwrap();
+        store
+            .commit(
+                &mut [Write::Outcomes {
+                    shard: shard(),
+                    added,
+                    purged,
+                    grows: false,
+                }]
+                .iter(),
+            )
+            .unwrap();
     }
 
     #[test]
@@ -266,13 +334,34 @@ mod tests {
         let store = memory_store();
         let copy = memory_store();
         assert_eq!(newest_ms(&store.snapshot().unwrap(), shard()), Ok(None));
-        let recorded = [10, 20, 30].map(|time| (id(time), ByteBuf::from(vec![time as u8]))).into();
-        change(&store, Outcomes { recorded, ..Outcomes::default() }, Vec::new());
-        let old = ids(&store.snapshot().unwrap(), shard(), OutcomeSpan { upto_ms: 10, ..ALL }, 9).unwrap();
+        let recorded = [10, 20, 30]
+            .map(|time| (id(time), ByteBuf::from(vec![time as u8])))
+            .into();
+        change(
+            &store,
+            Outcomes {
+                recorded,
+                ..Outcomes::default()
+            },
+            Vec::new(),
+        );
+        let old = ids(
+            &store.snapshot().unwrap(),
+            shard(),
+            OutcomeSpan { upto_ms: 10, ..ALL },
+            9,
+        )
+        .unwrap();
         change(&store, Outcomes::default(), old);
         for (after, has_more) in [(None, true), (Some(id(20)), false)] {
-            let page =
-                page(&store.snapshot().unwrap(), shard(), OutcomeSpan { after, ..ALL }, 1, 99).unwrap();
+            let page = page(
+                &store.snapshot().unwrap(),
+                shard(),
+                OutcomeSpan { after, ..ALL },
+                1,
+                99,
+            )
+            .unwrap();
             assert_eq!(page.1, has_more);
             change(&copy, page.0, Vec::new());
         }
@@ -288,11 +377,21 @@ mod tests {
     fn a_damaged_outcome_counts_as_forgotten_and_is_purged_like_any_other() {
         let tree = MemoryTree::default();
         let key = key(shard(), id(5));
-        let row = RowChange { keyspace: Keyspace::Outcomes, key: &key, value: Some(b"damaged") };
+        let row = RowChange {
+            keyspace: Keyspace::Outcomes,
+            key: &key,
+            value: Some(b"damaged"),
+        };
         tree.apply(&mut [row].into_iter()).unwrap();
         let view = tree.view().unwrap();
         assert_eq!(lookup(&view, shard(), id(5)), Ok(KnownOutcome::Forgotten));
-        assert!(page(&view, shard(), ALL, 9, 99).unwrap().0.forgotten.covers(id(5)));
+        assert!(
+            page(&view, shard(), ALL, 9, 99)
+                .unwrap()
+                .0
+                .forgotten
+                .covers(id(5))
+        );
         assert_eq!(ids(&view, shard(), ALL, 9), Ok(vec![id(5)]));
     }
 

@@ -1,6 +1,7 @@
 //! A partition's state: its counters, the number and size of its rows, and its digest.
 //!
-//! The state changes in the same commit as the items. Which row holds it depends on the partition's content:
+//! The state changes in the same commit as the items. Which row holds it depends on the partition's
+//! content:
 //!
 //! | the partition has | row in `names` | row in `partitions` |
 //! |---|---|---|
@@ -17,10 +18,12 @@ use std::ops::ControlFlow;
 use troupe_base::ids::{Partition, PartitionHash, SortKey};
 use troupe_causality::{Expiry, Item};
 
-/// The bytes charged to `stored_bytes` for the dot and length of each sibling. It is part of the store's format.
+/// The bytes charged to `stored_bytes` for the dot and length of each sibling. It is part of the
+/// store's format.
 pub(super) const SIBLING_BYTES: usize = 16;
 
-/// The bytes charged for the two rows that the schedule has for one moment of an item. It is part of the format too.
+/// The bytes charged for the two rows that the schedule has for one moment of an item. It is part
+/// of the format too.
 pub(super) const fn schedule_bytes(sort_key_bytes: usize) -> usize {
     2 * (32 + sort_key_bytes)
 }
@@ -35,7 +38,8 @@ pub struct PartitionState {
     /// XOR of the items' digests ([`item_digest`]).
     #[serde(with = "postcard::fixint::le")]
     pub digest: u64,
-    /// The size of the rows: sort keys, all siblings including duplicates and tombstones, and the schedule of expiries.
+    /// The size of the rows: sort keys, all siblings including duplicates and tombstones, and the
+    /// schedule of expiries.
     pub stored_bytes: u64,
     /// The part of `stored_bytes` that belongs to items without a value.
     pub tombstone_bytes: u64,
@@ -82,15 +86,17 @@ impl PartitionState {
         Ok(state)
     }
 
-    /// Applies a delta. `None` if a number would become negative or counters would remain without rows, which means
-    /// that a write was miscounted.
+    /// Applies a delta. `None` if a number would become negative or counters would remain without
+    /// rows, which means that a write was miscounted.
     pub fn checked_add(self, delta: PartitionDelta) -> Option<PartitionState> {
         let state = PartitionState {
             counters: self.counters.checked_add(delta.counters)?,
             rows: self.rows.checked_add_signed(delta.rows)?,
             digest: self.digest ^ delta.digest,
             stored_bytes: self.stored_bytes.checked_add_signed(delta.stored_bytes)?,
-            tombstone_bytes: self.tombstone_bytes.checked_add_signed(delta.tombstone_bytes)?,
+            tombstone_bytes: self
+                .tombstone_bytes
+                .checked_add_signed(delta.tombstone_bytes)?,
         };
         (state.rows > 0 || !state.is_listed()).then_some(state)
     }
@@ -175,15 +181,29 @@ pub struct StoredPartition {
 
 /// Leaves out the item's context, which differs between replicas that hold the same values.
 fn stored_bytes(sort_key: &str, item: &Item<'_>) -> u64 {
-    let siblings = item.siblings().map(|(_, value)| SIBLING_BYTES + value.bytes().map_or(0, <[u8]>::len));
+    let siblings = item
+        .siblings()
+        .map(|(_, value)| SIBLING_BYTES + value.bytes().map_or(0, <[u8]>::len));
     let mut moments = BTreeSet::new();
-    moments.extend(item.siblings().filter_map(|(_, value)| value.expiry()).map(Expiry::unix_ms));
+    moments.extend(
+        item.siblings()
+            .filter_map(|(_, value)| value.expiry())
+            .map(Expiry::unix_ms),
+    );
     let schedule = moments.len() * schedule_bytes(sort_key.len());
-    if item.is_empty() { 0 } else { (sort_key.len() + siblings.sum::<usize>() + schedule) as u64 }
+    if item.is_empty() {
+        0
+    } else {
+        (sort_key.len() + siblings.sum::<usize>() + schedule) as u64
+    }
 }
 
 fn tombstone_bytes(sort_key: &str, item: &Item<'_>) -> u64 {
-    if item.is_tombstone() { stored_bytes(sort_key, item) } else { 0 }
+    if item.is_tombstone() {
+        stored_bytes(sort_key, item)
+    } else {
+        0
+    }
 }
 
 /// The counters that `ReadIndex` reports. An item with only tombstones is not counted.
@@ -216,7 +236,10 @@ impl PartitionCounters {
     /// One item's contribution to its partition.
     pub fn of(item: &Item<'_>) -> PartitionCounters {
         let values = item.values();
-        let lengths = values.iter().filter_map(|value| value.bytes()).map(|bytes| bytes.len() as u64);
+        let lengths = values
+            .iter()
+            .filter_map(|value| value.bytes())
+            .map(|bytes| bytes.len() as u64);
         PartitionCounters {
             entries: u64::from(!item.is_tombstone()),
             conflicts: u64::from(values.len() > 1),
@@ -246,7 +269,8 @@ impl PartitionCounters {
         }
     }
 
-    /// Applies a delta. `None` if a counter would become negative, which means that a write was miscounted.
+    /// Applies a delta. `None` if a counter would become negative, which means that a write was
+    /// miscounted.
     pub fn checked_add(self, delta: CountersDelta) -> Option<PartitionCounters> {
         Some(PartitionCounters {
             entries: self.entries.checked_add_signed(delta.entries)?,
@@ -273,7 +297,12 @@ impl CountersDelta {
     pub fn negated(self) -> CountersDelta {
         let [entries, conflicts, values, bytes] =
             [self.entries, self.conflicts, self.values, self.bytes].map(i64::saturating_neg);
-        CountersDelta { entries, conflicts, values, bytes }
+        CountersDelta {
+            entries,
+            conflicts,
+            values,
+            bytes,
+        }
     }
 
     /// The delta for an item that changes from `old` to `new`.
@@ -291,14 +320,16 @@ impl CountersDelta {
 // shard      XOR of its segments'
 // ```
 //
-// The hash is not keyed with a cluster secret. Digests are stored, while each node generates a secret before it meets
-// its peers and replaces it later, which would invalidate every stored digest. An attacker gains little: clients do
-// not choose their dots, and a collision at most keeps two replicas from comparing items in which they already differ.
+// The hash is not keyed with a cluster secret. Digests are stored, while each node generates a
+// secret before it meets its peers and replaces it later, which would invalidate every stored
+// digest. An attacker gains little: clients do not choose their dots, and a collision at most keeps
+// two replicas from comparing items in which they already differ.
 
 /// Domain separator.
 const DOMAIN: &[u8] = b"troupe item/1";
 
-/// An item's contribution to its partition's digest. It is 0 without live dots, as for an item without a row.
+/// An item's contribution to its partition's digest. It is 0 without live dots, as for an item
+/// without a row.
 pub fn item_digest(partition: PartitionHash, sort_key: &str, item: &Item<'_>) -> u64 {
     let state_hash = item.written_hash();
     if state_hash == 0 {
@@ -325,12 +356,21 @@ mod tests {
         let sort_key = SortKey::new("s").unwrap();
         let mut item = Item::empty();
         let mut state = PartitionState::default();
-        for (time, value) in
-            [(1, Value::Bytes(b"abc".into())), (2, Value::Tombstone), (3, Value::Bytes(b"".into()))]
-        {
+        for (time, value) in [
+            (1, Value::Bytes(b"abc".into())),
+            (2, Value::Tombstone),
+            (3, Value::Bytes(b"".into())),
+        ] {
             let old = item.clone();
             let context = old.token_context();
-            item.write(Dot { writer: WriterId(1), time }, &context, value);
+            item.write(
+                Dot {
+                    writer: WriterId(1),
+                    time,
+                },
+                &context,
+                value,
+            );
             let delta = PartitionDelta::between(partition.hash, &sort_key, &old, &item);
             state = state.checked_add(delta).unwrap();
             assert_eq!(state, PartitionState::of(partition.hash, "s", &item));
@@ -338,8 +378,15 @@ mod tests {
         }
         let gone = PartitionDelta::between(partition.hash, &sort_key, &item, &Item::empty());
         assert_eq!(state.checked_add(gone), Some(PartitionState::default()));
-        assert_eq!(PartitionState::default().checked_add(gone), None, "a row too few");
-        let row_only = PartitionDelta { rows: -1, ..PartitionDelta::default() };
+        assert_eq!(
+            PartitionState::default().checked_add(gone),
+            None,
+            "a row too few"
+        );
+        let row_only = PartitionDelta {
+            rows: -1,
+            ..PartitionDelta::default()
+        };
         assert_eq!(state.checked_add(row_only), None, "counters without a row");
     }
 
@@ -347,13 +394,31 @@ mod tests {
         let mut item = Item::empty();
         for (time, value) in (1..).zip(values) {
             let value = value.map_or(Value::Tombstone, |bytes| Value::Bytes(bytes.into()));
-            item.write(Dot { writer: WriterId(1), time }, &Context::empty(), value);
+            item.write(
+                Dot {
+                    writer: WriterId(1),
+                    time,
+                },
+                &Context::empty(),
+                value,
+            );
         }
         item
     }
 
-    fn check(values: &[Option<&'static [u8]>], entries: u64, conflicts: u64, count: u64, bytes: u64) {
-        let expected = PartitionCounters { entries, conflicts, values: count, bytes };
+    fn check(
+        values: &[Option<&'static [u8]>],
+        entries: u64,
+        conflicts: u64,
+        count: u64,
+        bytes: u64,
+    ) {
+        let expected = PartitionCounters {
+            entries,
+            conflicts,
+            values: count,
+            bytes,
+        };
         assert_eq!(PartitionCounters::of(&item(values)), expected, "{values:?}");
     }
 
@@ -372,15 +437,29 @@ mod tests {
         let old = item(&[Some(b"abc"), None]);
         let new = item(&[Some(b"z")]);
         let delta = CountersDelta::between(&old, &new);
-        assert_eq!(PartitionCounters::of(&old).checked_add(delta), Some(PartitionCounters::of(&new)));
-        assert_eq!(PartitionCounters::default().checked_add(delta), None, "a conflict too few");
+        assert_eq!(
+            PartitionCounters::of(&old).checked_add(delta),
+            Some(PartitionCounters::of(&new))
+        );
+        assert_eq!(
+            PartitionCounters::default().checked_add(delta),
+            None,
+            "a conflict too few"
+        );
     }
 
     #[test]
     fn the_digest_of_an_item_never_changes() {
         let mut item = Item::empty();
         assert_eq!(item_digest(PartitionHash([7; 16]), "s", &item), 0);
-        item.write(Dot { writer: WriterId(1), time: 2 }, &Context::empty(), Value::Bytes(b"v".into()));
+        item.write(
+            Dot {
+                writer: WriterId(1),
+                time: 2,
+            },
+            &Context::empty(),
+            Value::Bytes(b"v".into()),
+        );
         let digest = item_digest(PartitionHash([7; 16]), "s", &item);
         assert_eq!(digest, 0x12d4_b2c7_c975_93b0);
         assert_ne!(digest, item_digest(PartitionHash([7; 16]), "t", &item));

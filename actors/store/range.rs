@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 use std::ops::Bound;
 
-/// Keys between two bounds, in byte order. Bounds are bytes: the successor of a prefix need not be UTF-8.
+/// Keys between two bounds, in byte order. Bounds are bytes: the successor of a prefix need not be
+/// UTF-8.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyRange {
     pub low: Bound<Vec<u8>>,
@@ -15,7 +16,11 @@ pub struct KeyRange {
 impl KeyRange {
     /// Every key, ascending.
     pub fn all() -> KeyRange {
-        KeyRange { low: Bound::Unbounded, high: Bound::Unbounded, descending: false }
+        KeyRange {
+            low: Bound::Unbounded,
+            high: Bound::Unbounded,
+            descending: false,
+        }
     }
 
     /// The keys that begin with `prefix`, ascending.
@@ -47,9 +52,8 @@ impl KeyRange {
     pub fn is_void(&self) -> bool {
         match (&self.low, &self.high) {
             (Bound::Included(low), Bound::Included(high)) => low > high,
-            (Bound::Included(low), Bound::Excluded(high)) | (Bound::Excluded(low), Bound::Included(high)) => {
-                low >= high
-            }
+            (Bound::Included(low), Bound::Excluded(high))
+            | (Bound::Excluded(low), Bound::Included(high)) => low >= high,
             (Bound::Excluded(low), Bound::Excluded(high)) => low >= high,
             (Bound::Unbounded, _) | (_, Bound::Unbounded) => false,
         }
@@ -67,7 +71,11 @@ impl KeyRange {
 
     /// Shortens the range so that it ends with `key`, in its direction.
     pub fn end_at(&mut self, key: &str) {
-        let end = if self.descending { &mut self.low } else { &mut self.high };
+        let end = if self.descending {
+            &mut self.low
+        } else {
+            &mut self.high
+        };
         *end = Bound::Included(key.as_bytes().to_vec());
     }
 
@@ -106,7 +114,10 @@ mod tests {
         let mut range = KeyRange::all();
         range.pass("m");
         assert!(!range.contains("m") && range.contains("m\0") && !range.contains("a"));
-        let mut range = KeyRange { descending: true, ..KeyRange::all() };
+        let mut range = KeyRange {
+            descending: true,
+            ..KeyRange::all()
+        };
         range.pass("m");
         assert!(!range.contains("m") && range.contains("lz") && !range.contains("n"));
     }

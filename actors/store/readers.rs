@@ -1,10 +1,12 @@
 //! A bounded pool of threads that wait for the disk, so that no thread that serves others has to.
 //!
-//! Rows are borrowed from a memory map, and a page that is not in memory stops the thread that touches it. So a caller
-//! first passes a rehearsal of its read to [`Readers::fetch`]. That runs it on a [probe](Store::probe), and once more on
-//! the pool if a page was absent. The real read then finds its pages in memory.
+//! Rows are borrowed from a memory map, and a page that is not in memory stops the thread that
+//! touches it. So a caller first passes a rehearsal of its read to [`Readers::fetch`]. That runs it
+//! on a [probe](Store::probe), and once more on the pool if a page was absent. The real read then
+//! finds its pages in memory.
 //!
-//! Jobs wait in a [`FairQueue`], and each account is charged the time for which its jobs held a thread.
+//! Jobs wait in a [`FairQueue`], and each account is charged the time for which its jobs held a
+//! thread.
 
 use crate::{FailureCause, Store, StoreError, StoreSnapshot};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -19,8 +21,8 @@ use troupe_base::account::{Account, FairQueue, FairSemaphore};
 use troupe_base::clock::monotonic_now;
 use troupe_base::job::pause_for_share;
 use troupe_base::limits::{
-    DISK_READ_TIMEOUT_S, LONG_READ_PAUSE_FACTOR, READER_IDLE_S, READER_STACK_BYTES, READER_THREADS_MAX,
-    RESUMED_READS_MAX,
+    DISK_READ_TIMEOUT_S, LONG_READ_PAUSE_FACTOR, READER_IDLE_S, READER_STACK_BYTES,
+    READER_THREADS_MAX, RESUMED_READS_MAX,
 };
 use troupe_base::request_context::{RequestContext, current_account};
 
@@ -48,7 +50,8 @@ pub struct ReaderStats {
 #[must_use]
 pub struct Fetch(Option<Queued<()>>);
 
-/// Owns a job until its turn. So a caller that gives up on a silent disk leaves nothing of its request in the queue.
+/// Owns a job until its turn. So a caller that gives up on a silent disk leaves nothing of its
+/// request in the queue.
 struct Queued<T> {
     done: oneshot::Receiver<T>,
     _job: Arc<Job>,
@@ -92,18 +95,22 @@ impl Readers {
         }))
     }
 
-    /// Brings the rows that a rehearsal reads into memory. `rehearsal` is called only if the store may lack pages. The
-    /// function that it returns should go on after an error, so that the disk gets all of its requests at once.
+    /// Brings the rows that a rehearsal reads into memory. `rehearsal` is called only if the store
+    /// may lack pages. The function that it returns should go on after an error, so that the disk
+    /// gets all of its requests at once.
     pub fn fetch<R: Fn(&StoreSnapshot<'_>) + Send + 'static>(
         &self,
         store: &Arc<dyn Store>,
         rehearsal: impl FnOnce() -> R,
     ) -> Fetch {
         let has_missed = AtomicBool::new(false);
-        let Some(probe) = store.probe(&has_missed) else { return Fetch(None) };
+        let Some(probe) = store.probe(&has_missed) else {
+            return Fetch(None);
+        };
         let read = rehearsal();
         let owner = current_account();
-        // A probe that misses starts a read of the disk, which would overtake the queues of other accounts.
+        // A probe that misses starts a read of the disk, which would overtake the queues of other
+        // accounts.
         if !self.0.is_backlogged(owner) {
             read(&probe);
             if !has_missed.load(Ordering::Relaxed) {
@@ -113,10 +120,13 @@ impl Readers {
         drop(probe);
         let store = Arc::clone(store);
         // The real read reports the error.
-        Fetch(Some(self.queue(owner, move || store.snapshot().iter().for_each(&read))))
+        Fetch(Some(self.queue(owner, move || {
+            store.snapshot().iter().for_each(&read)
+        })))
     }
 
-    /// Runs `work`, which reads rows, on the pool. It is skipped if the future is dropped before its turn.
+    /// Runs `work`, which reads rows, on the pool. It is skipped if the future is dropped before
+    /// its turn.
     ///
     /// # Errors
     /// [`StoreError::Unreadable`] if it panics.
@@ -125,11 +135,14 @@ impl Readers {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, StoreError> {
         let queued = self.queue(current_account(), work);
-        queued.result().await.map_err(|_| StoreError::Unreadable(FailureCause::ReaderPanicked.into()))
+        queued
+            .result()
+            .await
+            .map_err(|_| StoreError::Unreadable(FailureCause::ReaderPanicked.into()))
     }
 
-    /// Like [`Readers::run`], for work that keeps a processor busy. One runs at a time, a pause follows it, and accounts
-    /// take turns.
+    /// Like [`Readers::run`], for work that keeps a processor busy. One runs at a time, a pause
+    /// follows it, and accounts take turns.
     ///
     /// # Errors
     /// [`StoreError::Unreadable`] if it panics, or after [`DISK_READ_TIMEOUT_S`].
@@ -175,7 +188,8 @@ impl Readers {
         }))));
         let mut state = self.0.state();
         state.push(owner, Arc::downgrade(&job));
-        let needs_thread = state.stats.in_flight > state.threads && state.threads < self.0.threads_max;
+        let needs_thread =
+            state.stats.in_flight > state.threads && state.threads < self.0.threads_max;
         state.threads += usize::from(needs_thread);
         drop(state);
         if needs_thread {
@@ -188,7 +202,9 @@ impl Readers {
 
     fn add_thread(&self) {
         let pool = Arc::clone(&self.0);
-        let thread = thread::Builder::new().name("reader".to_owned()).stack_size(READER_STACK_BYTES);
+        let thread = thread::Builder::new()
+            .name("reader".to_owned())
+            .stack_size(READER_STACK_BYTES);
         if let Err(error) = thread.spawn(move || pool.serve(Duration::from_secs(READER_IDLE_S))) {
             log::warn!("the system refuses a thread that waits for the disk: {error}");
             // Waiting here is better than not reading at all.
@@ -206,18 +222,26 @@ impl Fetch {
         let Some(queued) = self.0 else { return Ok(()) };
         let began = monotonic_now();
         // Boxed, so that a read that need not wait carries no timer.
-        let waited = Box::pin(timeout(Duration::from_secs(DISK_READ_TIMEOUT_S), queued.result())).await;
+        let waited = Box::pin(timeout(
+            Duration::from_secs(DISK_READ_TIMEOUT_S),
+            queued.result(),
+        ))
+        .await;
         yield_to_cached_requests().await;
         RequestContext::waited_for_disk(began.elapsed());
-        waited.map(drop).map_err(|_| StoreError::Unreadable(FailureCause::DiskSilent.into()))
+        waited
+            .map(drop)
+            .map_err(|_| StoreError::Unreadable(FailureCause::DiskSilent.into()))
     }
 }
 
-/// A fast disk delivers more rows than a thread can answer. Those requests queue here, where others can pass them.
+/// A fast disk delivers more rows than a thread can answer. Those requests queue here, where others
+/// can pass them.
 async fn yield_to_cached_requests() {
     let resuming = RESUMING.with(FairSemaphore::clone);
     let account = current_account();
-    // A task of its own, because a response whose client stalls is not polled, and would keep its permit.
+    // A task of its own, because a response whose client stalls is not polled, and would keep its
+    // permit.
     let turn = tokio::spawn(async move {
         let _permit = resuming.acquire(account, 1, 1).await;
         tokio::task::yield_now().await;
@@ -244,7 +268,9 @@ impl Pool {
     fn serve(&self, patience: Duration) {
         let mut state = self.state();
         loop {
-            let woken = self.to_reader.wait_timeout_while(state, patience, |state| state.jobs.is_empty());
+            let woken = self
+                .to_reader
+                .wait_timeout_while(state, patience, |state| state.jobs.is_empty());
             (state, _) = woken.unwrap_or_else(PoisonError::into_inner);
             let Some((owner, job)) = state.jobs.pop() else {
                 state.threads -= 1;
@@ -253,10 +279,15 @@ impl Pool {
             drop(state);
             let began = monotonic_now();
             let work = job.upgrade().and_then(|job| job.lock().ok()?.take());
-            let waited = work.and_then(|work| catch_unwind(AssertUnwindSafe(work)).ok()).unwrap_or_default();
+            let waited = work
+                .and_then(|work| catch_unwind(AssertUnwindSafe(work)).ok())
+                .unwrap_or_default();
             state = self.state();
             if !state.jobs.is_empty() {
-                state.jobs.charge(owner, u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX));
+                state.jobs.charge(
+                    owner,
+                    u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX),
+                );
             }
             state.stats.in_flight -= 1;
             state.stats.reads += 1;
@@ -319,7 +350,9 @@ mod tests {
         let (note, order) = mpsc::channel();
         let queue = |key: u8| {
             let note = note.clone();
-            readers.queue(Some(Account::of_key([key; 12])), move || note.send(key).unwrap())
+            readers.queue(Some(Account::of_key([key; 12])), move || {
+                note.send(key).unwrap()
+            })
         };
         let jobs = [1, 1, 1, 1, 2].map(queue);
         assert!(readers.0.is_backlogged(Some(Account::of_key([1; 12]))));
@@ -350,7 +383,10 @@ mod tests {
             let body = Arc::clone(&body);
             drop(readers.queue(Some(Account::of_key([1; 12])), move || drop(body)));
         }
-        assert_eq!((Arc::strong_count(&body), readers.stats().in_flight), (1, 2));
+        assert_eq!(
+            (Arc::strong_count(&body), readers.stats().in_flight),
+            (1, 2)
+        );
     }
 
     #[tokio::test]
@@ -358,11 +394,22 @@ mod tests {
         let arrived = || {
             let (answer, done) = oneshot::channel();
             answer.send(()).unwrap();
-            Fetch(Some(Queued { done, _job: Arc::default() })).done()
+            Fetch(Some(Queued {
+                done,
+                _job: Arc::default(),
+            }))
+            .done()
         };
-        let mut stalled: Vec<_> = (0..RESUMED_READS_MAX).map(|_| Box::pin(arrived())).collect();
+        let mut stalled: Vec<_> = (0..RESUMED_READS_MAX)
+            .map(|_| Box::pin(arrived()))
+            .collect();
         for request in &mut stalled {
-            assert!(request.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+            assert!(
+                request
+                    .as_mut()
+                    .poll(&mut Context::from_waker(Waker::noop()))
+                    .is_pending()
+            );
         }
         let cold: Vec<_> = (0..32).map(|_| tokio::spawn(arrived())).collect();
         tokio::spawn(Fetch(None).done()).await.unwrap().unwrap();
@@ -376,6 +423,9 @@ mod tests {
     async fn a_disk_that_never_answers_is_an_error() {
         let (_readers, _release, done) = busy_pool();
         let error = Fetch(Some(done)).done().await.unwrap_err();
-        assert!(error.to_string().contains("the disk has not answered"), "{error}");
+        assert!(
+            error.to_string().contains("the disk has not answered"),
+            "{error}"
+        );
     }
 }

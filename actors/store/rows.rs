@@ -57,7 +57,9 @@ impl Keyspace {
     }
 
     pub fn of_number(number: u8) -> Option<Keyspace> {
-        Keyspace::ALL.into_iter().find(|keyspace| *keyspace as u8 == number)
+        Keyspace::ALL
+            .into_iter()
+            .find(|keyspace| *keyspace as u8 == number)
     }
 }
 
@@ -80,7 +82,11 @@ pub(crate) struct OwnedRow {
 
 impl OwnedRow {
     pub(crate) fn change(&self) -> RowChange<'_> {
-        RowChange { keyspace: Keyspace::Environment, key: &self.key, value: self.value.as_deref() }
+        RowChange {
+            keyspace: Keyspace::Environment,
+            key: &self.key,
+            value: self.value.as_deref(),
+        }
     }
 }
 
@@ -112,13 +118,15 @@ pub trait RowView {
         descending: bool,
     ) -> Result<RowIter<'_>, StoreError>;
 
-    /// The last row of [`Keyspace::DeletedRuns`] between two bounds, if its run reaches the high bound. Otherwise the
-    /// result may be an earlier row, or none.
+    /// The last row of [`Keyspace::DeletedRuns`] between two bounds, if its run reaches the high
+    /// bound. Otherwise the result may be an earlier row, or none.
     ///
     /// # Errors
     /// [`StoreError::Unreadable`].
     fn last_deleted_run(&self, bounds: RowBounds) -> Result<Option<RawRow<'_>>, StoreError> {
-        self.range(Keyspace::DeletedRuns, bounds, true)?.next().transpose()
+        self.range(Keyspace::DeletedRuns, bounds, true)?
+            .next()
+            .transpose()
     }
 
     /// How many adjacent tombstones make a run in this store.

@@ -1,4 +1,5 @@
-//! The schedule: which items have values that expire, ordered by time. It changes in the same commit as the items.
+//! The schedule: which items have values that expire, ordered by time. It changes in the same
+//! commit as the items.
 
 use super::keys::expiries;
 use super::partition::{CountersDelta, PartitionCounters};
@@ -31,7 +32,8 @@ pub struct ScheduleRow<'s> {
     pub delta: CountersDelta,
 }
 
-/// A change to one of an item's rows in the schedule: its new [`ScheduleRow::delta`], or `None` to remove it.
+/// A change to one of an item's rows in the schedule: its new [`ScheduleRow::delta`], or `None` to
+/// remove it.
 pub type ScheduleChange = (Expiry, Option<CountersDelta>);
 
 /// Those of `rows` that the schedule still has, each with its partition.
@@ -54,7 +56,8 @@ pub fn still_scheduled(
             Some(partition) => named.push((partition, row)),
             None => match snapshot.partition(hash)? {
                 Some(stored) => named.push((stored.partition, row)),
-                // An item whose partition has lost its names cannot be counted. The row check removes it.
+                // An item whose partition has lost its names cannot be counted. The row check
+                // removes it.
                 None if snapshot.item(&row.item)?.is_some() => {}
                 None => named.push((Partition::unnamed(hash), row)),
             },
@@ -63,7 +66,8 @@ pub fn still_scheduled(
     Ok(named)
 }
 
-/// The partitions that have rows which are due at `now`; `None` if more than `rows_max` rows are due.
+/// The partitions that have rows which are due at `now`; `None` if more than `rows_max` rows are
+/// due.
 ///
 /// # Errors
 /// [`StoreError::Unreadable`].
@@ -74,16 +78,23 @@ pub fn due_partitions(
 ) -> Result<Option<BTreeSet<PartitionHash>>, StoreError> {
     let high = now.0.saturating_add(1).to_be_bytes().to_vec();
     let mut due = BTreeSet::new();
-    // Descending, because a backlog begins with the rows that were removed since the last checkpoint.
-    let mut rows = view.range(Keyspace::Expiries, (Bound::Unbounded, Bound::Excluded(high)), true)?.fuse();
+    // Descending, because a backlog begins with the rows that were removed since the last
+    // checkpoint.
+    let mut rows = view
+        .range(
+            Keyspace::Expiries,
+            (Bound::Unbounded, Bound::Excluded(high)),
+            true,
+        )?
+        .fuse();
     for row in rows.by_ref().take(rows_max) {
         due.extend(expiries::split_key(row?.0).map(|(_, partition, _)| partition));
     }
     Ok(rows.next().is_none().then_some(due))
 }
 
-/// A partition's stored `counters` without the values that are due at `now`. It reads no row of another partition.
-/// `None` if more than `rows_left` are due, which it counts down.
+/// A partition's stored `counters` without the values that are due at `now`. It reads no row of
+/// another partition. `None` if more than `rows_left` are due, which it counts down.
 ///
 /// # Errors
 /// [`StoreError::Unreadable`].
@@ -95,15 +106,24 @@ pub fn without_due(
     rows_left: &mut usize,
 ) -> Result<Option<PartitionCounters>, StoreError> {
     // Descending, as in `due_partitions`.
-    for row in view.range(Keyspace::PartitionExpiries, expiries::due_bounds(partition, now), true)? {
-        let Some(left) = rows_left.checked_sub(1) else { return Ok(None) };
+    for row in view.range(
+        Keyspace::PartitionExpiries,
+        expiries::due_bounds(partition, now),
+        true,
+    )? {
+        let Some(left) = rows_left.checked_sub(1) else {
+            return Ok(None);
+        };
         *rows_left = left;
-        counters = expiries::decode(row?.1).and_then(|delta| counters.checked_add(delta)).unwrap_or(counters);
+        counters = expiries::decode(row?.1)
+            .and_then(|delta| counters.checked_add(delta))
+            .unwrap_or(counters);
     }
     Ok(Some(counters))
 }
 
-/// The changes to the schedule when an item changes from `old` to `new`. There are none if no value expires.
+/// The changes to the schedule when an item changes from `old` to `new`. There are none if no value
+/// expires.
 pub(super) fn changes(old: &Item<'_>, new: &Item<'_>) -> Vec<ScheduleChange> {
     if old.next_expiry().is_none() && new.next_expiry().is_none() {
         return Vec::new();
@@ -115,31 +135,48 @@ pub(super) fn changes(old: &Item<'_>, new: &Item<'_>) -> Vec<ScheduleChange> {
         .filter(|at| !new.contains_key(at) && !is_on(Mutation::ScheduleRowKept))
         .map(|at| (*at, None));
     let put = new.iter().filter(|(at, delta)| old.get(at) != Some(delta));
-    removed.chain(put.map(|(at, delta)| (*at, Some(*delta)))).collect()
+    removed
+        .chain(put.map(|(at, delta)| (*at, Some(*delta))))
+        .collect()
 }
 
 /// Whether more values of the item expire than before, so that the schedule may grow.
 pub(super) fn grows(old: &Item<'_>, new: &Item<'_>) -> bool {
-    let expiring = |item: &Item<'_>| item.siblings().filter(|(_, value)| value.expiry().is_some()).count();
+    let expiring = |item: &Item<'_>| {
+        item.siblings()
+            .filter(|(_, value)| value.expiry().is_some())
+            .count()
+    };
     expiring(new) > expiring(old)
 }
 
 /// For each moment at which expired values of the item are deleted, the change of its counters.
 ///
-/// Each deletion rewrites the whole item. So a large item keeps only the last moment, the second to last, the fourth to
-/// last, and so on. The values in between wait for the next of these.
+/// Each deletion rewrites the whole item. So a large item keeps only the last moment, the second to
+/// last, the fourth to last, and so on. The values in between wait for the next of these.
 fn rows_of(item: &Item<'_>) -> BTreeMap<Expiry, CountersDelta> {
     // The values and bytes that end. Of equal values only the last to expire counts.
-    let times = item.siblings().filter_map(|(_, value)| value.expiry()).map(Expiry::scheduled);
+    let times = item
+        .siblings()
+        .filter_map(|(_, value)| value.expiry())
+        .map(Expiry::scheduled);
     let mut ending: BTreeMap<Expiry, (u64, u64)> = times.map(|at| (at, (0, 0))).collect();
-    for (at, value) in item.values().into_iter().filter_map(|value| value.expiry().zip(value.bytes())) {
+    for (at, value) in item
+        .values()
+        .into_iter()
+        .filter_map(|value| value.expiry().zip(value.bytes()))
+    {
         let (values, bytes) = ending.entry(at.scheduled()).or_default();
         *values += 1;
         *bytes += value.len() as u64;
     }
     let mut counters = PartitionCounters::of(item);
     let has_deletion = item.siblings().any(|(_, value)| *value == Value::Tombstone);
-    let stored: usize = item.siblings().filter_map(|(_, value)| value.bytes()).map(<[u8]>::len).sum();
+    let stored: usize = item
+        .siblings()
+        .filter_map(|(_, value)| value.bytes())
+        .map(<[u8]>::len)
+        .sum();
     let mut rows = BTreeMap::new();
     let mut values = counters.values;
     let mut bytes = counters.bytes;
@@ -149,7 +186,12 @@ fn rows_of(item: &Item<'_>) -> BTreeMap<Expiry, CountersDelta> {
         if stored <= EXPIRY_PROMPT_ITEM_BYTES_MAX || from_last.is_power_of_two() {
             let entries = u64::from(values > 0);
             let conflicts = u64::from(values + u64::from(has_deletion) > 1);
-            let after = PartitionCounters { entries, conflicts, values, bytes };
+            let after = PartitionCounters {
+                entries,
+                conflicts,
+                values,
+                bytes,
+            };
             rows.insert(at, std::mem::replace(&mut counters, after).to(after));
         }
     }
@@ -168,9 +210,18 @@ pub(super) fn scan_due<'v>(
     for row in view.range(Keyspace::Expiries, (low, high), false)? {
         let (key, row) = row?;
         // Reads go by the items, so a damaged row here hides nothing and fails no request.
-        let Some((at, partition, sort_key)) = expiries::split_key(key) else { continue };
+        let Some((at, partition, sort_key)) = expiries::split_key(key) else {
+            continue;
+        };
         let delta = expiries::decode(row).unwrap_or_default();
-        if visit(ScheduleRow { at, partition, sort_key, delta }).is_break() {
+        if visit(ScheduleRow {
+            at,
+            partition,
+            sort_key,
+            delta,
+        })
+        .is_break()
+        {
             break;
         }
     }
@@ -198,7 +249,14 @@ mod tests {
                 let value = value.map_or(Value::Tombstone, |(text, at)| {
                     Value::until(text.into_bytes().into(), at.and_then(Expiry::at_ms))
                 });
-                item.write(Dot { writer: WriterId(1), time }, &Context::empty(), value);
+                item.write(
+                    Dot {
+                        writer: WriterId(1),
+                        time,
+                    },
+                    &Context::empty(),
+                    value,
+                );
             }
             item
         })
@@ -210,7 +268,14 @@ mod tests {
         let large = Value::Bytes(vec![0; EXPIRY_PROMPT_ITEM_BYTES_MAX].into());
         let small = (1..=255).map(|at: u8| Value::until(vec![at].into(), Expiry::at_ms(at.into())));
         for (time, value) in (1..).zip(small.chain([large])) {
-            item.write(Dot { writer: WriterId(1), time }, &Context::empty(), value);
+            item.write(
+                Dot {
+                    writer: WriterId(1),
+                    time,
+                },
+                &Context::empty(),
+                value,
+            );
         }
         let mut rewrites = Vec::new();
         while let Some((at, delta)) = rows_of(&item).pop_first() {

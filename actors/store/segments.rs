@@ -11,8 +11,8 @@ use troupe_base::ids::{BucketId, PartitionHash, ShardIndex};
 use troupe_base::limits::{SHARD_COUNT, SHARD_SEGMENTS};
 use troupe_base::mutation::{Mutation, is_on};
 
-/// One of the [`SHARD_SEGMENTS`] slices of a shard: the partitions whose hashes share the eight bits after the shard's.
-/// It is one contiguous run of rows of items and of names.
+/// One of the [`SHARD_SEGMENTS`] slices of a shard: the partitions whose hashes share the eight
+/// bits after the shard's. It is one contiguous run of rows of items and of names.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Segment {
     pub shard: ShardIndex,
@@ -24,7 +24,10 @@ impl Segment {
     /// The segment that a partition lies in.
     pub fn of(partition: PartitionHash) -> Segment {
         let [_, second, third, ..] = partition.0;
-        Segment { shard: partition.shard(), index: (second & 0x3f) << 2 | third >> 6 }
+        Segment {
+            shard: partition.shard(),
+            index: (second & 0x3f) << 2 | third >> 6,
+        }
     }
 
     /// The segments of a shard, in order.
@@ -56,13 +59,25 @@ impl Segment {
 
     /// The upper bound of its rows, in keyspaces whose keys begin with the hash.
     pub(super) fn high(self) -> Bound<Vec<u8>> {
-        self.end().map_or(Bound::Unbounded, |end| Bound::Excluded(end.0.to_vec()))
+        self.end()
+            .map_or(Bound::Unbounded, |end| Bound::Excluded(end.0.to_vec()))
     }
 
     /// The bounds of the rows of adjacent segments, in the same keyspaces.
     pub(super) fn bounds(shard: ShardIndex, indexes: RangeInclusive<u8>) -> RowBounds {
-        let low = Segment { shard, index: *indexes.start() }.first();
-        (Bound::Included(low.0.to_vec()), Segment { shard, index: *indexes.end() }.high())
+        let low = Segment {
+            shard,
+            index: *indexes.start(),
+        }
+        .first();
+        (
+            Bound::Included(low.0.to_vec()),
+            Segment {
+                shard,
+                index: *indexes.end(),
+            }
+            .high(),
+        )
     }
 }
 
@@ -78,7 +93,10 @@ impl SegmentSet {
 
     /// The segments that these partitions of one shard lie in.
     pub fn of(partitions: impl IntoIterator<Item = PartitionHash>) -> SegmentSet {
-        partitions.into_iter().map(|partition| Segment::of(partition).index).collect()
+        partitions
+            .into_iter()
+            .map(|partition| Segment::of(partition).index)
+            .collect()
     }
 
     pub fn is_empty(self) -> bool {
@@ -111,7 +129,12 @@ impl SegmentSet {
     /// The first segment, and those that follow it without a gap.
     pub(super) fn first_run(self) -> Option<RangeInclusive<u8>> {
         let first = self.iter().next()?;
-        Some(first..=(first..=u8::MAX).take_while(|index| self.contains(*index)).last()?)
+        Some(
+            first
+                ..=(first..=u8::MAX)
+                    .take_while(|index| self.contains(*index))
+                    .last()?,
+        )
     }
 }
 
@@ -141,7 +164,10 @@ impl SegmentSum {
 
 impl From<PartitionState> for SegmentSum {
     fn from(state: PartitionState) -> SegmentSum {
-        SegmentSum { rows: state.rows as u32, digest: state.digest }
+        SegmentSum {
+            rows: state.rows as u32,
+            digest: state.digest,
+        }
     }
 }
 
@@ -166,8 +192,8 @@ impl SummaryChange {
 /// By shard: its segments, if it has held rows.
 type SegmentsByShard = Vec<Option<Box<ShardSegments>>>;
 
-/// The digests of a store's segments and the totals of its buckets, as of the last commit. Any thread may read them;
-/// they may be slightly behind or ahead of a snapshot.
+/// The digests of a store's segments and the totals of its buckets, as of the last commit. Any
+/// thread may read them; they may be slightly behind or ahead of a snapshot.
 #[derive(Debug)]
 pub struct SegmentDigests {
     shards: RwLock<SegmentsByShard>,
@@ -179,7 +205,11 @@ pub struct SegmentDigests {
 impl Default for SegmentDigests {
     fn default() -> SegmentDigests {
         let shards = RwLock::new(vec![None; SHARD_COUNT]);
-        SegmentDigests { shards, buckets: BucketTotals::default(), publishing: Mutex::new(()) }
+        SegmentDigests {
+            shards,
+            buckets: BucketTotals::default(),
+            publishing: Mutex::new(()),
+        }
     }
 }
 
@@ -197,7 +227,9 @@ impl SegmentDigests {
     /// The XOR of the digests of a shard's items.
     pub fn shard(&self, shard: ShardIndex) -> u64 {
         let shards = self.read();
-        shards[shard.index()].as_ref().map_or(0, |sums| sums.iter().fold(0, |all, sum| all ^ sum.digest))
+        shards[shard.index()]
+            .as_ref()
+            .map_or(0, |sums| sums.iter().fold(0, |all, sum| all ^ sum.digest))
     }
 
     pub fn buckets(&self) -> &BucketTotals {
@@ -205,19 +237,31 @@ impl SegmentDigests {
     }
 
     pub(super) fn sum(&self, segment: Segment) -> SegmentSum {
-        self.read()[segment.shard.index()].as_deref().unwrap_or(&EMPTY)[usize::from(segment.index)]
+        self.read()[segment.shard.index()]
+            .as_deref()
+            .unwrap_or(&EMPTY)[usize::from(segment.index)]
     }
 
     /// The number of a shard's items, modulo 2^32.
     pub(super) fn rows(&self, shard: ShardIndex) -> u32 {
         let shards = self.read();
         let add = |rows: u32, sum: &SegmentSum| rows.wrapping_add(sum.rows);
-        shards[shard.index()].as_ref().map_or(0, |sums| sums.iter().fold(0, add))
+        shards[shard.index()]
+            .as_ref()
+            .map_or(0, |sums| sums.iter().fold(0, add))
     }
 
-    /// Takes a snapshot together with the sums of exactly its rows. It may wait for a commit that bypasses the journal.
-    pub(super) fn beside<T>(&self, shard: ShardIndex, snapshot: impl FnOnce() -> T) -> (T, ShardSegments) {
-        let _publishing = self.publishing.lock().unwrap_or_else(PoisonError::into_inner);
+    /// Takes a snapshot together with the sums of exactly its rows. It may wait for a commit that
+    /// bypasses the journal.
+    pub(super) fn beside<T>(
+        &self,
+        shard: ShardIndex,
+        snapshot: impl FnOnce() -> T,
+    ) -> (T, ShardSegments) {
+        let _publishing = self
+            .publishing
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         (snapshot(), self.sums(shard))
     }
 
@@ -227,7 +271,10 @@ impl SegmentDigests {
         change: &SummaryChange,
         show_rows: impl FnOnce() -> Result<(), E>,
     ) -> Result<(), E> {
-        let _publishing = self.publishing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _publishing = self
+            .publishing
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         show_rows()?;
         if !change.is_empty() && !is_on(Mutation::DigestsBehindTheCommits) {
             self.apply(change);
@@ -271,7 +318,11 @@ mod tests {
     fn segments_cover_the_ring_in_order_and_without_gaps() {
         let segments: Vec<_> = ShardIndex::all().flat_map(Segment::all_of).collect();
         assert_eq!(segments[0].first(), PartitionHash([0; 16]));
-        assert!(segments.windows(2).all(|pair| pair[0].end() == Some(pair[1].first())));
+        assert!(
+            segments
+                .windows(2)
+                .all(|pair| pair[0].end() == Some(pair[1].first()))
+        );
         assert_eq!(segments.last().unwrap().end(), None);
     }
 

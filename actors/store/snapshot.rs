@@ -18,7 +18,9 @@ impl<V: RowView> Snapshot for V {
     fn stored_item(&self, key: &ItemKey) -> Result<Option<StoredItem<'_>>, StoreError> {
         let mut raw = Vec::with_capacity(64);
         items::write_key(&mut raw, key.partition, key.sort_key.as_str());
-        let Some(row) = self.row(Keyspace::Items, &raw)? else { return Ok(None) };
+        let Some(row) = self.row(Keyspace::Items, &raw)? else {
+            return Ok(None);
+        };
         decode(self, &raw, row).map(Some)
     }
 
@@ -32,10 +34,19 @@ impl<V: RowView> Snapshot for V {
             return Ok(());
         }
         let bounds = items::bounds(partition, range);
-        scan_rows(self, bounds, range.descending, &mut |hash, sort_key, scanned| {
-            // A damaged key may sort among the keys of another partition.
-            if hash == partition { visit(sort_key, scanned) } else { ControlFlow::Continue(()) }
-        })
+        scan_rows(
+            self,
+            bounds,
+            range.descending,
+            &mut |hash, sort_key, scanned| {
+                // A damaged key may sort among the keys of another partition.
+                if hash == partition {
+                    visit(sort_key, scanned)
+                } else {
+                    ControlFlow::Continue(())
+                }
+            },
+        )
     }
 
     fn scan_items_skipping_runs<'s>(
@@ -50,13 +61,21 @@ impl<V: RowView> Snapshot for V {
             let mut tombstones = 0;
             let mut long_run_at = None;
             self.scan_items(partition, &rest, &mut |sort_key, scanned| {
-                let is_tombstone = scanned.as_ref().is_ok_and(|stored| stored.item.is_tombstone());
+                let is_tombstone = scanned
+                    .as_ref()
+                    .is_ok_and(|stored| stored.item.is_tombstone());
                 tombstones = if is_tombstone { tombstones + 1 } else { 0 };
                 visit(sort_key, scanned)?;
                 long_run_at = (tombstones == rows_min).then_some(sort_key);
-                if long_run_at.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+                if long_run_at.is_some() {
+                    ControlFlow::Break(())
+                } else {
+                    ControlFlow::Continue(())
+                }
             })?;
-            let Some(sort_key) = long_run_at else { return Ok(()) };
+            let Some(sort_key) = long_run_at else {
+                return Ok(());
+            };
             match deleted_runs::containing(self, partition, sort_key.as_bytes())? {
                 Some(run) => {
                     let edge = if range.descending { run.low } else { run.high };
@@ -90,12 +109,22 @@ impl<V: RowView> Snapshot for V {
         visit: &mut dyn FnMut(PartitionHash, &'s str, ScannedItem<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
         let first = Segment { shard, index: 0 };
-        let last = Segment { shard, index: u8::MAX };
-        scan_rows(self, (Bound::Included(first.first().0.to_vec()), last.high()), false, visit)
+        let last = Segment {
+            shard,
+            index: u8::MAX,
+        };
+        scan_rows(
+            self,
+            (Bound::Included(first.first().0.to_vec()), last.high()),
+            false,
+            visit,
+        )
     }
 
     fn partition(&self, hash: PartitionHash) -> Result<Option<StoredPartition>, StoreError> {
-        let Some(row) = self.row(Keyspace::Names, &hash.0)? else { return Ok(None) };
+        let Some(row) = self.row(Keyspace::Names, &hash.0)? else {
+            return Ok(None);
+        };
         names::read_partition(self, hash, row).map(Some)
     }
 
@@ -105,7 +134,13 @@ impl<V: RowView> Snapshot for V {
         after: Option<PartitionHash>,
         visit: &mut dyn FnMut(StoredPartition) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        scan_names(self, after.unwrap_or(segment.first()), after.is_some(), segment.high(), visit)
+        scan_names(
+            self,
+            after.unwrap_or(segment.first()),
+            after.is_some(),
+            segment.high(),
+            visit,
+        )
     }
 
     fn scan_shard_partitions(
@@ -115,8 +150,17 @@ impl<V: RowView> Snapshot for V {
         visit: &mut dyn FnMut(StoredPartition) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
         let first = Segment { shard, index: 0 };
-        let last = Segment { shard, index: u8::MAX };
-        scan_names(self, after.unwrap_or(first.first()), after.is_some(), last.high(), visit)
+        let last = Segment {
+            shard,
+            index: u8::MAX,
+        };
+        scan_names(
+            self,
+            after.unwrap_or(first.first()),
+            after.is_some(),
+            last.high(),
+            visit,
+        )
     }
 
     fn scan_partitions(
@@ -128,7 +172,11 @@ impl<V: RowView> Snapshot for V {
         if range.is_void() {
             return Ok(());
         }
-        for row in self.range(Keyspace::Partitions, partitions::bounds(bucket, range), range.descending)? {
+        for row in self.range(
+            Keyspace::Partitions,
+            partitions::bounds(bucket, range),
+            range.descending,
+        )? {
             let (key, row) = row?;
             let state = match partitions::decode(key, row) {
                 Some(state) => Some(state),
@@ -137,8 +185,11 @@ impl<V: RowView> Snapshot for V {
                     .map(|at| PartitionState::count(self, at.hash))
                     .transpose()?,
             };
-            let listed = partitions::partition_key(key).zip(state.filter(PartitionState::is_listed));
-            let Some((name, state)) = listed else { continue };
+            let listed =
+                partitions::partition_key(key).zip(state.filter(PartitionState::is_listed));
+            let Some((name, state)) = listed else {
+                continue;
+            };
             if visit(name, state).is_break() {
                 break;
             }
@@ -161,19 +212,32 @@ impl<V: RowView> Snapshot for V {
 
     fn shard_meta(&self, shard: ShardIndex) -> Result<Option<ShardMeta>, StoreError> {
         let key = shards::key(shard);
-        let Some(row) = self.row(Keyspace::Shards, &key)? else { return Ok(None) };
-        shards::decode(shard, row).map(Some).ok_or_else(|| StoreError::corrupt(shards::NAME, &key))
+        let Some(row) = self.row(Keyspace::Shards, &key)? else {
+            return Ok(None);
+        };
+        shards::decode(shard, row)
+            .map(Some)
+            .ok_or_else(|| StoreError::corrupt(shards::NAME, &key))
     }
 
     fn register(&self, shard: ShardIndex) -> Result<Option<&[u8]>, StoreError> {
         let key = shards::register_key(shard);
-        let Some(row) = self.row(Keyspace::Shards, &key)? else { return Ok(None) };
-        shards::decode_register(shard, row).map(Some).ok_or_else(|| StoreError::corrupt(shards::NAME, &key))
+        let Some(row) = self.row(Keyspace::Shards, &key)? else {
+            return Ok(None);
+        };
+        shards::decode_register(shard, row)
+            .map(Some)
+            .ok_or_else(|| StoreError::corrupt(shards::NAME, &key))
     }
 
     fn control(&self) -> Result<ControlRows, StoreError> {
-        let rows = self.range(Keyspace::Control, (Bound::Unbounded, Bound::Unbounded), false)?;
-        rows.map(|row| row.map(|(key, value)| (key.to_vec(), value.to_vec()))).collect()
+        let rows = self.range(
+            Keyspace::Control,
+            (Bound::Unbounded, Bound::Unbounded),
+            false,
+        )?;
+        rows.map(|row| row.map(|(key, value)| (key.to_vec(), value.to_vec())))
+            .collect()
     }
 }
 
@@ -203,7 +267,11 @@ fn scan_names(
     visit: &mut dyn FnMut(StoredPartition) -> ControlFlow<()>,
 ) -> Result<(), StoreError> {
     let low = low.0.to_vec();
-    let low = if is_exclusive { Bound::Excluded(low) } else { Bound::Included(low) };
+    let low = if is_exclusive {
+        Bound::Excluded(low)
+    } else {
+        Bound::Included(low)
+    };
     for row in view.range(Keyspace::Names, (low, high), false)? {
         let (key, row) = row?;
         let hash = names::hash_of(key).ok_or_else(|| StoreError::corrupt(names::NAME, key))?;
@@ -223,8 +291,9 @@ fn scan_rows<'v>(
 ) -> Result<(), StoreError> {
     for row in view.range(Keyspace::Items, bounds, descending)? {
         let (key, row) = row?;
-        let (hash, sort_key) =
-            items::hash_of(key).zip(items::sort_key(key)).ok_or_else(|| items::corrupt(key))?;
+        let (hash, sort_key) = items::hash_of(key)
+            .zip(items::sort_key(key))
+            .ok_or_else(|| items::corrupt(key))?;
         if visit(hash, sort_key, decode(view, key, row)).is_break() {
             break;
         }

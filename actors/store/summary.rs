@@ -5,9 +5,10 @@
 //!                     └─────────── a start reads both ──────────┘
 //! ```
 //!
-//! A record holds the final state of the sums that its group changes. So replaying it over the tree's rows is exact,
-//! however many of them an interrupted checkpoint has written. The sums follow the writes, and never the rows that a
-//! disk returns. That makes them the evidence for the [row check](crate::integrity::row_check).
+//! A record holds the final state of the sums that its group changes. So replaying it over the
+//! tree's rows is exact, however many of them an interrupted checkpoint has written. The sums
+//! follow the writes, and never the rows that a disk returns. That makes them the evidence for the
+//! [row check](crate::integrity::row_check).
 
 use super::StoreError;
 use super::keys::{names, partitions, summary as layout};
@@ -25,7 +26,9 @@ impl SummaryChange {
     ///
     /// # Errors
     /// [`StoreError::Corrupt`].
-    pub(crate) fn of_records<'r>(rows: impl Iterator<Item = &'r [u8]>) -> Result<SummaryChange, StoreError> {
+    pub(crate) fn of_records<'r>(
+        rows: impl Iterator<Item = &'r [u8]>,
+    ) -> Result<SummaryChange, StoreError> {
         let mut change = SummaryChange::default();
         for row in rows {
             layout::decode_change(row, &mut change)
@@ -36,13 +39,16 @@ impl SummaryChange {
 
     /// Sets the sums of a shard to zero, so that it can be counted anew.
     pub(crate) fn clear(&mut self, current: &SegmentDigests, shard: ShardIndex) {
-        self.segments.extend(Segment::all_of(shard).map(|segment| (segment, SegmentSum::default())));
+        self.segments
+            .extend(Segment::all_of(shard).map(|segment| (segment, SegmentSum::default())));
         self.totals.retain(|(_, of), _| *of != shard);
         let buckets = current.buckets().in_shard(shard).into_iter();
-        self.totals.extend(buckets.map(|(bucket, _)| ((bucket, shard), BucketTotal::default())));
+        self.totals
+            .extend(buckets.map(|(bucket, _)| ((bucket, shard), BucketTotal::default())));
     }
 
-    /// Adds a change of a partition. A sum that is not in here yet begins at its value in `current`.
+    /// Adds a change of a partition. A sum that is not in here yet begins at its value in
+    /// `current`.
     pub(crate) fn add(
         &mut self,
         current: &SegmentDigests,
@@ -52,7 +58,10 @@ impl SummaryChange {
     ) {
         let segment = Segment::of(partition.hash);
         let bucket = partition.bucket;
-        self.segments.entry(segment).or_insert_with(|| current.sum(segment)).add(delta);
+        self.segments
+            .entry(segment)
+            .or_insert_with(|| current.sum(segment))
+            .add(delta);
         let total = self.totals.entry((bucket, segment.shard));
         total
             .or_insert_with(|| current.buckets().stored(bucket, segment.shard))
@@ -60,13 +69,23 @@ impl SummaryChange {
     }
 
     /// Counts a partition of a shard that was cleared.
-    pub(crate) fn count(&mut self, current: &SegmentDigests, partition: &Partition, state: PartitionState) {
+    pub(crate) fn count(
+        &mut self,
+        current: &SegmentDigests,
+        partition: &Partition,
+        state: PartitionState,
+    ) {
         let listing = IndexChange::between(false, state.is_listed() && !partition.is_unnamed());
-        self.add(current, partition, PartitionState::default().to(state), listing);
+        self.add(
+            current,
+            partition,
+            PartitionState::default().to(state),
+            listing,
+        );
     }
 
-    /// The rows that store this change in the tree of `view`, ascending. A damaged row counts as empty, which the next
-    /// start notices.
+    /// The rows that store this change in the tree of `view`, ascending. A damaged row counts as
+    /// empty, which the next start notices.
     ///
     /// # Errors
     /// [`StoreError::Unreadable`].
@@ -78,21 +97,29 @@ impl SummaryChange {
             let stored = view.row(Keyspace::Environment, &key)?;
             let stored = stored.and_then(|row| layout::decode_segments(&key, row));
             let mut segments = stored.unwrap_or([SegmentSum::default(); SHARD_SEGMENTS]);
-            while let Some((segment, sum)) = changed.next_if(|(segment, _)| segment.shard == shard) {
+            while let Some((segment, sum)) = changed.next_if(|(segment, _)| segment.shard == shard)
+            {
                 segments[usize::from(segment.index)] = *sum;
             }
-            rows.push(OwnedRow { value: layout::encode_segments(&key, &segments), key });
+            rows.push(OwnedRow {
+                value: layout::encode_segments(&key, &segments),
+                key,
+            });
         }
         for (&(bucket, shard), &total) in &self.totals {
             let key = layout::totals_key(bucket, shard);
-            rows.push(OwnedRow { value: layout::encode_total(&key, total), key });
+            rows.push(OwnedRow {
+                value: layout::encode_total(&key, total),
+                key,
+            });
         }
         Ok(rows)
     }
 }
 
-/// Loads the summary from the tree's rows and the journal's change. `view` includes the journal's rows. Returns the
-/// change that it made by counting the shards whose summary was missing or damaged.
+/// Loads the summary from the tree's rows and the journal's change. `view` includes the journal's
+/// rows. Returns the change that it made by counting the shards whose summary was missing or
+/// damaged.
 ///
 /// # Errors
 /// [`StoreError::Unreadable`].
@@ -102,16 +129,25 @@ pub(crate) fn load(
     replayed: &SummaryChange,
 ) -> Result<SummaryChange, StoreError> {
     let mut stored = SummaryChange::default();
-    // A damaged row is skipped like a missing one: the two kinds of rows then disagree about their shard.
-    for row in view.range(Keyspace::Environment, layout::bounds(layout::SEGMENTS), false)? {
+    // A damaged row is skipped like a missing one: the two kinds of rows then disagree about their
+    // shard.
+    for row in view.range(
+        Keyspace::Environment,
+        layout::bounds(layout::SEGMENTS),
+        false,
+    )? {
         let (key, row) = row?;
-        if let Some((shard, segments)) = layout::shard_of(key).zip(layout::decode_segments(key, row)) {
+        if let Some((shard, segments)) =
+            layout::shard_of(key).zip(layout::decode_segments(key, row))
+        {
             digests.set_shard(shard, segments);
         }
     }
     for row in view.range(Keyspace::Environment, layout::bounds(layout::TOTALS), false)? {
         let (key, row) = row?;
-        if let Some((shard, (bucket, total))) = layout::shard_of(key).zip(layout::decode_total(key, row)) {
+        if let Some((shard, (bucket, total))) =
+            layout::shard_of(key).zip(layout::decode_total(key, row))
+        {
             stored.totals.insert((bucket, shard), total);
         }
     }
@@ -135,12 +171,20 @@ fn inconsistent(digests: &SegmentDigests) -> impl Iterator<Item = ShardIndex> {
 }
 
 /// The shards that have partitions and no summary, as in a copy of a store.
-fn unsummarised(digests: &SegmentDigests, view: &impl RowView) -> Result<BTreeSet<ShardIndex>, StoreError> {
+fn unsummarised(
+    digests: &SegmentDigests,
+    view: &impl RowView,
+) -> Result<BTreeSet<ShardIndex>, StoreError> {
     let mut found = BTreeSet::new();
     let mut shards = ShardIndex::all().peekable();
     while let Some(shard) = shards.find(|shard| !digests.holds_any(*shard)) {
         let low = Bound::Included(Segment { shard, index: 0 }.first().0.to_vec());
-        let Some(row) = view.range(Keyspace::Names, (low, Bound::Unbounded), false)?.next() else { break };
+        let Some(row) = view
+            .range(Keyspace::Names, (low, Bound::Unbounded), false)?
+            .next()
+        else {
+            break;
+        };
         let next = names::hash_of(row?.0).map_or(shard, |hash| hash.shard().max(shard));
         found.extend((!digests.holds_any(next)).then_some(next));
         while shards.next_if(|shard| *shard <= next).is_some() {}
@@ -148,8 +192,8 @@ fn unsummarised(digests: &SegmentDigests, view: &impl RowView) -> Result<BTreeSe
     Ok(found)
 }
 
-/// Counts shards from the states of their partitions. It reads the whole index. It skips damaged rows, whose items the
-/// row check then takes for a loss.
+/// Counts shards from the states of their partitions. It reads the whole index. It skips damaged
+/// rows, whose items the row check then takes for a loss.
 fn count(
     digests: &SegmentDigests,
     view: &impl RowView,
@@ -159,12 +203,21 @@ fn count(
     if shards.is_empty() {
         return Ok(change);
     }
-    log::info!("{} shards have no intact summary: their partitions are counted", shards.len());
-    shards.iter().for_each(|shard| change.clear(digests, *shard));
-    for row in view.range(Keyspace::Partitions, (Bound::Unbounded, Bound::Unbounded), false)? {
+    log::info!(
+        "{} shards have no intact summary: their partitions are counted",
+        shards.len()
+    );
+    shards
+        .iter()
+        .for_each(|shard| change.clear(digests, *shard));
+    for row in view.range(
+        Keyspace::Partitions,
+        (Bound::Unbounded, Bound::Unbounded),
+        false,
+    )? {
         let (key, row) = row?;
-        let partition =
-            partitions::partition_of(view, key)?.filter(|partition| shards.contains(&partition.shard()));
+        let partition = partitions::partition_of(view, key)?
+            .filter(|partition| shards.contains(&partition.shard()));
         if let Some((partition, state)) = partition.zip(partitions::decode(key, row)) {
             change.count(digests, &partition, state);
         }
@@ -172,9 +225,13 @@ fn count(
     for &shard in shards {
         for row in view.range(Keyspace::Names, Segment::bounds(shard, 0..=u8::MAX), false)? {
             let (key, row) = row?;
-            let Some(hash) = names::hash_of(key) else { continue };
-            if let Some(names::NamesRow { partition, unlisted: Some(state) }) =
-                names::decode(view, hash, row)?
+            let Some(hash) = names::hash_of(key) else {
+                continue;
+            };
+            if let Some(names::NamesRow {
+                partition,
+                unlisted: Some(state),
+            }) = names::decode(view, hash, row)?
             {
                 change.count(digests, &partition, state);
             }

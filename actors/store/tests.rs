@@ -1,5 +1,5 @@
-//! The least store that the unit tests need. The test kit has a fuller one, but it links another copy of this crate, whose
-//! private items these tests cannot reach.
+//! The least store that the unit tests need. The test kit has a fuller one, but it links another
+//! copy of this crate, whose private items these tests cannot reach.
 
 use crate::journal::{JournalFile, JournalHeader};
 use crate::journalled::{Durability, JournalledStore};
@@ -16,9 +16,13 @@ pub(crate) fn memory_store() -> MemoryStore {
     store_over(MemoryTree::default())
 }
 
-/// A store in front of `tree`. Its journal is small, so that tests read from both the memtable and the tree.
+/// A store in front of `tree`. Its journal is small, so that tests read from both the memtable and
+/// the tree.
 pub(crate) fn store_over<T: Tree>(tree: T) -> JournalledStore<T, BlankFile> {
-    let header = JournalHeader { environment: tree.epoch().0, capacity: 64 << 10 };
+    let header = JournalHeader {
+        environment: tree.epoch().0,
+        capacity: 64 << 10,
+    };
     JournalledStore::recover(tree, BlankFile, header, Durability::Commit).unwrap()
 }
 
@@ -58,7 +62,12 @@ impl Tree for MemoryTree {
     fn apply(&self, rows: &mut dyn Iterator<Item = RowChange<'_>>) -> Result<(), CommitError> {
         let mut snapshot = self.0.lock().unwrap();
         let keyspaces = Arc::make_mut(&mut snapshot.0);
-        for RowChange { keyspace, key, value } in rows {
+        for RowChange {
+            keyspace,
+            key,
+            value,
+        } in rows
+        {
             match value {
                 Some(value) => keyspaces[keyspace.index()].insert(key.to_vec(), value.to_vec()),
                 None => keyspaces[keyspace.index()].remove(key),
@@ -91,6 +100,10 @@ impl RowView for MemorySnapshot {
     ) -> Result<RowIter<'_>, StoreError> {
         let rows = self.0[keyspace.index()].range(bounds);
         let rows = rows.map(|(key, value)| Ok((key.as_slice(), value.as_slice())));
-        Ok(if descending { Box::new(rows.rev()) } else { Box::new(rows) })
+        Ok(if descending {
+            Box::new(rows.rev())
+        } else {
+            Box::new(rows)
+        })
     }
 }

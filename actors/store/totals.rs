@@ -1,7 +1,7 @@
 //! The totals of each bucket in a store, kept in memory so that no request scans the partitions.
 //!
-//! They are kept for each shard in which the bucket has rows (about 80 bytes each). Nodes hold different shards, so a
-//! cluster's total can only be summed by shard.
+//! They are kept for each shard in which the bucket has rows (about 80 bytes each). Nodes hold
+//! different shards, so a cluster's total can only be summed by shard.
 
 use super::partition::{PartitionCounters, PartitionDelta, SIBLING_BYTES, schedule_bytes};
 use serde::{Deserialize, Serialize};
@@ -44,22 +44,34 @@ impl Growth {
         let items = delta.counters.entries;
         Growth {
             items,
-            bytes: charge(items, delta.stored_bytes.saturating_sub(delta.tombstone_bytes)),
+            bytes: charge(
+                items,
+                delta.stored_bytes.saturating_sub(delta.tombstone_bytes),
+            ),
             tombstone_bytes: charge(delta.rows.saturating_sub(items), delta.tombstone_bytes),
         }
     }
 
-    /// The growth by a new item with one value, and by the tombstone that it may leave. No write of that value causes more.
+    /// The growth by a new item with one value, and by the tombstone that it may leave. No write of
+    /// that value causes more.
     pub fn of_new_item(
         partition: &Partition,
         sort_key_bytes: usize,
         value_bytes: usize,
         expires: bool,
     ) -> Growth {
-        let schedule = if expires { schedule_bytes(sort_key_bytes) } else { 0 };
+        let schedule = if expires {
+            schedule_bytes(sort_key_bytes)
+        } else {
+            0
+        };
         let keys = partition.key.as_str().len() + sort_key_bytes;
         let tombstone_bytes = QUOTA_ITEM_BYTES + (keys + SIBLING_BYTES) as i64;
-        Growth { items: 1, bytes: tombstone_bytes + (value_bytes + schedule) as i64, tombstone_bytes }
+        Growth {
+            items: 1,
+            bytes: tombstone_bytes + (value_bytes + schedule) as i64,
+            tombstone_bytes,
+        }
     }
 
     /// The sum, saturating.
@@ -110,7 +122,8 @@ pub(crate) enum IndexChange {
     Ends,
 }
 
-/// The sums, as of the store's last commit. An expired value counts until it is deleted, so that a quota bounds the disk.
+/// The sums, as of the store's last commit. An expired value counts until it is deleted, so that a
+/// quota bounds the disk.
 #[derive(Debug, Default)]
 pub struct BucketTotals {
     stored: RwLock<TotalsByBucket>,
@@ -118,14 +131,28 @@ pub struct BucketTotals {
 
 impl BucketTotals {
     pub fn of(&self, bucket: BucketId) -> BucketTotal {
-        self.read().0.get(&bucket).map(|of_bucket| of_bucket.sum).unwrap_or_default()
+        self.read()
+            .0
+            .get(&bucket)
+            .map(|of_bucket| of_bucket.sum)
+            .unwrap_or_default()
     }
 
     /// A bucket's total in the selected shards.
-    pub fn of_shards(&self, bucket: BucketId, is_asked: impl Fn(ShardIndex) -> bool) -> BucketTotal {
+    pub fn of_shards(
+        &self,
+        bucket: BucketId,
+        is_asked: impl Fn(ShardIndex) -> bool,
+    ) -> BucketTotal {
         let totals = self.read();
-        let shards = totals.0.get(&bucket).into_iter().flat_map(|of_bucket| &of_bucket.shards);
-        let asked = shards.filter(|(shard, _)| is_asked(**shard)).map(|(_, total)| *total);
+        let shards = totals
+            .0
+            .get(&bucket)
+            .into_iter()
+            .flat_map(|of_bucket| &of_bucket.shards);
+        let asked = shards
+            .filter(|(shard, _)| is_asked(**shard))
+            .map(|(_, total)| *total);
         asked.fold(BucketTotal::default(), BucketTotal::and)
     }
 
@@ -136,12 +163,18 @@ impl BucketTotals {
 
     /// What is stored of each bucket.
     pub fn all(&self) -> Vec<(BucketId, BucketTotal)> {
-        self.read().0.iter().map(|(bucket, of_bucket)| (*bucket, of_bucket.sum)).collect()
+        self.read()
+            .0
+            .iter()
+            .map(|(bucket, of_bucket)| (*bucket, of_bucket.sum))
+            .collect()
     }
 
     /// Whether a shard has items that hold no value.
     pub fn has_tombstones(&self, shard: ShardIndex) -> bool {
-        self.in_shard(shard).iter().any(|(_, total)| total.stored_items > total.counters.entries)
+        self.in_shard(shard)
+            .iter()
+            .any(|(_, total)| total.stored_items > total.counters.entries)
     }
 
     /// Whether any item of a bucket is stored.
@@ -160,12 +193,20 @@ impl BucketTotals {
 
     /// What is stored of each bucket in a shard.
     pub(super) fn in_shard(&self, shard: ShardIndex) -> Vec<(BucketId, BucketTotal)> {
-        self.read().0.iter().filter_map(|(bucket, of)| Some((*bucket, *of.shards.get(&shard)?))).collect()
+        self.read()
+            .0
+            .iter()
+            .filter_map(|(bucket, of)| Some((*bucket, *of.shards.get(&shard)?)))
+            .collect()
     }
 
     /// Visits what is stored of each bucket in each shard.
     pub(super) fn visit(&self, mut visit: impl FnMut(ShardIndex, &BucketTotal)) {
-        self.read().0.values().flat_map(|of| &of.shards).for_each(|(shard, total)| visit(*shard, total));
+        self.read()
+            .0
+            .values()
+            .flat_map(|of| &of.shards)
+            .for_each(|(shard, total)| visit(*shard, total));
     }
 
     /// Replaces the totals of some buckets in some shards.
@@ -182,8 +223,9 @@ impl BucketTotals {
                 totals.0.remove(&bucket);
             }
             let items = totals.1.entry(shard).or_default();
-            *items =
-                items.saturating_sub(old.unwrap_or_default().stored_items).saturating_add(total.stored_items);
+            *items = items
+                .saturating_sub(old.unwrap_or_default().stored_items)
+                .saturating_add(total.stored_items);
         }
     }
 
@@ -210,13 +252,23 @@ impl BucketTotal {
     }
 
     /// Adds a change of one of its partitions.
-    pub(super) fn add(&mut self, partition: &Partition, delta: PartitionDelta, listing: IndexChange) {
+    pub(super) fn add(
+        &mut self,
+        partition: &Partition,
+        delta: PartitionDelta,
+        listing: IndexChange,
+    ) {
         let growth = Growth::of(partition, delta);
         // The commit checked each partition's counters, so their sum cannot become negative.
-        self.counters = self.counters.checked_add(delta.counters).unwrap_or_default();
+        self.counters = self
+            .counters
+            .checked_add(delta.counters)
+            .unwrap_or_default();
         self.stored_items = self.stored_items.saturating_add_signed(delta.rows);
         self.stored_bytes = self.stored_bytes.saturating_add_signed(growth.bytes);
-        self.tombstone_bytes = self.tombstone_bytes.saturating_add_signed(growth.tombstone_bytes);
+        self.tombstone_bytes = self
+            .tombstone_bytes
+            .saturating_add_signed(growth.tombstone_bytes);
         self.partitions = match listing {
             IndexChange::Begins => self.partitions + 1,
             IndexChange::Stays => self.partitions,

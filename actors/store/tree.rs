@@ -30,14 +30,16 @@ pub trait Tree: Send + Sync + 'static {
     /// Applies rows in one durable transaction. Fastest if they ascend by keyspace and key.
     ///
     /// # Errors
-    /// [`CommitError`]; then no view shows any of them. After [`CommitError::Broken`], the next opening finds all of them
-    /// or none.
+    /// [`CommitError`]; then no view shows any of them. After [`CommitError::Broken`], the next
+    /// opening finds all of them or none.
     fn apply(&self, rows: &mut dyn Iterator<Item = RowChange<'_>>) -> Result<(), CommitError>;
 
-    /// Reserves space for rows that will be applied later, in addition to the reserve for deletions.
+    /// Reserves space for rows that will be applied later, in addition to the reserve for
+    /// deletions.
     ///
     /// # Errors
-    /// [`CommitError::MapFull`] or [`CommitError::DiskFull`] if the space is not available; [`CommitError::Broken`].
+    /// [`CommitError::MapFull`] or [`CommitError::DiskFull`] if the space is not available;
+    /// [`CommitError::Broken`].
     fn reserve_space(&self, need: SpaceNeed) -> Result<(), CommitError>;
 
     /// Whether a reservation might fail soon.
@@ -86,14 +88,22 @@ const NODE_BYTES: u64 = 16;
 impl SpaceNeed {
     /// The need of one row.
     pub(crate) fn of(row: &RowChange<'_>) -> SpaceNeed {
-        let Some(value) = row.value else { return SpaceNeed::default() };
+        let Some(value) = row.value else {
+            return SpaceNeed::default();
+        };
         let key_bytes = row.key.len() as u64 + NODE_BYTES;
         let value_bytes = value.len() as u64;
         if key_bytes + value_bytes <= SHARED_ROW_BYTES_MAX {
-            SpaceNeed { shared_bytes: key_bytes + value_bytes, own_bytes: 0 }
+            SpaceNeed {
+                shared_bytes: key_bytes + value_bytes,
+                own_bytes: 0,
+            }
         } else {
             let own_bytes = (value_bytes + NODE_BYTES).next_multiple_of(PAGE_BYTES);
-            SpaceNeed { shared_bytes: key_bytes, own_bytes }
+            SpaceNeed {
+                shared_bytes: key_bytes,
+                own_bytes,
+            }
         }
     }
 
@@ -104,7 +114,8 @@ impl SpaceNeed {
         }
     }
 
-    /// The need in bytes of pages. A split leaves two half-full pages, and each leaf takes a share of a branch page.
+    /// The need in bytes of pages. A split leaves two half-full pages, and each leaf takes a share
+    /// of a branch page.
     pub(crate) fn pages_bytes(self) -> u64 {
         self.shared_bytes
             .saturating_mul(2)

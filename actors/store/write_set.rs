@@ -34,20 +34,26 @@ enum PendingValue<'w> {
 }
 
 impl<'w> WriteSet<'w> {
-    /// Encodes a group and applies its partition deltas to the states in `view`, which is the store before the group.
-    /// `digests` are those of `view`.
+    /// Encodes a group and applies its partition deltas to the states in `view`, which is the store
+    /// before the group. `digests` are those of `view`.
     ///
     /// # Errors
-    /// [`CommitError::Broken`] if the store cannot be read, or a write removes more than the items of its partition hold.
+    /// [`CommitError::Broken`] if the store cannot be read, or a write removes more than the items
+    /// of its partition hold.
     pub(crate) fn of(
         group: &Group<'w>,
         view: &impl RowView,
         digests: &SegmentDigests,
     ) -> Result<WriteSet<'w>, CommitError> {
-        let count = group.items.len() + group.partitions.len() + group.shards.len() + group.control.len();
+        let count =
+            group.items.len() + group.partitions.len() + group.shards.len() + group.control.len();
         let rows = Vec::with_capacity(count);
         let buffer = Vec::with_capacity(count * 64);
-        let mut rows = WriteSet { rows, buffer, summary: SummaryChange::default() };
+        let mut rows = WriteSet {
+            rows,
+            buffer,
+            summary: SummaryChange::default(),
+        };
         let mut key = Vec::with_capacity(64);
         let mut values = Vec::new();
         for change in &group.items {
@@ -64,7 +70,8 @@ impl<'w> WriteSet<'w> {
         rows.push_partitions(group, view, digests)?;
         rows.push_buckets(group, view, digests)?;
         for (shard, meta) in &group.shards {
-            let value = rows.encode(|buffer| buffer.extend_from_slice(&shards::encode(*shard, meta)));
+            let value =
+                rows.encode(|buffer| buffer.extend_from_slice(&shards::encode(*shard, meta)));
             rows.push(Keyspace::Shards, &shards::key(*shard), value);
         }
         for (shard, register) in &group.registers {
@@ -76,16 +83,27 @@ impl<'w> WriteSet<'w> {
         }
         values.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
         for (key, value) in values {
-            rows.push(Keyspace::Values, &key, value.map_or(PendingValue::Removed, PendingValue::Borrowed));
+            rows.push(
+                Keyspace::Values,
+                &key,
+                value.map_or(PendingValue::Removed, PendingValue::Borrowed),
+            );
         }
         for (key, delta) in &group.schedule {
-            let row = delta.map(|delta| rows.encode(|buffer| buffer.extend(expiries::encode(delta))));
+            let row =
+                delta.map(|delta| rows.encode(|buffer| buffer.extend(expiries::encode(delta))));
             let row = row.unwrap_or(PendingValue::Removed);
             rows.push(Keyspace::Expiries, key, row.clone());
-            rows.push(Keyspace::PartitionExpiries, &expiries::by_partition(key.clone()), row);
+            rows.push(
+                Keyspace::PartitionExpiries,
+                &expiries::by_partition(key.clone()),
+                row,
+            );
         }
         for (key, row) in outcomes::changed_rows(view, &group.outcomes)? {
-            let value = row.map_or(PendingValue::Removed, |row| rows.encode(|buffer| buffer.extend(row)));
+            let value = row.map_or(PendingValue::Removed, |row| {
+                rows.encode(|buffer| buffer.extend(row))
+            });
             rows.push(Keyspace::Outcomes, &key, value);
         }
         Ok(rows)
@@ -101,12 +119,19 @@ impl<'w> WriteSet<'w> {
         let mut corrections = Corrections::new();
         let mut runs = RunChanges::new();
         for (shard, unnamed) in &group.rebuilds {
-            rebuild(view, digests, (*shard, unnamed), &mut self.summary, &mut corrections)?;
+            rebuild(
+                view,
+                digests,
+                (*shard, unnamed),
+                &mut self.summary,
+                &mut corrections,
+            )?;
         }
         let mut key = Vec::with_capacity(64);
         for &(partition, delta) in &group.partitions {
             if partition.is_unnamed() {
-                self.summary.add(digests, partition, delta, IndexChange::Stays);
+                self.summary
+                    .add(digests, partition, delta, IndexChange::Stays);
                 continue;
             }
             let before = state_before(view, partition, delta, &mut corrections)?;
@@ -114,7 +139,10 @@ impl<'w> WriteSet<'w> {
             let listing = IndexChange::between(before.is_listed(), after.is_listed());
             self.summary.add(digests, partition, delta, listing);
             if let Some(corrected) = corrections.get_mut(&partition.hash) {
-                *corrected = StoredPartition { partition: partition.clone(), state: after };
+                *corrected = StoredPartition {
+                    partition: partition.clone(),
+                    state: after,
+                };
                 continue;
             }
             if before.is_listed() || after.is_listed() {
@@ -126,7 +154,13 @@ impl<'w> WriteSet<'w> {
             if before.has_only_tombstones() != after.has_only_tombstones() {
                 self.push_unlisted_row(&mut key, partition, after);
             }
-            deleted_runs::follow(view, partition.hash, [before, after], &group.items, &mut runs)?;
+            deleted_runs::follow(
+                view,
+                partition.hash,
+                [before, after],
+                &group.items,
+                &mut runs,
+            )?;
         }
         for (hash, StoredPartition { partition, state }) in corrections {
             // Commits maintain a partition's runs only while its counters show enough tombstones.
@@ -140,7 +174,9 @@ impl<'w> WriteSet<'w> {
             }
         }
         for (key, row) in runs {
-            let value = row.map_or(PendingValue::Removed, |row| self.encode(|buffer| buffer.extend(row)));
+            let value = row.map_or(PendingValue::Removed, |row| {
+                self.encode(|buffer| buffer.extend(row))
+            });
             self.push(Keyspace::DeletedRuns, &key, value);
         }
         Ok(())
@@ -153,9 +189,14 @@ impl<'w> WriteSet<'w> {
         view: &impl RowView,
         digests: &SegmentDigests,
     ) -> Result<(), StoreError> {
-        for same in group.partitions.chunk_by(|(a, _), (b, _)| a.bucket == b.bucket) {
+        for same in group
+            .partitions
+            .chunk_by(|(a, _), (b, _)| a.bucket == b.bucket)
+        {
             let bucket = same[0].0.bucket;
-            if !digests.buckets().has(bucket) && buckets::read(view, buckets::tag(&bucket))?.is_none() {
+            if !digests.buckets().has(bucket)
+                && buckets::read(view, buckets::tag(&bucket))?.is_none()
+            {
                 let value = self.encode(|buffer| buffer.extend(buckets::encode(bucket)));
                 self.push(Keyspace::Buckets, buckets::tag(&bucket), value);
             }
@@ -173,7 +214,12 @@ impl<'w> WriteSet<'w> {
         self.push(Keyspace::Partitions, key, value);
     }
 
-    fn push_unlisted_row(&mut self, key: &mut Vec<u8>, partition: &Partition, state: PartitionState) {
+    fn push_unlisted_row(
+        &mut self,
+        key: &mut Vec<u8>,
+        partition: &Partition,
+        state: PartitionState,
+    ) {
         partitions::write_key(key, partition);
         let value = match state.has_only_tombstones() {
             true => self.encode(|buffer| buffer.extend(partition.hash.0)),
@@ -201,7 +247,11 @@ impl<'w> WriteSet<'w> {
     fn push(&mut self, keyspace: Keyspace, key: &[u8], value: PendingValue<'w>) {
         let start = self.buffer.len();
         self.buffer.extend_from_slice(key);
-        self.rows.push(PendingRow { keyspace, key: start..self.buffer.len(), value });
+        self.rows.push(PendingRow {
+            keyspace,
+            key: start..self.buffer.len(),
+            value,
+        });
     }
 
     /// The sums that the group changes.
@@ -222,8 +272,8 @@ impl<'w> WriteSet<'w> {
     }
 }
 
-/// A partition's state before the group. If its stored state is damaged, or too small for `delta` because the disk hid
-/// it, this counts the items and adds the partition to `corrections`.
+/// A partition's state before the group. If its stored state is damaged, or too small for `delta`
+/// because the disk hid it, this counts the items and adds the partition to `corrections`.
 fn state_before(
     view: &impl RowView,
     partition: &Partition,
@@ -239,7 +289,13 @@ fn state_before(
         Err(error @ StoreError::Unreadable(_)) => return Err(error),
     }
     let state = PartitionState::count(view, partition.hash)?;
-    corrections.insert(partition.hash, StoredPartition { partition: partition.clone(), state });
+    corrections.insert(
+        partition.hash,
+        StoredPartition {
+            partition: partition.clone(),
+            state,
+        },
+    );
     Ok(state)
 }
 
@@ -249,8 +305,10 @@ fn remove_runs(
     runs: &mut RunChanges,
 ) -> Result<(), StoreError> {
     use keys::deleted_runs::{PARTITION_END, PARTITION_START, key};
-    let bounds =
-        (Bound::Included(key(partition, PARTITION_START)), Bound::Included(key(partition, PARTITION_END)));
+    let bounds = (
+        Bound::Included(key(partition, PARTITION_START)),
+        Bound::Included(key(partition, PARTITION_END)),
+    );
     for row in view.range(Keyspace::DeletedRuns, bounds, false)? {
         runs.insert(row?.0.to_vec(), None);
     }

@@ -1,7 +1,8 @@
 //! Lets the batches and transactions of users into a node's shards.
 //!
-//! A shard cannot interrupt a write, and the lane and the other replicas take writes of many accounts in one message. So
-//! users' batches wait here, in a fair order, and the queues behind stay short. A key's own credentials never wait here.
+//! A shard cannot interrupt a write, and the lane and the other replicas take writes of many
+//! accounts in one message. So users' batches wait here, in a fair order, and the queues behind
+//! stay short. A key's own credentials never wait here.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -9,8 +10,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 use troupe_base::account::{Account, FairPermit, FairSemaphore};
 use troupe_base::clock::monotonic_now;
 use troupe_base::limits::{
-    ADMISSION_TIMEOUT_S, ADMITTED_COST_MAX, ITEM_COST, LARGE_WRITE_COST_MIN, LARGE_WRITE_COST_PER_MS,
-    LARGE_WRITE_QUIET_MS, PART_COST, SMALL_WRITE_COST_MAX,
+    ADMISSION_TIMEOUT_S, ADMITTED_COST_MAX, ITEM_COST, LARGE_WRITE_COST_MIN,
+    LARGE_WRITE_COST_PER_MS, LARGE_WRITE_QUIET_MS, PART_COST, SMALL_WRITE_COST_MAX,
 };
 use troupe_base::lock;
 use troupe_shard::{BatchPart, ItemWrite};
@@ -42,35 +43,53 @@ impl Default for WriteAdmission {
     fn default() -> WriteAdmission {
         let medium = FairSemaphore::new(ADMITTED_COST_MAX);
         let large = FairSemaphore::new(1);
-        WriteAdmission { medium, large, next_large: Arc::default() }
+        WriteAdmission {
+            medium,
+            large,
+            next_large: Arc::default(),
+        }
     }
 }
 
 impl WriteAdmission {
-    /// Waits for the turn of a write. `requests` counts the requests that have reached the node's shards.
+    /// Waits for the turn of a write. `requests` counts the requests that have reached the node's
+    /// shards.
     pub(crate) async fn enter(
         &self,
         account: Option<Account>,
         cost: impl Fn() -> usize,
         requests: impl Fn() -> u64,
     ) -> Result<Option<AdmittedWrite>, NotAdmitted> {
-        let expected = if account.is_some_and(Account::is_user) { cost() } else { 0 };
+        let expected = if account.is_some_and(Account::is_user) {
+            cost()
+        } else {
+            0
+        };
         if expected <= SMALL_WRITE_COST_MAX {
             return Ok(None);
         }
         let turn = async move {
             if expected < LARGE_WRITE_COST_MIN {
-                let permit = self.medium.acquire(account, expected, expected as u64).await;
+                let permit = self
+                    .medium
+                    .acquire(account, expected, expected as u64)
+                    .await;
                 // The transactions before it may have shown that its items are large.
                 if cost() < LARGE_WRITE_COST_MIN {
-                    return AdmittedWrite { _permit: permit, pause: None };
+                    return AdmittedWrite {
+                        _permit: permit,
+                        pause: None,
+                    };
                 }
             }
             let expected = cost();
             let permit = self.large.acquire(account, 1, expected as u64).await;
             self.pace(requests).await;
             let pause = Duration::from_millis((expected / LARGE_WRITE_COST_PER_MS) as u64);
-            AdmittedWrite { _permit: permit, pause: Some((Arc::clone(&self.next_large), pause)) }
+            AdmittedWrite {
+                _permit: permit,
+                pause: Some((Arc::clone(&self.next_large), pause)),
+            }
         };
         // Boxed, so that a small write carries no timer.
         Box::pin(timeout(Duration::from_secs(ADMISSION_TIMEOUT_S), turn))
@@ -79,8 +98,8 @@ impl WriteAdmission {
             .map_err(|_| NotAdmitted)
     }
 
-    /// Leaves the shards to small requests between two large writes. A fair order is not enough: a client that sends one
-    /// request after the other would find a large write running each time.
+    /// Leaves the shards to small requests between two large writes. A fair order is not enough: a
+    /// client that sends one request after the other would find a large write running each time.
     async fn pace(&self, requests: impl Fn() -> u64) {
         let until = *lock(&self.next_large);
         let mut seen = None;
@@ -107,7 +126,10 @@ fn now() -> Instant {
 /// The cost of a batch without conditions.
 pub(crate) fn cost_of(parts: &[BatchPart]) -> usize {
     let of_write = |write: &ItemWrite| ITEM_COST + write.value.bytes().map_or(0, <[u8]>::len);
-    parts.iter().map(|part| PART_COST + part.writes.iter().map(of_write).sum::<usize>()).sum()
+    parts
+        .iter()
+        .map(|part| PART_COST + part.writes.iter().map(of_write).sum::<usize>())
+        .sum()
 }
 
 #[cfg(test)]
@@ -131,7 +153,12 @@ mod tests {
         }
         assert!(enter(KEY.user("app", "ann"), SECOND).await.is_err());
         let underestimated = Cell::new(LARGE_WRITE_COST_MIN - 1);
-        assert!(admission.enter(Some(user), || underestimated.replace(SECOND), || 0).await.is_err());
+        assert!(
+            admission
+                .enter(Some(user), || underestimated.replace(SECOND), || 0)
+                .await
+                .is_err()
+        );
     }
 
     #[tokio::test(start_paused = true)]

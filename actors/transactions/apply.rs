@@ -10,14 +10,16 @@ use troupe_quorum::message::transaction::{
     ItemAction, ItemOperation, JobKey, OperationResult, RequeueReason,
 };
 use troupe_shard::{
-    FailedCondition, FailureReason, ItemWrite, Quota, Receipt, ShardLimits, WriteError, quota_charge,
+    FailedCondition, FailureReason, ItemWrite, Quota, Receipt, ShardLimits, WriteError,
+    quota_charge,
 };
 use troupe_store::totals::Growth;
 
 /// The times with which a group is evaluated.
 #[derive(Clone, Copy, Debug)]
 pub struct LeaderTime {
-    /// The leader's wall clock, unless that is outvoted. Dots follow it, so that they are not used again after all replicas were restored.
+    /// The leader's wall clock, unless that is outvoted. Dots follow it, so that they are not used
+    /// again after all replicas were restored.
     pub wall: WallMs,
     /// The cluster's time. Values that have expired by it count as deleted.
     pub cluster: ClusterTime,
@@ -26,10 +28,19 @@ pub struct LeaderTime {
 }
 
 impl LeaderTime {
-    /// When a delay or a lease that begins now is over. `jobs` lags by the transit of the clocks, which the next leader's may not.
+    /// When a delay or a lease that begins now is over. `jobs` lags by the transit of the clocks,
+    /// which the next leader's may not.
     fn due_after(&self, delay_ms: u64) -> u64 {
-        let latest = self.cluster.latest.ok().filter(|_| delay_ms > 0).unwrap_or_default();
-        let start_ms = latest.min(self.wall).0.saturating_sub(self.cluster.distrusted_ms);
+        let latest = self
+            .cluster
+            .latest
+            .ok()
+            .filter(|_| delay_ms > 0)
+            .unwrap_or_default();
+        let start_ms = latest
+            .min(self.wall)
+            .0
+            .saturating_sub(self.cluster.distrusted_ms);
         start_ms.max(self.jobs.0).saturating_add(delay_ms)
     }
 }
@@ -59,9 +70,11 @@ impl Applier {
         if self.now.cluster.latest.is_err() {
             let check = |key| self.shown(old(key)).check_unexpired(self.now.cluster);
             let mut keys = operations.iter().filter_map(ItemOperation::item);
-            keys.try_for_each(check).map_err(|_| WriteError::TimeUnknown)?;
+            keys.try_for_each(check)
+                .map_err(|_| WriteError::TimeUnknown)?;
         }
-        let failure = |operation: &ItemOperation| failure(operation, &self.shown(old(&operation.sort_key)));
+        let failure =
+            |operation: &ItemOperation| failure(operation, &self.shown(old(&operation.sort_key)));
         let failed: Vec<_> = operations.iter().filter_map(failure).collect();
         if !failed.is_empty() {
             return Err(WriteError::ConditionFailed(failed));
@@ -69,13 +82,21 @@ impl Applier {
         let mut news = ItemsByKey::new();
         let mut results = Vec::with_capacity(operations.len());
         for operation in operations {
-            let item = operation.item().map(|key| news.get(key).unwrap_or_else(|| old(key)).clone());
+            let item = operation
+                .item()
+                .map(|key| news.get(key).unwrap_or_else(|| old(key)).clone());
             results.push(self.act(partition, operation, item.unwrap_or_default(), &mut news)?);
         }
         if let Some(quota) = quota {
             let only_deletes = operations.iter().all(ItemOperation::adds_no_value);
             let charge = |(key, new): (&SortKey, &Item<'_>)| {
-                quota_charge(partition, key, only_deletes || new.is_tombstone(), old(key), new)
+                quota_charge(
+                    partition,
+                    key,
+                    only_deletes || new.is_tombstone(),
+                    old(key),
+                    new,
+                )
             };
             quota.check(news.iter().map(charge).fold(Growth::default(), Growth::and))?;
         }
@@ -91,7 +112,10 @@ impl Applier {
 
     /// An unused time of the register.
     pub(super) fn next_time(&mut self) -> u64 {
-        self.time = self.time.saturating_add(1).max(self.now.wall.0.saturating_mul(REGISTER_TIMES_PER_MS));
+        self.time = self
+            .time
+            .saturating_add(1)
+            .max(self.now.wall.0.saturating_mul(REGISTER_TIMES_PER_MS));
         self.time
     }
 
@@ -106,8 +130,15 @@ impl Applier {
         let key = &operation.sort_key;
         let shown = self.shown(&item);
         let refusal = |reason| WriteError::ConditionFailed(vec![failed(key, &shown, reason)]);
-        let values = || live_values(&shown).map(|value| value.clone().into_owned()).collect::<Vec<_>>();
-        let mut result = OperationResult { existed: !shown.is_tombstone(), ..OperationResult::default() };
+        let values = || {
+            live_values(&shown)
+                .map(|value| value.clone().into_owned())
+                .collect::<Vec<_>>()
+        };
+        let mut result = OperationResult {
+            existed: !shown.is_tombstone(),
+            ..OperationResult::default()
+        };
         if operation.wants_values {
             result.values = values();
         }
@@ -121,7 +152,12 @@ impl Applier {
             Some(ItemAction::Insert(context, value)) => {
                 let partition = partition.clone();
                 let sort_key = key.clone();
-                let write = ItemWrite { partition, sort_key, context: context.clone(), value: value.clone() };
+                let write = ItemWrite {
+                    partition,
+                    sort_key,
+                    context: context.clone(),
+                    value: value.clone(),
+                };
                 let mut new = item.borrowed();
                 let limits = self.limits;
                 let now = self.now.cluster;
@@ -131,9 +167,20 @@ impl Applier {
                 news.insert(key.clone(), new.into_owned());
                 return Ok(result);
             }
-            Some(ItemAction::Add { amount, min, max, expiry }) => {
-                let sum = *result.sum.insert(sum(&shown, *amount, *min, *max).map_err(refusal)?);
-                let expiry = if result.existed { last_expiry(&shown) } else { *expiry };
+            Some(ItemAction::Add {
+                amount,
+                min,
+                max,
+                expiry,
+            }) => {
+                let sum = *result
+                    .sum
+                    .insert(sum(&shown, *amount, *min, *max).map_err(refusal)?);
+                let expiry = if result.existed {
+                    last_expiry(&shown)
+                } else {
+                    *expiry
+                };
                 replacement.push(Value::until(sum.to_string().into_bytes().into(), expiry));
             }
             Some(ItemAction::Touch(expiry)) => {
@@ -142,16 +189,22 @@ impl Applier {
             }
             Some(ItemAction::Enqueue { value, delay_ms }) => {
                 job = Some((
-                    self.job_key(key.as_str(), 0, false, *delay_ms).map_err(refusal)?,
+                    self.job_key(key.as_str(), 0, false, *delay_ms)
+                        .map_err(refusal)?,
                     vec![value.borrowed()],
                 ));
             }
             Some(ItemAction::Requeue { delay_ms, reason }) => {
-                let old = JobKey::parse(key.as_str()).ok_or(FailureReason::Condition).map_err(refusal)?;
-                let attempts = old.attempts.saturating_add(u32::from(*reason == RequeueReason::Take));
+                let old = JobKey::parse(key.as_str())
+                    .ok_or(FailureReason::Condition)
+                    .map_err(refusal)?;
+                let attempts = old
+                    .attempts
+                    .saturating_add(u32::from(*reason == RequeueReason::Take));
                 let is_leased = *reason != RequeueReason::Retry;
                 job = Some((
-                    self.job_key(old.name, attempts, is_leased, *delay_ms).map_err(refusal)?,
+                    self.job_key(old.name, attempts, is_leased, *delay_ms)
+                        .map_err(refusal)?,
                     values(),
                 ));
                 replacement.push(Value::Tombstone);
@@ -169,22 +222,38 @@ impl Applier {
             self.replace(job, values);
             described = job;
         }
-        // A new value has its own tag even if it has expired already. With the tag of absent items, its writer could renew
-        // a lock that it does not hold.
-        let shown = if is_written { described.borrowed() } else { self.shown(described) };
-        let receipt = Receipt { context: shown.token_context(), etag: shown.etag() };
-        Ok(OperationResult { receipt, expiry: last_expiry(&shown), ..result })
+        // A new value has its own tag even if it has expired already. With the tag of absent items,
+        // its writer could renew a lock that it does not hold.
+        let shown = if is_written {
+            described.borrowed()
+        } else {
+            self.shown(described)
+        };
+        let receipt = Receipt {
+            context: shown.token_context(),
+            etag: shown.etag(),
+        };
+        Ok(OperationResult {
+            receipt,
+            expiry: last_expiry(&shown),
+            ..result
+        })
     }
 
     fn replace<'i>(&mut self, item: &mut Item<'i>, values: Vec<Value<'i>>) {
         let context = item.token_context();
-        values.into_iter().for_each(|value| item.write(self.mint(&context), &context, value));
+        values
+            .into_iter()
+            .for_each(|value| item.write(self.mint(&context), &context, value));
     }
 
     /// After a restore of all replicas, a client's token may be ahead of the register.
     fn mint(&mut self, context: &Context) -> Dot {
         self.time = self.time.max(context.time_of(WriterId::REGISTER));
-        Dot { writer: WriterId::REGISTER, time: self.next_time() }
+        Dot {
+            writer: WriterId::REGISTER,
+            time: self.next_time(),
+        }
     }
 
     /// Fails only for a name that the gateway would have refused.
@@ -196,7 +265,13 @@ impl Applier {
         delay_ms: u64,
     ) -> Result<SortKey, FailureReason> {
         let due_ms = self.now.due_after(delay_ms);
-        let key = JobKey { due_ms, serial: self.next_time(), attempts, is_leased, name };
+        let key = JobKey {
+            due_ms,
+            serial: self.next_time(),
+            attempts,
+            is_leased,
+            name,
+        };
         SortKey::new(&key.to_string()).map_err(|_| FailureReason::Condition)
     }
 }
@@ -204,11 +279,16 @@ impl Applier {
 /// Why the operation cannot be applied to the item that is `shown`, if it cannot.
 fn failure(operation: &ItemOperation, shown: &Item<'_>) -> Option<FailedCondition> {
     let reason = match operation.action {
-        _ if operation.condition.is_some_and(|condition| !condition.holds(shown.etag())) => {
+        _ if operation
+            .condition
+            .is_some_and(|condition| !condition.holds(shown.etag())) =>
+        {
             FailureReason::Condition
         }
         Some(ItemAction::Requeue { .. }) if shown.is_tombstone() => FailureReason::Condition,
-        Some(ItemAction::Add { amount, min, max, .. }) => sum(shown, amount, min, max).err()?,
+        Some(ItemAction::Add {
+            amount, min, max, ..
+        }) => sum(shown, amount, min, max).err()?,
         Some(_) | None => return None,
     };
     Some(failed(&operation.sort_key, shown, reason))
@@ -218,10 +298,21 @@ fn failed(sort_key: &SortKey, shown: &Item<'_>, reason: FailureReason) -> Failed
     let etag = shown.etag();
     let context = shown.token_context();
     let expiry = last_expiry(shown);
-    FailedCondition { sort_key: sort_key.clone(), etag, context, reason, expiry }
+    FailedCondition {
+        sort_key: sort_key.clone(),
+        etag,
+        context,
+        reason,
+        expiry,
+    }
 }
 
-fn sum(shown: &Item<'_>, amount: i64, min: Option<i64>, max: Option<i64>) -> Result<i64, FailureReason> {
+fn sum(
+    shown: &Item<'_>,
+    amount: i64,
+    min: Option<i64>,
+    max: Option<i64>,
+) -> Result<i64, FailureReason> {
     let mut values = live_values(shown).filter_map(Value::bytes);
     let number = match (values.next(), values.next()) {
         (None, _) => 0,
@@ -243,11 +334,18 @@ fn integer(bytes: &[u8]) -> Option<i64> {
 }
 
 fn live_values<'s, 'i>(shown: &'s Item<'i>) -> impl Iterator<Item = &'s Value<'i>> {
-    shown.values().into_iter().filter(|value| value.bytes().is_some())
+    shown
+        .values()
+        .into_iter()
+        .filter(|value| value.bytes().is_some())
 }
 
 /// `None` if there is no value, or one that never expires.
 fn last_expiry(shown: &Item<'_>) -> Option<Expiry> {
-    let mut values = shown.siblings().filter(|(_, value)| value.bytes().is_some());
-    values.try_fold(None, |last, (_, value)| Some(last.max(Some(value.expiry()?))))?
+    let mut values = shown
+        .siblings()
+        .filter(|(_, value)| value.bytes().is_some());
+    values.try_fold(None, |last, (_, value)| {
+        Some(last.max(Some(value.expiry()?)))
+    })?
 }

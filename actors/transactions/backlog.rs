@@ -1,7 +1,7 @@
 //! The transactions that wait at a shard's leader, and the choice of the next group.
 //!
-//! A transaction costs what it sends and what the replicas read for it. The latter is known only afterwards, so the
-//! backlog remembers the partitions in which items were large.
+//! A transaction costs what it sends and what the replicas read for it. The latter is known only
+//! afterwards, so the backlog remembers the partitions in which items were large.
 
 use crate::group::{QueuedTransaction, group_size};
 use std::collections::BTreeMap;
@@ -35,7 +35,10 @@ struct LargeRead {
 
 impl<C> Default for Backlog<C> {
     fn default() -> Backlog<C> {
-        Backlog { queue: FairQueue::default(), large_reads: BTreeMap::new() }
+        Backlog {
+            queue: FairQueue::default(),
+            large_reads: BTreeMap::new(),
+        }
     }
 }
 
@@ -44,12 +47,18 @@ impl<C> Backlog<C> {
     pub(super) fn push(&mut self, entry: BacklogEntry<C>) -> Option<BacklogEntry<C>> {
         self.queue.push(entry.account, entry);
         let is_full = self.queue.len() > CONDITIONAL_QUEUE_MAX;
-        is_full.then(|| self.queue.pop_heaviest()).flatten().map(|(_, entry)| entry)
+        is_full
+            .then(|| self.queue.pop_heaviest())
+            .flatten()
+            .map(|(_, entry)| entry)
     }
 
     /// Takes back the end of a group, which did not fit.
     pub(super) fn put_back(&mut self, entries: Vec<BacklogEntry<C>>) {
-        entries.into_iter().rev().for_each(|entry| self.queue.push_front(entry.account, entry));
+        entries
+            .into_iter()
+            .rev()
+            .for_each(|entry| self.queue.push_front(entry.account, entry));
     }
 
     /// Takes the transactions of the clients for which `is_taken` holds.
@@ -57,19 +66,31 @@ impl<C> Backlog<C> {
         self.queue.extract(|entry| is_taken(&entry.client))
     }
 
-    /// The next group; empty if nothing waits. Only a key's own credentials get a large one, while no other account waits.
-    /// `complete` gives a take its candidates.
-    pub(super) fn next_group(&mut self, complete: impl Fn(&mut BacklogEntry<C>)) -> Vec<BacklogEntry<C>> {
+    /// The next group; empty if nothing waits. Only a key's own credentials get a large one, while
+    /// no other account waits. `complete` gives a take its candidates.
+    pub(super) fn next_group(
+        &mut self,
+        complete: impl Fn(&mut BacklogEntry<C>),
+    ) -> Vec<BacklogEntry<C>> {
         let Some((first, _)) = self.queue.peek() else {
             // An idle shard keeps no memory for accounts.
             self.queue = FairQueue::default();
             return Vec::new();
         };
-        let is_shared = first.is_some_and(Account::is_user) || self.queue.len_of(first) < self.queue.len();
+        let is_shared =
+            first.is_some_and(Account::is_user) || self.queue.len_of(first) < self.queue.len();
         let mut group = Vec::new();
         let mut total = 0;
-        while let Some((account, next)) = self.queue.peek().filter(|_| group.len() < CONDITIONAL_ITEMS_MAX) {
-            let cost = if is_shared { self.cost(&next.request.transaction) } else { 0 };
+        while let Some((account, next)) = self
+            .queue
+            .peek()
+            .filter(|_| group.len() < CONDITIONAL_ITEMS_MAX)
+        {
+            let cost = if is_shared {
+                self.cost(&next.request.transaction)
+            } else {
+                0
+            };
             total += cost;
             if total > SHARED_GROUP_COST_MAX && !group.is_empty() {
                 break;
@@ -88,23 +109,36 @@ impl<C> Backlog<C> {
     pub(super) fn cost(&self, transaction: &Transaction) -> usize {
         let items = items_of(transaction);
         let large = self.large_reads.get(&transaction.partition.hash);
-        let read = large.map_or(0, |large| large.bytes / large.items * items.min(large.items));
+        let read = large.map_or(0, |large| {
+            large.bytes / large.items * items.min(large.items)
+        });
         items * ITEM_COST
             + read
-            + transaction.operations().iter().map(ItemOperation::value_bytes).sum::<usize>()
+            + transaction
+                .operations()
+                .iter()
+                .map(ItemOperation::value_bytes)
+                .sum::<usize>()
     }
 
     /// Notes that a replica has read `bytes` for a transaction.
     pub(super) fn has_read(&mut self, now_ms: u64, transaction: &Transaction, bytes: usize) {
         self.large_reads.retain(|_, large| now_ms < large.until_ms);
-        let known = self.large_reads.get(&transaction.partition.hash).map_or(0, |large| large.bytes);
+        let known = self
+            .large_reads
+            .get(&transaction.partition.hash)
+            .map_or(0, |large| large.bytes);
         if bytes > SMALL_WRITE_COST_MAX && bytes >= known {
-            let large =
-                LargeRead { bytes, items: items_of(transaction), until_ms: now_ms + LARGE_READ_KEPT_MS };
+            let large = LargeRead {
+                bytes,
+                items: items_of(transaction),
+                until_ms: now_ms + LARGE_READ_KEPT_MS,
+            };
             self.large_reads.insert(transaction.partition.hash, large);
         }
         if self.large_reads.len() > LARGE_READS_MAX
-            && let Some((&smallest, _)) = self.large_reads.iter().min_by_key(|(_, large)| large.bytes)
+            && let Some((&smallest, _)) =
+                self.large_reads.iter().min_by_key(|(_, large)| large.bytes)
         {
             self.large_reads.remove(&smallest);
         }
@@ -127,7 +161,12 @@ mod tests {
         let key = Account::of_key([1; 12]);
         let name = user.to_string();
         let sort_key = SortKey::new("s").unwrap();
-        let read = ItemOperation { sort_key, condition: None, wants_values: false, action: None };
+        let read = ItemOperation {
+            sort_key,
+            condition: None,
+            wants_values: false,
+            action: None,
+        };
         let transaction = Arc::new(Transaction {
             partition: Partition::new(BucketId([1; 32]), PartitionKey::new(&name).unwrap()),
             once: None,
@@ -135,20 +174,35 @@ mod tests {
             body: TransactionBody::Operations(vec![read; items]),
             answer_bytes_max: 0,
         });
-        let request = QueuedTransaction { transaction, candidates: None, quota: None, may_record: false };
+        let request = QueuedTransaction {
+            transaction,
+            candidates: None,
+            quota: None,
+            may_record: false,
+        };
         BacklogEntry {
-            account: Some(if user == 'k' { key } else { key.user("app", &name) }),
+            account: Some(if user == 'k' {
+                key
+            } else {
+                key.user("app", &name)
+            }),
             request,
             client: user,
         }
     }
 
     fn push(backlog: &mut Backlog<char>, users: &str, items: usize) {
-        users.chars().for_each(|user| assert!(backlog.push(entry(user, items)).is_none()));
+        users
+            .chars()
+            .for_each(|user| assert!(backlog.push(entry(user, items)).is_none()));
     }
 
     fn next(backlog: &mut Backlog<char>) -> String {
-        backlog.next_group(|_| ()).iter().map(|entry| entry.client).collect()
+        backlog
+            .next_group(|_| ())
+            .iter()
+            .map(|entry| entry.client)
+            .collect()
     }
 
     #[test]
@@ -183,6 +237,9 @@ mod tests {
     fn a_full_backlog_refuses_the_heaviest_account_and_not_the_newcomer() {
         let mut backlog = Backlog::default();
         push(&mut backlog, &"e".repeat(CONDITIONAL_QUEUE_MAX), 1);
-        assert_eq!(backlog.push(entry('a', 1)).map(|refused| refused.client), Some('e'));
+        assert_eq!(
+            backlog.push(entry('a', 1)).map(|refused| refused.client),
+            Some('e')
+        );
     }
 }

@@ -1,16 +1,21 @@
-//! Holds back the batches of one bucket for a moment, so that a backup can read each of them whole or not at all.
+//! Holds back the batches of one bucket for a moment, so that a backup can read each of them whole
+//! or not at all.
 //!
-//! A batch counts at the node that received it, from before its first write until its answer. So while every node keeps a
-//! hold, each batch that is ever acknowledged has either ended or not begun. Writes of single items pass.
+//! A batch counts at the node that received it, from before its first write until its answer. So
+//! while every node keeps a hold, each batch that is ever acknowledged has either ended or not
+//! begun. Writes of single items pass.
 //!
-//! A transaction whose client has hung up, or whose outcome is unknown, may be committed after it has ceased to count. So
-//! a hold also reads through the leader of its shard, which answers only when all earlier proposals are decided.
+//! A transaction whose client has hung up, or whose outcome is unknown, may be committed after it
+//! has ceased to count. So a hold also reads through the leader of its shard, which answers only
+//! when all earlier proposals are decided.
 //!
-//! A hold is relayed, so it reaches every node that has a path to the backup's node. A node without one has no write quorum.
-//! If it returns in the middle of a batch, it does not acknowledge that batch.
+//! A hold is relayed, so it reaches every node that has a path to the backup's node. A node without
+//! one has no write quorum. If it returns in the middle of a batch, it does not acknowledge that
+//! batch.
 //!
-//! A node that dies forgets its transactions, which the others may still finish. So any change of a link breaks the holds at
-//! its ends, and the next hold there takes all shards that have ever had a transaction for undecided.
+//! A node that dies forgets its transactions, which the others may still finish. So any change of a
+//! link breaks the holds at its ends, and the next hold there takes all shards that have ever had a
+//! transaction for undecided.
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
@@ -25,16 +30,19 @@ use troupe_base::limits::{COORDINATE_TIMEOUT_S, PAGE_BYTES_MAX};
 use troupe_base::lock;
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_control::layout::Layout;
-use troupe_quorum::message::transaction::{ItemOperation, RequestOutcome, Transaction, TransactionBody};
+use troupe_quorum::message::transaction::{
+    ItemOperation, RequestOutcome, Transaction, TransactionBody,
+};
 use troupe_quorum::message::{Message, decode};
 use troupe_quorum::router::Router;
 use troupe_shard::{Register, Shards, WriteError};
 
-/// How long a hold lasts unless it is released. It is below the deadline of a request between nodes. A backup whose hold
-/// has expired tries again later.
+/// How long a hold lasts unless it is released. It is below the deadline of a request between
+/// nodes. A backup whose hold has expired tries again later.
 pub const BATCH_HOLD: Duration = Duration::from_secs(3);
 
-/// How long holds wait for a transaction of unknown outcome. A shard that cannot decide must not stop backups for ever.
+/// How long holds wait for a transaction of unknown outcome. A shard that cannot decide must not
+/// stop backups for ever.
 const UNDECIDED_WAIT: Duration = Duration::from_secs(2 * COORDINATE_TIMEOUT_S);
 
 /// Undecided shards that a hold reads at the same time. They leave room in the lanes for clients.
@@ -73,7 +81,8 @@ pub struct RunningBatch {
 }
 
 impl BatchGate {
-    /// Waits until the bucket has no hold, but at most for [`BATCH_HOLD`]: it then breaks the holds that have followed.
+    /// Waits until the bucket has no hold, but at most for [`BATCH_HOLD`]: it then breaks the holds
+    /// that have followed.
     pub async fn enter(self: &Arc<BatchGate>, bucket: BucketId) -> RunningBatch {
         let of_bucket = (bucket, 0)..=(bucket, u64::MAX);
         let deadline = now() + BATCH_HOLD;
@@ -88,7 +97,12 @@ impl BatchGate {
                         let number = state.next_number();
                         state.running.insert((bucket, number), now());
                         let gate = Arc::clone(self);
-                        return RunningBatch { gate, bucket, number, undecided: None };
+                        return RunningBatch {
+                            gate,
+                            bucket,
+                            number,
+                            undecided: None,
+                        };
                     }
                 }
             };
@@ -101,20 +115,30 @@ impl BatchGate {
         self.state().holds.keys().any(|(held, _)| *held == bucket)
     }
 
-    /// With `is_held`, begins a hold and returns whether the running batches have ended in time. Otherwise ends it, and
-    /// returns whether it has lasted.
+    /// With `is_held`, begins a hold and returns whether the running batches have ended in time.
+    /// Otherwise ends it, and returns whether it has lasted.
     async fn set(&self, bucket: BucketId, hold: u64, is_held: bool) -> bool {
         if !is_held {
             let has_lasted = self.state().holds.remove(&(bucket, hold)).is_some();
             self.changed.notify_waiters();
             return has_lasted;
         }
-        let expires = *self.state().holds.entry((bucket, hold)).or_insert(now() + BATCH_HOLD);
+        let expires = *self
+            .state()
+            .holds
+            .entry((bucket, hold))
+            .or_insert(now() + BATCH_HOLD);
         loop {
             let changed = self.changed.notified();
-            let Some(oldest) = self.state().oldest_batch(bucket) else { return true };
-            // The deletion of a range can take minutes. Other batches must not wait for it again and again.
-            if timeout_at(expires.min(oldest + BATCH_HOLD), changed).await.is_err() {
+            let Some(oldest) = self.state().oldest_batch(bucket) else {
+                return true;
+            };
+            // The deletion of a range can take minutes. Other batches must not wait for it again
+            // and again.
+            if timeout_at(expires.min(oldest + BATCH_HOLD), changed)
+                .await
+                .is_err()
+            {
                 return false;
             }
         }
@@ -123,14 +147,22 @@ impl BatchGate {
     /// The shards that may have a transaction of unknown outcome.
     fn undecided(&self, shards: &Shards) -> BTreeMap<ShardIndex, (u64, Instant)> {
         let mut state = self.state();
-        if let Some(relinked) = state.relinked.take().filter(|_| !is_on(Mutation::LostNodeNotAwaited)) {
+        if let Some(relinked) = state
+            .relinked
+            .take()
+            .filter(|_| !is_on(Mutation::LostNodeNotAwaited))
+        {
             // No proposal is sent before a majority has promised its ballot.
-            for shard in ShardIndex::all().filter(|shard| shards.register(*shard) != Register::default()) {
+            for shard in
+                ShardIndex::all().filter(|shard| shards.register(*shard) != Register::default())
+            {
                 let last = state.undecided.entry(shard).or_insert(relinked);
                 *last = relinked.max(*last);
             }
         }
-        state.undecided.retain(|_, (_, ended)| now() < *ended + UNDECIDED_WAIT);
+        state
+            .undecided
+            .retain(|_, (_, ended)| now() < *ended + UNDECIDED_WAIT);
         state.undecided.clone()
     }
 
@@ -146,23 +178,30 @@ impl BatchGate {
         let count = undecided.len();
         let keys = (0_u64..).filter_map(|number| PartitionKey::new(&number.to_string()).ok());
         let partitions = keys.map(|key| Partition::new(bucket, key));
-        let one_of_each =
-            partitions.filter_map(|partition| Some((undecided.remove(&partition.shard())?, partition)));
-        let reads = one_of_each.take(count).map(|(noted, partition)| async move {
-            let shard = partition.shard();
-            let is_decided = transact(any_read(partition)).await.is_ok();
-            let mut state = self.state();
-            if is_decided && state.undecided.get(&shard) == Some(&noted) {
-                state.undecided.remove(&shard);
-            }
-            is_decided
-        });
+        let one_of_each = partitions
+            .filter_map(|partition| Some((undecided.remove(&partition.shard())?, partition)));
+        let reads = one_of_each
+            .take(count)
+            .map(|(noted, partition)| async move {
+                let shard = partition.shard();
+                let is_decided = transact(any_read(partition)).await.is_ok();
+                let mut state = self.state();
+                if is_decided && state.undecided.get(&shard) == Some(&noted) {
+                    state.undecided.remove(&shard);
+                }
+                is_decided
+            });
         let reads: Vec<_> = reads.collect();
-        let outcomes = stream::iter(reads).buffer_unordered(UNDECIDED_READS_MAX).collect::<Vec<_>>();
-        timeout_at(deadline, outcomes).await.is_ok_and(|outcomes| !outcomes.contains(&false))
+        let outcomes = stream::iter(reads)
+            .buffer_unordered(UNDECIDED_READS_MAX)
+            .collect::<Vec<_>>();
+        timeout_at(deadline, outcomes)
+            .await
+            .is_ok_and(|outcomes| !outcomes.contains(&false))
     }
 
-    /// [`BatchGate::set`] at those of `nodes` that can be reached, also through each other. Returns whether it succeeded at all of them.
+    /// [`BatchGate::set`] at those of `nodes` that can be reached, also through each other. Returns
+    /// whether it succeeded at all of them.
     pub(crate) async fn set_at<F: Future<Output = RequestOutcome>>(
         &self,
         router: &Router,
@@ -176,13 +215,31 @@ impl BatchGate {
         let set = reached.iter().map(async |&node| {
             if node == router.node() {
                 return self.set(bucket, hold, is_held).await
-                    && (!is_held || self.await_undecided(router.shards(), bucket, &transact).await);
+                    && (!is_held
+                        || self
+                            .await_undecided(router.shards(), bucket, &transact)
+                            .await);
             }
-            let nodes =
-                nodes.iter().copied().filter(|other| *other == node || !reached.contains(other)).collect();
-            // A node that is reached by several paths has a hold for each, because each path releases one.
-            let hold = hold.rotate_left(1) ^ u64::from_be_bytes(std::array::from_fn(|at| node.0[at]));
-            let answer = router.ask(node, &Message::HoldBatches { bucket, hold, is_held, nodes }).await;
+            let nodes = nodes
+                .iter()
+                .copied()
+                .filter(|other| *other == node || !reached.contains(other))
+                .collect();
+            // A node that is reached by several paths has a hold for each, because each path
+            // releases one.
+            let hold =
+                hold.rotate_left(1) ^ u64::from_be_bytes(std::array::from_fn(|at| node.0[at]));
+            let answer = router
+                .ask(
+                    node,
+                    &Message::HoldBatches {
+                        bucket,
+                        hold,
+                        is_held,
+                        nodes,
+                    },
+                )
+                .await;
             answer.is_ok_and(|answer| decode(&answer) == Ok(true))
         });
         !join_all(set).await.contains(&false)
@@ -222,12 +279,16 @@ impl State {
     }
 
     fn oldest_batch(&self, bucket: BucketId) -> Option<Instant> {
-        self.running.range((bucket, 0)..=(bucket, u64::MAX)).next().map(|(_, began)| *began)
+        self.running
+            .range((bucket, 0)..=(bucket, u64::MAX))
+            .next()
+            .map(|(_, began)| *began)
     }
 }
 
 impl RunningBatch {
-    /// Awaits the `outcome` of a transaction. If that is unknown, or if this future is dropped, holds wait for the decision.
+    /// Awaits the `outcome` of a transaction. If that is unknown, or if this future is dropped,
+    /// holds wait for the decision.
     ///
     /// # Errors
     /// Those of `outcome`.
@@ -238,18 +299,27 @@ impl RunningBatch {
     ) -> RequestOutcome {
         self.undecided = Some(transaction.partition.shard());
         let outcome = outcome.await;
-        if outcome.as_ref().err().is_none_or(WriteError::is_certainly_not_stored) {
+        if outcome
+            .as_ref()
+            .err()
+            .is_none_or(WriteError::is_certainly_not_stored)
+        {
             self.undecided = None;
         }
         outcome
     }
 
-    /// Whether a hold may have missed it. A backup reads a quorum of every shard. So its hold was relayed to `node` if that
-    /// has kept its links to a majority of any shard.
+    /// Whether a hold may have missed it. A backup reads a quorum of every shard. So its hold was
+    /// relayed to `node` if that has kept its links to a majority of any shard.
     pub fn was_cut_off(&self, node: NodeId, layout: &Layout) -> bool {
         let state = self.gate.state();
-        let has_lasted =
-            |peer: &&NodeId| **peer == node || state.links.get(peer).is_some_and(|link| *link < self.number);
+        let has_lasted = |peer: &&NodeId| {
+            **peer == node
+                || state
+                    .links
+                    .get(peer)
+                    .is_some_and(|link| *link < self.number)
+        };
         let mut sets = ShardIndex::all().map(|shard| layout.read_set(shard));
         state.links.values().any(|link| *link > self.number)
             && sets.all(|set| set.nodes.iter().filter(has_lasted).count() < set.majority())
@@ -261,15 +331,29 @@ impl Drop for RunningBatch {
         if let Some(shard) = self.undecided {
             self.gate.note_undecided(shard);
         }
-        self.gate.state().running.remove(&(self.bucket, self.number));
+        self.gate
+            .state()
+            .running
+            .remove(&(self.bucket, self.number));
         self.gate.changed.notify_waiters();
     }
 }
 
 fn any_read(partition: Partition) -> Transaction {
-    let read = |sort_key| ItemOperation { sort_key, condition: None, wants_values: false, action: None };
+    let read = |sort_key| ItemOperation {
+        sort_key,
+        condition: None,
+        wants_values: false,
+        action: None,
+    };
     let body = TransactionBody::Operations(SortKey::new("0").map(read).into_iter().collect());
-    Transaction { partition, once: None, body, answer_bytes_max: PAGE_BYTES_MAX, quota: None }
+    Transaction {
+        partition,
+        once: None,
+        body,
+        answer_bytes_max: PAGE_BYTES_MAX,
+        quota: None,
+    }
 }
 
 fn now() -> Instant {
@@ -312,11 +396,19 @@ mod tests {
         let gate = gate();
         assert!(gate.set(HELD, 1, true).await);
         let mut batch = pin!(gate.enter(HELD));
-        assert!(tokio::time::timeout(BATCH_HOLD * 2 / 3, &mut batch).await.is_err());
+        assert!(
+            tokio::time::timeout(BATCH_HOLD * 2 / 3, &mut batch)
+                .await
+                .is_err()
+        );
         assert!(gate.set(HELD, 2, true).await);
         let _running = tokio::time::timeout(BATCH_HOLD / 2, batch).await.unwrap();
         assert!(!gate.set(HELD, 1, false).await && !gate.set(HELD, 2, false).await);
         assert!(!gate.set(HELD, 3, true).await, "the batch still runs");
-        assert_eq!(gate.set(HELD, 4, true).now_or_never(), Some(false), "no hold waits for a long batch");
+        assert_eq!(
+            gate.set(HELD, 4, true).now_or_never(),
+            Some(false),
+            "no hold waits for a long batch"
+        );
     }
 }

@@ -1,9 +1,10 @@
 //! The candidates of a take: the keys at the head of its range that may have a value.
 //!
-//! The leader first lists them from its own replica, and the other replicas of its majority check that they have no others.
-//! If that fails, a quorum read finds them while the leader decides other transactions. The leader adds the keys that those
-//! write, so a take sees all of an earlier transaction or nothing. It cannot do that for the proposals of another leader, and
-//! then the range is read again.
+//! The leader first lists them from its own replica, and the other replicas of its majority check
+//! that they have no others. If that fails, a quorum read finds them while the leader decides other
+//! transactions. The leader adds the keys that those write, so a take sees all of an earlier
+//! transaction or nothing. It cannot do that for the proposals of another leader, and then the
+//! range is read again.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -18,7 +19,8 @@ use troupe_shard::{HeadScan, RangeHead, Register};
 use troupe_store::Snapshot;
 use troupe_store::range::KeyRange;
 
-/// Every key that has a value in the first part of a take's range, and some that no longer have one.
+/// Every key that has a value in the first part of a take's range, and some that no longer have
+/// one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TakeCandidates {
     partition: PartitionHash,
@@ -36,8 +38,14 @@ pub struct TakeCandidates {
 }
 
 impl TakeCandidates {
-    /// The candidates of a read that is about to begin. The proposals up to the time `finished` must be finished.
-    pub fn new(partition: PartitionHash, kind: TakeKind, now: WallMs, finished: u64) -> TakeCandidates {
+    /// The candidates of a read that is about to begin. The proposals up to the time `finished`
+    /// must be finished.
+    pub fn new(
+        partition: PartitionHash,
+        kind: TakeKind,
+        now: WallMs,
+        finished: u64,
+    ) -> TakeCandidates {
         let covered = kind.range_at(now);
         TakeCandidates {
             partition,
@@ -50,10 +58,17 @@ impl TakeCandidates {
         }
     }
 
-    /// Adds the keys that the read has found, in the order of the range. If the range `has_more`, there is at least one.
+    /// Adds the keys that the read has found, in the order of the range. If the range `has_more`,
+    /// there is at least one.
     pub fn add_read(&mut self, keys: &[SortKey], has_more: bool) {
-        debug_assert!(!has_more || !keys.is_empty(), "a read goes on until it finds a key");
-        if let Some(last) = keys.last().filter(|last| has_more && self.covered.contains(last.as_str())) {
+        debug_assert!(
+            !has_more || !keys.is_empty(),
+            "a read goes on until it finds a key"
+        );
+        if let Some(last) = keys
+            .last()
+            .filter(|last| has_more && self.covered.contains(last.as_str()))
+        {
             self.end_at(last);
         }
         keys.iter().for_each(|key| self.add(key));
@@ -65,8 +80,8 @@ impl TakeCandidates {
         self.add_read(keys, has_more);
     }
 
-    /// Adds up to `wanted` keys of the leader's replica. `None` if the range begins with values that cannot be taken, or the
-    /// scan fails.
+    /// Adds up to `wanted` keys of the leader's replica. `None` if the range begins with values
+    /// that cannot be taken, or the scan fails.
     pub(super) fn scanned(
         mut self,
         scan: &mut HeadScan<'_, impl Snapshot>,
@@ -91,17 +106,22 @@ impl TakeCandidates {
 
     /// What the other replicas have to check, if anything.
     pub(super) fn head(&self) -> Option<RangeHead> {
-        self.omitted.filter(|_| !is_on(Mutation::TakeTrustsTheLeadersKeys)).map(|omitted| RangeHead {
-            omitted,
-            partition: self.partition,
-            range: self.covered.clone(),
-            keys: self.keys.iter().cloned().collect(),
-        })
+        self.omitted
+            .filter(|_| !is_on(Mutation::TakeTrustsTheLeadersKeys))
+            .map(|omitted| RangeHead {
+                omitted,
+                partition: self.partition,
+                range: self.covered.clone(),
+                keys: self.keys.iter().cloned().collect(),
+            })
     }
 
-    /// Adds the keys of the proposal in `register`, which is finished, unless a proposal before it is missing.
+    /// Adds the keys of the proposal in `register`, which is finished, unless a proposal before it
+    /// is missing.
     pub fn follow(&mut self, register: &Register, now: WallMs) {
-        let Some(proposal) = &register.open else { return };
+        let Some(proposal) = &register.open else {
+            return;
+        };
         if !(proposal.previous..register.accepted.time).contains(&self.finished) {
             return;
         }
@@ -123,7 +143,8 @@ impl TakeCandidates {
         self.has_more
     }
 
-    /// Whether they include the keys of all proposals up to the time `finished`, and those of the other replicas.
+    /// Whether they include the keys of all proposals up to the time `finished`, and those of the
+    /// other replicas.
     pub(super) fn are_current(&self, finished: u64, others_have_more: bool) -> bool {
         self.finished >= finished && !(self.omitted.is_some() && others_have_more)
     }
@@ -138,7 +159,8 @@ impl TakeCandidates {
         }
         // A new job is due after those that the read has covered.
         self.has_more = self.has_more
-            || (!self.covered.contains(key.as_str()) && self.kind.range_at(now).contains(key.as_str()));
+            || (!self.covered.contains(key.as_str())
+                && self.kind.range_at(now).contains(key.as_str()));
         self.add(key);
     }
 
@@ -151,8 +173,9 @@ impl TakeCandidates {
         if !self.covered.contains(key.as_str()) {
             return;
         }
-        if let Err(at) =
-            self.keys.binary_search_by(|own| order(own.as_str(), key.as_str(), self.covered.descending))
+        if let Err(at) = self
+            .keys
+            .binary_search_by(|own| order(own.as_str(), key.as_str(), self.covered.descending))
         {
             self.keys.insert(at, key.clone());
         }
@@ -164,7 +187,10 @@ impl TakeCandidates {
 
     fn end_at(&mut self, last: &SortKey) {
         self.covered.end_at(last.as_str());
-        self.keys.truncate(self.keys.partition_point(|key| self.covered.contains(key.as_str())));
+        self.keys.truncate(
+            self.keys
+                .partition_point(|key| self.covered.contains(key.as_str())),
+        );
         self.has_more = true;
     }
 }
@@ -186,10 +212,17 @@ mod tests {
 
     #[test]
     fn keys_that_are_written_during_and_after_the_read_count_as_far_as_it_went() {
-        for (descending, read, expected) in [(false, ["b", "d"], "abcd"), (true, ["d", "b"], "edcb")] {
-            let kind = TakeKind::Delete(KeyRange { descending, ..KeyRange::all() });
+        for (descending, read, expected) in
+            [(false, ["b", "d"], "abcd"), (true, ["d", "b"], "edcb")]
+        {
+            let kind = TakeKind::Delete(KeyRange {
+                descending,
+                ..KeyRange::all()
+            });
             let mut candidates = TakeCandidates::new(PARTITION, kind, WallMs(0), 0);
-            ["a", "e"].iter().for_each(|text| candidates.add_written(PARTITION, &key(text), WallMs(0)));
+            ["a", "e"]
+                .iter()
+                .for_each(|text| candidates.add_written(PARTITION, &key(text), WallMs(0)));
             candidates.add_read(&read.map(key), true);
             ["a", "b", "c", "e"]
                 .iter()
@@ -201,22 +234,36 @@ mod tests {
 
     #[test]
     fn there_are_never_more_than_a_take_may_ask_for() {
-        let mut candidates = TakeCandidates::new(PARTITION, TakeKind::Delete(KeyRange::all()), WallMs(0), 0);
+        let mut candidates =
+            TakeCandidates::new(PARTITION, TakeKind::Delete(KeyRange::all()), WallMs(0), 0);
         for number in (0..=TAKE_ITEMS_MAX).rev() {
             assert!(!candidates.has_more());
             candidates.add_written(PARTITION, &key(&format!("{number:05}")), WallMs(0));
         }
-        assert_eq!((candidates.keys().len(), candidates.has_more()), (TAKE_ITEMS_MAX, true));
+        assert_eq!(
+            (candidates.keys().len(), candidates.has_more()),
+            (TAKE_ITEMS_MAX, true)
+        );
         assert_eq!(candidates.keys().next(), Some(&key("00000")));
     }
 
     #[test]
     fn a_job_that_is_due_only_since_the_read_keeps_a_take_from_answering_that_there_is_none() {
-        let mut candidates = TakeCandidates::new(PARTITION, TakeKind::Lease { lease_ms: 1 }, WallMs(10), 0);
+        let mut candidates =
+            TakeCandidates::new(PARTITION, TakeKind::Lease { lease_ms: 1 }, WallMs(10), 0);
         for (due_ms, has_more) in [(21, false), (20, true)] {
-            let job = JobKey { due_ms, serial: 1, attempts: 0, is_leased: false, name: "job" };
+            let job = JobKey {
+                due_ms,
+                serial: 1,
+                attempts: 0,
+                is_leased: false,
+                name: "job",
+            };
             candidates.add_written(PARTITION, &key(&job.to_string()), WallMs(20));
-            assert_eq!((candidates.keys().len(), candidates.has_more()), (0, has_more));
+            assert_eq!(
+                (candidates.keys().len(), candidates.has_more()),
+                (0, has_more)
+            );
         }
     }
 }

@@ -1,4 +1,5 @@
-//! A group: the queued transactions of one shard that are decided together, one after the other, in one proposal.
+//! A group: the queued transactions of one shard that are decided together, one after the other, in
+//! one proposal.
 //!
 //! The proposal also records the outcome of each transaction that has an id:
 //!
@@ -50,10 +51,17 @@ pub fn group_size<'r>(queue: impl Iterator<Item = &'r QueuedTransaction>) -> usi
         let operations = request.transaction.operations();
         items += request.items(&mut seen);
         // Takes that have no candidates yet share the room that is left.
-        taken = taken.max(if request.candidates.is_none() { request.transaction.takes_max() } else { 0 });
-        bytes += operations.iter().map(ItemOperation::value_bytes).sum::<usize>();
-        let is_full =
-            (items + taken).max(requests + 1) > CONDITIONAL_ITEMS_MAX || bytes > CONDITIONAL_GROUP_BYTES_MAX;
+        taken = taken.max(if request.candidates.is_none() {
+            request.transaction.takes_max()
+        } else {
+            0
+        });
+        bytes += operations
+            .iter()
+            .map(ItemOperation::value_bytes)
+            .sum::<usize>();
+        let is_full = (items + taken).max(requests + 1) > CONDITIONAL_ITEMS_MAX
+            || bytes > CONDITIONAL_GROUP_BYTES_MAX;
         if requests > 0 && is_full {
             break;
         }
@@ -62,9 +70,10 @@ pub fn group_size<'r>(queue: impl Iterator<Item = &'r QueuedTransaction>) -> usi
     requests
 }
 
-/// Gives the takes of a group that have no candidates those of the leader's `snapshot`, which must be of a complete replica.
-/// The proposals up to the time `finished` must have been finished before it was taken. A take is left without candidates
-/// if its range begins with values that it cannot take, or the group has no room for them.
+/// Gives the takes of a group that have no candidates those of the leader's `snapshot`, which must
+/// be of a complete replica. The proposals up to the time `finished` must have been finished before
+/// it was taken. A take is left without candidates if its range begins with values that it cannot
+/// take, or the group has no room for them.
 pub fn list_candidates(
     snapshot: &impl Snapshot,
     requests: &mut [QueuedTransaction],
@@ -72,8 +81,14 @@ pub fn list_candidates(
     finished: u64,
 ) {
     let mut sources: Vec<(_, usize, Vec<usize>)> = Vec::new();
-    for (at, request) in requests.iter().enumerate().filter(|(_, request)| request.candidates.is_none()) {
-        let TransactionBody::Take(query) = &request.transaction.body else { continue };
+    for (at, request) in requests
+        .iter()
+        .enumerate()
+        .filter(|(_, request)| request.candidates.is_none())
+    {
+        let TransactionBody::Take(query) = &request.transaction.body else {
+            continue;
+        };
         // The length of a lease does not matter.
         let kind = match &query.kind {
             TakeKind::Lease { .. } => TakeKind::Lease { lease_ms: 0 },
@@ -94,10 +109,14 @@ pub fn list_candidates(
         CONDITIONAL_ITEMS_MAX.saturating_sub(requests.iter().map(|one| one.items(&mut seen)).sum());
     for ((partition, kind), wanted, takes) in sources {
         let empty = TakeCandidates::new(partition, kind, now.jobs, finished);
-        let Some(candidates) = empty.scanned(&mut scan, now.cluster, wanted.min(room)) else { continue };
+        let Some(candidates) = empty.scanned(&mut scan, now.cluster, wanted.min(room)) else {
+            continue;
+        };
         room -= candidates.keys().len();
         let shared = Arc::new(candidates);
-        takes.into_iter().for_each(|at| requests[at].candidates = Some(Arc::clone(&shared)));
+        takes
+            .into_iter()
+            .for_each(|at| requests[at].candidates = Some(Arc::clone(&shared)));
     }
 }
 
@@ -151,8 +170,8 @@ pub(super) struct Predecessor {
 pub(super) struct Evaluation {
     /// The outcomes of the first requests. The others did not fit, and wait for the next group.
     pub(super) outcomes: Vec<RequestOutcome>,
-    /// The new states, and those on which the replicas differed. An answer may rest on the latter, so they too are stored
-    /// at a majority before it is given.
+    /// The new states, and those on which the replicas differed. An answer may rest on the latter,
+    /// so they too are stored at a majority before it is given.
     pub(super) states: Vec<ItemState>,
     /// The outcomes of the new requests that have an id.
     pub(super) recorded: Outcomes,
@@ -181,17 +200,27 @@ type Applied<'g> = Result<(ItemsByKey<'g>, Vec<OperationResult>), WriteError>;
 
 impl QueuedTransaction {
     /// Its candidates, unless it shares them with a request that was `seen` before.
-    fn new_candidates<'r>(&'r self, seen: &mut BTreeSet<CandidatesId>) -> Option<&'r TakeCandidates> {
-        self.candidates.as_ref().filter(|shared| seen.insert(Arc::as_ptr(shared))).map(|shared| &**shared)
+    fn new_candidates<'r>(
+        &'r self,
+        seen: &mut BTreeSet<CandidatesId>,
+    ) -> Option<&'r TakeCandidates> {
+        self.candidates
+            .as_ref()
+            .filter(|shared| seen.insert(Arc::as_ptr(shared)))
+            .map(|shared| &**shared)
     }
 
     /// How many items it adds to a group, at most.
     pub(super) fn items(&self, seen: &mut BTreeSet<CandidatesId>) -> usize {
-        self.transaction.operations().len() + self.new_candidates(seen).map_or(0, |new| new.keys().len())
+        self.transaction.operations().len()
+            + self.new_candidates(seen).map_or(0, |new| new.keys().len())
     }
 
     fn key(&self, sort_key: &SortKey) -> ItemKey {
-        ItemKey { partition: self.transaction.partition.hash, sort_key: sort_key.clone() }
+        ItemKey {
+            partition: self.transaction.partition.hash,
+            sort_key: sort_key.clone(),
+        }
     }
 }
 
@@ -200,14 +229,25 @@ impl MergedItems {
     pub(super) fn new(own: &RegisterPromise) -> Option<MergedItems> {
         let item = |encoded: &Option<ByteBuf>| {
             let state = Item::decode(encoded.as_ref()?)?.into_owned();
-            Some(MergedItem { own_hash: state.state_hash(), state, differs: false, confirmed_by: Vec::new() })
+            Some(MergedItem {
+                own_hash: state.state_hash(),
+                state,
+                differs: false,
+                confirmed_by: Vec::new(),
+            })
         };
         let items = own.items.iter().map(item).collect::<Option<_>>()?;
         let outcomes = own.outcomes.clone();
-        Some(MergedItems { items, own_clock: own.clock.clone(), outcomes, has_unlisted_keys: false })
+        Some(MergedItems {
+            items,
+            own_clock: own.clock.clone(),
+            outcomes,
+            has_unlisted_keys: false,
+        })
     }
 
-    /// Merges another replica's reply, and drops what it had no room for. `None` if its promise is malformed.
+    /// Merges another replica's reply, and drops what it had no room for. `None` if its promise is
+    /// malformed.
     pub(super) fn merge(&mut self, node: NodeId, theirs: &RegisterPromise) -> Option<()> {
         if theirs.items.is_empty() != self.items.is_empty()
             || theirs.outcomes.is_empty() != self.outcomes.is_empty()
@@ -231,7 +271,9 @@ impl MergedItems {
         for (known, theirs) in self.outcomes.iter_mut().zip(&theirs.outcomes) {
             let is_ignored = is_on(match theirs {
                 KnownOutcome::Forgotten => Mutation::OnlyTheLeadersPurgeCounts,
-                KnownOutcome::Recorded(_) | KnownOutcome::Unseen => Mutation::OutcomeReadAtTheLeaderOnly,
+                KnownOutcome::Recorded(_) | KnownOutcome::Unseen => {
+                    Mutation::OutcomeReadAtTheLeaderOnly
+                }
             });
             if *theirs > *known && !is_ignored {
                 known.clone_from(theirs);
@@ -240,10 +282,14 @@ impl MergedItems {
         Some(())
     }
 
-    /// Takes the replicas that have to be asked again, because they have only confirmed the hash of an item that differs.
-    /// That does not show whether their clocks cover the value on which the others differ.
+    /// Takes the replicas that have to be asked again, because they have only confirmed the hash of
+    /// an item that differs. That does not show whether their clocks cover the value on which the
+    /// others differ.
     pub(super) fn take_unsure(&mut self) -> impl Iterator<Item = NodeId> {
-        self.items.iter_mut().filter(|item| item.differs).flat_map(|item| item.confirmed_by.drain(..))
+        self.items
+            .iter_mut()
+            .filter(|item| item.differs)
+            .flat_map(|item| item.confirmed_by.drain(..))
     }
 
     /// The newest time of the register that has left a trace in them.
@@ -252,8 +298,14 @@ impl MergedItems {
             KnownOutcome::Recorded(record) => postcard::from_bytes(record).unwrap_or(0),
             KnownOutcome::Unseen | KnownOutcome::Forgotten => 0,
         };
-        let of_items = self.items.iter().map(|item| item.state.newest_time_of(WriterId::REGISTER));
-        of_items.chain(self.outcomes.iter().map(of_outcome)).max().unwrap_or(0)
+        let of_items = self
+            .items
+            .iter()
+            .map(|item| item.state.newest_time_of(WriterId::REGISTER));
+        of_items
+            .chain(self.outcomes.iter().map(of_outcome))
+            .max()
+            .unwrap_or(0)
     }
 }
 
@@ -263,16 +315,30 @@ impl Group {
         let mut places = BTreeMap::new();
         let mut seen = BTreeSet::new();
         for (at, request) in requests.iter().enumerate() {
-            let named = request.transaction.operations().iter().filter_map(ItemOperation::item);
-            let candidates = request.new_candidates(&mut seen).into_iter().flat_map(TakeCandidates::keys);
+            let named = request
+                .transaction
+                .operations()
+                .iter()
+                .filter_map(ItemOperation::item);
+            let candidates = request
+                .new_candidates(&mut seen)
+                .into_iter()
+                .flat_map(TakeCandidates::keys);
             for sort_key in named.chain(candidates) {
-                places.entry(request.key(sort_key)).or_insert_with_key(|key| {
-                    items.push((at, key.clone()));
-                    items.len() - 1
-                });
+                places
+                    .entry(request.key(sort_key))
+                    .or_insert_with_key(|key| {
+                        items.push((at, key.clone()));
+                        items.len() - 1
+                    });
             }
         }
-        Group { requests, items, places, abandoned: BTreeSet::new() }
+        Group {
+            requests,
+            items,
+            places,
+            abandoned: BTreeSet::new(),
+        }
     }
 
     /// Leaves a request out of later evaluations.
@@ -290,12 +356,16 @@ impl Group {
 
     /// All items, for the leader's own replica.
     pub(super) fn queries(&self) -> Vec<ItemQuery> {
-        let query =
-            |(_, key): &(_, ItemKey)| ItemQuery { key: key.clone(), hash: None, known: Context::empty() };
+        let query = |(_, key): &(_, ItemKey)| ItemQuery {
+            key: key.clone(),
+            hash: None,
+            known: Context::empty(),
+        };
         self.items.iter().map(query).collect()
     }
 
-    /// The items in `merged`, for another replica. Once an item differs, every replica has to send its state.
+    /// The items in `merged`, for another replica. Once an item differs, every replica has to send
+    /// its state.
     pub(super) fn queries_of(&self, merged: &MergedItems) -> Vec<ItemQuery> {
         let query = |((_, key), item): (&(_, ItemKey), &MergedItem)| ItemQuery {
             key: key.clone(),
@@ -308,15 +378,21 @@ impl Group {
     /// The candidates that another replica has to check.
     pub(super) fn heads(&self) -> Vec<RangeHead> {
         let mut seen = BTreeSet::new();
-        self.requests.iter().filter_map(|request| request.new_candidates(&mut seen)?.head()).collect()
+        self.requests
+            .iter()
+            .filter_map(|request| request.new_candidates(&mut seen)?.head())
+            .collect()
     }
 
     /// Whether a request may change an item.
     pub(super) fn writes(&self) -> bool {
-        self.requests.iter().any(|request| request.transaction.writes())
+        self.requests
+            .iter()
+            .any(|request| request.transaction.writes())
     }
 
-    /// The bytes of the items in a promise, for each request. An item counts for the first request that names it.
+    /// The bytes of the items in a promise, for each request. An item counts for the first request
+    /// that names it.
     pub(super) fn bytes_read(&self, promise: &RegisterPromise) -> Vec<usize> {
         let mut bytes = vec![0; self.len()];
         for ((at, _), item) in self.items.iter().zip(&promise.items) {
@@ -327,12 +403,21 @@ impl Group {
 
     /// The id of each request that has one.
     pub(super) fn ids(&self) -> Vec<TransactionId> {
-        self.requests.iter().filter_map(|request| Some(request.transaction.once?.id)).collect()
+        self.requests
+            .iter()
+            .filter_map(|request| Some(request.transaction.once?.id))
+            .collect()
     }
 
     /// Whether a replica has reported an outcome for each request.
     pub(super) fn is_repeated(&self, merged: &MergedItems) -> bool {
-        !self.is_empty() && merged.outcomes.iter().filter(|known| known.bytes() > 0).count() == self.len()
+        !self.is_empty()
+            && merged
+                .outcomes
+                .iter()
+                .filter(|known| known.bytes() > 0)
+                .count()
+                == self.len()
     }
 
     /// Decides the requests in order, each by the state that those before it left.
@@ -344,51 +429,91 @@ impl Group {
         limits: ShardLimits,
     ) -> Evaluation {
         let finished = predecessor.time;
-        let time = merged.newest_time().max(predecessor.newest_time).max(finished);
+        let time = merged
+            .newest_time()
+            .max(predecessor.newest_time)
+            .max(finished);
         let applier = Applier { now, limits, time };
         let written = BTreeMap::new();
         let recorded = BTreeMap::new();
         let mut candidates = BTreeMap::new();
-        for shared in self.requests.iter().filter_map(|request| request.candidates.as_ref()) {
+        for shared in self
+            .requests
+            .iter()
+            .filter_map(|request| request.candidates.as_ref())
+        {
             if shared.are_current(finished, merged.has_unlisted_keys) {
-                candidates.entry(Arc::as_ptr(shared)).or_insert_with(|| TakeCandidates::clone(shared));
+                candidates
+                    .entry(Arc::as_ptr(shared))
+                    .or_insert_with(|| TakeCandidates::clone(shared));
             }
         }
-        let mut evaluator =
-            Evaluator { group: self, merged, applier, written, recorded, bytes: 0, candidates };
+        let mut evaluator = Evaluator {
+            group: self,
+            merged,
+            applier,
+            written,
+            recorded,
+            bytes: 0,
+            candidates,
+        };
         let mut known = merged.outcomes.iter();
         let outcomes = (0..self.len()).map_while(|at| match self.requests[at].transaction.once {
             Some(once) => evaluator.decide(at, Some((once, known.next()?))),
             None => evaluator.decide(at, None),
         });
         let outcomes: Vec<RequestOutcome> = outcomes.collect();
-        let Evaluator { mut applier, mut written, recorded, .. } = evaluator;
-        // Rows spread one by one, so the replies may show a part of a newer leader's proposal. Then the group is proposed
-        // even if it only reads. That fails if there is such a leader, and otherwise moves the register past the trace.
+        let Evaluator {
+            mut applier,
+            mut written,
+            recorded,
+            ..
+        } = evaluator;
+        // Rows spread one by one, so the replies may show a part of a newer leader's proposal. Then
+        // the group is proposed even if it only reads. That fails if there is such a leader, and
+        // otherwise moves the register past the trace.
         let is_overtaken = time > finished && !is_on(Mutation::NewerProposalReadInPart);
         let voids_rival = predecessor.may_have_rival
-            && outcomes.iter().any(|outcome| *outcome != Err(WriteError::Contended));
+            && outcomes
+                .iter()
+                .any(|outcome| *outcome != Err(WriteError::Contended));
         let has_changes = !written.is_empty() || !recorded.is_empty();
         let time = (has_changes || is_overtaken || voids_rival).then(|| applier.next_time());
         let repairs = has_changes || !is_on(Mutation::RefusedWithoutTheRepair);
-        for ((at, key), item) in
-            self.items.iter().zip(&merged.items).filter(|(_, item)| item.differs && repairs)
+        for ((at, key), item) in self
+            .items
+            .iter()
+            .zip(&merged.items)
+            .filter(|(_, item)| item.differs && repairs)
         {
-            written
-                .entry(key.clone())
-                .or_insert((&self.requests[*at].transaction.partition, item.state.borrowed()));
+            written.entry(key.clone()).or_insert((
+                &self.requests[*at].transaction.partition,
+                item.state.borrowed(),
+            ));
         }
         let state = |(key, (partition, item)): (ItemKey, (&Partition, Item<'_>))| {
             ItemState::own(partition.clone(), key.sort_key, item.encode().into())
         };
-        let recorded = Outcomes { recorded: recorded.into_iter().collect(), ..Outcomes::default() };
-        Evaluation { outcomes, states: written.into_iter().map(state).collect(), recorded, time }
+        let recorded = Outcomes {
+            recorded: recorded.into_iter().collect(),
+            ..Outcomes::default()
+        };
+        Evaluation {
+            outcomes,
+            states: written.into_iter().map(state).collect(),
+            recorded,
+            time,
+        }
     }
 }
 
 impl<'g> Evaluator<'g> {
     /// The outcome of the request at this place; `None` if it has to wait for the next group.
-    fn decide(&mut self, at: usize, once: Option<(Idempotency, &KnownOutcome)>) -> Option<RequestOutcome> {
+    fn decide(
+        &mut self,
+        at: usize,
+        once: Option<(Idempotency, &KnownOutcome)>,
+    ) -> Option<RequestOutcome> {
         let group = self.group;
         let bytes_max = self.applier.limits.proposal_bytes_max;
         let request = &group.requests[at];
@@ -400,7 +525,9 @@ impl<'g> Evaluator<'g> {
         let too_large = WriteError::BatchTooLarge { bytes_max };
         let applied = match earlier {
             Some(outcome) => outcome.map(|results| (ItemsByKey::new(), results)),
-            None => self.apply(request).or((at == 0).then(|| Err(too_large.clone())))?,
+            None => self
+                .apply(request)
+                .or((at == 0).then(|| Err(too_large.clone())))?,
         };
         let outcome = match applied {
             Ok((news, results)) => {
@@ -410,7 +537,10 @@ impl<'g> Evaluator<'g> {
                     return None;
                 }
                 // A single item is never too large, nor is what a take has chosen.
-                if written > bytes_max && news.len() > 1 && request.transaction.operations().len() > 1 {
+                if written > bytes_max
+                    && news.len() > 1
+                    && request.transaction.operations().len() > 1
+                {
                     Err(too_large)
                 } else if answered > request.transaction.answer_bytes_max {
                     Err(WriteError::AnswerTooLarge { bytes: answered })
@@ -425,8 +555,10 @@ impl<'g> Evaluator<'g> {
         if let Some((once, _)) = once.filter(|_| is_new && request.transaction.ends_with(&outcome))
             && (outcome.is_ok() || !is_on(Mutation::RefusalNotRecorded))
         {
-            let record = postcard::to_allocvec(&(self.applier.next_time(), once.fingerprint, &outcome));
-            self.recorded.insert(once.id, record.expect("a vector grows").into());
+            let record =
+                postcard::to_allocvec(&(self.applier.next_time(), once.fingerprint, &outcome));
+            self.recorded
+                .insert(once.id, record.expect("a vector grows").into());
         }
         Some(outcome)
     }
@@ -438,13 +570,19 @@ impl<'g> Evaluator<'g> {
         once: Idempotency,
         known: &KnownOutcome,
     ) -> Option<RequestOutcome> {
-        let in_group = self.recorded.get(&once.id).filter(|_| !is_on(Mutation::IdEvaluatedTwiceInAGroup));
+        let in_group = self
+            .recorded
+            .get(&once.id)
+            .filter(|_| !is_on(Mutation::IdEvaluatedTwiceInAGroup));
         // Its outcome would be purged at once.
-        let is_old = once.id.time_ms.saturating_add(OUTCOME_KEPT_MS) < self.applier.now.cluster.agreed.0;
+        let is_old =
+            once.id.time_ms.saturating_add(OUTCOME_KEPT_MS) < self.applier.now.cluster.agreed.0;
         let refusal = match (in_group, known) {
             (Some(record), _) | (None, KnownOutcome::Recorded(record)) => {
                 match postcard::from_bytes::<(u64, [u8; 8], RequestOutcome)>(record) {
-                    Ok((_, fingerprint, outcome)) if fingerprint == once.fingerprint => return Some(outcome),
+                    Ok((_, fingerprint, outcome)) if fingerprint == once.fingerprint => {
+                        return Some(outcome);
+                    }
                     Ok(_) => WriteError::IdReused,
                     Err(_) => WriteError::IdExpired,
                 }
@@ -461,30 +599,50 @@ impl<'g> Evaluator<'g> {
 
     /// `None` if the replies had no room for the request's items.
     fn apply(&mut self, request: &'g QueuedTransaction) -> Option<Applied<'g>> {
-        let Transaction { partition, body, .. } = &*request.transaction;
+        let Transaction {
+            partition, body, ..
+        } = &*request.transaction;
         Some(match body {
             TransactionBody::Operations(operations) => {
                 let olds = self.states(request, operations)?;
-                self.applier.apply(partition, operations, &olds, request.quota)
+                self.applier
+                    .apply(partition, operations, &olds, request.quota)
             }
             TransactionBody::Take(query) => {
                 let Some(operations) = self.choose(request, query) else {
                     return Some(Err(WriteError::Contended));
                 };
                 let olds = self.states(request, &operations)?;
-                self.applier.apply(partition, &operations, &olds, request.quota).map(|(news, mut results)| {
-                    for (result, operation) in results.iter_mut().zip(&operations) {
-                        result.sort_key.get_or_insert_with(|| operation.sort_key.clone());
-                    }
-                    (news.into_iter().map(|(key, new)| (key, new.into_owned())).collect(), results)
-                })
+                self.applier
+                    .apply(partition, &operations, &olds, request.quota)
+                    .map(|(news, mut results)| {
+                        for (result, operation) in results.iter_mut().zip(&operations) {
+                            result
+                                .sort_key
+                                .get_or_insert_with(|| operation.sort_key.clone());
+                        }
+                        (
+                            news.into_iter()
+                                .map(|(key, new)| (key, new.into_owned()))
+                                .collect(),
+                            results,
+                        )
+                    })
             }
         })
     }
 
-    /// The operations of a take: one for each of its first candidates that still has a value. `None` if it needs new ones.
-    fn choose(&mut self, request: &QueuedTransaction, query: &TakeQuery) -> Option<Vec<ItemOperation>> {
-        let bytes_max = request.transaction.answer_bytes_max.min(self.applier.limits.proposal_bytes_max);
+    /// The operations of a take: one for each of its first candidates that still has a value.
+    /// `None` if it needs new ones.
+    fn choose(
+        &mut self,
+        request: &QueuedTransaction,
+        query: &TakeQuery,
+    ) -> Option<Vec<ItemOperation>> {
+        let bytes_max = request
+            .transaction
+            .answer_bytes_max
+            .min(self.applier.limits.proposal_bytes_max);
         let id = Arc::as_ptr(request.candidates.as_ref()?);
         let candidates = self.candidates.get(&id)?;
         let mut has_more = candidates.has_more();
@@ -527,9 +685,14 @@ impl<'g> Evaluator<'g> {
         }
     }
 
-    fn states(&self, request: &QueuedTransaction, operations: &[ItemOperation]) -> Option<ItemsByKey<'g>> {
+    fn states(
+        &self,
+        request: &QueuedTransaction,
+        operations: &[ItemOperation],
+    ) -> Option<ItemsByKey<'g>> {
         let keys = operations.iter().filter_map(ItemOperation::item);
-        keys.map(|key| Some((key.clone(), self.state(&request.key(key))?))).collect()
+        keys.map(|key| Some((key.clone(), self.state(&request.key(key))?)))
+            .collect()
     }
 
     fn state(&self, key: &ItemKey) -> Option<Item<'g>> {

@@ -1,4 +1,5 @@
-//! Transactions, which include conditional writes and takes: Paxos over one register for each shard.
+//! Transactions, which include conditional writes and takes: Paxos over one register for each
+//! shard.
 //!
 //! ```text
 //!                      ┌─▶ evaluate on the own replica ─▶ offer to another one ───┐

@@ -1,5 +1,6 @@
-//! Brings a transaction to the leader of its shard. The next replica is asked only if the one before has certainly
-//! written nothing. A leader behind a cut link is reached through a third node.
+//! Brings a transaction to the leader of its shard. The next replica is asked only if the one
+//! before has certainly written nothing. A leader behind a cut link is reached through a third
+//! node.
 
 use crate::admission::{AdmittedWrite, NotAdmitted, WriteAdmission, cost_of};
 use crate::batch_gate::BatchGate;
@@ -23,7 +24,8 @@ use troupe_quorum::write::has_write_quorum;
 use troupe_shard::{BatchPart, UnknownCause, WriteError};
 use troupe_transport::{RequestError, wait_for_peers};
 
-/// The transactions of one node. Dropping one of its futures withdraws a transaction that is not proposed yet.
+/// The transactions of one node. Dropping one of its futures withdraws a transaction that is not
+/// proposed yet.
 pub struct Transactions {
     router: Arc<Router>,
     pub leaders: LeaderQueues,
@@ -38,24 +40,54 @@ impl Transactions {
         let (takes, waiters, admission, batch_gate) = Default::default();
         let leaders = LeaderQueues::default();
         let accepted = router.shards().proposal_accepted();
-        router.spawn(finish_idle_proposals(Arc::downgrade(&router), leaders.clone(), accepted));
-        Transactions { router, leaders, takes, waiters, admission, batch_gate }
+        router.spawn(finish_idle_proposals(
+            Arc::downgrade(&router),
+            leaders.clone(),
+            accepted,
+        ));
+        Transactions {
+            router,
+            leaders,
+            takes,
+            waiters,
+            admission,
+            batch_gate,
+        }
     }
 
     pub fn take_waiter(&self, partition: &Partition, kind: &TakeKind) -> TakeWaiter {
-        self.waiters.waiter(Arc::clone(&self.router), self.leaders.clone(), partition, kind)
+        self.waiters.waiter(
+            Arc::clone(&self.router),
+            self.leaders.clone(),
+            partition,
+            kind,
+        )
     }
 
-    pub async fn admit_batch(&self, parts: &[BatchPart]) -> Result<Option<AdmittedWrite>, WriteError> {
+    pub async fn admit_batch(
+        &self,
+        parts: &[BatchPart],
+    ) -> Result<Option<AdmittedWrite>, WriteError> {
         let requests = || self.router.shards().client_requests();
-        let turn = self.admission.enter(current_account(), || cost_of(parts), requests);
+        let turn = self
+            .admission
+            .enter(current_account(), || cost_of(parts), requests);
         turn.await.map_err(|NotAdmitted| WriteError::Overloaded)
     }
 
-    /// Begins or ends a hold of batches at `nodes`. It reads through leaders to settle unknown outcomes.
-    pub async fn set_hold(&self, nodes: &[NodeId], bucket: BucketId, hold: u64, is_held: bool) -> bool {
+    /// Begins or ends a hold of batches at `nodes`. It reads through leaders to settle unknown
+    /// outcomes.
+    pub async fn set_hold(
+        &self,
+        nodes: &[NodeId],
+        bucket: BucketId,
+        hold: u64,
+        is_held: bool,
+    ) -> bool {
         let transact = move |read| async move { self.run(&Arc::new(read)).await };
-        self.batch_gate.set_at(&self.router, transact, nodes, bucket, hold, is_held).await
+        self.batch_gate
+            .set_at(&self.router, transact, nodes, bucket, hold, is_held)
+            .await
     }
 
     /// Has the leader decide a transaction of this node.
@@ -67,7 +99,8 @@ impl Transactions {
         let mut waits_for_disk = layout.read_set(transaction.partition.shard()).nodes.len() == 1;
         loop {
             match self.ask_in_turn(&layout, transaction, waits_for_disk).await {
-                // The disks of all leaders may be slow, and then the transaction has to wait for one.
+                // The disks of all leaders may be slow, and then the transaction has to wait for
+                // one.
                 Err(WriteError::Overloaded) if !waits_for_disk => waits_for_disk = true,
                 outcome => return outcome,
             }
@@ -82,16 +115,23 @@ impl Transactions {
         waits_for_disk: bool,
         relay_to: Option<NodeId>,
     ) -> RequestOutcome {
-        let Some(leader) = relay_to else { return self.run_here(layout, transaction, waits_for_disk).await };
-        match self.run_at(leader, None, layout, transaction, waits_for_disk).await {
+        let Some(leader) = relay_to else {
+            return self.run_here(layout, transaction, waits_for_disk).await;
+        };
+        match self
+            .run_at(leader, None, layout, transaction, waits_for_disk)
+            .await
+        {
             Ok(outcome) => outcome,
-            Err(RequestError::NotSent(_) | RequestError::Refused(_)) => Err(WriteError::NoCoordinator),
+            Err(RequestError::NotSent(_) | RequestError::Refused(_)) => {
+                Err(WriteError::NoCoordinator)
+            }
             Err(RequestError::Unknown(_)) => Err(WriteError::Unknown(UnknownCause::Remote)),
         }
     }
 
-    /// Decides a transaction with this node as its leader. If it is [unfit](Router::is_unfit), it refuses with
-    /// [`WriteError::Overloaded`], unless it `waits_for_disk`.
+    /// Decides a transaction with this node as its leader. If it is [unfit](Router::is_unfit), it
+    /// refuses with [`WriteError::Overloaded`], unless it `waits_for_disk`.
     async fn run_here(
         &self,
         layout: &Layout,
@@ -100,34 +140,65 @@ impl Transactions {
     ) -> RequestOutcome {
         let router = &self.router;
         let shard = transaction.partition.shard();
-        let _turn = self.admit(transaction).await.map_err(|NotAdmitted| WriteError::Contended)?;
-        if write_plan(layout, router.node(), shard).is_err() || !has_write_quorum(router, layout, shard) {
+        let _turn = self
+            .admit(transaction)
+            .await
+            .map_err(|NotAdmitted| WriteError::Contended)?;
+        if write_plan(layout, router.node(), shard).is_err()
+            || !has_write_quorum(router, layout, shard)
+        {
             return Err(WriteError::NoCoordinator);
         }
         if waits_for_disk {
-            // A write that is handed to a stalled lane could take effect long after its client has gone. A sole replica
-            // cannot hand it over to another leader, so it does not wait to be sure of the stall.
-            let late_ms = if router.is_sole(layout, shard) { LATE_COMMIT_MS } else { STALLED_AFTER_MS };
+            // A write that is handed to a stalled lane could take effect long after its client has
+            // gone. A sole replica cannot hand it over to another leader, so it does not wait to be
+            // sure of the stall.
+            let late_ms = if router.is_sole(layout, shard) {
+                LATE_COMMIT_MS
+            } else {
+                STALLED_AFTER_MS
+            };
             let answered = router.shards().lane().wait_if_late(late_ms);
-            timeout(Duration::from_secs(STALL_WAIT_S), answered).await.map_err(|_| WriteError::Overloaded)?;
+            timeout(Duration::from_secs(STALL_WAIT_S), answered)
+                .await
+                .map_err(|_| WriteError::Overloaded)?;
         } else if router.is_unfit(shard) {
             return Err(WriteError::Overloaded);
         }
         let decided = async {
             let stopping = || Err(WriteError::Unknown(UnknownCause::Stopping));
-            let answered =
-                enqueue(router, &self.leaders, RequestOrigin::current(), transaction, None, waits_for_disk);
-            match (answered.await.unwrap_or_else(|_| stopping()), &transaction.body) {
+            let answered = enqueue(
+                router,
+                &self.leaders,
+                RequestOrigin::current(),
+                transaction,
+                None,
+                waits_for_disk,
+            );
+            match (
+                answered.await.unwrap_or_else(|_| stopping()),
+                &transaction.body,
+            ) {
                 // The candidates of the leader's own replica were not enough.
                 (Err(WriteError::Contended), TransactionBody::Take(query)) => {
-                    let answered =
-                        self.takes.enqueue(router, &self.leaders, transaction, query, waits_for_disk)?;
+                    let answered = self.takes.enqueue(
+                        router,
+                        &self.leaders,
+                        transaction,
+                        query,
+                        waits_for_disk,
+                    )?;
                     answered.await.unwrap_or_else(|_| stopping())
                 }
                 (outcome, _) => outcome,
             }
         };
-        let outcome = wait_for_peers(&**router.peers(), Duration::from_secs(WRITE_TIMEOUT_S), decided).await;
+        let outcome = wait_for_peers(
+            &**router.peers(),
+            Duration::from_secs(WRITE_TIMEOUT_S),
+            decided,
+        )
+        .await;
         outcome.unwrap_or(Err(WriteError::Unknown(UnknownCause::Replicas)))
     }
 
@@ -157,7 +228,8 @@ impl Transactions {
     ) -> RequestOutcome {
         let router = &self.router;
         let shard = transaction.partition.shard();
-        let start = || Coordination::start(router.leaders(layout, shard), &layout.read_set(shard).nodes);
+        let start =
+            || Coordination::start(router.leaders(layout, shard), &layout.read_set(shard).nodes);
         let (mut coordination, mut effect) = start();
         let mut restarts = 0;
         let mut results = Vec::new();
@@ -168,9 +240,19 @@ impl Transactions {
                     WriteAttempt::Local(outcome.map(|answered| results = answered))
                 }
                 Effect::Ask(node) => {
-                    match self.run_at(node, router.relay_to(node), layout, transaction, waits_for_disk).await
+                    match self
+                        .run_at(
+                            node,
+                            router.relay_to(node),
+                            layout,
+                            transaction,
+                            waits_for_disk,
+                        )
+                        .await
                     {
-                        Ok(outcome) => WriteAttempt::Remote(outcome.map(|answered| results = answered)),
+                        Ok(outcome) => {
+                            WriteAttempt::Remote(outcome.map(|answered| results = answered))
+                        }
                         Err(error) => WriteAttempt::NoAnswer(error),
                     }
                 }
@@ -211,9 +293,17 @@ impl Transactions {
         let call = self.router.calls().begin(self.router.peers(), node);
         let version = layout.version().number;
         let transaction = WireTransaction::of(transaction);
-        let message = Message::Transact { version, call: call.number, waits_for_disk, relay_to, transaction };
-        let answer =
-            self.router.ask_within(node, &message, Duration::from_secs(COORDINATE_TIMEOUT_S)).await?;
+        let message = Message::Transact {
+            version,
+            call: call.number,
+            waits_for_disk,
+            relay_to,
+            transaction,
+        };
+        let answer = self
+            .router
+            .ask_within(node, &message, Duration::from_secs(COORDINATE_TIMEOUT_S))
+            .await?;
         call.answered();
         Ok(decode(&answer).unwrap_or(Err(WriteError::Unknown(UnknownCause::Remote))))
     }

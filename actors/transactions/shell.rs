@@ -23,8 +23,8 @@ use troupe_base::ids::{NodeId, Partition, ShardIndex};
 use troupe_base::limits::{
     CONDITIONAL_PAUSES_MS, CONDITIONAL_QUEUE_MAX, JOB_TIME_SETBACK_MS_MAX, OFFER_DELAY_US_MAX,
     PROPOSAL_BYTES_PER_MS, PROPOSAL_IDLE_MS, PROPOSAL_KEPT_BYTES_MAX, PROPOSAL_REMINDER_TICKS,
-    REGISTER_TIMEOUT_S, SETTLE_TIMEOUT_S, STALL_CHECK_MS, STALLED_AFTER_MS, TAKEOVER_MS_MAX, TAKEOVER_PHASES,
-    VOTE_WAIT_MS,
+    REGISTER_TIMEOUT_S, SETTLE_TIMEOUT_S, STALL_CHECK_MS, STALLED_AFTER_MS, TAKEOVER_MS_MAX,
+    TAKEOVER_PHASES, VOTE_WAIT_MS,
 };
 use troupe_base::lock;
 use troupe_base::request_context::{CorrelationIds, RequestContext, RequestOrigin};
@@ -34,7 +34,8 @@ use troupe_quorum::message::{Message, RegisterAnswer, decode};
 use troupe_quorum::router::Router;
 use troupe_quorum::write::core::write_plan;
 use troupe_shard::{
-    Proposal, ProposalId, Quota, Register, RegisterReply, RegisterRequest, UnknownCause, Verdict, WriteError,
+    Proposal, ProposalId, Quota, Register, RegisterReply, RegisterRequest, UnknownCause, Verdict,
+    WriteError,
 };
 use troupe_store::segments::SegmentSet;
 
@@ -53,7 +54,8 @@ struct Leadership {
     leading: RwLock<()>,
     /// How long this node's replicas take to accept a proposal, unless they are busy.
     commit_us: AtomicU64,
-    /// Until when leaders wait for this node to vote. It is set when the first one finds that the node does not.
+    /// Until when leaders wait for this node to vote. It is set when the first one finds that the
+    /// node does not.
     vote_awaited_until: OnceLock<Instant>,
 }
 
@@ -72,7 +74,8 @@ impl Pace {
         self.waits_ms[0] = u16::try_from(wait_ms).unwrap_or(u16::MAX);
     }
 
-    /// How long another leader needs for its first group. The longest wait is left out, because a disk may have stalled.
+    /// How long another leader needs for its first group. The longest wait is left out, because a
+    /// disk may have stalled.
     fn takeover_ms(mut self) -> u64 {
         self.waits_ms.sort_unstable_by_key(|wait| Reverse(*wait));
         (TAKEOVER_PHASES * u64::from(self.waits_ms[1])).min(TAKEOVER_MS_MAX)
@@ -91,7 +94,8 @@ struct LeaderQueue {
     /// The time of the newest finished proposal that they can have followed.
     finished_time: u64,
     pace: Pace,
-    /// How often this node has found itself to be the first leader within reach, or has paused for a rival.
+    /// How often this node has found itself to be the first leader within reach, or has paused for
+    /// a rival.
     times_first: u64,
 }
 
@@ -109,7 +113,8 @@ impl LeaderQueue {
     }
 }
 
-/// The candidates of some takes, from the beginning of their read. A group gets those of the moment when it is formed.
+/// The candidates of some takes, from the beginning of their read. A group gets those of the moment
+/// when it is formed.
 pub(super) struct SharedCandidates(Mutex<Arc<TakeCandidates>>);
 
 impl SharedCandidates {
@@ -124,8 +129,8 @@ struct Client {
     ids: CorrelationIds,
     /// Whether it stays here if the disk stalls, because no other replica can lead.
     waits_for_disk: bool,
-    /// [`LeaderQueue::times_first`] before the request came. While that is unchanged, a better leader has refused the request
-    /// and has not been away since, so it is not sent back.
+    /// [`LeaderQueue::times_first`] before the request came. While that is unchanged, a better
+    /// leader has refused the request and has not been away since, so it is not sent back.
     times_first: u64,
     candidates: Option<Arc<SharedCandidates>>,
     outcome_room: Option<OutcomeReservation>,
@@ -134,8 +139,12 @@ struct Client {
 
 impl Default for LeaderQueues {
     fn default() -> LeaderQueues {
-        let queue =
-            |_| Mutex::new(LeaderQueue { term: Some(LeaderTerm::default()), ..LeaderQueue::default() });
+        let queue = |_| {
+            Mutex::new(LeaderQueue {
+                term: Some(LeaderTerm::default()),
+                ..LeaderQueue::default()
+            })
+        };
         let queues = ShardIndex::all().map(queue).collect();
         let started = Instant::now();
         LeaderQueues(Arc::new(Leadership {
@@ -151,13 +160,14 @@ impl Default for LeaderQueues {
 }
 
 impl LeaderQueues {
-    /// Waits for the decisions that are under way. After its decision, each shard refuses its requests, and so the next
-    /// leader never competes with this one.
+    /// Waits for the decisions that are under way. After its decision, each shard refuses its
+    /// requests, and so the next leader never competes with this one.
     pub async fn drain(&self) {
         std::mem::forget(self.0.leading.write().await);
     }
 
-    /// The time by which jobs are due. It is the time that hides expired values, without small steps back.
+    /// The time by which jobs are due. It is the time that hides expired values, without small
+    /// steps back.
     pub(super) fn job_time(&self, router: &Router) -> WallMs {
         self.job_time_at(router.shards().time().now())
     }
@@ -173,7 +183,11 @@ impl LeaderQueues {
 
     fn leader_time(&self, router: &Router) -> LeaderTime {
         let cluster = router.shards().time().now();
-        LeaderTime { wall: cluster.estimate, cluster, jobs: self.job_time_at(cluster) }
+        LeaderTime {
+            wall: cluster.estimate,
+            cluster,
+            jobs: self.job_time_at(cluster),
+        }
     }
 
     /// The estimate follows a quicker commit at once, and slower ones gradually.
@@ -181,7 +195,9 @@ impl LeaderQueues {
         let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let before_us = self.0.commit_us.load(Ordering::Relaxed);
         let raised_us = before_us + took_us.saturating_sub(before_us) / 32;
-        self.0.commit_us.store(took_us.min(raised_us), Ordering::Relaxed);
+        self.0
+            .commit_us
+            .store(took_us.min(raised_us), Ordering::Relaxed);
     }
 
     /// Empty candidates for a read at `now`, which must begin after this call.
@@ -194,8 +210,12 @@ impl LeaderQueues {
     ) -> Arc<SharedCandidates> {
         let finished_here = router.shards().register(partition.shard()).finished_time();
         let mut queue = self.of(partition.shard());
-        let candidates =
-            TakeCandidates::new(partition.hash, kind, now, queue.finished_time.max(finished_here));
+        let candidates = TakeCandidates::new(
+            partition.hash,
+            kind,
+            now,
+            queue.finished_time.max(finished_here),
+        );
         let shared = Arc::new(SharedCandidates(Mutex::new(Arc::new(candidates))));
         queue.candidates.retain(|shared| shared.strong_count() > 0);
         queue.candidates.push(Arc::downgrade(&shared));
@@ -216,21 +236,25 @@ impl LeaderQueues {
 
     /// What a transaction is expected to cost.
     pub(super) fn cost(&self, transaction: &Transaction) -> usize {
-        self.of(transaction.partition.shard()).waiting.cost(transaction)
+        self.of(transaction.partition.shard())
+            .waiting
+            .cost(transaction)
     }
 
     /// Answers a request, and charges its outcome if that is recorded. Repetitions are charged too.
     fn answer(&self, waiting: Waiting, outcome: RequestOutcome) {
         if let Some(room) = waiting.client.outcome_room {
-            self.outcomes().record(room, &waiting.request.transaction, &outcome);
+            self.outcomes()
+                .record(room, &waiting.request.transaction, &outcome);
         }
         // The client may have hung up.
         let _ = waiting.client.answer.send(outcome);
     }
 }
 
-/// Settles the open proposal of a register for the node `from`. This node leads only if no better leader can, because it
-/// would interrupt that one. `None` if it cannot either. With an empty register, it only finishes whatever is open.
+/// Settles the open proposal of a register for the node `from`. This node leads only if no better
+/// leader can, because it would interrupt that one. `None` if it cannot either. With an empty
+/// register, it only finishes whatever is open.
 pub async fn settle(
     router: &Arc<Router>,
     queues: &LeaderQueues,
@@ -241,11 +265,22 @@ pub async fn settle(
     let layout = router.layout();
     let version = layout.version().number;
     let is_other = |node: &NodeId| *node != router.node();
-    // Nodes may rank each other differently. A proposal that only moves forward in the layout's order makes no circle.
-    let is_forward =
-        |node| !is_other(&from) || layout.leaders(shard).take_while(is_other).any(|other| other == node);
-    let before = router.leaders(&layout, shard).into_iter().take_while(is_other);
-    let better = before.filter(|node| *node != from && is_forward(*node)).collect();
+    // Nodes may rank each other differently. A proposal that only moves forward in the layout's
+    // order makes no circle.
+    let is_forward = |node| {
+        !is_other(&from)
+            || layout
+                .leaders(shard)
+                .take_while(is_other)
+                .any(|other| other == node)
+    };
+    let before = router
+        .leaders(&layout, shard)
+        .into_iter()
+        .take_while(is_other);
+    let better = before
+        .filter(|node| *node != from && is_forward(*node))
+        .collect();
     drop(layout);
     let pace = queues.of(shard).pace;
     if let Some(verdict) = settle_at(router, better, version, shard, pace, &register).await {
@@ -260,7 +295,8 @@ pub async fn settle(
     answered.await.ok()
 }
 
-/// Queues a transaction with this node as its leader. Dropping the receiver withdraws it, unless it is proposed already.
+/// Queues a transaction with this node as its leader. Dropping the receiver withdraws it, unless it
+/// is proposed already.
 pub(super) fn enqueue(
     router: &Arc<Router>,
     queues: &LeaderQueues,
@@ -271,27 +307,50 @@ pub(super) fn enqueue(
 ) -> oneshot::Receiver<RequestOutcome> {
     let of_bucket = router.shards().quota(transaction.partition.bucket);
     let of_bucket = of_bucket.map(|quota| quota.times(transaction.quota_factor()));
-    let quota = of_bucket.into_iter().chain(transaction.quota).reduce(Quota::and);
+    let quota = of_bucket
+        .into_iter()
+        .chain(transaction.quota)
+        .reduce(Quota::and);
     let store = router.shards().store();
-    let outcome_room =
-        queues.outcomes().reserve(account, transaction, quota, store.free_bytes(), store.outcome_bytes());
+    let outcome_room = queues.outcomes().reserve(
+        account,
+        transaction,
+        quota,
+        store.free_bytes(),
+        store.outcome_bytes(),
+    );
     let may_record = outcome_room.is_some();
-    let request =
-        QueuedTransaction { transaction: Arc::clone(transaction), candidates: None, quota, may_record };
+    let request = QueuedTransaction {
+        transaction: Arc::clone(transaction),
+        candidates: None,
+        quota,
+        may_record,
+    };
     let (answer, answered) = oneshot::channel();
     let is_first = router.is_first_leader(transaction.partition.shard());
     submit(router, queues, transaction.partition.shard(), |queue| {
-        let client =
-            Client { ids, waits_for_disk, times_first: queue.times_first, candidates, outcome_room, answer };
+        let client = Client {
+            ids,
+            waits_for_disk,
+            times_first: queue.times_first,
+            candidates,
+            outcome_room,
+            answer,
+        };
         queue.times_first += u64::from(is_first);
-        if let Some(refused) = queue.waiting.push(Waiting { account, request, client }) {
+        if let Some(refused) = queue.waiting.push(Waiting {
+            account,
+            request,
+            client,
+        }) {
             let _ = refused.client.answer.send(Err(WriteError::Contended));
         }
     });
     answered
 }
 
-/// Adds work to a shard's queue, and starts the shard's task unless it runs. The work is dropped if its receiver is.
+/// Adds work to a shard's queue, and starts the shard's task unless it runs. The work is dropped if
+/// its receiver is.
 fn submit(
     router: &Arc<Router>,
     queues: &LeaderQueues,
@@ -305,8 +364,13 @@ fn submit(
     drop(queue);
     if let Some(term) = idle {
         // Half of a leader's requests go to its own shard, and then wake no other thread.
-        let leader =
-            Leader { router: Arc::clone(router), queues: queues.clone(), shard, term: Some(term), pace };
+        let leader = Leader {
+            router: Arc::clone(router),
+            queues: queues.clone(),
+            shard,
+            term: Some(term),
+            pace,
+        };
         router.shards().spawn_beside(shard, leader.run());
     }
 }
@@ -334,15 +398,23 @@ impl Leader {
         loop {
             let leading = queues.0.leading.try_read();
             if leading.is_err() {
-                queues.of(self.shard).step_down(&WriteError::Stopping, |client| !client.waits_for_disk);
+                queues
+                    .of(self.shard)
+                    .step_down(&WriteError::Stopping, |client| !client.waits_for_disk);
             }
             let Some(work) = self.next_work() else { return };
             match work {
                 LeaderWork::Group(mut group) => {
                     while !group.is_empty() {
                         // The other replicas serve a group on the account whose turn it is.
-                        let ids = group.iter().flat_map(|waiting| waiting.client.ids.iter()).collect();
-                        let context = RequestContext::from(RequestOrigin { account: group[0].account, ids });
+                        let ids = group
+                            .iter()
+                            .flat_map(|waiting| waiting.client.ids.iter())
+                            .collect();
+                        let context = RequestContext::from(RequestOrigin {
+                            account: group[0].account,
+                            ids,
+                        });
                         group = context.scope(self.answer(group)).await;
                     }
                 }
@@ -353,31 +425,42 @@ impl Leader {
                 }
             }
             let shards = self.router.shards();
-            if shards.register(self.shard).bytes() > PROPOSAL_KEPT_BYTES_MAX && !shards.lane().is_stalled() {
+            if shards.register(self.shard).bytes() > PROPOSAL_KEPT_BYTES_MAX
+                && !shards.lane().is_stalled()
+            {
                 // A failure leaves the proposal to `finish_idle_proposals`.
                 let _ = self.decide(&[], None).await;
             }
         }
     }
 
-    /// A node that has just started does not vote until its peers have verified its disk. If it refused its requests
-    /// meanwhile, the next replica would begin to lead them just when this one is ready, and the two would compete.
+    /// A node that has just started does not vote until its peers have verified its disk. If it
+    /// refused its requests meanwhile, the next replica would begin to lead them just when this one
+    /// is ready, and the two would compete.
     async fn await_vote(&self) {
         let shards = self.router.shards();
         let is_held_back = || !shards.may_vote(self.shard) && shards.status(self.shard).may_vote();
         if is_held_back() {
             let end = || Instant::now() + Duration::from_millis(VOTE_WAIT_MS);
-            wait_while(*self.queues.0.vote_awaited_until.get_or_init(end), is_held_back).await;
+            wait_while(
+                *self.queues.0.vote_awaited_until.get_or_init(end),
+                is_held_back,
+            )
+            .await;
         }
     }
 
-    /// Decides a group. Returns the reads and deletions that a full disk has refused because of other requests.
+    /// Decides a group. Returns the reads and deletions that a full disk has refused because of
+    /// other requests.
     async fn answer(&mut self, mut group: Vec<Waiting>) -> Vec<Waiting> {
         let outcomes = match self.decide(&group, None).await {
             Ok((outcomes, _)) => outcomes,
             Err(error) => vec![Err(error); group.len()],
         };
-        self.queues.of(self.shard).waiting.put_back(group.split_off(outcomes.len()));
+        self.queues
+            .of(self.shard)
+            .waiting
+            .put_back(group.split_off(outcomes.len()));
         let needs_space = |waiting: &Waiting| !waiting.request.transaction.adds_no_value();
         let is_mixed = group.iter().any(needs_space);
         let mut again = Vec::new();
@@ -401,9 +484,16 @@ impl Leader {
             return Some(LeaderWork::Settlement(Box::new(register), answer));
         }
         queue.waiting.extract(|client| client.answer.is_closed());
-        let group = queue.waiting.next_group(|Waiting { request, client, .. }| {
-            request.candidates = client.candidates.as_ref().map(|shared| Arc::clone(&lock(&shared.0)));
-        });
+        let group = queue.waiting.next_group(
+            |Waiting {
+                 request, client, ..
+             }| {
+                request.candidates = client
+                    .candidates
+                    .as_ref()
+                    .map(|shared| Arc::clone(&lock(&shared.0)));
+            },
+        );
         if group.is_empty() {
             queue.term = self.term.take();
             queue.settlements = VecDeque::new();
@@ -412,11 +502,13 @@ impl Leader {
         Some(LeaderWork::Group(group))
     }
 
-    /// If this node is unfit or a better leader has returned, refuses the queued work that another replica can do, and
-    /// returns that as an event.
+    /// If this node is unfit or a better leader has returned, refuses the queued work that another
+    /// replica can do, and returns that as an event.
     fn step_down_if_needed(&self) -> Option<Event> {
         if self.router.is_unfit(self.shard) {
-            self.queues.of(self.shard).step_down(&WriteError::Overloaded, |client| !client.waits_for_disk);
+            self.queues
+                .of(self.shard)
+                .step_down(&WriteError::Overloaded, |client| !client.waits_for_disk);
             return Some(Event::Stalled);
         }
         let is_first = self.router.is_first_leader(self.shard);
@@ -426,32 +518,49 @@ impl Leader {
             return None;
         }
         let times_first = queue.times_first;
-        queue.refuse(&WriteError::NotHere, |client| client.times_first < times_first);
+        queue.refuse(&WriteError::NotHere, |client| {
+            client.times_first < times_first
+        });
         Some(Event::Superseded)
     }
 
     /// Whether all of `group` may go back to a better leader.
     fn may_yield(&self, group: &[Waiting]) -> bool {
         let times_first = self.queues.of(self.shard).times_first;
-        !group.is_empty() && group.iter().all(|waiting| waiting.client.times_first < times_first)
+        !group.is_empty()
+            && group
+                .iter()
+                .all(|waiting| waiting.client.times_first < times_first)
     }
 
     /// Notes how long the decision has waited for an event, and what was read for its requests.
-    fn measure(&mut self, group: &[Waiting], decision: &Decision, event: &Event, waits_since_ms: &mut u64) {
+    fn measure(
+        &mut self,
+        group: &[Waiting],
+        decision: &Decision,
+        event: &Event,
+        waits_since_ms: &mut u64,
+    ) {
         let now_ms = self.queues.now_ms();
         match event {
             Event::Late | Event::Stalled | Event::Superseded => return,
-            Event::Replied { reply: Ok(reply), .. } if !matches!(reply, RegisterReply::Rejected(_)) => {
+            Event::Replied {
+                reply: Ok(reply), ..
+            } if !matches!(reply, RegisterReply::Rejected(_)) => {
                 self.pace.note(now_ms - *waits_since_ms);
             }
             Event::Stored(_, Ok(())) => self.pace.note(now_ms - *waits_since_ms),
             _ => {}
         }
         *waits_since_ms = now_ms;
-        let Some(read) = decision.bytes_read(event) else { return };
+        let Some(read) = decision.bytes_read(event) else {
+            return;
+        };
         let mut queue = self.queues.of(self.shard);
         for (waiting, bytes) in group.iter().zip(read) {
-            queue.waiting.has_read(now_ms, &waiting.request.transaction, bytes);
+            queue
+                .waiting
+                .has_read(now_ms, &waiting.request.transaction, bytes);
         }
     }
 
@@ -464,7 +573,9 @@ impl Leader {
         queue.pace = self.pace;
         queue.finished_time = decision.term().finished_time();
         queue.candidates.retain(|shared| shared.strong_count() > 0);
-        let Some(register) = decision.last_finished() else { return };
+        let Some(register) = decision.last_finished() else {
+            return;
+        };
         for shared in queue.candidates.iter().filter_map(Weak::upgrade) {
             shared.change(|candidates| candidates.follow(register, now));
         }
@@ -477,8 +588,9 @@ impl Leader {
         write_plan(layout, node, shard)?;
         let peers = peers(&self.router, layout, shard);
         let leader = shards.random().max(1);
-        let round_trip_us =
-            peers.first().and_then(|peer| self.router.peers().links().get(peer)?.round_trip_us);
+        let round_trip_us = peers
+            .first()
+            .and_then(|peer| self.router.peers().links().get(peer)?.round_trip_us);
         let commit_us = self.queues.0.commit_us.load(Ordering::Relaxed);
         let may_offer = commit_us <= round_trip_us.unwrap_or(0) + OFFER_DELAY_US_MAX;
         Ok(DecisionPlan {
@@ -492,18 +604,25 @@ impl Leader {
         })
     }
 
-    /// The requests of a group. Its takes get the candidates of this node's replica, unless they have some.
+    /// The requests of a group. Its takes get the candidates of this node's replica, unless they
+    /// have some.
     async fn requests(&self, group: &[Waiting], term: LeaderTerm) -> Vec<QueuedTransaction> {
-        let mut requests: Vec<_> = group.iter().map(|waiting| waiting.request.clone()).collect();
-        let takes =
-            requests.iter().filter(|take| take.candidates.is_none() && take.transaction.takes_max() > 0);
+        let mut requests: Vec<_> = group
+            .iter()
+            .map(|waiting| waiting.request.clone())
+            .collect();
+        let takes = requests
+            .iter()
+            .filter(|take| take.candidates.is_none() && take.transaction.takes_max() > 0);
         let segments = SegmentSet::of(takes.map(|take| take.transaction.partition.hash));
         if segments.is_empty() {
             return requests;
         }
         let shards = self.router.shards();
         let now = self.queues.leader_time(&self.router);
-        let finished = term.finished_time().max(shards.register(self.shard).finished_time());
+        let finished = term
+            .finished_time()
+            .max(shards.register(self.shard).finished_time());
         let fetch = shards.fetch(
             || (requests.clone(), now),
             |(requests, now), snapshot| list_candidates(snapshot, &mut requests.clone(), *now, 0),
@@ -528,7 +647,10 @@ impl Leader {
         let shard = self.shard;
         let mut waits_since_ms = self.queues.now_ms();
         let is_busy = waits_since_ms <= self.pace.ended_ms + self.pace.takeover_ms();
-        let term = self.term.map(|term| if is_busy { term } else { term.after_idling() }).unwrap_or_default();
+        let term = self
+            .term
+            .map(|term| if is_busy { term } else { term.after_idling() })
+            .unwrap_or_default();
         let layout = router.layout();
         let shards = router.shards();
         let plan = self.plan(&layout)?;
@@ -543,7 +665,8 @@ impl Leader {
         let mut hedge = pin!(sleep(hedge_delay));
         let mut hedges = false;
         let mut stall_check = pin!(sleep(Duration::from_millis(STALL_CHECK_MS)));
-        // A decision reports a stall once. If no other leader settles its proposal, the proposal waits for the disk.
+        // A decision reports a stall once. If no other leader settles its proposal, the proposal
+        // waits for the disk.
         let mut may_stall = !group.iter().any(|waiting| waiting.client.waits_for_disk);
         loop {
             for effect in std::mem::take(&mut effects) {
@@ -552,7 +675,9 @@ impl Leader {
                     && *node != router.node()
                 {
                     hedges = true;
-                    hedge.as_mut().reset(Instant::now() + hedge_delay + sending_time(request));
+                    hedge
+                        .as_mut()
+                        .reset(Instant::now() + hedge_delay + sending_time(request));
                 }
                 if let Effect::Finish(outcomes) = effect {
                     self.conclude(&decision);
@@ -579,9 +704,13 @@ impl Leader {
             self.measure(group, &decision, &event, &mut waits_since_ms);
             let now = queues.leader_time(router);
             let has_lost = std::mem::replace(&mut losses, shards.peer_losses(shard)) != losses;
-            let abandoned =
-                (0..group.len()).filter(|at| group[*at].client.answer.is_closed()).map(Event::Abandoned);
-            for event in abandoned.chain(has_lost.then_some(Event::PeerLostData)).chain([event]) {
+            let abandoned = (0..group.len())
+                .filter(|at| group[*at].client.answer.is_closed())
+                .map(Event::Abandoned);
+            for event in abandoned
+                .chain(has_lost.then_some(Event::PeerLostData))
+                .chain([event])
+            {
                 effects.extend(decision.step(now, event));
             }
         }
@@ -590,8 +719,11 @@ impl Leader {
 
 /// The other replicas of all live layout versions that can be reached, the nearest first.
 fn peers(router: &Router, layout: &Layout, shard: ShardIndex) -> Vec<NodeId> {
-    let others: Vec<NodeId> =
-        layout.holders(shard).into_iter().filter(|node| *node != router.node()).collect();
+    let others: Vec<NodeId> = layout
+        .holders(shard)
+        .into_iter()
+        .filter(|node| *node != router.node())
+        .collect();
     router.nearest(&others)
 }
 
@@ -611,9 +743,16 @@ fn carry_out<'r>(
     effect: Effect,
 ) -> Option<BoxFuture<'r, Event>> {
     Some(match effect {
-        Effect::Ask { phase, node, request } if node == router.node() => {
+        Effect::Ask {
+            phase,
+            node,
+            request,
+        } if node == router.node() => {
             let began = Instant::now();
-            let replied = router.shards().ask_register(shard, request, router.is_sole(layout, shard));
+            let replied =
+                router
+                    .shards()
+                    .ask_register(shard, request, router.is_sole(layout, shard));
             Box::pin(async move {
                 let reply = replied.await;
                 if matches!(reply, Ok(RegisterReply::Accepted { .. })) {
@@ -622,31 +761,61 @@ fn carry_out<'r>(
                 Event::Replied { phase, node, reply }
             })
         }
-        Effect::Ask { phase, node, request } => {
-            let message = Message::Register { version: layout.version().number, shard, request };
+        Effect::Ask {
+            phase,
+            node,
+            request,
+        } => {
+            let message = Message::Register {
+                version: layout.version().number,
+                shard,
+                request,
+            };
             let answer = router.ask_within(node, &message, Duration::from_secs(REGISTER_TIMEOUT_S));
             Box::pin(async move {
-                let answer = answer.await.ok().and_then(|body| RegisterAnswer::decode(&body).ok());
-                let reply = answer.map_or(Err(WriteError::Unknown(UnknownCause::Remote)), |answer| answer.0);
+                let answer = answer
+                    .await
+                    .ok()
+                    .and_then(|body| RegisterAnswer::decode(&body).ok());
+                let reply = answer
+                    .map_or(Err(WriteError::Unknown(UnknownCause::Remote)), |answer| {
+                        answer.0
+                    });
                 Event::Replied { phase, node, reply }
             })
         }
         Effect::Store(phase, states, acceptors) => {
-            let stored = router.shards().store_decided(shard, states, acceptors, layout.clone());
+            let stored = router
+                .shards()
+                .store_decided(shard, states, acceptors, layout.clone());
             Box::pin(async move { Event::Stored(phase, stored.await) })
         }
         Effect::HandOver(register) => Box::pin(async move {
             let mut others = router.leaders(layout, shard);
             others.retain(|node| *node != router.node());
-            Event::Settled(settle_at(router, others, layout.version().number, shard, pace, &register).await)
+            Event::Settled(
+                settle_at(
+                    router,
+                    others,
+                    layout.version().number,
+                    shard,
+                    pace,
+                    &register,
+                )
+                .await,
+            )
         }),
         Effect::Pause(pause_ms) => Box::pin(async move {
             let was_first = router.is_first_leader(shard);
             // The rival of the first leader has mostly gone, or gives way.
-            let takeover_ms =
-                if was_first && pause_ms == CONDITIONAL_PAUSES_MS[0] { 0 } else { pace.takeover_ms() };
+            let takeover_ms = if was_first && pause_ms == CONDITIONAL_PAUSES_MS[0] {
+                0
+            } else {
+                pace.takeover_ms()
+            };
             if takeover_ms > STALL_CHECK_MS {
-                // A better leader may be at work, so the requests that it has refused go back to it too.
+                // A better leader may be at work, so the requests that it has refused go back to it
+                // too.
                 queues.of(shard).times_first += 1;
             }
             let random_ms = router.shards().random() % pause_ms.max(takeover_ms / 2);
@@ -665,7 +834,8 @@ async fn wait_while(end: Instant, holds: impl Fn() -> bool) {
     }
 }
 
-/// Asks other nodes in turn to [`settle`] a proposal. One behind a cut link is left to the next, which passes it on.
+/// Asks other nodes in turn to [`settle`] a proposal. One behind a cut link is left to the next,
+/// which passes it on.
 async fn settle_at(
     router: &Router,
     nodes: Vec<NodeId>,
@@ -674,9 +844,17 @@ async fn settle_at(
     pace: Pace,
     register: &Register,
 ) -> Option<Verdict> {
-    let deadline = Duration::from_secs(SETTLE_TIMEOUT_S) + Duration::from_millis(2 * pace.takeover_ms());
-    for node in nodes.into_iter().filter(|node| router.relay_to(*node).is_none()) {
-        let settle = Message::Settle { version, shard, register: Box::new(register.clone()) };
+    let deadline =
+        Duration::from_secs(SETTLE_TIMEOUT_S) + Duration::from_millis(2 * pace.takeover_ms());
+    for node in nodes
+        .into_iter()
+        .filter(|node| router.relay_to(*node).is_none())
+    {
+        let settle = Message::Settle {
+            version,
+            shard,
+            register: Box::new(register.clone()),
+        };
         let answer = router.ask_within(node, &settle, deadline);
         if let Some(verdict) = answer.await.ok().and_then(|answer| decode(&answer).ok()?) {
             return Some(verdict);
@@ -685,7 +863,8 @@ async fn settle_at(
     None
 }
 
-/// A task that is dropped with its thread leaves the queue to the next one, which begins with a new ballot.
+/// A task that is dropped with its thread leaves the queue to the next one, which begins with a new
+/// ballot.
 impl Drop for Leader {
     fn drop(&mut self) {
         if self.term.is_some() {
@@ -696,13 +875,20 @@ impl Drop for Leader {
     }
 }
 
-/// Finishes the proposals that stay open at this node: those of a leader that has failed, and each last one before a
-/// shard falls idle. The task sleeps while there is none, and ends with the router.
-pub(crate) async fn finish_idle_proposals(router: Weak<Router>, queues: LeaderQueues, accepted: Arc<Notify>) {
+/// Finishes the proposals that stay open at this node: those of a leader that has failed, and each
+/// last one before a shard falls idle. The task sleeps while there is none, and ends with the
+/// router.
+pub(crate) async fn finish_idle_proposals(
+    router: Weak<Router>,
+    queues: LeaderQueues,
+    accepted: Arc<Notify>,
+) {
     let mut open = BTreeMap::<ShardIndex, (ProposalId, u32)>::new();
     loop {
         sleep(Duration::from_millis(PROPOSAL_IDLE_MS)).await;
-        let Some(router) = router.upgrade() else { return };
+        let Some(router) = router.upgrade() else {
+            return;
+        };
         let layout = router.layout();
         let before = std::mem::take(&mut open);
         for shard in ShardIndex::all() {
@@ -710,20 +896,34 @@ pub(crate) async fn finish_idle_proposals(router: Weak<Router>, queues: LeaderQu
             if register.open.is_none() {
                 continue;
             }
-            let unchanged = before.get(&shard).filter(|(id, _)| *id == register.accepted);
+            let unchanged = before
+                .get(&shard)
+                .filter(|(id, _)| *id == register.accepted);
             let ticks = unchanged.map_or(0, |(_, ticks)| ticks + 1);
             // Only the leader runs a ballot. Another replica that did would interrupt it.
             let leader = router.leaders(&layout, shard).first().copied();
             let is_leader = leader == Some(router.node());
-            let is_due = ticks > if is_leader { 0 } else { PROPOSAL_REMINDER_TICKS };
+            let is_due = ticks
+                > if is_leader {
+                    0
+                } else {
+                    PROPOSAL_REMINDER_TICKS
+                };
             open.insert(shard, (register.accepted, if is_due { 0 } else { ticks }));
-            // A leader that answers through a third node finishes or outranks the proposal itself. A failure leaves it open.
+            // A leader that answers through a third node finishes or outranks the proposal itself.
+            // A failure leaves it open.
             let is_direct = leader.is_some_and(|leader| router.relay_to(leader).is_none());
             if is_due && is_direct && queues.of(shard).term.is_some() {
-                let register = if is_leader { Register::default() } else { register };
+                let register = if is_leader {
+                    Register::default()
+                } else {
+                    register
+                };
                 let router = Arc::clone(&router);
                 let queues = queues.clone();
-                tokio::spawn(async move { settle(&router, &queues, router.node(), shard, register).await });
+                tokio::spawn(async move {
+                    settle(&router, &queues, router.node(), shard, register).await
+                });
             }
         }
         drop((router, layout));

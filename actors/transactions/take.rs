@@ -1,8 +1,10 @@
-//! Finds the candidates of takes at a quorum if those of the leader's replica were not enough, and waits until there are some.
+//! Finds the candidates of takes at a quorum if those of the leader's replica were not enough, and
+//! waits until there are some.
 //!
-//! The takes of one range wait in line. A task reads the head of the range once for all that are waiting, and queues them
-//! for the leader with these keys. So the cost of a take does not grow with the number of takers, and a slow read holds up
-//! no other transaction. Only the leader's evaluation decides which take gets an item.
+//! The takes of one range wait in line. A task reads the head of the range once for all that are
+//! waiting, and queues them for the leader with these keys. So the cost of a take does not grow
+//! with the number of takers, and a slow read holds up no other transaction. Only the leader's
+//! evaluation decides which take gets an item.
 
 use crate::shell::{self, LeaderQueues};
 use futures_util::future::join_all;
@@ -20,7 +22,9 @@ use troupe_base::lock;
 use troupe_base::request_context::{RequestContext, RequestOrigin};
 use troupe_causality::Item;
 use troupe_quorum::message::WireWatched;
-use troupe_quorum::message::transaction::{JobKey, RequestOutcome, TakeKind, TakeQuery, Transaction};
+use troupe_quorum::message::transaction::{
+    JobKey, RequestOutcome, TakeKind, TakeQuery, Transaction,
+};
 use troupe_quorum::page::items::{ItemFilter, ItemsReader, ReadProgress};
 use troupe_quorum::page::{PageBudget, PageLimits, Selection};
 use troupe_quorum::repair::RepairTime::BeforeAnswer;
@@ -56,7 +60,10 @@ struct WaitingTake {
 
 impl TakeSource {
     fn new(partition: &Partition, kind: &TakeKind) -> TakeSource {
-        TakeSource { partition: partition.clone(), kind: kind.clone() }
+        TakeSource {
+            partition: partition.clone(),
+            kind: kind.clone(),
+        }
     }
 
     fn key(&self) -> SourceKey {
@@ -72,7 +79,8 @@ impl TakeSource {
         Watched::Range(self.partition.hash, self.kind.range_at(WallMs(u64::MAX)))
     }
 
-    /// Reads up to `wanted` keys that can be taken at `now`, and whether there are more. It ends with the first page that has one.
+    /// Reads up to `wanted` keys that can be taken at `now`, and whether there are more. It ends
+    /// with the first page that has one.
     async fn read(
         &self,
         router: &Router,
@@ -80,7 +88,11 @@ impl TakeSource {
         wanted: usize,
     ) -> Result<(Vec<SortKey>, bool), ReadError> {
         let reader_of = |range, limit: usize| {
-            ItemsReader::new(Selection::Range(range), ItemFilter::default(), Some(limit as u64))
+            ItemsReader::new(
+                Selection::Range(range),
+                ItemFilter::default(),
+                Some(limit as u64),
+            )
         };
         let mut range = self.kind.range_at(now);
         let limits = PageLimits::default();
@@ -94,8 +106,15 @@ impl TakeSource {
             };
             let partition = &self.partition;
             let budget = &mut PageBudget::new(limits);
-            let read =
-                range_read::read_one(router, partition, &mut reader, limits, BeforeAnswer, budget, emit);
+            let read = range_read::read_one(
+                router,
+                partition,
+                &mut reader,
+                limits,
+                BeforeAnswer,
+                budget,
+                emit,
+            );
             match read.await? {
                 ReadProgress::End if keys.len() <= wanted => return Ok((keys, false)),
                 _ if !keys.is_empty() => {
@@ -127,8 +146,12 @@ impl TakeQueues {
         let source = TakeSource::new(&transaction.partition, &query.kind);
         let mut lines = lock(&self.0);
         let line = lines.entry(source.key()).or_insert_with(|| {
-            let task = self.clone().serve(Arc::clone(router), leaders.clone(), source);
-            router.shards().spawn_beside(transaction.partition.shard(), task);
+            let task = self
+                .clone()
+                .serve(Arc::clone(router), leaders.clone(), source);
+            router
+                .shards()
+                .spawn_beside(transaction.partition.shard(), task);
             VecDeque::new()
         });
         if line.len() >= CONDITIONAL_QUEUE_MAX {
@@ -153,10 +176,14 @@ impl TakeQueues {
         while let Some(wanted) = self.fill(&key, &mut batch) {
             // The read runs on the account of the take that has waited longest.
             let account = batch[0].origin.account;
-            let ids = batch.iter().flat_map(|take| take.origin.ids.iter()).collect();
+            let ids = batch
+                .iter()
+                .flat_map(|take| take.origin.ids.iter())
+                .collect();
             let context = RequestContext::from(RequestOrigin { account, ids });
             let now = leaders.job_time(&router);
-            let shared = leaders.begin_candidates(&router, &source.partition, source.kind.clone(), now);
+            let shared =
+                leaders.begin_candidates(&router, &source.partition, source.kind.clone(), now);
             let read = context.scope(source.read(&router, now, wanted));
             let candidates = match timeout(Duration::from_secs(TAKE_SEARCH_TIMEOUT_S), read).await {
                 Ok(Ok((keys, has_more))) => {
@@ -171,7 +198,10 @@ impl TakeQueues {
                     shell::enqueue(
                         &router,
                         &leaders,
-                        RequestOrigin { account: take.origin.account, ids: take.origin.ids.clone() },
+                        RequestOrigin {
+                            account: take.origin.account,
+                            ids: take.origin.ids.clone(),
+                        },
                         &take.transaction,
                         Some(candidates),
                         take.waits_for_disk,
@@ -183,7 +213,8 @@ impl TakeQueues {
         }
     }
 
-    /// Adds waiting takes to `batch`, and returns how many items they want. If there is no take, the task has to end.
+    /// Adds waiting takes to `batch`, and returns how many items they want. If there is no take,
+    /// the task has to end.
     fn fill(&self, key: &SourceKey, batch: &mut Vec<WaitingTake>) -> Option<usize> {
         let mut lines = lock(&self.0);
         let line = lines.get_mut(key)?;
@@ -194,7 +225,13 @@ impl TakeQueues {
             return None;
         };
         first.attempts += 1;
-        Some(batch.iter().map(|take| take.items_max).sum::<usize>().min(TAKE_ITEMS_MAX))
+        Some(
+            batch
+                .iter()
+                .map(|take| take.items_max)
+                .sum::<usize>()
+                .min(TAKE_ITEMS_MAX),
+        )
     }
 }
 
@@ -204,7 +241,11 @@ impl WaitingTake {
         mut self,
         queued: Result<oneshot::Receiver<RequestOutcome>, WriteError>,
     ) -> Option<WaitingTake> {
-        let decided = async { queued?.await.unwrap_or(Err(WriteError::Unknown(UnknownCause::Stopping))) };
+        let decided = async {
+            queued?
+                .await
+                .unwrap_or(Err(WriteError::Unknown(UnknownCause::Stopping)))
+        };
         let outcome = tokio::select! {
             biased;
             () = self.answer.closed() => return None,
@@ -221,8 +262,8 @@ impl WaitingTake {
 
 // Waiting for an item to take, at the node of the client.
 //
-// The waiters of one range stand in line, and only the first one watches it. A new item therefore wakes one waiter at each
-// node, however many there are.
+// The waiters of one range stand in line, and only the first one watches it. A new item therefore
+// wakes one waiter at each node, however many there are.
 
 /// A line of waiters. The first one holds the lock, and leaves the subscription to the next.
 type WaiterLine = Arc<FairMutex<Option<QuorumSubscription>>>;
@@ -254,13 +295,20 @@ impl WaiterLines {
         let mut lines = lock(&self.0);
         let (waiters, line) = lines.entry(source.key()).or_default();
         *waiters += 1;
-        TakeWaiter { router, leaders, lines: self.clone(), source, line: Arc::clone(line), turn: None }
+        TakeWaiter {
+            router,
+            leaders,
+            lines: self.clone(),
+            source,
+            line: Arc::clone(line),
+            turn: None,
+        }
     }
 }
 
 impl TakeWaiter {
-    /// Returns when another attempt may find an item. Call it after each attempt that found none. Cancelling it loses only
-    /// the place in line.
+    /// Returns when another attempt may find an item. Call it after each attempt that found none.
+    /// Cancelling it loses only the place in line.
     ///
     /// # Errors
     /// As [`QuorumSubscription::new`].
@@ -270,7 +318,8 @@ impl TakeWaiter {
             Some(turn) => &mut **turn,
             turn => &mut **turn.insert(Arc::clone(&self.line).lock_owned().await),
         };
-        // A waiter that has just moved up tries at once, because the one before it may have left items.
+        // A waiter that has just moved up tries at once, because the one before it may have left
+        // items.
         if let Some(subscribed) = subscription.as_mut().filter(|_| was_first) {
             let pause = Box::pin(until_due(&self.router, &self.leaders, &self.source)).await?;
             if timeout(pause, subscribed.wait()).await == Ok(WakeReason::Lost) {
@@ -278,7 +327,8 @@ impl TakeWaiter {
             }
         }
         if subscription.is_none() {
-            *subscription = Some(QuorumSubscription::new(&self.router, self.source.watched()).await?);
+            *subscription =
+                Some(QuorumSubscription::new(&self.router, self.source.watched()).await?);
         }
         Ok(())
     }

@@ -54,12 +54,13 @@ pub type OnOutcome = Box<dyn FnOnce(Result<Bytes, RequestError>) + Send>;
 
 /// Sends messages to other nodes. Every method may be called from any thread, and none blocks.
 pub trait Transport: Send + Sync + 'static {
-    /// Sends a request to `subsystem` of node `to`, and calls `on_outcome` once with the outcome. If the transport
-    /// fails, `on_outcome` is dropped instead.
+    /// Sends a request to `subsystem` of node `to`, and calls `on_outcome` once with the outcome.
+    /// If the transport fails, `on_outcome` is dropped instead.
     ///
-    /// The peer may work on it for `deadline`, and then the outcome is unknown. Time in queues and in transit does not
-    /// count while the link works, up to [`LinkTimeouts::transfer`](crate::LinkTimeouts::transfer). Messages on one link
-    /// may be reordered. The peer serves the request with the account and the ids of the caller's
+    /// The peer may work on it for `deadline`, and then the outcome is unknown. Time in queues and
+    /// in transit does not count while the link works, up to
+    /// [`LinkTimeouts::transfer`](crate::LinkTimeouts::transfer). Messages on one link may be
+    /// reordered. The peer serves the request with the account and the ids of the caller's
     /// [`RequestContext`](troupe_base::request_context::RequestContext).
     ///
     /// # Errors
@@ -74,8 +75,8 @@ pub trait Transport: Send + Sync + 'static {
         on_outcome: OnOutcome,
     ) -> Result<(), NotSent>;
 
-    /// Like [`Transport::ask`], but returns a future. The request is queued or refused by this call, not by the first
-    /// poll. Dropping the future does not cancel it.
+    /// Like [`Transport::ask`], but returns a future. The request is queued or refused by this
+    /// call, not by the first poll. Dropping the future does not cancel it.
     fn request(
         &self,
         to: NodeId,
@@ -98,7 +99,8 @@ pub trait Transport: Send + Sync + 'static {
         outcome.map(answered).boxed()
     }
 
-    /// Sends a one-way message to `subsystem` of node `to` over the request link. Delivery is not confirmed.
+    /// Sends a one-way message to `subsystem` of node `to` over the request link. Delivery is not
+    /// confirmed.
     ///
     /// # Errors
     /// [`NotSent`] if the message certainly does not arrive.
@@ -107,15 +109,16 @@ pub trait Transport: Send + Sync + 'static {
     /// A cheap snapshot of every known peer and the state of its request link.
     fn links(&self) -> Arc<BTreeMap<NodeId, LinkState>>;
 
-    /// What is left of the `limit` of a wait for peers that has lasted for `waited`. The limit starts anew while a link
-    /// works off a backlog, up to [`LinkTimeouts::transfer`](crate::LinkTimeouts::transfer).
+    /// What is left of the `limit` of a wait for peers that has lasted for `waited`. The limit
+    /// starts anew while a link works off a backlog, up to
+    /// [`LinkTimeouts::transfer`](crate::LinkTimeouts::transfer).
     fn time_left(&self, waited: Duration, limit: Duration) -> Duration {
         limit.saturating_sub(waited)
     }
 }
 
-/// Awaits `work`, which sends requests through `peers`, until [`Transport::time_left`] of `limit` is zero. A plain timeout
-/// would fail every large write on a thin link.
+/// Awaits `work`, which sends requests through `peers`, until [`Transport::time_left`] of `limit`
+/// is zero. A plain timeout would fail every large write on a thin link.
 pub async fn wait_for_peers<T>(
     peers: &dyn Transport,
     limit: Duration,

@@ -3,8 +3,8 @@ use std::time::{Duration, Instant};
 use troupe_base::format::FormatRange;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::{
-    DUPLICATES_REPORTED_MAX, LINK_ROUND_TRIP_MS_MAX, LINK_ROUND_TRIPS, LOCATION_BYTES_MAX, PING_TIMEOUT_MS,
-    TRANSFER_MS_DEFAULT,
+    DUPLICATES_REPORTED_MAX, LINK_ROUND_TRIP_MS_MAX, LINK_ROUND_TRIPS, LOCATION_BYTES_MAX,
+    PING_TIMEOUT_MS, TRANSFER_MS_DEFAULT,
 };
 use troupe_base::probation::Probation;
 
@@ -44,8 +44,8 @@ impl Default for LinkTimeouts {
 pub struct Environment {
     /// A random number, generated when the store is created.
     pub id: u64,
-    /// Its commit sequence. It increases with every commit, and decreases only if an older image of the store was
-    /// restored.
+    /// Its commit sequence. It increases with every commit, and decreases only if an older image of
+    /// the store was restored.
     pub sequence: u64,
 }
 
@@ -60,15 +60,18 @@ pub struct LinkState {
     pub probation: Probation,
     /// Whether the link has had a backlog, for less than [`LinkTimeouts::transfer`].
     pub is_backlogged: bool,
-    /// The peer's address as `host:port`. `None` if the peer connects to this node and advertises no address.
+    /// The peer's address as `host:port`. `None` if the peer connects to this node and advertises
+    /// no address.
     pub addr: Option<String>,
     /// The smoothed ping round-trip time in microseconds. `None` before the first pong.
     pub round_trip_us: Option<u64>,
     /// When the latest pong arrived.
     pub answered_at: Option<Instant>,
-    /// The 95th percentile of recent response times in microseconds, for hedging. `None` before the first answer.
+    /// The 95th percentile of recent response times in microseconds, for hedging. `None` before the
+    /// first answer.
     pub answer_p95_us: Option<u64>,
-    /// Bytes of frames sent to the peer over both links since this node started, as of a second or two ago.
+    /// Bytes of frames sent to the peer over both links since this node started, as of a second or
+    /// two ago.
     pub sent_bytes: u64,
     /// The same for received frames.
     pub received_bytes: u64,
@@ -86,7 +89,8 @@ impl LinkState {
         self.is_up && self.probation.failures(now) == 0
     }
 
-    /// What a plain timeout for a small request should add for this link: [`LINK_ROUND_TRIPS`] of its round trips.
+    /// What a plain timeout for a small request should add for this link: [`LINK_ROUND_TRIPS`] of
+    /// its round trips.
     pub fn transit(&self) -> Duration {
         let round_trip = Duration::from_micros(self.round_trip_us.unwrap_or(0));
         round_trip.min(Duration::from_millis(LINK_ROUND_TRIP_MS_MAX)) * LINK_ROUND_TRIPS
@@ -106,7 +110,9 @@ pub enum DiskState {
 }
 
 /// Two running processes with the same node key, for example after its folder was copied.
-#[derive(thiserror::Error, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[derive(
+    thiserror::Error, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize,
+)]
 #[error(
     "node {node} runs twice, at {older} and at {newer}: one of them is a copy. The later one, at {newer}, ends"
 )]
@@ -133,7 +139,8 @@ impl NodeCondition {
     /// Drops entries that exceed the limits, which a correct node never sends.
     pub(crate) fn truncate(&mut self) {
         self.duplicates.retain(|duplicate| {
-            duplicate.older.len() <= LOCATION_BYTES_MAX && duplicate.newer.len() <= LOCATION_BYTES_MAX
+            duplicate.older.len() <= LOCATION_BYTES_MAX
+                && duplicate.newer.len() <= LOCATION_BYTES_MAX
         });
         self.duplicates.truncate(DUPLICATES_REPORTED_MAX);
     }

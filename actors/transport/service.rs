@@ -42,7 +42,9 @@ impl Subsystem {
 
     /// The subsystem with this number, if this version knows one.
     pub fn from_number(number: u8) -> Option<Subsystem> {
-        Subsystem::ALL.into_iter().find(|subsystem| *subsystem as u8 == number)
+        Subsystem::ALL
+            .into_iter()
+            .find(|subsystem| *subsystem as u8 == number)
     }
 }
 
@@ -70,19 +72,23 @@ pub enum Refusal {
     NoRole,
 }
 
-/// The receiving side of a subsystem. It is called on the transport's threads, so no method may block.
+/// The receiving side of a subsystem. It is called on the transport's threads, so no method may
+/// block.
 pub trait PeerService: Send + Sync + 'static {
-    /// Answers a request. The future is dropped if the request's deadline passes first, but not if its link is lost.
+    /// Answers a request. The future is dropped if the request's deadline passes first, but not if
+    /// its link is lost.
     fn serve(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>>;
 
     /// Handles a one-way message.
     fn on_tell(&self, from: NodeId, body: Bytes);
 
-    /// Handles a one-way message from a peer without a role. Requests of such a peer never reach a subsystem.
+    /// Handles a one-way message from a peer without a role. Requests of such a peer never reach a
+    /// subsystem.
     fn on_untrusted_tell(&self, _from: NodeId, _body: Bytes) {}
 
-    /// The request link to `peer` came up (`is_up`) or went down. A link that is replaced by a newer one is reported as
-    /// down and then up. A redundant link from simultaneous dials is not reported.
+    /// The request link to `peer` came up (`is_up`) or went down. A link that is replaced by a
+    /// newer one is reported as down and then up. A redundant link from simultaneous dials is not
+    /// reported.
     fn link(&self, peer: NodeId, is_up: bool);
 }
 
@@ -102,17 +108,23 @@ impl Services {
         self
     }
 
-    /// Restricts peers for which `trusts` is false to [`PeerService::on_untrusted_tell`]. Without it every peer is
-    /// trusted.
+    /// Restricts peers for which `trusts` is false to [`PeerService::on_untrusted_tell`]. Without
+    /// it every peer is trusted.
     #[must_use]
     pub fn trusting(self, trusts: impl Fn(NodeId) -> bool + Send + Sync + 'static) -> Services {
-        Services { trusts: Some(Arc::new(trusts)), ..self }
+        Services {
+            trusts: Some(Arc::new(trusts)),
+            ..self
+        }
     }
 
     /// Sets the source of [`Services::commit_ms`].
     #[must_use]
     pub fn committing_in(self, commit_ms: impl Fn() -> u64 + Send + Sync + 'static) -> Services {
-        Services { commit_ms: Some(Arc::new(commit_ms)), ..self }
+        Services {
+            commit_ms: Some(Arc::new(commit_ms)),
+            ..self
+        }
     }
 
     /// How long the node's disk takes for a commit. Each ping reports it.
@@ -145,12 +157,16 @@ impl Services {
             return Err(Refusal::NoRole);
         }
         let service = self.subsystems.get(&subsystem).ok_or(Refusal::NotServed)?;
-        Ok(PendingAnswer::start(from, subsystem, origin, || service.serve(from, body)))
+        Ok(PendingAnswer::start(from, subsystem, origin, || {
+            service.serve(from, body)
+        }))
     }
 
     /// Notifies every subsystem that the request link to `peer` came up or went down.
     pub fn link(&self, peer: NodeId, is_up: bool) {
-        self.subsystems.values().for_each(|serve| serve.link(peer, is_up));
+        self.subsystems
+            .values()
+            .for_each(|serve| serve.link(peer, is_up));
     }
 }
 
@@ -176,10 +192,21 @@ impl PendingAnswer {
         serve: impl FnOnce() -> BoxFuture<'static, Result<Bytes, Refusal>>,
     ) -> PendingAnswer {
         if origin == RequestOrigin::default() {
-            return PendingAnswer { answer: serve(), client_work: None };
+            return PendingAnswer {
+                answer: serve(),
+                client_work: None,
+            };
         }
-        let work = ClientWork { context: origin.into(), from, subsystem, began: monotonic_now() };
-        PendingAnswer { answer: work.context.enter(serve), client_work: Some(work) }
+        let work = ClientWork {
+            context: origin.into(),
+            from,
+            subsystem,
+            began: monotonic_now(),
+        };
+        PendingAnswer {
+            answer: work.context.enter(serve),
+            client_work: Some(work),
+        }
     }
 }
 
@@ -187,8 +214,13 @@ impl Future for PendingAnswer {
     type Output = Result<Bytes, Refusal>;
 
     fn poll(self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Self::Output> {
-        let PendingAnswer { answer, client_work } = self.get_mut();
-        let Some(work) = client_work else { return answer.as_mut().poll(task) };
+        let PendingAnswer {
+            answer,
+            client_work,
+        } = self.get_mut();
+        let Some(work) = client_work else {
+            return answer.as_mut().poll(task);
+        };
         let answer = ready!(work.context.enter(|| answer.as_mut().poll(task)));
         match &answer {
             Ok(_) => work.log(Level::Debug, format_args!("answered a peer")),
@@ -210,7 +242,12 @@ impl Drop for PendingAnswer {
 impl ClientWork {
     /// Slow work is logged at `info`. The warning is left to the node that the client called.
     fn log(&self, level: Level, ending: std::fmt::Arguments<'_>) {
-        let ClientWork { context, from, subsystem, began } = self;
+        let ClientWork {
+            context,
+            from,
+            subsystem,
+            began,
+        } = self;
         let whole_ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let ms = whole_ms(monotonic_now().saturating_duration_since(*began));
         // An operator's call may wait on purpose.

@@ -17,7 +17,11 @@ pub(crate) fn print(options: &Options) {
             let environment = [environment, &[SHORT_TOMBSTONE_DELAY]].concat();
             Cluster::start_at_once(&options.program, nodes, "", &environment)
         });
-        let Downloads { first, pruned, listed } = measure(&mut cluster, items, 2);
+        let Downloads {
+            first,
+            pruned,
+            listed,
+        } = measure(&mut cluster, items, 2);
         let percent = 100.0 * pruned as f64 / first as f64;
         let [first, pruned, listed] = [first, pruned, listed].map(|bytes| bytes / 1000);
         println!("| {name} | {first} kB | {listed} kB | {pruned} kB, {percent:.1} % |");

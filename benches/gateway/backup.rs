@@ -1,4 +1,5 @@
-//! Three nodes: full and incremental backups, a restore, and what a continuous backup costs writers.
+//! Three nodes: full and incremental backups, a restore, and what a continuous backup costs
+//! writers.
 
 use crate::files::MIB;
 use crate::load::{Load, Measured, median, send_all};
@@ -22,7 +23,10 @@ const BATCH_ITEMS: usize = 1000;
 /// Prints a table for each size of partitions.
 pub(crate) fn print(options: &Options) {
     for partition_items in &options.partition_items {
-        let shape = Shape { items: options.backup_items.get(), partition_items: partition_items.get() };
+        let shape = Shape {
+            items: options.backup_items.get(),
+            partition_items: partition_items.get(),
+        };
         shape.print_head("backups of three nodes");
         let mut cluster = node::with_environment(|environment| {
             Cluster::start_at_once(&options.program, NODES, "", environment)
@@ -38,11 +42,15 @@ pub(crate) fn print(options: &Options) {
 fn print_commands(cluster: &Cluster, options: &Options, shape: Shape, repository: &str) {
     let client = cluster.client(0);
     let mut export = unconfigured(&options.program.with_file_name("k2v-cli"));
-    export.arg("export").stdout(Stdio::null()).env("K2V_ENDPOINT", format!("http://{}", client.addr)).envs([
-        ("K2V_BUCKET", BUCKET),
-        ("AWS_ACCESS_KEY_ID", &client.credentials.key_id),
-        ("AWS_SECRET_ACCESS_KEY", &client.credentials.secret),
-    ]);
+    export
+        .arg("export")
+        .stdout(Stdio::null())
+        .env("K2V_ENDPOINT", format!("http://{}", client.addr))
+        .envs([
+            ("K2V_BUCKET", BUCKET),
+            ("AWS_ACCESS_KEY_ID", &client.credentials.key_id),
+            ("AWS_SECRET_ACCESS_KEY", &client.credentials.secret),
+        ]);
     let (exported, ..) = measure(&mut export);
     let backup = |arguments: &[&str]| {
         measure(
@@ -55,16 +63,31 @@ fn print_commands(cluster: &Cluster, options: &Options, shape: Shape, repository
         )
     };
     let (seconds, mib, full) = backup(&["create"]);
-    assert!(full >= (shape.items * VALUE.len()) as f64, "the backup has only {full} bytes");
+    assert!(
+        full >= (shape.items * VALUE.len()) as f64,
+        "the backup has only {full} bytes"
+    );
     println!(
         "| `k2v-cli export` ÷ a full backup | {exported:.1} ÷ {seconds:.1} s | {:.1} |",
         exported / seconds
     );
-    println!("| memory of the command | {:.0} MiB uploaded | {mib:.0} MiB |", full / MIB);
+    println!(
+        "| memory of the command | {:.0} MiB uploaded | {mib:.0} MiB |",
+        full / MIB
+    );
     for (place, run_items) in [("in few partitions", BATCH_ITEMS), ("scattered", 1)] {
-        store(cluster, options, (0..shape.items).filter(|n| n / run_items % 100 == 0).map(|n| shape.key(n)));
+        store(
+            cluster,
+            options,
+            (0..shape.items)
+                .filter(|n| n / run_items % 100 == 0)
+                .map(|n| shape.key(n)),
+        );
         let (seconds, _, bytes) = backup(&["create"]);
-        println!("| bytes after 1 % has changed, {place} | {seconds:.1} s | {:.1} % |", 100.0 * bytes / full);
+        println!(
+            "| bytes after 1 % has changed, {place} | {seconds:.1} s | {:.1} % |",
+            100.0 * bytes / full
+        );
     }
     let (seconds, mib, _) = backup(&["restore", "--bucket", BUCKET, "--into", "copy", "--yes"]);
     println!("| memory of a restore into a new bucket | {seconds:.1} s | {mib:.0} MiB |");
@@ -81,17 +104,23 @@ fn print_continuous(cluster: &mut Cluster, options: &Options, shape: Shape, repo
             cluster.stop(2);
             cluster.start_node_under(
                 2,
-                &[("TROUPE_BACKUP__REPOSITORY", if is_shipping { repository } else { "" })],
+                &[(
+                    "TROUPE_BACKUP__REPOSITORY",
+                    if is_shipping { repository } else { "" },
+                )],
             );
             let admin = cluster.admin(2);
             let lag = || {
-                admin
-                    .metrics()
-                    .lines()
-                    .find_map(|line| line.strip_prefix("troupe_backup_lag_seconds ")?.parse::<f64>().ok())
+                admin.metrics().lines().find_map(|line| {
+                    line.strip_prefix("troupe_backup_lag_seconds ")?
+                        .parse::<f64>()
+                        .ok()
+                })
             };
             wait_within(Duration::from_secs(3600), "the scan ends", || {
-                (lag().is_some() == is_shipping).then_some(()).ok_or_else(String::new)
+                (lag().is_some() == is_shipping)
+                    .then_some(())
+                    .ok_or_else(String::new)
             });
             rest(cluster, options);
             rates[usize::from(is_shipping)] =
@@ -101,8 +130,9 @@ fn print_continuous(cluster: &mut Cluster, options: &Options, shape: Shape, repo
                 let client = cluster.client(0);
                 let load = options.span();
                 let watch = Watch::begin(cluster.node(2).pid());
-                let writers =
-                    std::thread::spawn(move || insert(client, shape, load, rates[0] / 2.0).per_second);
+                let writers = std::thread::spawn(move || {
+                    insert(client, shape, load, rates[0] / 2.0).per_second
+                });
                 while !writers.is_finished() {
                     lag_s = lag_s.max(lag().unwrap_or(f64::INFINITY));
                     std::thread::sleep(Duration::from_millis(250));
@@ -121,7 +151,10 @@ fn print_continuous(cluster: &mut Cluster, options: &Options, shape: Shape, repo
         "| a continuous backup's highest lag, at half the load | {:.0} of {:.0} inserts/s | {lag_s:.1} s |",
         rates[2], rates[0]
     );
-    println!("| memory of the whole node that ships | | {} MiB |\n", memory_kib >> 10);
+    println!(
+        "| memory of the whole node that ships | | {} MiB |\n",
+        memory_kib >> 10
+    );
 }
 
 fn insert(client: troupe_harness::Client, shape: Shape, load: Load, per_second: f64) -> Measured {
@@ -135,18 +168,25 @@ fn insert(client: troupe_harness::Client, shape: Shape, load: Load, per_second: 
             )
             .await;
         }
-        connection.call(&client.request(&shape.random_insert(), &random_value()), 0).await.map(drop)
+        connection
+            .call(&client.request(&shape.random_insert(), &random_value()), 0)
+            .await
+            .map(drop)
     })
 }
 
 /// Adds a value that does not compress to each key.
 fn store(cluster: &Cluster, options: &Options, mut keys: impl Iterator<Item = Key>) {
     let item = |Key { partition, sort }| {
-        format!(r#"{{"pk":"{partition}","sk":"{sort}","v":"{}"}}"#, base64(random_value()))
+        format!(
+            r#"{{"pk":"{partition}","sk":"{sort}","v":"{}"}}"#,
+            base64(random_value())
+        )
     };
     let batches = std::iter::from_fn(|| {
         let items: Vec<String> = keys.by_ref().take(BATCH_ITEMS).map(item).collect();
-        (!items.is_empty()).then(|| k2v::Client::of(cluster.client(0)).on_bucket("POST", &items.join(",")))
+        (!items.is_empty())
+            .then(|| k2v::Client::of(cluster.client(0)).on_bucket("POST", &items.join(",")))
     });
     send_all(cluster.members[0].k2v_addr, Protocol::Http, batches);
     rest(cluster, options);
@@ -160,7 +200,9 @@ fn random_value() -> [u8; VALUE.len()] {
 
 fn rest(cluster: &Cluster, options: &Options) {
     let mut server = Server::of(cluster.members[0].k2v_addr, Vec::new());
-    server.pids.extend((0..NODES).map(|at| cluster.node(at).pid()));
+    server
+        .pids
+        .extend((0..NODES).map(|at| cluster.node(at).pid()));
     server.await_quiet(options.rest_seconds);
 }
 

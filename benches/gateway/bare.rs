@@ -16,7 +16,10 @@ pub(crate) fn start(folder: &Path) -> Server {
     let address = wait_within(PATIENCE, "the bare server listens", || {
         std::fs::read_to_string(&port_file).map_err(|error| error.to_string())
     });
-    Server::of(address.parse().expect("the file holds an address"), vec![process])
+    Server::of(
+        address.parse().expect("the file holds an address"),
+        vec![process],
+    )
 }
 
 /// Serves until it is killed; writes its address to `port_file` once it listens.
@@ -39,7 +42,10 @@ async fn answer(request: HttpRequest, mut body: Payload) -> HttpResponse {
     while let Some(chunk) = body.next().await {
         chunk.expect("the load generator sends whole bodies");
     }
-    let token = ("x-garage-causality-token", "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA");
+    let token = (
+        "x-garage-causality-token",
+        "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA",
+    );
     let etag = ("etag", "\"0123456789abcdef\"");
     match request.method().as_str() {
         "GET" => HttpResponse::Ok()
@@ -47,10 +53,13 @@ async fn answer(request: HttpRequest, mut body: Payload) -> HttpResponse {
             .insert_header(etag)
             .content_type("application/octet-stream")
             .body(Bytes::from_static(&[b'v'; 256])),
-        "SEARCH" => {
-            HttpResponse::Ok().content_type("application/json").body(Bytes::from_static(&[b'r'; 41_500]))
-        }
-        "PUT" => HttpResponse::NoContent().insert_header(token).insert_header(etag).finish(),
+        "SEARCH" => HttpResponse::Ok()
+            .content_type("application/json")
+            .body(Bytes::from_static(&[b'r'; 41_500])),
+        "PUT" => HttpResponse::NoContent()
+            .insert_header(token)
+            .insert_header(etag)
+            .finish(),
         _ => HttpResponse::NoContent().finish(),
     }
 }

@@ -1,4 +1,5 @@
-//! A single node whose store is larger than its memory, beside the same node with its store in memory.
+//! A single node whose store is larger than its memory, beside the same node with its store in
+//! memory.
 
 use crate::cgroup::MemoryLimit;
 use crate::load::{Load, Measured, Order, send_all};
@@ -14,7 +15,8 @@ use troupe_harness::{Home, wait_within};
 /// The name for `--only`.
 pub(crate) const NAME: &str = "cold";
 
-/// Requests are signed in advance, for these rates. A faster node gets reads again, and its inserts end early.
+/// Requests are signed in advance, for these rates. A faster node gets reads again, and its inserts
+/// end early.
 const READS_PER_SECOND_MAX: f64 = 60_000.0;
 const INSERTS_PER_SECOND_MAX: f64 = 40_000.0;
 /// The bystander reads this many items in turn, on one connection.
@@ -23,7 +25,8 @@ const HOT_ITEMS: usize = 100;
 const SPARED_ITEMS: usize = 2000;
 const SPARED_READS: usize = 4;
 const SCRUB_PATIENCE: Duration = Duration::from_secs(3600);
-/// At a short delay the processor may limit the reads in flight. A long one shows the node's own limit.
+/// At a short delay the processor may limit the reads in flight. A long one shows the node's own
+/// limit.
 const DISK_DELAYS_MS: [u64; 3] = [1, 10, 50];
 /// More than the reads that a node should have in flight.
 const SLOW_DISK_CONNECTIONS: usize = 128;
@@ -49,7 +52,10 @@ pub(crate) fn print(options: &Options) {
         Err(reason) => return println!("skipped: a cold store: {reason}\n"),
     };
     for partition_items in &options.partition_items {
-        let shape = Shape { items: options.cold_items.get(), partition_items: partition_items.get() };
+        let shape = Shape {
+            items: options.cold_items.get(),
+            partition_items: partition_items.get(),
+        };
         print_shape(options, shape, &limit);
     }
 }
@@ -65,18 +71,38 @@ fn print_shape(options: &Options, shape: Shape, limit: &MemoryLimit) {
     files::evict(&folder);
     let begun = Instant::now();
     let node = node::start(home);
-    shape.print_start(node.started.as_ref().expect("the benchmark started it"), begun);
+    shape.print_start(
+        node.started.as_ref().expect("the benchmark started it"),
+        begun,
+    );
 
     files::preload(&folder);
-    let warm = Trial { options, shape, node: &node }.measure();
+    let warm = Trial {
+        options,
+        shape,
+        node: &node,
+    }
+    .measure();
     let home = node.stop();
     files::evict(&folder);
     let node = node::start_within(home, limit);
-    print_ratios(&Trial { options, shape, node: &node }.measure(), &warm);
+    print_ratios(
+        &Trial {
+            options,
+            shape,
+            node: &node,
+        }
+        .measure(),
+        &warm,
+    );
 
     // The checkpoint of the inserts must not run during the scans.
     let node = node::start_within(node.stop(), limit);
-    let cold = Trial { options, shape, node: &node };
+    let cold = Trial {
+        options,
+        shape,
+        node: &node,
+    };
     cold.print_spared("a scrub", || cold.scrub());
     if shape.partition_items > 1 {
         cold.print_spared("ranges over all items", || cold.read_all_partitions());
@@ -86,7 +112,12 @@ fn print_shape(options: &Options, shape: Shape, limit: &MemoryLimit) {
     match SlowDisk::over(&folder) {
         Ok(disk) => {
             let node = node::start_within(home, limit);
-            Trial { options, shape, node: &node }.print_in_flight(&disk);
+            Trial {
+                options,
+                shape,
+                node: &node,
+            }
+            .print_in_flight(&disk);
             // The node ends before its disk is unmounted, and its folder is removed after that.
             let _home = node.started.expect("the benchmark started it").kill();
             drop(disk);
@@ -100,11 +131,18 @@ fn print_ratios(cold: &Figures, warm: &Figures) {
     let print_rates = |what: &str, cold: &Measured, warm: &Measured| {
         let rate = |of: &Measured| format!("{:.0}/s{}", of.per_second, of.failures);
         let percent = 100.0 * cold.per_second / warm.per_second;
-        println!("| cold {what} ÷ {what} in memory | {} ÷ {} | {percent:.1} % |", rate(cold), rate(warm));
+        println!(
+            "| cold {what} ÷ {what} in memory | {} ÷ {} | {percent:.1} % |",
+            rate(cold),
+            rate(warm)
+        );
     };
     print_rates("reads", &cold.reads, &warm.reads);
     print_rates("inserts", &cold.inserts, &warm.inserts);
-    println!("| KiB for a cold read | {:.1} in memory | {:.1} |", warm.kib_per_read, cold.kib_per_read);
+    println!(
+        "| KiB for a cold read | {:.1} in memory | {:.1} |",
+        warm.kib_per_read, cold.kib_per_read
+    );
     let median = |of: &Measured| format!("{:.2} ms{}", of.p50_ms, of.failures);
     println!(
         "| bystander's median, beside cold ÷ beside warm load | {} ÷ {} | {:.1} |",
@@ -125,7 +163,9 @@ impl Trial<'_> {
         let kib_per_read = (server.read_bytes() - read_before) / 1024.0 / reads.requests as f64;
 
         let bystander = self.bystander(&self.random_reads(load));
-        let requests = self.render(count(load, INSERTS_PER_SECOND_MAX), |_| self.shape.random_insert());
+        let requests = self.render(count(load, INSERTS_PER_SECOND_MAX), |_| {
+            self.shape.random_insert()
+        });
         Figures {
             reads,
             kib_per_read,
@@ -136,17 +176,29 @@ impl Trial<'_> {
 
     /// Measures one connection that reads hot items, while the others send `requests`.
     fn bystander(&self, requests: &[Vec<u8>]) -> Measured {
-        let hot = self.render(HOT_ITEMS, |n| Operation::Read(self.shape.key(n % self.shape.items)));
+        let hot = self.render(HOT_ITEMS, |n| {
+            Operation::Read(self.shape.key(n % self.shape.items))
+        });
         let address = self.node.server.address;
-        let crowd = Load { body_bytes_min: VALUE.len(), ..self.options.span() };
+        let crowd = Load {
+            body_bytes_min: VALUE.len(),
+            ..self.options.span()
+        };
         send_all(address, Protocol::Http, hot.iter().cloned());
         std::thread::scope(|scope| {
             scope.spawn(|| crowd.try_run(address, requests, Order::Repeated));
-            self.read(Load { connections: 1, ..crowd }, &hot)
+            self.read(
+                Load {
+                    connections: 1,
+                    ..crowd
+                },
+                &hot,
+            )
         })
     }
 
-    /// Prints what hot items cost the disk after `scan`, beside other items. Nothing reads them during the scan.
+    /// Prints what hot items cost the disk after `scan`, beside other items. Nothing reads them
+    /// during the scan.
     fn print_spared(&self, what: &str, scan: impl FnOnce()) {
         let server = &self.node.server;
         let items = || self.render(SPARED_ITEMS, |_| Operation::Read(self.shape.random_key()));
@@ -171,11 +223,19 @@ impl Trial<'_> {
     }
 
     fn scrub(&self) {
-        let node = self.node.started.as_ref().expect("the benchmark started it");
-        for command in
-            [&["worker", "set", "repair-bytes-per-second", "10GiB"][..], &["repair", "scrub", "start"]]
-        {
-            assert!(node.cli.try_run(command).is_success(), "the node refuses {command:?}");
+        let node = self
+            .node
+            .started
+            .as_ref()
+            .expect("the benchmark started it");
+        for command in [
+            &["worker", "set", "repair-bytes-per-second", "10GiB"][..],
+            &["repair", "scrub", "start"],
+        ] {
+            assert!(
+                node.cli.try_run(command).is_success(),
+                "the node refuses {command:?}"
+            );
         }
         wait_within(SCRUB_PATIENCE, "the scrub has ended", || {
             let workers = node
@@ -184,39 +244,73 @@ impl Trial<'_> {
                 .expect(200)
                 .json()
                 .to_string();
-            if workers.contains(r#""progress":"scrub: "#) { Err(workers) } else { Ok(()) }
+            if workers.contains(r#""progress":"scrub: "#) {
+                Err(workers)
+            } else {
+                Ok(())
+            }
         });
     }
 
     fn read_all_partitions(&self) {
         let client = k2v::Client::new(self.node);
-        let Shape { items, partition_items } = self.shape;
-        let range = |first| client.request(&Operation::Range(self.shape.key(first), partition_items), &[]);
-        send_all(self.node.server.address, Protocol::Http, (0..items).step_by(partition_items).map(range));
+        let Shape {
+            items,
+            partition_items,
+        } = self.shape;
+        let range = |first| {
+            client.request(
+                &Operation::Range(self.shape.key(first), partition_items),
+                &[],
+            )
+        };
+        send_all(
+            self.node.server.address,
+            Protocol::Http,
+            (0..items).step_by(partition_items).map(range),
+        );
     }
 
     fn print_in_flight(&self, disk: &SlowDisk) {
         self.settle();
-        let load = Load { connections: SLOW_DISK_CONNECTIONS, ..self.options.span() };
+        let load = Load {
+            connections: SLOW_DISK_CONNECTIONS,
+            ..self.options.span()
+        };
         for delay_ms in DISK_DELAYS_MS {
             let requests = self.random_reads(load);
-            let (reads, in_flight) =
-                disk.delayed(Duration::from_millis(delay_ms), || self.read(load, &requests));
+            let (reads, in_flight) = disk.delayed(Duration::from_millis(delay_ms), || {
+                self.read(load, &requests)
+            });
             println!(
                 "| reads in flight on a disk that takes {delay_ms} ms | {:.0} reads/s{} | {in_flight:.1} |",
                 reads.per_second, reads.failures
             );
             let requests = self.random_reads(load);
-            let (Measured { p50_ms, p99_ms, failures, .. }, _) =
-                disk.delayed(Duration::from_millis(delay_ms), || self.bystander(&requests));
-            println!("| bystander's median on that disk | p99 {p99_ms:.2} ms{failures} | {p50_ms:.2} ms |");
+            let (
+                Measured {
+                    p50_ms,
+                    p99_ms,
+                    failures,
+                    ..
+                },
+                _,
+            ) = disk.delayed(Duration::from_millis(delay_ms), || {
+                self.bystander(&requests)
+            });
+            println!(
+                "| bystander's median on that disk | p99 {p99_ms:.2} ms{failures} | {p50_ms:.2} ms |"
+            );
         }
     }
 
-    /// Reads for the time of `--rest`. That fills the page cache, and the node checks the rows that it has not read
-    /// since its start.
+    /// Reads for the time of `--rest`. That fills the page cache, and the node checks the rows that
+    /// it has not read since its start.
     fn settle(&self) {
-        let load = Load { seconds: self.options.rest_seconds, ..self.options.span() };
+        let load = Load {
+            seconds: self.options.rest_seconds,
+            ..self.options.span()
+        };
         let client = k2v::Client::new(self.node);
         load.drive(self.node.server.address, &async |connection| {
             let request = client.request(&Operation::Read(self.shape.random_key()), &[]);
@@ -225,20 +319,24 @@ impl Trial<'_> {
     }
 
     fn read(&self, load: Load, requests: &[Vec<u8>]) -> Measured {
-        Load { body_bytes_min: VALUE.len(), ..load }.try_run(
-            self.node.server.address,
-            requests,
-            Order::Repeated,
-        )
+        Load {
+            body_bytes_min: VALUE.len(),
+            ..load
+        }
+        .try_run(self.node.server.address, requests, Order::Repeated)
     }
 
     fn random_reads(&self, load: Load) -> Vec<Vec<u8>> {
-        self.render(count(load, READS_PER_SECOND_MAX), |_| Operation::Read(self.shape.random_key()))
+        self.render(count(load, READS_PER_SECOND_MAX), |_| {
+            Operation::Read(self.shape.random_key())
+        })
     }
 
     fn render(&self, count: usize, operation: impl Fn(usize) -> Operation) -> Vec<Vec<u8>> {
         let client = k2v::Client::new(self.node);
-        (0..count).map(|n| client.request(&operation(n), &VALUE)).collect()
+        (0..count)
+            .map(|n| client.request(&operation(n), &VALUE))
+            .collect()
     }
 }
 

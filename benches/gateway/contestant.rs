@@ -9,9 +9,11 @@ use crate::{Options, etcd, garage, k2v, redis};
 
 /// The bare server stores nothing: its speed shows in this many seconds.
 const BARE_SECONDS_MAX: f64 = 5.0;
-/// The bare server may be asked the same thing twice, so it gets the writes of this many seconds in a loop.
+/// The bare server may be asked the same thing twice, so it gets the writes of this many seconds in
+/// a loop.
 const BARE_RENDERED_SECONDS: f64 = 0.2;
-/// A round gets at most this many times the writes of the round before: signing more would take longer than sending them.
+/// A round gets at most this many times the writes of the round before: signing more would take
+/// longer than sending them.
 const WRITES_GROWTH_MAX: usize = 4;
 /// The longest wait for the work that a load has left behind, in lengths of a measurement.
 const QUIET_LENGTHS_MAX: f64 = 6.0;
@@ -41,12 +43,18 @@ pub(crate) struct Run {
 
 impl<'s> Contestant<'s> {
     pub(crate) fn of_node(name: &'static str, node: &'s Node) -> Contestant<'s> {
-        Contestant { name, server: &node.server, api: Api::K2v(node) }
+        Contestant {
+            name,
+            server: &node.server,
+            api: Api::K2v(node),
+        }
     }
 
     pub(crate) fn runs(&self, workload: Workload) -> bool {
         match self.api {
-            Api::K2v(node) => !workload.is_conditional() || k2v::Client::new(node).knows_conditions(),
+            Api::K2v(node) => {
+                !workload.is_conditional() || k2v::Client::new(node).knows_conditions()
+            }
             // It ignores conditions, so its inserts stand for the conditional writes.
             Api::Bare(_) => !workload.is_conditional(),
             Api::Garage(_) => garage::WORKLOADS.contains(&workload),
@@ -58,7 +66,11 @@ impl<'s> Contestant<'s> {
     pub(crate) fn prepare(&self, workload: Workload, options: &Options) {
         let batches = workload.stored(options.partitions);
         if !batches.is_empty() && !matches!(self.api, Api::Bare(_)) {
-            send_all(self.server.address, self.protocol(), self.render(batches.into_iter()).into_iter());
+            send_all(
+                self.server.address,
+                self.protocol(),
+                self.render(batches.into_iter()).into_iter(),
+            );
             self.server.await_quiet(QUIET_LENGTHS_MAX * options.seconds);
         }
     }
@@ -83,10 +95,12 @@ impl<'s> Contestant<'s> {
         if let (Order::Once, Some(last)) = (order, earlier.last()) {
             count = count.min(WRITES_GROWTH_MAX * last.load.requests);
         }
-        let requests = self.render((0..count).map(|n| workload.operation(options.partitions, round, n)));
+        let requests =
+            self.render((0..count).map(|n| workload.operation(options.partitions, round, n)));
         let (load, processor) = self.server.time(|| {
             let measured = load.run(self.server.address, &requests, order);
-            // Deferred work, such as a checkpoint, counts for this server and must not slow the next one.
+            // Deferred work, such as a checkpoint, counts for this server and must not slow the
+            // next one.
             self.server.await_quiet(QUIET_LENGTHS_MAX * load.seconds);
             measured
         });
@@ -94,17 +108,27 @@ impl<'s> Contestant<'s> {
     }
 
     fn protocol(&self) -> Protocol {
-        if matches!(self.api, Api::Redis) { Protocol::Resp } else { Protocol::Http }
+        if matches!(self.api, Api::Redis) {
+            Protocol::Resp
+        } else {
+            Protocol::Http
+        }
     }
 
     fn render(&self, operations: impl Iterator<Item = Operation>) -> Vec<Vec<u8>> {
         match self.api {
             Api::K2v(node) | Api::Bare(node) | Api::Garage(node) => {
                 let client = k2v::Client::new(node);
-                operations.map(|operation| client.request(&operation, &VALUE)).collect()
+                operations
+                    .map(|operation| client.request(&operation, &VALUE))
+                    .collect()
             }
-            Api::Etcd => operations.map(|operation| etcd::request(&operation, &VALUE)).collect(),
-            Api::Redis => operations.map(|operation| redis::request(&operation, &VALUE)).collect(),
+            Api::Etcd => operations
+                .map(|operation| etcd::request(&operation, &VALUE))
+                .collect(),
+            Api::Redis => operations
+                .map(|operation| redis::request(&operation, &VALUE))
+                .collect(),
         }
     }
 }

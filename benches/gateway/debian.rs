@@ -2,7 +2,8 @@
 
 use std::process::{Command, Stdio};
 
-/// Installs `package` unless `program` is there, and prints its version. Prints why and returns false if it cannot.
+/// Installs `package` unless `program` is there, and prints its version. Prints why and returns
+/// false if it cannot.
 ///
 /// The package's service must have the name of the program or of the package.
 pub(crate) fn provide(package: &str, program: &str) -> bool {
@@ -21,10 +22,19 @@ fn install(package: &str, program: &str) -> Result<(), String> {
     }
     eprintln!("installing {package}");
     // In a session of its own, so that a signal to the benchmark does not interrupt dpkg.
-    let arguments = ["--wait", "apt-get", "install", "-qq", "-y", "--no-install-recommends", package];
+    let arguments = [
+        "--wait",
+        "apt-get",
+        "install",
+        "-qq",
+        "-y",
+        "--no-install-recommends",
+        package,
+    ];
     let install = || run("setsid", &arguments);
     install().or_else(|_| run("apt-get", &["update", "-qq"]).and_then(|_| install()))?;
-    // Debian starts the services that it installs. Both commands fail on a machine without a service manager.
+    // Debian starts the services that it installs. Both commands fail on a machine without a
+    // service manager.
     for service in [program, package] {
         _ = run("systemctl", &["disable", "--now", service])
             .or_else(|_| run("invoke-rc.d", &[service, "stop"]));
@@ -35,10 +45,19 @@ fn install(package: &str, program: &str) -> Result<(), String> {
 /// What a command prints, or the last line of its error.
 fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
     let mut command = Command::new(program);
-    command.args(arguments).env("DEBIAN_FRONTEND", "noninteractive").stdin(Stdio::null());
-    let output = command.output().map_err(|error| format!("{program}: {error}"))?;
+    command
+        .args(arguments)
+        .env("DEBIAN_FRONTEND", "noninteractive")
+        .stdin(Stdio::null());
+    let output = command
+        .output()
+        .map_err(|error| format!("{program}: {error}"))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    Err(String::from_utf8_lossy(&output.stderr).lines().last().unwrap_or("it failed").to_owned())
+    Err(String::from_utf8_lossy(&output.stderr)
+        .lines()
+        .last()
+        .unwrap_or("it failed")
+        .to_owned())
 }

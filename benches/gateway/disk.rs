@@ -1,4 +1,5 @@
-//! What the disk does, measured before anything else: figures of durable writes mean nothing without it.
+//! What the disk does, measured before anything else: figures of durable writes mean nothing
+//! without it.
 
 use std::fs::File;
 use std::io;
@@ -14,10 +15,16 @@ const FILE_PAGES: u64 = 1 << 16;
 /// Pages that one group of small inserts changes in a tree, and that a checkpoint does.
 const BULKS: [u64; 3] = [80, 400, 20_000];
 
-/// Prints how long appends and bulks of pages take, each with its sync, in a file of 256 MiB that has all its blocks.
+/// Prints how long appends and bulks of pages take, each with its sync, in a file of 256 MiB that
+/// has all its blocks.
 pub(crate) fn probe(folder: &Path) -> io::Result<()> {
     let path = folder.join("probe");
-    let file = File::options().read(true).write(true).create(true).truncate(true).open(&path)?;
+    let file = File::options()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .open(&path)?;
     let zeros = vec![0; 1 << 20];
     for offset in (0..FILE_PAGES * PAGE_BYTES as u64).step_by(zeros.len()) {
         file.write_all_at(&zeros, offset)?;
@@ -50,12 +57,16 @@ pub(crate) fn probe(folder: &Path) -> io::Result<()> {
     std::fs::remove_file(path)
 }
 
-/// The time of writing this many pages spread over the file, and of the sync after them; the better of two.
+/// The time of writing this many pages spread over the file, and of the sync after them; the better
+/// of two.
 fn bulk(file: &File, pages: u64) -> io::Result<Duration> {
     let once = |value: u8| {
         let began = Instant::now();
         for n in 0..pages {
-            file.write_all_at(&[value; PAGE_BYTES], n * (FILE_PAGES / pages) * PAGE_BYTES as u64)?;
+            file.write_all_at(
+                &[value; PAGE_BYTES],
+                n * (FILE_PAGES / pages) * PAGE_BYTES as u64,
+            )?;
         }
         file.sync_data()?;
         Ok::<_, io::Error>(began.elapsed())

@@ -11,11 +11,19 @@ const TMPFS_MAGIC: i128 = 0x0102_1994;
 
 /// The allocated blocks below `folder`, without the journal, whose size is fixed.
 pub(crate) fn data_bytes(folder: &Path) -> f64 {
-    below(folder).iter().filter(|file| !file.ends_with("journal")).map(|file| allocated(file)).sum()
+    below(folder)
+        .iter()
+        .filter(|file| !file.ends_with("journal"))
+        .map(|file| allocated(file))
+        .sum()
 }
 
 pub(crate) fn journal_bytes(folder: &Path) -> f64 {
-    below(folder).iter().filter(|file| file.ends_with("journal")).map(|file| allocated(file)).sum()
+    below(folder)
+        .iter()
+        .filter(|file| file.ends_with("journal"))
+        .map(|file| allocated(file))
+        .sum()
 }
 
 /// Removes the files below `folder` from the page cache. No process may have them mapped.
@@ -39,7 +47,9 @@ pub(crate) fn preload(folder: &Path) {
 pub(crate) fn require_disk() -> Result<(), String> {
     let file_system = statfs(tempfile::env::temp_dir()).expect("the temporary folder exists");
     if i128::from(file_system.f_type) == TMPFS_MAGIC {
-        return Err("the temporary folder is in memory: set TMPDIR to a folder on a disk".to_owned());
+        return Err(
+            "the temporary folder is in memory: set TMPDIR to a folder on a disk".to_owned(),
+        );
     }
     Ok(())
 }

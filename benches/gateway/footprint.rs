@@ -16,14 +16,20 @@ const PARTITIONS: usize = 3_000;
 type SortKey = fn(usize) -> String;
 
 /// The order of the keys decides how full the tree's pages become.
-const KEY_ORDERS: [(&str, SortKey); 2] =
-    [("growing", |n| format!("{n:016}")), ("random", |n| scrambled(0, n))];
+const KEY_ORDERS: [(&str, SortKey); 2] = [
+    ("growing", |n| format!("{n:016}")),
+    ("random", |n| scrambled(0, n)),
+];
 
 /// Fills a new node for each build and order of keys, and prints a table.
 pub(crate) fn print(options: &Options) {
     let values = (options.items.get() * VALUE.len()) as f64;
-    let builds = std::iter::once(("Troupe", &options.program))
-        .chain(options.against.iter().map(|program| (crate::OTHER_BUILD, program)));
+    let builds = std::iter::once(("Troupe", &options.program)).chain(
+        options
+            .against
+            .iter()
+            .map(|program| (crate::OTHER_BUILD, program)),
+    );
     let mut stores = Vec::new();
     for (build, program) in builds {
         for (order, sort_key) in KEY_ORDERS {
@@ -45,12 +51,18 @@ pub(crate) fn print(options: &Options) {
     let size = |bytes: f64| format!("{:.0} MiB, {:.2} ×", bytes / MIB, bytes / values);
     for (name, folder, node, busy_bytes) in stores {
         node.server.await_quiet(options.rest_seconds);
-        let memory = [busy_bytes, node.server.anonymous_bytes()].map(size).join(" | ");
+        let memory = [busy_bytes, node.server.anonymous_bytes()]
+            .map(size)
+            .join(" | ");
         let steady = files::data_bytes(&folder);
         let journal_bytes = files::journal_bytes(&folder);
         let compacted = compact(node).map(|_restarted| size(files::data_bytes(&folder)));
         let compacted = compacted.unwrap_or_else(|error| format!("failed: {error}"));
-        println!("| {name} | {memory} | {} | {compacted} | {:.0} MiB |", size(steady), journal_bytes / MIB);
+        println!(
+            "| {name} | {memory} | {} | {compacted} | {:.0} MiB |",
+            size(steady),
+            journal_bytes / MIB
+        );
     }
     println!(
         "\nMemory is without file pages. Disk is allocated blocks, without the journal. × is of the values.\n"
@@ -59,13 +71,16 @@ pub(crate) fn print(options: &Options) {
 
 /// Each batch goes to the next partition.
 fn batches(items: usize, sort_key: SortKey) -> impl Iterator<Item = Operation> {
-    let key =
-        move |n| Key { partition: format!("partition-{:04}", n / BATCH % PARTITIONS), sort: sort_key(n) };
+    let key = move |n| Key {
+        partition: format!("partition-{:04}", n / BATCH % PARTITIONS),
+        sort: sort_key(n),
+    };
     let batch = move |first| Operation::Batch((first..items).take(BATCH).map(key).collect());
     (0..items).step_by(BATCH).map(batch)
 }
 
-/// Compacts the store and restarts the node, which then uses the new file. Fails if the build has no compaction.
+/// Compacts the store and restarts the node, which then uses the new file. Fails if the build has
+/// no compaction.
 fn compact(node: Node) -> Result<Node, String> {
     let node = node.started.expect("the benchmark started it");
     let command = |arguments: &[&str]| match node.cli.try_run(arguments) {
@@ -76,7 +91,11 @@ fn compact(node: Node) -> Result<Node, String> {
     command(&["repair", "compact"])?;
     wait_within(PATIENCE, "the compaction has ended", || {
         let workers = command(&["worker", "list"])?;
-        if workers.contains("compact: ") { Err(workers) } else { Ok(()) }
+        if workers.contains("compact: ") {
+            Err(workers)
+        } else {
+            Ok(())
+        }
     });
     Ok(node::start(node.stop()))
 }

@@ -1,4 +1,5 @@
-//! Garage, with its default engine and `metadata_fsync`: without that setting it acknowledges writes that it has not synced.
+//! Garage, with its default engine and `metadata_fsync`: without that setting it acknowledges
+//! writes that it has not synced.
 
 use crate::node::Node;
 use crate::server::Server;
@@ -8,7 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 use troupe_harness::{
-    BUCKET, Credentials, Process, RPC_SECRET, free_address, run, unconfigured, wait_for_status, wait_until,
+    BUCKET, Credentials, Process, RPC_SECRET, free_address, run, unconfigured, wait_for_status,
+    wait_until,
 };
 
 pub(crate) const PROGRAM: &str = "garage";
@@ -39,7 +41,9 @@ pub(crate) fn is_installed() -> bool {
 /// Starts a cluster on loopback addresses. The load goes to its first node.
 pub(crate) fn start(nodes: usize, folder: &Path) -> Node {
     let begun = Instant::now();
-    let addresses: Vec<_> = (0..nodes).map(|_| (free_address(), free_address())).collect();
+    let addresses: Vec<_> = (0..nodes)
+        .map(|_| (free_address(), free_address()))
+        .collect();
     let processes = start_nodes(&addresses, folder, |_| {
         let mut command = unconfigured(PROGRAM.as_ref());
         // By default it logs each request.
@@ -53,7 +57,9 @@ pub(crate) fn start(nodes: usize, folder: &Path) -> Node {
         ready_after: begun.elapsed(),
         started: None,
     };
-    wait_for_status("Garage takes writes", 204, || node.client().put("ready", "a", None, VALUE));
+    wait_for_status("Garage takes writes", 204, || {
+        node.client().put("ready", "a", None, VALUE)
+    });
     node
 }
 
@@ -64,14 +70,18 @@ pub(crate) fn credentials() -> Credentials {
 
 /// Starts a cluster of Garage or of Troupe, which takes the same configuration and commands.
 ///
-/// `addresses` has each node's address for clients, and that for peers. `program` makes the command of a node.
+/// `addresses` has each node's address for clients, and that for peers. `program` makes the command
+/// of a node.
 pub(crate) fn start_nodes(
     addresses: &[(SocketAddr, SocketAddr)],
     folder: &Path,
     program: impl Fn(usize) -> Command,
 ) -> Vec<Process> {
     let all = 0..addresses.len();
-    let files: Vec<PathBuf> = all.clone().map(|at| configure(at, addresses, folder)).collect();
+    let files: Vec<PathBuf> = all
+        .clone()
+        .map(|at| configure(at, addresses, folder))
+        .collect();
     let command = |at: usize, line: &str| {
         let mut command = program(at);
         command.arg("-c").arg(&files[at]).args(line.split(' '));
@@ -85,7 +95,9 @@ pub(crate) fn start_nodes(
     };
     let start = |at: usize| Process::start(command(at, "server"), &files[at].with_extension("log"));
     let nodes = all.clone().map(start).collect();
-    let ids: Vec<String> = all.map(|at| until_done(at, "node id -q")[..64].to_owned()).collect();
+    let ids: Vec<String> = all
+        .map(|at| until_done(at, "node id -q")[..64].to_owned())
+        .collect();
     for (at, id) in ids.iter().enumerate() {
         for other in 0..at {
             until_done(other, &format!("node connect {id}@{}", addresses[at].1));
@@ -95,8 +107,17 @@ pub(crate) fn start_nodes(
     let key = credentials();
     until_done(0, "layout apply --version 1");
     until_done(0, &format!("bucket create {BUCKET}"));
-    until_done(0, &format!("key import --yes -n benchmark {} {}", key.key_id, key.secret));
-    until_done(0, &format!("bucket allow {BUCKET} --read --write --key {}", key.key_id));
+    until_done(
+        0,
+        &format!(
+            "key import --yes -n benchmark {} {}",
+            key.key_id, key.secret
+        ),
+    );
+    until_done(
+        0,
+        &format!("bucket allow {BUCKET} --read --write --key {}", key.key_id),
+    );
     nodes
 }
 
@@ -112,6 +133,8 @@ fn configure(at: usize, addresses: &[(SocketAddr, SocketAddr)], folder: &Path) -
         addresses.len().min(REPLICAS_MAX),
     );
     let file = folder.join("node.toml");
-    std::fs::create_dir_all(&folder).and_then(|()| std::fs::write(&file, text)).expect("a temporary folder");
+    std::fs::create_dir_all(&folder)
+        .and_then(|()| std::fs::write(&file, text))
+        .expect("a temporary folder");
     file
 }

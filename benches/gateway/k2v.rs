@@ -19,15 +19,23 @@ impl Client {
     }
 
     pub(crate) fn of(node: troupe_harness::Client) -> Client {
-        Client { signer: RawSigner::new(&node.credentials), node }
+        Client {
+            signer: RawSigner::new(&node.credentials),
+            node,
+        }
     }
 
-    /// For a replacement or a PollItem, this writes the item first, so that it exists or to get an outdated token.
+    /// For a replacement or a PollItem, this writes the item first, so that it exists or to get an
+    /// outdated token.
     pub(crate) fn request(&self, operation: &Operation, value: &[u8]) -> Vec<u8> {
         match operation {
-            Operation::Read(key) => self.render(self.on_item("GET", key), "application/octet-stream"),
+            Operation::Read(key) => {
+                self.render(self.on_item("GET", key), "application/octet-stream")
+            }
             Operation::Insert(key) => self.render(self.insert(key, value), "*/*"),
-            Operation::Create(key) => self.render(self.insert(key, value).with("if-none-match", "*"), "*/*"),
+            Operation::Create(key) => {
+                self.render(self.insert(key, value).with("if-none-match", "*"), "*/*")
+            }
             Operation::Set(Key { partition, sort }) => {
                 let ops = format!(r#""ops":[{{"sk":"{sort}","set":"{}"}}]"#, base64(value));
                 self.post_with_id(partition, "transact", &ops)
@@ -44,7 +52,8 @@ impl Client {
                 self.on_bucket("POST", &keys.iter().map(item).collect::<Vec<_>>().join(","))
             }
             Operation::Range(Key { partition, sort }, limit) => {
-                let search = format!(r#"{{"partitionKey":"{partition}","start":"{sort}","limit":{limit}}}"#);
+                let search =
+                    format!(r#"{{"partitionKey":"{partition}","start":"{sort}","limit":{limit}}}"#);
                 self.on_bucket("SEARCH", &search)
             }
             Operation::PollItem(key) => {
@@ -54,8 +63,13 @@ impl Client {
                 poll
             }
             Operation::PollRange(Key { partition, sort }) => {
-                let request = self.node.request("SEARCH", Some(partition), &[("poll_range", "")]);
-                self.render(request.with_body(format!(r#"{{"prefix":"{sort}"}}"#)), "application/json")
+                let request = self
+                    .node
+                    .request("SEARCH", Some(partition), &[("poll_range", "")]);
+                self.render(
+                    request.with_body(format!(r#"{{"prefix":"{sort}"}}"#)),
+                    "application/json",
+                )
             }
         }
     }
@@ -63,7 +77,9 @@ impl Client {
     /// A batch request. `elements` is the content of its JSON list.
     pub(crate) fn on_bucket(&self, method: &str, elements: &str) -> Vec<u8> {
         self.render(
-            self.node.request(method, None, &[]).with_body(format!("[{elements}]")),
+            self.node
+                .request(method, None, &[])
+                .with_body(format!("[{elements}]")),
             "application/json",
         )
     }
@@ -71,12 +87,19 @@ impl Client {
     /// A Transact or a Take with a new id. `fields` is the rest of its JSON object.
     pub(crate) fn post_with_id(&self, partition: &str, call: &str, fields: &str) -> Vec<u8> {
         let request = self.node.request("POST", Some(partition), &[(call, "")]);
-        self.render(request.with_body(format!(r#"{{"id":"{}",{fields}}}"#, new_id())), "application/json")
+        self.render(
+            request.with_body(format!(r#"{{"id":"{}",{fields}}}"#, new_id())),
+            "application/json",
+        )
     }
 
     /// [`Operation::Create`] of [`VALUE`], with a new id.
     pub(crate) fn create_with_id(&self, Key { partition, sort }: &Key) -> Vec<u8> {
-        let request = self.node.request("PUT", Some(partition), &[("id", &new_id()), ("sort_key", sort)]);
+        let request = self.node.request(
+            "PUT",
+            Some(partition),
+            &[("id", &new_id()), ("sort_key", sort)],
+        );
         self.render(request.with_body(VALUE).with("if-none-match", "*"), "*/*")
     }
 
@@ -88,19 +111,30 @@ impl Client {
     /// A PollItem that waits for the next write of a stored item.
     pub(crate) fn poll(&self, Key { partition, sort }: &Key) -> Vec<u8> {
         let token = self.node.get(partition, sort).token();
-        let query = [("causality_token", token.as_str()), ("sort_key", sort), ("timeout", "120")];
+        let query = [
+            ("causality_token", token.as_str()),
+            ("sort_key", sort),
+            ("timeout", "120"),
+        ];
         self.render(self.node.request("GET", Some(partition), &query), "*/*")
     }
 
     /// Whether the node checks conditions. An older build ignores or refuses them.
     pub(crate) fn knows_conditions(&self) -> bool {
-        let key = Key { partition: "conditions".to_owned(), sort: "probe".to_owned() };
+        let key = Key {
+            partition: "conditions".to_owned(),
+            sort: "probe".to_owned(),
+        };
         self.write(&key);
-        self.node.call(self.insert(&key, &VALUE).with("if-none-match", "*")).status == 412
+        self.node
+            .call(self.insert(&key, &VALUE).with("if-none-match", "*"))
+            .status
+            == 412
     }
 
     fn write(&self, key: &Key) {
-        self.node.exchange(&self.signer.sign(self.insert(key, &VALUE)));
+        self.node
+            .exchange(&self.signer.sign(self.insert(key, &VALUE)));
     }
 
     fn insert(&self, key: &Key, value: &[u8]) -> Request {
@@ -108,12 +142,17 @@ impl Client {
     }
 
     fn on_item(&self, method: &str, key: &Key) -> Request {
-        self.node.request(method, Some(&key.partition), &[("sort_key", &key.sort)])
+        self.node
+            .request(method, Some(&key.partition), &[("sort_key", &key.sort)])
     }
 
     fn render(&self, request: Request, accept: &str) -> Vec<u8> {
         let length = request.body.len().to_string();
-        self.signer.sign(request).with("accept", accept).with("content-length", &length).to_bytes()
+        self.signer
+            .sign(request)
+            .with("accept", accept)
+            .with("content-length", &length)
+            .to_bytes()
     }
 }
 
@@ -127,5 +166,9 @@ pub(crate) fn store(node: &troupe_harness::Client, batches: impl Iterator<Item =
 }
 
 fn new_id() -> String {
-    format!("{}-{:032x}", jiff::Timestamp::now().as_millisecond(), rand::random::<u128>())
+    format!(
+        "{}-{:032x}",
+        jiff::Timestamp::now().as_millisecond(),
+        rand::random::<u128>()
+    )
 }

@@ -13,7 +13,8 @@ use tokio::net::TcpStream;
 /// More than most responses.
 const BUFFER_BYTES: usize = 128 << 10;
 const STORING_CONNECTIONS: usize = 16;
-/// A server may refuse a batch while it is behind. Storing repeats it after this pause, for [`PATIENCE`] at most.
+/// A server may refuse a batch while it is behind. Storing repeats it after this pause, for
+/// [`PATIENCE`] at most.
 const STORING_PAUSE: Duration = Duration::from_millis(100);
 /// The length of a load that ends by itself, long before this.
 const UNLIMITED_SECONDS: f64 = 86_400.0;
@@ -88,13 +89,19 @@ struct Tally {
 }
 
 impl Load {
-    /// Sends ready-made requests, and measures what is answered after the warm-up. Panics if a request fails.
+    /// Sends ready-made requests, and measures what is answered after the warm-up. Panics if a
+    /// request fails.
     pub(crate) fn run(self, address: SocketAddr, requests: &[Vec<u8>], order: Order) -> Measured {
         self.try_run(address, requests, order).without_failures()
     }
 
     /// Like [`Load::run`], but counts the failures.
-    pub(crate) fn try_run(self, address: SocketAddr, requests: &[Vec<u8>], order: Order) -> Measured {
+    pub(crate) fn try_run(
+        self,
+        address: SocketAddr,
+        requests: &[Vec<u8>],
+        order: Order,
+    ) -> Measured {
         let sent = Cell::new(0);
         self.drive(address, &async |connection| {
             let n = sent.replace(sent.get() + 1);
@@ -103,11 +110,15 @@ impl Load {
                 Order::Repeated => &requests[n % requests.len()],
                 Order::Own => &requests[connection.number],
             };
-            connection.call(request, self.body_bytes_min).await.map(drop)
+            connection
+                .call(request, self.body_bytes_min)
+                .await
+                .map(drop)
         })
     }
 
-    /// Repeats an operation of one or more calls on every connection, and measures those that end after the warm-up.
+    /// Repeats an operation of one or more calls on every connection, and measures those that end
+    /// after the warm-up.
     pub(crate) fn drive(
         self,
         address: SocketAddr,
@@ -116,7 +127,13 @@ impl Load {
         let begin = Instant::now() + Duration::from_secs_f64(self.warm_up_seconds);
         let end = begin + Duration::from_secs_f64(self.seconds);
         let (operations, latencies_micros, failures) = Default::default();
-        let tally = Tally { begin, end, operations, latencies_micros, failures };
+        let tally = Tally {
+            begin,
+            end,
+            operations,
+            latencies_micros,
+            failures,
+        };
         runtime().block_on(async {
             let all = join_all((0..self.connections).map(async |number| {
                 if let Err(error) = self.repeat(address, number, operation, &tally).await {
@@ -125,7 +142,10 @@ impl Load {
             }));
             // The connections are one task, whose budget would interrupt them.
             let all = tokio::task::unconstrained(all);
-            if tokio::time::timeout_at((end + PATIENCE).into(), all).await.is_err() {
+            if tokio::time::timeout_at((end + PATIENCE).into(), all)
+                .await
+                .is_err()
+            {
                 tally.failures.borrow_mut().add("no answer".to_owned());
             }
         });
@@ -159,12 +179,24 @@ impl Load {
     }
 }
 
-/// Sends each request until it succeeds. The requests are made while the server works on earlier ones.
-pub(crate) fn send_all(address: SocketAddr, protocol: Protocol, requests: impl Iterator<Item = Vec<u8>>) {
+/// Sends each request until it succeeds. The requests are made while the server works on earlier
+/// ones.
+pub(crate) fn send_all(
+    address: SocketAddr,
+    protocol: Protocol,
+    requests: impl Iterator<Item = Vec<u8>>,
+) {
     let connections = STORING_CONNECTIONS;
     let seconds = UNLIMITED_SECONDS;
     let pause = Duration::ZERO;
-    let load = Load { protocol, connections, seconds, warm_up_seconds: 0.0, pause, body_bytes_min: 0 };
+    let load = Load {
+        protocol,
+        connections,
+        seconds,
+        warm_up_seconds: 0.0,
+        pause,
+        body_bytes_min: 0,
+    };
     let requests = RefCell::new(requests);
     let measured = load.drive(address, &async |connection| {
         let request = requests.borrow_mut().next().ok_or(Uncounted::Finished)?;
@@ -181,9 +213,15 @@ pub(crate) fn send_all(address: SocketAddr, protocol: Protocol, requests: impl I
 }
 
 /// Sends one request on a new connection, and returns the body of its response.
-pub(crate) fn ask(address: SocketAddr, protocol: Protocol, request: &[u8]) -> Result<String, Uncounted> {
+pub(crate) fn ask(
+    address: SocketAddr,
+    protocol: Protocol,
+    request: &[u8],
+) -> Result<String, Uncounted> {
     runtime().block_on(async {
-        let mut connection = Connection::open(address, protocol, 0).await.map_err(Uncounted::Broken)?;
+        let mut connection = Connection::open(address, protocol, 0)
+            .await
+            .map_err(Uncounted::Broken)?;
         let answered = tokio::time::timeout(PATIENCE, connection.call(request, 0)).await;
         let response = answered.map_err(|elapsed| Uncounted::Broken(elapsed.into()))??;
         Ok(String::from_utf8_lossy(response.body).into_owned())
@@ -207,10 +245,19 @@ impl Connection {
         request: &[u8],
         body_bytes_min: usize,
     ) -> Result<Response<'_>, Uncounted> {
-        self.stream.write_all(request).await.map_err(Uncounted::Broken)?;
+        self.stream
+            .write_all(request)
+            .await
+            .map_err(Uncounted::Broken)?;
         self.buffer.clear();
         let (head_bytes, is_success) = loop {
-            if self.stream.read_buf(&mut self.buffer).await.map_err(Uncounted::Broken)? == 0 {
+            if self
+                .stream
+                .read_buf(&mut self.buffer)
+                .await
+                .map_err(Uncounted::Broken)?
+                == 0
+            {
                 return Err(Uncounted::Broken(io::ErrorKind::UnexpectedEof.into()));
             }
             if let Some(response) = self.protocol.parse(&self.buffer) {
@@ -220,23 +267,43 @@ impl Connection {
         let (head, body) = self.buffer.split_at(head_bytes);
         let head = std::str::from_utf8(head).expect("a head is text");
         if is_success && body.len() >= body_bytes_min {
-            return Ok(Response { head, body, is_success });
+            return Ok(Response {
+                head,
+                body,
+                is_success,
+            });
         }
         let status = head.lines().next().unwrap_or_default();
-        Err(Uncounted::Refused(format!("{status} {}", String::from_utf8_lossy(body).trim())))
+        Err(Uncounted::Refused(format!(
+            "{status} {}",
+            String::from_utf8_lossy(body).trim()
+        )))
     }
 
-    async fn open(address: SocketAddr, protocol: Protocol, number: usize) -> io::Result<Connection> {
+    async fn open(
+        address: SocketAddr,
+        protocol: Protocol,
+        number: usize,
+    ) -> io::Result<Connection> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        Ok(Connection { number, protocol, stream, buffer: Vec::with_capacity(BUFFER_BYTES) })
+        Ok(Connection {
+            number,
+            protocol,
+            stream,
+            buffer: Vec::with_capacity(BUFFER_BYTES),
+        })
     }
 }
 
 impl Measured {
     /// Panics if an operation has failed.
     pub(crate) fn without_failures(self) -> Measured {
-        assert!(self.failures.is_empty(), "the server does not serve{}", self.failures);
+        assert!(
+            self.failures.is_empty(),
+            "the server does not serve{}",
+            self.failures
+        );
         self
     }
 }
@@ -254,7 +321,9 @@ impl Failures {
 
 impl fmt::Display for Failures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.first.iter().try_for_each(|first| write!(f, " ({} failed, the first with: {first})", self.count))
+        self.first
+            .iter()
+            .try_for_each(|first| write!(f, " ({} failed, the first with: {first})", self.count))
     }
 }
 
@@ -268,12 +337,17 @@ impl Tally {
     }
 
     fn measured(self) -> Measured {
-        let elapsed = Instant::now().min(self.end).saturating_duration_since(self.begin).as_secs_f64();
+        let elapsed = Instant::now()
+            .min(self.end)
+            .saturating_duration_since(self.begin)
+            .as_secs_f64();
         let mut latencies = self.latencies_micros.take();
         latencies.sort_unstable();
         let at = |share: f64| {
             let place = (latencies.len() as f64 * share) as usize;
-            latencies.get(place).map_or(f64::NAN, |&micros| f64::from(micros) / 1000.0)
+            latencies
+                .get(place)
+                .map_or(f64::NAN, |&micros| f64::from(micros) / 1000.0)
         };
         Measured {
             requests: self.operations.get(),
@@ -287,5 +361,8 @@ impl Tally {
 }
 
 fn runtime() -> tokio::runtime::Runtime {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime")
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .expect("a runtime")
 }

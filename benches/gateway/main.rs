@@ -1,9 +1,11 @@
 //! The gateway's speed beside a bare actix-web server that answers the same bytes, in one run.
 //!
-//! `cargo bench --bench gateway` starts a durable node (fsync on) in a temporary folder and a bare server, drives both
-//! in turn over loopback with the same load generator, and prints tables. `-- --help` says what else it measures.
+//! `cargo bench --bench gateway` starts a durable node (fsync on) in a temporary folder and a bare
+//! server, drives both in turn over loopback with the same load generator, and prints tables.
+//! `-- --help` says what else it measures.
 //!
-//! `benches/report.py` runs it for `docs/design/performance.md`, and finds tables, columns and rows by their names.
+//! `benches/report.py` runs it for `docs/design/performance.md`, and finds tables, columns and rows
+//! by their names.
 
 mod absence;
 mod backup;
@@ -64,8 +66,9 @@ const WARM_UP_SECONDS_MAX: f64 = 0.5;
 
 /// Measures Troupe beside a bare server that answers the same bytes, and prints tables.
 ///
-/// Values have 256 bytes, writes are synced, and 64 connections go to one node. Each round measures every server once,
-/// and begins with another one. Figures are medians of the rounds, and ratios are medians of the ratios within a round.
+/// Values have 256 bytes, writes are synced, and 64 connections go to one node. Each round measures
+/// every server once, and begins with another one. Figures are medians of the rounds, and ratios
+/// are medians of the ratios within a round.
 #[derive(Parser)]
 #[command(bin_name = "cargo bench --bench gateway --")]
 struct Options {
@@ -81,18 +84,20 @@ struct Options {
     /// Measure this `troupe` instead of the one that cargo built
     #[arg(long, value_name = "PATH", default_value = env!("CARGO_BIN_EXE_troupe"), hide_default_value = true)]
     program: PathBuf,
-    /// Also measure this `troupe`, with as many nodes; it runs conditional writes only if it knows them
+    /// Also measure this `troupe`, with as many nodes; it runs conditional writes only if it knows
+    /// them
     #[arg(long, value_name = "PATH")]
     against: Option<PathBuf>,
-    /// Also measure a `garage` that is on the path and etcd, with as many nodes, and without `--cluster` Redis; as root,
-    /// install the latter two with apt-get if they are missing
+    /// Also measure a `garage` that is on the path and etcd, with as many nodes, and without
+    /// `--cluster` Redis; as root, install the latter two with apt-get if they are missing
     #[arg(long = "others", conflicts_with_all = ["is_running", "stored"])]
     has_others: bool,
-    /// Start this many nodes, with three replicas of everything; if nothing else is compared, also measure a single node
+    /// Start this many nodes, with three replicas of everything; if nothing else is compared, also
+    /// measure a single node
     #[arg(long, value_name = "NODES")]
     cluster: Option<NonZeroUsize>,
-    /// Measure a node that runs already, named by `K2V_ENDPOINT` and the other variables of `k2v-cli`; if nothing else is
-    /// compared, also measure a single node
+    /// Measure a node that runs already, named by `K2V_ENDPOINT` and the other variables of
+    /// `k2v-cli`; if nothing else is compared, also measure a single node
     #[arg(long = "running", conflicts_with = "cluster")]
     is_running: bool,
     /// Also print the processor time of each workload by the name of the thread
@@ -108,8 +113,8 @@ struct Options {
     /// Items that `footprint` stores
     #[arg(long, value_name = "ITEMS", default_value = "800000")]
     items: NonZeroUsize,
-    /// Seconds without load before `idle` and `footprint` measure, and that `idle` watches; the default outlasts the
-    /// wait for a checkpoint
+    /// Seconds without load before `idle` and `footprint` measure, and that `idle` watches; the
+    /// default outlasts the wait for a checkpoint
     #[arg(long = "rest", value_name = "SECONDS", default_value_t = 12.0)]
     rest_seconds: f64,
     /// Seconds for which `sites` counts the bytes of an idle cluster, after `--rest`
@@ -141,7 +146,12 @@ struct Options {
     #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(20..))]
     device_items: usize,
     /// Items in a partition; `backup`, `cold` and `refill` measure each of these
-    #[arg(long, value_name = "ITEMS", value_delimiter = ',', default_value = "1000,1")]
+    #[arg(
+        long,
+        value_name = "ITEMS",
+        value_delimiter = ',',
+        default_value = "1000,1"
+    )]
     partition_items: Vec<NonZeroUsize>,
     /// Only these attacks of `users`
     #[arg(long, value_delimiter = ',')]
@@ -193,35 +203,74 @@ impl Options {
     /// The load of a measurement that has no rounds.
     fn span(&self) -> Load {
         let warm_up_seconds = (self.span_seconds * WARM_UP_SHARE).min(WARM_UP_SECONDS_MAX);
-        Load { seconds: self.span_seconds, warm_up_seconds, ..self.load() }
+        Load {
+            seconds: self.span_seconds,
+            warm_up_seconds,
+            ..self.load()
+        }
     }
 }
 
 fn workloads() -> PossibleValuesParser {
     let with_own_table = [
-        (idle::NAME, "Processor time and memory of each server before it gets any load"),
-        (deletions::NAME, "`limit=1` behind a long run of deleted items"),
-        (transactions::COUNTER, "Fifty clients on one counter: `add` with ids, beside read and `If-Match`"),
+        (
+            idle::NAME,
+            "Processor time and memory of each server before it gets any load",
+        ),
+        (
+            deletions::NAME,
+            "`limit=1` behind a long run of deleted items",
+        ),
+        (
+            transactions::COUNTER,
+            "Fifty clients on one counter: `add` with ids, beside read and `If-Match`",
+        ),
         (transactions::IDS, "`create` with and without request ids"),
         (
             transactions::QUEUE,
             "Leased takes and acknowledgements by 1, 10 and 100 workers on one queue, beside `set`",
         ),
-        (polls::NAME, "Memory of waiting polls on a single node; with a cluster, only if named"),
+        (
+            polls::NAME,
+            "Memory of waiting polls on a single node; with a cluster, only if named",
+        ),
         (
             footprint::NAME,
             "Memory and disk of a single node with 30-byte keys in 3,000 partitions, also after a compaction; \
              with a cluster, only if named",
         ),
-        (cold::NAME, "A single node whose store is larger than its memory; only if named"),
-        (refill::NAME, "A start of three nodes, and how fast they fill one that was emptied; only if named"),
-        (backup::NAME, "Backups of three nodes, beside `k2v-cli export`; only if named"),
-        (absence::NAME, "What a device downloads after its cursor has expired; only if named"),
-        (SITES, "Round trips and idle bytes of three nodes that are 100 ms apart; needs root; only if named"),
-        (users::NAME, "What a user notices of attacks by other users of its key; only if named"),
-        (postgres::NAME, "The load of `queue` on a single PostgreSQL, with `SKIP LOCKED`; only if named"),
+        (
+            cold::NAME,
+            "A single node whose store is larger than its memory; only if named",
+        ),
+        (
+            refill::NAME,
+            "A start of three nodes, and how fast they fill one that was emptied; only if named",
+        ),
+        (
+            backup::NAME,
+            "Backups of three nodes, beside `k2v-cli export`; only if named",
+        ),
+        (
+            absence::NAME,
+            "What a device downloads after its cursor has expired; only if named",
+        ),
+        (
+            SITES,
+            "Round trips and idle bytes of three nodes that are 100 ms apart; needs root; only if named",
+        ),
+        (
+            users::NAME,
+            "What a user notices of attacks by other users of its key; only if named",
+        ),
+        (
+            postgres::NAME,
+            "The load of `queue` on a single PostgreSQL, with `SKIP LOCKED`; only if named",
+        ),
     ];
-    let rows = Workload::value_variants().iter().filter_map(Workload::to_possible_value);
+    let rows = Workload::value_variants()
+        .iter()
+        .filter_map(Workload::to_possible_value);
     PossibleValuesParser::new(
         rows.chain(with_own_table.map(|(name, help)| PossibleValue::new(name).help(help))),
     )
@@ -235,7 +284,8 @@ fn main() {
     // The folder outlives every server, also when a panic unwinds.
     let folder = tempfile::tempdir().expect("a temporary folder").keep();
     let _removal = Cleanup::of(r#"rm -rf --one-file-system "$1""#, &folder);
-    tempfile::env::override_temp_dir(&folder).expect("nothing else has chosen the temporary folder");
+    tempfile::env::override_temp_dir(&folder)
+        .expect("nothing else has chosen the temporary folder");
     if !options.skips_disk_probe {
         disk::probe(&folder).expect("the disk can be written to");
     }
@@ -250,7 +300,11 @@ fn main() {
         SITES,
         users::NAME,
     ];
-    if options.only.as_ref().is_none_or(|only| only.iter().any(|name| !apart.contains(&name.as_str()))) {
+    if options
+        .only
+        .as_ref()
+        .is_none_or(|only| only.iter().any(|name| !apart.contains(&name.as_str())))
+    {
         compare(&options, &folder);
     }
     let includes = |name| options.includes(name) && (options.is_single() || options.only.is_some());
@@ -290,12 +344,24 @@ fn compare(options: &Options, folder: &Path) {
         Some(nodes) => node::start_cluster(program, nodes.get()),
         None => node::start(Home::for_build(program)),
     };
-    let own = if options.is_running { node::running() } else { start(&options.program) };
+    let own = if options.is_running {
+        node::running()
+    } else {
+        start(&options.program)
+    };
     if !options.is_running {
-        println!("An empty folder serves after {:.0} ms.\n", own.ready_after.as_secs_f64() * 1000.0);
+        println!(
+            "An empty folder serves after {:.0} ms.\n",
+            own.ready_after.as_secs_f64() * 1000.0
+        );
     }
     let mut nodes: Vec<(&str, Node)> = Vec::new();
-    nodes.extend(options.against.iter().map(|program| (OTHER_BUILD, start(program))));
+    nodes.extend(
+        options
+            .against
+            .iter()
+            .map(|program| (OTHER_BUILD, start(program))),
+    );
     if let Some(items) = options.stored {
         for node in std::iter::once(&own).chain(nodes.iter().map(|(_, node)| node)) {
             k2v::store(
@@ -307,24 +373,47 @@ fn compare(options: &Options, folder: &Path) {
         nodes.push(("empty store", start(&options.program)));
     }
     if nodes.is_empty() && !options.has_others && !options.is_single() {
-        nodes.push(("single node", node::start(Home::for_build(&options.program))));
+        nodes.push((
+            "single node",
+            node::start(Home::for_build(&options.program)),
+        ));
     }
-    let others = if options.has_others { start_others(options, folder) } else { Vec::new() };
-    let garage = (options.has_others && garage::is_installed())
-        .then(|| garage::start(options.cluster.map_or(1, NonZeroUsize::get), &folder.join("garage")));
+    let others = if options.has_others {
+        start_others(options, folder)
+    } else {
+        Vec::new()
+    };
+    let garage = (options.has_others && garage::is_installed()).then(|| {
+        garage::start(
+            options.cluster.map_or(1, NonZeroUsize::get),
+            &folder.join("garage"),
+        )
+    });
     let bare = bare::start(folder);
 
     let mut contestants = vec![
         Contestant::of_node("Troupe", &own),
-        Contestant { name: "bare actix-web", server: &bare, api: Api::Bare(&own) },
+        Contestant {
+            name: "bare actix-web",
+            server: &bare,
+            api: Api::Bare(&own),
+        },
     ];
-    contestants.extend(nodes.iter().map(|(name, node)| Contestant::of_node(name, node)));
+    contestants.extend(
+        nodes
+            .iter()
+            .map(|(name, node)| Contestant::of_node(name, node)),
+    );
     contestants.extend(garage.iter().map(|node| Contestant {
         name: "Garage",
         server: &node.server,
         api: Api::Garage(node),
     }));
-    contestants.extend(others.iter().map(|(name, api, server)| Contestant { name, server, api: *api }));
+    contestants.extend(others.iter().map(|(name, api, server)| Contestant {
+        name,
+        server,
+        api: *api,
+    }));
     if options.includes(idle::NAME) {
         idle::print(options, &contestants);
     }
@@ -340,7 +429,11 @@ fn start_others(options: &Options, folder: &Path) -> Vec<(&'static str, Api<'sta
     let mut others = Vec::new();
     if debian::provide(etcd::PACKAGE, etcd::PROGRAM) {
         let members = options.cluster.map_or(1, NonZeroUsize::get);
-        others.push(("etcd", Api::Etcd, etcd::start(members, &folder.join("etcd")).expect("etcd starts")));
+        others.push((
+            "etcd",
+            Api::Etcd,
+            etcd::start(members, &folder.join("etcd")).expect("etcd starts"),
+        ));
     }
     // Redis acknowledges a write before its replicas have it, so its cluster is no comparison.
     if options.is_single() && debian::provide(redis::PACKAGE, redis::PROGRAM) {

@@ -37,7 +37,11 @@ pub(crate) fn running() -> Node {
     let region = take("AWS_REGION");
     Node {
         server: Server::of(address_of(&take("K2V_ENDPOINT")), Vec::new()),
-        credentials: Credentials { key_id, secret, region },
+        credentials: Credentials {
+            key_id,
+            secret,
+            region,
+        },
         bucket: take("K2V_BUCKET"),
         ready_after: Duration::ZERO,
         started: None,
@@ -52,7 +56,9 @@ pub(crate) fn start(home: Home) -> Node {
 /// Starts `troupe dev` within a limit.
 pub(crate) fn start_within(home: Home, limit: &MemoryLimit) -> Node {
     // The shell inherits the other variables.
-    measured(|_| troupe_harness::Node::dev_under(home, &format!("export RUST_LOG=error; {}", limit.entry())))
+    measured(|_| {
+        troupe_harness::Node::dev_under(home, &format!("export RUST_LOG=error; {}", limit.entry()))
+    })
 }
 
 pub(crate) fn start_cluster(program: &Path, nodes: usize) -> Node {
@@ -61,8 +67,12 @@ pub(crate) fn start_cluster(program: &Path, nodes: usize) -> Node {
 
 /// Nodes log only errors, and take their other settings from the benchmark's `TROUPE_` variables.
 pub(crate) fn with_environment<T>(start: impl FnOnce(&[(&str, &str)]) -> T) -> T {
-    let settings: Vec<_> = std::env::vars().filter(|(name, _)| name.starts_with("TROUPE_")).collect();
-    let settings = settings.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    let settings: Vec<_> = std::env::vars()
+        .filter(|(name, _)| name.starts_with("TROUPE_"))
+        .collect();
+    let settings = settings
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_str()));
     start(&settings.chain([("RUST_LOG", "error")]).collect::<Vec<_>>())
 }
 
@@ -70,7 +80,9 @@ fn measured(start: impl FnOnce(&[(&str, &str)]) -> troupe_harness::Node) -> Node
     let begun = Instant::now();
     let node = with_environment(start);
     let mut server = Server::of(node.addr, Vec::new());
-    server.pids.extend(node.cluster_nodes().map(troupe_harness::Node::pid));
+    server
+        .pids
+        .extend(node.cluster_nodes().map(troupe_harness::Node::pid));
     Node {
         server,
         credentials: node.credentials.clone(),

@@ -30,9 +30,17 @@ pub(crate) fn print(options: &Options) {
     std::thread::sleep(ACCEPTED.min(options.rest()));
     let bytes = (node.server.anonymous_bytes() - before) / POLLS as f64;
     for mut stream in streams {
-        stream.set_nonblocking(true).expect("the connection is open");
+        stream
+            .set_nonblocking(true)
+            .expect("the connection is open");
         let read = stream.read(&mut [0]);
-        assert!(read.is_err_and(|error| error.kind() == ErrorKind::WouldBlock), "a poll does not wait");
+        assert!(
+            read.is_err_and(|error| error.kind() == ErrorKind::WouldBlock),
+            "a poll does not wait"
+        );
     }
-    println!("{POLLS} waiting polls take {:.1} KiB each.\n", bytes / 1024.0);
+    println!(
+        "{POLLS} waiting polls take {:.1} KiB each.\n",
+        bytes / 1024.0
+    );
 }

@@ -1,4 +1,5 @@
-//! The load of `queue` on a single PostgreSQL with its defaults, which sync every commit. pgbench is the client.
+//! The load of `queue` on a single PostgreSQL with its defaults, which sync every commit. pgbench
+//! is the client.
 
 use crate::load::median;
 use crate::workload::VALUE;
@@ -44,7 +45,10 @@ pub(crate) fn print(options: &Options, folder: &Path) {
         for workers in WORKERS {
             server.fill(JOBS_PER_SECOND * seconds, claimed);
             let rates = server.jobs_by_second(workers, seconds);
-            println!("| {workers}, {claimed} | {:.0} |", median(rates.into_iter().skip(1)));
+            println!(
+                "| {workers}, {claimed} | {:.0} |",
+                median(rates.into_iter().skip(1))
+            );
         }
     }
     println!();
@@ -55,11 +59,15 @@ impl Postgres {
         fs::create_dir(&folder).expect("the folder can be made");
         let is_root = rustix::process::geteuid().is_root();
         if is_root {
-            std::os::unix::fs::chown(&folder, Some(NOBODY), Some(NOBODY)).expect("root may give it away");
+            std::os::unix::fs::chown(&folder, Some(NOBODY), Some(NOBODY))
+                .expect("root may give it away");
         }
         let unprivileged = |name: &str| {
             let mut command = program(name);
-            command.current_dir(&folder).args(["-D", "data"]).env("LC_ALL", "C");
+            command
+                .current_dir(&folder)
+                .args(["-D", "data"])
+                .env("LC_ALL", "C");
             if is_root {
                 command.uid(NOBODY).gid(NOBODY);
             }
@@ -70,18 +78,29 @@ impl Postgres {
         output(initdb);
         let address = free_address();
         let mut postgres = unprivileged("postgres");
-        postgres.args(["-h", &address.ip().to_string(), "-p", &address.port().to_string()]);
+        postgres.args([
+            "-h",
+            &address.ip().to_string(),
+            "-p",
+            &address.port().to_string(),
+        ]);
         postgres.args(["--max-connections=200", "--unix-socket-directories="]);
         let mut process = Process::start(postgres, &folder.join("log"));
         process.wait_for(|| run(client("pg_isready", address)).is_success());
-        Postgres { address, folder, process }
+        Postgres {
+            address,
+            folder,
+            process,
+        }
     }
 
     /// Makes a new queue. It has no dead rows, which is PostgreSQL's best case.
     fn fill(&self, due: usize, claimed: usize) {
         let insert = |jobs: usize, due: &str| {
             let payload = format!("repeat('v', {})", VALUE.len());
-            format!("INSERT INTO jobs (due, payload) SELECT {due}, {payload} FROM generate_series(1, {jobs})")
+            format!(
+                "INSERT INTO jobs (due, payload) SELECT {due}, {payload} FROM generate_series(1, {jobs})"
+            )
         };
         let mut psql = client("psql", self.address);
         psql.args(["--no-psqlrc", "--set=ON_ERROR_STOP=1"]);
@@ -102,10 +121,23 @@ impl Postgres {
         let script = self.folder.join("job.sql");
         fs::write(&script, JOB).expect("the folder is writable");
         let mut pgbench = client("pgbench", self.address);
-        pgbench.args(["--no-vacuum", "--protocol=prepared", "--progress=1", "--file"]).arg(script);
+        pgbench
+            .args([
+                "--no-vacuum",
+                "--protocol=prepared",
+                "--progress=1",
+                "--file",
+            ])
+            .arg(script);
         pgbench.args([format!("--client={workers}"), format!("--time={seconds}")]);
         // `progress: 2.0 s, 953.1 tps, …`
-        let rate = |line: &str| line.strip_prefix("progress: ")?.split(' ').nth(2)?.parse().ok();
+        let rate = |line: &str| {
+            line.strip_prefix("progress: ")?
+                .split(' ')
+                .nth(2)?
+                .parse()
+                .ok()
+        };
         output(pgbench).lines().filter_map(rate).collect()
     }
 }
@@ -120,16 +152,25 @@ impl Drop for Postgres {
 
 /// Debian keeps the programs of each version in a folder that is not on the path.
 fn program(name: &str) -> Command {
-    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-    let of_debian =
-        versions.map(|version| version.path().join("bin").join(name)).filter(|path| path.exists()).max();
+    let versions = fs::read_dir("/usr/lib/postgresql")
+        .into_iter()
+        .flatten()
+        .flatten();
+    let of_debian = versions
+        .map(|version| version.path().join("bin").join(name))
+        .filter(|path| path.exists())
+        .max();
     unconfigured(&of_debian.unwrap_or_else(|| name.into()))
 }
 
 fn client(name: &str, server: SocketAddr) -> Command {
     let mut command = program(name);
-    command.env("PGHOST", server.ip().to_string()).env("PGPORT", server.port().to_string());
-    command.env("PGUSER", "postgres").env("PGDATABASE", "postgres");
+    command
+        .env("PGHOST", server.ip().to_string())
+        .env("PGPORT", server.port().to_string());
+    command
+        .env("PGUSER", "postgres")
+        .env("PGDATABASE", "postgres");
     command
 }
 

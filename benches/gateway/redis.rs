@@ -11,13 +11,19 @@ use troupe_harness::{Process, free_address, wait_within};
 pub(crate) const PACKAGE: &str = "redis-server";
 pub(crate) const PROGRAM: &str = "redis-server";
 
-/// Starts Redis in `folder`. It never rewrites its log: that would take processor time from the next contestant.
+/// Starts Redis in `folder`. It never rewrites its log: that would take processor time from the
+/// next contestant.
 pub(crate) fn start(folder: &Path) -> Server {
     std::fs::create_dir_all(folder).expect("the folder can be made");
     let address = free_address();
     let process = Process::spawn(
         Command::new(PROGRAM)
-            .args(["--bind", &address.ip().to_string(), "--port", &address.port().to_string()])
+            .args([
+                "--bind",
+                &address.ip().to_string(),
+                "--port",
+                &address.port().to_string(),
+            ])
             .args(["--appendonly", "yes", "--appendfsync", "always"])
             .args(["--save", "", "--auto-aof-rewrite-percentage", "0"])
             .current_dir(folder)
@@ -30,13 +36,19 @@ pub(crate) fn start(folder: &Path) -> Server {
     Server::of(address, vec![process])
 }
 
-/// Items are plain keys, which have no order. Only those that ranges read are members of a sorted set.
+/// Items are plain keys, which have no order. Only those that ranges read are members of a sorted
+/// set.
 pub(crate) fn request(operation: &Operation, value: &[u8]) -> Vec<u8> {
     let name = |key: &Key| format!("{}/{}", key.partition, key.sort).into_bytes();
     let item = |key: &Key| [name(key), value.to_vec()];
     let add_sorted = |keys: &[Key]| {
-        let members = keys.iter().flat_map(|key| ["0".into(), [key.sort.as_bytes(), value].concat()]);
-        command("ZADD", std::iter::once(keys[0].partition.clone().into_bytes()).chain(members))
+        let members = keys
+            .iter()
+            .flat_map(|key| ["0".into(), [key.sort.as_bytes(), value].concat()]);
+        command(
+            "ZADD",
+            std::iter::once(keys[0].partition.clone().into_bytes()).chain(members),
+        )
     };
     match operation {
         Operation::Read(key) => command("GET", [name(key)]),
@@ -45,7 +57,14 @@ pub(crate) fn request(operation: &Operation, value: &[u8]) -> Vec<u8> {
         Operation::Batch(keys) => command("MSET", keys.iter().flat_map(item)),
         Operation::SortedBatch(keys) => add_sorted(keys),
         Operation::Range(Key { partition, sort }, limit) => {
-            let words = [partition, &format!("[{sort}"), "+", "LIMIT", "0", &limit.to_string()];
+            let words = [
+                partition,
+                &format!("[{sort}"),
+                "+",
+                "LIMIT",
+                "0",
+                &limit.to_string(),
+            ];
             command("ZRANGEBYLEX", words.map(Vec::from))
         }
         Operation::Replace(_) | Operation::PollItem(_) | Operation::PollRange(_) => {

@@ -1,4 +1,5 @@
-//! Three nodes: a start with an empty page cache, and how fast they fill a node that has lost its disk.
+//! Three nodes: a start with an empty page cache, and how fast they fill a node that has lost its
+//! disk.
 
 use crate::load::{Load, Measured, Uncounted};
 use crate::server::Server;
@@ -17,7 +18,8 @@ pub(crate) const NAME: &str = "refill";
 const NODES: usize = 3;
 /// Clients use the first node.
 const EMPTIED: usize = 2;
-/// The clients leave most of the machine idle: they make fewer than 2,000 calls a second, and every fifth is an insert.
+/// The clients leave most of the machine idle: they make fewer than 2,000 calls a second, and every
+/// fifth is an insert.
 const CLIENTS: usize = 8;
 const CLIENT_PAUSE: Duration = Duration::from_millis(4);
 const CALLS_PER_INSERT: usize = 5;
@@ -30,7 +32,10 @@ pub(crate) fn print(options: &Options) {
         return println!("skipped: a start and a refill: {reason}\n");
     }
     for partition_items in &options.partition_items {
-        let shape = Shape { items: options.refill_items.get(), partition_items: partition_items.get() };
+        let shape = Shape {
+            items: options.refill_items.get(),
+            partition_items: partition_items.get(),
+        };
         print_shape(options, shape);
     }
 }
@@ -69,8 +74,14 @@ fn print_shape(options: &Options, shape: Shape) {
     cluster.stop(EMPTIED);
     shape.print_disk("disk of the filled node", cluster.home(EMPTIED).path());
     let whole = RefCell::new(start_empty(&mut cluster));
-    let load = Load { seconds: SPANS_MAX * options.span_seconds, warm_up_seconds: 0.0, ..options.span() };
-    let during = clients(&cluster, shape, load, || whole.borrow_mut().has_ended().is_some());
+    let load = Load {
+        seconds: SPANS_MAX * options.span_seconds,
+        warm_up_seconds: 0.0,
+        ..options.span()
+    };
+    let during = clients(&cluster, shape, load, || {
+        whole.borrow_mut().has_ended().is_some()
+    });
     let p99 = |of: &Measured| format!("{:.2} ms{}", of.p99_ms, of.failures);
     let ratio = during.p99_ms / before.p99_ms;
     println!(
@@ -85,17 +96,22 @@ fn settle(cluster: &Cluster, options: &Options) {
     await_success(when_whole(cluster));
     cluster.wait_until_incarnation_is_persisted(EMPTIED);
     let mut server = Server::of(cluster.members[0].k2v_addr, Vec::new());
-    server.pids.extend((0..NODES).map(|at| cluster.node(at).pid()));
+    server
+        .pids
+        .extend((0..NODES).map(|at| cluster.node(at).pid()));
     server.await_quiet(options.rest_seconds);
 }
 
-/// Removes all files of the stopped node but its key, and starts it. The returned process ends when the node is full.
+/// Removes all files of the stopped node but its key, and starts it. The returned process ends when
+/// the node is full.
 fn start_empty(cluster: &mut Cluster) -> Process {
     let folder = cluster.home(EMPTIED).path().join("meta");
     for entry in fs::read_dir(folder).expect("the node has a folder") {
         let path = entry.expect("an entry").path();
         if !path.ends_with("node_key") {
-            fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path)).expect("the folder is writable");
+            fs::remove_file(&path)
+                .or_else(|_| fs::remove_dir_all(&path))
+                .expect("the folder is writable");
         }
     }
     cluster.start_node_unawaited(EMPTIED);
@@ -104,24 +120,42 @@ fn start_empty(cluster: &mut Cluster) -> Process {
 
 /// A process that ends when every replica is complete, as the node that is emptied sees it.
 fn when_whole(cluster: &Cluster) -> Process {
-    let mut command = cluster.members[EMPTIED].cli.command(&["healthcheck", "--wait", "1h"]);
+    let mut command = cluster.members[EMPTIED]
+        .cli
+        .command(&["healthcheck", "--wait", "1h"]);
     Process::spawn(command.stdout(Stdio::null()))
 }
 
 fn await_success(mut process: Process) {
-    assert!(process.child.wait().is_ok_and(|status| status.success()), "the cluster does not become whole");
+    assert!(
+        process.child.wait().is_ok_and(|status| status.success()),
+        "the cluster does not become whole"
+    );
 }
 
 fn clients(cluster: &Cluster, shape: Shape, load: Load, is_over: impl Fn() -> bool) -> Measured {
     let client = k2v::Client::of(cluster.client(0));
     let calls = Cell::new(0_usize);
-    let load = Load { connections: CLIENTS, pause: CLIENT_PAUSE, ..load };
+    let load = Load {
+        connections: CLIENTS,
+        pause: CLIENT_PAUSE,
+        ..load
+    };
     load.drive(cluster.members[0].k2v_addr, &async |connection| {
         if is_over() {
             return Err(Uncounted::Finished);
         }
-        let is_insert = calls.replace(calls.get() + 1).is_multiple_of(CALLS_PER_INSERT);
-        let operation = if is_insert { shape.random_insert() } else { Operation::Read(shape.random_key()) };
-        connection.call(&client.request(&operation, &VALUE), 0).await.map(drop)
+        let is_insert = calls
+            .replace(calls.get() + 1)
+            .is_multiple_of(CALLS_PER_INSERT);
+        let operation = if is_insert {
+            shape.random_insert()
+        } else {
+            Operation::Read(shape.random_key())
+        };
+        connection
+            .call(&client.request(&operation, &VALUE), 0)
+            .await
+            .map(drop)
     })
 }

@@ -31,7 +31,8 @@ impl Protocol {
 pub(crate) fn header<'h>(head: &'h str, name: &str) -> Option<&'h str> {
     head.lines().find_map(|line| {
         let (start, rest) = line.split_at_checked(name.len())?;
-        rest.strip_prefix(": ").filter(|_| start.eq_ignore_ascii_case(name))
+        rest.strip_prefix(": ")
+            .filter(|_| start.eq_ignore_ascii_case(name))
     })
 }
 
@@ -40,18 +41,28 @@ fn http(bytes: &[u8]) -> Option<Response<'_>> {
     let is_success = head.starts_with("HTTP/1.1 20");
     let is_whole = head.starts_with("HTTP/1.1 204")
         || match header(head, "content-length") {
-            Some(length) => body.len() >= length.parse::<usize>().expect("content-length is a number"),
+            Some(length) => {
+                body.len() >= length.parse::<usize>().expect("content-length is a number")
+            }
             // The chunks are JSON, which has no empty line.
             None => header(head, "transfer-encoding").is_none() || body.ends_with(b"\r\n\r\n"),
         };
-    is_whole.then_some(Response { head, body, is_success })
+    is_whole.then_some(Response {
+        head,
+        body,
+        is_success,
+    })
 }
 
 fn resp(bytes: &[u8]) -> Option<Response<'_>> {
     after_value(bytes)?;
     let (head, body) = split_after(bytes, b"\r\n")?;
     // `$-1` is the answer to a read of a missing key, and to a refused `SET NX`.
-    Some(Response { head, body, is_success: !head.starts_with('-') && !head.starts_with("$-1") })
+    Some(Response {
+        head,
+        body,
+        is_success: !head.starts_with('-') && !head.starts_with("$-1"),
+    })
 }
 
 /// The bytes after the first RESP value.

@@ -1,4 +1,5 @@
-//! The processes of a server that is measured, and what Linux knows about their processor time and memory.
+//! The processes of a server that is measured, and what Linux knows about their processor time and
+//! memory.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -26,7 +27,11 @@ pub(crate) struct Server {
 impl Server {
     /// The processes end when the server is dropped.
     pub(crate) fn of(address: SocketAddr, processes: Vec<Process>) -> Server {
-        Server { address, pids: processes.iter().map(Process::id).collect(), _processes: processes }
+        Server {
+            address,
+            pids: processes.iter().map(Process::id).collect(),
+            _processes: processes,
+        }
     }
 
     /// Runs `during`, and returns the processor time that the server used meanwhile.
@@ -38,16 +43,17 @@ impl Server {
 
     /// Reads the clock of every thread.
     pub(crate) fn clocks(&self) -> Clocks {
-        let threads = self
-            .pids
-            .iter()
-            .flat_map(|pid| fs::read_dir(format!("/proc/{pid}/task")).expect("Linux lists the threads"));
+        let threads = self.pids.iter().flat_map(|pid| {
+            fs::read_dir(format!("/proc/{pid}/task")).expect("Linux lists the threads")
+        });
         // A thread may end while it is read.
         let clocks = threads.flatten().filter_map(|thread| {
             let read = |file: &str| fs::read_to_string(thread.path().join(file)).ok();
             let nanoseconds: f64 = read("schedstat")?.split(' ').next()?.parse().ok()?;
             // A bar would end the cell of a table.
-            let name = read("comm")?.trim_end_matches(|c: char| !c.is_alphabetic()).replace('|', " ");
+            let name = read("comm")?
+                .trim_end_matches(|c: char| !c.is_alphabetic())
+                .replace('|', " ");
             Some(((name, thread.file_name()), nanoseconds / 1e9))
         });
         Clocks(clocks.collect())
@@ -63,7 +69,8 @@ impl Server {
         time
     }
 
-    /// Waits until the server has finished the work that a load left behind, for about `seconds_max` at most.
+    /// Waits until the server has finished the work that a load left behind, for about
+    /// `seconds_max` at most.
     pub(crate) fn await_quiet(&self, seconds_max: f64) {
         for _ in 0..(seconds_max / QUIET_WINDOW.as_secs_f64()) as usize {
             let ((), time) = self.time(|| std::thread::sleep(QUIET_WINDOW));
@@ -75,20 +82,30 @@ impl Server {
 
     /// The bytes that the processes have read from disks since their start.
     pub(crate) fn read_bytes(&self) -> f64 {
-        self.pids.iter().map(|pid| proc_number(&format!("/proc/{pid}/io"), "read_bytes:")).sum()
+        self.pids
+            .iter()
+            .map(|pid| proc_number(&format!("/proc/{pid}/io"), "read_bytes:"))
+            .sum()
     }
 
-    /// The mean `RssAnon` of the processes. It excludes mapped files, which belong to the kernel's page cache.
+    /// The mean `RssAnon` of the processes. It excludes mapped files, which belong to the kernel's
+    /// page cache.
     pub(crate) fn anonymous_bytes(&self) -> f64 {
-        self.pids.iter().map(|pid| anonymous_kib(*pid)).sum::<u64>() as f64 * 1024.0 / self.pids.len() as f64
+        self.pids.iter().map(|pid| anonymous_kib(*pid)).sum::<u64>() as f64 * 1024.0
+            / self.pids.len() as f64
     }
 }
 
 /// The number behind `label` in a file of `/proc`, or NaN if there is none.
 pub(crate) fn proc_number(file: &str, label: &str) -> f64 {
     let text = fs::read_to_string(file).unwrap_or_default();
-    let number =
-        text.lines().find_map(|line| line.strip_prefix(label)?.split_whitespace().next()?.parse().ok());
+    let number = text.lines().find_map(|line| {
+        line.strip_prefix(label)?
+            .split_whitespace()
+            .next()?
+            .parse()
+            .ok()
+    });
     number.unwrap_or(f64::NAN)
 }
 
@@ -112,10 +129,17 @@ impl ProcessorTime {
 
     /// The shares of at least one percent, the largest first: `shards 40 %, lane 23 %`.
     pub(crate) fn shares(&self) -> String {
-        let mut shares: Vec<_> =
-            self.0.iter().map(|(name, seconds)| (name, 100.0 * seconds / self.seconds())).collect();
+        let mut shares: Vec<_> = self
+            .0
+            .iter()
+            .map(|(name, seconds)| (name, 100.0 * seconds / self.seconds()))
+            .collect();
         shares.retain(|(_, percent)| *percent >= 1.0);
         shares.sort_by(|a, b| b.1.total_cmp(&a.1));
-        shares.iter().map(|(name, percent)| format!("{name} {percent:.0} %")).collect::<Vec<_>>().join(", ")
+        shares
+            .iter()
+            .map(|(name, percent)| format!("{name} {percent:.0} %"))
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 }

@@ -1,7 +1,9 @@
-//! Three nodes at distant sites: the round trips that each call takes, and the bytes that an idle cluster sends.
+//! Three nodes at distant sites: the round trips that each call takes, and the bytes that an idle
+//! cluster sends.
 //!
-//! Each node has a network namespace, and the switch of the torture suite delays the packets between them. A client is next to
-//! its node. Every call is made at each site on the same partition, so one site is that of the partition's leader.
+//! Each node has a network namespace, and the switch of the torture suite delays the packets
+//! between them. A client is next to its node. Every call is made at each site on the same
+//! partition, so one site is that of the partition's leader.
 
 use crate::{Options, debian, etcd, garage};
 use serde_json::{Value, json};
@@ -13,8 +15,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use troupe_harness::network::{self, Network, Sites};
 use troupe_harness::{
-    BUCKET, Client, Connection, Process, Request, Response, base64, unconfigured, unique, wait_for_status,
-    wait_until,
+    BUCKET, Client, Connection, Process, Request, Response, base64, unconfigured, unique,
+    wait_for_status, wait_until,
 };
 
 const SITES: usize = 3;
@@ -51,7 +53,10 @@ const ROWS: [(Call, &str); 10] = [
     (Call::Range, "range of 100 items"),
     (Call::Index, "index"),
     (Call::ReadBatch, "ReadBatch over 20 partitions"),
-    (Call::PollItem, "PollItem wakes, from the start of a write at another site"),
+    (
+        Call::PollItem,
+        "PollItem wakes, from the start of a write at another site",
+    ),
     (Call::PollRange, "PollRange wakes, likewise"),
     (Call::Set, "`set`"),
     (Call::Take, "take with a lease"),
@@ -68,39 +73,70 @@ pub(crate) fn print(options: &Options, folder: &Path) {
     }
     network::sweep();
     let network = Network::new(SITES, 0, Sites::evenly_apart(ROUND_TRIP));
-    let mut columns =
-        vec![("Troupe", measure_k2v(options, &network, &options.program, &folder.join("troupe")))];
+    let mut columns = vec![(
+        "Troupe",
+        measure_k2v(options, &network, &options.program, &folder.join("troupe")),
+    )];
     if options.has_others {
         if garage::is_installed() {
-            let cells =
-                measure_k2v(options, &network, garage::PROGRAM.as_ref(), &folder.join("garage-sites"));
+            let cells = measure_k2v(
+                options,
+                &network,
+                garage::PROGRAM.as_ref(),
+                &folder.join("garage-sites"),
+            );
             columns.push(("Garage", cells));
         }
         if debian::provide(etcd::PACKAGE, etcd::PROGRAM) {
-            columns.push(("etcd", measure_etcd(options, &network, &folder.join("etcd-sites"))));
+            columns.push((
+                "etcd",
+                measure_etcd(options, &network, &folder.join("etcd-sites")),
+            ));
         }
     }
     let names: Vec<&str> = columns.iter().map(|(name, _)| *name).collect();
-    println!("| round trips of {ROUND_TRIP:?}, at the best and the worst site | {} |", names.join(" | "));
+    println!(
+        "| round trips of {ROUND_TRIP:?}, at the best and the worst site | {} |",
+        names.join(" | ")
+    );
     println!("|---|{}", "---|".repeat(names.len()));
-    let titles = ROWS.iter().map(|(_, title)| *title).chain(["idle: MB an hour between all sites"]);
+    let titles = ROWS
+        .iter()
+        .map(|(_, title)| *title)
+        .chain(["idle: MB an hour between all sites"]);
     for (row, title) in titles.enumerate() {
-        let cells: Vec<&str> = columns.iter().map(|(_, cells)| cells[row].as_str()).collect();
+        let cells: Vec<&str> = columns
+            .iter()
+            .map(|(_, cells)| cells[row].as_str())
+            .collect();
         println!("| {title} | {} |", cells.join(" | "));
     }
     println!();
 }
 
-/// The cells of one server. A site's figure is the least of its rounds, since a busy machine only ever adds time.
+/// The cells of one server. A site's figure is the least of its rounds, since a busy machine only
+/// ever adds time.
 fn column(options: &Options, network: &Network, timer: Timer<'_>) -> Vec<String> {
     let cell = |call: Call| {
-        let least = |site| (0..options.rounds.get()).map(|_| timer(call, site)).min().flatten();
+        let least = |site| {
+            (0..options.rounds.get())
+                .map(|_| timer(call, site))
+                .min()
+                .flatten()
+        };
         let times: Vec<Duration> = (0..SITES).map(least).collect::<Option<_>>()?;
         let [best, worst] = [times.iter().min()?, times.iter().max()?]
             .map(|time| format!("{:.1}", time.div_duration_f64(ROUND_TRIP)));
-        Some(if best == worst { best } else { format!("{best} to {worst}") })
+        Some(if best == worst {
+            best
+        } else {
+            format!("{best} to {worst}")
+        })
     };
-    let mut cells: Vec<String> = ROWS.iter().map(|(call, _)| cell(*call).unwrap_or_default()).collect();
+    let mut cells: Vec<String> = ROWS
+        .iter()
+        .map(|(call, _)| cell(*call).unwrap_or_default())
+        .collect();
     std::thread::sleep(options.rest());
     let before = network.bytes_between_nodes();
     std::thread::sleep(Duration::from_secs_f64(options.idle_seconds));
@@ -111,13 +147,29 @@ fn column(options: &Options, network: &Network, timer: Timer<'_>) -> Vec<String>
 
 /// Each site's address for clients, and that for peers.
 fn addresses(network: &Network) -> Vec<(SocketAddr, SocketAddr)> {
-    (0..SITES).map(|site| (network.address(site, CLIENT_PORT), network.address(site, PEER_PORT))).collect()
+    (0..SITES)
+        .map(|site| {
+            (
+                network.address(site, CLIENT_PORT),
+                network.address(site, PEER_PORT),
+            )
+        })
+        .collect()
 }
 
 /// A command that runs at a site, and ends with this process.
 fn at_site(network: &Network, site: usize, program: &Path) -> Command {
     let mut command = unconfigured("ip".as_ref());
-    command.args(["netns", "exec", &network.namespace(site), "setpriv", "--pdeathsig", "KILL"]).arg(program);
+    command
+        .args([
+            "netns",
+            "exec",
+            &network.namespace(site),
+            "setpriv",
+            "--pdeathsig",
+            "KILL",
+        ])
+        .arg(program);
     command.stdout(Stdio::null());
     command
 }
@@ -143,18 +195,32 @@ fn woken_after(write: impl FnOnce() + Send, wait: impl FnOnce()) -> Duration {
 
 fn measure_k2v(options: &Options, network: &Network, program: &Path, folder: &Path) -> Vec<String> {
     let credentials = garage::credentials();
-    let _nodes = garage::start_nodes(&addresses(network), folder, |site| at_site(network, site, program));
-    let client = |site| Client::new(network.address(site, CLIENT_PORT), credentials.clone(), BUCKET);
+    let _nodes = garage::start_nodes(&addresses(network), folder, |site| {
+        at_site(network, site, program)
+    });
+    let client = |site| {
+        Client::new(
+            network.address(site, CLIENT_PORT),
+            credentials.clone(),
+            BUCKET,
+        )
+    };
     let clients: Vec<Client> = (0..SITES).map(client).collect();
     for client in &clients {
-        wait_for_status("each node takes writes", 204, || client.put("ready", "a", None, VALUE));
+        wait_for_status("each node takes writes", 204, || {
+            client.put("ready", "a", None, VALUE)
+        });
         wait_for_status("each node serves reads", 200, || client.get("ready", "a"));
     }
-    let items: Value =
-        stored_keys().map(|(pk, sk)| json!({ "pk": pk, "sk": sk, "v": base64(VALUE) })).collect();
+    let items: Value = stored_keys()
+        .map(|(pk, sk)| json!({ "pk": pk, "sk": sk, "v": base64(VALUE) }))
+        .collect();
     clients[0].insert_batch(&items).expect(204);
     wait_until("the index has every partition", || {
-        let index = clients[0].index(&[("prefix", "one-")]).with_status(200)?.json();
+        let index = clients[0]
+            .index(&[("prefix", "one-")])
+            .with_status(200)?
+            .json();
         (index["partitionKeys"].as_array().map(Vec::len) == Some(PARTITIONS))
             .then_some(())
             .ok_or(index.to_string())
@@ -172,13 +238,24 @@ fn stored_keys() -> impl Iterator<Item = (String, String)> {
 }
 
 fn post(client: &Client, pk: &str, name: &str, body: &Value) -> Response {
-    client.call(client.request("POST", Some(pk), &[(name, "")]).with_body(body.to_string())).expect(200)
+    client
+        .call(
+            client
+                .request("POST", Some(pk), &[(name, "")])
+                .with_body(body.to_string()),
+        )
+        .expect(200)
 }
 
 /// The median time of an addition at `site`, while all sites add to one counter without a pause.
 fn time_additions(clients: &[Client], site: usize) -> Duration {
     let add = |client: &Client| {
-        post(client, "counter", "transact", &json!({ "id": request_id(), "ops": [{ "sk": "n", "add": 1 }] }))
+        post(
+            client,
+            "counter",
+            "transact",
+            &json!({ "id": request_id(), "ops": [{ "sk": "n", "add": 1 }] }),
+        )
     };
     let is_done = &AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -211,13 +288,17 @@ fn time_k2v(call: Call, clients: &[Client], site: usize) -> Duration {
     match call {
         Call::Insert => timed(|| client.put("inserted", &sk, None, VALUE).expect(204)),
         Call::Read => timed(|| client.get("one-0", "a").expect(200)),
-        Call::Range => {
-            timed(|| assert_eq!(client.list(&json!({ "partitionKey": "range" })).len(), RANGE_ITEMS))
-        }
+        Call::Range => timed(|| {
+            assert_eq!(
+                client.list(&json!({ "partitionKey": "range" })).len(),
+                RANGE_ITEMS
+            )
+        }),
         Call::Index => timed(|| client.index(&[]).expect(200)),
         Call::ReadBatch => {
-            let queries: Value =
-                (0..PARTITIONS).map(|number| json!({ "partitionKey": format!("one-{number}") })).collect();
+            let queries: Value = (0..PARTITIONS)
+                .map(|number| json!({ "partitionKey": format!("one-{number}") }))
+                .collect();
             timed(|| client.search(&queries).expect(200))
         }
         Call::PollItem => {
@@ -226,8 +307,10 @@ fn time_k2v(call: Call, clients: &[Client], site: usize) -> Duration {
             wake(client.poll_request("polled", &sk, &token, "30"), sk)
         }
         Call::PollRange => {
-            let marker =
-                &client.poll_range("polled", &json!({ "prefix": sk })).expect(200).json()["seenMarker"];
+            let marker = &client
+                .poll_range("polled", &json!({ "prefix": sk }))
+                .expect(200)
+                .json()["seenMarker"];
             let poll = json!({ "prefix": sk, "seenMarker": marker, "timeout": 30 });
             wake(client.poll_range_request("polled", &poll), sk)
         }
@@ -243,14 +326,23 @@ fn time_k2v(call: Call, clients: &[Client], site: usize) -> Duration {
                 json!({ "id": request_id(), "ops": [{ "sk": "job", "enqueue": base64(VALUE) }] }),
             );
             let body = json!({ "id": request_id(), "lease": 3600 });
-            timed(|| assert!(post("queue", "take", body).json()["items"][0].is_object(), "no job is due"))
+            timed(|| {
+                assert!(
+                    post("queue", "take", body).json()["items"][0].is_object(),
+                    "no job is due"
+                )
+            })
         }
     }
 }
 
 /// The client libraries send one with each transaction.
 fn request_id() -> String {
-    format!("{}-{:032x}", troupe_harness::now_s() * 1000, rand::random::<u128>())
+    format!(
+        "{}-{:032x}",
+        troupe_harness::now_s() * 1000,
+        rand::random::<u128>()
+    )
 }
 
 // ---- etcd ----
@@ -259,13 +351,20 @@ fn measure_etcd(options: &Options, network: &Network, folder: &Path) -> Vec<Stri
     let addresses = addresses(network);
     let start = |site| {
         let mut command = at_site(network, site, etcd::PROGRAM.as_ref());
-        Process::spawn(command.args(etcd::arguments(site, &addresses, folder)).stderr(Stdio::null()))
+        Process::spawn(
+            command
+                .args(etcd::arguments(site, &addresses, folder))
+                .stderr(Stdio::null()),
+        )
     };
     let _members: Vec<Process> = (0..SITES).map(start).collect();
     let has_leader = || addresses.iter().any(|(client, _)| etcd::is_leader(*client));
-    wait_until("etcd has a leader", || has_leader().then_some(()).ok_or_else(String::new));
-    let puts: Value =
-        stored_keys().map(|(pk, sk)| json!({ "requestPut": put(&format!("{pk}/{sk}")) })).collect();
+    wait_until("etcd has a leader", || {
+        has_leader().then_some(()).ok_or_else(String::new)
+    });
+    let puts: Value = stored_keys()
+        .map(|(pk, sk)| json!({ "requestPut": put(&format!("{pk}/{sk}")) }))
+        .collect();
     ask_etcd(addresses[0].0, "kv/txn", &json!({ "success": puts }));
     column(options, network, &|call, site| {
         time_etcd(call, addresses[site].0, addresses[(site + 1) % SITES].0)
@@ -288,12 +387,22 @@ fn time_etcd(call: Call, member: SocketAddr, far: SocketAddr) -> Option<Duration
             ("kv/txn", json!({ "success": ranges }))
         }
         Call::PollItem | Call::PollRange => {
-            let watch =
-                etcd::post("watch", &json!({ "create_request": { "key": base64(&key) } }).to_string());
-            let mut lines = send(member, &watch).into_reader().lines().map_while(Result::ok);
+            let watch = etcd::post(
+                "watch",
+                &json!({ "create_request": { "key": base64(&key) } }).to_string(),
+            );
+            let mut lines = send(member, &watch)
+                .into_reader()
+                .lines()
+                .map_while(Result::ok);
             return Some(woken_after(
                 || _ = ask_etcd(far, "kv/put", &put(&key)),
-                || assert!(lines.any(|line| line.contains("\"events\"")), "the watch has ended"),
+                || {
+                    assert!(
+                        lines.any(|line| line.contains("\"events\"")),
+                        "the watch has ended"
+                    )
+                },
             ));
         }
         Call::Index | Call::Take | Call::Count => return None,
@@ -306,7 +415,10 @@ fn put(key: &str) -> Value {
 }
 
 fn ask_etcd(member: SocketAddr, path: &str, body: &Value) -> Response {
-    send(member, &etcd::post(path, &body.to_string())).receive().expect("etcd answers").expect(200)
+    send(member, &etcd::post(path, &body.to_string()))
+        .receive()
+        .expect("etcd answers")
+        .expect(200)
 }
 
 fn send(member: SocketAddr, request: &[u8]) -> Connection {

@@ -1,7 +1,7 @@
 //! The table of rates: measures the contestants in rounds, and prints a row for each workload.
 //!
-//! A figure is the median of the rounds. A ratio is the median of the ratios within each round, so a machine whose
-//! speed drifts shifts both of its sides.
+//! A figure is the median of the rounds. A ratio is the median of the ratios within each round, so
+//! a machine whose speed drifts shifts both of its sides.
 
 use crate::Options;
 use crate::contestant::{Contestant, Run};
@@ -39,19 +39,27 @@ pub(crate) fn print(options: &Options, contestants: &[Contestant<'_>]) {
             threads += &format!("| {} | {} |\n", own.workload.name(), time.shares());
         }
     }
-    println!("\nRates and µs of processor time count requests, but items for `batch` and `scatter`.\n");
+    println!(
+        "\nRates and µs of processor time count requests, but items for `batch` and `scatter`.\n"
+    );
     if options.shows_threads {
         println!("| workload | Troupe's processor time by thread |\n|---|---|\n{threads}");
     }
 }
 
-/// The chosen workloads. Those of a group share their rounds: conditional writes are compared with `insert`.
+/// The chosen workloads. Those of a group share their rounds: conditional writes are compared with
+/// `insert`.
 fn groups(options: &Options) -> Vec<Vec<Workload>> {
     let all = Workload::value_variants().iter().copied();
     let is_chosen = |workload: &Workload| options.includes(&workload.name());
-    let conditional: Vec<_> = all.clone().filter(|one| one.is_conditional() && is_chosen(one)).collect();
+    let conditional: Vec<_> = all
+        .clone()
+        .filter(|one| one.is_conditional() && is_chosen(one))
+        .collect();
     let group = |workload| match workload {
-        Workload::Insert if !conditional.is_empty() => Some([&[workload], &conditional[..]].concat()),
+        Workload::Insert if !conditional.is_empty() => {
+            Some([&[workload], &conditional[..]].concat())
+        }
         _ => (is_chosen(&workload) && !workload.is_conditional()).then(|| vec![workload]),
     };
     all.filter_map(group).collect()
@@ -60,9 +68,17 @@ fn groups(options: &Options) -> Vec<Vec<Workload>> {
 fn measure(group: &[Workload], options: &Options, contestants: &[Contestant<'_>]) -> Vec<Series> {
     let mut all = Vec::new();
     for &workload in group {
-        for (at, contestant) in contestants.iter().enumerate().filter(|(_, one)| one.runs(workload)) {
+        for (at, contestant) in contestants
+            .iter()
+            .enumerate()
+            .filter(|(_, one)| one.runs(workload))
+        {
             contestant.prepare(workload, options);
-            all.push(Series { workload, contestant: at, runs: Vec::new() });
+            all.push(Series {
+                workload,
+                contestant: at,
+                runs: Vec::new(),
+            });
         }
     }
     let turns = all.len();
@@ -71,7 +87,8 @@ fn measure(group: &[Workload], options: &Options, contestants: &[Contestant<'_>]
         // Each round begins with another series.
         for turn in 0..turns {
             let series = &mut all[(turn + round * (turns / rounds).max(1)) % turns];
-            let run = contestants[series.contestant].measure(series.workload, &series.runs, options);
+            let run =
+                contestants[series.contestant].measure(series.workload, &series.runs, options);
             series.runs.push(run);
         }
     }
@@ -80,9 +97,10 @@ fn measure(group: &[Workload], options: &Options, contestants: &[Contestant<'_>]
 }
 
 fn print_head(rivals: &[Contestant<'_>]) {
-    let mut head = "| workload | Troupe /s | bare requests/s | share of bare | p50 ms | p99 ms | p99 ÷ p50 \
+    let mut head =
+        "| workload | Troupe /s | bare requests/s | share of bare | p50 ms | p99 ms | p99 ÷ p50 \
                     | p99.9 ms | µs |"
-        .to_owned();
+            .to_owned();
     for Contestant { name, .. } in rivals {
         head += &format!(" {name} /s | Troupe ÷ {name} | its p50 / p99 ms | its µs |");
     }
@@ -90,13 +108,23 @@ fn print_head(rivals: &[Contestant<'_>]) {
 }
 
 fn cells(own: &Series, all: &[Series], contestants: usize) -> Vec<String> {
-    let find = |workload, at| all.iter().find(|one| one.workload == workload && one.contestant == at);
+    let find = |workload, at| {
+        all.iter()
+            .find(|one| one.workload == workload && one.contestant == at)
+    };
     let workload = own.workload;
-    let plain = if workload.is_conditional() { Workload::Insert } else { workload };
+    let plain = if workload.is_conditional() {
+        Workload::Insert
+    } else {
+        workload
+    };
     let bare = find(plain, BARE).expect("the bare server runs every workload without conditions");
     let mut share = match workload.items_per_request() {
         1 => format!("{:.0} %", 100.0 * own.ratio_to(bare)),
-        items => format!("{:.2} items a bare request", items as f64 * own.ratio_to(bare)),
+        items => format!(
+            "{:.2} items a bare request",
+            items as f64 * own.ratio_to(bare)
+        ),
     };
     if workload.is_conditional() {
         let insert = find(plain, TROUPE).expect("`insert` runs with the conditional writes");
@@ -118,7 +146,12 @@ fn cells(own: &Series, all: &[Series], contestants: usize) -> Vec<String> {
             let p50 = rival.median(|run| run.load.p50_ms);
             let p99 = rival.median(|run| run.load.p99_ms);
             let ratio = format!("{:.2}", own.ratio_to(rival));
-            [rival.rate(), ratio, format!("{p50:.2} / {p99:.2}"), rival.processor_micros()]
+            [
+                rival.rate(),
+                ratio,
+                format!("{p50:.2} / {p99:.2}"),
+                rival.processor_micros(),
+            ]
         }));
     }
     cells
@@ -135,13 +168,21 @@ impl Series {
     }
 
     fn rate(&self) -> String {
-        format!("{:.0}", self.median(|run| run.load.per_second) * self.workload.items_per_request() as f64)
+        format!(
+            "{:.0}",
+            self.median(|run| run.load.per_second) * self.workload.items_per_request() as f64
+        )
     }
 
     /// Empty for a server that the benchmark did not start.
     fn processor_micros(&self) -> String {
         let items = self.workload.items_per_request();
-        let micros = self.median(|run| 1e6 * run.processor.seconds() / (run.load.requests * items) as f64);
-        if micros > 0.0 { format!("{micros:.1}") } else { String::new() }
+        let micros =
+            self.median(|run| 1e6 * run.processor.seconds() / (run.load.requests * items) as f64);
+        if micros > 0.0 {
+            format!("{micros:.1}")
+        } else {
+            String::new()
+        }
     }
 }

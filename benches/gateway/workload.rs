@@ -9,7 +9,8 @@ pub(crate) const BATCH: usize = 100;
 pub(crate) const CONNECTIONS: usize = 64;
 /// The stored items of each partition that reads pick from.
 const READ_ITEMS: usize = 10;
-/// The stored items of each partition that ranges pick from. There are a tenth as many of these partitions.
+/// The stored items of each partition that ranges pick from. There are a tenth as many of these
+/// partitions.
 const RANGE_ITEMS: usize = 1000;
 /// A prime: successive requests go to partitions that are far apart.
 const STRIDE: usize = 7919;
@@ -23,9 +24,11 @@ pub(crate) enum Workload {
     Insert,
     /// Inserts with `If-None-Match: *`; also runs `insert`, in the same rounds
     Create,
-    /// Each connection overwrites an item of its own with `If-Match: *`; also runs `insert`, in the same rounds
+    /// Each connection overwrites an item of its own with `If-Match: *`; also runs `insert`, in the
+    /// same rounds
     Replace,
-    /// Transactions with an id that set a new item, beside etcd's puts; also runs `insert`, in the same rounds
+    /// Transactions with an id that set a new item, beside etcd's puts; also runs `insert`, in the
+    /// same rounds
     Set,
     /// Inserts whose keys grow, as those of a log or a mailbox
     Log,
@@ -74,7 +77,10 @@ pub(crate) enum Operation {
 
 impl Workload {
     pub(crate) fn name(self) -> String {
-        self.to_possible_value().expect("no workload is hidden").get_name().to_owned()
+        self.to_possible_value()
+            .expect("no workload is hidden")
+            .get_name()
+            .to_owned()
     }
 
     pub(crate) fn is_conditional(self) -> bool {
@@ -88,11 +94,19 @@ impl Workload {
     }
 
     pub(crate) fn connections(self) -> usize {
-        if matches!(self, Workload::LoneRead | Workload::LoneInsert) { 1 } else { CONNECTIONS }
+        if matches!(self, Workload::LoneRead | Workload::LoneInsert) {
+            1
+        } else {
+            CONNECTIONS
+        }
     }
 
     pub(crate) fn items_per_request(self) -> usize {
-        if matches!(self, Workload::Batch | Workload::Scatter) { BATCH } else { 1 }
+        if matches!(self, Workload::Batch | Workload::Scatter) {
+            BATCH
+        } else {
+            1
+        }
     }
 
     /// The shortest body of an answer that holds what was asked for.
@@ -113,7 +127,8 @@ impl Workload {
         }
     }
 
-    /// The requests of a measurement of this length. Writes are more than a server manages in that time.
+    /// The requests of a measurement of this length. Writes are more than a server manages in that
+    /// time.
     pub(crate) fn request_count(self, seconds: f64, partitions: usize) -> usize {
         let at_rate = |per_second: f64| (per_second * seconds).ceil() as usize;
         match self {
@@ -135,21 +150,22 @@ impl Workload {
 
     /// The batches that store what the workload reads.
     pub(crate) fn stored(self, partitions: usize) -> Vec<Operation> {
-        let batches = |items: usize, operation: fn(Vec<Key>) -> Operation, key: &dyn Fn(usize) -> Key| {
-            let batch = |first| operation((first..items).take(BATCH).map(key).collect());
-            (0..items).step_by(BATCH).map(batch).collect()
-        };
+        let batches =
+            |items: usize, operation: fn(Vec<Key>) -> Operation, key: &dyn Fn(usize) -> Key| {
+                let batch = |first| operation((first..items).take(BATCH).map(key).collect());
+                (0..items).step_by(BATCH).map(batch).collect()
+            };
         match self {
             Workload::Read | Workload::LoneRead | Workload::Mixed => {
                 batches(partitions * READ_ITEMS, Operation::Batch, &|n| {
                     self.stored_key(n / READ_ITEMS, n % READ_ITEMS)
                 })
             }
-            Workload::Range | Workload::PollRange => {
-                batches(partitions / 10 * RANGE_ITEMS, Operation::SortedBatch, &|n| {
-                    self.stored_key(n / RANGE_ITEMS, n % RANGE_ITEMS)
-                })
-            }
+            Workload::Range | Workload::PollRange => batches(
+                partitions / 10 * RANGE_ITEMS,
+                Operation::SortedBatch,
+                &|n| self.stored_key(n / RANGE_ITEMS, n % RANGE_ITEMS),
+            ),
             _ => Vec::new(),
         }
     }
@@ -161,7 +177,12 @@ impl Workload {
         let read = || Operation::Read(self.stored_key(spread, n / partitions % READ_ITEMS));
         let fresh = || self.key(spread, format!("{round}-{n}"));
         let batch = |step: usize| {
-            let key = |item| self.key((n + item * step) % partitions, format!("{round}-{n}-{item}"));
+            let key = |item| {
+                self.key(
+                    (n + item * step) % partitions,
+                    format!("{round}-{n}-{item}"),
+                )
+            };
             Operation::Batch((0..BATCH).map(key).collect())
         };
         match self {
@@ -175,9 +196,10 @@ impl Workload {
             Workload::Random => Operation::Insert(self.key(spread, scrambled(round, n))),
             Workload::Batch => batch(0),
             Workload::Scatter => batch((partitions / BATCH).max(1)),
-            Workload::Range => {
-                Operation::Range(self.stored_key(ranged, n * STRIDE % (RANGE_ITEMS - BATCH)), BATCH)
-            }
+            Workload::Range => Operation::Range(
+                self.stored_key(ranged, n * STRIDE % (RANGE_ITEMS - BATCH)),
+                BATCH,
+            ),
             Workload::PollItem => Operation::PollItem(self.key(ranged, round.to_string())),
             Workload::PollRange => {
                 Operation::PollRange(self.key(ranged, format!("{:04}", n * STRIDE / 100 % 10)))
@@ -192,11 +214,15 @@ impl Workload {
 
     /// Each workload has partitions of its own.
     fn key(self, partition: usize, sort: String) -> Key {
-        Key { partition: format!("w{}-{partition}", self as u8), sort }
+        Key {
+            partition: format!("w{}-{partition}", self as u8),
+            sort,
+        }
     }
 }
 
-/// One of the batches that fill a store: keys without order, in the partitions of `insert`, `log` and `random`.
+/// One of the batches that fill a store: keys without order, in the partitions of `insert`, `log`
+/// and `random`.
 pub(crate) fn filling(partitions: usize, batch: usize) -> Operation {
     let owners = [Workload::Insert, Workload::Log, Workload::Random];
     let key = |n: usize| owners[n % 3].key(n / 3 % partitions, scrambled(usize::MAX, n));
@@ -210,7 +236,9 @@ pub(crate) fn scrambled(round: usize, n: usize) -> String {
 
 /// Evenly spread bits for each round and number (the finaliser of SplitMix64).
 fn hashed(round: usize, n: usize) -> u64 {
-    let mut z = (round as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(n as u64);
+    let mut z = (round as u64)
+        .wrapping_mul(0x9e37_79b9_7f4a_7c15)
+        .wrapping_add(n as u64);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     z ^ (z >> 31)

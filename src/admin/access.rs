@@ -67,7 +67,11 @@ pub(super) enum Caller {
     /// All permissions, without expiry: the socket, or the token of the configuration.
     Operator,
     /// A token of the control plane: may make these calls until it expires.
-    Token { id: AdminTokenId, scope: Vec<String>, expires_ms: Option<u64> },
+    Token {
+        id: AdminTokenId,
+        scope: Vec<String>,
+        expires_ms: Option<u64>,
+    },
     /// No particular caller: the call is open to all, or to the token for `/metrics`.
     Reader,
 }
@@ -112,25 +116,52 @@ impl std::fmt::Display for Login {
 
 impl Login {
     /// The caller, if the token still exists, has not expired, and has `name` in its scope.
-    pub(super) fn authorise(self, name: &str, snapshot: &ControlSnapshot, now: WallMs) -> Option<Caller> {
-        let Login::Token(id) = self else { return Some(Caller::Operator) };
-        let token = snapshot.admin_token(id).filter(|token| !token.is_expired(now.0))?;
+    pub(super) fn authorise(
+        self,
+        name: &str,
+        snapshot: &ControlSnapshot,
+        now: WallMs,
+    ) -> Option<Caller> {
+        let Login::Token(id) = self else {
+            return Some(Caller::Operator);
+        };
+        let token = snapshot
+            .admin_token(id)
+            .filter(|token| !token.is_expired(now.0))?;
         let is_allowed = name == OWN_TOKEN || allows(&token.scope, name);
-        is_allowed.then(|| Caller::Token { id, scope: token.scope.clone(), expires_ms: token.expires_ms })
+        is_allowed.then(|| Caller::Token {
+            id,
+            scope: token.scope.clone(),
+            expires_ms: token.expires_ms,
+        })
     }
 }
 
 impl PortTokens {
     /// The login that the secret of an admin token proves.
-    pub(crate) fn identify(&self, given: &str, snapshot: &ControlSnapshot, now: WallMs) -> Option<Login> {
-        if self.admin.as_ref().is_some_and(|secret| same(secret.reveal(), given)) {
+    pub(crate) fn identify(
+        &self,
+        given: &str,
+        snapshot: &ControlSnapshot,
+        now: WallMs,
+    ) -> Option<Login> {
+        if self
+            .admin
+            .as_ref()
+            .is_some_and(|secret| same(secret.reveal(), given))
+        {
             return Some(Login::Operator);
         }
         live_token(snapshot, given, now).map(|token| Login::Token(token.id))
     }
 
     pub(super) fn proof(&self, given: &str, snapshot: &ControlSnapshot, now: WallMs) -> Proof {
-        match self.admin.iter().chain(&self.metrics).find(|secret| same(secret.reveal(), given)) {
+        match self
+            .admin
+            .iter()
+            .chain(&self.metrics)
+            .find(|secret| same(secret.reveal(), given))
+        {
             Some(secret) if secret.is_short() => Proof::Guessable,
             None if live_token(snapshot, given, now).is_none() => Proof::Wrong,
             Some(_) | None => Proof::Strong,
@@ -140,7 +171,9 @@ impl PortTokens {
     /// Whether calls for this audience ignore tokens.
     pub(super) fn is_open_to(&self, audience: Audience) -> bool {
         audience.is_open()
-            || (audience == Audience::Scrapers && self.metrics.is_none() && !self.metrics_require_token)
+            || (audience == Audience::Scrapers
+                && self.metrics.is_none()
+                && !self.metrics_require_token)
     }
 
     /// Authorises a call that arrived on a port, and returns its caller.
@@ -156,15 +189,27 @@ impl PortTokens {
         if self.is_open_to(audience) {
             return Ok(Caller::Reader);
         }
-        let is_unconfigured = !is_metrics && self.admin.is_none() && snapshot.admin_tokens().next().is_none();
-        let refusal = |reason| if is_unconfigured { AdminError::NoTokenConfigured } else { reason };
+        let is_unconfigured =
+            !is_metrics && self.admin.is_none() && snapshot.admin_tokens().next().is_none();
+        let refusal = |reason| {
+            if is_unconfigured {
+                AdminError::NoTokenConfigured
+            } else {
+                reason
+            }
+        };
         let given = bearer(headers).ok_or_else(|| refusal(AdminError::NoToken))?;
         let login = self.identify(given, snapshot, now);
         if let Some(caller) = login.and_then(|login| login.authorise(name, snapshot, now)) {
             return Ok(caller);
         }
         let is_about_caller = name == OWN_TOKEN;
-        if (is_metrics || is_about_caller) && self.metrics.as_ref().is_some_and(|s| same(s.reveal(), given)) {
+        if (is_metrics || is_about_caller)
+            && self
+                .metrics
+                .as_ref()
+                .is_some_and(|s| same(s.reveal(), given))
+        {
             return Ok(Caller::Reader);
         }
         Err(refusal(AdminError::TokenRefused))
@@ -178,11 +223,18 @@ pub(super) fn bearer(headers: &HeaderMap) -> Option<&str> {
 
 /// Compares hashes, so that timing reveals nothing about the token, not even its length.
 fn same(expected: &str, given: &str) -> bool {
-    Sha256::digest(expected).ct_eq(&Sha256::digest(given)).into()
+    Sha256::digest(expected)
+        .ct_eq(&Sha256::digest(given))
+        .into()
 }
 
-/// The token of the control plane with this secret, unless it has expired. Only the part before the dot is looked up.
-fn live_token<'s>(snapshot: &'s ControlSnapshot, given: &str, now: WallMs) -> Option<&'s AdminToken> {
+/// The token of the control plane with this secret, unless it has expired. Only the part before the
+/// dot is looked up.
+fn live_token<'s>(
+    snapshot: &'s ControlSnapshot,
+    given: &str,
+    now: WallMs,
+) -> Option<&'s AdminToken> {
     let (id, _) = given.split_once('.')?;
     let token = snapshot.admin_token(id.parse().ok()?)?;
     let is_right = bool::from(Sha256::digest(given).as_slice().ct_eq(&token.secret_sha256));
@@ -191,5 +243,7 @@ fn live_token<'s>(snapshot: &'s ControlSnapshot, given: &str, now: WallMs) -> Op
 
 /// Whether a scope contains the name of a call, or `*`.
 fn allows(scope: &[String], name: &str) -> bool {
-    scope.iter().any(|allowed| allowed == "*" || allowed == name)
+    scope
+        .iter()
+        .any(|allowed| allowed == "*" || allowed == name)
 }

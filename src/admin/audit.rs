@@ -11,7 +11,8 @@ use troupe_gateway::edge;
 /// The entrance of a browser's session.
 pub(crate) const CONSOLE: &str = "console";
 
-/// The detail that says that the control plane has accepted a change, whatever became of the rest of the call.
+/// The detail that says that the control plane has accepted a change, whatever became of the rest
+/// of the call.
 pub(crate) const APPLIED: &str = "applied";
 
 /// The detail that lists the nodes at which a call failed.
@@ -21,7 +22,11 @@ const TOKEN_NAME: &str = "tokenName";
 const FORWARDED_FOR: &str = "forwardedFor";
 
 pub(crate) fn initiator(login: Login, via: &'static str, request: &HttpRequest) -> Initiator {
-    Initiator { who: login.to_string(), via, from: edge::client_address(request) }
+    Initiator {
+        who: login.to_string(),
+        via,
+        from: edge::client_address(request),
+    }
 }
 
 pub(crate) fn begin(
@@ -33,12 +38,22 @@ pub(crate) fn begin(
 ) -> AuditLine {
     let line = initiator(login, via, request).begin(action);
     if let Login::Token(id) = login {
-        line.note(TOKEN_NAME, admin.control.snapshot().admin_token(id).map(|token| token.name.as_str()));
+        line.note(
+            TOKEN_NAME,
+            admin
+                .control
+                .snapshot()
+                .admin_token(id)
+                .map(|token| token.name.as_str()),
+        );
     }
     // The nearest proxy appends its client, so the earlier addresses are that client's own claim.
     let forwarded = request.headers().get_all("x-forwarded-for").last();
     let nearest = forwarded.and_then(|list| list.as_bytes().rsplit(|byte| *byte == b',').next());
-    line.note(FORWARDED_FOR, nearest.map(|address| String::from_utf8_lossy(address.trim_ascii())));
+    line.note(
+        FORWARDED_FOR,
+        nearest.map(|address| String::from_utf8_lossy(address.trim_ascii())),
+    );
     line
 }
 
@@ -53,7 +68,11 @@ pub(crate) fn note_body(line: &AuditLine, mut body: Value) {
 /// Writes the line. `failure` is the status of a request that failed.
 pub(crate) fn finish(line: &AuditLine, failure: Option<StatusCode>) {
     // An argument that is malformed, or names nothing, may be a misplaced secret.
-    if matches!(failure, Some(StatusCode::BAD_REQUEST | StatusCode::NOT_FOUND)) && !line.has(APPLIED) {
+    if matches!(
+        failure,
+        Some(StatusCode::BAD_REQUEST | StatusCode::NOT_FOUND)
+    ) && !line.has(APPLIED)
+    {
         line.keep_only(&[TOKEN_NAME, FORWARDED_FOR]);
     }
     line.note("status", failure.map(|status| status.as_u16()));

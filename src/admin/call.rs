@@ -42,24 +42,39 @@ impl AdminCall {
         for (name, value) in query.iter().filter(|(_, value)| !value.is_empty()) {
             audit.note(name, value);
         }
-        AdminCall { head: head.clone(), endpoint, query, body, caller, now: cluster_now(), audit }
+        AdminCall {
+            head: head.clone(),
+            endpoint,
+            query,
+            body,
+            caller,
+            now: cluster_now(),
+            audit,
+        }
     }
 
-    /// Submits a change on behalf of the caller. The control plane checks a token again when it decides on the change.
+    /// Submits a change on behalf of the caller. The control plane checks a token again when it
+    /// decides on the change.
     pub(super) async fn change(&self, admin: &Admin, command: Command) -> Result<(), AdminError> {
         let command = match self.caller {
             Caller::Operator => command,
-            Caller::Token { id, .. } => {
-                Command::ByToken { token: id, endpoint: self.endpoint, command: Box::new(command) }
-            }
+            Caller::Token { id, .. } => Command::ByToken {
+                token: id,
+                endpoint: self.endpoint,
+                command: Box::new(command),
+            },
             Caller::Reader => return Err(AdminError::TokenRefused),
         };
         let outcome = admin.control.change(command).await;
-        if let (Err(ControlError::StrongerToken), Caller::Token { scope, expires_ms, .. }) =
-            (&outcome, &self.caller)
+        if let (
+            Err(ControlError::StrongerToken),
+            Caller::Token {
+                scope, expires_ms, ..
+            },
+        ) = (&outcome, &self.caller)
         {
-            let expires =
-                expires_ms.map(|ms| format!(" and an `expiration` of {} at the latest", rfc3339(ms)));
+            let expires = expires_ms
+                .map(|ms| format!(" and an `expiration` of {} at the latest", rfc3339(ms)));
             return Err(AdminError::BeyondCaller {
                 scope: scope.join(", "),
                 expires: expires.unwrap_or_default(),
@@ -71,7 +86,10 @@ impl AdminCall {
     }
 
     pub(super) fn parameter(&self, name: &str) -> Option<&str> {
-        self.query.get(name).map(String::as_str).filter(|value| !value.is_empty())
+        self.query
+            .get(name)
+            .map(String::as_str)
+            .filter(|value| !value.is_empty())
     }
 
     pub(super) fn needed(&self, name: &'static str) -> Result<&str, AdminError> {
@@ -82,22 +100,34 @@ impl AdminCall {
         match self.parameter(name) {
             None | Some("false") => Ok(false),
             Some("true") => Ok(true),
-            Some(_) => Err(AdminError::Field { field: name, expected: "true or false" }),
+            Some(_) => Err(AdminError::Field {
+                field: name,
+                expected: "true or false",
+            }),
         }
     }
 
     /// The part that `offset` and `limit` select of a list that is sorted by id.
-    pub(super) fn page<T>(&self, all: Vec<T>, id: impl Fn(&T) -> String) -> Result<Vec<T>, AdminError> {
+    pub(super) fn page<T>(
+        &self,
+        all: Vec<T>,
+        id: impl Fn(&T) -> String,
+    ) -> Result<Vec<T>, AdminError> {
         let limit = self.parameter("limit").map_or(Ok(usize::MAX), str::parse);
-        let limit = limit.map_err(|_| AdminError::Field { field: "limit", expected: "a whole number" })?;
+        let limit = limit.map_err(|_| AdminError::Field {
+            field: "limit",
+            expected: "a whole number",
+        })?;
         let offset = self.parameter("offset").unwrap_or_default();
         let start = all.partition_point(|entry| id(entry).as_str() < offset);
         Ok(all.into_iter().skip(start).take(limit).collect())
     }
 
-    /// Parses the body, and refuses fields that `T` lacks. `T` must serialise each field that is not `None`.
+    /// Parses the body, and refuses fields that `T` lacks. `T` must serialise each field that is
+    /// not `None`.
     pub(super) fn body<T: DeserializeOwned + Serialize>(&self) -> Result<T, AdminError> {
-        let parsed: T = serde_json::from_slice(&self.body).map_err(|e| AdminError::Body(e.to_string()))?;
+        let parsed: T =
+            serde_json::from_slice(&self.body).map_err(|e| AdminError::Body(e.to_string()))?;
         let fields = serde_json::json!(parsed);
         check_body(&self.body, &fields)?;
         audit::note_body(&self.audit, fields);
@@ -105,8 +135,14 @@ impl AdminCall {
     }
 
     /// Parses an optional body.
-    pub(super) fn body_or_default<T: DeserializeOwned + Serialize + Default>(&self) -> Result<T, AdminError> {
-        if matches!(self.body.trim_ascii(), b"" | b"null") { Ok(T::default()) } else { self.body() }
+    pub(super) fn body_or_default<T: DeserializeOwned + Serialize + Default>(
+        &self,
+    ) -> Result<T, AdminError> {
+        if matches!(self.body.trim_ascii(), b"" | b"null") {
+            Ok(T::default())
+        } else {
+            self.body()
+        }
     }
 }
 
@@ -127,7 +163,12 @@ pub(super) fn check_body(body: &[u8], parsed: &Value) -> Result<(), AdminError> 
         Err(_) if parsed.is_null() => return Ok(()),
         Err(error) => return Err(AdminError::Body(error.to_string())),
     };
-    first_unused(&given, parsed, "").map_or(Ok(()), |name| Err(AdminError::Unused { kind: "field", name }))
+    first_unused(&given, parsed, "").map_or(Ok(()), |name| {
+        Err(AdminError::Unused {
+            kind: "field",
+            name,
+        })
+    })
 }
 
 /// The path of the first field that parsing dropped. The parser of `given` has bounded its depth.

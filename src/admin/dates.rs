@@ -4,14 +4,20 @@ use super::error::AdminError;
 use jiff::Timestamp;
 use troupe_base::cluster_time::cluster_time;
 
-/// Formats milliseconds since 1970 as RFC 3339. Times beyond the format's range are clamped to its maximum.
+/// Formats milliseconds since 1970 as RFC 3339. Times beyond the format's range are clamped to its
+/// maximum.
 pub(super) fn rfc3339(ms: u64) -> String {
     let ms = i64::try_from(ms).unwrap_or(i64::MAX);
-    Timestamp::from_millisecond(ms).unwrap_or(Timestamp::MAX).to_string()
+    Timestamp::from_millisecond(ms)
+        .unwrap_or(Timestamp::MAX)
+        .to_string()
 }
 
 /// Parses `expiration` and `neverExpires` of a body: unchanged, never, or milliseconds since 1970.
-pub(super) fn expiration(date: Option<&str>, never: bool) -> Result<Option<Option<u64>>, AdminError> {
+pub(super) fn expiration(
+    date: Option<&str>,
+    never: bool,
+) -> Result<Option<Option<u64>>, AdminError> {
     let field = "expiration";
     match (date, never) {
         (None, false) => Ok(None),
@@ -21,8 +27,12 @@ pub(super) fn expiration(date: Option<&str>, never: bool) -> Result<Option<Optio
             // A command on this machine has counted `--expires-in` from the same wrong clock.
             cluster_time().latest?;
             let expected = "a date after 1970 by RFC 3339, such as 2030-01-31T12:00:00Z";
-            let ms = date.parse::<Timestamp>().ok().and_then(|t| u64::try_from(t.as_millisecond()).ok());
-            ms.map(|ms| Some(Some(ms))).ok_or(AdminError::Field { field, expected })
+            let ms = date
+                .parse::<Timestamp>()
+                .ok()
+                .and_then(|t| u64::try_from(t.as_millisecond()).ok());
+            ms.map(|ms| Some(Some(ms)))
+                .ok_or(AdminError::Field { field, expected })
         }
     }
 }

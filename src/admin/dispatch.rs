@@ -26,7 +26,8 @@ impl Admin {
     /// Makes the API the default service of an application:
     /// `App::new().configure(|app| admin.clone().configure(app))`.
     pub fn configure(self, app: &mut web::ServiceConfig) {
-        app.app_data(web::Data::new(self)).default_service(web::to(answer));
+        app.app_data(web::Data::new(self))
+            .default_service(web::to(answer));
     }
 
     /// Decides whether a client that sent `Expect: 100-continue` may send its body.
@@ -36,15 +37,30 @@ impl Admin {
             return Ok(());
         }
         let admitted = admit(self, request.head());
-        admitted.map(|_| ()).map_err(|error| error.response(&self.identity.region, request.path()).into())
+        admitted
+            .map(|_| ())
+            .map_err(|error| error.response(&self.identity.region, request.path()).into())
     }
 }
 
-async fn answer(request: HttpRequest, payload: web::Payload, admin: web::Data<Admin>) -> HttpResponse {
+async fn answer(
+    request: HttpRequest,
+    payload: web::Payload,
+    admin: web::Data<Admin>,
+) -> HttpResponse {
     let result = dispatch(&request, payload, &admin).await;
-    let mut response = result.unwrap_or_else(|error| error.response(&admin.identity.region, request.path()));
-    response.headers_mut().insert(HeaderName::from_static(TROUPE_HEADER), HeaderValue::from_static("1"));
-    log::debug!("admin: {} {} {}", request.method(), request.path(), response.status().as_u16());
+    let mut response =
+        result.unwrap_or_else(|error| error.response(&admin.identity.region, request.path()));
+    response.headers_mut().insert(
+        HeaderName::from_static(TROUPE_HEADER),
+        HeaderValue::from_static("1"),
+    );
+    log::debug!(
+        "admin: {} {} {}",
+        request.method(),
+        request.path(),
+        response.status().as_u16()
+    );
     response
 }
 
@@ -54,17 +70,24 @@ async fn dispatch(request: &HttpRequest, payload: web::Payload, admin: &Admin) -
     if endpoint.audience != Audience::Probes {
         admin.screen(request, token).await?;
     }
-    let query: Vec<_> = form_urlencoded::parse(request.query_string().as_bytes()).into_owned().collect();
+    let query: Vec<_> = form_urlencoded::parse(request.query_string().as_bytes())
+        .into_owned()
+        .collect();
     let login = match admin.access {
         ListenerAuth::Socket => Some(Login::Operator),
-        ListenerAuth::Port => {
-            token.and_then(|token| admin.tokens.identify(token, &admin.control.snapshot(), cluster_now()))
-        }
+        ListenerAuth::Port => token.and_then(|token| {
+            admin
+                .tokens
+                .identify(token, &admin.control.snapshot(), cluster_now())
+        }),
     };
-    // Strangers get no line, or they could fill the disk. A token that was unknown just now must not act without one.
+    // Strangers get no line, or they could fill the disk. A token that was unknown just now must
+    // not act without one.
     let line = Rc::new(match (endpoint.is_audited(&query), login) {
         (false, _) => AuditLine::default(),
-        (true, Some(login)) => audit::begin(admin, login, admin.access.name(), request, endpoint.name),
+        (true, Some(login)) => {
+            audit::begin(admin, login, admin.access.name(), request, endpoint.name)
+        }
         (true, None) => {
             admit(admin, request.head())?;
             return Err(AdminError::TokenRefused);
@@ -100,12 +123,16 @@ pub(super) async fn execute(
     call: &AdminCall,
     check: impl Fn() -> Result<(), AdminError>,
 ) -> AdminResult {
-    if let Caller::Token { expires_ms: Some(end_ms), .. } = call.caller {
+    if let Caller::Token {
+        expires_ms: Some(end_ms),
+        ..
+    } = call.caller
+    {
         cluster_time().has_passed(end_ms)?;
     }
     let answer = endpoint.handler.run(admin, call).await;
-    // A read may have waited, so its token is checked again. A completed change is always reported, even one that
-    // revoked its own token.
+    // A read may have waited, so its token is checked again. A completed change is always reported,
+    // even one that revoked its own token.
     if endpoint.method.is_safe() {
         check()?;
     }
@@ -114,13 +141,21 @@ pub(super) async fn execute(
 
 /// Runs all checks that do not need the body.
 fn admit(admin: &Admin, head: &RequestHead) -> Result<(&'static Endpoint, Caller), AdminError> {
-    let RequestHead { method, uri, headers, .. } = head;
+    let RequestHead {
+        method,
+        uri,
+        headers,
+        ..
+    } = head;
     let endpoint = handlers::by_path(uri.path()).ok_or(AdminError::UnknownEndpoint)?;
     let caller = admin.authorise(endpoint.name, endpoint.audience, headers)?;
     // Load balancers probe with HEAD instead of GET.
     let is_head = method == Method::HEAD && endpoint.method == Method::GET;
     if method != endpoint.method && !is_head {
-        return Err(AdminError::Method { endpoint: endpoint.name, method: endpoint.method.to_string() });
+        return Err(AdminError::Method {
+            endpoint: endpoint.name,
+            method: endpoint.method.to_string(),
+        });
     }
     Ok((endpoint, caller))
 }
@@ -147,7 +182,8 @@ fn claim_slot(
     };
     match edge::claim(request, account, Purpose::Call) {
         Err(ShareUsedUp) if account != PROBES => Err(AdminError::ShareUsedUp),
-        // Any client can use up the share of probes, so further probes are served in the unauthenticated share.
+        // Any client can use up the share of probes, so further probes are served in the
+        // unauthenticated share.
         Ok(()) | Err(ShareUsedUp) => Ok(()),
     }
 }
@@ -164,13 +200,20 @@ async fn read_body(
     match tokio::time::timeout(BODY_TIMEOUT, payload.to_bytes_limited(bytes_max)).await {
         Ok(Ok(Ok(body))) => Ok(body),
         Ok(Ok(Err(error))) => Err(AdminError::Body(error.to_string())),
-        Ok(Err(_)) => Err(AdminError::Body(format!("it has more than {bytes_max} bytes"))),
+        Ok(Err(_)) => Err(AdminError::Body(format!(
+            "it has more than {bytes_max} bytes"
+        ))),
         Err(_) => Err(AdminError::BodyTimeout),
     }
 }
 
-/// Checks the query, and the body of a call that takes none. A parameter without a value counts as absent.
-fn check_request(endpoint: &Endpoint, query: &[(String, String)], body: &[u8]) -> Result<(), AdminError> {
+/// Checks the query, and the body of a call that takes none. A parameter without a value counts as
+/// absent.
+fn check_request(
+    endpoint: &Endpoint,
+    query: &[(String, String)],
+    body: &[u8],
+) -> Result<(), AdminError> {
     // Monitors add parameters of their own.
     let is_monitored = matches!(endpoint.audience, Audience::Probes | Audience::Scrapers);
     if is_monitored || matches!(endpoint.response, SuccessResponse::NotOffered(_)) {
@@ -178,13 +221,28 @@ fn check_request(endpoint: &Endpoint, query: &[(String, String)], body: &[u8]) -
     }
     let mut seen = BTreeMap::new();
     for (name, value) in query {
-        if !value.is_empty() && !endpoint.parameters.iter().any(|parameter| parameter.name == name) {
-            return Err(AdminError::Unused { kind: "parameter", name: name.clone() });
+        if !value.is_empty()
+            && !endpoint
+                .parameters
+                .iter()
+                .any(|parameter| parameter.name == name)
+        {
+            return Err(AdminError::Unused {
+                kind: "parameter",
+                name: name.clone(),
+            });
         }
-        if seen.insert(name, value).is_some_and(|earlier| earlier != value) {
+        if seen
+            .insert(name, value)
+            .is_some_and(|earlier| earlier != value)
+        {
             return Err(AdminError::Query(format!("`{name}` has several values")));
         }
     }
     let is_opaque = matches!(endpoint.response, SuccessResponse::Binary);
-    if is_opaque || endpoint.request_body.is_some() { Ok(()) } else { check_body(body, &Value::Null) }
+    if is_opaque || endpoint.request_body.is_some() {
+        Ok(())
+    } else {
+        check_body(body, &Value::Null)
+    }
 }

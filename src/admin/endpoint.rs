@@ -1,5 +1,5 @@
-//! A call of the admin API. Routing, token scopes, the OpenAPI description and `troupe json-api` all read its
-//! [`Endpoint`], which stands beside its handler.
+//! A call of the admin API. Routing, token scopes, the OpenAPI description and `troupe json-api`
+//! all read its [`Endpoint`], which stands beside its handler.
 
 use super::Admin;
 use super::access::Audience;
@@ -128,39 +128,61 @@ impl Endpoint {
         summary: &'static str,
         reason: &'static str,
     ) -> Endpoint {
-        let refuse =
-            async move |_: &Admin, _: &AdminCall| Err(AdminError::NotOffered { endpoint: name, reason });
-        Endpoint { method, ..Endpoint::get::<()>(name, refuse, summary) }
-            .responds(SuccessResponse::NotOffered(reason))
+        let refuse = async move |_: &Admin, _: &AdminCall| {
+            Err(AdminError::NotOffered {
+                endpoint: name,
+                reason,
+            })
+        };
+        Endpoint {
+            method,
+            ..Endpoint::get::<()>(name, refuse, summary)
+        }
+        .responds(SuccessResponse::NotOffered(reason))
     }
 
     /// Marks a `POST` that changes nothing and reveals no secret.
     pub(super) fn read_only(self) -> Endpoint {
-        Endpoint { audited: Audited::Never, ..self }
+        Endpoint {
+            audited: Audited::Never,
+            ..self
+        }
     }
 
     /// Declares an optional query parameter with which a `GET` reveals a secret.
     pub(super) fn reveals_with(self, name: &'static str, meaning: &'static str) -> Endpoint {
-        Endpoint { audited: Audited::With(name), ..self.accepts(name, meaning) }
+        Endpoint {
+            audited: Audited::With(name),
+            ..self.accepts(name, meaning)
+        }
     }
 
     /// Whether a call with this query gets a line in the audit log.
     pub(super) fn is_audited(&self, query: &[(String, String)]) -> bool {
         match self.audited {
             Audited::Always => true,
-            Audited::With(flag) => query.iter().any(|(name, value)| name == flag && value == "true"),
+            Audited::With(flag) => query
+                .iter()
+                .any(|(name, value)| name == flag && value == "true"),
             Audited::Never => false,
         }
     }
 
     /// Marks a call that Garage does not have.
     pub(super) fn extension(self) -> Endpoint {
-        Endpoint { path: format!("/troupe/v1/{}", self.name), ..self }
+        Endpoint {
+            path: format!("/troupe/v1/{}", self.name),
+            ..self
+        }
     }
 
     /// Moves the call to a path of its own, for a wider audience.
     pub(super) fn at(self, path: &str, audience: Audience) -> Endpoint {
-        Endpoint { path: path.to_owned(), audience, ..self }
+        Endpoint {
+            path: path.to_owned(),
+            audience,
+            ..self
+        }
     }
 
     /// Declares a response that is not JSON.
@@ -170,13 +192,21 @@ impl Endpoint {
 
     /// Declares a required query parameter.
     pub(super) fn needs(mut self, name: &'static str, meaning: &'static str) -> Endpoint {
-        self.parameters.push(Parameter { name, meaning, is_required: true });
+        self.parameters.push(Parameter {
+            name,
+            meaning,
+            is_required: true,
+        });
         self
     }
 
     /// Declares an optional query parameter.
     pub(super) fn accepts(mut self, name: &'static str, meaning: &'static str) -> Endpoint {
-        self.parameters.push(Parameter { name, meaning, is_required: false });
+        self.parameters.push(Parameter {
+            name,
+            meaning,
+            is_required: false,
+        });
         self
     }
 
@@ -200,12 +230,24 @@ impl Endpoint {
     /// Declares a required request body.
     pub(super) fn takes<T: JsonSchema>(self) -> Endpoint {
         let schema = SchemaGenerator::subschema_for::<T>;
-        Endpoint { request_body: Some(RequestBody { schema, is_required: true }), ..self }
+        Endpoint {
+            request_body: Some(RequestBody {
+                schema,
+                is_required: true,
+            }),
+            ..self
+        }
     }
 
     /// Declares an optional request body.
     pub(super) fn may_take<T: JsonSchema>(self) -> Endpoint {
         let schema = SchemaGenerator::subschema_for::<T>;
-        Endpoint { request_body: Some(RequestBody { schema, is_required: false }), ..self }
+        Endpoint {
+            request_body: Some(RequestBody {
+                schema,
+                is_required: false,
+            }),
+            ..self
+        }
     }
 }

@@ -38,12 +38,23 @@ pub(super) enum AdminError {
     #[error("give exactly one of {0}")]
     OneOf(&'static str),
     #[error("`{field}` must be {expected}")]
-    Field { field: &'static str, expected: &'static str },
-    #[error("no bucket is called `{0}`, and no id starts with that; `troupe bucket list` lists them")]
+    Field {
+        field: &'static str,
+        expected: &'static str,
+    },
+    #[error(
+        "no bucket is called `{0}`, and no id starts with that; `troupe bucket list` lists them"
+    )]
     NoBucketFound(String),
     #[error("{count} {things} match `{search}`: give the id")]
-    Ambiguous { things: &'static str, search: String, count: usize },
-    #[error("no access key is called `{0}`, and no id starts with that; `troupe key list` lists them")]
+    Ambiguous {
+        things: &'static str,
+        search: String,
+        count: usize,
+    },
+    #[error(
+        "no access key is called `{0}`, and no id starts with that; `troupe key list` lists them"
+    )]
     NoKeyFound(String),
     #[error(
         "no admin token is called `{0}`, and no id starts with that; `troupe admin-token list` lists them"
@@ -57,7 +68,10 @@ pub(super) enum AdminError {
         "nothing was changed, because {}. Every node with a role must be up and support format version {version}: start or \
          upgrade these, or remove them from the layout", .obstacles.join(", ")
     )]
-    UpgradeNotReady { version: FormatVersion, obstacles: Vec<String> },
+    UpgradeNotReady {
+        version: FormatVersion,
+        obstacles: Vec<String>,
+    },
     #[error(
         "the port of the admin API needs a token: set `admin_token` in section [admin], or create one with the \
          command `troupe admin-token create`"
@@ -83,13 +97,21 @@ pub(super) enum AdminError {
     )]
     BeyondCaller { scope: String, expires: String },
     #[error("{endpoint} is not offered: {reason}")]
-    NotOffered { endpoint: &'static str, reason: &'static str },
-    #[error("this node has no console, because it has no admin port: set `api_bind_addr` in section [admin]")]
+    NotOffered {
+        endpoint: &'static str,
+        reason: &'static str,
+    },
+    #[error(
+        "this node has no console, because it has no admin port: set `api_bind_addr` in section [admin]"
+    )]
     NoConsole,
     #[error("there is no such call in this API")]
     UnknownEndpoint,
     #[error("{endpoint} requires the method {method}")]
-    Method { endpoint: &'static str, method: String },
+    Method {
+        endpoint: &'static str,
+        method: String,
+    },
     #[error(transparent)]
     Replicas(#[from] ReadError),
     #[error(transparent)]
@@ -111,7 +133,10 @@ impl AdminError {
             | AdminError::Write(_) => (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable"),
             AdminError::Name(NameError::Alias) => (StatusCode::BAD_REQUEST, "InvalidBucketName"),
             AdminError::Name(
-                NameError::KeyId | NameError::SecretKey | NameError::AdminTokenId | NameError::FreeText,
+                NameError::KeyId
+                | NameError::SecretKey
+                | NameError::AdminTokenId
+                | NameError::FreeText,
             )
             | AdminError::Backup(_)
             | AdminError::NoConsole
@@ -188,7 +213,9 @@ fn control_kind(error: &ControlError) -> (StatusCode, &'static str) {
         | ControlError::NoSuchLayoutVersion { .. }
         | ControlError::NotUnderWay(_)
         | ControlError::Assignment(_) => (StatusCode::BAD_REQUEST, "InvalidRequest"),
-        ControlError::TokenRevoked | ControlError::StrongerToken => (StatusCode::FORBIDDEN, "AccessDenied"),
+        ControlError::TokenRevoked | ControlError::StrongerToken => {
+            (StatusCode::FORBIDDEN, "AccessDenied")
+        }
         ControlError::NotClosed(_) => (StatusCode::CONFLICT, "BucketNotClosed"),
         ControlError::ImportOutdated => (StatusCode::CONFLICT, "ImportOutdated"),
         ControlError::NoMajority { .. }

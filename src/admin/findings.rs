@@ -1,10 +1,13 @@
-//! Findings: the conditions that an operator should know about. `troupe status`, `troupe alarms`, `/readyz`, the
-//! metrics and the log all use this one list. The node's jobs report their own, and those about the cluster are here.
+//! Findings: the conditions that an operator should know about. `troupe status`, `troupe alarms`,
+//! `/readyz`, the metrics and the log all use this one list. The node's jobs report their own, and
+//! those about the cluster are here.
 
 use super::dates::rfc3339;
 use super::health::config_mismatches;
 use super::job_report::{Finding, FindingKind};
-use super::limits::{CERTIFICATE_NOTICE, DISK_AVAILABLE_PERCENT_MIN, EXPIRING_KEYS_MAX, KEY_NOTICE};
+use super::limits::{
+    CERTIFICATE_NOTICE, DISK_AVAILABLE_PERCENT_MIN, EXPIRING_KEYS_MAX, KEY_NOTICE,
+};
 use super::model::{FreeSpaceResp, UpgradeState};
 use super::{Admin, NodeStatus, PeerInfo, PeerLiveness, upgrade};
 use std::collections::BTreeSet;
@@ -20,15 +23,15 @@ use troupe_garage::IMPORT_KEY_NAME;
 use troupe_gateway::metrics::Exposition;
 use troupe_transport::{DiskState, Goodbye};
 
-/// The clock skew from which it is reported. Dots and timestamps from a node whose clock is ahead win over later writes
-/// of other nodes.
+/// The clock skew from which it is reported. Dots and timestamps from a node whose clock is ahead
+/// win over later writes of other nodes.
 const CLOCKS_APART_MS: u64 = 60_000;
 
 /// Two outages in a row take both links to a peer twice.
 const LINK_LOSSES_REPORTED: u32 = 5;
 
-/// The base interval between updates of the log. An update may query all other nodes, so larger clusters update less
-/// often.
+/// The base interval between updates of the log. An update may query all other nodes, so larger
+/// clusters update less often.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Added to the interval for each other node.
@@ -37,8 +40,8 @@ const LOG_INTERVAL_PER_NODE: Duration = Duration::from_millis(100);
 /// While all shards are served and no peer changes, only one in so many updates queries them.
 const LOG_UPDATES_PER_QUERY: u32 = 12;
 
-/// Logs a line when a finding appears and another when it is resolved. Findings that last only seconds, as after a
-/// start, are not logged. Runs forever.
+/// Logs a line when a finding appears and another when it is resolved. Findings that last only
+/// seconds, as after a start, are not logged. Runs forever.
 pub async fn keep_logging(admin: Admin) {
     let identity = |finding: &Finding| (finding.kind, finding.subject.clone());
     let mut before = BTreeSet::new();
@@ -48,14 +51,26 @@ pub async fn keep_logging(admin: Admin) {
     for update in (0..LOG_UPDATES_PER_QUERY).cycle() {
         let others = u32::try_from(admin.node.peers().len()).unwrap_or(u32::MAX);
         sleep(LOG_INTERVAL.saturating_add(LOG_INTERVAL_PER_NODE.saturating_mul(others))).await;
-        let peers = admin.node.peers().into_values().map(|peer| (peer.state, peer.disk)).collect();
-        if std::mem::replace(&mut last_peers, peers) != last_peers || update == 0 || served < SHARD_COUNT {
+        let peers = admin
+            .node
+            .peers()
+            .into_values()
+            .map(|peer| (peer.state, peer.disk))
+            .collect();
+        if std::mem::replace(&mut last_peers, peers) != last_peers
+            || update == 0
+            || served < SHARD_COUNT
+        {
             served = admin.node.served().await.by_quorum;
         }
         let findings = with_served(&admin, async { served }).await;
         for finding @ Finding { kind, text, .. } in &findings {
             if before.contains(&identity(finding)) && logged.insert(identity(finding)) {
-                let level = if kind.severity() == "notice" { log::Level::Info } else { log::Level::Warn };
+                let level = if kind.severity() == "notice" {
+                    log::Level::Info
+                } else {
+                    log::Level::Warn
+                };
                 log::log!(level, "{}, {}: {text}", kind.severity(), kind.name());
             }
         }
@@ -86,16 +101,29 @@ async fn with_served(admin: &Admin, served: impl Future<Output = usize>) -> Vec<
     let snapshot = admin.control.snapshot();
     findings.extend(of_service(admin, &snapshot, served));
     findings.extend(of_service_while_cut_off(admin));
-    findings.extend(status.turned_away.iter().filter_map(|(addr, why)| of_refusal(addr, why)));
+    findings.extend(
+        status
+            .turned_away
+            .iter()
+            .filter_map(|(addr, why)| of_refusal(addr, why)),
+    );
     findings.extend(of_disk(status.disk, "this node").or_else(|| of_free_space(space?)));
     findings.extend(of_expiry(&status, &snapshot, cluster_now()));
     findings.extend(of_peers(admin, &snapshot));
     findings.extend(of_upgrade(admin));
     findings.extend(of_withdrawal(&snapshot));
     for mismatch in config_mismatches(snapshot.layout.version(), &admin.identity.configured) {
-        findings.push(FindingKind::OtherConfiguration.found(&mismatch).about(mismatch));
+        findings.push(
+            FindingKind::OtherConfiguration
+                .found(&mismatch)
+                .about(mismatch),
+        );
     }
-    for bucket in snapshot.buckets().into_iter().filter(|bucket| bucket.closed.is_some()) {
+    for bucket in snapshot
+        .buckets()
+        .into_iter()
+        .filter(|bucket| bucket.closed.is_some())
+    {
         let name = bucket.name();
         let text = format!(
             "bucket {name} is being deleted and takes no writes: `troupe bucket delete {name}` finishes that now; \
@@ -110,8 +138,11 @@ async fn with_served(admin: &Admin, served: impl Future<Output = usize>) -> Vec<
 
 /// The node may have been disconnected before it received the last step of its removal.
 fn of_removal(admin: &Admin, status: &NodeStatus) -> Option<Finding> {
-    let is_refused =
-        !admin.control.serves() && status.turned_away.iter().any(|(_, why)| *why == Goodbye::Removed);
+    let is_refused = !admin.control.serves()
+        && status
+            .turned_away
+            .iter()
+            .any(|(_, why)| *why == Goodbye::Removed);
     (status.is_removed || is_refused).then(|| {
         FindingKind::Removed.found(format!(
             "this node was removed from the layout, and the others refuse its connections: stop it, or run `troupe node \
@@ -231,12 +262,21 @@ fn of_peers(admin: &Admin, snapshot: &ControlSnapshot) -> Vec<Finding> {
             );
             findings.push(FindingKind::ClockOff.found(text).about(id));
         }
-        if let Some(theirs) = peer.version.as_ref().filter(|theirs| peer.state.is_up() && **theirs != ours) {
+        if let Some(theirs) = peer
+            .version
+            .as_ref()
+            .filter(|theirs| peer.state.is_up() && **theirs != ours)
+        {
             let text = format!("{node} runs {theirs}, this one {ours}: upgrade the older one");
             findings.push(FindingKind::OtherProgram.found(text).about(id));
         }
     }
-    let with_role = snapshot.layout.version().roles.keys().filter(|id| **id != admin.identity.node);
+    let with_role = snapshot
+        .layout
+        .version()
+        .roles
+        .keys()
+        .filter(|id| **id != admin.identity.node);
     findings.extend(with_role.filter_map(|id| of_absence(snapshot, *id, peers.get(id))));
     findings
 }
@@ -248,7 +288,9 @@ fn of_absence(snapshot: &ControlSnapshot, id: NodeId, peer: Option<&PeerInfo>) -
     }
     let node = label(id, peer);
     let (kind, mut text) = if state == PeerLiveness::NotConnected {
-        let addr = peer.and_then(|peer| peer.addr.as_deref()).unwrap_or("HOST:PORT");
+        let addr = peer
+            .and_then(|peer| peer.addr.as_deref())
+            .unwrap_or("HOST:PORT");
         let text = format!(
             "this node has no link to {node}, which other nodes report as running: check the network and the firewalls \
              between the two, or correct the address in `troupe node connect {id}@{addr}`"
@@ -262,7 +304,11 @@ fn of_absence(snapshot: &ControlSnapshot, id: NodeId, peer: Option<&PeerInfo>) -
         (FindingKind::NodeAway, text)
     };
     let newest = snapshot.layout.version().number;
-    if snapshot.layout.withdrawal(newest).is_some_and(|(_, back)| !back.roles.contains_key(&id)) {
+    if snapshot
+        .layout
+        .withdrawal(newest)
+        .is_some_and(|(_, back)| !back.roles.contains_key(&id))
+    {
         text += &format!(", or undo the change with `troupe layout withdraw --version {newest}`");
     }
     Some(kind.found(text).about(id))
@@ -294,8 +340,14 @@ fn of_upgrade(admin: &Admin) -> Option<Finding> {
 
 fn of_withdrawal(snapshot: &ControlSnapshot) -> Option<Finding> {
     let version = snapshot.withdrawn_version?;
-    let withdrawn = snapshot.layout_history.iter().find(|withdrawn| withdrawn.number == version)?;
-    let nodes = withdrawn.roles.keys().filter(|node| !snapshot.layout.version().roles.contains_key(node));
+    let withdrawn = snapshot
+        .layout_history
+        .iter()
+        .find(|withdrawn| withdrawn.number == version)?;
+    let nodes = withdrawn
+        .roles
+        .keys()
+        .filter(|node| !snapshot.layout.version().roles.contains_key(node));
     let nodes = nodes.map(NodeId::to_string).collect::<Vec<_>>().join(", ");
     let text = format!(
         "layout version {version} was withdrawn, because writes had waited a minute for its new nodes. No acknowledged \
@@ -309,26 +361,42 @@ fn of_withdrawal(snapshot: &ControlSnapshot) -> Option<Finding> {
 fn of_expiry(status: &NodeStatus, snapshot: &ControlSnapshot, now: WallMs) -> Vec<Finding> {
     let left = |expires_ms: u64| Duration::from_millis(expires_ms.saturating_sub(now.0));
     let mut findings = Vec::new();
-    for (port, expires) in status.certificates.iter().filter(|(_, at)| left(at.0) < CERTIFICATE_NOTICE) {
+    for (port, expires) in status
+        .certificates
+        .iter()
+        .filter(|(_, at)| left(at.0) < CERTIFICATE_NOTICE)
+    {
         let at = rfc3339(expires.0);
         let (kind, state) = match left(expires.0) {
-            Duration::ZERO => {
-                (FindingKind::CertificateExpired, format!("expired at {at}, and clients refuse it"))
-            }
+            Duration::ZERO => (
+                FindingKind::CertificateExpired,
+                format!("expired at {at}, and clients refuse it"),
+            ),
             _ => (FindingKind::CertificateExpires, format!("expires at {at}")),
         };
-        let text =
-            format!("the certificate in `{port}.tls_cert_file` {state}: renew it and send the node SIGHUP");
+        let text = format!(
+            "the certificate in `{port}.tls_cert_file` {state}: renew it and send the node SIGHUP"
+        );
         findings.push(kind.found(text).about(format!("{port} {at}")));
     }
-    for ExpiringKey { expires_ms, command, id, name } in next_keys(snapshot, now) {
+    for ExpiringKey {
+        expires_ms,
+        command,
+        id,
+        name,
+    } in next_keys(snapshot, now)
+    {
         if left(expires_ms) < KEY_NOTICE {
             let at = rfc3339(expires_ms);
             let text = format!(
                 "{command} {id} ({name:?}) expires at {at}: if it is still needed, run `troupe {command} set {id} \
                  --expires-in 90d`"
             );
-            findings.push(FindingKind::KeyExpires.found(text).about(format!("{expires_ms:020} {id}")));
+            findings.push(
+                FindingKind::KeyExpires
+                    .found(text)
+                    .about(format!("{expires_ms:020} {id}")),
+            );
         }
     }
     findings
@@ -337,8 +405,17 @@ fn of_expiry(status: &NodeStatus, snapshot: &ControlSnapshot, now: WallMs) -> Ve
 /// Writes the number of findings of each kind. Every kind has a series, so alerts can rely on it.
 pub(super) fn write(findings: &[Finding], out: &mut Exposition) {
     let samples = FindingKind::ALL.iter().map(|kind| {
-        let count = findings.iter().filter(|finding| finding.kind == *kind).count();
-        ([("finding", kind.name().to_owned()), ("severity", kind.severity().to_owned())], count as u64)
+        let count = findings
+            .iter()
+            .filter(|finding| finding.kind == *kind)
+            .count();
+        (
+            [
+                ("finding", kind.name().to_owned()),
+                ("severity", kind.severity().to_owned()),
+            ],
+            count as u64,
+        )
     });
     let help = "Conditions that need an operator, by kind: `troupe status` gives the next step.";
     out.gauges("troupe_findings", help, samples);
@@ -367,7 +444,9 @@ pub(super) fn write_expiries(admin: &Admin, now: WallMs, out: &mut Exposition) {
         ports,
     );
     // Without ids: metrics are often open to the whole network.
-    let next = next_keys(&admin.control.snapshot(), now).first().map(|key| ([], key.expires_ms / 1000));
+    let next = next_keys(&admin.control.snapshot(), now)
+        .first()
+        .map(|key| ([], key.expires_ms / 1000));
     out.gauges(
         "troupe_key_expiry_timestamp_seconds",
         "When the next access key or admin token expires.",
@@ -375,16 +454,26 @@ pub(super) fn write_expiries(admin: &Admin, now: WallMs, out: &mut Exposition) {
     );
 }
 
-/// The keys and tokens that expire next, in that order. Expired ones are left out: an expiration is also the way to disable a key.
+/// The keys and tokens that expire next, in that order. Expired ones are left out: an expiration is
+/// also the way to disable a key.
 fn next_keys(control: &ControlSnapshot, now: WallMs) -> Vec<ExpiringKey> {
     let expiring = |command, id: &dyn ToString, name: &FreeText, expires_ms: Option<u64>| {
         let expires_ms = expires_ms.filter(|ms| *ms > now.0)?;
-        Some(ExpiringKey { expires_ms, command, id: id.to_string(), name: name.to_string() })
+        Some(ExpiringKey {
+            expires_ms,
+            command,
+            id: id.to_string(),
+            name: name.to_string(),
+        })
     };
-    let keys = control.keys().into_iter().filter(|key| !key.name.as_str().starts_with(IMPORT_KEY_NAME));
+    let keys = control
+        .keys()
+        .into_iter()
+        .filter(|key| !key.name.as_str().starts_with(IMPORT_KEY_NAME));
     let keys = keys.map(|key| expiring("key", &key.id, &key.name, key.expires_ms));
-    let tokens =
-        control.admin_tokens().map(|token| expiring("admin-token", &token.id, &token.name, token.expires_ms));
+    let tokens = control
+        .admin_tokens()
+        .map(|token| expiring("admin-token", &token.id, &token.name, token.expires_ms));
     let mut all: Vec<_> = keys.chain(tokens).flatten().collect();
     all.sort_unstable();
     all.truncate(EXPIRING_KEYS_MAX);

@@ -24,7 +24,11 @@ pub fn config_mismatches(layout: &LayoutVersion, configured: &LayoutParameters) 
             )
         })
     };
-    let LayoutParameters { replication_factor, consistency, .. } = layout.parameters;
+    let LayoutParameters {
+        replication_factor,
+        consistency,
+        ..
+    } = layout.parameters;
     let copies = differs(
         "replication_factor",
         "replication-factor",
@@ -33,7 +37,12 @@ pub fn config_mismatches(layout: &LayoutVersion, configured: &LayoutParameters) 
     );
     copies
         .into_iter()
-        .chain(differs("consistency_mode", "consistency-mode", &configured.consistency, &consistency))
+        .chain(differs(
+            "consistency_mode",
+            "consistency-mode",
+            &configured.consistency,
+            &consistency,
+        ))
         .collect()
 }
 
@@ -48,16 +57,23 @@ pub(super) async fn not_readable(admin: &Admin) -> Option<String> {
     })
 }
 
-/// Why this node is no substitute for another one yet. An orchestrator stops the next node as soon as this one is ready.
+/// Why this node is no substitute for another one yet. An orchestrator stops the next node as soon
+/// as this one is ready.
 ///
-/// A node that only gains further shards stays ready, because one layout change can give shards to every node.
+/// A node that only gains further shards stays ready, because one layout change can give shards to
+/// every node.
 pub(super) fn not_caught_up(admin: &Admin) -> Option<String> {
     let node = admin.identity.node;
     let votes = admin.node.status().serving.votes;
     let layout = admin.control.snapshot().layout.clone();
-    // Until the oldest version retires, requests need quorums in it, to which a newcomer adds nothing.
-    let is_in_oldest =
-        |shard| layout.live_replicas(shard).first().is_some_and(|(_, nodes)| nodes.contains(&node));
+    // Until the oldest version retires, requests need quorums in it, to which a newcomer adds
+    // nothing.
+    let is_in_oldest = |shard| {
+        layout
+            .live_replicas(shard)
+            .first()
+            .is_some_and(|(_, nodes)| nodes.contains(&node))
+    };
     let is_newcomer = !ShardIndex::all().any(is_in_oldest);
     let is_missing = |shard: &ShardIndex| match is_newcomer {
         true => layout.replicas(*shard).contains(&node),
@@ -80,7 +96,10 @@ fn not_open(admin: &Admin) -> Option<String> {
     }
     let layout = admin.control.snapshot().layout.clone();
     // Behind one load balancer, two clusters would answer in turn. Only the smaller one gives way.
-    let foreign = status.turned_away.into_iter().filter(|(_, why)| *why == Goodbye::OtherCluster);
+    let foreign = status
+        .turned_away
+        .into_iter()
+        .filter(|(_, why)| *why == Goodbye::OtherCluster);
     if foreign.count() > layout.nodes().len() {
         return Some("most of the node's peers belong to another cluster".to_owned());
     }
@@ -89,13 +108,16 @@ fn not_open(admin: &Admin) -> Option<String> {
 
 /// The health that the replicas report, as a client of this node would experience it.
 pub(super) async fn of(admin: &Admin) -> GetClusterHealthResponse {
-    let ShardAvailability { by_quorum, by_all, .. } = admin.node.served().await;
+    let ShardAvailability {
+        by_quorum, by_all, ..
+    } = admin.node.served().await;
     let snapshot = admin.control.snapshot();
     let roles = &snapshot.layout.version().roles;
     let storage = snapshot.layout.version().storage_nodes();
     let this = admin.identity.node;
     let peers = admin.node.peers();
-    let is_up = |node: &NodeId| *node == this || peers.get(node).is_some_and(|peer| peer.state.is_up());
+    let is_up =
+        |node: &NodeId| *node == this || peers.get(node).is_some_and(|peer| peer.state.is_up());
     let storage_nodes_up = storage.iter().filter(|node| is_up(node)).count();
     let status = match (by_quorum == SHARD_COUNT, by_all == SHARD_COUNT) {
         (true, true) => "healthy",
@@ -108,7 +130,13 @@ pub(super) async fn of(admin: &Admin) -> GetClusterHealthResponse {
     GetClusterHealthResponse {
         status: status.to_owned(),
         not_ready: not_open(admin).or(too_few),
-        known_nodes: roles.keys().chain(peers.keys()).copied().chain([this]).collect::<BTreeSet<_>>().len(),
+        known_nodes: roles
+            .keys()
+            .chain(peers.keys())
+            .copied()
+            .chain([this])
+            .collect::<BTreeSet<_>>()
+            .len(),
         connected_nodes: 1 + peers.values().filter(|peer| peer.state.is_up()).count(),
         storage_nodes: storage.len(),
         storage_nodes_ok: storage_nodes_up,

@@ -1,5 +1,5 @@
-//! The console's client of the admin API. Its calls pass the same scope check and run the same handlers as calls over
-//! HTTP.
+//! The console's client of the admin API. Its calls pass the same scope check and run the same
+//! handlers as calls over HTTP.
 
 use super::access::{Caller, Login};
 use super::call::AdminCall;
@@ -36,7 +36,10 @@ pub(crate) struct CallFailure {
 
 impl From<AdminError> for CallFailure {
     fn from(error: AdminError) -> CallFailure {
-        CallFailure { status: error.status(), message: error.to_string() }
+        CallFailure {
+            status: error.status(),
+            message: error.to_string(),
+        }
     }
 }
 
@@ -52,7 +55,11 @@ impl InProcessClient {
             Login::Token(id) => Account::of_key(id.0),
         };
         edge::claim(head, account, Purpose::Call).map_err(|ShareUsedUp| AdminError::ShareUsedUp)?;
-        Ok(InProcessClient { admin: admin.clone(), login, head: head.clone() })
+        Ok(InProcessClient {
+            admin: admin.clone(),
+            login,
+            head: head.clone(),
+        })
     }
 
     /// Whether the login's scope has this name now.
@@ -100,10 +107,17 @@ impl InProcessClient {
         })
     }
 
-    async fn call(&self, name: &str, query: &[(&str, &str)], body: Bytes) -> Result<Bytes, CallFailure> {
+    async fn call(
+        &self,
+        name: &str,
+        query: &[(&str, &str)],
+        body: Bytes,
+    ) -> Result<Bytes, CallFailure> {
         let endpoint = handlers::by_name(name).ok_or(AdminError::UnknownEndpoint)?;
-        let query: Vec<_> =
-            query.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        let query: Vec<_> = query
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+            .collect();
         let line = Rc::new(if endpoint.is_audited(&query) {
             self.audit(endpoint.name)
         } else {
@@ -112,7 +126,14 @@ impl InProcessClient {
         let answer = async {
             self.require(name)?;
             let caller = self.caller(name)?;
-            let call = AdminCall::new(&self.head, endpoint.name, query, body, caller, Rc::clone(&line));
+            let call = AdminCall::new(
+                &self.head,
+                endpoint.name,
+                query,
+                body,
+                caller,
+                Rc::clone(&line),
+            );
             Ok(execute(&self.admin, endpoint, &call, || self.caller(name).map(drop)).await?)
         };
         let answer: Result<_, CallFailure> = answer.await;
@@ -121,7 +142,10 @@ impl InProcessClient {
     }
 
     fn caller(&self, name: &str) -> Result<Caller, AdminError> {
-        let caller = self.login.authorise(name, &self.admin.control.snapshot(), cluster_now());
-        self.admin.if_current(caller.ok_or(AdminError::TokenRefused)?)
+        let caller = self
+            .login
+            .authorise(name, &self.admin.control.snapshot(), cluster_now());
+        self.admin
+            .if_current(caller.ok_or(AdminError::TokenRefused)?)
     }
 }

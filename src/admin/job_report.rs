@@ -1,4 +1,5 @@
-//! What a job of a node reports. `troupe worker`, `troupe stats`, `/metrics` and the findings each show a part of it.
+//! What a job of a node reports. `troupe worker`, `troupe stats`, `/metrics` and the findings each
+//! show a part of it.
 
 use super::model::{FindingResp, WorkerInfoResp};
 use troupe_gateway::metrics::Exposition;
@@ -22,19 +23,32 @@ pub(super) struct Metric {
 }
 
 impl JobReport {
-    /// Adds a metric for Prometheus. `name` lacks the leading `troupe_`, and has the unit last. If it ends with `_total`,
-    /// the metric is a counter.
+    /// Adds a metric for Prometheus. `name` lacks the leading `troupe_`, and has the unit last. If
+    /// it ends with `_total`, the metric is a counter.
     pub fn metric(&mut self, name: &'static str, help: &'static str, value: f64) {
-        self.metrics.push(Metric { name, help, value, is_statistic: false });
+        self.metrics.push(Metric {
+            name,
+            help,
+            value,
+            is_statistic: false,
+        });
     }
 
     /// Adds a [metric](JobReport::metric) that `troupe stats` shows too.
     pub fn statistic(&mut self, name: &'static str, help: &'static str, value: f64) {
-        self.metrics.push(Metric { name, help, value, is_statistic: true });
+        self.metrics.push(Metric {
+            name,
+            help,
+            value,
+            is_statistic: true,
+        });
     }
 
     pub(super) fn write_metrics(&self, out: &mut Exposition) {
-        for Metric { name, help, value, .. } in &self.metrics {
+        for Metric {
+            name, help, value, ..
+        } in &self.metrics
+        {
             let name = format!("troupe_{name}");
             if name.ends_with("_seconds_total") {
                 out.counter(&name, help, *value);
@@ -51,7 +65,12 @@ impl JobReport {
 impl FromIterator<JobReport> for JobReport {
     fn from_iter<I: IntoIterator<Item = JobReport>>(reports: I) -> JobReport {
         let mut all = JobReport::default();
-        for JobReport { workers, findings, metrics } in reports {
+        for JobReport {
+            workers,
+            findings,
+            metrics,
+        } in reports
+        {
             all.workers.extend(workers);
             all.findings.extend(findings);
             all.metrics.extend(metrics);
@@ -70,10 +89,14 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// Tells findings of one kind apart, and orders them. Unlike the text, it stays the same while the finding lasts.
+    /// Tells findings of one kind apart, and orders them. Unlike the text, it stays the same while
+    /// the finding lasts.
     #[must_use]
     pub fn about(self, subject: impl std::fmt::Display) -> Finding {
-        Finding { subject: subject.to_string(), ..self }
+        Finding {
+            subject: subject.to_string(),
+            ..self
+        }
     }
 }
 
@@ -90,7 +113,11 @@ impl From<&Finding> for FindingResp {
 impl FindingKind {
     /// `text` states the condition, and then the next step.
     pub fn found(self, text: impl Into<String>) -> Finding {
-        Finding { kind: self, subject: String::new(), text: text.into() }
+        Finding {
+            kind: self,
+            subject: String::new(),
+            text: text.into(),
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! The admin API: the part of Garage's admin API v2 that applies to a K2V store.
 //!
-//! The same code serves it on a Unix socket in `metadata_dir`, for this program's commands, and optionally on a port,
-//! for callers with a token.
+//! The same code serves it on a Unix socket in `metadata_dir`, for this program's commands, and
+//! optionally on a port, for callers with a token.
 //!
 //! ```text
 //! request ─▶ endpoint (by path) ─▶ access (by token) ─▶ method ─▶ handler ─▶ Control ─▶ JSON
@@ -42,7 +42,7 @@ pub(crate) use in_process::{CallFailure, InProcessClient};
 pub use job_report::{Finding, FindingKind, JobReport};
 pub use model::{BucketUsage, LocalAnswer, LocalCall, LocalServing};
 pub use running_node::{
-    BucketRead, NodeIdentity, NodeStatus, PeerInfo, PeerLiveness, Program, RunningNode, ShardAvailability,
-    StoredData, VariableError, hostname,
+    BucketRead, NodeIdentity, NodeStatus, PeerInfo, PeerLiveness, Program, RunningNode,
+    ShardAvailability, StoredData, VariableError, hostname,
 };
 pub use state::{Admin, ConsoleEntrance, GuessQueues};

@@ -1,4 +1,5 @@
-//! Calls that concern a single node. The node that receives such a call forwards it to the addressed nodes.
+//! Calls that concern a single node. The node that receives such a call forwards it to the
+//! addressed nodes.
 
 use super::call::AdminCall;
 use super::dates::rfc3339;
@@ -6,9 +7,9 @@ use super::error::AdminError;
 use super::model::{
     ConnectionParameters, DiskReadsResp, FindingResp, FreeSpaceResp, LocalAnswer, LocalCall,
     LocalGetNodeInfoResponse, LocalGetNodeStatisticsResponse, LocalGetWorkerInfoRequest,
-    LocalGetWorkerVariableRequest, LocalLaunchRepairOperationRequest, LocalListWorkersRequest, PollersResp,
-    RecentRequest, RecentRequestsResp, TopResp, TopRow, TopUser, TrafficMinute, TrafficResp, WorkerInfoResp,
-    WorkerStateResp, WorkerVariable,
+    LocalGetWorkerVariableRequest, LocalLaunchRepairOperationRequest, LocalListWorkersRequest,
+    PollersResp, RecentRequest, RecentRequestsResp, TopResp, TopRow, TopUser, TrafficMinute,
+    TrafficResp, WorkerInfoResp, WorkerStateResp, WorkerVariable,
 };
 use super::{Admin, NodeIdentity, RunningNode, VariableError, findings, hostname};
 use jiff::SignedDuration;
@@ -31,19 +32,31 @@ pub async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
     let node = &admin.node;
     let answered = match call {
         LocalCall::GetNodeInfo => Ok(json!(node_info(&admin.identity))),
-        LocalCall::GetNodeStatistics => {
-            Ok(json!(LocalGetNodeStatisticsResponse { freeform: statistics(admin).await }))
-        }
-        LocalCall::ListFindings => {
-            Ok(findings::all(admin).await.iter().map(|finding| json!(FindingResp::from(finding))).collect())
-        }
+        LocalCall::GetNodeStatistics => Ok(json!(LocalGetNodeStatisticsResponse {
+            freeform: statistics(admin).await
+        })),
+        LocalCall::ListFindings => Ok(findings::all(admin)
+            .await
+            .iter()
+            .map(|finding| json!(FindingResp::from(finding)))
+            .collect()),
         LocalCall::ListWorkers(wanted) => {
-            let workers = node.report().workers.into_iter().filter(|worker| is_wanted(worker, wanted));
+            let workers = node
+                .report()
+                .workers
+                .into_iter()
+                .filter(|worker| is_wanted(worker, wanted));
             Ok(json!(workers.collect::<Vec<_>>()))
         }
         LocalCall::GetWorkerInfo(LocalGetWorkerInfoRequest { id }) => {
-            let worker = node.report().workers.into_iter().find(|worker| worker.id == id);
-            worker.map(|worker| json!(worker)).ok_or_else(|| format!("no worker has the id {id}"))
+            let worker = node
+                .report()
+                .workers
+                .into_iter()
+                .find(|worker| worker.id == id);
+            worker
+                .map(|worker| json!(worker))
+                .ok_or_else(|| format!("no worker has the id {id}"))
         }
         LocalCall::GetFreeSpace => {
             let space = node.free_space().await.map(|space| json!(space));
@@ -54,12 +67,15 @@ pub async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
             .await
             .map(|memory| json!(memory))
             .ok_or_else(|| "its store cannot be read".to_owned()),
-        LocalCall::GetTop { seconds } => {
-            sample(admin, seconds).await.map(|top| json!(top)).map_err(|error| error.to_string())
-        }
+        LocalCall::GetTop { seconds } => sample(admin, seconds)
+            .await
+            .map(|top| json!(top))
+            .map_err(|error| error.to_string()),
         LocalCall::GetTraffic => Ok(json!(traffic(admin))),
         LocalCall::ListRecentRequests => Ok(json!(recent_requests(admin))),
-        LocalCall::GetPollers => Ok(json!(PollersResp { pollers: node.status().pollers })),
+        LocalCall::GetPollers => Ok(json!(PollersResp {
+            pollers: node.status().pollers
+        })),
         LocalCall::GetServing => Ok(json!(node.status().serving)),
         LocalCall::GetWorkerVariable(LocalGetWorkerVariableRequest { variable }) => {
             variables(&**node, variable)
@@ -72,7 +88,10 @@ pub async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
             run_blocking(admin, set).await
         }
         LocalCall::LaunchRepairOperation(LocalLaunchRepairOperationRequest { repair_type }) => {
-            run_blocking(admin, move |node| node.launch_repair(repair_type).map(|()| Value::Null)).await
+            run_blocking(admin, move |node| {
+                node.launch_repair(repair_type).map(|()| Value::Null)
+            })
+            .await
         }
         LocalCall::CreateMetadataSnapshot => {
             run_blocking(admin, |node| node.take_snapshot().map(Value::from)).await
@@ -101,10 +120,19 @@ pub async fn answer_peer(admin: &Admin, peer: NodeId, call: LocalCall) -> LocalA
         | LocalCall::GetTraffic
         | LocalCall::ListRecentRequests => return answer(admin, call).await,
     };
-    let line = Initiator { who: format!("node:{peer}"), via: "rpc", from: None }.begin(action);
+    let line = Initiator {
+        who: format!("node:{peer}"),
+        via: "rpc",
+        from: None,
+    }
+    .begin(action);
     line.note_fields(details);
     let answer = answer(admin, call).await;
-    line.finish(if matches!(answer, LocalAnswer::Success(_)) { "ok" } else { "failed" });
+    line.finish(if matches!(answer, LocalAnswer::Success(_)) {
+        "ok"
+    } else {
+        "failed"
+    });
     answer
 }
 
@@ -131,13 +159,17 @@ async fn run_blocking(
     command: impl FnOnce(&dyn RunningNode) -> Result<Value, String> + Send + 'static,
 ) -> Result<Value, String> {
     let node = admin.node.clone();
-    blocking::run(move || command(&*node)).await.map_err(|error| error.to_string())?
+    blocking::run(move || command(&*node))
+        .await
+        .map_err(|error| error.to_string())?
 }
 
 /// The variable of this name, or all.
 fn variables(node: &dyn RunningNode, name: Option<String>) -> Result<Value, String> {
     let mut variables = node.variables();
-    let Some(name) = name else { return Ok(json!(variables)) };
+    let Some(name) = name else {
+        return Ok(json!(variables));
+    };
     match variables.remove(name.as_str()) {
         Some(value) => Ok(json!({ name: value })),
         None => Err(VariableError::Unknown { name }.to_string()),
@@ -148,11 +180,17 @@ fn variables(node: &dyn RunningNode, name: Option<String>) -> Result<Value, Stri
 pub fn free_space(folder: &Path) -> Option<FreeSpaceResp> {
     let disk = rustix::fs::statvfs(folder).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
-    Some(FreeSpaceResp { available: bytes(disk.f_bavail), total: bytes(disk.f_blocks) })
+    Some(FreeSpaceResp {
+        available: bytes(disk.f_bavail),
+        total: bytes(disk.f_blocks),
+    })
 }
 
 fn is_wanted(worker: &WorkerInfoResp, wanted: LocalListWorkersRequest) -> bool {
-    let is_busy = matches!(worker.state, WorkerStateResp::Busy | WorkerStateResp::Throttled { .. });
+    let is_busy = matches!(
+        worker.state,
+        WorkerStateResp::Busy | WorkerStateResp::Throttled { .. }
+    );
     (is_busy || !wanted.busy_only) && (worker.consecutive_errors > 0 || !wanted.error_only)
 }
 
@@ -160,9 +198,20 @@ fn is_wanted(worker: &WorkerInfoResp, wanted: LocalListWorkersRequest) -> bool {
 async fn statistics(admin: &Admin) -> String {
     admin.node.memory().await;
     let mut text = format!("{}\n", admin.identity.program);
-    for metric in admin.node.report().metrics.iter().filter(|metric| metric.is_statistic) {
+    for metric in admin
+        .node
+        .report()
+        .metrics
+        .iter()
+        .filter(|metric| metric.is_statistic)
+    {
         // Writing into a string cannot fail.
-        let _ = writeln!(text, "{:<32} {}", metric.name, in_units(metric.name, metric.value));
+        let _ = writeln!(
+            text,
+            "{:<32} {}",
+            metric.name,
+            in_units(metric.name, metric.value)
+        );
     }
     text
 }
@@ -178,17 +227,31 @@ fn in_units(name: &str, value: f64) -> String {
     }
 }
 
-// `GetTraffic` and `ListRecentRequests`: the gateway's recent past, with the names that operators know.
+// `GetTraffic` and `ListRecentRequests`: the gateway's recent past, with the names that operators
+// know.
 
 fn traffic(admin: &Admin) -> TrafficResp {
-    let minute = |MinuteCounts { minute, latencies, polls, refused }| TrafficMinute {
+    let minute = |MinuteCounts {
+                      minute,
+                      latencies,
+                      polls,
+                      refused,
+                  }| TrafficMinute {
         start: minute * 60,
         requests: polls + latencies.iter().sum::<u64>(),
         refused,
         latencies: latencies.to_vec(),
     };
-    let minutes = admin.activity.last_hour(wall_now()).into_iter().map(minute).collect();
-    TrafficResp { latency_bounds_us: BOUNDS_US.to_vec(), minutes }
+    let minutes = admin
+        .activity
+        .last_hour(wall_now())
+        .into_iter()
+        .map(minute)
+        .collect();
+    TrafficResp {
+        latency_bounds_us: BOUNDS_US.to_vec(),
+        minutes,
+    }
 }
 
 fn recent_requests(admin: &Admin) -> RecentRequestsResp {
@@ -201,12 +264,20 @@ fn recent_requests(admin: &Admin) -> RecentRequestsResp {
         status: noted.status,
         reason: noted.reason.to_owned(),
         detail: noted.detail,
-        bucket: noted.bucket.and_then(|id| control.bucket(id)).map(Bucket::name),
+        bucket: noted
+            .bucket
+            .and_then(|id| control.bucket(id))
+            .map(Bucket::name),
         access_key_id: noted.key.map(|id| id.to_string()),
-        key_name: noted.key.and_then(|id| control.key_by_id(id)).map(|key| key.name.to_string()),
+        key_name: noted
+            .key
+            .and_then(|id| control.key_by_id(id))
+            .map(|key| key.name.to_string()),
         prefix: noted.prefix,
         request_id: noted.id.map(|id| id.to_string()),
-        milliseconds: noted.took.map(|took| u64::try_from(took.as_millis()).unwrap_or(u64::MAX)),
+        milliseconds: noted
+            .took
+            .map(|took| u64::try_from(took.as_millis()).unwrap_or(u64::MAX)),
     };
     RecentRequestsResp {
         refused: activity.refusals().into_iter().map(named).collect(),
@@ -216,36 +287,72 @@ fn recent_requests(admin: &Admin) -> RecentRequestsResp {
 
 /// The requested length of the sample.
 pub(super) fn seconds(call: &AdminCall) -> Result<u8, AdminError> {
-    let Some(text) = call.parameter("seconds") else { return Ok(TOP_SECONDS_DEFAULT) };
-    let seconds = text.parse().ok().filter(|seconds| (1..=TOP_SECONDS_MAX).contains(seconds));
-    seconds.ok_or(AdminError::Field { field: "seconds", expected: "a number from 1 to 30" })
+    let Some(text) = call.parameter("seconds") else {
+        return Ok(TOP_SECONDS_DEFAULT);
+    };
+    let seconds = text
+        .parse()
+        .ok()
+        .filter(|seconds| (1..=TOP_SECONDS_MAX).contains(seconds));
+    seconds.ok_or(AdminError::Field {
+        field: "seconds",
+        expected: "a number from 1 to 30",
+    })
 }
 
 async fn sample(admin: &Admin, seconds: u8) -> Result<TopResp, TooManySamples> {
     let sampling = admin.top.begin()?;
     let before = admin.node.disk_reads();
     tokio::time::sleep(Duration::from_secs(seconds.min(TOP_SECONDS_MAX).into())).await;
-    let Sample { partitions, buckets, keys, users } = sampling.finish();
+    let Sample {
+        partitions,
+        buckets,
+        keys,
+        users,
+    } = sampling.finish();
     let after = admin.node.disk_reads();
     let rise = |of: fn(DiskReadsResp) -> Option<u64>| of(after)?.checked_sub(of(before)?);
 
     let control = admin.control.snapshot();
     let bucket_name = |id| control.bucket(id).map(Bucket::name).unwrap_or_default();
-    let key_name = |id| control.key_by_id(id).map(|key| key.name.to_string()).unwrap_or_default();
-    let row = |id, name, Operations { reads, writes, .. }| TopRow { id, name, reads, writes };
+    let key_name = |id| {
+        control
+            .key_by_id(id)
+            .map(|key| key.name.to_string())
+            .unwrap_or_default()
+    };
+    let row = |id, name, Operations { reads, writes, .. }| TopRow {
+        id,
+        name,
+        reads,
+        writes,
+    };
     let partitions = partitions.busiest().map(|(partition, counted)| {
-        let name = format!("{}/{}", bucket_name(partition.bucket), partition.key.as_str());
+        let name = format!(
+            "{}/{}",
+            bucket_name(partition.bucket),
+            partition.key.as_str()
+        );
         row(partition_digest(&partition), name, counted)
     });
-    let users =
-        users.busiest().map(|((key, bucket, prefix), Operations { reads, writes, refused, .. })| TopUser {
+    let users = users.busiest().map(
+        |(
+            (key, bucket, prefix),
+            Operations {
+                reads,
+                writes,
+                refused,
+                ..
+            },
+        )| TopUser {
             access_key_id: key.to_string(),
             bucket: bucket_name(bucket),
             prefix,
             reads,
             writes,
             refused,
-        });
+        },
+    );
     Ok(TopResp {
         users: users.collect(),
         disk: DiskReadsResp {
@@ -258,7 +365,10 @@ async fn sample(admin: &Admin, seconds: u8) -> Result<TopResp, TooManySamples> {
             .busiest()
             .map(|(id, counted)| row(id.to_string(), bucket_name(id), counted))
             .collect(),
-        keys: keys.busiest().map(|(id, counted)| row(id.to_string(), key_name(id), counted)).collect(),
+        keys: keys
+            .busiest()
+            .map(|(id, counted)| row(id.to_string(), key_name(id), counted))
+            .collect(),
     })
 }
 

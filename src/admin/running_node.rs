@@ -1,9 +1,10 @@
-//! What the admin API needs from the node around it. The node's composition root implements both traits.
+//! What the admin API needs from the node around it. The node's composition root implements both
+//! traits.
 
 use super::job_report::JobReport;
 use super::model::{
-    BucketUsage, DiskReadsResp, FreeSpaceResp, LinkResp, ListLargestPartitionsResponse, LocalAnswer,
-    LocalCall, LocalServing, MemoryResp, PartitionConflicts, RepairType,
+    BucketUsage, DiskReadsResp, FreeSpaceResp, LinkResp, ListLargestPartitionsResponse,
+    LocalAnswer, LocalCall, LocalServing, MemoryResp, PartitionConflicts, RepairType,
 };
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use std::collections::BTreeMap;
@@ -21,13 +22,14 @@ use troupe_quorum::message::transaction::OutcomePool;
 use troupe_shard::WriteError;
 use troupe_transport::{DiskState, Goodbye, PeerAddr};
 
-/// The state of this node, and the commands to it. The state is reported even while its disk hangs. Errors are
-/// sentences for an operator.
+/// The state of this node, and the commands to it. The state is reported even while its disk hangs.
+/// Errors are sentences for an operator.
 pub trait RunningNode: Send + Sync + 'static {
     /// Cheap enough for every probe.
     fn status(&self) -> NodeStatus;
 
-    /// The reports of all jobs, joined. The store's size is that of the last call of [`RunningNode::memory`].
+    /// The reports of all jobs, joined. The store's size is that of the last call of
+    /// [`RunningNode::memory`].
     fn report(&self) -> JobReport;
 
     /// Writes the metrics that have labels, or come from the totals of all buckets.
@@ -48,7 +50,8 @@ pub trait RunningNode: Send + Sync + 'static {
     /// The counts since the start.
     fn disk_reads(&self) -> DiskReadsResp;
 
-    /// Lets the node take part in quorums again, regardless of the data that it lost. Returns why it was excluded.
+    /// Lets the node take part in quorums again, regardless of the data that it lost. Returns why
+    /// it was excluded.
     fn accept_data_loss(&self, now: WallMs) -> BoxFuture<'_, Result<Option<String>, ControlError>>;
 
     /// Blocks until the snapshot is durable, and returns its path.
@@ -60,7 +63,8 @@ pub trait RunningNode: Send + Sync + 'static {
     /// The worker variables, by name.
     fn variables(&self) -> BTreeMap<&'static str, String>;
 
-    /// Blocks until the value is saved, and returns it in display format. After an error nothing is changed.
+    /// Blocks until the value is saved, and returns it in display format. After an error nothing is
+    /// changed.
     fn set_variable(&self, name: &str, value: &str) -> Result<String, VariableError>;
 
     /// Sends a call to another node and returns its response, or the reason why there is none.
@@ -75,14 +79,23 @@ pub trait StoredData: Send + Sync + 'static {
     /// From one replica of each shard. It is exact once the replicas are equal.
     fn usage(&self, bucket: BucketId) -> BucketRead<'_, BucketUsage>;
 
-    /// The usage of many buckets, without retries. Buckets are omitted if some shard has no replica that responds.
-    fn usage_by_bucket(&self, buckets: Vec<BucketId>) -> LocalBoxFuture<'_, BTreeMap<BucketId, BucketUsage>>;
+    /// The usage of many buckets, without retries. Buckets are omitted if some shard has no replica
+    /// that responds.
+    fn usage_by_bucket(
+        &self,
+        buckets: Vec<BucketId>,
+    ) -> LocalBoxFuture<'_, BTreeMap<BucketId, BucketUsage>>;
 
     /// Whether a bucket is empty at a quorum of the replicas of each shard.
     fn is_empty(&self, bucket: BucketId) -> BucketRead<'_, bool>;
 
-    /// The partitions of a bucket that have concurrent values, in order, starting after the given one.
-    fn conflicts(&self, bucket: BucketId, after: Option<String>) -> BucketRead<'_, Vec<PartitionConflicts>>;
+    /// The partitions of a bucket that have concurrent values, in order, starting after the given
+    /// one.
+    fn conflicts(
+        &self,
+        bucket: BucketId,
+        after: Option<String>,
+    ) -> BucketRead<'_, Vec<PartitionConflicts>>;
 
     /// The largest of the first `scan` partitions of a bucket, by one replica of each shard.
     fn largest_partitions(
@@ -91,7 +104,8 @@ pub trait StoredData: Send + Sync + 'static {
         scan: u64,
     ) -> BucketRead<'_, ListLargestPartitionsResponse>;
 
-    /// The bytes that count towards a key's limit. If counting takes long, an earlier count is returned.
+    /// The bytes that count towards a key's limit. If counting takes long, an earlier count is
+    /// returned.
     fn stored_bytes_of_key(&self, key: &AccessKey) -> LocalBoxFuture<'_, u64>;
 
     /// The bytes of a pool's stored outcomes, at the nodes that respond.
@@ -123,7 +137,8 @@ pub struct NodeStatus {
     pub is_removed: bool,
     /// The addresses of nodes that refused it, with their reasons.
     pub turned_away: Vec<(String, Goodbye)>,
-    /// The ports that use TLS, by their section of the configuration, and when their certificates expire.
+    /// The ports that use TLS, by their section of the configuration, and when their certificates
+    /// expire.
     pub certificates: Vec<(&'static str, WallMs)>,
     /// How many polls wait at it.
     pub pollers: usize,
@@ -135,7 +150,11 @@ pub enum VariableError {
     #[error("no variable is called `{name}`; `troupe worker get` lists them")]
     Unknown { name: String },
     #[error("`{value}` is not a value of `{name}`: give {expected}")]
-    Value { name: String, value: String, expected: &'static str },
+    Value {
+        name: String,
+        value: String,
+        expected: &'static str,
+    },
     #[error("the change cannot be saved, so it was not applied: {0}")]
     NotKept(#[from] std::io::Error),
 }
@@ -205,7 +224,10 @@ pub struct PeerInfo {
 
 /// The host name of this machine.
 pub fn hostname() -> String {
-    rustix::system::uname().nodename().to_string_lossy().into_owned()
+    rustix::system::uname()
+        .nodename()
+        .to_string_lossy()
+        .into_owned()
 }
 
 /// Facts about the node that do not change while it runs.
@@ -243,8 +265,15 @@ impl Program {
     }
 
     pub(super) fn write(self, out: &mut Exposition) {
-        let labels = [("version", VERSION.to_owned()), ("commit", self.commit.to_owned())];
-        out.gauges("troupe_build_info", "The version and the commit of the program.", [(labels, 1)]);
+        let labels = [
+            ("version", VERSION.to_owned()),
+            ("commit", self.commit.to_owned()),
+        ];
+        out.gauges(
+            "troupe_build_info",
+            "The version and the commit of the program.",
+            [(labels, 1)],
+        );
     }
 }
 

@@ -6,24 +6,36 @@ use troupe_control::{AccessKey, AdminToken, Bucket, ControlSnapshot, KeyId};
 
 /// The id of an access key that should exist. A malformed id names no key.
 pub(super) fn key_id(id: &str) -> Result<KeyId, AdminError> {
-    id.parse().map_err(|_| AdminError::NoKeyFound(id.to_owned()))
+    id.parse()
+        .map_err(|_| AdminError::NoKeyFound(id.to_owned()))
 }
 
-/// Finds a bucket by global alias, full id, local alias or id prefix. Tenants of a followed Garage choose local aliases, so one
-/// must not outrank an id.
-pub(super) fn bucket<'s>(snapshot: &'s ControlSnapshot, search: &str) -> Result<&'s Bucket, AdminError> {
+/// Finds a bucket by global alias, full id, local alias or id prefix. Tenants of a followed Garage
+/// choose local aliases, so one must not outrank an id.
+pub(super) fn bucket<'s>(
+    snapshot: &'s ControlSnapshot,
+    search: &str,
+) -> Result<&'s Bucket, AdminError> {
     if let Some(bucket) = snapshot.resolve_global(search) {
         return Ok(bucket);
     }
     let mut found = snapshot.buckets();
-    let is_called = |bucket: &Bucket| bucket.local_aliases.iter().any(|(_, alias)| alias.as_str() == search);
+    let is_called = |bucket: &Bucket| {
+        bucket
+            .local_aliases
+            .iter()
+            .any(|(_, alias)| alias.as_str() == search)
+    };
     found.retain(|bucket| is_called(bucket) || has_id_prefix(&bucket.id.to_string(), search));
     only(&found, "buckets", search, AdminError::NoBucketFound)
 }
 
-/// Finds an access key by id, name or id prefix. A chosen id must be whole: deleting `app-key-1` a second time must not
-/// find `app-key-10`.
-pub(super) fn key<'s>(snapshot: &'s ControlSnapshot, search: &str) -> Result<&'s AccessKey, AdminError> {
+/// Finds an access key by id, name or id prefix. A chosen id must be whole: deleting `app-key-1` a
+/// second time must not find `app-key-10`.
+pub(super) fn key<'s>(
+    snapshot: &'s ControlSnapshot,
+    search: &str,
+) -> Result<&'s AccessKey, AdminError> {
     if let Some(key) = snapshot.key(search) {
         return Ok(key);
     }
@@ -41,16 +53,26 @@ pub(super) fn admin_token<'s>(
     snapshot: &'s ControlSnapshot,
     search: &str,
 ) -> Result<&'s AdminToken, AdminError> {
-    let mut found: Vec<_> = snapshot.admin_tokens().filter(|token| token.name.as_str() == search).collect();
+    let mut found: Vec<_> = snapshot
+        .admin_tokens()
+        .filter(|token| token.name.as_str() == search)
+        .collect();
     if found.is_empty() {
-        found.extend(snapshot.admin_tokens().filter(|token| has_id_prefix(&token.id.to_string(), search)));
+        found.extend(
+            snapshot
+                .admin_tokens()
+                .filter(|token| has_id_prefix(&token.id.to_string(), search)),
+        );
     }
     only(&found, "admin tokens", search, AdminError::NoTokenFound)
 }
 
 /// Parses a full node id.
 pub(super) fn node(text: &str) -> Result<NodeId, AdminError> {
-    text.parse().map_err(|_| AdminError::Field { field: "id", expected: "the 64 hex digits of a node id" })
+    text.parse().map_err(|_| AdminError::Field {
+        field: "id",
+        expected: "the 64 hex digits of a node id",
+    })
 }
 
 fn only<T: Copy>(
@@ -62,7 +84,11 @@ fn only<T: Copy>(
     match found {
         [] => Err(none(search.to_owned())),
         [one] => Ok(*one),
-        _ => Err(AdminError::Ambiguous { things, search: search.to_owned(), count: found.len() }),
+        _ => Err(AdminError::Ambiguous {
+            things,
+            search: search.to_owned(),
+            count: found.len(),
+        }),
     }
 }
 

@@ -24,21 +24,27 @@ fn hint(path: &Path) -> &'static str {
     }
 }
 
-/// Listens at `path` with mode 0600, in place of a socket that a killed node left behind. The caller holds the lock of
-/// the directory, so no running node loses its socket.
+/// Listens at `path` with mode 0600, in place of a socket that a killed node left behind. The
+/// caller holds the lock of the directory, so no running node loses its socket.
 ///
-/// The call needs no free block of the disk. The process's umask must keep other users out until the mode is set.
+/// The call needs no free block of the disk. The process's umask must keep other users out until
+/// the mode is set.
 ///
 /// # Errors
 /// [`SocketError`] with the system's reason.
 pub fn listen(path: &Path) -> Result<UnixListener, SocketError> {
-    listen_privately(path).map_err(|source| SocketError { path: path.to_owned(), source })
+    listen_privately(path).map_err(|source| SocketError {
+        path: path.to_owned(),
+        source,
+    })
 }
 
 fn listen_privately(path: &Path) -> io::Result<UnixListener> {
     if let Ok(file) = fs::symlink_metadata(path) {
         if !file.file_type().is_socket() {
-            return Err(io::Error::other("a file of this name exists and is not a socket: move it away"));
+            return Err(io::Error::other(
+                "a file of this name exists and is not a socket: move it away",
+            ));
         }
         fs::remove_file(path)?;
     }
@@ -59,7 +65,10 @@ mod tests {
         let path = folder.path().join("admin.sock");
         drop(listen(&path).unwrap());
         let _listener = listen(&path).unwrap();
-        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(
+            fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+            0o600
+        );
         UnixStream::connect(&path).unwrap();
     }
 
@@ -68,7 +77,12 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("admin.sock");
         fs::write(&path, "data").unwrap();
-        assert!(listen(&path).unwrap_err().to_string().contains("not a socket"));
+        assert!(
+            listen(&path)
+                .unwrap_err()
+                .to_string()
+                .contains("not a socket")
+        );
         assert_eq!(fs::read(&path).unwrap(), b"data");
     }
 
@@ -76,13 +90,18 @@ mod tests {
     fn a_socket_is_either_reachable_or_refused_with_the_reason() {
         let folder = tempfile::tempdir().unwrap();
         for bytes in 90..120 {
-            let deep = folder.path().join("d".repeat(bytes - folder.path().as_os_str().len() - 1));
+            let deep = folder
+                .path()
+                .join("d".repeat(bytes - folder.path().as_os_str().len() - 1));
             fs::create_dir(&deep).unwrap();
             let path = deep.join("admin.sock");
             match listen(&path) {
                 Ok(_listener) => drop(UnixStream::connect(&path).unwrap()),
                 Err(error) => {
-                    assert!(bytes > 96 && error.to_string().contains("a shorter metadata_dir"), "{error}");
+                    assert!(
+                        bytes > 96 && error.to_string().contains("a shorter metadata_dir"),
+                        "{error}"
+                    );
                 }
             }
         }

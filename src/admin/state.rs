@@ -56,9 +56,17 @@ pub struct ConsoleEntrance {
 }
 
 impl Admin {
-    /// Refuses foreign pages and slows guessing. Nothing may reveal whether `token` is right before this returns.
-    pub(super) async fn screen(&self, request: &HttpRequest, token: Option<&str>) -> Result<(), AdminError> {
-        let proof = token.map(|token| self.tokens.proof(token, &self.control.snapshot(), cluster_now()));
+    /// Refuses foreign pages and slows guessing. Nothing may reveal whether `token` is right before
+    /// this returns.
+    pub(super) async fn screen(
+        &self,
+        request: &HttpRequest,
+        token: Option<&str>,
+    ) -> Result<(), AdminError> {
+        let proof = token.map(|token| {
+            self.tokens
+                .proof(token, &self.control.snapshot(), cluster_now())
+        });
         if self.access == ListenerAuth::Socket || proof == Some(Proof::Strong) {
             return Ok(());
         }
@@ -67,7 +75,12 @@ impl Admin {
         }
         let Some(proof) = proof else { return Ok(()) };
         let address = edge::client_address(request);
-        self.guesses.wait(address.map(ClientNetwork::of).unwrap_or_default(), proof != Proof::Wrong).await;
+        self.guesses
+            .wait(
+                address.map(ClientNetwork::of).unwrap_or_default(),
+                proof != Proof::Wrong,
+            )
+            .await;
         if let (Proof::Wrong, Some(from)) = (proof, address) {
             log::warn!(from:%; "admin: an unknown or expired token was presented");
         }
@@ -96,14 +109,18 @@ impl Admin {
     /// A token of the control plane is as good as an access key: only while the node serves.
     pub(super) fn if_current(&self, caller: Caller) -> Result<Caller, AdminError> {
         let is_stale = matches!(caller, Caller::Token { .. }) && !self.control.serves();
-        if is_stale { Err(AdminError::CutOff) } else { Ok(caller) }
+        if is_stale {
+            Err(AdminError::CutOff)
+        } else {
+            Ok(caller)
+        }
     }
 }
 
 // Slows the guessing of tokens, and locks nobody out.
 //
-// To delay only refusals would achieve nothing: a guesser would take silence for a refusal, and hang up. So attempts
-// wait in a queue, right or wrong, and a wrong one delays the next.
+// To delay only refusals would achieve nothing: a guesser would take silence for a refusal, and
+// hang up. So attempts wait in a queue, right or wrong, and a wrong one delays the next.
 
 /// The attempts that wait at one port. Its connections bound their number.
 #[derive(Default)]
@@ -116,7 +133,9 @@ pub struct GuessQueues {
 impl GuessQueues {
     /// Returns when the attempt may be answered. The wait does not depend on `is_right`.
     pub(super) async fn wait(&self, source: ClientNetwork, is_right: bool) {
-        let mut next = self.queues[self.hasher.hash_one(source) as usize % GUESS_QUEUES].lock().await;
+        let mut next = self.queues[self.hasher.hash_one(source) as usize % GUESS_QUEUES]
+            .lock()
+            .await;
         if let Some(next) = *next {
             sleep_until(next).await;
         }
@@ -124,10 +143,11 @@ impl GuessQueues {
     }
 }
 
-// Detects DNS rebinding: a foreign site points its own name at a node, and its page then reads the node's answers.
+// Detects DNS rebinding: a foreign site points its own name at a node, and its page then reads the
+// node's answers.
 //
-// That takes a browser, plain HTTP, and a name in the public DNS. Probes, scrapers, tools and proxies send any `Host`,
-// so other requests are not restricted.
+// That takes a browser, plain HTTP, and a name in the public DNS. Probes, scrapers, tools and
+// proxies send any `Host`, so other requests are not restricted.
 
 /// Nobody can register a name with these endings.
 const PRIVATE_DOMAINS: [&str; 5] = [".localhost", ".local", ".internal", ".home.arpa", ".svc"];
@@ -136,11 +156,18 @@ const PRIVATE_DOMAINS: [&str; 5] = [".localhost", ".local", ".internal", ".home.
 fn is_suspected(headers: &HeaderMap, allowed: &[String]) -> bool {
     let is_browser = headers.contains_key(ACCEPT_LANGUAGE)
         || headers.contains_key(ORIGIN)
-        || headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));
+        || headers
+            .get(USER_AGENT)
+            .is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));
     // Browsers send it only with HTTPS and to `localhost`, and a page cannot add it.
     let is_secure = headers.contains_key("sec-fetch-mode");
-    let is_own = |host: &[u8]| Authority::try_from(host).is_ok_and(|host| is_own_name(host.host(), allowed));
-    is_browser && !is_secure && headers.get(HOST).is_some_and(|host| !is_own(host.as_bytes()))
+    let is_own =
+        |host: &[u8]| Authority::try_from(host).is_ok_and(|host| is_own_name(host.host(), allowed));
+    is_browser
+        && !is_secure
+        && headers
+            .get(HOST)
+            .is_some_and(|host| !is_own(host.as_bytes()))
 }
 
 fn is_own_name(name: &str, allowed: &[String]) -> bool {
@@ -167,8 +194,14 @@ mod tests {
             queues.wait(source, is_right).await;
             began.elapsed().as_millis() / GUESS_INTERVAL.as_millis()
         };
-        assert_eq!(join_all([true, false, false, true, true, false].map(attempt)).await, [0, 0, 1, 2, 2, 2]);
-        assert_eq!([true, false].map(|is_right| attempt(is_right).now_or_never()), [None, None]);
+        assert_eq!(
+            join_all([true, false, false, true, true, false].map(attempt)).await,
+            [0, 0, 1, 2, 2, 2]
+        );
+        assert_eq!(
+            [true, false].map(|is_right| attempt(is_right).now_or_never()),
+            [None, None]
+        );
         assert_eq!(attempt(true).await, 3);
     }
 }

@@ -1,5 +1,5 @@
-//! Secrets that stand for a login for a limited time: the links and the sessions of the console. They exist only in
-//! the memory of one node.
+//! Secrets that stand for a login for a limited time: the links and the sessions of the console.
+//! They exist only in the memory of one node.
 
 use super::access::Login;
 use super::limits::{TICKETS_MAX, TICKETS_PER_LOGIN_MAX};
@@ -34,20 +34,32 @@ pub(crate) fn random_secret() -> String {
 impl<T> Tickets<T> {
     /// No tickets yet. Each is valid for `lifetime`.
     pub fn new(lifetime: Duration) -> Tickets<T> {
-        Tickets { lifetime, issued: Mutex::default() }
+        Tickets {
+            lifetime,
+            issued: Mutex::default(),
+        }
     }
 
-    /// Returns the secret of a new ticket. At a limit the oldest ticket ends, preferably one of the same login.
+    /// Returns the secret of a new ticket. At a limit the oldest ticket ends, preferably one of the
+    /// same login.
     pub(crate) fn issue(&self, login: Login, value: T, now: Instant) -> String {
         let mut issued = self.valid(now);
         let secret = random_secret();
         if issued.iter().filter(|ticket| ticket.login == login).count() >= TICKETS_PER_LOGIN_MAX
             || issued.len() >= TICKETS_MAX
         {
-            let oldest = issued.iter().position(|ticket| ticket.login == login).unwrap_or(0);
+            let oldest = issued
+                .iter()
+                .position(|ticket| ticket.login == login)
+                .unwrap_or(0);
             issued.remove(oldest);
         }
-        issued.push(Ticket { secret_sha256: hash(&secret), expires: now + self.lifetime, login, value });
+        issued.push(Ticket {
+            secret_sha256: hash(&secret),
+            expires: now + self.lifetime,
+            login,
+            value,
+        });
         secret
     }
 
@@ -55,7 +67,9 @@ impl<T> Tickets<T> {
     pub(crate) fn take(&self, secret: &str, now: Instant) -> Option<Login> {
         let mut issued = self.valid(now);
         let wanted = hash(secret);
-        let at = issued.iter().position(|ticket| ticket.secret_sha256 == wanted)?;
+        let at = issued
+            .iter()
+            .position(|ticket| ticket.secret_sha256 == wanted)?;
         Some(issued.remove(at).login)
     }
 
@@ -68,7 +82,9 @@ impl<T> Tickets<T> {
     ) -> Option<R> {
         let mut issued = self.valid(now);
         let wanted = hash(secret);
-        let ticket = issued.iter_mut().find(|ticket| ticket.secret_sha256 == wanted)?;
+        let ticket = issued
+            .iter_mut()
+            .find(|ticket| ticket.secret_sha256 == wanted)?;
         Some(visit(ticket.login, &mut ticket.value))
     }
 

@@ -9,7 +9,8 @@ use troupe_control::ClusterFormat;
 pub(crate) fn status(admin: &Admin) -> GetUpgradeStatusResponse {
     let ClusterFormat { active, target } = admin.control.snapshot().format;
     let nodes = nodes(admin);
-    let is_newer = |node: &UpgradeNode| node.has_role && node.newest_format_version > Some(active.0);
+    let is_newer =
+        |node: &UpgradeNode| node.has_role && node.newest_format_version > Some(active.0);
     let (state, target_format_version) = if target > active {
         (UpgradeState::Finalizing, target.0)
     } else if nodes.iter().any(is_newer) {
@@ -17,21 +18,35 @@ pub(crate) fn status(admin: &Admin) -> GetUpgradeStatusResponse {
     } else {
         (UpgradeState::Finalized, active.0)
     };
-    GetUpgradeStatusResponse { state, format_version: active.0, target_format_version, nodes }
+    GetUpgradeStatusResponse {
+        state,
+        format_version: active.0,
+        target_format_version,
+        nodes,
+    }
 }
 
 fn nodes(admin: &Admin) -> Vec<UpgradeNode> {
     let own = admin.identity.node;
     let peers = admin.node.peers();
     let with_role = admin.control.snapshot().layout.nodes();
-    let up = peers.iter().filter(|(_, peer)| peer.state.is_up()).map(|(id, _)| id);
+    let up = peers
+        .iter()
+        .filter(|(_, peer)| peer.state.is_up())
+        .map(|(id, _)| id);
     let ids: BTreeSet<_> = up.chain(&with_role).chain([&own]).collect();
     let nodes = ids.into_iter().map(|id| {
         let (hostname, program, formats) = match peers.get(id) {
-            _ if *id == own => (Some(hostname()), Some(admin.identity.program.to_string()), Some(SUPPORTED)),
-            Some(peer) => {
-                (peer.hostname.clone(), peer.version.clone(), peer.program.filter(|_| peer.state.is_up()))
-            }
+            _ if *id == own => (
+                Some(hostname()),
+                Some(admin.identity.program.to_string()),
+                Some(SUPPORTED),
+            ),
+            Some(peer) => (
+                peer.hostname.clone(),
+                peer.version.clone(),
+                peer.program.filter(|_| peer.state.is_up()),
+            ),
             None => (None, None, None),
         };
         let newest_format_version = formats.map(|formats| formats.newest.0);

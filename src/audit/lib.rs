@@ -1,10 +1,12 @@
-//! The audit log: one line for each change, each reading of a secret, and each access of the console to items.
+//! The audit log: one line for each change, each reading of a secret, and each access of the
+//! console to items.
 //!
 //! ```text
 //! audit request=9c0e… who=token:3fa1… via=port from=10.0.0.7 action=DeleteKey result=ok details={"id":"GK35…","tokenName":"ci"}
 //! ```
 //!
-//! Text that a caller chose appears only in `details`, which comes last and is JSON in printable ASCII.
+//! Text that a caller chose appears only in `details`, which comes last and is JSON in printable
+//! ASCII.
 
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -38,12 +40,20 @@ pub struct Initiator {
 impl Initiator {
     /// This node, acting without a caller.
     pub fn this_node(via: &'static str) -> Initiator {
-        Initiator { who: "self".to_owned(), via, from: None }
+        Initiator {
+            who: "self".to_owned(),
+            via,
+            from: None,
+        }
     }
 
     /// Begins the line of an action. Call it before the action has any effect.
     pub fn begin(&self, action: &'static str) -> AuditLine {
-        let pending = Pending { initiator: self.clone(), action, details: Map::new() };
+        let pending = Pending {
+            initiator: self.clone(),
+            action,
+            details: Map::new(),
+        };
         AuditLine(RefCell::new(Some(pending)))
     }
 
@@ -55,8 +65,8 @@ impl Initiator {
     }
 }
 
-/// The line of an action in progress. If it is dropped unfinished, as when the caller hangs up, it is written with the
-/// result `interrupted`. The default writes nothing.
+/// The line of an action in progress. If it is dropped unfinished, as when the caller hangs up, it
+/// is written with the result `interrupted`. The default writes nothing.
 #[derive(Default)]
 pub struct AuditLine(RefCell<Option<Pending>>);
 
@@ -69,7 +79,9 @@ struct Pending {
 impl AuditLine {
     /// Adds or replaces a detail, unless it is null.
     pub fn note(&self, name: &str, value: impl Serialize) {
-        let Some(pending) = &mut *self.0.borrow_mut() else { return };
+        let Some(pending) = &mut *self.0.borrow_mut() else {
+            return;
+        };
         let value = json!(value);
         if !value.is_null() {
             pending.details.insert(name.to_owned(), bounded(value));
@@ -79,19 +91,26 @@ impl AuditLine {
     /// Adds each field of a JSON object, or else the value as `body`.
     pub fn note_fields(&self, value: Value) {
         match value {
-            Value::Object(fields) => fields.iter().for_each(|(name, value)| self.note(name, value)),
+            Value::Object(fields) => fields
+                .iter()
+                .for_each(|(name, value)| self.note(name, value)),
             other => self.note("body", other),
         }
     }
 
     pub fn has(&self, name: &str) -> bool {
-        self.0.borrow().as_ref().is_some_and(|pending| pending.details.contains_key(name))
+        self.0
+            .borrow()
+            .as_ref()
+            .is_some_and(|pending| pending.details.contains_key(name))
     }
 
     /// Removes all other details.
     pub fn keep_only(&self, names: &[&str]) {
         if let Some(pending) = &mut *self.0.borrow_mut() {
-            pending.details.retain(|name, _| names.contains(&name.as_str()));
+            pending
+                .details
+                .retain(|name, _| names.contains(&name.as_str()));
         }
     }
 
@@ -102,7 +121,12 @@ impl AuditLine {
 
     /// Writes the line, unless it has ended. `result` is one word.
     pub fn finish(&self, result: &str) {
-        let Some(Pending { initiator: Initiator { who, via, from }, action, details }) = self.0.take() else {
+        let Some(Pending {
+            initiator: Initiator { who, via, from },
+            action,
+            details,
+        }) = self.0.take()
+        else {
             return;
         };
         let from = from.map_or_else(|| "-".to_owned(), |address| address.to_string());
@@ -119,7 +143,11 @@ impl Drop for AuditLine {
 
 fn bounded(value: Value) -> Value {
     let text = ascii_json(&value);
-    if text.len() <= DETAIL_BYTES_MAX { value } else { json!({ "truncated": &text[..DETAIL_BYTES_MAX] }) }
+    if text.len() <= DETAIL_BYTES_MAX {
+        value
+    } else {
+        json!({ "truncated": &text[..DETAIL_BYTES_MAX] })
+    }
 }
 
 /// JSON leaves characters unescaped at which some programs end a line or reverse the text.
@@ -134,6 +162,7 @@ fn ascii_json(value: &Value) -> String {
     text
 }
 
-/// Bytes of JSON in one detail. Each is cut by itself, so that a long one hides no other. With the dozen details that
-/// a line has at most, it stays below the 48 KiB at which journald would begin another line.
+/// Bytes of JSON in one detail. Each is cut by itself, so that a long one hides no other. With the
+/// dozen details that a line has at most, it stays below the 48 KiB at which journald would begin
+/// another line.
 const DETAIL_BYTES_MAX: usize = 2000;

@@ -1,4 +1,5 @@
-//! Buckets and access keys as a backup holds them. They are encoded with postcard, fields in this order.
+//! Buckets and access keys as a backup holds them. They are encoded with postcard, fields in this
+//! order.
 
 use crate::limits::BUCKET_IDS_MAX;
 use crate::record::encode;
@@ -61,14 +62,21 @@ impl Catalog {
             limits: key.limits,
         };
         Catalog {
-            buckets: control.buckets().into_iter().map(|bucket| BucketEntry::of(control, bucket)).collect(),
+            buckets: control
+                .buckets()
+                .into_iter()
+                .map(|bucket| BucketEntry::of(control, bucket))
+                .collect(),
             keys: control.keys().into_iter().map(key).collect(),
         }
     }
 
     /// The bucket with this global alias or this id.
     pub(crate) fn named(&self, name: &str) -> Option<&BucketEntry> {
-        let aliased = self.buckets.iter().find(|bucket| bucket.aliases.iter().any(|alias| alias == name));
+        let aliased = self
+            .buckets
+            .iter()
+            .find(|bucket| bucket.aliases.iter().any(|alias| alias == name));
         aliased.or_else(|| self.bucket(name.parse().ok()?))
     }
 
@@ -76,12 +84,18 @@ impl Catalog {
         self.buckets.iter().find(|bucket| bucket.id == id)
     }
 
-    /// Takes from the keys what they have lost by the time of a `later` catalog. If that `is_whole`, it lacks only
-    /// deleted keys.
+    /// Takes from the keys what they have lost by the time of a `later` catalog. If that
+    /// `is_whole`, it lacks only deleted keys.
     pub(crate) fn restrict_keys(&mut self, later: &Catalog, is_whole: bool) {
-        let later: BTreeMap<&str, &KeyEntry> = later.keys.iter().map(|key| (key.id.as_str(), key)).collect();
+        let later: BTreeMap<&str, &KeyEntry> = later
+            .keys
+            .iter()
+            .map(|key| (key.id.as_str(), key))
+            .collect();
         self.keys.retain_mut(|key| {
-            let Some(later) = later.get(key.id.as_str()) else { return !is_whole };
+            let Some(later) = later.get(key.id.as_str()) else {
+                return !is_whole;
+            };
             key.expires_ms = later.expiry_before(key.expires_ms).or(key.expires_ms);
             key.may_create_buckets &= later.may_create_buckets;
             key.is_imported |= later.is_imported;
@@ -103,7 +117,12 @@ impl Catalog {
 
 impl GrantEntry {
     pub(crate) fn new(key: String, (permissions, prefixes): (Permissions, Prefixes)) -> GrantEntry {
-        GrantEntry { key, permissions, read_prefix: prefixes.read, write_prefix: prefixes.write }
+        GrantEntry {
+            key,
+            permissions,
+            read_prefix: prefixes.read,
+            write_prefix: prefixes.write,
+        }
     }
 
     /// Such as `read within "ann/", write`.
@@ -115,10 +134,13 @@ impl GrantEntry {
             (owner, "owner", &None),
         ];
         let parts =
-            parts.into_iter().filter(|(is_given, ..)| *is_given).map(|(_, word, prefix)| match prefix {
-                Some(prefix) => format!("{word} within {:?}", prefix.as_str()),
-                None => word.to_owned(),
-            });
+            parts
+                .into_iter()
+                .filter(|(is_given, ..)| *is_given)
+                .map(|(_, word, prefix)| match prefix {
+                    Some(prefix) => format!("{word} within {:?}", prefix.as_str()),
+                    None => word.to_owned(),
+                });
         parts.collect::<Vec<_>>().join(", ")
     }
 }
@@ -126,16 +148,22 @@ impl GrantEntry {
 /// Narrows `prefix` to what `other` also covers. Returns whether anything is left.
 fn narrow(prefix: &mut Option<PartitionKey>, other: Option<&PartitionKey>) -> bool {
     let Some(other) = other else { return true };
-    if prefix.as_ref().is_none_or(|own| other.as_str().starts_with(own.as_str())) {
+    if prefix
+        .as_ref()
+        .is_none_or(|own| other.as_str().starts_with(own.as_str()))
+    {
         *prefix = Some(other.clone());
     }
-    prefix.as_ref().is_some_and(|own| own.as_str().starts_with(other.as_str()))
+    prefix
+        .as_ref()
+        .is_some_and(|own| own.as_str().starts_with(other.as_str()))
 }
 
 impl KeyEntry {
     /// Its expiry, if that is earlier than `other_ms`, where `None` is never.
     pub(crate) fn expiry_before(&self, other_ms: Option<u64>) -> Option<u64> {
-        self.expires_ms.filter(|own_ms| other_ms.is_none_or(|other_ms| *own_ms < other_ms))
+        self.expires_ms
+            .filter(|own_ms| other_ms.is_none_or(|other_ms| *own_ms < other_ms))
     }
 }
 
@@ -156,25 +184,32 @@ impl BucketEntry {
 
     /// Its first global alias, or else its id.
     pub(crate) fn name(&self) -> String {
-        self.aliases.first().cloned().unwrap_or_else(|| self.id.to_string())
+        self.aliases
+            .first()
+            .cloned()
+            .unwrap_or_else(|| self.id.to_string())
     }
 
     /// The ids under which restores make it anew, in turn: a cluster never uses an id twice.
     pub(crate) fn successors(&self) -> impl Iterator<Item = BucketId> + use<> {
         let original = self.id;
         let name = self.name();
-        (0..BUCKET_IDS_MAX)
-            .map(move |attempt| BucketId(Sha256::digest(encode(&(original, &name, attempt))).into()))
+        (0..BUCKET_IDS_MAX).map(move |attempt| {
+            BucketId(Sha256::digest(encode(&(original, &name, attempt))).into())
+        })
     }
 
     /// Keeps only the permissions that are also among `later` ones.
     pub(crate) fn restrict_grants(&mut self, later: &[GrantEntry]) {
         self.grants.retain_mut(|grant| {
-            let Some(later) = later.iter().find(|later| later.key == grant.key) else { return false };
+            let Some(later) = later.iter().find(|later| later.key == grant.key) else {
+                return false;
+            };
             let held = &mut grant.permissions;
-            held.read &= later.permissions.read && narrow(&mut grant.read_prefix, later.read_prefix.as_ref());
-            held.write &=
-                later.permissions.write && narrow(&mut grant.write_prefix, later.write_prefix.as_ref());
+            held.read &= later.permissions.read
+                && narrow(&mut grant.read_prefix, later.read_prefix.as_ref());
+            held.write &= later.permissions.write
+                && narrow(&mut grant.write_prefix, later.write_prefix.as_ref());
             held.owner &= later.permissions.owner;
             held.any()
         });
@@ -182,11 +217,18 @@ impl BucketEntry {
 
     fn of(control: &ControlSnapshot, bucket: &Bucket) -> BucketEntry {
         let grants = bucket.keys.iter().filter_map(|key| {
-            Some(GrantEntry::new(key.to_string(), control.key_by_id(*key)?.grant(bucket.id)?.clone()))
+            Some(GrantEntry::new(
+                key.to_string(),
+                control.key_by_id(*key)?.grant(bucket.id)?.clone(),
+            ))
         });
         BucketEntry {
             id: bucket.id,
-            aliases: bucket.global_aliases.iter().map(ToString::to_string).collect(),
+            aliases: bucket
+                .global_aliases
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
             local_aliases: bucket
                 .local_aliases
                 .iter()

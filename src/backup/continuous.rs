@@ -1,7 +1,8 @@
 //! The continuous backup of a node.
 //!
-//! A node ships unless another one that it can reach holds a lease for that. Two that ship at once only waste work, because
-//! their runs are independent. When they see each other, the one with the higher id stops.
+//! A node ships unless another one that it can reach holds a lease for that. Two that ship at once
+//! only waste work, because their runs are independent. When they see each other, the one with the
+//! higher id stops.
 
 use crate::capture::{BackupOptions, CreatedBackup, Run};
 use crate::cluster::Cluster;
@@ -43,12 +44,13 @@ pub struct BackupStatus {
     pub started: BackupTime,
     /// The node that ships; `None` if none is known to.
     pub shipper: Option<NodeId>,
-    /// The time of the newest backup. A node that does not ship looks every two minutes, and an idle cluster is backed up
-    /// as often.
+    /// The time of the newest backup. A node that does not ship looks every two minutes, and an
+    /// idle cluster is backed up as often.
     pub newest: Option<BackupTime>,
     /// If this node ships: every write that was acknowledged before this time is in the repository.
     pub complete_until: Option<BackupTime>,
-    /// Why this node's last attempt failed, until it completes a backup or finds that another node ships.
+    /// Why this node's last attempt failed, until it completes a backup or finds that another node
+    /// ships.
     pub failure: Option<String>,
 }
 
@@ -70,7 +72,8 @@ impl BackupStatus {
 
     /// If this node ships: the age of the oldest write that the repository may lack.
     pub fn lag(&self) -> Option<Duration> {
-        self.complete_until.map(|time| BackupTime::now().since(time))
+        self.complete_until
+            .map(|time| BackupTime::now().since(time))
     }
 
     /// Whether an operator should look. It goes by the clock, so it also holds if the backup hangs.
@@ -80,7 +83,8 @@ impl BackupStatus {
 }
 
 impl ContinuousBackup {
-    /// Ships or stands by, until the future is dropped. It compresses and encrypts, so it needs a thread of its own.
+    /// Ships or stands by, until the future is dropped. It compresses and encrypts, so it needs a
+    /// thread of its own.
     pub fn run(self) -> LocalBoxFuture<'static, ()> {
         Box::pin(job::repeat(async move || {
             // A node that has no role or no peers reports that elsewhere.
@@ -91,7 +95,12 @@ impl ContinuousBackup {
                     Err(_) => Some("it panicked: please report what the log shows".to_owned()),
                 };
                 let mut status = self.status.lock();
-                *status = BackupStatus { shipper: None, complete_until: None, failure, ..*status };
+                *status = BackupStatus {
+                    shipper: None,
+                    complete_until: None,
+                    failure,
+                    ..*status
+                };
                 if let Ok(Err(BackupError::Diverged(_))) = ended {
                     return Some(STANDBY_LOOK / 4);
                 }
@@ -101,36 +110,59 @@ impl ContinuousBackup {
     }
 
     async fn take_turn(&self) -> Result<(), BackupError> {
-        let ContinuousBackup { service, options, interval, status, .. } = self;
+        let ContinuousBackup {
+            service,
+            options,
+            interval,
+            status,
+            ..
+        } = self;
         let repository = Repository::open_or_create(&self.location, self.recipient.clone())?;
         let (id, _) = service.membership()?;
         history::claim(Cluster(service), id, &repository, Some(service.node), false).await?;
         self.stand_by(&repository).await?;
         let leases = &Leases::new(&repository);
         let meter = &Meter::default();
-        let is_outranked =
-            |others: &[Lease]| self.other_shipper(others).is_some_and(|node| node < service.node);
+        let is_outranked = |others: &[Lease]| {
+            self.other_shipper(others)
+                .is_some_and(|node| node < service.node)
+        };
         let ship = async {
             let (_, others) = leases.take(Purpose::Ship(service.node)).await?;
             if is_outranked(&others)
-                || others.iter().any(|lease| lease.purpose == Purpose::Ship(service.node))
+                || others
+                    .iter()
+                    .any(|lease| lease.purpose == Purpose::Ship(service.node))
             {
                 return Ok(());
             }
             log::info!("this node ships the continuous backup to {}", self.location);
             status.lock().shipper = Some(service.node);
             let shipper = Some(service.node);
-            let run =
-                Run { cluster: Cluster(service), id, leases, options, meter, interval: *interval, shipper };
+            let run = Run {
+                cluster: Cluster(service),
+                id,
+                leases,
+                options,
+                meter,
+                interval: *interval,
+                shipper,
+            };
             let report = &mut |backup: CreatedBackup| {
                 let newest = Some(self.by_own_clock(backup.time));
                 let complete_until = Some(self.by_own_clock(backup.complete_until));
                 let mut status = status.lock();
-                *status = BackupStatus { newest, complete_until, failure: None, ..*status };
+                *status = BackupStatus {
+                    newest,
+                    complete_until,
+                    failure: None,
+                    ..*status
+                };
                 ControlFlow::Continue(())
             };
             let outranked = async {
-                // Only a lease that is being renewed counts: a node that has restarted may have left one behind.
+                // Only a lease that is being renewed counts: a node that has restarted may have
+                // left one behind.
                 while !is_outranked(&leases.active.take()) {
                     sleep(STANDBY_PAUSE).await;
                 }
@@ -143,9 +175,12 @@ impl ContinuousBackup {
         leases.keep_during(ship).await
     }
 
-    /// Waits until no other node ships. Between two looks into the repository, it watches only its link to that node.
+    /// Waits until no other node ships. Between two looks into the repository, it watches only its
+    /// link to that node.
     async fn stand_by(&self, repository: &Repository) -> Result<(), BackupError> {
-        let ContinuousBackup { service, status, .. } = self;
+        let ContinuousBackup {
+            service, status, ..
+        } = self;
         let leases = Leases::new(repository);
         let mut pause = STANDBY_PAUSE;
         loop {
@@ -157,12 +192,18 @@ impl ContinuousBackup {
                 in_force = leases.in_force().await?;
             }
             let shipper = self.other_shipper(&in_force);
-            // The leases of this node's earlier runs would keep the other nodes and a prune waiting.
-            for own in in_force.iter().filter(|lease| lease.purpose == Purpose::Ship(service.node)) {
+            // The leases of this node's earlier runs would keep the other nodes and a prune
+            // waiting.
+            for own in in_force
+                .iter()
+                .filter(|lease| lease.purpose == Purpose::Ship(service.node))
+            {
                 leases.remove(own.run, Purpose::Scan).await?;
                 leases.remove(own.run, own.purpose).await?;
             }
-            let Some(shipper) = shipper else { return Ok(()) };
+            let Some(shipper) = shipper else {
+                return Ok(());
+            };
             status.lock().shipper = Some(shipper);
             status.lock().failure = None;
             let next_look = Instant::now() + pause;
@@ -179,7 +220,9 @@ impl ContinuousBackup {
             Purpose::Ship(node) => Some(node),
             Purpose::Scan | Purpose::Prune => None,
         });
-        nodes.filter(|node| *node != self.service.node && self.service.replicas.reaches(*node)).min()
+        nodes
+            .filter(|node| *node != self.service.node && self.service.replicas.reaches(*node))
+            .min()
     }
 
     fn by_own_clock(&self, time: BackupTime) -> BackupTime {
@@ -200,11 +243,36 @@ mod tests {
     fn a_backup_is_late_if_it_is_old_or_lags_or_never_came() {
         let ago = |seconds| BackupTime::now().minus(Duration::from_secs(seconds));
         let status = BackupStatus::starting;
-        assert!(!status().is_late() && BackupStatus { started: ago(400), ..status() }.is_late());
-        assert!(!BackupStatus { started: ago(400), newest: Some(ago(150)), ..status() }.is_late());
-        assert!(BackupStatus { newest: Some(ago(400)), ..status() }.is_late());
         assert!(
-            BackupStatus { newest: Some(ago(150)), complete_until: Some(ago(150)), ..status() }.is_late()
+            !status().is_late()
+                && BackupStatus {
+                    started: ago(400),
+                    ..status()
+                }
+                .is_late()
+        );
+        assert!(
+            !BackupStatus {
+                started: ago(400),
+                newest: Some(ago(150)),
+                ..status()
+            }
+            .is_late()
+        );
+        assert!(
+            BackupStatus {
+                newest: Some(ago(400)),
+                ..status()
+            }
+            .is_late()
+        );
+        assert!(
+            BackupStatus {
+                newest: Some(ago(150)),
+                complete_until: Some(ago(150)),
+                ..status()
+            }
+            .is_late()
         );
     }
 }

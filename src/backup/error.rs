@@ -39,7 +39,11 @@ pub enum BackupError {
     )]
     OtherOwner(u32),
     #[error("the repository {location} cannot be used: {}. {advice}", with_cause(.source))]
-    Store { location: String, source: io::Error, advice: &'static str },
+    Store {
+        location: String,
+        source: io::Error,
+        advice: &'static str,
+    },
     #[error(
         "{0} is no backup repository, because the object `repository` is missing there: check the path, and that its disk is mounted"
     )]
@@ -71,13 +75,18 @@ pub enum BackupError {
     )]
     NotAuthentic(String),
     #[error("{source}. For --at, the nearest backups that do not need it are: {times}")]
-    Unrestorable { source: Box<BackupError>, times: String },
+    Unrestorable {
+        source: Box<BackupError>,
+        times: String,
+    },
     #[error(
         "the lease on the repository has lapsed, because this process or the repository stood still for two minutes: try again"
     )]
     LeaseLapsed,
 
-    #[error("a recipient is a public key of age, which begins with `age1`: `age-keygen -o FILE` makes one")]
+    #[error(
+        "a recipient is a public key of age, which begins with `age1`: `age-keygen -o FILE` makes one"
+    )]
     Recipient,
     #[error(
         "a recipient needs its authentication key, which `troupe backup auth-key --identity FILE` derives from its \
@@ -102,7 +111,11 @@ pub enum BackupError {
         "the backup of {time} has no bucket `{name}`; it has: {names}. If the bucket was deleted before then, choose an \
          earlier backup with --at"
     )]
-    NotInBackup { name: String, time: BackupTime, names: String },
+    NotInBackup {
+        name: String,
+        time: BackupTime,
+        names: String,
+    },
     #[error("--at {0} lies in the future: the cluster's time is {1}. Check the time zone")]
     Future(BackupTime, BackupTime),
     #[error(
@@ -111,7 +124,9 @@ pub enum BackupError {
     NotEmpty(String),
     #[error("--into makes a new bucket, and the name `{0}` is taken: choose another")]
     NameTaken(String),
-    #[error("the changes cannot be sorted in a temporary file: {0}. TMPDIR names another folder for it")]
+    #[error(
+        "the changes cannot be sorted in a temporary file: {0}. TMPDIR names another folder for it"
+    )]
     TemporaryFile(#[source] io::Error),
     #[error("an object cannot be made: {0}")]
     Encoding(#[source] io::Error),
@@ -121,9 +136,9 @@ impl BackupError {
     /// The object that cannot be used, if that is the failure.
     pub(crate) fn object(&self) -> Option<&str> {
         match self {
-            BackupError::Missing(name) | BackupError::Damaged(name) | BackupError::NotAuthentic(name) => {
-                Some(name)
-            }
+            BackupError::Missing(name)
+            | BackupError::Damaged(name)
+            | BackupError::NotAuthentic(name) => Some(name),
             _ => None,
         }
     }
@@ -133,7 +148,10 @@ impl BackupError {
 fn with_cause(error: &io::Error) -> String {
     let text = error.to_string();
     let cause = std::iter::successors(error.source(), |&error| error.source()).last();
-    let text = match cause.map(ToString::to_string).filter(|cause| !text.contains(cause)) {
+    let text = match cause
+        .map(ToString::to_string)
+        .filter(|cause| !text.contains(cause))
+    {
         Some(cause) => format!("{text}: {cause}"),
         None => text,
     };

@@ -1,7 +1,9 @@
-//! Tells a cluster's own backups from those of a copy of it, which has the same id and the same keys.
+//! Tells a cluster's own backups from those of a copy of it, which has the same id and the same
+//! keys.
 //!
-//! Before a run writes a manifest, it has the cluster *note* the manifest's time in an item. A copy has only the notes from
-//! before it was made, and so has a cluster that was set back. A manifest whose note it lacks is therefore of another history.
+//! Before a run writes a manifest, it has the cluster *note* the manifest's time in an item. A copy
+//! has only the notes from before it was made, and so has a cluster that was set back. A manifest
+//! whose note it lacks is therefore of another history.
 
 use crate::cluster::Cluster;
 use crate::cluster::request::Request;
@@ -16,8 +18,9 @@ use std::collections::BTreeSet;
 use std::future::ready;
 use troupe_base::ids::{ClusterId, NodeId};
 
-/// [Claims](Repository::claim) a repository for the commands, or also for a node's continuous backup. The cluster notes the
-/// location, and from then on an empty one is a disk that is not mounted, unless it `is_new`.
+/// [Claims](Repository::claim) a repository for the commands, or also for a node's continuous
+/// backup. The cluster notes the location, and from then on an empty one is a disk that is not
+/// mounted, unless it `is_new`.
 pub(crate) async fn claim(
     cluster: Cluster<'_>,
     id: ClusterId,
@@ -35,14 +38,20 @@ pub(crate) async fn claim(
     if is_unused {
         // A cluster whose disks fail needs its backups most, so it goes on.
         for user in [None, shipper] {
-            let _: bool = cluster.ask(Request::Note { run: note_of(user), time: 1 }).await?;
+            let _: bool = cluster
+                .ask(Request::Note {
+                    run: note_of(user),
+                    time: 1,
+                })
+                .await?;
         }
     }
     Ok(())
 }
 
-/// Fails if the repository's last backups include one of another history, and then marks the repository for restores.
-/// Also fails while a clock that may be old would date new backups before those. Returns the time until which the newest backup is complete.
+/// Fails if the repository's last backups include one of another history, and then marks the
+/// repository for restores. Also fails while a clock that may be old would date new backups before
+/// those. Returns the time until which the newest backup is complete.
 pub(crate) async fn check(
     cluster: Cluster<'_>,
     repository: &Repository,
@@ -52,10 +61,16 @@ pub(crate) async fn check(
     let is_recent = |manifest: &Manifest| {
         // A backup from the future must not hide the others.
         newest = newest.or((manifest.time <= latest).then_some(manifest.complete_until));
-        ready(Ok(newest.is_none_or(|newest| newest.since(manifest.time) <= HISTORY_SPAN)))
+        ready(Ok(newest.is_none_or(|newest| {
+            newest.since(manifest.time) <= HISTORY_SPAN
+        })))
     };
-    let recent: Vec<Manifest> =
-        repository.manifests(None).take(HISTORY_BACKUPS_MAX).try_take_while(is_recent).try_collect().await?;
+    let recent: Vec<Manifest> = repository
+        .manifests(None)
+        .take(HISTORY_BACKUPS_MAX)
+        .try_take_while(is_recent)
+        .try_collect()
+        .await?;
     if let Some(later) = recent.first().filter(|manifest| manifest.time > latest)
         && !cluster.ask::<bool>(Request::IsTimeTrusted).await?
     {
@@ -80,7 +95,8 @@ pub(crate) async fn check(
     Ok(newest)
 }
 
-/// Whether the cluster certainly lacks the note that a manifest names, and any later one of its run.
+/// Whether the cluster certainly lacks the note that a manifest names, and any later one of its
+/// run.
 pub(crate) async fn is_unknown(
     cluster: Cluster<'_>,
     manifest: Manifest,

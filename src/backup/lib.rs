@@ -1,4 +1,5 @@
-//! Backups of a whole cluster, in a folder or an S3 store. `docs/design/backups.md` explains the design.
+//! Backups of a whole cluster, in a folder or an S3 store. `docs/design/backups.md` explains the
+//! design.
 //!
 //! ```text
 //!             ┌─ capture ─▶┐
@@ -16,8 +17,9 @@
 //! | `restore` | merges a backup's objects into one sorted stream, and writes it to a cluster |
 //! | `verify`, `prune` | work on the repository alone |
 //!
-//! The commands run this code in their own process, and send the requests to a node's admin API. So a node needs neither
-//! their repository nor the private key. A continuous backup runs the same code within a node.
+//! The commands run this code in their own process, and send the requests to a node's admin API. So
+//! a node needs neither their repository nor the private key. A continuous backup runs the same
+//! code within a node.
 
 mod capture;
 mod catalog;
@@ -47,5 +49,7 @@ pub use record::BackupTime;
 pub use repository::encryption::{PrivateKeys, Recipient};
 pub use repository::location::RepositoryLocation;
 pub use repository::{BackupSpan, Repository};
-pub use restore::{PartitionFilter, Restore, RestoreOptions, RestoreReport, RestoreTime, RestoredBucket};
+pub use restore::{
+    PartitionFilter, Restore, RestoreOptions, RestoreReport, RestoreTime, RestoredBucket,
+};
 pub use verify::{ObjectFault, Verification, verify};

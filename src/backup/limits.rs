@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
-/// The mean size of a chunk before compression. One changed item costs a scan about two chunks, and each chunk costs a
-/// request to the repository.
+/// The mean size of a chunk before compression. One changed item costs a scan about two chunks, and
+/// each chunk costs a request to the repository.
 pub(crate) const CHUNK_BYTES: u64 = if cfg!(test) { 256 } else { 256 << 10 };
 
 /// A group of partitions ends at this size, and a partition of this size is split into chunks.
@@ -19,10 +19,12 @@ pub(crate) const OBJECT_BYTES: usize = 16 * CHUNK_BYTES as usize;
 /// The same while batches are held: they should not wait for an upload.
 pub(crate) const HELD_OBJECT_BYTES: usize = 4 * OBJECT_BYTES;
 
-/// The largest object, before and after decompression. Its items fit into a request. A backup of a larger item fails.
+/// The largest object, before and after decompression. Its items fit into a request. A backup of a
+/// larger item fails.
 pub(crate) const OBJECT_BYTES_MAX: u64 = 128 << 20;
 
-/// An object expands at most so many times, which bounds what a forged one costs. A smaller one is padded.
+/// An object expands at most so many times, which bounds what a forged one costs. A smaller one is
+/// padded.
 pub(crate) const EXPANSION_MAX: usize = 64;
 
 /// A request or an answer ends with the item that exceeds this size.
@@ -34,7 +36,8 @@ pub const REQUEST_BYTES_MAX: usize = troupe_base::limits::MESSAGE_BYTES_MAX;
 /// Partitions that a node reads at the same time for one request.
 pub(crate) const PARTITION_READS_MAX: usize = 32;
 
-/// Requests for items that a scan or a restore has in flight, and buckets whose changes are read at the same time.
+/// Requests for items that a scan or a restore has in flight, and buckets whose changes are read at
+/// the same time.
 pub(crate) const REQUESTS_MAX: usize = 4;
 
 /// Objects that are downloaded at the same time.
@@ -46,7 +49,8 @@ pub(crate) const LOOKUPS_MAX: usize = 32;
 /// Bytes of changes that a restore sorts in memory. More go to a temporary file.
 pub(crate) const SORT_BYTES_MAX: usize = if cfg!(test) { 2 << 10 } else { 24 << 20 };
 
-/// How long a request is repeated while the cluster is unavailable. It covers the restart of a node.
+/// How long a request is repeated while the cluster is unavailable. It covers the restart of a
+/// node.
 pub(crate) const CLUSTER_PATIENCE: Duration = Duration::from_secs(60);
 
 /// How long a request to an S3 store is repeated.
@@ -64,19 +68,22 @@ pub(crate) const FOLLOW_PAUSE: Duration = Duration::from_secs(1);
 /// Pages of one bucket's changes that are read before the other buckets have their turn.
 pub(crate) const CHANGE_PAGES_MAX: usize = 8;
 
-/// Holds that fail for so long count as one setback. They fail throughout the deletion of a long range.
+/// Holds that fail for so long count as one setback. They fail throughout the deletion of a long
+/// range.
 pub(crate) const HOLD_PATIENCE: Duration = Duration::from_secs(60);
 
 /// Gaps in one bucket's changes, and other setbacks, after which a single backup fails.
 pub(crate) const SETBACKS_MAX: u32 = 8;
 
-/// A bucket is scanned again when its changes exceed its base and this size. That bounds what a restore must sort.
+/// A bucket is scanned again when its changes exceed its base and this size. That bounds what a
+/// restore must sort.
 pub(crate) const RESCAN_BYTES_MIN: u64 = if cfg!(test) { 4 << 10 } else { 256 << 20 };
 
 /// A bucket is scanned again when so many runs have added to its changes.
 pub(crate) const INHERITED_RUNS_MAX: usize = 1000;
 
-/// Objects of changes that a backup may need for one bucket: half a year at the shortest interval. More count as damage.
+/// Objects of changes that a backup may need for one bucket: half a year at the shortest interval.
+/// More count as damage.
 pub(crate) const CHANGE_OBJECTS_MAX: u64 = 1 << 24;
 
 /// Backups among which a node looks for the newest continuous one.
@@ -85,16 +92,19 @@ pub(crate) const PREDECESSORS_MAX: usize = 100;
 /// How often a continuous backup writes a manifest although nothing has changed.
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(110);
 
-/// After a run has looked up all objects of its newest backup, it rests this long for each: an S3 store bills lookups.
+/// After a run has looked up all objects of its newest backup, it rests this long for each: an S3
+/// store bills lookups.
 pub(crate) const AUDIT_PAUSE: Duration = Duration::from_secs(1);
 
-/// How far before the newest backup a writer looks for another history. It looks once in a [`HEARTBEAT`].
+/// How far before the newest backup a writer looks for another history. It looks once in a
+/// [`HEARTBEAT`].
 pub(crate) const HISTORY_SPAN: Duration = HEARTBEAT.saturating_mul(2);
 
 /// Backups among which it looks, if many are dated in the future.
 pub(crate) const HISTORY_BACKUPS_MAX: usize = 1000;
 
-/// How often a manifest without changes is noted. A note is a write to the disks of an idle cluster.
+/// How often a manifest without changes is noted. A note is a write to the disks of an idle
+/// cluster.
 pub(crate) const IDLE_NOTE_PAUSE: Duration = Duration::from_secs(3600);
 
 /// How long a manifest waits for its note. A cluster whose disks hang needs its backups most.
@@ -103,16 +113,19 @@ pub(crate) const NOTE_PATIENCE: Duration = Duration::from_secs(3);
 /// A continuous backup that is later than its interval by this much begins a new span.
 pub(crate) const SPAN_GAP: Duration = Duration::from_secs(15);
 
-/// A continuous backup that is later than its interval by this much goes on without the buckets that delay it.
+/// A continuous backup that is later than its interval by this much goes on without the buckets
+/// that delay it.
 pub(crate) const OMIT_AFTER: Duration = Duration::from_secs(5);
 
 /// How often a node that does not ship checks that it reaches the one that does.
 pub(crate) const STANDBY_PAUSE: Duration = Duration::from_secs(3);
 
-/// How often that node looks into the repository. With [`HEARTBEAT`] and an interval, it stays below [`LATE_AGE`].
+/// How often that node looks into the repository. With [`HEARTBEAT`] and an interval, it stays
+/// below [`LATE_AGE`].
 pub(crate) const STANDBY_LOOK: Duration = Duration::from_secs(120);
 
-/// The pause before a lease is first renewed, and the longest one. Two runs that begin together soon see each other.
+/// The pause before a lease is first renewed, and the longest one. Two runs that begin together
+/// soon see each other.
 pub(crate) const LEASE_RENEWAL: Range<Duration> = Duration::from_secs(4)..Duration::from_secs(60);
 
 /// A process that has not renewed its lease for so long gives up.
@@ -124,10 +137,12 @@ pub(crate) const LEASE_EXPIRY: Duration = Duration::from_secs(180);
 /// How far a node's clock may move the earlier of a backup's two times before the cluster's time.
 pub(crate) const OWN_CLOCK_MS_MAX: u64 = 2000;
 
-/// How far the clock that dated a backup may be ahead. A later backup is not taken for the newest one.
+/// How far the clock that dated a backup may be ahead. A later backup is not taken for the newest
+/// one.
 pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(300);
 
-/// Ids that a restore tries for a new bucket. Each earlier restore under the same name has used one.
+/// Ids that a restore tries for a new bucket. Each earlier restore under the same name has used
+/// one.
 pub(crate) const BUCKET_IDS_MAX: u32 = 10_000;
 
 /// Items of each bucket that the plan of a restore names. It counts the others.

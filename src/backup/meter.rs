@@ -24,11 +24,19 @@ impl Meter {
     }
 
     pub(crate) fn begin(&self, step: &'static str, total: u64) {
-        self.0.set(Some(MeterReading { step, done: 0, total, began: Instant::now() }));
+        self.0.set(Some(MeterReading {
+            step,
+            done: 0,
+            total,
+            began: Instant::now(),
+        }));
     }
 
     pub(crate) fn advance(&self, done: u64) {
-        self.0.set(self.read().map(|reading| MeterReading { done: reading.done + done, ..reading }));
+        self.0.set(self.read().map(|reading| MeterReading {
+            done: reading.done + done,
+            ..reading
+        }));
     }
 }
 

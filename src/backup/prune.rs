@@ -1,4 +1,5 @@
-//! Deletes old backups, and then the objects that no backup needs. An interruption leaves only objects too many.
+//! Deletes old backups, and then the objects that no backup needs. An interruption leaves only
+//! objects too many.
 
 use crate::error::BackupError;
 use crate::limits::{DELETIONS_MAX, RETRY_PAUSE};
@@ -19,7 +20,8 @@ use troupe_base::ids::BucketId;
 pub struct Retention {
     /// How far back a restore must reach.
     pub keep: Duration,
-    /// Of each UTC day that ended so long ago, only the backups that stand for its beginning and its end are kept.
+    /// Of each UTC day that ended so long ago, only the backups that stand for its beginning and
+    /// its end are kept.
     pub thin: Option<Duration>,
 }
 
@@ -41,17 +43,19 @@ struct Needed {
     /// The end of each range of changes, by its start.
     changes: BTreeMap<(RunId, BucketId, u64), u64>,
     contents: BTreeSet<(RunId, u64)>,
-    /// The runs in progress, each with its newest backup of every bucket. They add objects with higher numbers.
+    /// The runs in progress, each with its newest backup of every bucket. They add objects with
+    /// higher numbers.
     running: BTreeMap<RunId, Option<Backup>>,
     /// The backups that remain although they are not newer than the cutoff.
     old_manifests: BTreeSet<Manifest>,
 }
 
-/// Deletes what no restore to a time within the `retention` needs. So the newest backup stays, however old it is. It waits
-/// for scans that are under way.
+/// Deletes what no restore to a time within the `retention` needs. So the newest backup stays,
+/// however old it is. It waits for scans that are under way.
 ///
 /// # Errors
-/// [`BackupError`]. If it cannot tell what a remaining backup needs, or if the newest one lacks an object, it deletes nothing.
+/// [`BackupError`]. If it cannot tell what a remaining backup needs, or if the newest one lacks an
+/// object, it deletes nothing.
 pub fn prune<'a>(
     repository: &'a Repository,
     retention: Retention,
@@ -61,7 +65,8 @@ pub fn prune<'a>(
     Box::pin(async move {
         let leases = &Leases::new(repository);
         let work = async {
-            // A run that begins later stores changes while it waits for this prune, so its folder is left alone.
+            // A run that begins later stores changes while it waits for this prune, so its folder
+            // is left alone.
             let runs = repository.folders("runs").await?;
             let (now, running) = exclude_scans(leases, meter).await?;
             meter.begin("Finding what is needed", 0);
@@ -77,11 +82,14 @@ pub fn prune<'a>(
                 .chain(repository.objects("items"))
                 .chain(repository.objects("receipts"));
             while let Some((name, bytes)) = objects.try_next().await? {
-                let is_of_old =
-                    matches!(name, Name::Receipt(of) if old.binary_search(&Name::Manifest(of)).is_ok());
+                let is_of_old = matches!(name, Name::Receipt(of) if old.binary_search(&Name::Manifest(of)).is_ok());
                 if is_of_old || !needed.includes(name, cutoff) {
                     pruned.deleted_bytes += bytes;
-                    if let Name::Receipt(_) = name { receipts.push(name) } else { unneeded.push(name) }
+                    if let Name::Receipt(_) = name {
+                        receipts.push(name)
+                    } else {
+                        unneeded.push(name)
+                    }
                 }
             }
             // Otherwise an older backup may be the last that can be restored.
@@ -89,8 +97,15 @@ pub fn prune<'a>(
                 repository.check_complete(newest).await?;
             }
             let steps = [receipts, old, unneeded];
-            meter.begin("Deleting objects", steps.iter().map(|names| names.len() as u64).sum());
-            for names in steps.iter().flat_map(|names| names.chunks(DELETIONS_MAX)).filter(|_| !is_dry_run) {
+            meter.begin(
+                "Deleting objects",
+                steps.iter().map(|names| names.len() as u64).sum(),
+            );
+            for names in steps
+                .iter()
+                .flat_map(|names| names.chunks(DELETIONS_MAX))
+                .filter(|_| !is_dry_run)
+            {
                 leases.check()?;
                 repository.delete(names).await?;
                 meter.advance(names.len() as u64);
@@ -108,21 +123,29 @@ async fn exclude_scans(
 ) -> Result<(BackupTime, BTreeSet<RunId>), BackupError> {
     loop {
         let (now, others) = leases.take(Purpose::Prune).await?;
-        if others.iter().all(|lease| matches!(lease.purpose, Purpose::Ship(_))) {
+        if others
+            .iter()
+            .all(|lease| matches!(lease.purpose, Purpose::Ship(_)))
+        {
             return Ok((now, others.iter().map(|lease| lease.run).collect()));
         }
         // A scan goes first, and of two prunes the one with the lower id.
         if others.iter().any(|lease| {
-            lease.purpose == Purpose::Scan || (lease.purpose == Purpose::Prune && lease.run < leases.run)
+            lease.purpose == Purpose::Scan
+                || (lease.purpose == Purpose::Prune && lease.run < leases.run)
         }) {
             leases.release(Purpose::Prune).await;
         }
-        meter.begin("Waiting for a backup or another prune; one that was killed counts for three minutes", 0);
+        meter.begin(
+            "Waiting for a backup or another prune; one that was killed counts for three minutes",
+            0,
+        );
         sleep(3 * RETRY_PAUSE).await;
     }
 }
 
-/// Returns the manifests to delete, the oldest first, and what the others need. Days before `thin_day` are thinned.
+/// Returns the manifests to delete, the oldest first, and what the others need. Days before
+/// `thin_day` are thinned.
 async fn mark(
     repository: &Repository,
     cutoff: BackupTime,
@@ -131,8 +154,10 @@ async fn mark(
 ) -> Result<(Pruned, Vec<Name>, Needed), BackupError> {
     let mut pruned = Pruned::default();
     let mut old = Vec::new();
-    let mut needed =
-        Needed { running: running.into_iter().map(|run| (run, None)).collect(), ..Needed::default() };
+    let mut needed = Needed {
+        running: running.into_iter().map(|run| (run, None)).collect(),
+        ..Needed::default()
+    };
     // What a restore to the cutoff finds in the backups that were kept for it.
     let mut has_whole = false;
     let mut buckets = BTreeSet::new();
@@ -140,17 +165,26 @@ async fn mark(
     let manifests: Vec<Manifest> = repository.manifests(None).try_collect().await?;
     // The last day that has begun keeps the newest backup, whatever is dated later.
     let today = BackupTime::now().day();
-    let last_day = manifests.iter().map(|manifest| manifest.day()).find(|day| *day <= today);
+    let last_day = manifests
+        .iter()
+        .map(|manifest| manifest.day())
+        .find(|day| *day <= today);
     let mut next_day: &[Manifest] = &[];
     for of_day in manifests.chunk_by(|a, b| a.day() == b.day()) {
         let is_thinned = !has_whole && of_day[0].day() < thin_day.min(last_day.unwrap_or(0));
-        let daily =
-            if is_thinned { daily_backups(repository, of_day, next_day).await? } else { BTreeSet::new() };
+        let daily = if is_thinned {
+            daily_backups(repository, of_day, next_day).await?
+        } else {
+            BTreeSet::new()
+        };
         next_day = of_day;
         for &manifest in of_day {
             let is_wanted = daily.is_empty() || daily.contains(&manifest);
             // A run in progress builds on all since its last backup of every bucket.
-            let is_built_on = needed.running.get(&manifest.run).is_some_and(Option::is_none);
+            let is_built_on = needed
+                .running
+                .get(&manifest.run)
+                .is_some_and(Option::is_none);
             let mut is_kept = is_built_on || (is_wanted && manifest.time > cutoff);
             if is_wanted && manifest.time <= cutoff && !has_whole {
                 let contents = repository.contents(manifest).await?;
@@ -160,7 +194,9 @@ async fn mark(
                 is_kept |= has_whole || buckets.len() > known || kept_runs.contains(&manifest.run);
             }
             if is_kept {
-                needed.old_manifests.extend((manifest.time <= cutoff).then_some(manifest));
+                needed
+                    .old_manifests
+                    .extend((manifest.time <= cutoff).then_some(manifest));
                 needed.add(repository, manifest).await?;
                 kept_runs.insert(manifest.run);
                 pruned.kept_backups += 1;
@@ -171,13 +207,21 @@ async fn mark(
         }
     }
     old.reverse();
-    Ok((Pruned { deleted_backups: old.len() as u64, ..pruned }, old, needed))
+    Ok((
+        Pruned {
+            deleted_backups: old.len() as u64,
+            ..pruned
+        },
+        old,
+        needed,
+    ))
 }
 
-/// The backups that remain of a thinned day; none if all do. Both days are sorted from the newest to the oldest.
+/// The backups that remain of a thinned day; none if all do. Both days are sorted from the newest
+/// to the oldest.
 ///
-/// The last one stays, unless its run goes on. It needs all changes of its day, so the first one after the next day's scans
-/// then stands for it.
+/// The last one stays, unless its run goes on. It needs all changes of its day, so the first one
+/// after the next day's scans then stands for it.
 async fn daily_backups(
     repository: &Repository,
     of_day: &[Manifest],
@@ -190,7 +234,8 @@ async fn daily_backups(
     };
     let first = find_whole(repository, of_day.iter().rev(), is_scanned).await?;
     let last = find_whole(repository, of_day.iter(), |_| true).await?;
-    let last = last.filter(|last| first.is_none() || next_day.iter().all(|next| next.run != last.run));
+    let last =
+        last.filter(|last| first.is_none() || next_day.iter().all(|next| next.run != last.run));
     let daily: BTreeSet<Manifest> = first.into_iter().chain(last).collect();
     for &manifest in daily.iter().filter(|_| daily.len() < of_day.len()) {
         if intact(repository.check_complete(manifest).await)?.is_none() {
@@ -217,15 +262,23 @@ async fn find_whole(
 }
 
 impl Needed {
-    /// Backups are added from the newest to the oldest. Of those with the same contents, the newest needs the most.
-    async fn add(&mut self, repository: &Repository, manifest: Manifest) -> Result<(), BackupError> {
+    /// Backups are added from the newest to the oldest. Of those with the same contents, the newest
+    /// needs the most.
+    async fn add(
+        &mut self,
+        repository: &Repository,
+        manifest: Manifest,
+    ) -> Result<(), BackupError> {
         if !self.contents.insert((manifest.run, manifest.contents)) {
             return Ok(());
         }
         let backup = repository.backup(manifest).await?;
         for bucket in backup.buckets() {
             for (run, numbers) in bucket.ranges() {
-                let end = self.changes.entry((run, bucket.id, numbers.start)).or_default();
+                let end = self
+                    .changes
+                    .entry((run, bucket.id, numbers.start))
+                    .or_default();
                 *end = numbers.end.max(*end);
             }
             if self.items.insert(bucket.scan.base) {
@@ -233,7 +286,11 @@ impl Needed {
                 self.items.extend(chunks.into_iter().chain(lists));
             }
         }
-        if let Some(newest) = self.running.get_mut(&manifest.run).filter(|_| backup.contents.is_whole) {
+        if let Some(newest) = self
+            .running
+            .get_mut(&manifest.run)
+            .filter(|_| backup.contents.is_whole)
+        {
             newest.get_or_insert(backup);
         }
         Ok(())
@@ -241,7 +298,9 @@ impl Needed {
 
     fn includes(&self, name: Name, cutoff: BackupTime) -> bool {
         let is_ahead = |run, number, next: &dyn Fn(&Backup) -> u64| {
-            self.running.get(&run).is_some_and(|newest| number >= newest.as_ref().map_or(0, next))
+            self.running
+                .get(&run)
+                .is_some_and(|newest| number >= newest.as_ref().map_or(0, next))
         };
         match name {
             Name::Items(id) => self.items.contains(&id),
@@ -251,12 +310,18 @@ impl Needed {
             }
             Name::Changes(run, bucket, number) => {
                 let next = |newest: &Backup| {
-                    newest.bucket(bucket).map_or(newest.manifest.changes, |bucket| bucket.followed.changes)
+                    newest
+                        .bucket(bucket)
+                        .map_or(newest.manifest.changes, |bucket| bucket.followed.changes)
                 };
-                self.changes.range((run, bucket, 0)..=(run, bucket, number)).any(|(_, end)| number < *end)
+                self.changes
+                    .range((run, bucket, 0)..=(run, bucket, number))
+                    .any(|(_, end)| number < *end)
                     || is_ahead(run, number, &next)
             }
-            Name::Receipt(manifest) => manifest.time > cutoff || self.old_manifests.contains(&manifest),
+            Name::Receipt(manifest) => {
+                manifest.time > cutoff || self.old_manifests.contains(&manifest)
+            }
             Name::Repository | Name::Fork | Name::Manifest(_) => true,
         }
     }

@@ -40,8 +40,12 @@ impl Record {
 
     /// About its size in memory, in bytes.
     pub(crate) fn weight(&self) -> usize {
-        let values: usize =
-            self.values.iter().flatten().map(|value| value.bytes.len() + size_of_val(value)).sum();
+        let values: usize = self
+            .values
+            .iter()
+            .flatten()
+            .map(|value| value.bytes.len() + size_of_val(value))
+            .sum();
         ITEM_BYTES_FIXED + self.partition.as_str().len() + self.sort_key.as_str().len() + values
     }
 }
@@ -52,10 +56,13 @@ pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
 
 /// `None` unless `bytes` are exactly one `T`.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    postcard::take_from_bytes(bytes).ok().and_then(|(value, rest)| rest.is_empty().then_some(value))
+    postcard::take_from_bytes(bytes)
+        .ok()
+        .and_then(|(value, rest)| rest.is_empty().then_some(value))
 }
 
-/// Milliseconds since 1970. It is shown in RFC 3339, exactly, so that a time that was printed selects its backup.
+/// Milliseconds since 1970. It is shown in RFC 3339, exactly, so that a time that was printed
+/// selects its backup.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct BackupTime(pub u64);
 
@@ -73,11 +80,17 @@ impl BackupTime {
     /// The time that is `duration` earlier, but not before 1970.
     #[must_use]
     pub fn minus(self, duration: Duration) -> BackupTime {
-        BackupTime(self.0.saturating_sub(duration.as_millis().try_into().unwrap_or(u64::MAX)))
+        BackupTime(
+            self.0
+                .saturating_sub(duration.as_millis().try_into().unwrap_or(u64::MAX)),
+        )
     }
 
     pub(crate) fn plus(self, duration: Duration) -> BackupTime {
-        BackupTime(self.0.saturating_add(duration.as_millis().try_into().unwrap_or(u64::MAX)))
+        BackupTime(
+            self.0
+                .saturating_add(duration.as_millis().try_into().unwrap_or(u64::MAX)),
+        )
     }
 
     /// The number of its day in UTC.

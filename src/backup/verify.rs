@@ -1,11 +1,14 @@
-//! Reads every object of a repository, and finds the backups that need a damaged or a missing one. It writes nothing.
+//! Reads every object of a repository, and finds the backups that need a damaged or a missing one.
+//! It writes nothing.
 
 use crate::error::BackupError;
 use crate::limits::{CLOCK_SKEW_MAX, DOWNLOADS_MAX, FAULTS_MAX};
 use crate::meter::Meter;
 use crate::record::BackupTime;
 use crate::repository::Repository;
-use crate::repository::names::{Backup, Base, Contents, Manifest, ManifestBody, Name, ObjectId, RunId};
+use crate::repository::names::{
+    Backup, Base, Contents, Manifest, ManifestBody, Name, ObjectId, RunId,
+};
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
@@ -64,7 +67,8 @@ struct Verifier<'r> {
     runs: BTreeMap<RunId, VisitedContents>,
     /// The buckets of the newest backups, down to one of all buckets; `None` after that.
     current: Option<BTreeSet<BucketId>>,
-    /// Whether one of those is continuous and omits a bucket, which then may be in no backup at all.
+    /// Whether one of those is continuous and omits a bucket, which then may be in no backup at
+    /// all.
     has_omission: bool,
 }
 
@@ -75,7 +79,8 @@ struct VisitedContents {
     faults: Vec<Name>,
 }
 
-/// Checks a repository. If it was opened with private keys, it also authenticates and decrypts every object.
+/// Checks a repository. If it was opened with private keys, it also authenticates and decrypts
+/// every object.
 ///
 /// # Errors
 /// [`BackupError::Store`]. Faults are no errors.
@@ -86,20 +91,38 @@ pub fn verify<'a>(
     Box::pin(async move {
         let (result, read, faults, bases, ranges, runs, has_omission) = Default::default();
         let current = Some(BTreeSet::new());
-        let mut verifier =
-            Verifier { repository, result, read, faults, bases, ranges, runs, current, has_omission };
+        let mut verifier = Verifier {
+            repository,
+            result,
+            read,
+            faults,
+            bases,
+            ranges,
+            runs,
+            current,
+            has_omission,
+        };
         verifier.read_all(meter).await?;
         meter.begin("Looking for missing objects", 0);
         verifier.is_faulty(Name::Repository).await?;
         verifier.result.forked = repository.has(Name::Fork).await?;
         let read = async |manifest| Ok((manifest, repository.get(Name::Manifest(manifest)).await));
-        let mut manifests = repository.written_manifests(None).map_ok(read).try_buffered(DOWNLOADS_MAX);
+        let mut manifests = repository
+            .written_manifests(None)
+            .map_ok(read)
+            .try_buffered(DOWNLOADS_MAX);
         while let Some((manifest, body)) = manifests.try_next().await? {
             verifier.visit(manifest, body).await?;
         }
-        let Verifier { mut result, mut faults, .. } = verifier;
+        let Verifier {
+            mut result,
+            mut faults,
+            ..
+        } = verifier;
         // A prune beside the verification has deleted these.
-        faults.retain(|name, fault| fault.fault != MISSING || fault.backups > 0 || *name == Name::Repository);
+        faults.retain(|name, fault| {
+            fault.fault != MISSING || fault.backups > 0 || *name == Name::Repository
+        });
         result.faults.extend(faults.into_values());
         Ok(result)
     })
@@ -112,8 +135,12 @@ impl Verifier<'_> {
             stream::iter(["manifests", "receipts", "runs", "items"])
                 .flat_map(|folder| repository.objects(folder))
         };
-        meter
-            .begin("Reading objects", objects().try_fold(0, |sum, (_, bytes)| ready(Ok(sum + bytes))).await?);
+        meter.begin(
+            "Reading objects",
+            objects()
+                .try_fold(0, |sum, (_, bytes)| ready(Ok(sum + bytes)))
+                .await?,
+        );
         let read = async |(name, bytes)| match name {
             // It is read when it is visited.
             Name::Manifest(_) => Ok((name, bytes, Ok(()))),
@@ -131,7 +158,11 @@ impl Verifier<'_> {
     }
 
     /// Records how the read of an object has ended.
-    fn note<T>(&mut self, name: Name, outcome: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
+    fn note<T>(
+        &mut self,
+        name: Name,
+        outcome: Result<T, BackupError>,
+    ) -> Result<Option<T>, BackupError> {
         self.read.insert(ObjectId::of(&name.to_string()));
         let fault = match outcome {
             Err(BackupError::NoIdentity) => return Ok(None),
@@ -189,23 +220,38 @@ impl Verifier<'_> {
     }
 
     /// Looks for all that a backup needs.
-    async fn faults_of(&mut self, manifest: Manifest, body: ManifestBody) -> Result<Vec<Name>, BackupError> {
-        if self.runs.get(&manifest.run).is_none_or(|later| later.number != manifest.contents) {
+    async fn faults_of(
+        &mut self,
+        manifest: Manifest,
+        body: ManifestBody,
+    ) -> Result<Vec<Name>, BackupError> {
+        if self
+            .runs
+            .get(&manifest.run)
+            .is_none_or(|later| later.number != manifest.contents)
+        {
             let visited = self.visit_contents(manifest).await?;
             self.runs.insert(manifest.run, visited);
         }
         let visited = &self.runs[&manifest.run];
         let mut faults = visited.faults.clone();
-        let Some(contents) = visited.contents.clone() else { return Ok(faults) };
+        let Some(contents) = visited.contents.clone() else {
+            return Ok(faults);
+        };
         let name = Name::Manifest(manifest);
-        let backup =
-            Backup::new(manifest, body, contents).ok_or_else(|| BackupError::Damaged(name.to_string()));
-        let Some(backup) = self.note(name, backup)? else { return Ok(vec![name]) };
+        let backup = Backup::new(manifest, body, contents)
+            .ok_or_else(|| BackupError::Damaged(name.to_string()));
+        let Some(backup) = self.note(name, backup)? else {
+            return Ok(vec![name]);
+        };
         self.note_age(&backup);
         for bucket in backup.buckets() {
             for (run, numbers) in bucket.ranges() {
                 let name = |number| Name::Changes(run, bucket.id, number);
-                let looked = self.ranges.entry((run, bucket.id, numbers.start)).or_insert(numbers.start);
+                let looked = self
+                    .ranges
+                    .entry((run, bucket.id, numbers.start))
+                    .or_insert(numbers.start);
                 let unknown = *looked..numbers.end;
                 *looked = numbers.end.max(*looked);
                 for number in unknown {
@@ -213,19 +259,33 @@ impl Verifier<'_> {
                         break;
                     }
                 }
-                faults
-                    .extend(self.faults.range(name(numbers.start)..name(numbers.end)).map(|(name, _)| *name));
+                faults.extend(
+                    self.faults
+                        .range(name(numbers.start)..name(numbers.end))
+                        .map(|(name, _)| *name),
+                );
             }
         }
         Ok(faults)
     }
 
     /// A restore passes over backups from the future, and takes the newest one that has its bucket.
-    fn note_age(&mut self, Backup { manifest, contents, .. }: &Backup) {
+    fn note_age(
+        &mut self,
+        Backup {
+            manifest, contents, ..
+        }: &Backup,
+    ) {
         let is_past = manifest.time <= BackupTime::now().plus(CLOCK_SKEW_MAX);
-        let Some(current) = self.current.as_mut().filter(|_| is_past) else { return };
+        let Some(current) = self.current.as_mut().filter(|_| is_past) else {
+            return;
+        };
         self.result.all_as_of.get_or_insert(manifest.time);
-        for bucket in contents.buckets.keys().filter(|bucket| current.insert(**bucket)) {
+        for bucket in contents
+            .buckets
+            .keys()
+            .filter(|bucket| current.insert(**bucket))
+        {
             self.result.all_as_of = Some(manifest.time);
             self.result.stalest_bucket = Some(bucket.to_string());
         }
@@ -242,14 +302,21 @@ impl Verifier<'_> {
         let mut faults = Vec::from_iter(self.is_faulty(catalog).await?.then_some(catalog));
         let contents = self.note::<Contents>(name, self.repository.get(name).await)?;
         faults.extend(contents.is_none().then_some(name));
-        for scan in contents.iter().flat_map(|contents| contents.buckets.values()) {
+        for scan in contents
+            .iter()
+            .flat_map(|contents| contents.buckets.values())
+        {
             if !self.bases.contains_key(&scan.base) {
                 let found = self.faults_of_base(Name::Items(scan.base)).await?;
                 self.bases.insert(scan.base, found);
             }
             faults.extend(&self.bases[&scan.base]);
         }
-        Ok(VisitedContents { number: manifest.contents, contents, faults })
+        Ok(VisitedContents {
+            number: manifest.contents,
+            contents,
+            faults,
+        })
     }
 
     async fn faults_of_base(&mut self, name: Name) -> Result<Vec<Name>, BackupError> {

@@ -6,7 +6,9 @@ use super::report::{Report, confirm, fields, or_dash, table};
 use clap::{Args, Subcommand};
 use serde_json::json;
 use troupe_admin::is_scope;
-use troupe_admin::model::{CreateAdminTokenResponse, GetAdminTokenInfoResponse, UpdateAdminTokenRequestBody};
+use troupe_admin::model::{
+    CreateAdminTokenResponse, GetAdminTokenInfoResponse, UpdateAdminTokenRequestBody,
+};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum AdminTokenCommand {
@@ -32,7 +34,8 @@ pub(super) enum AdminTokenCommand {
     Delete {
         /// An id, a name, or the beginning of an id
         token: String,
-        /// Also delete the tokens that it created, and theirs. Otherwise the command asks, or keeps them with --yes
+        /// Also delete the tokens that it created, and theirs. Otherwise the command asks, or keeps
+        /// them with --yes
         #[arg(long)]
         with_descendants: bool,
         /// Do not ask for confirmation
@@ -53,8 +56,8 @@ pub(super) struct CreateTokenArgs {
     name: Option<String>,
     #[command(flatten)]
     expiration: Expiration,
-    /// Names of calls, separated by commas; `*` for all of them. Without this option the token may make every call, as
-    /// in Garage, and the command prints a warning
+    /// Names of calls, separated by commas; `*` for all of them. Without this option the token may
+    /// make every call, as in Garage, and the command prints a warning
     #[arg(long, value_delimiter = ',')]
     scope: Option<Vec<String>>,
 }
@@ -76,28 +79,43 @@ pub(super) async fn run(client: &Client, command: AdminTokenCommand) -> Result<R
         AdminTokenCommand::Info { token } => Ok(show(&find(client, &token).await?)),
         AdminTokenCommand::Create(args) => create(client, args).await,
         AdminTokenCommand::Rename { token, new_name } => {
-            let change = UpdateAdminTokenRequestBody { name: Some(new_name), ..Default::default() };
+            let change = UpdateAdminTokenRequestBody {
+                name: Some(new_name),
+                ..Default::default()
+            };
             update(client, &token, change).await
         }
         AdminTokenCommand::Set(args) => {
             let (expiration, never_expires) = args.expiration.change();
-            let change =
-                UpdateAdminTokenRequestBody { name: None, expiration, never_expires, scope: args.scope };
+            let change = UpdateAdminTokenRequestBody {
+                name: None,
+                expiration,
+                never_expires,
+                scope: args.scope,
+            };
             update(client, &args.token, change).await
         }
-        AdminTokenCommand::Delete { token, with_descendants, yes } => {
-            delete(client, &token, with_descendants, yes).await
-        }
+        AdminTokenCommand::Delete {
+            token,
+            with_descendants,
+            yes,
+        } => delete(client, &token, with_descendants, yes).await,
         AdminTokenCommand::DeleteExpired { yes } => {
             let tokens: Vec<GetAdminTokenInfoResponse> = client.get("ListAdminTokens", &[]).await?;
-            let ids = tokens.into_iter().filter(|token| token.expired).filter_map(|token| token.id).collect();
+            let ids = tokens
+                .into_iter()
+                .filter(|token| token.expired)
+                .filter_map(|token| token.id)
+                .collect();
             delete_all(client, "admin token", "DeleteAdminToken", ids, yes).await
         }
     }
 }
 
 async fn find(client: &Client, search: &str) -> Result<GetAdminTokenInfoResponse, CliError> {
-    Ok(client.get("GetAdminTokenInfo", &[("search", search)]).await?)
+    Ok(client
+        .get("GetAdminTokenInfo", &[("search", search)])
+        .await?)
 }
 
 async fn list(client: &Client) -> Result<Report, CliError> {
@@ -114,8 +132,14 @@ async fn list(client: &Client) -> Result<Report, CliError> {
             token.scope.join(","),
         ]
     });
-    let text = table(&["ID", "Created", "Name", "Expiration", "Created by", "Scope"], rows);
-    let ids: Vec<&str> = tokens.iter().filter_map(|token| token.id.as_deref()).collect();
+    let text = table(
+        &["ID", "Created", "Name", "Expiration", "Created by", "Scope"],
+        rows,
+    );
+    let ids: Vec<&str> = tokens
+        .iter()
+        .filter_map(|token| token.id.as_deref())
+        .collect();
     Ok(Report::new(&tokens, text).short(ids.join("\n")))
 }
 
@@ -149,7 +173,11 @@ async fn update(
     change: UpdateAdminTokenRequestBody,
 ) -> Result<Report, CliError> {
     let id = id_of(&find(client, token).await?);
-    Ok(show(&client.post("UpdateAdminToken", &[("id", &id)], &change).await?))
+    Ok(show(
+        &client
+            .post("UpdateAdminToken", &[("id", &id)], &change)
+            .await?,
+    ))
 }
 
 async fn delete(
@@ -161,21 +189,42 @@ async fn delete(
     let token = find(client, token).await?;
     let id = id_of(&token);
     let descendants = token.descendants.join("\n");
-    let others = if with_descendants { " and all tokens that descend from it" } else { "" };
+    let others = if with_descendants {
+        " and all tokens that descend from it"
+    } else {
+        ""
+    };
     confirm(yes, &format!("Delete admin token {id}{others}?"))?;
     if !yes && !with_descendants && !descendants.is_empty() {
-        match confirm(false, &format!("These tokens descend from it:\n{descendants}\nDelete them too?")) {
+        match confirm(
+            false,
+            &format!("These tokens descend from it:\n{descendants}\nDelete them too?"),
+        ) {
             Ok(()) => with_descendants = true,
             Err(CliError::Declined) => {}
             Err(error) => return Err(error),
         }
     }
-    let query = [("id", id.as_str()), ("withDescendants", if with_descendants { "true" } else { "" })];
-    client.post::<()>("DeleteAdminToken", &query, &json!({})).await?;
+    let query = [
+        ("id", id.as_str()),
+        (
+            "withDescendants",
+            if with_descendants { "true" } else { "" },
+        ),
+    ];
+    client
+        .post::<()>("DeleteAdminToken", &query, &json!({}))
+        .await?;
     let mut text = format!("Admin token {id} was deleted.");
     if !descendants.is_empty() {
-        let fate = if with_descendants { "were deleted too" } else { "were kept" };
-        text.push_str(&format!(" The tokens that descend from it {fate}:\n{descendants}"));
+        let fate = if with_descendants {
+            "were deleted too"
+        } else {
+            "were kept"
+        };
+        text.push_str(&format!(
+            " The tokens that descend from it {fate}:\n{descendants}"
+        ));
     }
     Ok(Report::done(text))
 }
@@ -190,7 +239,10 @@ fn described(token: &GetAdminTokenInfoResponse) -> String {
         ("Name", token.name.clone()),
         ("Created", token.created.clone().unwrap_or_default()),
         ("Created by", token.created_by.clone().unwrap_or_default()),
-        ("Descendants", or_none((!token.descendants.is_empty()).then(|| token.descendants.join(", ")))),
+        (
+            "Descendants",
+            or_none((!token.descendants.is_empty()).then(|| token.descendants.join(", "))),
+        ),
         ("Expiration", expiration_of(token)),
         ("Scope", scope_text(&token.scope)),
     ])
@@ -204,8 +256,15 @@ fn expiration_of(token: &GetAdminTokenInfoResponse) -> String {
     expiration_text(token.expiration.as_deref(), token.expired)
 }
 
-/// The API accepts unknown names, which tools for newer servers send. Here they are marked, as they may be typing errors.
+/// The API accepts unknown names, which tools for newer servers send. Here they are marked, as they
+/// may be typing errors.
 fn scope_text(scope: &[String]) -> String {
-    let marked = |name: &String| if is_scope(name) { name.clone() } else { format!("{name} (no such call)") };
+    let marked = |name: &String| {
+        if is_scope(name) {
+            name.clone()
+        } else {
+            format!("{name} (no such call)")
+        }
+    };
     scope.iter().map(marked).collect::<Vec<_>>().join(", ")
 }

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use troupe_admin::model::{
     ApiBucketKeyPerm, ApiBucketQuotas, ApiCorsRule, BucketAliasRequest, BucketKeyPermChangeRequest,
-    CreateBucketRequest, DeletedBucketResp, GetBucketInfoKey, GetBucketInfoResponse, ListBucketsResponseItem,
-    ListLargestPartitionsResponse, UpdateBucketRequestBody,
+    CreateBucketRequest, DeletedBucketResp, GetBucketInfoKey, GetBucketInfoResponse,
+    ListBucketsResponseItem, ListLargestPartitionsResponse, UpdateBucketRequestBody,
 };
 use troupe_config::Bytes;
 
@@ -42,9 +42,11 @@ pub(super) enum BucketCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Bring back a bucket within a day of its deletion, with its names, permissions, quotas and CORS rules
+    /// Bring back a bucket within a day of its deletion, with its names, permissions, quotas and
+    /// CORS rules
     ///
-    /// Only an empty bucket can be deleted. Items that were deleted before it come back with `troupe backup restore`.
+    /// Only an empty bucket can be deleted. Items that were deleted before it come back with
+    /// `troupe backup restore`.
     Undelete {
         /// A name that it had, or its id; without it, the deleted buckets are listed
         bucket: Option<String>,
@@ -83,7 +85,11 @@ pub(super) struct QuotaArgs {
 pub(super) struct Bound<T>(pub(super) Option<T>);
 
 pub(super) fn bound<T: FromStr>(text: &str) -> Result<Bound<T>, T::Err> {
-    if text == "none" { Ok(Bound(None)) } else { text.parse().map(|max| Bound(Some(max))) }
+    if text == "none" {
+        Ok(Bound(None))
+    } else {
+        text.parse().map(|max| Bound(Some(max)))
+    }
 }
 
 #[derive(Debug, Args)]
@@ -134,10 +140,12 @@ pub(super) struct AllowArgs {
 
 #[derive(Debug, Default, Args)]
 struct Extent {
-    /// Restrict the named permissions to partition keys with this prefix, which replaces their former one
+    /// Restrict the named permissions to partition keys with this prefix, which replaces their
+    /// former one
     #[arg(long, conflicts_with_all = ["owner", "whole_bucket"], value_parser = NonEmptyStringValueParser::new())]
     prefix: Option<String>,
-    /// Lift the restriction of the named permissions. Without this option, a restricted key stays restricted
+    /// Lift the restriction of the named permissions. Without this option, a restricted key stays
+    /// restricted
     #[arg(long)]
     whole_bucket: bool,
 }
@@ -170,7 +178,10 @@ pub(super) async fn run(client: &Client, command: BucketCommand) -> Result<Repor
         BucketCommand::Info { bucket } => Ok(show(&find_bucket(client, &bucket).await?)),
         BucketCommand::Largest { bucket } => largest(client, &bucket).await,
         BucketCommand::Create { name } => {
-            let request = CreateBucketRequest { global_alias: Some(name.clone()), local_alias: None };
+            let request = CreateBucketRequest {
+                global_alias: Some(name.clone()),
+                local_alias: None,
+            };
             let made: GetBucketInfoResponse = client.post("CreateBucket", &[], &request).await?;
             let text = format!("Bucket {name} was created, with id {}.", made.id);
             Ok(Report::new(&made, text).short(&made.id))
@@ -178,7 +189,9 @@ pub(super) async fn run(client: &Client, command: BucketCommand) -> Result<Repor
         BucketCommand::Delete { bucket, yes } => {
             let found = find_bucket(client, &bucket).await?;
             confirm(yes, &format!("Delete bucket {bucket}, {}?", found.id))?;
-            client.post::<()>("DeleteBucket", &[("id", &found.id)], &json!({})).await?;
+            client
+                .post::<()>("DeleteBucket", &[("id", &found.id)], &json!({}))
+                .await?;
             Ok(Report::done(format!(
                 "Bucket {bucket} was deleted. For a day, `troupe bucket undelete` brings it back."
             )))
@@ -189,7 +202,14 @@ pub(super) async fn run(client: &Client, command: BucketCommand) -> Result<Repor
         BucketCommand::Alias(args) => alias(client, args).await,
         BucketCommand::Unalias(args) => unalias(client, args).await,
         BucketCommand::Allow(args) => {
-            change_permissions(client, args.permissions, args.extent, "AllowBucketKey", "allow").await
+            change_permissions(
+                client,
+                args.permissions,
+                args.extent,
+                "AllowBucketKey",
+                "allow",
+            )
+            .await
         }
         BucketCommand::SetQuotas(args) => set_quotas(client, args).await,
         BucketCommand::Deny(args) => {
@@ -202,17 +222,45 @@ pub(super) async fn run(client: &Client, command: BucketCommand) -> Result<Repor
 async fn undelete(client: &Client, name: Option<String>, alias: &str) -> Result<Report, CliError> {
     let mut deleted: Vec<DeletedBucketResp> = client.get("ListDeletedBuckets", &[]).await?;
     let Some(name) = name else {
-        let rows = deleted
-            .iter()
-            .map(|bucket| vec![bucket.id.clone(), bucket.deleted.clone(), bucket.global_aliases.join(", ")]);
-        return Ok(Report::new(&deleted, table(&["ID", "Deleted", "Global aliases"], rows)));
+        let rows = deleted.iter().map(|bucket| {
+            vec![
+                bucket.id.clone(),
+                bucket.deleted.clone(),
+                bucket.global_aliases.join(", "),
+            ]
+        });
+        return Ok(Report::new(
+            &deleted,
+            table(&["ID", "Deleted", "Global aliases"], rows),
+        ));
     };
     deleted.retain(|bucket| bucket.id == name || bucket.global_aliases.contains(&name));
-    let [bucket] = &deleted[..] else { return Err(CliError::WhichDeleted { name, count: deleted.len() }) };
-    match client.post("UndeleteBucket", &[("id", &bucket.id), ("globalAlias", alias)], &json!({})).await {
-        Err(ClientError::Refused { status: status @ StatusCode::CONFLICT, mut message, request_id }) => {
+    let [bucket] = &deleted[..] else {
+        return Err(CliError::WhichDeleted {
+            name,
+            count: deleted.len(),
+        });
+    };
+    match client
+        .post(
+            "UndeleteBucket",
+            &[("id", &bucket.id), ("globalAlias", alias)],
+            &json!({}),
+        )
+        .await
+    {
+        Err(ClientError::Refused {
+            status: status @ StatusCode::CONFLICT,
+            mut message,
+            request_id,
+        }) => {
             message += ": choose another with --as";
-            Err(ClientError::Refused { status, message, request_id }.into())
+            Err(ClientError::Refused {
+                status,
+                message,
+                request_id,
+            }
+            .into())
         }
         undeleted => Ok(show(&undeleted?)),
     }
@@ -220,7 +268,8 @@ async fn undelete(client: &Client, name: Option<String>, alias: &str) -> Result<
 
 async fn largest(client: &Client, bucket: &str) -> Result<Report, CliError> {
     let id = find_bucket(client, bucket).await?.id;
-    let found: ListLargestPartitionsResponse = client.get("ListLargestPartitions", &[("id", &id)]).await?;
+    let found: ListLargestPartitionsResponse =
+        client.get("ListLargestPartitions", &[("id", &id)]).await?;
     // Tenants choose partition keys: their control characters must not reach the terminal.
     let rows = found.partitions.iter().map(|row| {
         vec![
@@ -232,23 +281,56 @@ async fn largest(client: &Client, bucket: &str) -> Result<Report, CliError> {
     });
     let mut text = table(&["Stored", "Items", "Tombstones", "Partition"], rows);
     if !found.complete {
-        text += &format!("\n\nOnly the first {} partitions were scanned.", found.scanned);
+        text += &format!(
+            "\n\nOnly the first {} partitions were scanned.",
+            found.scanned
+        );
     }
     Ok(Report::new(&found, text))
 }
 
 async fn list(client: &Client) -> Result<Report, CliError> {
-    let buckets: Vec<ListBucketsResponseItem> = client.get("ListBuckets", &[("totals", "true")]).await?;
+    let buckets: Vec<ListBucketsResponseItem> =
+        client.get("ListBuckets", &[("totals", "true")]).await?;
     let rows = buckets.iter().map(|bucket| {
-        let local = bucket.local_aliases.iter().map(|l| format!("{}:{}", l.access_key_id, l.alias));
+        let local = bucket
+            .local_aliases
+            .iter()
+            .map(|l| format!("{}:{}", l.access_key_id, l.alias));
         let local = local.collect::<Vec<_>>().join(",");
-        let items = bucket.totals.map_or("?".to_owned(), |totals| totals.entries.to_string());
-        let size = bucket.totals.map_or("?".to_owned(), |totals| Bytes(totals.bytes).to_string());
-        vec![bucket.id.clone(), bucket.created.clone(), bucket.global_aliases.join(","), local, items, size]
+        let items = bucket
+            .totals
+            .map_or("?".to_owned(), |totals| totals.entries.to_string());
+        let size = bucket
+            .totals
+            .map_or("?".to_owned(), |totals| Bytes(totals.bytes).to_string());
+        vec![
+            bucket.id.clone(),
+            bucket.created.clone(),
+            bucket.global_aliases.join(","),
+            local,
+            items,
+            size,
+        ]
     });
-    let text = table(&["ID", "Created", "Global aliases", "Local aliases", "Items", "Size"], rows);
-    Ok(Report::new(&buckets, text)
-        .short(buckets.iter().map(|bucket| &*bucket.id).collect::<Vec<_>>().join("\n")))
+    let text = table(
+        &[
+            "ID",
+            "Created",
+            "Global aliases",
+            "Local aliases",
+            "Items",
+            "Size",
+        ],
+        rows,
+    );
+    Ok(Report::new(&buckets, text).short(
+        buckets
+            .iter()
+            .map(|bucket| &*bucket.id)
+            .collect::<Vec<_>>()
+            .join("\n"),
+    ))
 }
 
 fn show(bucket: &GetBucketInfoResponse) -> Report {
@@ -258,8 +340,14 @@ fn show(bucket: &GetBucketInfoResponse) -> Report {
         ("Global aliases", bucket.global_aliases.join(", ")),
         ("Partitions", bucket.partitions.to_string()),
         ("Items", bucket.objects.to_string()),
-        ("Size", format!("{} ({} bytes)", Bytes(bucket.bytes), bucket.bytes)),
-        ("Quota used", format!("{} items, {} bytes", bucket.objects, bucket.stored_bytes)),
+        (
+            "Size",
+            format!("{} ({} bytes)", Bytes(bucket.bytes), bucket.bytes),
+        ),
+        (
+            "Quota used",
+            format!("{} items, {} bytes", bucket.objects, bucket.stored_bytes),
+        ),
         (
             "Beside the quota",
             format!(
@@ -269,23 +357,44 @@ fn show(bucket: &GetBucketInfoResponse) -> Report {
             ),
         ),
         ("Quota of items", or_none(bucket.quotas.max_objects)),
-        ("Quota of size", or_none(bucket.quotas.max_size.map(|max| format!("{} ({max} bytes)", Bytes(max))))),
+        (
+            "Quota of size",
+            or_none(
+                bucket
+                    .quotas
+                    .max_size
+                    .map(|max| format!("{} ({max} bytes)", Bytes(max))),
+            ),
+        ),
         ("CORS rules", bucket.cors_rules.len().to_string()),
     ]);
-    let mut text = format!("==== BUCKET INFORMATION ====\n{head}\n\n==== KEYS FOR THIS BUCKET ====\n");
+    let mut text =
+        format!("==== BUCKET INFORMATION ====\n{head}\n\n==== KEYS FOR THIS BUCKET ====\n");
     let rows = bucket.keys.iter().map(|key| {
         let local = key.bucket_local_aliases.join(",");
-        vec![permissions_of(key), key.access_key_id.clone(), key.name.clone(), local]
+        vec![
+            permissions_of(key),
+            key.access_key_id.clone(),
+            key.name.clone(),
+            local,
+        ]
     });
     text += &match bucket.keys.is_empty() {
         true => "No key may use it.".to_owned(),
-        false => table(&["Permissions", "Access key", "Name", "Local aliases"], rows),
+        false => table(
+            &["Permissions", "Access key", "Name", "Local aliases"],
+            rows,
+        ),
     };
     Report::new(bucket, text).short(&bucket.id)
 }
 
 fn permissions_of(key: &GetBucketInfoKey) -> String {
-    permission_text(key.permissions, key.read_prefix.as_deref(), key.write_prefix.as_deref())
+    permission_text(
+        key.permissions,
+        key.read_prefix.as_deref(),
+        key.write_prefix.as_deref(),
+    )
 }
 
 async fn alias(client: &Client, args: AliasArgs) -> Result<Report, CliError> {
@@ -296,33 +405,58 @@ async fn alias(client: &Client, args: AliasArgs) -> Result<Report, CliError> {
     };
     let request = alias_request(bucket.id, key, &args.new);
     let bucket: GetBucketInfoResponse = client.post("AddBucketAlias", &[], &request).await?;
-    Ok(Report::new(&bucket, format!("{} is now a name of bucket {}.", args.new, args.existing)))
+    Ok(Report::new(
+        &bucket,
+        format!("{} is now a name of bucket {}.", args.new, args.existing),
+    ))
 }
 
 async fn unalias(client: &Client, args: UnaliasArgs) -> Result<Report, CliError> {
     let request = match args.local {
         None => {
-            let bucket: GetBucketInfoResponse =
-                client.get("GetBucketInfo", &[("globalAlias", &args.name)]).await?;
+            let bucket: GetBucketInfoResponse = client
+                .get("GetBucketInfo", &[("globalAlias", &args.name)])
+                .await?;
             alias_request(bucket.id, None, &args.name)
         }
         Some(key) => {
             let key = find_key(client, &key).await?;
-            let bucket = key.buckets.iter().find(|bucket| bucket.local_aliases.contains(&args.name));
-            let no_alias =
-                || CliError::NoLocalAlias { key: key.access_key_id.clone(), alias: args.name.clone() };
-            alias_request(bucket.ok_or_else(no_alias)?.id.clone(), Some(key.access_key_id), &args.name)
+            let bucket = key
+                .buckets
+                .iter()
+                .find(|bucket| bucket.local_aliases.contains(&args.name));
+            let no_alias = || CliError::NoLocalAlias {
+                key: key.access_key_id.clone(),
+                alias: args.name.clone(),
+            };
+            alias_request(
+                bucket.ok_or_else(no_alias)?.id.clone(),
+                Some(key.access_key_id),
+                &args.name,
+            )
         }
     };
     let bucket: GetBucketInfoResponse = client.post("RemoveBucketAlias", &[], &request).await?;
-    Ok(Report::new(&bucket, format!("{} is no longer a name of a bucket.", args.name)))
+    Ok(Report::new(
+        &bucket,
+        format!("{} is no longer a name of a bucket.", args.name),
+    ))
 }
 
 /// The alias is local if there is a key.
-fn alias_request(bucket_id: String, access_key_id: Option<String>, alias: &str) -> BucketAliasRequest {
+fn alias_request(
+    bucket_id: String,
+    access_key_id: Option<String>,
+    alias: &str,
+) -> BucketAliasRequest {
     let global_alias = access_key_id.is_none().then(|| alias.to_owned());
     let local_alias = access_key_id.is_some().then(|| alias.to_owned());
-    BucketAliasRequest { bucket_id, global_alias, local_alias, access_key_id }
+    BucketAliasRequest {
+        bucket_id,
+        global_alias,
+        local_alias,
+        access_key_id,
+    }
 }
 
 async fn change_permissions(
@@ -332,7 +466,11 @@ async fn change_permissions(
     call: &str,
     verb: &'static str,
 ) -> Result<Report, CliError> {
-    let permissions = ApiBucketKeyPerm { read: args.read, write: args.write, owner: args.owner };
+    let permissions = ApiBucketKeyPerm {
+        read: args.read,
+        write: args.write,
+        owner: args.owner,
+    };
     if permissions == ApiBucketKeyPerm::default() {
         return Err(CliError::NoPermission(verb));
     }
@@ -348,8 +486,18 @@ async fn change_permissions(
     };
     let bucket: GetBucketInfoResponse = client.post(call, &[], &request).await?;
     let is_key = |key: &&GetBucketInfoKey| key.access_key_id == access_key_id;
-    let now = bucket.keys.iter().find(is_key).map_or_else(|| "---".to_owned(), permissions_of);
-    Ok(Report::new(&bucket, format!("Key {access_key_id} now has {now} on bucket {}.", args.bucket)))
+    let now = bucket
+        .keys
+        .iter()
+        .find(is_key)
+        .map_or_else(|| "---".to_owned(), permissions_of);
+    Ok(Report::new(
+        &bucket,
+        format!(
+            "Key {access_key_id} now has {now} on bucket {}.",
+            args.bucket
+        ),
+    ))
 }
 
 pub(super) fn or_none(quota: Option<impl ToString>) -> String {
@@ -360,11 +508,22 @@ pub(super) fn or_none(quota: Option<impl ToString>) -> String {
 async fn set_quotas(client: &Client, args: QuotaArgs) -> Result<Report, CliError> {
     let bucket = find_bucket(client, &args.bucket).await?;
     let quotas = ApiBucketQuotas {
-        max_size: args.max_size.map_or(bucket.quotas.max_size, |max| max.0.map(|Bytes(bytes)| bytes)),
-        max_objects: args.max_objects.map_or(bucket.quotas.max_objects, |max| max.0),
+        max_size: args.max_size.map_or(bucket.quotas.max_size, |max| {
+            max.0.map(|Bytes(bytes)| bytes)
+        }),
+        max_objects: args
+            .max_objects
+            .map_or(bucket.quotas.max_objects, |max| max.0),
     };
-    let request = UpdateBucketRequestBody { quotas: Some(quotas), ..UpdateBucketRequestBody::default() };
-    Ok(show(&client.post("UpdateBucket", &[("id", &bucket.id)], &request).await?))
+    let request = UpdateBucketRequestBody {
+        quotas: Some(quotas),
+        ..UpdateBucketRequestBody::default()
+    };
+    Ok(show(
+        &client
+            .post("UpdateBucket", &[("id", &bucket.id)], &request)
+            .await?,
+    ))
 }
 
 async fn cors(client: &Client, args: CorsArgs) -> Result<Report, CliError> {
@@ -378,9 +537,17 @@ async fn cors(client: &Client, args: CorsArgs) -> Result<Report, CliError> {
         None => Vec::new(),
     };
     let count = rules.len();
-    let request = UpdateBucketRequestBody { cors_rules: Some(rules), ..UpdateBucketRequestBody::default() };
-    let bucket: GetBucketInfoResponse = client.post("UpdateBucket", &[("id", &bucket.id)], &request).await?;
-    Ok(Report::new(&bucket, format!("Bucket {} has {count} CORS rule(s).", args.bucket)))
+    let request = UpdateBucketRequestBody {
+        cors_rules: Some(rules),
+        ..UpdateBucketRequestBody::default()
+    };
+    let bucket: GetBucketInfoResponse = client
+        .post("UpdateBucket", &[("id", &bucket.id)], &request)
+        .await?;
+    Ok(Report::new(
+        &bucket,
+        format!("Bucket {} has {count} CORS rule(s).", args.bucket),
+    ))
 }
 
 /// The two accepted formats of a CORS file.
@@ -395,21 +562,29 @@ enum CorsFile {
 }
 
 fn read_rules(path: &Path) -> Result<Vec<ApiCorsRule>, CliError> {
-    let text = std::fs::read(path).map_err(|source| CliError::ReadFile { path: path.to_owned(), source })?;
+    let text = std::fs::read(path).map_err(|source| CliError::ReadFile {
+        path: path.to_owned(),
+        source,
+    })?;
     let rules = serde_json::from_slice(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text));
-    match rules.map_err(|source| CliError::CorsFile { path: path.to_owned(), source })? {
+    match rules.map_err(|source| CliError::CorsFile {
+        path: path.to_owned(),
+        source,
+    })? {
         CorsFile::List(rules) | CorsFile::S3 { rules } => Ok(rules),
     }
 }
 
-/// `RWO`, with a dash for what is not allowed, followed by the prefixes to which reading and writing are restricted.
+/// `RWO`, with a dash for what is not allowed, followed by the prefixes to which reading and
+/// writing are restricted.
 pub(super) fn permission_text(
     permissions: ApiBucketKeyPerm,
     read_prefix: Option<&str>,
     write_prefix: Option<&str>,
 ) -> String {
     let ApiBucketKeyPerm { read, write, owner } = permissions;
-    let letters = [(read, 'R'), (write, 'W'), (owner, 'O')].map(|(is_set, c)| if is_set { c } else { '-' });
+    let letters =
+        [(read, 'R'), (write, 'W'), (owner, 'O')].map(|(is_set, c)| if is_set { c } else { '-' });
     let letters = String::from_iter(letters);
     match (read_prefix, write_prefix) {
         (None, None) => letters,

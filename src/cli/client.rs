@@ -1,7 +1,8 @@
-//! The commands' client of the admin API: HTTP over the Unix socket in `metadata_dir`, or over the admin port.
+//! The commands' client of the admin API: HTTP over the Unix socket in `metadata_dir`, or over the
+//! admin port.
 //!
-//! A call has no fixed time limit, because a snapshot may take hours. While it waits, the client probes the node, and
-//! gives up when the probes go unanswered.
+//! A call has no fixed time limit, because a snapshot may take hours. While it waits, the client
+//! probes the node, and gives up when the probes go unanswered.
 
 use super::limits::{CONNECT_TIMEOUT, PROBE_INTERVAL, PROBES_MISSED_MAX};
 use reqwest::header::{CONTENT_TYPE, HeaderValue};
@@ -61,7 +62,11 @@ pub(super) enum ClientError {
     #[error("HTTP cannot be set up: {0}")]
     Setup(#[source] reqwest::Error),
     #[error("{message}{}", .request_id.as_ref().map(|id| format!(" (request {id})")).unwrap_or_default())]
-    Refused { status: StatusCode, message: String, request_id: Option<String> },
+    Refused {
+        status: StatusCode,
+        message: String,
+        request_id: Option<String>,
+    },
     #[error(
         "the node answered with status {status}, but this version of the command cannot parse the response"
     )]
@@ -70,10 +75,15 @@ pub(super) enum ClientError {
 
 impl Client {
     pub(super) fn at_socket(socket: PathBuf) -> Result<Client, ClientError> {
-        let builder = ClientBuilder::new().unix_socket(socket.as_path()).tls_certs_only([]);
+        let builder = ClientBuilder::new()
+            .unix_socket(socket.as_path())
+            .tls_certs_only([]);
         let url = "http://node".parse().expect("it is a URL");
         let client = Client::at_port(url, builder).map_err(ClientError::Setup)?;
-        Ok(Client { socket: Some(socket), ..client })
+        Ok(Client {
+            socket: Some(socket),
+            ..client
+        })
     }
 
     /// `builder` holds the token and the certificate authorities.
@@ -84,7 +94,11 @@ impl Client {
         let builder = builder.no_proxy().redirect(Policy::none());
         // A reused connection may close as the call is sent, which would leave its outcome unknown.
         let builder = builder.http1_only().pool_max_idle_per_host(0);
-        Ok(Client { http: builder.connect_timeout(CONNECT_TIMEOUT).build()?, url, socket: None })
+        Ok(Client {
+            http: builder.connect_timeout(CONNECT_TIMEOUT).build()?,
+            url,
+            socket: None,
+        })
     }
 
     pub(super) fn endpoint(&self) -> Option<&Url> {
@@ -128,8 +142,9 @@ impl Client {
         body: Vec<u8>,
     ) -> Result<T, ClientError> {
         let answer = self.send(method, call, query, body).await?;
-        serde_json::from_slice(&answer)
-            .map_err(|_| ClientError::UnexpectedResponse { status: StatusCode::OK })
+        serde_json::from_slice(&answer).map_err(|_| ClientError::UnexpectedResponse {
+            status: StatusCode::OK,
+        })
     }
 
     /// Returns the body of a successful response.
@@ -141,28 +156,49 @@ impl Client {
         body: Vec<u8>,
     ) -> Result<Vec<u8>, ClientError> {
         let request = self.http.request(method, self.url_of(call, query));
-        let request = request.header(CONTENT_TYPE, HeaderValue::from_static("application/json")).body(body);
+        let request = request
+            .header(CONTENT_TYPE, HeaderValue::from_static("application/json"))
+            .body(body);
         let (status, body) = self.exchange(request).await?;
         if status.is_success() {
             return Ok(body);
         }
-        let ErrorBody { message, request_id, .. } =
-            serde_json::from_slice(&body).map_err(|_| ClientError::UnexpectedResponse { status })?;
+        let ErrorBody {
+            message,
+            request_id,
+            ..
+        } = serde_json::from_slice(&body)
+            .map_err(|_| ClientError::UnexpectedResponse { status })?;
         // Name the call: a command makes several, and the token's scope must contain each.
-        let message = if status == StatusCode::FORBIDDEN { format!("{call}: {message}") } else { message };
-        Err(ClientError::Refused { status, message, request_id })
+        let message = if status == StatusCode::FORBIDDEN {
+            format!("{call}: {message}")
+        } else {
+            message
+        };
+        Err(ClientError::Refused {
+            status,
+            message,
+            request_id,
+        })
     }
 
     fn url_of(&self, call: &str, query: &[(&str, &str)]) -> Url {
         let mut url = self.url.clone();
-        url.set_path(&format!("{}{}", self.url.path().trim_end_matches('/'), path_of(call)));
+        url.set_path(&format!(
+            "{}{}",
+            self.url.path().trim_end_matches('/'),
+            path_of(call)
+        ));
         for (name, value) in query {
             url.query_pairs_mut().append_pair(name, value);
         }
         url
     }
 
-    async fn exchange(&self, request: RequestBuilder) -> Result<(StatusCode, Vec<u8>), ClientError> {
+    async fn exchange(
+        &self,
+        request: RequestBuilder,
+    ) -> Result<(StatusCode, Vec<u8>), ClientError> {
         let answer = async {
             let response = request.send().await?;
             reqwest::Result::Ok((response.status(), Vec::from(response.bytes().await?)))
@@ -180,33 +216,55 @@ impl Client {
     }
 
     fn failure(&self, error: &reqwest::Error) -> ClientError {
-        let causes = || successors(Some(error as &(dyn Error + 'static)), |error| (*error).source());
+        let causes = || {
+            successors(Some(error as &(dyn Error + 'static)), |error| {
+                (*error).source()
+            })
+        };
         let cause = causes().last().map(ToString::to_string).unwrap_or_default();
         if error.is_builder() {
             return ClientError::TooLong;
         }
         if !error.is_connect() {
-            let is_not_http = causes().filter_map(<dyn Error>::downcast_ref).any(hyper::Error::is_parse);
-            return if is_not_http { ClientError::NotHttp } else { ClientError::Broken(cause) };
+            let is_not_http = causes()
+                .filter_map(<dyn Error>::downcast_ref)
+                .any(hyper::Error::is_parse);
+            return if is_not_http {
+                ClientError::NotHttp
+            } else {
+                ClientError::Broken(cause)
+            };
         }
         let Some(socket) = self.socket.clone() else {
-            return ClientError::Unreachable { url: self.url.to_string(), cause };
+            return ClientError::Unreachable {
+                url: self.url.to_string(),
+                cause,
+            };
         };
-        match causes().find_map(<dyn Error>::downcast_ref).map(io::Error::kind) {
-            Some(ErrorKind::NotFound | ErrorKind::ConnectionRefused) => ClientError::NotRunning { socket },
+        match causes()
+            .find_map(<dyn Error>::downcast_ref)
+            .map(io::Error::kind)
+        {
+            Some(ErrorKind::NotFound | ErrorKind::ConnectionRefused) => {
+                ClientError::NotRunning { socket }
+            }
             Some(ErrorKind::PermissionDenied) => ClientError::NotAllowed { socket },
             _ => ClientError::Connect { socket, cause },
         }
     }
 }
 
-/// Returns when several probes in a row have failed. It counts probes and not time, so that a command that was
-/// suspended does not blame the node.
+/// Returns when several probes in a row have failed. It counts probes and not time, so that a
+/// command that was suspended does not blame the node.
 async fn until_silent(is_answered: impl AsyncFn() -> bool) {
     let mut missed = 0;
     while missed < PROBES_MISSED_MAX {
         sleep(PROBE_INTERVAL).await;
-        missed = if timeout(PROBE_INTERVAL, is_answered()).await == Ok(true) { 0 } else { missed + 1 };
+        missed = if timeout(PROBE_INTERVAL, is_answered()).await == Ok(true) {
+            0
+        } else {
+            missed + 1
+        };
     }
 }
 
@@ -237,6 +295,9 @@ mod tests {
         let builder = ClientBuilder::new().tls_certs_only([]);
         let client = Client::at_port("http://proxy/admin/".parse().unwrap(), builder).unwrap();
         let url = client.url_of("GetKeyInfo", &[("search", "a&b+ü#")]);
-        assert_eq!(url.as_str(), "http://proxy/admin/v2/GetKeyInfo?search=a%26b%2B%C3%BC%23");
+        assert_eq!(
+            url.as_str(),
+            "http://proxy/admin/v2/GetKeyInfo?search=a%26b%2B%C3%BC%23"
+        );
     }
 }

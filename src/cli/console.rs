@@ -8,8 +8,8 @@ use troupe_admin::model::CreateConsoleLinkResponse;
 
 #[derive(Debug, Args)]
 pub(super) struct ConsoleArgs {
-    /// Where the browser reaches this node's admin port, such as `https://node1:3903` [default: --endpoint, or else the
-    /// port's own address]
+    /// Where the browser reaches this node's admin port, such as `https://node1:3903` [default:
+    /// --endpoint, or else the port's own address]
     #[arg(long, value_name = "URL")]
     url: Option<String>,
 }
@@ -17,7 +17,9 @@ pub(super) struct ConsoleArgs {
 pub(super) async fn run(client: &Client, args: ConsoleArgs) -> Result<Report, CliError> {
     let (url, link) = link(client, args.url).await?;
     let minutes = link.expires_in_secs / 60;
-    let text = format!("Open this link in a browser. It works once, within {minutes} minutes:\n\n    {url}");
+    let text = format!(
+        "Open this link in a browser. It works once, within {minutes} minutes:\n\n    {url}"
+    );
     Ok(Report::new(&link, text).short(url))
 }
 
@@ -27,6 +29,15 @@ pub(super) async fn link(
     url: Option<String>,
 ) -> Result<(String, CreateConsoleLinkResponse), CliError> {
     let link: CreateConsoleLinkResponse = client.post("CreateConsoleLink", &[], &()).await?;
-    let origin = url.or_else(|| client.endpoint().map(ToString::to_string)).or_else(|| link.origin.clone());
-    Ok((format!("{}{}", origin.unwrap_or_default().trim_end_matches('/'), link.path), link))
+    let origin = url
+        .or_else(|| client.endpoint().map(ToString::to_string))
+        .or_else(|| link.origin.clone());
+    Ok((
+        format!(
+            "{}{}",
+            origin.unwrap_or_default().trim_end_matches('/'),
+            link.path
+        ),
+        link,
+    ))
 }

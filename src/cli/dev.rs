@@ -38,7 +38,10 @@ const CONFIG_FILE: &str = "troupe.toml";
 pub(super) async fn run(args: DevArgs, program: Program) -> Result<(), CliError> {
     super::owner::assume(&args.dir)?;
     logging::start();
-    let unwritable = |source| CliError::WriteFile { path: args.dir.join(CONFIG_FILE), source };
+    let unwritable = |source| CliError::WriteFile {
+        path: args.dir.join(CONFIG_FILE),
+        source,
+    };
     let file = config_file(&args.dir).map_err(unwritable)?;
     let text = config_text(&args, &file).map_err(unwritable)?;
     let config = Config::parse(&file, &text, &environment())?;
@@ -94,11 +97,22 @@ async fn provision(config: &Config, node: &Node) -> Result<Credentials, CliError
 }
 
 /// Lines to paste into a shell.
-fn exports(config: &Config, node: &Node, credentials: &Credentials, file: &Path, console: &str) -> String {
-    let endpoint = node.k2v_addr.map_or_else(String::new, |addr| format!("http://{}", reachable(addr)));
+fn exports(
+    config: &Config,
+    node: &Node,
+    credentials: &Credentials,
+    file: &Path,
+    console: &str,
+) -> String {
+    let endpoint = node
+        .k2v_addr
+        .map_or_else(String::new, |addr| format!("http://{}", reachable(addr)));
     let mut text = "# Troupe serves.\n".to_owned();
     if let Some(addr) = node.admin_addr {
-        text += &format!("# Admin API: http://{} (see `troupe admin-token create`)\n", reachable(addr));
+        text += &format!(
+            "# Admin API: http://{} (see `troupe admin-token create`)\n",
+            reachable(addr)
+        );
     }
     text += &format!("# Console: {console} (works once; `troupe console` prints another)\n");
     let url = ConnectionUrl {
@@ -123,7 +137,10 @@ fn exports(config: &Config, node: &Node, credentials: &Credentials, file: &Path,
 
 /// Quotes a word for a shell, if it needs that.
 pub(super) fn quoted(word: &str) -> String {
-    if word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:/".contains(&byte)) {
+    if word
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-_.:/".contains(&byte))
+    {
         return word.to_owned();
     }
     format!("'{}'", word.replace('\'', r"'\''"))

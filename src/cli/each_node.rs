@@ -19,5 +19,8 @@ pub(super) fn short(node: &str) -> String {
 /// The error of the first node that failed or did not respond.
 pub(super) fn failure(errors: &BTreeMap<String, String>) -> Option<CliError> {
     let (node, reason) = errors.first_key_value()?;
-    Some(CliError::NodeRefused { node: short(node), reason: reason.clone() })
+    Some(CliError::NodeRefused {
+        node: short(node),
+        reason: reason.clone(),
+    })
 }

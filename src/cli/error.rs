@@ -10,8 +10,8 @@ use troupe_node::NodeError;
 use troupe_node::identity::IdentityError;
 use troupe_transport::PeerAddr;
 
-/// Why a command fails. Exit codes: 1 the node refused or failed, 2 the command or the configuration is wrong, 3 the node
-/// cannot be reached.
+/// Why a command fails. Exit codes: 1 the node refused or failed, 2 the command or the
+/// configuration is wrong, 3 the node cannot be reached.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CliError {
     #[error(transparent)]
@@ -55,24 +55,40 @@ pub(super) enum CliError {
     Payload(#[source] serde_json::Error),
     #[error("{name} does not take {given}; `troupe json-api OpenApi` describes what calls take")]
     NoBody { name: String, given: String },
-    #[error("`lost-data` acts on one node, and takes no --all-nodes: run it on each node that waits")]
+    #[error(
+        "`lost-data` acts on one node, and takes no --all-nodes: run it on each node that waits"
+    )]
     LostDataOnAll,
-    #[error("a key is given as ID:SECRET; {}; {}", NameError::KeyId, NameError::SecretKey)]
+    #[error(
+        "a key is given as ID:SECRET; {}; {}",
+        NameError::KeyId,
+        NameError::SecretKey
+    )]
     KeyPair,
     #[error(
         "the default key is missing: set both {prefix}_DEFAULT_ACCESS_KEY and {prefix}_DEFAULT_SECRET_KEY"
     )]
     DefaultKeyMissing { prefix: &'static str },
     #[error("the file of the default key, {}: {source}", .path.display())]
-    KeyFile { path: PathBuf, source: SecretFileError },
+    KeyFile {
+        path: PathBuf,
+        source: SecretFileError,
+    },
     #[error(
         "{dir} belongs to the user {owner}, and this process runs as {user}: {source}. Run it as the owner, or hand the folder \
          over with `chown -R {user} {dir}`", dir = .dir.display()
     )]
-    OtherOwner { dir: PathBuf, owner: u32, user: u32, source: std::io::Error },
+    OtherOwner {
+        dir: PathBuf,
+        owner: u32,
+        user: u32,
+        source: std::io::Error,
+    },
     #[error("requests to this node may fail: {reason}; `troupe status` says what to do")]
     NotServed { reason: String },
-    #[error("{whole} of {all} shards have all of their replicas; `troupe status` shows what is missing")]
+    #[error(
+        "{whole} of {all} shards have all of their replicas; `troupe status` shows what is missing"
+    )]
     NotWhole { whole: usize, all: usize },
     #[error(
         "shards are still moving to their nodes of layout version {version}; `troupe status` shows the progress"
@@ -96,7 +112,9 @@ pub(super) enum CliError {
     NoSuchNode(String),
     #[error("{count} nodes' ids begin with `{prefix}`: give more digits")]
     NodeAmbiguous { prefix: String, count: usize },
-    #[error("node {0} has no role yet: give a zone with -z, and a capacity with -c or -g for a gateway")]
+    #[error(
+        "node {0} has no role yet: give a zone with -z, and a capacity with -c or -g for a gateway"
+    )]
     NoRoleYet(String),
     #[error(
         "{what}\nStart them first, or remove them with `troupe layout remove`. To proceed anyway:\n\n    {command}"
@@ -108,16 +126,27 @@ pub(super) enum CliError {
     LayoutRefused(String),
     #[error("`{0}` is not a zone redundancy: give a number of zones, or `max`")]
     Redundancy(String),
-    #[error("no node is in the zone {0:?}: name zones that `troupe layout show` lists, or `all` alone")]
+    #[error(
+        "no node is in the zone {0:?}: name zones that `troupe layout show` lists, or `all` alone"
+    )]
     NoSuchZone(String),
     #[error("key {key} has no name `{alias}` for any bucket")]
     NoLocalAlias { key: String, alias: String },
     #[error("cannot read {}: {source}", .path.display())]
-    ReadFile { path: PathBuf, source: std::io::Error },
+    ReadFile {
+        path: PathBuf,
+        source: std::io::Error,
+    },
     #[error("{} does not hold a list of CORS rules: {source}", .path.display())]
-    CorsFile { path: PathBuf, source: serde_json::Error },
+    CorsFile {
+        path: PathBuf,
+        source: serde_json::Error,
+    },
     #[error("cannot write {}: {source}", .path.display())]
-    WriteFile { path: PathBuf, source: std::io::Error },
+    WriteFile {
+        path: PathBuf,
+        source: std::io::Error,
+    },
     #[error("cannot read standard input: {0}")]
     Input(#[source] std::io::Error),
     #[error("cannot write to standard output: {0}")]
@@ -187,7 +216,13 @@ pub(super) enum ReplaceError {
          troupe layout assign {new} {role} --replace {old}\n    troupe layout apply --version {version}\n    \
          troupe layout skip-dead-nodes --version {version} --allow-missing-data"
     )]
-    OnlyThere { old: String, new: String, shards: usize, role: String, version: u64 },
+    OnlyThere {
+        old: String,
+        new: String,
+        shards: usize,
+        role: String,
+        version: u64,
+    },
     #[error("node {0} was given its role back meanwhile: look at `troupe layout show`")]
     TakenBack(String),
 }
@@ -205,9 +240,13 @@ pub(super) enum ImportError {
     TroupeK2v(k2v_client::Error),
     #[error("bucket {0}, from Garage (the source) to Troupe (the target): {1}")]
     Copy(String, Box<k2v_copy::CopyError>),
-    #[error("nothing was imported: follow the advice above, or import everything else with --skip-errors")]
+    #[error(
+        "nothing was imported: follow the advice above, or import everything else with --skip-errors"
+    )]
     NotBegun,
-    #[error("a part of what Garage has cannot be imported: follow the advice above, and repeat the import")]
+    #[error(
+        "a part of what Garage has cannot be imported: follow the advice above, and repeat the import"
+    )]
     Refused,
     #[error(
         "everything is verified except for what is refused above: switch to Troupe if you can do without that"
@@ -225,13 +264,17 @@ pub(super) enum ImportError {
          Revoke it in Garage too, or accept the changes above with an import with --no-items. Then repeat this one"
     )]
     LateGrants,
-    #[error("items that need your decision: {0}. Follow the advice above; --dry-run lists all of them")]
+    #[error(
+        "items that need your decision: {0}. Follow the advice above; --dry-run lists all of them"
+    )]
     Differs(u64),
     #[error(
         "do not switch yet: applications still write to Garage (changes copied meanwhile: {0}). Pause them, and \
          import the rest"
     )]
     StillWritten(u64),
-    #[error("do not switch yet: Garage's index lags behind its writes. Pause the writers, and import again")]
+    #[error(
+        "do not switch yet: Garage's index lags behind its writes. Pause the writers, and import again"
+    )]
     IndexLags,
 }

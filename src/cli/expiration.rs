@@ -67,12 +67,17 @@ fn from_now(time: &str) -> Result<String, String> {
 pub(super) fn time_from_now(time: &str) -> Result<Timestamp, String> {
     let expected = || "a time such as 30d, 12h or 1y is expected".to_owned();
     let span: Span = time.parse().map_err(|_| expected())?;
-    let now = i64::try_from(wall_now().0).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+    let now = i64::try_from(wall_now().0)
+        .ok()
+        .and_then(|ms| Timestamp::from_millisecond(ms).ok());
     let now = now.ok_or("the clock of this machine is wrong")?;
     if !span.is_positive() {
         return Err(expected());
     }
-    let end = now.to_zoned(TimeZone::UTC).checked_add(span).map_err(|_| "that is too far away".to_owned())?;
+    let end = now
+        .to_zoned(TimeZone::UTC)
+        .checked_add(span)
+        .map_err(|_| "that is too far away".to_owned())?;
     Ok(end.timestamp())
 }
 

@@ -13,43 +13,78 @@ use troupe_admin::json_calls;
 pub(super) struct JsonApiArgs {
     /// The name of the call, such as GetClusterHealth: docs/reference/admin-api.md lists them
     endpoint: String,
-    /// Its parameters and body in one object, such as '{"name": "app"}'; `-` reads it from standard input
+    /// Its parameters and body in one object, such as '{"name": "app"}'; `-` reads it from standard
+    /// input
     #[arg(value_name = "JSON")]
     payload: Option<String>,
 }
 
 pub(super) async fn run(client: &Client, args: JsonApiArgs) -> Result<Report, CliError> {
-    let JsonApiArgs { endpoint: name, payload } = args;
+    let JsonApiArgs {
+        endpoint: name,
+        payload,
+    } = args;
     let Some(endpoint) = json_calls().find(|endpoint| endpoint.name == name) else {
-        return Err(CliError::NoSuchCall { hint: hint(&name), name });
+        return Err(CliError::NoSuchCall {
+            hint: hint(&name),
+            name,
+        });
     };
     let payload = match payload.as_deref() {
         Some("-") => {
             let mut text = String::new();
-            io::stdin().read_to_string(&mut text).map_err(CliError::Input)?;
+            io::stdin()
+                .read_to_string(&mut text)
+                .map_err(CliError::Input)?;
             Some(text)
         }
         payload => payload.map(str::to_owned),
     };
-    // An empty text is an error, not an omitted one: `CreateAdminToken "$UNSET"` would allow every call.
+    // An empty text is an error, not an omitted one: `CreateAdminToken "$UNSET"` would allow every
+    // call.
     let given = payload.map(|text| serde_json::from_str(&text));
-    let given = given.transpose().map_err(CliError::Payload)?.unwrap_or(Value::Null);
-    let parameters: Vec<&str> = endpoint.parameters.iter().map(|parameter| parameter.name).collect();
+    let given = given
+        .transpose()
+        .map_err(CliError::Payload)?
+        .unwrap_or(Value::Null);
+    let parameters: Vec<&str> = endpoint
+        .parameters
+        .iter()
+        .map(|parameter| parameter.name)
+        .collect();
     let (query, body) = split(&parameters, given);
     let takes_body = endpoint.method != "GET";
     if !takes_body && !body.is_null() {
-        return Err(CliError::NoBody { name, given: body.to_string() });
+        return Err(CliError::NoBody {
+            name,
+            given: body.to_string(),
+        });
     }
-    let query: Vec<(&str, &str)> = query.iter().map(|(name, value)| (&**name, &**value)).collect();
-    let method = if takes_body { Method::POST } else { Method::GET };
-    let body = if body.is_null() { Vec::new() } else { body.to_string().into() };
-    Ok(Report::json(&client.call::<Value>(method, &name, &query, body).await?))
+    let query: Vec<(&str, &str)> = query
+        .iter()
+        .map(|(name, value)| (&**name, &**value))
+        .collect();
+    let method = if takes_body {
+        Method::POST
+    } else {
+        Method::GET
+    };
+    let body = if body.is_null() {
+        Vec::new()
+    } else {
+        body.to_string().into()
+    };
+    Ok(Report::json(
+        &client.call::<Value>(method, &name, &query, body).await?,
+    ))
 }
 
-/// Splits the input into query parameters and a body. The body is the remaining members, or the member `body` if only
-/// that remains.
+/// Splits the input into query parameters and a body. The body is the remaining members, or the
+/// member `body` if only that remains.
 fn split(parameters: &[&str], given: Value) -> (Vec<(String, String)>, Value) {
-    let Value::Object(mut members) = given else { return (Vec::new(), given) };
+    let Value::Object(mut members) = given else {
+        return (Vec::new(), given);
+    };
     let mut query = Vec::new();
     for name in parameters {
         match members.remove(*name) {
@@ -58,12 +93,24 @@ fn split(parameters: &[&str], given: Value) -> (Vec<(String, String)>, Value) {
             Some(value) => query.push(((*name).to_owned(), value.to_string())),
         }
     }
-    let body = if members.len() == 1 { members.remove("body") } else { None };
-    (query, body.unwrap_or(if members.is_empty() { Value::Null } else { Value::Object(members) }))
+    let body = if members.len() == 1 {
+        members.remove("body")
+    } else {
+        None
+    };
+    (
+        query,
+        body.unwrap_or(if members.is_empty() {
+            Value::Null
+        } else {
+            Value::Object(members)
+        }),
+    )
 }
 
 fn hint(name: &str) -> String {
-    let closeness = |known: &&str| strsim::damerau_levenshtein(&known.to_lowercase(), &name.to_lowercase());
+    let closeness =
+        |known: &&str| strsim::damerau_levenshtein(&known.to_lowercase(), &name.to_lowercase());
     let nearest = json_calls()
         .map(|endpoint| endpoint.name)
         .min_by_key(closeness)
@@ -78,7 +125,10 @@ mod tests {
 
     fn check(parameters: &[&str], given: Value, query: &[(&str, &str)], body: Value) {
         let (found, rest) = split(parameters, given);
-        let found: Vec<(&str, &str)> = found.iter().map(|(name, value)| (&**name, &**value)).collect();
+        let found: Vec<(&str, &str)> = found
+            .iter()
+            .map(|(name, value)| (&**name, &**value))
+            .collect();
         assert_eq!((&found[..], rest), (query, body));
     }
 
@@ -93,8 +143,18 @@ mod tests {
             &[("id", "x"), ("showSecretKey", "true")],
             json!(null),
         );
-        check(&["id"], json!({ "id": "x", "name": "y" }), &[("id", "x")], json!({ "name": "y" }));
-        check(&["node"], json!({ "node": "*", "body": { "id": 3 } }), &[("node", "*")], json!({ "id": 3 }));
+        check(
+            &["id"],
+            json!({ "id": "x", "name": "y" }),
+            &[("id", "x")],
+            json!({ "name": "y" }),
+        );
+        check(
+            &["node"],
+            json!({ "node": "*", "body": { "id": 3 } }),
+            &[("node", "*")],
+            json!({ "id": 3 }),
+        );
     }
 
     #[test]

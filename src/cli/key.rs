@@ -66,8 +66,9 @@ pub(super) enum KeyCommand {
     Delegate(DelegateArgs),
     /// Revoke the temporary credentials that were derived so far for exactly one prefix
     ///
-    /// --all-partitions revokes only credentials without a prefix: users with a prefix keep their access. To lock out
-    /// everybody, disable the key with `troupe key set KEY --expires-in 1s`, and give the backend a new one.
+    /// --all-partitions revokes only credentials without a prefix: users with a prefix keep their
+    /// access. To lock out everybody, disable the key with `troupe key set KEY --expires-in 1s`,
+    /// and give the backend a new one.
     Revoke(ScopeArgs),
     /// Delete an access key permanently; `key set KEY --expires-in 1s` disables one reversibly
     Delete {
@@ -114,8 +115,8 @@ pub(super) struct SetKeyArgs {
 pub(super) struct AllowArgs {
     /// An id, a name, or the beginning of an id
     key: String,
-    /// Let the key learn which buckets exist: a missing one is a 404 instead of a 403. Troupe has no S3 API to create
-    /// buckets
+    /// Let the key learn which buckets exist: a missing one is a 404 instead of a 403. Troupe has
+    /// no S3 API to create buckets
     #[arg(long, required = true)]
     create_bucket: bool,
 }
@@ -124,7 +125,8 @@ pub(super) struct AllowArgs {
 pub(super) struct ImportArgs {
     /// 8 to 128 ASCII letters, digits, `-`, `_` and `.`
     key_id: String,
-    /// 16 to 256 visible ASCII characters, or `-` to read them from standard input, which keeps them out of the process list
+    /// 16 to 256 visible ASCII characters, or `-` to read them from standard input, which keeps
+    /// them out of the process list
     #[arg(allow_hyphen_values = true)]
     secret_key: String,
     /// The name of the key
@@ -143,11 +145,24 @@ pub(super) async fn run(
 ) -> Result<Report, CliError> {
     match command {
         KeyCommand::List => list(client).await,
-        KeyCommand::Info { key, key_id: true, .. } => Ok(bare(&find_key(client, &key).await?.access_key_id)),
-        KeyCommand::Info { key, secret_key: true, .. } => {
-            Ok(bare(&with_secret(client, &key).await?.secret_access_key.unwrap_or_default()))
-        }
-        KeyCommand::Info { key, show_secret: true, .. } => Ok(show(&with_secret(client, &key).await?)),
+        KeyCommand::Info {
+            key, key_id: true, ..
+        } => Ok(bare(&find_key(client, &key).await?.access_key_id)),
+        KeyCommand::Info {
+            key,
+            secret_key: true,
+            ..
+        } => Ok(bare(
+            &with_secret(client, &key)
+                .await?
+                .secret_access_key
+                .unwrap_or_default(),
+        )),
+        KeyCommand::Info {
+            key,
+            show_secret: true,
+            ..
+        } => Ok(show(&with_secret(client, &key).await?)),
         KeyCommand::Info { key, .. } => Ok(show(&find_key(client, &key).await?)),
         KeyCommand::ExportEnv { key } => export_env(client, &key).await,
         KeyCommand::Create(args) => {
@@ -161,21 +176,54 @@ pub(super) async fn run(
             Ok(show(&key).followed_by(&export_url(&key, config)))
         }
         KeyCommand::Rename { key, new_name } => {
-            update(client, &key, UpdateKeyRequestBody { name: Some(new_name), ..Default::default() }).await
+            update(
+                client,
+                &key,
+                UpdateKeyRequestBody {
+                    name: Some(new_name),
+                    ..Default::default()
+                },
+            )
+            .await
         }
         KeyCommand::Set(args) => {
             let (expiration, never_expires) = args.expiration.change();
             let limits = args.limits.changes();
-            let change = UpdateKeyRequestBody { expiration, never_expires, limits, ..Default::default() };
+            let change = UpdateKeyRequestBody {
+                expiration,
+                never_expires,
+                limits,
+                ..Default::default()
+            };
             update(client, &args.key, change).await
         }
         KeyCommand::Allow(args) => {
-            let allow = Some(KeyPerm { create_bucket: args.create_bucket });
-            update(client, &args.key, UpdateKeyRequestBody { allow, ..Default::default() }).await
+            let allow = Some(KeyPerm {
+                create_bucket: args.create_bucket,
+            });
+            update(
+                client,
+                &args.key,
+                UpdateKeyRequestBody {
+                    allow,
+                    ..Default::default()
+                },
+            )
+            .await
         }
         KeyCommand::Deny(args) => {
-            let deny = Some(KeyPerm { create_bucket: args.create_bucket });
-            update(client, &args.key, UpdateKeyRequestBody { deny, ..Default::default() }).await
+            let deny = Some(KeyPerm {
+                create_bucket: args.create_bucket,
+            });
+            update(
+                client,
+                &args.key,
+                UpdateKeyRequestBody {
+                    deny,
+                    ..Default::default()
+                },
+            )
+            .await
         }
         KeyCommand::Delegate(args) => delegate(client, args).await,
         KeyCommand::Revoke(args) => revoke(client, args).await,
@@ -189,14 +237,29 @@ async fn list(client: &Client) -> Result<Report, CliError> {
     let keys: Vec<ListKeysResponseItem> = client.get("ListKeys", &[]).await?;
     let rows = keys.iter().map(|key| {
         let expiration = expiration_text(key.expiration.as_deref(), key.expired);
-        vec![key.id.clone(), key.created.clone().unwrap_or_default(), key.name.clone(), expiration]
+        vec![
+            key.id.clone(),
+            key.created.clone().unwrap_or_default(),
+            key.name.clone(),
+            expiration,
+        ]
     });
     let text = table(&["ID", "Created", "Name", "Expiration"], rows);
-    Ok(Report::new(&keys, text).short(keys.iter().map(|key| &*key.id).collect::<Vec<_>>().join("\n")))
+    Ok(Report::new(&keys, text).short(
+        keys.iter()
+            .map(|key| &*key.id)
+            .collect::<Vec<_>>()
+            .join("\n"),
+    ))
 }
 
 async fn with_secret(client: &Client, search: &str) -> Result<GetKeyInfoResponse, CliError> {
-    Ok(client.get("GetKeyInfo", &[("search", search), ("showSecretKey", "true")]).await?)
+    Ok(client
+        .get(
+            "GetKeyInfo",
+            &[("search", search), ("showSecretKey", "true")],
+        )
+        .await?)
 }
 
 fn bare(text: &str) -> Report {
@@ -207,7 +270,11 @@ fn bare(text: &str) -> Report {
 async fn export_env(client: &Client, search: &str) -> Result<Report, CliError> {
     let key = with_secret(client, search).await?;
     let own: MultiResponse<LocalGetNodeInfoResponse> = client.get("GetNodeInfo", &[]).await?;
-    let node = own.success.values().next().map(|node| &node.connection_parameters);
+    let node = own
+        .success
+        .values()
+        .next()
+        .map(|node| &node.connection_parameters);
     if node.is_none_or(|node| node.k2v_endpoint.is_none()) {
         eprintln!("note: the node has no `k2v_api.public_endpoint`, so set K2V_ENDPOINT yourself");
     }
@@ -222,46 +289,87 @@ async fn export_env(client: &Client, search: &str) -> Result<Report, CliError> {
         ("AWS_SECRET_ACCESS_KEY", key.secret_access_key.as_ref()),
         ("AWS_DEFAULT_REGION", node.map(|node| &node.region)),
         ("AWS_REGION", node.map(|node| &node.region)),
-        ("AWS_ENDPOINT_URL", node.and_then(|node| node.s3_endpoint.as_ref())),
-        ("K2V_ENDPOINT", node.and_then(|node| node.k2v_endpoint.as_ref())),
+        (
+            "AWS_ENDPOINT_URL",
+            node.and_then(|node| node.s3_endpoint.as_ref()),
+        ),
+        (
+            "K2V_ENDPOINT",
+            node.and_then(|node| node.k2v_endpoint.as_ref()),
+        ),
         // Clients would prefer the URL of another key, if the shell has one.
         ("K2V_URL", Some(&String::new())),
     ];
-    let set = || variables.iter().filter_map(|(name, value)| Some((*name, value.as_ref()?.as_str())));
-    let text = set().map(|(name, value)| format!("{name}={}", quoted(value))).collect::<Vec<_>>().join("\n");
+    let set = || {
+        variables
+            .iter()
+            .filter_map(|(name, value)| Some((*name, value.as_ref()?.as_str())))
+    };
+    let text = set()
+        .map(|(name, value)| format!("{name}={}", quoted(value)))
+        .collect::<Vec<_>>()
+        .join("\n");
     Ok(Report::new(&set().collect::<Value>(), &text).short(text))
 }
 
-/// Describes a key. The short form is its id, with the secret if present, as `server --default-key-file` reads it.
+/// Describes a key. The short form is its id, with the secret if present, as
+/// `server --default-key-file` reads it.
 fn show(key: &GetKeyInfoResponse) -> Report {
-    let secret = key.secret_access_key.clone().unwrap_or_else(|| "(redacted)".to_owned());
+    let secret = key
+        .secret_access_key
+        .clone()
+        .unwrap_or_else(|| "(redacted)".to_owned());
     let yes = |truth: bool| if truth { "yes" } else { "no" }.to_owned();
     let limits = key.limits.unwrap_or_default();
-    let mut used = key.stored_bytes.map(|bytes| format!(" ({bytes} bytes used)")).unwrap_or_default();
-    used.extend(key.outcome_bytes.map(|bytes| format!(", and {} of outcomes", Bytes(bytes))));
+    let mut used = key
+        .stored_bytes
+        .map(|bytes| format!(" ({bytes} bytes used)"))
+        .unwrap_or_default();
+    used.extend(
+        key.outcome_bytes
+            .map(|bytes| format!(", and {} of outcomes", Bytes(bytes))),
+    );
     let head = fields(&[
         ("Key ID", key.access_key_id.clone()),
         ("Key name", key.name.clone()),
         ("Secret key", secret),
         ("Created", key.created.clone().unwrap_or_default()),
-        ("Expiration", key.expiration.clone().unwrap_or_else(|| "never".to_owned())),
+        (
+            "Expiration",
+            key.expiration.clone().unwrap_or_else(|| "never".to_owned()),
+        ),
         ("Expired", yes(key.expired)),
         ("Can create buckets", yes(key.permissions.create_bucket)),
         ("Max requests/s", or_none(limits.requests_per_second)),
-        ("Max bytes/s", or_none(limits.bytes_per_second.map(|max| Bytes(max.get())))),
-        ("Max stored bytes", or_none(limits.stored_bytes.map(|max| Bytes(max.get()))) + &used),
+        (
+            "Max bytes/s",
+            or_none(limits.bytes_per_second.map(|max| Bytes(max.get()))),
+        ),
+        (
+            "Max stored bytes",
+            or_none(limits.stored_bytes.map(|max| Bytes(max.get()))) + &used,
+        ),
     ]);
-    let mut text = format!("==== ACCESS KEY INFORMATION ====\n{head}\n\n==== BUCKETS FOR THIS KEY ====\n");
+    let mut text =
+        format!("==== ACCESS KEY INFORMATION ====\n{head}\n\n==== BUCKETS FOR THIS KEY ====\n");
     let rows = key.buckets.iter().map(|bucket| {
         let global = bucket.global_aliases.join(",");
         let local = bucket.local_aliases.join(",");
         let read = bucket.read_prefix.as_deref();
         let write = bucket.write_prefix.as_deref();
-        vec![permission_text(bucket.permissions, read, write), bucket.id.clone(), global, local]
+        vec![
+            permission_text(bucket.permissions, read, write),
+            bucket.id.clone(),
+            global,
+            local,
+        ]
     });
     text += &match key.buckets.is_empty() {
         true => "It may use no bucket.".to_owned(),
-        false => table(&["Permissions", "ID", "Global aliases", "Local aliases"], rows),
+        false => table(
+            &["Permissions", "ID", "Global aliases", "Local aliases"],
+            rows,
+        ),
     };
     if let Some(date) = &key.all_revoked_up_to {
         text += &format!("\n\nTemporary credentials that were issued up to {date} are revoked.");
@@ -277,12 +385,16 @@ fn show(key: &GetKeyInfoResponse) -> Report {
 fn export_url(key: &GetKeyInfoResponse, config: Option<&Config>) -> String {
     let k2v = config.map(|config| &config.k2v);
     let host = match k2v.and_then(|k2v| k2v.bind_addr.as_ref()) {
-        Some(ListenAddr::Tcp(addr)) if !addr.ends_with(":0") => {
-            addr.parse().map_or_else(|_| addr.clone(), |addr| reachable(addr).to_string())
-        }
+        Some(ListenAddr::Tcp(addr)) if !addr.ends_with(":0") => addr
+            .parse()
+            .map_or_else(|_| addr.clone(), |addr| reachable(addr).to_string()),
         _ => "HOST:PORT".to_owned(),
     };
-    let scheme = if k2v.is_some_and(|k2v| k2v.tls.is_some()) { "https" } else { "http" };
+    let scheme = if k2v.is_some_and(|k2v| k2v.tls.is_some()) {
+        "https"
+    } else {
+        "http"
+    };
     let public = config.and_then(|config| config.public.k2v_endpoint.clone());
     let url = ConnectionUrl {
         endpoint: public.unwrap_or_else(|| format!("{scheme}://{host}")),
@@ -292,33 +404,55 @@ fn export_url(key: &GetKeyInfoResponse, config: Option<&Config>) -> String {
         session_token: None,
         bucket: Some("BUCKET".to_owned()),
     };
-    format!("==== FOR CLIENTS, WITH YOUR BUCKET AND NODES ====\nexport K2V_URL='{}'", url.reveal())
+    format!(
+        "==== FOR CLIENTS, WITH YOUR BUCKET AND NODES ====\nexport K2V_URL='{}'",
+        url.reveal()
+    )
 }
 
-async fn update(client: &Client, key: &str, change: UpdateKeyRequestBody) -> Result<Report, CliError> {
+async fn update(
+    client: &Client,
+    key: &str,
+    change: UpdateKeyRequestBody,
+) -> Result<Report, CliError> {
     let id = find_key(client, key).await?.access_key_id;
-    Ok(show(&client.post("UpdateKey", &[("id", &id)], &change).await?))
+    Ok(show(
+        &client.post("UpdateKey", &[("id", &id)], &change).await?,
+    ))
 }
 
 async fn delete(client: &Client, key: &str, yes: bool) -> Result<Report, CliError> {
-    let GetKeyInfoResponse { access_key_id: id, name, .. } = find_key(client, key).await?;
+    let GetKeyInfoResponse {
+        access_key_id: id,
+        name,
+        ..
+    } = find_key(client, key).await?;
     let question = format!(
         "A deleted key cannot be restored or imported again. To disable it in a way that can be undone, run\n\n    \
          troupe key set {id} --expires-in 1s\n\nDelete access key {id}, {name}?"
     );
     confirm(yes, &question)?;
-    client.post::<()>("DeleteKey", &[("id", &id)], &json!({})).await?;
+    client
+        .post::<()>("DeleteKey", &[("id", &id)], &json!({}))
+        .await?;
     Ok(Report::done(format!("Key {id} was deleted.")))
 }
 
 async fn delete_expired(client: &Client, yes: bool) -> Result<Report, CliError> {
     let keys: Vec<ListKeysResponseItem> = client.get("ListKeys", &[]).await?;
-    let ids = keys.into_iter().filter(|key| key.expired).map(|key| key.id).collect();
+    let ids = keys
+        .into_iter()
+        .filter(|key| key.expired)
+        .map(|key| key.id)
+        .collect();
     delete_all(client, "access key", "DeleteKey", ids, yes).await
 }
 
 async fn import(client: &Client, args: ImportArgs) -> Result<Report, CliError> {
-    confirm(args.yes, "Was the key made by another server? A new one is made with `troupe key create`.")?;
+    confirm(
+        args.yes,
+        "Was the key made by another server? A new one is made with `troupe key create`.",
+    )?;
     let secret_access_key = match args.secret_key.as_str() {
         "-" => {
             let mut line = String::new();
@@ -335,7 +469,8 @@ async fn import(client: &Client, args: ImportArgs) -> Result<Report, CliError> {
     Ok(show(&client.post("ImportKey", &[], &request).await?))
 }
 
-// `troupe key delegate` derives temporary credentials from a key's secret, and `troupe key revoke` ends them.
+// `troupe key delegate` derives temporary credentials from a key's secret, and `troupe key revoke`
+// ends them.
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("scope").required(true))]
@@ -348,7 +483,8 @@ pub(super) struct ScopeArgs {
     /// The prefix of the partition keys to which the credentials are restricted
     #[arg(long, value_parser = NonEmptyStringValueParser::new(), group = "scope")]
     prefix: Option<String>,
-    /// Instead of --prefix: only credentials without a prefix, which reach all partitions that the key may use
+    /// Instead of --prefix: only credentials without a prefix, which reach all partitions that the
+    /// key may use
     #[arg(long, group = "scope")]
     all_partitions: bool,
 }
@@ -374,9 +510,15 @@ pub(super) struct DelegateArgs {
 async fn delegate(client: &Client, args: DelegateArgs) -> Result<Report, CliError> {
     let key = with_secret(client, &args.scope.key).await?;
     let id = &key.access_key_id;
-    let cannot = |reason| CliError::CannotDelegate { key: id.clone(), reason };
-    let usable: Vec<_> =
-        key.buckets.iter().filter(|bucket| bucket.permissions.read || bucket.permissions.write).collect();
+    let cannot = |reason| CliError::CannotDelegate {
+        key: id.clone(),
+        reason,
+    };
+    let usable: Vec<_> = key
+        .buckets
+        .iter()
+        .filter(|bucket| bucket.permissions.read || bucket.permissions.write)
+        .collect();
     let bucket = match (&args.scope.bucket, usable.as_slice()) {
         (Some(name), _) => {
             let id = find_bucket(client, name).await?.id;
@@ -387,7 +529,12 @@ async fn delegate(client: &Client, args: DelegateArgs) -> Result<Report, CliErro
         }
         (None, []) => return Err(cannot("it may use no bucket")),
         (None, [only]) => only,
-        (None, all) => return Err(CliError::WhichBucket { key: id.clone(), count: all.len() }),
+        (None, all) => {
+            return Err(CliError::WhichBucket {
+                key: id.clone(),
+                count: all.len(),
+            });
+        }
     };
     if key.expired {
         return Err(cannot("it has expired"));
@@ -395,8 +542,10 @@ async fn delegate(client: &Client, args: DelegateArgs) -> Result<Report, CliErro
     let policy = policy(&args, bucket).map_err(cannot)?;
     let token = policy.session_token();
     Policy::parse(&token).map_err(|_| cannot("the prefix is too long"))?;
-    let parent_secret =
-        key.secret_access_key.as_deref().ok_or_else(|| cannot("the node did not show its secret"))?;
+    let parent_secret = key
+        .secret_access_key
+        .as_deref()
+        .ok_or_else(|| cannot("the node did not show its secret"))?;
     let secret = session_secret(parent_secret, &token);
     let expiration = format!("{:.0}", args.expires_in);
     let text = format!(
@@ -410,16 +559,37 @@ async fn delegate(client: &Client, args: DelegateArgs) -> Result<Report, CliErro
 }
 
 async fn revoke(client: &Client, args: ScopeArgs) -> Result<Report, CliError> {
-    let ScopeArgs { key, bucket, prefix, all_partitions } = args;
-    let GetKeyInfoResponse { access_key_id, buckets, .. } = find_key(client, &key).await?;
+    let ScopeArgs {
+        key,
+        bucket,
+        prefix,
+        all_partitions,
+    } = args;
+    let GetKeyInfoResponse {
+        access_key_id,
+        buckets,
+        ..
+    } = find_key(client, &key).await?;
     let bucket_id = match (bucket, buckets.as_slice()) {
         (Some(name), _) => find_bucket(client, &name).await?.id,
         (None, [only]) => only.id.clone(),
-        (None, all) => return Err(CliError::WhichBucket { key: access_key_id, count: all.len() }),
+        (None, all) => {
+            return Err(CliError::WhichBucket {
+                key: access_key_id,
+                count: all.len(),
+            });
+        }
     };
     let text = revoked_text(&access_key_id, prefix.as_deref());
-    let request = RevokeCredentialsRequest { access_key_id, bucket_id, prefix, all_partitions };
-    client.post::<()>("RevokeCredentials", &[], &request).await?;
+    let request = RevokeCredentialsRequest {
+        access_key_id,
+        bucket_id,
+        prefix,
+        all_partitions,
+    };
+    client
+        .post::<()>("RevokeCredentials", &[], &request)
+        .await?;
     Ok(Report::done(text))
 }
 
@@ -432,8 +602,9 @@ fn revoked_text(key: &str, prefix: Option<&str>) -> String {
              `troupe key set {key} --expires-in 1s`, and give the backend a new one."
         );
     };
-    let mut text =
-        format!("The temporary credentials for exactly {prefix:?} are revoked. New ones will work.");
+    let mut text = format!(
+        "The temporary credentials for exactly {prefix:?} are revoked. New ones will work."
+    );
     if prefix.ends_with(char::is_alphanumeric) {
         text += "\nThis prefix does not end with a separator. Credentials for a longer one stay valid: \
                  `troupe top` shows the prefixes in use.";
@@ -441,8 +612,8 @@ fn revoked_text(key: &str, prefix: Option<&str>) -> String {
     text
 }
 
-/// Refuses a policy under which every request would be denied. The bucket is named by its id, which cannot come to mean
-/// another bucket.
+/// Refuses a policy under which every request would be denied. The bucket is named by its id, which
+/// cannot come to mean another bucket.
 fn policy(args: &DelegateArgs, bucket: &KeyInfoBucketResponse) -> Result<Policy, &'static str> {
     let asked = args.scope.prefix.as_deref().unwrap_or_default();
     let overlaps = |granted: Option<&str>| {
@@ -502,6 +673,7 @@ impl LimitArgs {
 
 fn size(text: &str) -> Result<Bound<NonZeroU64>, String> {
     let Bound(size) = bound::<Bytes>(text).map_err(|error| error.to_string())?;
-    let positive = |Bytes(bytes)| NonZeroU64::new(bytes).ok_or("a limit is above 0: `none` removes it");
+    let positive =
+        |Bytes(bytes)| NonZeroU64::new(bytes).ok_or("a limit is above 0: `none` removes it");
     Ok(Bound(size.map(positive).transpose()?))
 }

@@ -68,7 +68,8 @@ pub(super) enum LayoutCommand {
         /// The version that should stop waiting for them
         #[arg(long)]
         version: u64,
-        /// Proceed even if only dead nodes may hold some data, which is then lost. Revokes all temporary credentials
+        /// Proceed even if only dead nodes may hold some data, which is then lost. Revokes all
+        /// temporary credentials
         #[arg(long)]
         allow_missing_data: bool,
     },
@@ -101,11 +102,21 @@ pub(super) async fn run(client: &Client, command: LayoutCommand) -> Result<Repor
         LayoutCommand::Assign(args) => assign(client, args).await,
         LayoutCommand::Remove { node } => {
             let change = removal(client, &node).await?;
-            stage(client, UpdateClusterLayoutRequest { roles: vec![change], parameters: None }).await
+            stage(
+                client,
+                UpdateClusterLayoutRequest {
+                    roles: vec![change],
+                    parameters: None,
+                },
+            )
+            .await
         }
         LayoutCommand::Config(args) => config(client, args).await,
         LayoutCommand::Show => show(client).await,
-        LayoutCommand::Apply { version, allow_down_nodes } => apply(client, version, allow_down_nodes).await,
+        LayoutCommand::Apply {
+            version,
+            allow_down_nodes,
+        } => apply(client, version, allow_down_nodes).await,
         LayoutCommand::Replace(args) => replace::run(client, &args).await,
         LayoutCommand::Withdraw { version, yes } => withdraw(client, version, yes).await,
         LayoutCommand::Revert { yes: _ } => {
@@ -114,8 +125,15 @@ pub(super) async fn run(client: &Client, command: LayoutCommand) -> Result<Repor
             Ok(Report::new(&layout, "The staged changes are discarded."))
         }
         LayoutCommand::History => history(client).await,
-        LayoutCommand::SkipDeadNodes { version, allow_missing_data } => {
-            let request = ClusterLayoutSkipDeadNodesRequest { version, allow_missing_data, nodes: None };
+        LayoutCommand::SkipDeadNodes {
+            version,
+            allow_missing_data,
+        } => {
+            let request = ClusterLayoutSkipDeadNodesRequest {
+                version,
+                allow_missing_data,
+                nodes: None,
+            };
             skip_dead_nodes(client, request).await
         }
     }
@@ -123,7 +141,10 @@ pub(super) async fn run(client: &Client, command: LayoutCommand) -> Result<Repor
 
 async fn removal(client: &Client, node: &str) -> Result<NodeRoleChange, CliError> {
     let id = find_node(client, node).await?;
-    Ok(NodeRoleChange { id, action: NodeRoleAction::Remove { remove: true } })
+    Ok(NodeRoleChange {
+        id,
+        action: NodeRoleAction::Remove { remove: true },
+    })
 }
 
 async fn assign(client: &Client, args: AssignArgs) -> Result<Report, CliError> {
@@ -132,12 +153,22 @@ async fn assign(client: &Client, args: AssignArgs) -> Result<Report, CliError> {
     for node in &args.nodes {
         let id = find_node(client, node).await?;
         let role = next_role(&layout, &id, &args)?;
-        roles.push(NodeRoleChange { id, action: NodeRoleAction::Assign(role) });
+        roles.push(NodeRoleChange {
+            id,
+            action: NodeRoleAction::Assign(role),
+        });
     }
     for node in &args.replace {
         roles.push(removal(client, node).await?);
     }
-    stage(client, UpdateClusterLayoutRequest { roles, parameters: None }).await
+    stage(
+        client,
+        UpdateClusterLayoutRequest {
+            roles,
+            parameters: None,
+        },
+    )
+    .await
 }
 
 /// An option that is not given keeps its staged value, or else its current value.
@@ -148,7 +179,10 @@ fn next_role(
 ) -> Result<NodeAssignedRole, CliError> {
     let before = layout.next_role(id);
     let no_role = || CliError::NoRoleYet(short(id));
-    let zone = args.zone.clone().or_else(|| before.as_ref().map(|role| role.zone.clone()));
+    let zone = args
+        .zone
+        .clone()
+        .or_else(|| before.as_ref().map(|role| role.zone.clone()));
     let capacity = match (args.gateway, args.capacity) {
         (true, _) => None,
         (false, Some(bytes)) => Some(bytes.0),
@@ -158,13 +192,21 @@ fn next_role(
         true => before.map(|role| role.tags).unwrap_or_default(),
         false => args.tags.clone(),
     };
-    Ok(NodeAssignedRole { zone: zone.ok_or_else(no_role)?, tags, capacity })
+    Ok(NodeAssignedRole {
+        zone: zone.ok_or_else(no_role)?,
+        tags,
+        capacity,
+    })
 }
 
 async fn stage(client: &Client, changes: UpdateClusterLayoutRequest) -> Result<Report, CliError> {
-    let layout: GetClusterLayoutResponse = client.post("UpdateClusterLayout", &[], &changes).await?;
+    let layout: GetClusterLayoutResponse =
+        client.post("UpdateClusterLayout", &[], &changes).await?;
     if !layout.has_staged() {
-        return Ok(Report::new(&layout, "Nothing is staged: the layout is already as requested."));
+        return Ok(Report::new(
+            &layout,
+            "Nothing is staged: the layout is already as requested.",
+        ));
     }
     let next = layout.version.saturating_add(1);
     let text = format!(
@@ -201,7 +243,10 @@ async fn show(client: &Client) -> Result<Report, CliError> {
     }
     let next = layout.version.saturating_add(1);
     text += "\n==== STAGED CHANGES ====\n";
-    let rows = layout.staged_role_changes.iter().map(|change| change_row(change, &status));
+    let rows = layout
+        .staged_role_changes
+        .iter()
+        .map(|change| change_row(change, &status));
     text += &table(&["ID", "Tags", "Zone", "Capacity", "State"], rows);
     if let Some(parameters) = &layout.staged_parameters {
         text += &format!("\n{}\n", described(parameters));
@@ -221,16 +266,26 @@ fn state_of(status: &GetClusterStatusResponse, id: &str) -> String {
 }
 
 async fn preview(client: &Client, next: u64) -> Result<String, CliError> {
-    let preview = client.post("PreviewClusterLayoutChanges", &[], &json!({})).await?;
+    let preview = client
+        .post("PreviewClusterLayoutChanges", &[], &json!({}))
+        .await?;
     Ok(match preview {
         PreviewClusterLayoutChangesResponse::Error { error } => {
             format!("\n\nThese changes cannot be applied: {error}\n")
         }
-        PreviewClusterLayoutChangesResponse::Success { message, down_nodes, unserved_partitions, .. } => {
+        PreviewClusterLayoutChangesResponse::Success {
+            message,
+            down_nodes,
+            unserved_partitions,
+            ..
+        } => {
             let mut text = format!("\n\n{}\n\n", message.join("\n"));
             let mut flag = "";
             if !down_nodes.is_empty() {
-                text += &format!("{}\n\n", describe_down_nodes(next, &down_nodes, unserved_partitions));
+                text += &format!(
+                    "{}\n\n",
+                    describe_down_nodes(next, &down_nodes, unserved_partitions)
+                );
                 flag = " --allow-down-nodes";
             }
             text += &format!(
@@ -245,10 +300,22 @@ fn change_row(change: &NodeRoleChange, status: &GetClusterStatusResponse) -> Vec
     let state = state_of(status, &change.id);
     match &change.action {
         NodeRoleAction::Remove { .. } => {
-            vec![change.id.clone(), String::new(), String::new(), "leaves".to_owned(), state]
+            vec![
+                change.id.clone(),
+                String::new(),
+                String::new(),
+                "leaves".to_owned(),
+                state,
+            ]
         }
         NodeRoleAction::Assign(role) => {
-            vec![change.id.clone(), role.tags.join(","), role.zone.clone(), capacity(role.capacity), state]
+            vec![
+                change.id.clone(),
+                role.tags.join(","),
+                role.zone.clone(),
+                capacity(role.capacity),
+                state,
+            ]
         }
     }
 }
@@ -256,7 +323,9 @@ fn change_row(change: &NodeRoleChange, status: &GetClusterStatusResponse) -> Vec
 /// Nodes that leave in the new version may be down, because that is how a dead node is removed.
 async fn apply(client: &Client, version: u64, allow_down_nodes: bool) -> Result<Report, CliError> {
     if !allow_down_nodes {
-        let preview = client.post("PreviewClusterLayoutChanges", &[], &json!({})).await?;
+        let preview = client
+            .post("PreviewClusterLayoutChanges", &[], &json!({}))
+            .await?;
         // A change that cannot be applied at all is refused below, with the reason.
         if let PreviewClusterLayoutChangesResponse::Success {
             new_layout,
@@ -274,32 +343,51 @@ async fn apply(client: &Client, version: u64, allow_down_nodes: bool) -> Result<
         }
     }
     let request = ApplyClusterLayoutRequest { version };
-    let applied: ApplyClusterLayoutResponse = client.post("ApplyClusterLayout", &[], &request).await?;
+    let applied: ApplyClusterLayoutResponse =
+        client.post("ApplyClusterLayout", &[], &request).await?;
     Ok(Report::new(&applied, applied.message.join("\n")))
 }
 
 async fn withdraw(client: &Client, version: u64, yes: bool) -> Result<Report, CliError> {
     let call = async |dry_run| -> Result<ApplyClusterLayoutResponse, ClientError> {
-        client.post("WithdrawClusterLayout", &[], &WithdrawClusterLayoutRequest { version, dry_run }).await
+        client
+            .post(
+                "WithdrawClusterLayout",
+                &[],
+                &WithdrawClusterLayoutRequest { version, dry_run },
+            )
+            .await
     };
-    confirm(yes, &format!("{}\n\nWithdraw version {version}?", call(true).await?.message.join("\n")))?;
+    confirm(
+        yes,
+        &format!(
+            "{}\n\nWithdraw version {version}?",
+            call(true).await?.message.join("\n")
+        ),
+    )?;
     let withdrawn = call(false).await?;
     Ok(Report::new(&withdrawn, withdrawn.message.join("\n")))
 }
 
 async fn history(client: &Client) -> Result<Report, CliError> {
-    let history: GetClusterLayoutHistoryResponse = client.get("GetClusterLayoutHistory", &[]).await?;
+    let history: GetClusterLayoutHistoryResponse =
+        client.get("GetClusterLayoutHistory", &[]).await?;
     let rows = history.versions.iter().map(|version| {
         let status = format!("{:?}", version.status).to_lowercase();
         let storage = version.storage_nodes.to_string();
         let gateways = version.gateway_nodes.to_string();
         vec![version.version.to_string(), status, storage, gateways]
     });
-    let mut text = table(&["Version", "Status", "Storage nodes", "Gateway nodes"], rows);
+    let mut text = table(
+        &["Version", "Status", "Storage nodes", "Gateway nodes"],
+        rows,
+    );
     if let Some(trackers) = &history.update_trackers {
         let rows = trackers.iter().map(|(node, tracker)| {
             let numbers = [tracker.ack, tracker.sync, tracker.sync_ack];
-            std::iter::once(node.clone()).chain(numbers.map(|number| number.to_string())).collect()
+            std::iter::once(node.clone())
+                .chain(numbers.map(|number| number.to_string()))
+                .collect()
         });
         text += "\n\n==== HOW FAR NODES ARE ====\n";
         text += &table(&["ID", "Writes by", "Holds all of", "Reads by"], rows);
@@ -311,14 +399,21 @@ async fn skip_dead_nodes(
     client: &Client,
     request: ClusterLayoutSkipDeadNodesRequest,
 ) -> Result<Report, CliError> {
-    let skipped: ClusterLayoutSkipDeadNodesResponse =
-        client.post("ClusterLayoutSkipDeadNodes", &[], &request).await?;
+    let skipped: ClusterLayoutSkipDeadNodesResponse = client
+        .post("ClusterLayoutSkipDeadNodes", &[], &request)
+        .await?;
     let version = request.version;
     if skipped.ack_updated.is_empty() {
-        return Ok(Report::new(&skipped, "No node with a role is down: none is skipped."));
+        return Ok(Report::new(
+            &skipped,
+            "No node with a role is down: none is skipped.",
+        ));
     }
     let mut text = format!("Version {version} no longer waits for writes and reads of:\n");
-    skipped.ack_updated.iter().for_each(|node| text += &format!("    {node}\n"));
+    skipped
+        .ack_updated
+        .iter()
+        .for_each(|node| text += &format!("    {node}\n"));
     text += &match skipped.sync_updated.is_empty() {
         true => "The version still waits for them where it needs their data. To give that data up: --allow-missing-data"
             .to_owned(),
@@ -330,8 +425,8 @@ async fn skip_dead_nodes(
     Ok(Report::new(&skipped, text))
 }
 
-/// The only known node whose id starts with `prefix`. A full id need not be known, because a node may get its role
-/// before it connects.
+/// The only known node whose id starts with `prefix`. A full id need not be known, because a node
+/// may get its role before it connects.
 async fn find_node(client: &Client, prefix: &str) -> Result<String, CliError> {
     let status: GetClusterStatusResponse = client.get("GetClusterStatus", &[]).await?;
     let layout: GetClusterLayoutResponse = client.get("GetClusterLayout", &[]).await?;
@@ -362,19 +457,35 @@ pub(super) struct ConfigArgs {
 
 async fn config(client: &Client, args: ConfigArgs) -> Result<Report, CliError> {
     let changes = LayoutParameterChanges {
-        zone_redundancy: args.redundancy.as_deref().map(read_redundancy).transpose()?,
+        zone_redundancy: args
+            .redundancy
+            .as_deref()
+            .map(read_redundancy)
+            .transpose()?,
         replication_factor: args.replication_factor,
         consistency_mode: args.consistency_mode,
-        leader_zones: args
-            .leader_zones
-            .map(|zones| if zones == ["all"] { BTreeSet::new() } else { zones.into_iter().collect() }),
+        leader_zones: args.leader_zones.map(|zones| {
+            if zones == ["all"] {
+                BTreeSet::new()
+            } else {
+                zones.into_iter().collect()
+            }
+        }),
     };
     let layout: GetClusterLayoutResponse = client.get("GetClusterLayout", &[]).await?;
-    if let Some(zone) = changes.leader_zones.iter().flatten().find(|zone| !has_zone(&layout, zone)) {
+    if let Some(zone) = changes
+        .leader_zones
+        .iter()
+        .flatten()
+        .find(|zone| !has_zone(&layout, zone))
+    {
         return Err(CliError::NoSuchZone(zone.clone()));
     }
     let before = LayoutParameters::from(layout.parameters);
-    let after = layout.staged_parameters.map_or(before.clone(), Into::into).changed(changes.clone().into());
+    let after = layout
+        .staged_parameters
+        .map_or(before.clone(), Into::into)
+        .changed(changes.clone().into());
     // Before the first version there is nothing to lose.
     if layout.version > 0 && are_weaker(&before, &after) {
         let question = format!(
@@ -384,8 +495,12 @@ async fn config(client: &Client, args: ConfigArgs) -> Result<Report, CliError> {
         );
         confirm(args.yes, &question)?;
     }
-    let request = UpdateClusterLayoutRequest { roles: Vec::new(), parameters: Some(changes) };
-    let layout: GetClusterLayoutResponse = client.post("UpdateClusterLayout", &[], &request).await?;
+    let request = UpdateClusterLayoutRequest {
+        roles: Vec::new(),
+        parameters: Some(changes),
+    };
+    let layout: GetClusterLayoutResponse =
+        client.post("UpdateClusterLayout", &[], &request).await?;
     let now = &layout.parameters;
     let next = layout.staged_parameters.as_ref().unwrap_or(now);
     let text = format!(
@@ -400,9 +515,9 @@ async fn config(client: &Client, args: ConfigArgs) -> Result<Report, CliError> {
 
 /// Whether a current or a staged role is in `zone`.
 fn has_zone(layout: &GetClusterLayoutResponse, zone: &str) -> bool {
-    let is_staged =
-        |change: &NodeRoleChange| matches!(&change.action, NodeRoleAction::Assign(role) if role.zone == zone);
-    layout.roles.iter().any(|role| role.zone == zone) || layout.staged_role_changes.iter().any(is_staged)
+    let is_staged = |change: &NodeRoleChange| matches!(&change.action, NodeRoleAction::Assign(role) if role.zone == zone);
+    layout.roles.iter().any(|role| role.zone == zone)
+        || layout.staged_role_changes.iter().any(is_staged)
 }
 
 /// The parameters in one line.
@@ -412,14 +527,18 @@ fn described(parameters: &ApiLayoutParameters) -> String {
         ApiZoneRedundancy::AtLeast(zones) => format!("at least {zones} zone(s)"),
     };
     let leaders = leaders_in_words(&parameters.leader_zones);
-    format!("{}. They lie in {zones}. {leaders}", in_words(&parameters.clone().into()))
+    format!(
+        "{}. They lie in {zones}. {leaders}",
+        in_words(&parameters.clone().into())
+    )
 }
 
 fn read_redundancy(text: &str) -> Result<ApiZoneRedundancy, CliError> {
     match text {
         "max" | "maximum" => Ok(ApiZoneRedundancy::Maximum),
-        zones => {
-            zones.parse().map(ApiZoneRedundancy::AtLeast).map_err(|_| CliError::Redundancy(text.to_owned()))
-        }
+        zones => zones
+            .parse()
+            .map(ApiZoneRedundancy::AtLeast)
+            .map_err(|_| CliError::Redundancy(text.to_owned())),
     }
 }

@@ -1,8 +1,8 @@
 //! The command line, with Garage's commands, flags and argument order.
 //!
-//! `server` and `dev` run a node. The other commands call a running node, through the admin socket that the
-//! configuration file leads to or through `--endpoint`. Each returns a `report`, which is printed as text, as JSON or
-//! in a short form for scripts.
+//! `server` and `dev` run a node. The other commands call a running node, through the admin socket
+//! that the configuration file leads to or through `--endpoint`. Each returns a `report`, which is
+//! printed as text, as JSON or in a short form for scripts.
 
 mod admin_token;
 mod backup;
@@ -57,7 +57,13 @@ pub struct Cli {
     #[arg(short, long, env = "TROUPE_CONFIG_FILE", value_name = "FILE")]
     config: Option<PathBuf>,
     /// The output format
-    #[arg(short, long, global = true, value_name = "FORMAT", default_value = "table")]
+    #[arg(
+        short,
+        long,
+        global = true,
+        value_name = "FORMAT",
+        default_value = "table"
+    )]
     output: Format,
     /// Print only the id or the secret of the object that is created or shown
     #[arg(short, long, global = true)]
@@ -80,7 +86,8 @@ enum Command {
     Status,
     /// List what needs attention on any node; fails if there is a warning or worse
     Alarms,
-    /// Count requests for some seconds, and show the busiest partitions, buckets, access keys and users
+    /// Count requests for some seconds, and show the busiest partitions, buckets, access keys and
+    /// users
     Top(top::TopArgs),
     /// Show the traffic of the last hour, and the last refused and slow requests with their reasons
     Activity,
@@ -90,7 +97,8 @@ enum Command {
         #[arg(short, long)]
         all_nodes: bool,
     },
-    /// Show how many nodes are up and how many shards are served; fails if the cluster is unavailable
+    /// Show how many nodes are up and how many shards are served; fails if the cluster is
+    /// unavailable
     Health,
     /// Succeed if the node runs and its cluster serves requests; for container engines
     Healthcheck(node::HealthcheckArgs),
@@ -128,7 +136,8 @@ enum Command {
     AdminToken(admin_token::AdminTokenCommand),
     /// Make any call of the admin API, with JSON
     JsonApi(json_api::JsonApiArgs),
-    /// Print the completions of a shell: `troupe completions bash > ~/.local/share/bash-completion/completions/troupe`
+    /// Print the completions of a shell: `troupe completions bash >
+    /// ~/.local/share/bash-completion/completions/troupe`
     Completions {
         /// The shell
         #[arg(value_enum)]
@@ -142,15 +151,21 @@ enum Command {
     },
 }
 
-/// The definitions of all arguments. The configuration file can also be given after any command, with `-c` where that
-/// flag is free.
+/// The definitions of all arguments. The configuration file can also be given after any command,
+/// with `-c` where that flag is free.
 fn definitions() -> clap::Command {
     fn with_config(command: clap::Command) -> clap::Command {
-        let config =
-            Arg::new("config").long("config").value_name("FILE").value_parser(value_parser!(PathBuf));
+        let config = Arg::new("config")
+            .long("config")
+            .value_name("FILE")
+            .value_parser(value_parser!(PathBuf));
         let config = config.help("The configuration file").hide(true);
-        let is_taken = command.get_arguments().any(|arg| arg.get_short() == Some('c'));
-        command.arg(if is_taken { config } else { config.short('c') }).mut_subcommands(with_config)
+        let is_taken = command
+            .get_arguments()
+            .any(|arg| arg.get_short() == Some('c'));
+        command
+            .arg(if is_taken { config } else { config.short('c') })
+            .mut_subcommands(with_config)
     }
     Cli::command().mut_subcommands(with_config)
 }
@@ -164,14 +179,22 @@ fn config_after(command: &ArgMatches) -> Option<PathBuf> {
 impl Cli {
     fn read(arguments: &ArgMatches) -> Result<Cli, clap::Error> {
         let cli = Cli::from_arg_matches(arguments)?;
-        Ok(Cli { config: config_after(arguments).or(cli.config), ..cli })
+        Ok(Cli {
+            config: config_after(arguments).or(cli.config),
+            ..cli
+        })
     }
 }
 
 /// Runs the command that the arguments of this process name.
 pub fn main(program: Program) -> ExitCode {
     // Any error about such an argument or path would repeat it.
-    let paths = ["TROUPE_CONFIG_FILE", "GARAGE_CONFIG_FILE", "TROUPE_METADATA_DIR"].map(std::env::var_os);
+    let paths = [
+        "TROUPE_CONFIG_FILE",
+        "GARAGE_CONFIG_FILE",
+        "TROUPE_METADATA_DIR",
+    ]
+    .map(std::env::var_os);
     for argument in std::env::args_os().chain(paths.into_iter().flatten()) {
         let secret = match &*argument.to_string_lossy() {
             text if backup::holds_private_key(text) => {
@@ -197,7 +220,11 @@ pub fn main(program: Program) -> ExitCode {
         // Before the first thread starts and before any file is opened.
         troupe_node::end_with_vital_threads();
     }
-    let ready = if is_node { check_descriptors().map_err(NodeError::Descriptors) } else { Ok(()) };
+    let ready = if is_node {
+        check_descriptors().map_err(NodeError::Descriptors)
+    } else {
+        Ok(())
+    };
     let result = match ready {
         Ok(()) => actix_web::rt::System::new().block_on(run(cli, program)),
         Err(error) => Err(error.into()),
@@ -213,14 +240,23 @@ pub fn main(program: Program) -> ExitCode {
 
 async fn run(cli: Cli, program: Program) -> Result<(), CliError> {
     let from_garage = || std::env::var_os("GARAGE_CONFIG_FILE").map(PathBuf::from);
-    let clean = |file: PathBuf| file.to_str().map(|text| cleaned(text).into()).unwrap_or(file);
-    let file = cli.config.or_else(from_garage).map(clean).filter(|file| !file.as_os_str().is_empty());
+    let clean = |file: PathBuf| {
+        file.to_str()
+            .map(|text| cleaned(text).into())
+            .unwrap_or(file)
+    };
+    let file = cli
+        .config
+        .or_else(from_garage)
+        .map(clean)
+        .filter(|file| !file.as_os_str().is_empty());
     let remote = cli.remote.resolve()?;
     let load = || match remote {
         None => Ok(Config::load(file.as_deref())?),
         Some(_) => Err(CliError::from(RemoteError::LocalCommand)),
     };
-    let load_as_owner = || load().and_then(|config| owner::assume(&config.metadata_dir).map(|()| config));
+    let load_as_owner =
+        || load().and_then(|config| owner::assume(&config.metadata_dir).map(|()| config));
     let client = || match &remote {
         None => Ok::<_, CliError>(Client::at_socket(load()?.admin_socket())?),
         Some(remote) => Ok(remote.clone()),
@@ -231,7 +267,10 @@ async fn run(cli: Cli, program: Program) -> Result<(), CliError> {
         Command::Server(args) => return server::run(load_as_owner()?, args, program).await,
         Command::Node(node::NodeCommand::Id) if remote.is_none() => node::id_from_files(&load()?),
         Command::Node(node::NodeCommand::Init) if remote.is_none() => {
-            node::id_from_files(&Config { create_if_missing: true, ..load()? })
+            node::id_from_files(&Config {
+                create_if_missing: true,
+                ..load()?
+            })
         }
         Command::Node(command) => node::run(&client()?, &command).await,
         Command::Alarms => status::run(&client()?).await,
@@ -272,8 +311,13 @@ fn completions(shell: Shell) -> Report {
 
 /// Writes a page for each command.
 fn man(path: PathBuf) -> Result<Report, CliError> {
-    match std::fs::create_dir_all(&path).and_then(|()| clap_mangen::generate_to(definitions(), &path)) {
-        Ok(()) => Ok(Report::done(format!("The pages are in {}: `man troupe`.", path.display()))),
+    match std::fs::create_dir_all(&path)
+        .and_then(|()| clap_mangen::generate_to(definitions(), &path))
+    {
+        Ok(()) => Ok(Report::done(format!(
+            "The pages are in {}: `man troupe`.",
+            path.display()
+        ))),
         Err(source) => Err(CliError::WriteFile { path, source }),
     }
 }
@@ -286,7 +330,9 @@ mod tests {
 
     fn parse(line: &str) -> Result<Cli, clap::Error> {
         let words = std::iter::once("troupe").chain(line.split(' '));
-        definitions().try_get_matches_from(words).and_then(|arguments| Cli::read(&arguments))
+        definitions()
+            .try_get_matches_from(words)
+            .and_then(|arguments| Cli::read(&arguments))
     }
 
     #[test]

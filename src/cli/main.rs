@@ -4,9 +4,9 @@ use git_version::git_version;
 use std::process::ExitCode;
 use troupe_admin::Program;
 
-/// Returns free memory to the system: a background thread releases pages that were unused for ten seconds, even in an
-/// idle process. The C library's allocator keeps everything below the last used block of each heap, so a node stayed at
-/// its peak size.
+/// Returns free memory to the system: a background thread releases pages that were unused for ten
+/// seconds, even in an idle process. The C library's allocator keeps everything below the last used
+/// block of each heap, so a node stayed at its peak size.
 #[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -14,7 +14,12 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 fn main() -> ExitCode {
     // The variable is for a source tree without its history.
     let commit = option_env!("TROUPE_COMMIT").unwrap_or(git_version!(
-        args = ["--always", "--abbrev=12", "--exclude=*", "--dirty=-modified"],
+        args = [
+            "--always",
+            "--abbrev=12",
+            "--exclude=*",
+            "--dirty=-modified"
+        ],
         fallback = "unknown"
     ));
     troupe::main(Program::new(commit))

@@ -10,7 +10,8 @@ use troupe_config::Config;
 use troupe_control::NewCluster;
 use troupe_node::NewClusterPlan;
 
-/// A node cannot know which writes the others have acknowledged without it, so this holds for every node of a cluster.
+/// A node cannot know which writes the others have acknowledged without it, so this holds for every
+/// node of a cluster.
 const INCOMPLETE: &str = "warning: a snapshot has only one node's data. In a cluster it may lack acknowledged writes, \
                           above all after the node was down. `troupe backup create` backs up all of them.";
 
@@ -18,8 +19,9 @@ const INCOMPLETE: &str = "warning: a snapshot has only one node's data. In a clu
 pub(super) enum MetaCommand {
     /// Take a snapshot of a running node: a folder that the node can be started with
     ///
-    /// It holds what this node has stored. In a cluster that may lack acknowledged writes, above all after the node was
-    /// down, and it lacks the shards of other nodes. `troupe backup` backs up a whole cluster.
+    /// It holds what this node has stored. In a cluster that may lack acknowledged writes, above
+    /// all after the node was down, and it lacks the shards of other nodes. `troupe backup` backs
+    /// up a whole cluster.
     Snapshot {
         /// Take a snapshot on every node, each on its own disk
         #[arg(short, long)]
@@ -27,8 +29,9 @@ pub(super) enum MetaCommand {
     },
     /// Turn the data of this stopped node, or of a snapshot, into a new cluster
     ///
-    /// Use it when the majority of a cluster is permanently lost, or to experiment on a copy. Buckets, keys and grants
-    /// are kept. The nodes of the old cluster are refused, and new nodes join as usual.
+    /// Use it when the majority of a cluster is permanently lost, or to experiment on a copy.
+    /// Buckets, keys and grants are kept. The nodes of the old cluster are refused, and new nodes
+    /// join as usual.
     NewCluster {
         /// Do not ask for confirmation
         #[arg(long)]
@@ -37,26 +40,41 @@ pub(super) enum MetaCommand {
 }
 
 pub(super) async fn snapshot(client: &Client, all: bool) -> Result<Report, CliError> {
-    let answers: MultiResponse<String> = client.post("CreateMetadataSnapshot", &[nodes(all)], &()).await?;
+    let answers: MultiResponse<String> = client
+        .post("CreateMetadataSnapshot", &[nodes(all)], &())
+        .await?;
     let health = client.get::<Value>("GetClusterHealth", &[]).await;
     if !health.is_ok_and(|health| health["knownNodes"] == 1) {
         eprintln!("{INCOMPLETE}");
     }
-    let rows = answers.success.iter().map(|(node, path)| vec![short(node), path.clone()]);
+    let rows = answers
+        .success
+        .iter()
+        .map(|(node, path)| vec![short(node), path.clone()]);
     let text = table(&["Node", "Snapshot"], rows);
     let paths: Vec<_> = answers.success.values().map(String::as_str).collect();
-    Ok(Report::new(&answers, text).short(paths.join("\n")).failing(failure(&answers.error)))
+    Ok(Report::new(&answers, text)
+        .short(paths.join("\n"))
+        .failing(failure(&answers.error)))
 }
 
 pub(super) async fn new_cluster(config: &Config, is_confirmed: bool) -> Result<Report, CliError> {
     let plan = NewClusterPlan::prepare(config).await?;
-    let NewCluster { version, others, shards_held, .. } = &plan.cluster;
+    let NewCluster {
+        version,
+        others,
+        shards_held,
+        ..
+    } = &plan.cluster;
     let mut question = format!(
         "This node holds {shards_held} of {SHARD_COUNT} shards of layout version {version}. The new cluster has only \
          this node's data: writes that were acknowledged while this node was away or behind may be missing"
     );
     if *shards_held < SHARD_COUNT {
-        question += &format!(", and all items of the other {} shards are missing", SHARD_COUNT - shards_held);
+        question += &format!(
+            ", and all items of the other {} shards are missing",
+            SHARD_COUNT - shards_held
+        );
     }
     question += match others.is_empty() {
         true => ".",

@@ -10,8 +10,8 @@ use serde_json::json;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use troupe_admin::model::{
-    ConnectNodeResponse, GetClusterHealthResponse, GetClusterLayoutHistoryResponse, GetClusterStatusResponse,
-    LocalGetNodeInfoResponse, MultiResponse,
+    ConnectNodeResponse, GetClusterHealthResponse, GetClusterLayoutHistoryResponse,
+    GetClusterStatusResponse, LocalGetNodeInfoResponse, MultiResponse,
 };
 use troupe_base::clock::monotonic_now;
 use troupe_config::Config;
@@ -26,8 +26,8 @@ pub(super) enum NodeCommand {
     Id,
     /// Connect to another node, and stay connected
     Connect {
-        /// The other node, as `troupe node id` prints it there: ID@HOST:PORT, or HOST:PORT for any node that knows
-        /// `rpc_secret`
+        /// The other node, as `troupe node id` prints it there: ID@HOST:PORT, or HOST:PORT for any
+        /// node that knows `rpc_secret`
         #[arg(value_name = "ID@ADDR")]
         peer: PeerAddr,
     },
@@ -42,20 +42,29 @@ pub(super) async fn run(client: &Client, command: &NodeCommand) -> Result<Report
 }
 
 async fn connect(client: &Client, peer: &PeerAddr) -> Result<Report, CliError> {
-    let outcomes: Vec<ConnectNodeResponse> =
-        client.post("ConnectClusterNodes", &[], &[peer.to_string()]).await?;
+    let outcomes: Vec<ConnectNodeResponse> = client
+        .post("ConnectClusterNodes", &[], &[peer.to_string()])
+        .await?;
     match outcomes.iter().find_map(|outcome| outcome.error.clone()) {
         None => Ok(Report::new(&outcomes, format!("Connected to {peer}."))),
-        Some(reason) => Err(CliError::NotConnected { peer: peer.clone(), reason }),
+        Some(reason) => Err(CliError::NotConnected {
+            peer: peer.clone(),
+            reason,
+        }),
     }
 }
 
 async fn id(client: &Client) -> Result<Report, CliError> {
-    let own: MultiResponse<LocalGetNodeInfoResponse> = client.get("GetNodeInfo", &[nodes(false)]).await?;
+    let own: MultiResponse<LocalGetNodeInfoResponse> =
+        client.get("GetNodeInfo", &[nodes(false)]).await?;
     failure(&own.error).map_or(Ok(()), Err)?;
     let id = own.success.into_keys().next().unwrap_or_default();
     let status: GetClusterStatusResponse = client.get("GetClusterStatus", &[]).await?;
-    let addr = status.nodes.into_iter().find(|node| node.id == id).and_then(|node| node.addr);
+    let addr = status
+        .nodes
+        .into_iter()
+        .find(|node| node.id == id)
+        .and_then(|node| node.addr);
     Ok(show_id(&id, &addr.unwrap_or_default(), ""))
 }
 
@@ -63,10 +72,15 @@ async fn id(client: &Client) -> Result<Report, CliError> {
 pub(super) fn id_from_files(config: &Config) -> Result<Report, CliError> {
     identity::prepare_dir(config)?;
     let node = identity::read_or_create(&config.metadata_dir)?.node;
-    let addr = config.rpc.public_addr.clone().unwrap_or_else(|| config.rpc.bind_addr.to_string());
+    let addr = config
+        .rpc
+        .public_addr
+        .clone()
+        .unwrap_or_else(|| config.rpc.bind_addr.to_string());
     let hint = match config.rpc.public_addr {
         Some(_) => String::new(),
-        None => "\n\nSet `rpc_public_addr` to the address at which other nodes reach this one.".to_owned(),
+        None => "\n\nSet `rpc_public_addr` to the address at which other nodes reach this one."
+            .to_owned(),
     };
     Ok(show_id(&node.to_string(), &addr, &hint))
 }
@@ -76,27 +90,35 @@ fn show_id(id: &str, addr: &str, hint: &str) -> Report {
     Report::new(&json!({ "id": id, "addr": addr }), format!("{full}{hint}")).short(full)
 }
 
-// `troupe healthcheck`: a yes or no for container engines, service managers and rolling restarts. `troupe health`
-// shows the numbers behind it.
+// `troupe healthcheck`: a yes or no for container engines, service managers and rolling restarts.
+// `troupe health` shows the numbers behind it.
 
 /// The interval between checks.
 const PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 pub(super) struct HealthcheckArgs {
-    /// Wait up to this long, such as 5m, until every replica of every shard is up and complete, so that the next node
-    /// can be restarted
+    /// Wait up to this long, such as 5m, until every replica of every shard is up and complete, so
+    /// that the next node can be restarted
     #[arg(long, value_name = "TIME", value_parser = time)]
     wait: Option<Duration>,
 }
 
 fn time(text: &str) -> Result<Duration, String> {
-    let time = text.parse::<SignedDuration>().ok().and_then(|time| Duration::try_from(time).ok());
+    let time = text
+        .parse::<SignedDuration>()
+        .ok()
+        .and_then(|time| Duration::try_from(time).ok());
     time.ok_or_else(|| "a time such as 30s or 5m is expected".to_owned())
 }
 
-pub(super) async fn healthcheck(client: &Client, args: &HealthcheckArgs) -> Result<Report, CliError> {
-    let Some(patience) = args.wait else { return serves(client).await };
+pub(super) async fn healthcheck(
+    client: &Client,
+    args: &HealthcheckArgs,
+) -> Result<Report, CliError> {
+    let Some(patience) = args.wait else {
+        return serves(client).await;
+    };
     let began = monotonic_now();
     let mut last = Err(ClientError::Silent.into());
     let checks = async {
@@ -120,34 +142,55 @@ pub(super) async fn show(client: &Client) -> Result<Report, CliError> {
     let all = health.partitions;
     let text = fields(&[
         ("Cluster health", health.status.clone()),
-        ("Connected nodes", format!("{} of {}", health.connected_nodes, health.known_nodes)),
-        ("Storage nodes up", format!("{} of {}", health.storage_nodes_up, health.storage_nodes)),
+        (
+            "Connected nodes",
+            format!("{} of {}", health.connected_nodes, health.known_nodes),
+        ),
+        (
+            "Storage nodes up",
+            format!("{} of {}", health.storage_nodes_up, health.storage_nodes),
+        ),
         ("Shards with a quorum", format!("{served} of {all}")),
-        ("Shards with all replicas", format!("{} of {all}", health.partitions_all_ok)),
+        (
+            "Shards with all replicas",
+            format!("{} of {all}", health.partitions_all_ok),
+        ),
     ]);
     let reason = format!("{served} of {all} shards can be read and written");
-    Ok(Report::new(&health, text).failing((served < all).then_some(CliError::NotServed { reason })))
+    Ok(
+        Report::new(&health, text)
+            .failing((served < all).then_some(CliError::NotServed { reason })),
+    )
 }
 
-/// Succeeds if a read and a write through this node would succeed now, so that a load balancer may send it requests.
+/// Succeeds if a read and a write through this node would succeed now, so that a load balancer may
+/// send it requests.
 async fn serves(client: &Client) -> Result<Report, CliError> {
     let health: GetClusterHealthResponse = client.get("GetClusterHealth", &[]).await?;
     match &health.not_ready {
         None => Ok(Report::new(&health, "")),
-        Some(reason) => Err(CliError::NotServed { reason: reason.clone() }),
+        Some(reason) => Err(CliError::NotServed {
+            reason: reason.clone(),
+        }),
     }
 }
 
-/// Succeeds if any node can be restarted without affecting clients. While a layout change moves shards, reads still
-/// need the replicas of the older version.
+/// Succeeds if any node can be restarted without affecting clients. While a layout change moves
+/// shards, reads still need the replicas of the older version.
 async fn is_whole(client: &Client) -> Result<Report, CliError> {
     let health: GetClusterHealthResponse = client.get("GetClusterHealth", &[]).await?;
     if health.status != "healthy" {
-        return Err(CliError::NotWhole { whole: health.partitions_all_ok, all: health.partitions });
+        return Err(CliError::NotWhole {
+            whole: health.partitions_all_ok,
+            all: health.partitions,
+        });
     }
-    let layout: GetClusterLayoutHistoryResponse = client.get("GetClusterLayoutHistory", &[]).await?;
+    let layout: GetClusterLayoutHistoryResponse =
+        client.get("GetClusterLayoutHistory", &[]).await?;
     if layout.min_ack < layout.current_version {
-        return Err(CliError::Moving { version: layout.current_version });
+        return Err(CliError::Moving {
+            version: layout.current_version,
+        });
     }
     // The replicas may be ready a moment before this node's port opens.
     serves(client).await

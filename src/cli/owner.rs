@@ -1,7 +1,7 @@
 //! Only the owner of a node's folder opens it.
 //!
-//! Root would follow any link that the node's user has put there, and overwrite its target. It would also leave files that
-//! the node cannot use.
+//! Root would follow any link that the node's user has put there, and overwrite its target. It
+//! would also leave files that the node cannot use.
 
 use super::error::CliError;
 use rustix::fs::{Access, access};
@@ -12,22 +12,33 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-/// If root runs this process and `dir` belongs to another user, replaces the process with the same command as that user.
+/// If root runs this process and `dir` belongs to another user, replaces the process with the same
+/// command as that user.
 ///
 /// # Errors
-/// [`CliError::OtherOwner`] if this user may not write to another user's folder, or root cannot become that user.
+/// [`CliError::OtherOwner`] if this user may not write to another user's folder, or root cannot
+/// become that user.
 pub(super) fn assume(dir: &Path) -> Result<(), CliError> {
     // The node creates a folder that is missing, and reports any other error.
-    let Ok(folder) = dir.metadata() else { return Ok(()) };
+    let Ok(folder) = dir.metadata() else {
+        return Ok(());
+    };
     let user = geteuid();
     let owner = folder.uid();
     if user.as_raw() == owner {
         return Ok(());
     }
     let source = if user.is_root() {
-        eprintln!("{} belongs to the user {owner}: continuing as that user", dir.display());
+        eprintln!(
+            "{} belongs to the user {owner}: continuing as that user",
+            dir.display()
+        );
         let again = |program| {
-            Command::new(program).args(std::env::args_os().skip(1)).uid(owner).gid(folder.gid()).exec()
+            Command::new(program)
+                .args(std::env::args_os().skip(1))
+                .uid(owner)
+                .gid(folder.gid())
+                .exec()
         };
         std::env::current_exe().map_or_else(|error| error, again)
     } else if access(dir, Access::WRITE_OK | Access::EXEC_OK) == Err(Errno::ACCESS) {
@@ -35,5 +46,10 @@ pub(super) fn assume(dir: &Path) -> Result<(), CliError> {
     } else {
         return Ok(());
     };
-    Err(CliError::OtherOwner { dir: dir.to_owned(), owner, user: user.as_raw(), source })
+    Err(CliError::OtherOwner {
+        dir: dir.to_owned(),
+        owner,
+        user: user.as_raw(),
+        source,
+    })
 }

@@ -1,7 +1,7 @@
 //! Provisions a node or a new cluster at startup with a layout, a bucket and a key.
 //!
-//! Provisioning is idempotent and may run on every node: a layout is created only if there is none, and the rest
-//! happens once in the lifetime of a cluster.
+//! Provisioning is idempotent and may run on every node: a layout is created only if there is none,
+//! and the rest happens once in the lifetime of a cluster.
 
 use serde_json::{Value, json};
 use std::path::Path;
@@ -13,7 +13,8 @@ use troupe_base::limits::CONNECT_MS_MAX;
 use troupe_config::BootstrapConfig;
 use troupe_control::layout::{NodeRole, StagedRole};
 use troupe_control::{
-    AccessKey, Alias, Command, Control, ControlError, FreeText, KeyId, Limits, Permissions, SecretKey,
+    AccessKey, Alias, Command, Control, ControlError, FreeText, KeyId, Limits, Permissions,
+    SecretKey,
 };
 
 /// An access key with its secret.
@@ -81,17 +82,37 @@ pub(crate) async fn single_node_layout(
     let snapshot = control.snapshot();
     let current = snapshot.layout.version();
     if snapshot.layout.is_assigned() {
-        let holds_all = current.roles.get(&node).is_some_and(|role| role.capacity_bytes.is_some());
-        return if holds_all { Ok(()) } else { Err(ProvisionError::OtherNodes) };
+        let holds_all = current
+            .roles
+            .get(&node)
+            .is_some_and(|role| role.capacity_bytes.is_some());
+        return if holds_all {
+            Ok(())
+        } else {
+            Err(ProvisionError::OtherNodes)
+        };
     }
-    // If an existing layout differs from the configuration, that is only a warning: see `src/node/admin.rs`.
+    // If an existing layout differs from the configuration, that is only a warning: see
+    // `src/node/admin.rs`.
     if replication_factor != 1 {
         return Err(ProvisionError::ReplicationFactor);
     }
-    let roles = vec![(node, role_of_disk(metadata_dir, &BootstrapConfig::default()))];
-    control.change(Command::StageLayout { roles, parameters: None }).await?;
+    let roles = vec![(
+        node,
+        role_of_disk(metadata_dir, &BootstrapConfig::default()),
+    )];
+    control
+        .change(Command::StageLayout {
+            roles,
+            parameters: None,
+        })
+        .await?;
     // A node that is its own bootstrap peer finds that out by connecting.
-    let apply = || control.change(Command::ApplyLayout { version: current.number + 1 });
+    let apply = || {
+        control.change(Command::ApplyLayout {
+            version: current.number + 1,
+        })
+    };
     let give_up = monotonic_now() + Duration::from_millis(CONNECT_MS_MAX);
     loop {
         match apply().await {
@@ -102,7 +123,10 @@ pub(crate) async fn single_node_layout(
             outcome => break outcome?,
         }
     }
-    audit("ApplyClusterLayout", json!({ "version": current.number + 1, "nodes": 1 }));
+    audit(
+        "ApplyClusterLayout",
+        json!({ "version": current.number + 1, "nodes": 1 }),
+    );
     Ok(())
 }
 
@@ -113,25 +137,37 @@ pub(crate) fn audit(action: &'static str, details: Value) {
 
 /// The role that a node offers: as configured, or else derived from its disk.
 pub(crate) fn role_of_disk(metadata_dir: &Path, configured: &BootstrapConfig) -> StagedRole {
-    let capacity_bytes = configured.capacity_bytes.or_else(|| disk_bytes(metadata_dir));
+    let capacity_bytes = configured
+        .capacity_bytes
+        .or_else(|| disk_bytes(metadata_dir));
     StagedRole::Assign(NodeRole {
-        zone: configured.zone.clone().unwrap_or_else(|| ZONE_DEFAULT.to_owned()),
+        zone: configured
+            .zone
+            .clone()
+            .unwrap_or_else(|| ZONE_DEFAULT.to_owned()),
         capacity_bytes: Some(capacity_bytes.unwrap_or(CAPACITY_BYTES_DEFAULT)),
         tags: Vec::new(),
     })
 }
 
-/// Creates the default bucket and key, if they are configured, and gives the key all permissions on the bucket. Each
-/// step happens once in the lifetime of a cluster, so later changes by operators are kept.
+/// Creates the default bucket and key, if they are configured, and gives the key all permissions on
+/// the bucket. Each step happens once in the lifetime of a cluster, so later changes by operators
+/// are kept.
 ///
 /// # Errors
 /// [`ProvisionError::Control`].
-pub(crate) async fn provision_defaults(control: &Control, defaults: &Defaults) -> Result<(), ProvisionError> {
+pub(crate) async fn provision_defaults(
+    control: &Control,
+    defaults: &Defaults,
+) -> Result<(), ProvisionError> {
     if defaults.bucket.is_none() && defaults.key.is_none() {
         return Ok(());
     }
     let name: FreeText = KEY_NAME.parse().expect("it is a name");
-    let bucket = defaults.bucket.clone().map(|name| (name, BucketId(rand::random())));
+    let bucket = defaults
+        .bucket
+        .clone()
+        .map(|name| (name, BucketId(rand::random())));
     let key = defaults.key.clone().map(|key| (key.id, key.secret, name));
     control.change(Command::Provision { bucket, key }).await?;
     let key = defaults.key.as_ref().map(|key| key.id.to_string());
@@ -143,25 +179,36 @@ pub(crate) async fn provision_defaults(control: &Control, defaults: &Defaults) -
     Ok(())
 }
 
-/// Warns if the configured bucket or key has been deleted or has expired, or if the key has a predecessor.
+/// Warns if the configured bucket or key has been deleted or has expired, or if the key has a
+/// predecessor.
 fn warn_of_changes(control: &Control, defaults: &Defaults) {
     let snapshot = control.snapshot();
-    if let Some(name) =
-        defaults.bucket.as_ref().filter(|name| snapshot.resolve_global(name.as_str()).is_none())
+    if let Some(name) = defaults
+        .bucket
+        .as_ref()
+        .filter(|name| snapshot.resolve_global(name.as_str()).is_none())
     {
         log::warn!(
             "the default bucket {name} was deleted and is not made again: `troupe bucket create {name}`"
         );
     }
-    let Some(id) = defaults.key.as_ref().map(|key| key.id) else { return };
-    for earlier in snapshot.keys().into_iter().filter(|key| key.id != id && key.name.as_str() == KEY_NAME) {
+    let Some(id) = defaults.key.as_ref().map(|key| key.id) else {
+        return;
+    };
+    for earlier in snapshot
+        .keys()
+        .into_iter()
+        .filter(|key| key.id != id && key.name.as_str() == KEY_NAME)
+    {
         log::warn!(
             "the earlier default key {0} still works: `troupe key delete {0}`, or rename it to keep it",
             earlier.id
         );
     }
     match snapshot.key_by_id(id) {
-        None => log::warn!("the default key {id} was deleted and is not made again: give another id"),
+        None => {
+            log::warn!("the default key {id} was deleted and is not made again: give another id")
+        }
         Some(key) if key.is_expired(troupe_base::cluster_time::cluster_now().0) => {
             log::warn!("the default key {id} has expired: `troupe key set {id} --never-expires`");
         }
@@ -173,8 +220,8 @@ fn disk_bytes(folder: &Path) -> Option<u64> {
     Some(troupe_admin::local::free_space(folder)?.total).filter(|bytes| *bytes >= 1_000_000)
 }
 
-/// Creates a bucket named `bucket` and a key named `key` with all permissions on it, unless they exist. Returns the
-/// key's credentials.
+/// Creates a bucket named `bucket` and a key named `key` with all permissions on it, unless they
+/// exist. Returns the key's credentials.
 pub(crate) async fn development(
     control: &Control,
     bucket: &Alias,
@@ -182,8 +229,15 @@ pub(crate) async fn development(
 ) -> Result<Credentials, ProvisionError> {
     let snapshot = control.snapshot();
     let usable = |key: &&AccessKey| !key.is_expired(troupe_base::cluster_time::cluster_now().0);
-    let known = snapshot.keys().into_iter().filter(usable).find(|known| known.name == *key);
-    let known = known.map(|known| Credentials { id: known.id, secret: known.secret.clone() });
+    let known = snapshot
+        .keys()
+        .into_iter()
+        .filter(usable)
+        .find(|known| known.name == *key);
+    let known = known.map(|known| Credentials {
+        id: known.id,
+        secret: known.secret.clone(),
+    });
     let is_new = known.is_none() || snapshot.resolve_global(bucket.as_str()).is_none();
     let credentials = match known {
         Some(known) => known,
@@ -191,7 +245,13 @@ pub(crate) async fn development(
     };
     if is_new {
         let id = bucket_called(control, bucket).await?;
-        control.change(Command::Allow { key: credentials.id, id, permissions: Permissions::ALL }).await?;
+        control
+            .change(Command::Allow {
+                key: credentials.id,
+                id,
+                permissions: Permissions::ALL,
+            })
+            .await?;
         audit(
             "AllowBucketKey",
             json!({ "bucketId": id.to_string(), "accessKeyId": credentials.id.to_string() }),
@@ -205,8 +265,17 @@ async fn bucket_called(control: &Control, name: &Alias) -> Result<BucketId, Prov
         return Ok(bucket.id);
     }
     let id = BucketId(rand::random());
-    control.change(Command::CreateBucket { id, global_alias: Some(name.clone()), local_alias: None }).await?;
-    audit("CreateBucket", json!({ "id": id.to_string(), "globalAlias": name.as_str() }));
+    control
+        .change(Command::CreateBucket {
+            id,
+            global_alias: Some(name.clone()),
+            local_alias: None,
+        })
+        .await?;
+    audit(
+        "CreateBucket",
+        json!({ "id": id.to_string(), "globalAlias": name.as_str() }),
+    );
     Ok(id)
 }
 
@@ -214,7 +283,10 @@ async fn bucket_called(control: &Control, name: &Alias) -> Result<BucketId, Prov
 async fn create_key(control: &Control, name: &FreeText) -> Result<Credentials, ProvisionError> {
     let id = KeyId::from_random(rand::random());
     let secret = SecretKey::from_random(rand::random());
-    let fresh = Credentials { id, secret: secret.clone() };
+    let fresh = Credentials {
+        id,
+        secret: secret.clone(),
+    };
     let name = name.clone();
     control
         .change(Command::CreateKey {
@@ -259,7 +331,11 @@ mod tests {
             node_key: [1; 32],
         };
         let store = Arc::new(memory_store(Epoch(1)));
-        let lane = LaneActor::start_on(&Arbiter::current(), store, Box::new(|reason| panic!("{reason}")));
+        let lane = LaneActor::start_on(
+            &Arbiter::current(),
+            store,
+            Box::new(|reason| panic!("{reason}")),
+        );
         Control::start(
             rows,
             LaneHandle::new(lane.recipient()),
@@ -272,69 +348,143 @@ mod tests {
     }
 
     fn credentials(secret: u8) -> Credentials {
-        Credentials { id: KeyId::from_random([2; 12]), secret: SecretKey::from_random([secret; 32]) }
+        Credentials {
+            id: KeyId::from_random([2; 12]),
+            secret: SecretKey::from_random([secret; 32]),
+        }
     }
 
     fn defaults(secret: u8) -> Defaults {
-        Defaults { bucket: Some("photos".parse().unwrap()), key: Some(credentials(secret)) }
+        Defaults {
+            bucket: Some("photos".parse().unwrap()),
+            key: Some(credentials(secret)),
+        }
     }
 
     #[actix_rt::test]
     async fn changes_by_operators_survive_a_restart() {
         let control = control().await;
         for _ in 0..2 {
-            single_node_layout(&control, NODE, 1, Path::new("/")).await.unwrap();
+            single_node_layout(&control, NODE, 1, Path::new("/"))
+                .await
+                .unwrap();
             provision_defaults(&control, &defaults(3)).await.unwrap();
         }
         let id = control.snapshot().resolve_global("photos").unwrap().id;
         let key = KeyId::from_random([2; 12]);
-        assert_eq!(control.snapshot().key_by_id(key).unwrap().permissions(id), Permissions::ALL);
-        let write = Permissions { write: true, ..Permissions::default() };
-        control.change(Command::Deny { key, id, permissions: write }).await.unwrap();
+        assert_eq!(
+            control.snapshot().key_by_id(key).unwrap().permissions(id),
+            Permissions::ALL
+        );
+        let write = Permissions {
+            write: true,
+            ..Permissions::default()
+        };
+        control
+            .change(Command::Deny {
+                key,
+                id,
+                permissions: write,
+            })
+            .await
+            .unwrap();
         provision_defaults(&control, &defaults(3)).await.unwrap();
-        assert!(!control.snapshot().key_by_id(key).unwrap().permissions(id).write);
-        control.change(Command::DeleteBucket { id, closed: None }).await.unwrap();
+        assert!(
+            !control
+                .snapshot()
+                .key_by_id(key)
+                .unwrap()
+                .permissions(id)
+                .write
+        );
+        control
+            .change(Command::DeleteBucket { id, closed: None })
+            .await
+            .unwrap();
         provision_defaults(&control, &defaults(3)).await.unwrap();
         assert!(control.snapshot().resolve_global("photos").is_none());
-        let other = Defaults { bucket: Some("music".parse().unwrap()), ..defaults(3) };
+        let other = Defaults {
+            bucket: Some("music".parse().unwrap()),
+            ..defaults(3)
+        };
         provision_defaults(&control, &other).await.unwrap();
         let music = control.snapshot().resolve_global("music").unwrap().id;
-        assert_eq!(control.snapshot().key_by_id(key).unwrap().permissions(music), Permissions::ALL);
+        assert_eq!(
+            control
+                .snapshot()
+                .key_by_id(key)
+                .unwrap()
+                .permissions(music),
+            Permissions::ALL
+        );
     }
 
     #[actix_rt::test]
     async fn development_recreates_missing_objects_but_restores_no_permission() {
         let control = control().await;
-        single_node_layout(&control, NODE, 1, Path::new("/")).await.unwrap();
+        single_node_layout(&control, NODE, 1, Path::new("/"))
+            .await
+            .unwrap();
         let bucket = "dev".parse().unwrap();
         let name = "dev".parse().unwrap();
         let first = development(&control, &bucket, &name).await.unwrap();
         assert_eq!(development(&control, &bucket, &name).await.unwrap(), first);
         let id = control.snapshot().resolve_global("dev").unwrap().id;
-        control.change(Command::Deny { key: first.id, id, permissions: Permissions::ALL }).await.unwrap();
+        control
+            .change(Command::Deny {
+                key: first.id,
+                id,
+                permissions: Permissions::ALL,
+            })
+            .await
+            .unwrap();
         development(&control, &bucket, &name).await.unwrap();
-        assert_eq!(control.snapshot().keys()[0].permissions(id), Permissions::default());
-        control.change(Command::DeleteBucket { id, closed: None }).await.unwrap();
+        assert_eq!(
+            control.snapshot().keys()[0].permissions(id),
+            Permissions::default()
+        );
+        control
+            .change(Command::DeleteBucket { id, closed: None })
+            .await
+            .unwrap();
         development(&control, &bucket, &name).await.unwrap();
         let id = control.snapshot().resolve_global("dev").unwrap().id;
-        assert_eq!(control.snapshot().keys()[0].permissions(id), Permissions::ALL);
+        assert_eq!(
+            control.snapshot().keys()[0].permissions(id),
+            Permissions::ALL
+        );
     }
 
     #[actix_rt::test]
     async fn a_key_with_another_secret_is_not_replaced() {
         let control = control().await;
-        single_node_layout(&control, NODE, 1, Path::new("/")).await.unwrap();
+        single_node_layout(&control, NODE, 1, Path::new("/"))
+            .await
+            .unwrap();
         provision_defaults(&control, &defaults(3)).await.unwrap();
-        let refused = provision_defaults(&control, &defaults(4)).await.unwrap_err();
-        assert!(matches!(refused, ProvisionError::Control(ControlError::OtherSecret(_))), "{refused}");
+        let refused = provision_defaults(&control, &defaults(4))
+            .await
+            .unwrap_err();
+        assert!(
+            matches!(
+                refused,
+                ProvisionError::Control(ControlError::OtherSecret(_))
+            ),
+            "{refused}"
+        );
         assert!(!refused.to_string().contains(credentials(4).secret.reveal()));
     }
 
     #[actix_rt::test]
     async fn a_layout_of_other_nodes_is_not_touched() {
-        let roles = [(NodeId([9; 32]), role_of_disk(Path::new("/"), &BootstrapConfig::default()))];
+        let roles = [(
+            NodeId([9; 32]),
+            role_of_disk(Path::new("/"), &BootstrapConfig::default()),
+        )];
         let roles = roles.iter().map(|(node, role)| (node, role));
-        let version = LayoutVersion::empty().next(roles, LayoutParameters::replicated(1)).unwrap();
+        let version = LayoutVersion::empty()
+            .next(roles, LayoutParameters::replicated(1))
+            .unwrap();
         let key = vec![8, u8::try_from(version.number).unwrap()];
         let control = control_with(&[(key, [&[1][..], &version.encode()].concat())]).await;
         let refused = single_node_layout(&control, NODE, 1, Path::new("/")).await;
@@ -342,12 +492,20 @@ mod tests {
     }
 
     #[actix_rt::test]
-    async fn a_first_layout_of_one_node_takes_a_configuration_with_one_copy_and_a_later_start_any() {
+    async fn a_first_layout_of_one_node_takes_a_configuration_with_one_copy_and_a_later_start_any()
+    {
         let control = control().await;
         let refused = single_node_layout(&control, NODE, 3, Path::new("/")).await;
         assert!(matches!(refused, Err(ProvisionError::ReplicationFactor)));
-        single_node_layout(&control, NODE, 1, Path::new("/")).await.unwrap();
-        single_node_layout(&control, NODE, 3, Path::new("/")).await.unwrap();
-        assert_eq!(control.snapshot().layout.version().parameters, LayoutParameters::replicated(1));
+        single_node_layout(&control, NODE, 1, Path::new("/"))
+            .await
+            .unwrap();
+        single_node_layout(&control, NODE, 3, Path::new("/"))
+            .await
+            .unwrap();
+        assert_eq!(
+            control.snapshot().layout.version().parameters,
+            LayoutParameters::replicated(1)
+        );
     }
 }

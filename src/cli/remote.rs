@@ -30,7 +30,9 @@ pub(super) struct RemoteArgs {
 pub(super) enum RemoteError {
     #[error("--admin-token and --ca-file are for another machine: name it with --endpoint")]
     NoEndpoint,
-    #[error("--endpoint takes an http or https URL without user or query, such as https://node1:3903")]
+    #[error(
+        "--endpoint takes an http or https URL without user or query, such as https://node1:3903"
+    )]
     Url,
     #[error(
         "--endpoint needs a token: give --admin-token or set {TOKEN_VARIABLE}; `troupe admin-token create` on the \
@@ -45,7 +47,9 @@ pub(super) enum RemoteError {
     CaFile { path: PathBuf, source: io::Error },
     #[error("no certificate authority was found: name a PEM file that holds one with --ca-file")]
     NoAuthority,
-    #[error("this command works on the node's own files: run it on the node's machine, without --endpoint")]
+    #[error(
+        "this command works on the node's own files: run it on the node's machine, without --endpoint"
+    )]
     LocalCommand,
 }
 
@@ -54,11 +58,19 @@ impl RemoteArgs {
     pub(super) fn resolve(self) -> Result<Option<Client>, RemoteError> {
         let Some(url) = self.admin_url else {
             let is_local = self.admin_token.is_none() && self.ca_file.is_none();
-            return if is_local { Ok(None) } else { Err(RemoteError::NoEndpoint) };
+            return if is_local {
+                Ok(None)
+            } else {
+                Err(RemoteError::NoEndpoint)
+            };
         };
-        let is_plain =
-            |url: &Url| url.username().is_empty() && url.password().is_none() && url.query().is_none();
-        let url = Url::parse(&url).ok().filter(is_plain).ok_or(RemoteError::Url)?;
+        let is_plain = |url: &Url| {
+            url.username().is_empty() && url.password().is_none() && url.query().is_none()
+        };
+        let url = Url::parse(&url)
+            .ok()
+            .filter(is_plain)
+            .ok_or(RemoteError::Url)?;
         let builder = match (url.scheme(), &self.ca_file) {
             ("https", None) => ClientBuilder::new(),
             ("https", Some(path)) => ClientBuilder::new().tls_certs_only(authorities(path)?),
@@ -66,16 +78,31 @@ impl RemoteArgs {
             ("http", Some(_)) => return Err(RemoteError::NoTls),
             _ => return Err(RemoteError::Url),
         };
-        let token = self.admin_token.or_else(|| std::env::var(TOKEN_VARIABLE).ok());
-        let token = token.filter(|token| !cleaned(token).is_empty()).ok_or(RemoteError::NoToken)?;
-        let authorization = format!("Bearer {}", cleaned(&token)).parse().map_err(|_| RemoteError::Token)?;
-        let builder = builder.default_headers(HeaderMap::from_iter([(AUTHORIZATION, authorization)]));
+        let token = self
+            .admin_token
+            .or_else(|| std::env::var(TOKEN_VARIABLE).ok());
+        let token = token
+            .filter(|token| !cleaned(token).is_empty())
+            .ok_or(RemoteError::NoToken)?;
+        let authorization = format!("Bearer {}", cleaned(&token))
+            .parse()
+            .map_err(|_| RemoteError::Token)?;
+        let builder =
+            builder.default_headers(HeaderMap::from_iter([(AUTHORIZATION, authorization)]));
         // Only the authorities can be wrong by now.
-        Client::at_port(url, builder).map(Some).map_err(|_| RemoteError::NoAuthority)
+        Client::at_port(url, builder)
+            .map(Some)
+            .map_err(|_| RemoteError::NoAuthority)
     }
 }
 
 fn authorities(path: &Path) -> Result<Vec<Certificate>, RemoteError> {
-    let pem = std::fs::read(path).map_err(|source| RemoteError::CaFile { path: path.to_owned(), source })?;
-    Certificate::from_pem_bundle(&pem).ok().filter(|found| !found.is_empty()).ok_or(RemoteError::NoAuthority)
+    let pem = std::fs::read(path).map_err(|source| RemoteError::CaFile {
+        path: path.to_owned(),
+        source,
+    })?;
+    Certificate::from_pem_bundle(&pem)
+        .ok()
+        .filter(|found| !found.is_empty())
+        .ok_or(RemoteError::NoAuthority)
 }

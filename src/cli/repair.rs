@@ -4,7 +4,8 @@ use super::error::CliError;
 use super::report::{Report, confirm};
 use clap::{Args, Subcommand};
 use troupe_admin::model::{
-    AcceptDataLossResponse, LocalLaunchRepairOperationRequest, MultiResponse, RepairType, ScrubCommand,
+    AcceptDataLossResponse, LocalLaunchRepairOperationRequest, MultiResponse, RepairType,
+    ScrubCommand,
 };
 
 #[derive(Debug, Args)]
@@ -39,15 +40,18 @@ enum Repair {
         #[arg(value_enum, default_value_t = ScrubCommand::Start)]
         command: ScrubCommand,
     },
-    /// Rewrite the store's file without its free space; the node uses the new file after its next stop
+    /// Rewrite the store's file without its free space; the node uses the new file after its next
+    /// stop
     Compact {
         /// The action
         #[arg(value_enum, default_value_t = ScrubCommand::Start)]
         command: ScrubCommand,
     },
-    /// Let this node take part in reads again after a data loss, although it was not compared with all other replicas
+    /// Let this node take part in reads again after a data loss, although it was not compared with
+    /// all other replicas
     LostData,
-    /// Confirm that the clock is right after a jump or a long stop, so that values expire by it at once
+    /// Confirm that the clock is right after a jump or a long stop, so that values expire by it at
+    /// once
     TrustClock,
 }
 
@@ -83,18 +87,25 @@ pub(super) async fn run(client: &Client, args: &RepairArgs) -> Result<Report, Cl
             let accepted: AcceptDataLossResponse = client.post("AcceptDataLoss", &[], &()).await?;
             let text = match &accepted.was_waiting {
                 Some(reason) => format!("The wait is over. It was: {reason}."),
-                None => "This node votes in reads already: there was nothing to wait for.".to_owned(),
+                None => {
+                    "This node votes in reads already: there was nothing to wait for.".to_owned()
+                }
             };
             return Ok(Report::new(&accepted, text));
         }
     };
     let takes_time = !matches!(repair_type, RepairType::TrustClock);
     let body = LocalLaunchRepairOperationRequest { repair_type };
-    let answers: MultiResponse<()> =
-        client.post("LaunchRepairOperation", &[nodes(args.all_nodes)], &body).await?;
-    let done = answers.success.keys().map(|node| format!("Node {} does so.", short(node)));
-    let text =
-        done.chain(takes_time.then(|| "`troupe worker list` shows the progress of a repair.".to_owned()));
+    let answers: MultiResponse<()> = client
+        .post("LaunchRepairOperation", &[nodes(args.all_nodes)], &body)
+        .await?;
+    let done = answers
+        .success
+        .keys()
+        .map(|node| format!("Node {} does so.", short(node)));
+    let text = done.chain(
+        takes_time.then(|| "`troupe worker list` shows the progress of a repair.".to_owned()),
+    );
     let text = text.collect::<Vec<_>>().join("\n");
     Ok(Report::new(&answers, text).failing(failure(&answers.error)))
 }

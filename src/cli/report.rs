@@ -27,8 +27,14 @@ pub(super) struct Report {
 impl Report {
     /// A response of the node with its text form.
     pub(super) fn new(answer: &impl Serialize, text: impl Into<String>) -> Report {
-        let answer = serde_json::to_value(answer).expect("the bodies of the admin API have a JSON form");
-        Report { answer, text: text.into(), short: None, failure: None }
+        let answer =
+            serde_json::to_value(answer).expect("the bodies of the admin API have a JSON form");
+        Report {
+            answer,
+            text: text.into(),
+            short: None,
+            failure: None,
+        }
     }
 
     /// The result of an action that has no response body.
@@ -39,17 +45,26 @@ impl Report {
     /// A response whose text form is JSON too.
     pub(super) fn json(answer: &impl Serialize) -> Report {
         let report = Report::new(answer, "");
-        Report { text: harmless_json(&report.answer), ..report }
+        Report {
+            text: harmless_json(&report.answer),
+            ..report
+        }
     }
 
     /// Sets the short form for scripts: the id or the secret.
     pub(super) fn short(self, short: impl Into<String>) -> Report {
-        Report { short: Some(short.into()), ..self }
+        Report {
+            short: Some(short.into()),
+            ..self
+        }
     }
 
     /// Adds a paragraph to the text form.
     pub(super) fn followed_by(self, paragraph: &str) -> Report {
-        Report { text: format!("{}\n\n{paragraph}", self.text), ..self }
+        Report {
+            text: format!("{}\n\n{paragraph}", self.text),
+            ..self
+        }
     }
 
     /// Makes the command fail after the report is printed.
@@ -82,15 +97,27 @@ pub(super) fn print(text: &str) -> io::Result<()> {
 pub(super) fn table(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = plain();
     table.set_header(head.to_vec());
-    table.add_rows(rows.into_iter().map(|row| row.iter().map(|cell| harmless(cell)).collect::<Vec<_>>()));
+    table.add_rows(
+        rows.into_iter()
+            .map(|row| row.iter().map(|cell| harmless(cell)).collect::<Vec<_>>()),
+    );
     trimmed(&table)
 }
 
 /// Lines of a name and a value. A line without a name continues the previous value.
 pub(super) fn fields(rows: &[(&str, String)]) -> String {
     let mut table = plain();
-    let head = |name: &str| if name.is_empty() { String::new() } else { format!("{name}:") };
-    table.add_rows(rows.iter().map(|(name, value)| vec![head(name), harmless(value)]));
+    let head = |name: &str| {
+        if name.is_empty() {
+            String::new()
+        } else {
+            format!("{name}:")
+        }
+    };
+    table.add_rows(
+        rows.iter()
+            .map(|(name, value)| vec![head(name), harmless(value)]),
+    );
     trimmed(&table)
 }
 
@@ -99,14 +126,29 @@ pub(super) fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or("-".to_owned(), |value| value.to_string())
 }
 
-/// Escapes what would command a terminal or reverse the text, because other callers chose much of what tables show.
+/// Escapes what would command a terminal or reverse the text, because other callers chose much of
+/// what tables show.
 fn harmless(cell: &str) -> String {
-    cell.chars().map(|c| if is_command(c) { c.escape_default().to_string() } else { c.to_string() }).collect()
+    cell.chars()
+        .map(|c| {
+            if is_command(c) {
+                c.escape_default().to_string()
+            } else {
+                c.to_string()
+            }
+        })
+        .collect()
 }
 
 /// The same for JSON, which has such characters only within strings.
 fn harmless_json(value: &Value) -> String {
-    let escaped = |c: char| if is_command(c) { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() };
+    let escaped = |c: char| {
+        if is_command(c) {
+            format!("\\u{:04x}", u32::from(c))
+        } else {
+            c.to_string()
+        }
+    };
     format!("{value:#}").chars().map(escaped).collect()
 }
 
@@ -122,7 +164,12 @@ fn plain() -> Table {
 }
 
 fn trimmed(table: &Table) -> String {
-    let lines = table.lines().map(|line| line.strip_prefix(' ').unwrap_or(&line).trim_end().to_owned());
+    let lines = table.lines().map(|line| {
+        line.strip_prefix(' ')
+            .unwrap_or(&line)
+            .trim_end()
+            .to_owned()
+    });
     lines.collect::<Vec<_>>().join("\n")
 }
 
@@ -132,7 +179,9 @@ pub(super) fn confirm(is_confirmed: bool, question: &str) -> Result<(), CliError
         return Ok(());
     }
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
-        return Err(CliError::NeedsYes { question: question.to_owned() });
+        return Err(CliError::NeedsYes {
+            question: question.to_owned(),
+        });
     }
     ask(question, &mut io::stdin().lock(), &mut io::stderr())
 }
@@ -155,7 +204,10 @@ mod tests {
     #[test]
     fn no_cell_commands_the_terminal() {
         let cell = "é\u{1b}[2J\r\u{9b}\u{202e}".to_owned();
-        for text in [table(&["Name"], [vec![cell.clone()]]), fields(&[("Name", cell)])] {
+        for text in [
+            table(&["Name"], [vec![cell.clone()]]),
+            fields(&[("Name", cell)]),
+        ] {
             assert!(text.ends_with(r"é\u{1b}[2J\r\u{9b}\u{202e}"), "{text}");
         }
     }
@@ -170,11 +222,19 @@ mod tests {
 
     #[test]
     fn only_yes_confirms() {
-        for (answer, is_yes) in
-            [("y\n", true), ("Yes\n", true), ("\n", false), ("", false), ("yellow\n", false)]
-        {
+        for (answer, is_yes) in [
+            ("y\n", true),
+            ("Yes\n", true),
+            ("\n", false),
+            ("", false),
+            ("yellow\n", false),
+        ] {
             let mut shown = Vec::new();
-            assert_eq!(ask("Delete it?", &mut answer.as_bytes(), &mut shown).is_ok(), is_yes, "{answer:?}");
+            assert_eq!(
+                ask("Delete it?", &mut answer.as_bytes(), &mut shown).is_ok(),
+                is_yes,
+                "{answer:?}"
+            );
             assert_eq!(shown, b"Delete it? [y/N] ");
         }
     }

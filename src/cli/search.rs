@@ -5,11 +5,17 @@ use super::error::CliError;
 use troupe_admin::model::{GetBucketInfoResponse, GetKeyInfoResponse};
 
 /// Finds a bucket by name, id or id prefix.
-pub(super) async fn find_bucket(client: &Client, search: &str) -> Result<GetBucketInfoResponse, CliError> {
+pub(super) async fn find_bucket(
+    client: &Client,
+    search: &str,
+) -> Result<GetBucketInfoResponse, CliError> {
     Ok(client.get("GetBucketInfo", &[("search", search)]).await?)
 }
 
 /// Finds a key by id, name or id prefix.
-pub(super) async fn find_key(client: &Client, search: &str) -> Result<GetKeyInfoResponse, CliError> {
+pub(super) async fn find_key(
+    client: &Client,
+    search: &str,
+) -> Result<GetKeyInfoResponse, CliError> {
     Ok(client.get("GetKeyInfo", &[("search", search)]).await?)
 }

@@ -30,12 +30,19 @@ const HEAD: [&str; 14] = [
     "State",
 ];
 
-/// Shows the cluster. It succeeds in any state: `healthcheck` is the command that checks whether requests are served.
+/// Shows the cluster. It succeeds in any state: `healthcheck` is the command that checks whether
+/// requests are served.
 pub(super) async fn status(client: &Client) -> Result<Report, CliError> {
     let status: GetClusterStatusResponse = client.get("GetClusterStatus", &[]).await?;
     let health: GetClusterHealthResponse = client.get("GetClusterHealth", &[]).await?;
     let layout: GetClusterLayoutResponse = client.get("GetClusterLayout", &[]).await?;
-    let shards = |node: &NodeResp| or_dash(layout.role(&node.id).and_then(|role| role.stored_partitions));
+    let shards = |node: &NodeResp| {
+        or_dash(
+            layout
+                .role(&node.id)
+                .and_then(|role| role.stored_partitions),
+        )
+    };
     let mut text = String::new();
     for (title, is_up) in [("HEALTHY NODES", true), ("FAILED NODES", false)] {
         let nodes = status.nodes.iter().filter(|node| node.is_up == is_up);
@@ -48,11 +55,20 @@ pub(super) async fn status(client: &Client) -> Result<Report, CliError> {
         "Cluster: {} (layout version {}, {} of {} shards served)\n",
         health.status, status.layout_version, health.partitions_quorum, health.partitions
     );
-    let wanted = LocalListWorkersRequest { busy_only: true, error_only: false };
-    let workers: MultiResponse<Vec<WorkerInfoResp>> =
-        client.post("ListWorkers", &[("node", "*")], &wanted).await?;
+    let wanted = LocalListWorkersRequest {
+        busy_only: true,
+        error_only: false,
+    };
+    let workers: MultiResponse<Vec<WorkerInfoResp>> = client
+        .post("ListWorkers", &[("node", "*")], &wanted)
+        .await?;
     text += &syncing(&workers.success);
-    for FindingResp { severity, text: line, .. } in &status.findings {
+    for FindingResp {
+        severity,
+        text: line,
+        ..
+    } in &status.findings
+    {
         let severity = match severity.as_str() {
             "critical" => "Critical",
             "warning" => "Warning",
@@ -61,10 +77,14 @@ pub(super) async fn status(client: &Client) -> Result<Report, CliError> {
         text += &format!("{severity}: {line}.\n");
     }
     if layout.has_staged() {
-        text += "Notice: changes of the layout are staged: review them with `troupe layout show`.\n";
+        text +=
+            "Notice: changes of the layout are staged: review them with `troupe layout show`.\n";
     }
     if layout.parameters.leader_zones.is_empty() {
-        text.extend(far_leaders(&zone_round_trips(&status), layout.parameters.replication_factor));
+        text.extend(far_leaders(
+            &zone_round_trips(&status),
+            layout.parameters.replication_factor,
+        ));
     }
     let answer = json!({ "cluster": status, "health": health, "layout": layout, "workers": workers.success });
     Ok(Report::new(&answer, text))
@@ -74,10 +94,15 @@ pub(super) async fn status(client: &Client) -> Result<Report, CliError> {
 fn zone_round_trips(status: &GetClusterStatusResponse) -> BTreeMap<&str, u64> {
     let mut zones = BTreeMap::new();
     for node in status.nodes.iter().filter(|node| node.is_up) {
-        let Some(role) = node.role.as_ref().filter(|role| role.capacity.is_some()) else { continue };
+        let Some(role) = node.role.as_ref().filter(|role| role.capacity.is_some()) else {
+            continue;
+        };
         // The node that answered has no link to itself.
         let ms = node.link.map_or(0, |link| link.round_trip_micros / 1000);
-        zones.entry(role.zone.as_str()).and_modify(|nearest| *nearest = ms.min(*nearest)).or_insert(ms);
+        zones
+            .entry(role.zone.as_str())
+            .and_modify(|nearest| *nearest = ms.min(*nearest))
+            .or_insert(ms);
     }
     zones
 }
@@ -88,9 +113,15 @@ fn far_leaders(round_trips_ms: &BTreeMap<&str, u64>, replication_factor: u8) -> 
     sorted.sort_unstable();
     let majority_ms = *sorted.get(usize::from(replication_factor) / 2)?;
     let limit_ms = majority_ms * FAR_ZONE_FACTOR + FAR_ZONE_MARGIN_MS;
-    let (far, far_ms) = round_trips_ms.iter().max_by_key(|(_, ms)| **ms).filter(|(_, ms)| **ms > limit_ms)?;
-    let near: Vec<&str> =
-        round_trips_ms.iter().filter(|(_, ms)| **ms <= limit_ms).map(|(zone, _)| *zone).collect();
+    let (far, far_ms) = round_trips_ms
+        .iter()
+        .max_by_key(|(_, ms)| **ms)
+        .filter(|(_, ms)| **ms > limit_ms)?;
+    let near: Vec<&str> = round_trips_ms
+        .iter()
+        .filter(|(_, ms)| **ms <= limit_ms)
+        .map(|(zone, _)| *zone)
+        .collect();
     Some(format!(
         "Notice: zone {far} leads some transactions and is {far_ms} ms away, and a majority of the copies only {majority_ms} ms: \
          if most clients are near this node, run `troupe layout config --leader-zones {}`.\n",
@@ -98,8 +129,8 @@ fn far_leaders(round_trips_ms: &BTreeMap<&str, u64>, replication_factor: u8) -> 
     ))
 }
 
-/// The progress of the nodes that are repairing or moving shards. Nodes that do not respond appear only in the node
-/// table.
+/// The progress of the nodes that are repairing or moving shards. Nodes that do not respond appear
+/// only in the node table.
 fn syncing(workers: &BTreeMap<String, Vec<WorkerInfoResp>>) -> String {
     let rows = workers.iter().flat_map(|(node, workers)| {
         let syncing = workers.iter().filter(|worker| worker.is_syncing());
@@ -116,7 +147,10 @@ fn syncing(workers: &BTreeMap<String, Vec<WorkerInfoResp>>) -> String {
     if rows.is_empty() {
         return String::new();
     }
-    format!("\n==== SYNCING ====\n{}\n\n", table(&["ID", "What", "Progress", "Shards to go"], rows))
+    format!(
+        "\n==== SYNCING ====\n{}\n\n",
+        table(&["ID", "What", "Progress", "Shards to go"], rows)
+    )
 }
 
 pub(super) async fn stats(client: &Client, all_nodes: bool) -> Result<Report, CliError> {
@@ -134,8 +168,16 @@ pub(super) async fn stats(client: &Client, all_nodes: bool) -> Result<Report, Cl
 fn row(node: &NodeResp, shards: String) -> Vec<String> {
     let (tags, zone, capacity) = match &node.role {
         None if node.draining => ("-".to_owned(), "-".to_owned(), "leaves".to_owned()),
-        None => ("-".to_owned(), "-".to_owned(), "NO ROLE ASSIGNED".to_owned()),
-        Some(role) => (role.tags.join(","), role.zone.clone(), capacity(role.capacity)),
+        None => (
+            "-".to_owned(),
+            "-".to_owned(),
+            "NO ROLE ASSIGNED".to_owned(),
+        ),
+        Some(role) => (
+            role.tags.join(","),
+            role.zone.clone(),
+            capacity(role.capacity),
+        ),
     };
     vec![
         short(&node.id),
@@ -146,15 +188,31 @@ fn row(node: &NodeResp, shards: String) -> Vec<String> {
         capacity,
         shards,
         or_dash(node.data_partition.map(available)),
+        or_dash(node.memory.map(|memory| {
+            format!(
+                "{} / {}",
+                Bytes(memory.store_bytes),
+                Bytes(memory.limit_bytes)
+            )
+        })),
         or_dash(
-            node.memory
-                .map(|memory| format!("{} / {}", Bytes(memory.store_bytes), Bytes(memory.limit_bytes))),
+            node.link
+                .map(|link| format!("{:.1} ms", link.round_trip_micros as f64 / 1000.0)),
         ),
-        or_dash(node.link.map(|link| format!("{:.1} ms", link.round_trip_micros as f64 / 1000.0))),
-        or_dash(node.link.map(|link| format!("{} / {}", Bytes(link.sent_bytes), Bytes(link.received_bytes)))),
-        or_dash(node.garage_version.as_ref()).trim_start_matches("troupe ").to_owned(),
+        or_dash(node.link.map(|link| {
+            format!(
+                "{} / {}",
+                Bytes(link.sent_bytes),
+                Bytes(link.received_bytes)
+            )
+        })),
+        or_dash(node.garage_version.as_ref())
+            .trim_start_matches("troupe ")
+            .to_owned(),
         or_dash(node.state_secs.map(duration)),
-        node.state.clone().unwrap_or_else(|| if node.is_up { "up" } else { "down" }.to_owned()),
+        node.state
+            .clone()
+            .unwrap_or_else(|| if node.is_up { "up" } else { "down" }.to_owned()),
     ]
 }
 
@@ -163,33 +221,60 @@ pub(super) fn capacity(bytes: Option<u64>) -> String {
 }
 
 fn available(space: FreeSpaceResp) -> String {
-    let percent = space.available.saturating_mul(100).checked_div(space.total).unwrap_or(0);
+    let percent = space
+        .available
+        .saturating_mul(100)
+        .checked_div(space.total)
+        .unwrap_or(0);
     format!("{} ({percent} %)", Bytes(space.available))
 }
 
 // `troupe alarms`: the findings of all nodes, for operators and for checks that use the exit code.
 
 pub(super) async fn run(client: &Client) -> Result<Report, CliError> {
-    let answers: MultiResponse<Vec<FindingResp>> = client.get("ListFindings", &[nodes(true)]).await?;
-    // A finding that several nodes report is listed once. Critical findings sort before warnings, and notices last.
+    let answers: MultiResponse<Vec<FindingResp>> =
+        client.get("ListFindings", &[nodes(true)]).await?;
+    // A finding that several nodes report is listed once. Critical findings sort before warnings,
+    // and notices last.
     let mut reporters: BTreeMap<_, Vec<String>> = BTreeMap::new();
     for (node, findings) in &answers.success {
-        for FindingResp { finding, severity, text } in findings {
-            reporters.entry((severity == "notice", severity, finding, text)).or_default().push(short(node));
+        for FindingResp {
+            finding,
+            severity,
+            text,
+        } in findings
+        {
+            reporters
+                .entry((severity == "notice", severity, finding, text))
+                .or_default()
+                .push(short(node));
         }
     }
     let mut text = String::new();
     for ((_, severity, finding, sentence), nodes) in &reporters {
-        text += &format!("{severity}, {finding}, reported by {}:\n  {sentence}.\n", nodes.join(", "));
+        text += &format!(
+            "{severity}, {finding}, reported by {}:\n  {sentence}.\n",
+            nodes.join(", ")
+        );
     }
     for (node, reason) in &answers.error {
-        text += &format!("Node {} did not report its alarms: {reason}.\n", short(node));
+        text += &format!(
+            "Node {} did not report its alarms: {reason}.\n",
+            short(node)
+        );
     }
     if text.is_empty() {
         text += "No alarms.";
     }
-    let alarms = reporters.keys().filter(|(is_notice, ..)| !is_notice).count();
-    let failure = if alarms > 0 { Some(CliError::Alarms(alarms)) } else { failure(&answers.error) };
+    let alarms = reporters
+        .keys()
+        .filter(|(is_notice, ..)| !is_notice)
+        .count();
+    let failure = if alarms > 0 {
+        Some(CliError::Alarms(alarms))
+    } else {
+        failure(&answers.error)
+    };
     Ok(Report::new(&answers, text).failing(failure))
 }
 
@@ -201,7 +286,10 @@ mod tests {
     fn leader_zones_are_suggested_only_where_a_majority_is_much_nearer_than_some_zone() {
         let advice = |[a, b, c]: [u64; 3]| far_leaders(&[("a", a), ("b", b), ("c", c)].into(), 3);
         let notice = advice([10, 110, 0]).unwrap();
-        assert!(notice.contains("zone b leads some transactions and is 110 ms away"), "{notice}");
+        assert!(
+            notice.contains("zone b leads some transactions and is 110 ms away"),
+            "{notice}"
+        );
         assert!(notice.contains("--leader-zones a,c`"), "{notice}");
         for round_trips_ms in [[0, 100, 110], [0, 0, 20], [0, 30, 90]] {
             assert_eq!(advice(round_trips_ms), None);

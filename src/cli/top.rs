@@ -9,7 +9,8 @@ use serde_json::json;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use troupe_admin::model::{
-    MultiResponse, RecentRequest, RecentRequestsResp, TopResp, TopRow, TopUser, TrafficMinute, TrafficResp,
+    MultiResponse, RecentRequest, RecentRequestsResp, TopResp, TopRow, TopUser, TrafficMinute,
+    TrafficResp,
 };
 use troupe_config::Bytes;
 use troupe_gateway::metrics::{TOP_REPORTED_MAX, TOP_SECONDS_DEFAULT, TOP_SECONDS_MAX};
@@ -28,14 +29,20 @@ pub(super) struct TopArgs {
 
 pub(super) async fn run(client: &Client, args: &TopArgs) -> Result<Report, CliError> {
     let seconds = args.seconds.to_string();
-    let answers: MultiResponse<TopResp> = client.get("GetTop", &[nodes(true), ("seconds", &seconds)]).await?;
+    let answers: MultiResponse<TopResp> = client
+        .get("GetTop", &[nodes(true), ("seconds", &seconds)])
+        .await?;
     let samples = || answers.success.values();
     let text = if samples().all(|sample| sample.buckets.is_empty() && sample.users.is_empty()) {
         format!("No requests were counted in {seconds} s.")
     } else {
         format!(
             "==== PARTITIONS ====\n{}\n\n==== BUCKETS ====\n{}\n\n==== ACCESS KEYS ====\n{}\n\n{}==== READS FROM DISKS ====\n{}",
-            busiest(args, "Hash", samples().flat_map(|sample| &sample.partitions)),
+            busiest(
+                args,
+                "Hash",
+                samples().flat_map(|sample| &sample.partitions)
+            ),
             busiest(args, "ID", samples().flat_map(|sample| &sample.buckets)),
             busiest(args, "ID", samples().flat_map(|sample| &sample.keys)),
             users(args, &TopUser::sums(samples())),
@@ -52,10 +59,28 @@ fn users(args: &TopArgs, users: &[TopUser]) -> String {
     }
     let rows = users.iter().take(args.rows.into()).map(|user| {
         let rates = [user.reads, user.writes, user.refused].map(|count| rate(args, count));
-        [rates, [user.access_key_id.clone(), user.bucket.clone(), format!("{:?}", user.prefix)]].concat()
+        [
+            rates,
+            [
+                user.access_key_id.clone(),
+                user.bucket.clone(),
+                format!("{:?}", user.prefix),
+            ],
+        ]
+        .concat()
     });
-    let titles = ["Reads/s", "Writes/s", "Refused/s", "Key", "Bucket", "Prefix"];
-    format!("==== USERS OF TEMPORARY CREDENTIALS ====\n{}\n\n", table(&titles, rows))
+    let titles = [
+        "Reads/s",
+        "Writes/s",
+        "Refused/s",
+        "Key",
+        "Bucket",
+        "Prefix",
+    ];
+    format!(
+        "==== USERS OF TEMPORARY CREDENTIALS ====\n{}\n\n",
+        table(&titles, rows)
+    )
 }
 
 fn rate(args: &TopArgs, count: u64) -> String {
@@ -78,7 +103,11 @@ fn disks(args: &TopArgs, samples: &BTreeMap<String, TopResp>) -> String {
 fn busiest<'r>(args: &TopArgs, id_title: &str, rows: impl Iterator<Item = &'r TopRow>) -> String {
     let mut sums: BTreeMap<&str, TopRow> = BTreeMap::new();
     for row in rows {
-        let sum = sums.entry(&row.id).or_insert_with(|| TopRow { reads: 0, writes: 0, ..row.clone() });
+        let sum = sums.entry(&row.id).or_insert_with(|| TopRow {
+            reads: 0,
+            writes: 0,
+            ..row.clone()
+        });
         sum.reads = sum.reads.saturating_add(row.reads);
         sum.writes = sum.writes.saturating_add(row.writes);
     }
@@ -86,16 +115,27 @@ fn busiest<'r>(args: &TopArgs, id_title: &str, rows: impl Iterator<Item = &'r To
     rows.sort_by_key(|row| Reverse(row.reads.saturating_add(row.writes)));
     let rate = |count| rate(args, count);
     // Tenants choose partition keys: their control characters must not reach the terminal.
-    let cells =
-        |row: TopRow| vec![rate(row.reads), rate(row.writes), row.id, row.name.escape_debug().to_string()];
-    table(&["Reads/s", "Writes/s", id_title, "Name"], rows.into_iter().take(args.rows.into()).map(cells))
+    let cells = |row: TopRow| {
+        vec![
+            rate(row.reads),
+            rate(row.writes),
+            row.id,
+            row.name.escape_debug().to_string(),
+        ]
+    };
+    table(
+        &["Reads/s", "Writes/s", id_title, "Name"],
+        rows.into_iter().take(args.rows.into()).map(cells),
+    )
 }
 
-// `troupe activity`: the traffic of the last hour, and the last refused and slow requests of all nodes.
+// `troupe activity`: the traffic of the last hour, and the last refused and slow requests of all
+// nodes.
 
 pub(super) async fn activity(client: &Client) -> Result<Report, CliError> {
     let traffic: MultiResponse<TrafficResp> = client.get("GetTraffic", &[nodes(true)]).await?;
-    let recent: MultiResponse<RecentRequestsResp> = client.get("ListRecentRequests", &[nodes(true)]).await?;
+    let recent: MultiResponse<RecentRequestsResp> =
+        client.get("ListRecentRequests", &[nodes(true)]).await?;
     let hour = traffic.success.iter().map(|(node, traffic)| {
         let mut sum = TrafficMinute::default();
         traffic.minutes.iter().for_each(|minute| sum.add(minute));
@@ -103,30 +143,47 @@ pub(super) async fn activity(client: &Client) -> Result<Report, CliError> {
             let us = sum.latency_us(fraction, &traffic.latency_bounds_us);
             or_dash(us.map(|us| format!("{:.1} ms", us / 1000.0)))
         };
-        vec![short(node), sum.requests.to_string(), sum.refused.to_string(), latency(0.5), latency(0.99)]
+        vec![
+            short(node),
+            sum.requests.to_string(),
+            sum.refused.to_string(),
+            latency(0.5),
+            latency(0.99),
+        ]
     });
     let text = format!(
         "==== LAST HOUR ====\n{}\n\n==== REFUSED ====\n{}\n\n==== SLOW ====\n{}",
-        table(&["Node", "Requests", "Refused", "Median", "99th percentile"], hour),
+        table(
+            &["Node", "Requests", "Refused", "Median", "99th percentile"],
+            hour
+        ),
         requests(&recent, |of_node| &of_node.refused),
         requests(&recent, |of_node| &of_node.slow),
     );
-    Ok(Report::new(&json!({ "traffic": traffic, "requests": recent }), text).failing(failure(&recent.error)))
+    Ok(
+        Report::new(&json!({ "traffic": traffic, "requests": recent }), text)
+            .failing(failure(&recent.error)),
+    )
 }
 
 fn requests(
     recent: &MultiResponse<RecentRequestsResp>,
     list: impl Fn(&RecentRequestsResp) -> &Vec<RecentRequest>,
 ) -> String {
-    let of_nodes =
-        recent.success.iter().flat_map(|(node, of_node)| list(of_node).iter().map(move |r| (node, r)));
+    let of_nodes = recent
+        .success
+        .iter()
+        .flat_map(|(node, of_node)| list(of_node).iter().map(move |r| (node, r)));
     let mut requests: Vec<_> = of_nodes.collect();
     requests.sort_by_key(|(_, request)| request.time.parse::<jiff::Timestamp>().ok());
     if requests.is_empty() {
         return "None.".to_owned();
     }
     let row = |(node, request): (&String, &RecentRequest)| {
-        let took = request.milliseconds.map(|ms| format!("{ms} ms, ")).unwrap_or_default();
+        let took = request
+            .milliseconds
+            .map(|ms| format!("{ms} ms, "))
+            .unwrap_or_default();
         // The detail may quote a client: its control characters must not reach the terminal.
         let detail = request.detail.replace(char::is_control, " ");
         vec![
@@ -143,7 +200,10 @@ fn requests(
         ]
     };
     table(
-        &["Last", "Node", "Count", "Status", "Call", "Bucket", "Key", "Prefix", "Request", "Reason"],
+        &[
+            "Last", "Node", "Count", "Status", "Call", "Bucket", "Key", "Prefix", "Request",
+            "Reason",
+        ],
         requests.into_iter().map(row),
     )
 }

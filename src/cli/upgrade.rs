@@ -4,7 +4,9 @@ use super::client::Client;
 use super::error::CliError;
 use super::report::{Report, confirm, table};
 use clap::Subcommand;
-use troupe_admin::model::{FinalizeUpgradeRequest, GetUpgradeStatusResponse, UpgradeNode, UpgradeState};
+use troupe_admin::model::{
+    FinalizeUpgradeRequest, GetUpgradeStatusResponse, UpgradeNode, UpgradeState,
+};
 
 #[derive(Clone, Copy, Debug, Subcommand)]
 pub(super) enum UpgradeCommand {
@@ -20,20 +22,38 @@ pub(super) enum UpgradeCommand {
 
 pub(super) async fn run(client: &Client, command: UpgradeCommand) -> Result<Report, CliError> {
     let status: GetUpgradeStatusResponse = client.get("GetUpgradeStatus", &[]).await?;
-    let UpgradeCommand::Finalize { yes } = command else { return Ok(show(&status)) };
-    confirm(yes || status.state != UpgradeState::Unfinalized, &question(&status))?;
-    let request = FinalizeUpgradeRequest { format_version: status.target_format_version };
+    let UpgradeCommand::Finalize { yes } = command else {
+        return Ok(show(&status));
+    };
+    confirm(
+        yes || status.state != UpgradeState::Unfinalized,
+        &question(&status),
+    )?;
+    let request = FinalizeUpgradeRequest {
+        format_version: status.target_format_version,
+    };
     let status: GetUpgradeStatusResponse = client.post("FinalizeUpgrade", &[], &request).await?;
-    Ok(show(&status).failing((status.state == UpgradeState::Finalizing).then_some(CliError::StillFinalizing)))
+    Ok(show(&status)
+        .failing((status.state == UpgradeState::Finalizing).then_some(CliError::StillFinalizing)))
 }
 
 fn question(status: &GetUpgradeStatusResponse) -> String {
     let version = status.target_format_version;
-    let left = status.nodes.iter().filter(|node| !node.has_role && node.obstacle(version).is_some());
+    let left = status
+        .nodes
+        .iter()
+        .filter(|node| !node.has_role && node.obstacle(version).is_some());
     let left: String = left
-        .map(|node| format!("Node {:.16} has no role and is too old: it will be disconnected. ", node.id))
+        .map(|node| {
+            format!(
+                "Node {:.16} has no role and is too old: it will be disconnected. ",
+                node.id
+            )
+        })
         .collect();
-    format!("{left}No node can go back to the old program afterwards. Finalise format version {version}?")
+    format!(
+        "{left}No node can go back to the old program afterwards. Finalise format version {version}?"
+    )
 }
 
 fn show(status: &GetUpgradeStatusResponse) -> Report {
@@ -54,10 +74,22 @@ fn show(status: &GetUpgradeStatusResponse) -> Report {
             format!("{:.16}", node.id),
             node.hostname.clone().unwrap_or_default(),
             node.program.clone().unwrap_or_default(),
-            node.newest_format_version.map(|newest| newest.to_string()).unwrap_or_default(),
-            if node.has_role { state.to_owned() } else { format!("{state}, no role") },
+            node.newest_format_version
+                .map(|newest| newest.to_string())
+                .unwrap_or_default(),
+            if node.has_role {
+                state.to_owned()
+            } else {
+                format!("{state}, no role")
+            },
         ]
     };
-    let nodes = table(&["ID", "Hostname", "Program", "Newest format", "State"], status.nodes.iter().map(row));
-    Report::new(status, format!("The cluster uses format version {active}. {next_step}\n\n{nodes}"))
+    let nodes = table(
+        &["ID", "Hostname", "Program", "Newest format", "State"],
+        status.nodes.iter().map(row),
+    );
+    Report::new(
+        status,
+        format!("The cluster uses format version {active}. {next_step}\n\n{nodes}"),
+    )
 }

@@ -5,8 +5,8 @@ use super::report::{Report, fields, or_dash, table};
 use clap::{Args, Subcommand};
 use std::collections::BTreeMap;
 use troupe_admin::model::{
-    LocalGetWorkerInfoRequest, LocalGetWorkerVariableRequest, LocalListWorkersRequest, MultiResponse,
-    WorkerInfoResp, WorkerStateResp, WorkerVariable,
+    LocalGetWorkerInfoRequest, LocalGetWorkerVariableRequest, LocalListWorkersRequest,
+    MultiResponse, WorkerInfoResp, WorkerStateResp, WorkerVariable,
 };
 use troupe_config::{Bytes, duration};
 
@@ -56,23 +56,38 @@ pub(super) async fn run(client: &Client, command: WorkerCommand) -> Result<Repor
     match command {
         WorkerCommand::List(args) => list(client, &args).await,
         WorkerCommand::Info { tid } => info(client, tid).await,
-        WorkerCommand::Get { all_nodes, variable } => {
+        WorkerCommand::Get {
+            all_nodes,
+            variable,
+        } => {
             let body = LocalGetWorkerVariableRequest { variable };
-            let answers: MultiResponse<BTreeMap<String, String>> =
-                client.post("GetWorkerVariable", &[nodes(all_nodes)], &body).await?;
+            let answers: MultiResponse<BTreeMap<String, String>> = client
+                .post("GetWorkerVariable", &[nodes(all_nodes)], &body)
+                .await?;
             let rows = answers.success.iter().flat_map(|(node, variables)| {
-                variables.iter().map(|(name, value)| vec![short(node), name.clone(), in_units(name, value)])
+                variables
+                    .iter()
+                    .map(|(name, value)| vec![short(node), name.clone(), in_units(name, value)])
             });
             let text = table(&["Node", "Variable", "Value"], rows);
             Ok(Report::new(&answers, text).failing(failure(&answers.error)))
         }
-        WorkerCommand::Set { all_nodes, variable, value } => {
+        WorkerCommand::Set {
+            all_nodes,
+            variable,
+            value,
+        } => {
             let body = WorkerVariable { variable, value };
-            let answers: MultiResponse<WorkerVariable> =
-                client.post("SetWorkerVariable", &[nodes(all_nodes)], &body).await?;
+            let answers: MultiResponse<WorkerVariable> = client
+                .post("SetWorkerVariable", &[nodes(all_nodes)], &body)
+                .await?;
             let rows = answers.success.iter();
             let rows = rows.map(|(node, set)| {
-                vec![short(node), set.variable.clone(), in_units(&set.variable, &set.value)]
+                vec![
+                    short(node),
+                    set.variable.clone(),
+                    in_units(&set.variable, &set.value),
+                ]
             });
             let text = table(&["Node", "Variable", "Value"], rows);
             Ok(Report::new(&answers, text).failing(failure(&answers.error)))
@@ -81,10 +96,16 @@ pub(super) async fn run(client: &Client, command: WorkerCommand) -> Result<Repor
 }
 
 async fn list(client: &Client, args: &ListArgs) -> Result<Report, CliError> {
-    let wanted = LocalListWorkersRequest { busy_only: args.busy, error_only: args.errors };
-    let answers: MultiResponse<Vec<WorkerInfoResp>> =
-        client.post("ListWorkers", &[nodes(args.all_nodes)], &wanted).await?;
-    let mut head = vec!["TID", "State", "Name", "Queue", "Progress", "Errors", "Consec", "Last"];
+    let wanted = LocalListWorkersRequest {
+        busy_only: args.busy,
+        error_only: args.errors,
+    };
+    let answers: MultiResponse<Vec<WorkerInfoResp>> = client
+        .post("ListWorkers", &[nodes(args.all_nodes)], &wanted)
+        .await?;
+    let mut head = vec![
+        "TID", "State", "Name", "Queue", "Progress", "Errors", "Consec", "Last",
+    ];
     if args.all_nodes {
         head.insert(0, "Node");
     }
@@ -137,7 +158,8 @@ fn state(state: WorkerStateResp) -> String {
 
 async fn info(client: &Client, id: u64) -> Result<Report, CliError> {
     let body = LocalGetWorkerInfoRequest { id };
-    let answers: MultiResponse<WorkerInfoResp> = client.post("GetWorkerInfo", &[nodes(false)], &body).await?;
+    let answers: MultiResponse<WorkerInfoResp> =
+        client.post("GetWorkerInfo", &[nodes(false)], &body).await?;
     let mut text = String::new();
     for worker in answers.success.values() {
         let mut rows = vec![
@@ -148,10 +170,22 @@ async fn info(client: &Client, id: u64) -> Result<Report, CliError> {
             ("Consecutive errs", worker.consecutive_errors.to_string()),
         ];
         if let Some(error) = &worker.last_error {
-            rows.push(("Last error", format!("{}, {}", error.message, ago(error.secs_ago))));
+            rows.push((
+                "Last error",
+                format!("{}, {}", error.message, ago(error.secs_ago)),
+            ));
         }
-        rows.extend(worker.progress.clone().map(|progress| ("Progress", progress)));
-        rows.extend(worker.queue_length.map(|length| ("Queue length", length.to_string())));
+        rows.extend(
+            worker
+                .progress
+                .clone()
+                .map(|progress| ("Progress", progress)),
+        );
+        rows.extend(
+            worker
+                .queue_length
+                .map(|length| ("Queue length", length.to_string())),
+        );
         rows.extend(worker.freeform.iter().map(|line| ("", line.clone())));
         text += &fields(&rows);
     }

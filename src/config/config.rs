@@ -37,7 +37,8 @@ pub struct Config {
     pub requests: RequestConfig,
     /// HTTP threads; by default one per core.
     pub http_workers: Option<NonZeroUsize>,
-    /// The connection limit of the K2V API; by default derived from the file descriptors, up to a maximum.
+    /// The connection limit of the K2V API; by default derived from the file descriptors, up to a
+    /// maximum.
     pub connections_max: Option<NonZeroUsize>,
     /// Threads that run shard actors; by default chosen by the node.
     pub shard_workers: Option<NonZeroUsize>,
@@ -77,7 +78,8 @@ pub struct RpcConfig {
 /// Automatic creation of a new cluster's first layout.
 #[derive(Clone, Default, Debug)]
 pub struct BootstrapConfig {
-    /// How many nodes must have connected and offered a role. Without it, an operator creates the first layout.
+    /// How many nodes must have connected and offered a role. Without it, an operator creates the
+    /// first layout.
     pub expect: Option<NonZeroUsize>,
     /// The zone of this node's role.
     pub zone: Option<String>,
@@ -127,7 +129,8 @@ pub struct AdminConfig {
     pub metrics_token: Option<Secret>,
     /// Whether `/metrics` needs a token even if none is configured here.
     pub metrics_require_token: bool,
-    /// Public names under which browsers may use the port without TLS: in lower case, without a port.
+    /// Public names under which browsers may use the port without TLS: in lower case, without a
+    /// port.
     pub allowed_hosts: Vec<String>,
     /// The TLS files; without them the port uses plain HTTP.
     pub tls: Option<TlsFiles>,
@@ -159,7 +162,8 @@ pub struct GarageConfig {
     pub token: Secret,
 }
 
-/// The settings of the continuous backup. The node parses the repository and the recipient when it starts.
+/// The settings of the continuous backup. The node parses the repository and the recipient when it
+/// starts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BackupConfig {
     /// A folder, or `s3://bucket/prefix`.
@@ -192,7 +196,8 @@ impl Default for BackupConfig {
 pub enum DurabilitySetting {
     /// After an fsync, one per group of writes.
     Commit,
-    /// After the write, without an fsync. A power cut may lose the latest writes, but never corrupts the store.
+    /// After the write, without an fsync. A power cut may lose the latest writes, but never
+    /// corrupts the store.
     Relaxed,
 }
 
@@ -241,7 +246,11 @@ impl Config {
                 timeouts: LinkTimeouts::default(),
             },
             bootstrap: BootstrapConfig::default(),
-            k2v: K2vConfig { bind_addr: None, region: REGION_DEFAULT.to_owned(), tls: None },
+            k2v: K2vConfig {
+                bind_addr: None,
+                region: REGION_DEFAULT.to_owned(),
+                tls: None,
+            },
             public: PublicEndpoints::default(),
             admin: AdminConfig::default(),
             store: StoreConfig {
@@ -322,8 +331,19 @@ mod tests {
         for text in ["[::]:3904", "127.0.0.1:0", "localhost:3900"] {
             assert_eq!(text.parse(), Ok(ListenAddr::Tcp(text.to_owned())));
         }
-        assert_eq!("/run/troupe/k2v.sock".parse(), Ok(ListenAddr::Unix("/run/troupe/k2v.sock".into())));
-        for text in ["", "3904", ":3904", "::1:3904", "localhost:99999", "host:", "run/k2v:1"] {
+        assert_eq!(
+            "/run/troupe/k2v.sock".parse(),
+            Ok(ListenAddr::Unix("/run/troupe/k2v.sock".into()))
+        );
+        for text in [
+            "",
+            "3904",
+            ":3904",
+            "::1:3904",
+            "localhost:99999",
+            "host:",
+            "run/k2v:1",
+        ] {
             assert_eq!(text.parse::<ListenAddr>(), Err(NotAListenAddr), "{text}");
         }
     }

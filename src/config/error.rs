@@ -22,7 +22,8 @@ impl fmt::Display for Origin {
     }
 }
 
-/// Why the configuration cannot be loaded. Nothing was started or written. No message contains the value of a secret.
+/// Why the configuration cannot be loaded. Nothing was started or written. No message contains the
+/// value of a secret.
 ///
 /// Each key is named with its section.
 #[derive(Debug, thiserror::Error)]
@@ -34,7 +35,10 @@ pub enum ConfigError {
         searched: PathBuf,
     },
     #[error("cannot read the configuration file {}: {source}", .path.display())]
-    Read { path: PathBuf, source: std::io::Error },
+    Read {
+        path: PathBuf,
+        source: std::io::Error,
+    },
     #[error("{}:{line}: not valid TOML: {message}", .path.display())]
     Syntax {
         path: PathBuf,
@@ -43,12 +47,20 @@ pub enum ConfigError {
         message: String,
     },
     #[error("{origin}: unknown key `{key}`{}", did_you_mean(*.nearest))]
-    UnknownKey { key: String, origin: Origin, nearest: Option<&'static str> },
+    UnknownKey {
+        key: String,
+        origin: Origin,
+        nearest: Option<&'static str>,
+    },
     /// A section's name is used as a key.
     #[error("{origin}: `{key}` is a section: write [{key}], and its keys below")]
     NotASection { key: String, origin: Origin },
     #[error("{origin}: `{key}` must be {expected}")]
-    Invalid { key: &'static str, origin: Origin, expected: String },
+    Invalid {
+        key: &'static str,
+        origin: Origin,
+        expected: String,
+    },
     #[error("`{key}` is not set: add it to {}, or set {variable}", .path.display())]
     Absent {
         key: &'static str,
@@ -56,8 +68,15 @@ pub enum ConfigError {
         /// The environment variable that can set it instead.
         variable: String,
     },
-    #[error("{second_origin}: `{second}` and `{first}` ({first_origin}) exclude each other: keep one")]
-    Twice { first: &'static str, first_origin: Origin, second: &'static str, second_origin: Origin },
+    #[error(
+        "{second_origin}: `{second}` and `{first}` ({first_origin}) exclude each other: keep one"
+    )]
+    Twice {
+        first: &'static str,
+        first_origin: Origin,
+        second: &'static str,
+        second_origin: Origin,
+    },
     #[error(
         "{origin}: the limits allow an item of {bytes} bytes, and the store holds items of {bytes_max} at most: lower \
          `troupe.concurrent_values_max`"
@@ -69,12 +88,20 @@ pub enum ConfigError {
         bytes_max: u64,
     },
     #[error("{origin}: cannot read the file that `{key}` names: {source}")]
-    SecretFile { key: &'static str, origin: Origin, source: std::io::Error },
+    SecretFile {
+        key: &'static str,
+        origin: Origin,
+        source: std::io::Error,
+    },
     #[error(
         "{origin}: the file that `{key}` names can be read by others (mode {mode:04o}): run chmod 600 on it, or set \
          `allow_world_readable_secrets = true`"
     )]
-    SecretFileOpen { key: &'static str, origin: Origin, mode: u32 },
+    SecretFileOpen {
+        key: &'static str,
+        origin: Origin,
+        mode: u32,
+    },
 }
 
 fn did_you_mean(nearest: Option<&str>) -> String {

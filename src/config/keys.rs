@@ -1,10 +1,12 @@
-//! The table of all configuration keys: for each its kind of value, its place in [`Config`], and its variables.
+//! The table of all configuration keys: for each its kind of value, its place in [`Config`], and
+//! its variables.
 
 use super::config::Config;
 use super::error::ConfigError;
 use super::value::Setting;
 
-/// `key!("path", kind => place)`: reads the value with that method of [`Setting`], into that place of [`Config`].
+/// `key!("path", kind => place)`: reads the value with that method of [`Setting`], into that place
+/// of [`Config`].
 macro_rules! key {
     ($path:literal, $kind:ident => $($place:tt)+) => {
         supported($path, |config, setting| {
@@ -14,9 +16,11 @@ macro_rules! key {
     };
 }
 
-/// Every known key. Values are stored in this order, so a later key sees or overrides an earlier one.
+/// Every known key. Values are stored in this order, so a later key sees or overrides an earlier
+/// one.
 ///
-/// A key whose path is another's with `_file` names a file that holds that secret. The two exclude each other.
+/// A key whose path is another's with `_file` names a file that holds that secret. The two exclude
+/// each other.
 pub(super) const KEYS: &[ConfigKey] = &[
     key!("allow_world_readable_secrets", flag => allow_world_readable_secrets)
         .or_variable("GARAGE_ALLOW_WORLD_READABLE_SECRETS"),
@@ -30,9 +34,9 @@ pub(super) const KEYS: &[ConfigKey] = &[
     supported("db_engine", |config, setting| {
         let engine = setting.engine()?;
         if engine != "lmdb" {
-            config
-                .notices
-                .push(format!("db_engine = \"{engine}\" is not used: Troupe keeps everything in LMDB"));
+            config.notices.push(format!(
+                "db_engine = \"{engine}\" is not used: Troupe keeps everything in LMDB"
+            ));
         }
         Ok(())
     }),
@@ -54,21 +58,27 @@ pub(super) const KEYS: &[ConfigKey] = &[
     key!("k2v_api.public_endpoint", text => public.k2v_endpoint),
     key!("s3_api.public_endpoint", text => public.s3_endpoint),
     key!("s3_api.public_endpoint_path_style", flag => public.is_s3_path_style),
-    key!("k2v_api.tls_cert_file", path => k2v.tls.get_or_insert_default().cert).needs("k2v_api.tls_key_file"),
-    key!("k2v_api.tls_key_file", path => k2v.tls.get_or_insert_default().key).needs("k2v_api.tls_cert_file"),
+    key!("k2v_api.tls_cert_file", path => k2v.tls.get_or_insert_default().cert)
+        .needs("k2v_api.tls_key_file"),
+    key!("k2v_api.tls_key_file", path => k2v.tls.get_or_insert_default().key)
+        .needs("k2v_api.tls_cert_file"),
     key!("admin.api_bind_addr", listen_addr => admin.bind_addr),
     key!("admin.admin_token", secret => admin.admin_token).or_variable("GARAGE_ADMIN_TOKEN"),
-    key!("admin.admin_token_file", secret_file => admin.admin_token).or_variable("GARAGE_ADMIN_TOKEN_FILE"),
+    key!("admin.admin_token_file", secret_file => admin.admin_token)
+        .or_variable("GARAGE_ADMIN_TOKEN_FILE"),
     key!("admin.metrics_token", secret => admin.metrics_token).or_variable("GARAGE_METRICS_TOKEN"),
     key!("admin.metrics_token_file", secret_file => admin.metrics_token)
         .or_variable("GARAGE_METRICS_TOKEN_FILE"),
     key!("admin.metrics_require_token", flag => admin.metrics_require_token),
     key!("admin.allowed_hosts", hosts => admin.allowed_hosts),
-    key!("admin.tls_cert_file", path => admin.tls.get_or_insert_default().cert).needs("admin.tls_key_file"),
-    key!("admin.tls_key_file", path => admin.tls.get_or_insert_default().key).needs("admin.tls_cert_file"),
+    key!("admin.tls_cert_file", path => admin.tls.get_or_insert_default().cert)
+        .needs("admin.tls_key_file"),
+    key!("admin.tls_key_file", path => admin.tls.get_or_insert_default().key)
+        .needs("admin.tls_cert_file"),
     key!("backup.repository", text => backup.get_or_insert_default().repository),
     key!("backup.recipient", text => backup.get_or_insert_default().recipient),
-    key!("backup.auth_key", secret => backup.get_or_insert_default().auth_key).needs("backup.recipient"),
+    key!("backup.auth_key", secret => backup.get_or_insert_default().auth_key)
+        .needs("backup.recipient"),
     key!("backup.auth_key_file", secret_file => backup.get_or_insert_default().auth_key)
         .needs("backup.recipient"),
     key!("backup.plain_secrets", flag => backup.get_or_insert_default().has_plain_secrets),
@@ -116,7 +126,8 @@ pub(super) const KEYS: &[ConfigKey] = &[
 ];
 
 /// Sections whose keys are all ignored.
-pub(super) const IGNORED_SECTIONS: [&str; 3] = ["s3_web", "consul_discovery", "kubernetes_discovery"];
+pub(super) const IGNORED_SECTIONS: [&str; 3] =
+    ["s3_web", "consul_discovery", "kubernetes_discovery"];
 
 /// `TROUPE_` variables that the command line and the logger read.
 pub(super) const OTHER_VARIABLES: [&str; 8] = [
@@ -134,8 +145,8 @@ pub(super) const OTHER_VARIABLES: [&str; 8] = [
 pub(super) struct ConfigKey {
     /// `key` or `section.key`.
     pub(super) path: &'static str,
-    /// `None` for a feature that Troupe does not have (objects, blocks, websites, other engines). Such a key is logged
-    /// once and ignored.
+    /// `None` for a feature that Troupe does not have (objects, blocks, websites, other engines).
+    /// Such a key is logged once and ignored.
     pub(super) store: Option<StoreValue>,
     /// A key that must be set together with this one.
     pub(super) needed: Option<&'static str>,
@@ -145,25 +156,39 @@ pub(super) struct ConfigKey {
 type StoreValue = fn(&mut Config, &Setting<'_>) -> Result<(), ConfigError>;
 
 const fn supported(path: &'static str, store: StoreValue) -> ConfigKey {
-    ConfigKey { store: Some(store), ..ignored(path) }
+    ConfigKey {
+        store: Some(store),
+        ..ignored(path)
+    }
 }
 
 const fn ignored(path: &'static str) -> ConfigKey {
-    ConfigKey { path, store: None, needed: None, garage_variable: None }
+    ConfigKey {
+        path,
+        store: None,
+        needed: None,
+        garage_variable: None,
+    }
 }
 
 impl ConfigKey {
     /// Adds Garage's own environment variable for the key.
     const fn or_variable(self, name: &'static str) -> ConfigKey {
-        ConfigKey { garage_variable: Some(name), ..self }
+        ConfigKey {
+            garage_variable: Some(name),
+            ..self
+        }
     }
 
     const fn needs(self, other: &'static str) -> ConfigKey {
-        ConfigKey { needed: Some(other), ..self }
+        ConfigKey {
+            needed: Some(other),
+            ..self
+        }
     }
 
-    /// The key's environment variables, in order of precedence. Troupe's is `TROUPE_` and the path in capitals, with
-    /// `__` after the section. The section `troupe` is left out.
+    /// The key's environment variables, in order of precedence. Troupe's is `TROUPE_` and the path
+    /// in capitals, with `__` after the section. The section `troupe` is left out.
     pub(super) fn variables(&self) -> impl Iterator<Item = String> {
         let own = self.path.strip_prefix("troupe.").unwrap_or(self.path);
         let own = format!("TROUPE_{}", own.replace('.', "__").to_uppercase());
@@ -186,7 +211,8 @@ pub(super) fn is_section(name: &str) -> bool {
 }
 
 fn sections() -> impl Iterator<Item = &'static str> {
-    KEYS.iter().filter_map(|key| Some(key.path.split_once('.')?.0))
+    KEYS.iter()
+        .filter_map(|key| Some(key.path.split_once('.')?.0))
 }
 
 /// The known key or section that is most similar to `path`, if one is similar enough to suggest.
@@ -200,7 +226,11 @@ pub(super) fn nearest(path: &str) -> Option<&'static str> {
         let by_name = strsim::damerau_levenshtein(&last(path), &last(candidate)) + 1;
         by_path.min(by_name)
     };
-    let known = KEYS.iter().map(|key| key.path).chain(sections()).chain(IGNORED_SECTIONS);
+    let known = KEYS
+        .iter()
+        .map(|key| key.path)
+        .chain(sections())
+        .chain(IGNORED_SECTIONS);
     let (distance, candidate) = known.map(|known| (closeness(known), known)).min()?;
     (distance <= 2.max(path.len() / 4)).then_some(candidate)
 }

@@ -1,7 +1,8 @@
 //! The configuration: one TOML file, each key of which an environment variable may override.
 //!
-//! An existing `garage.toml` works unchanged. Keys for objects, blocks and websites are ignored and listed in one log
-//! line. Any other unknown key is an error, because it is usually a typo that would go unnoticed.
+//! An existing `garage.toml` works unchanged. Keys for objects, blocks and websites are ignored and
+//! listed in one log line. Any other unknown key is an error, because it is usually a typo that
+//! would go unnoticed.
 //!
 //! ```text
 //! file ──▶ settings (what was written, and where) ──▶ keys (kind and place of each) ──▶ Config
@@ -19,9 +20,9 @@ mod tests;
 mod value;
 
 pub use config::{
-    AdminConfig, BackupConfig, BootstrapConfig, Config, ConsistencySetting, DurabilitySetting, GarageConfig,
-    K2vConfig, ListenAddr, MAP_SIZE_BYTES_DEFAULT, NotAListenAddr, PublicEndpoints, RequestConfig, RpcConfig,
-    SnapshotConfig, StoreConfig, TlsFiles,
+    AdminConfig, BackupConfig, BootstrapConfig, Config, ConsistencySetting, DurabilitySetting,
+    GarageConfig, K2vConfig, ListenAddr, MAP_SIZE_BYTES_DEFAULT, NotAListenAddr, PublicEndpoints,
+    RequestConfig, RpcConfig, SnapshotConfig, StoreConfig, TlsFiles,
 };
 pub use error::{ConfigError, Origin};
 pub use load::{DEFAULT_FILES, environment};

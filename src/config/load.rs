@@ -17,19 +17,25 @@ use troupe_causality::Item;
 pub const DEFAULT_FILES: [&str; 2] = ["/etc/troupe.toml", "/etc/garage.toml"];
 
 impl Config {
-    /// Reads `file`, or else the first of [`DEFAULT_FILES`] that exists, under this process's environment.
+    /// Reads `file`, or else the first of [`DEFAULT_FILES`] that exists, under this process's
+    /// environment.
     ///
     /// # Errors
     /// [`ConfigError`] names the key, the file, the line, and what to do.
     pub fn load(file: Option<&Path>) -> Result<Config, ConfigError> {
-        let chosen = file.map(Path::to_owned).map_or_else(find_default_file, Ok)?;
-        let (text, mode) =
-            read_with_mode(&chosen).map_err(|source| ConfigError::Read { path: chosen.clone(), source })?;
+        let chosen = file
+            .map(Path::to_owned)
+            .map_or_else(find_default_file, Ok)?;
+        let (text, mode) = read_with_mode(&chosen).map_err(|source| ConfigError::Read {
+            path: chosen.clone(),
+            source,
+        })?;
         let settings = Settings::read(&chosen, &text, &environment())?;
         config_of(&settings, Some(mode))
     }
 
-    /// Builds a configuration from a file's `text` and `environment`. `file` is used only in messages.
+    /// Builds a configuration from a file's `text` and `environment`. `file` is used only in
+    /// messages.
     ///
     /// # Errors
     /// [`ConfigError`] names the key, the file, the line, and what to do.
@@ -62,13 +68,18 @@ fn find_default_file() -> Result<PathBuf, ConfigError> {
         .iter()
         .map(PathBuf::from)
         .find(|file| file.exists())
-        .ok_or_else(|| ConfigError::Missing { searched: PathBuf::from(DEFAULT_FILES[0]) })
+        .ok_or_else(|| ConfigError::Missing {
+            searched: PathBuf::from(DEFAULT_FILES[0]),
+        })
 }
 
 /// `mode`: the permission bits of the file, if it was read from one.
 fn config_of(settings: &Settings, mode: Option<u32>) -> Result<Config, ConfigError> {
     check_exclusions(settings)?;
-    let mut config = Config { notices: settings.notices(), ..Config::single_node(PathBuf::new()) };
+    let mut config = Config {
+        notices: settings.notices(),
+        ..Config::single_node(PathBuf::new())
+    };
     settings.apply(&mut config)?;
     check_required(settings)?;
     check_item_size(settings, &config)?;
@@ -79,47 +90,87 @@ fn config_of(settings: &Settings, mode: Option<u32>) -> Result<Config, ConfigErr
 }
 
 fn check_exclusions(settings: &Settings) -> Result<(), ConfigError> {
-    let secrets = KEYS.iter().filter_map(|key| Some((key.path, keys::file_form(key.path)?)));
+    let secrets = KEYS
+        .iter()
+        .filter_map(|key| Some((key.path, keys::file_form(key.path)?)));
     for (first, second) in secrets.chain([("replication_factor", "replication_mode")]) {
         if settings.is_set(first) && settings.is_set(second) {
             let first_origin = settings.origin(first);
             let second_origin = settings.origin(second);
-            return Err(ConfigError::Twice { first, first_origin, second, second_origin });
+            return Err(ConfigError::Twice {
+                first,
+                first_origin,
+                second,
+                second_origin,
+            });
         }
     }
     Ok(())
 }
 
 fn check_required(settings: &Settings) -> Result<(), ConfigError> {
-    let factor = if settings.is_set("replication_mode") { "replication_mode" } else { "replication_factor" };
-    if let Some(key) = [factor, "metadata_dir"].into_iter().find(|key| !settings.is_set(key)) {
-        let variable = keys::find(key).and_then(|key| key.variables().next()).unwrap_or_default();
-        return Err(ConfigError::Absent { key, path: settings.file.clone(), variable });
+    let factor = if settings.is_set("replication_mode") {
+        "replication_mode"
+    } else {
+        "replication_factor"
+    };
+    if let Some(key) = [factor, "metadata_dir"]
+        .into_iter()
+        .find(|key| !settings.is_set(key))
+    {
+        let variable = keys::find(key)
+            .and_then(|key| key.variables().next())
+            .unwrap_or_default();
+        return Err(ConfigError::Absent {
+            key,
+            path: settings.file.clone(),
+            variable,
+        });
     }
     for key in KEYS.iter().filter(|key| settings.is_set(key.path)) {
-        if let Some(needed) = key.needed.filter(|needed| settings.form_of(needed).is_none()) {
+        if let Some(needed) = key
+            .needed
+            .filter(|needed| settings.form_of(needed).is_none())
+        {
             let or_file = keys::file_form(needed).map_or("", |_| " or its file");
-            return Err(settings.refuse(key.path, &format!("set together with `{needed}`{or_file}")));
+            return Err(
+                settings.refuse(key.path, &format!("set together with `{needed}`{or_file}"))
+            );
         }
     }
     Ok(())
 }
 
-fn check_item_size(settings: &Settings, Config { requests, .. }: &Config) -> Result<(), ConfigError> {
+fn check_item_size(
+    settings: &Settings,
+    Config { requests, .. }: &Config,
+) -> Result<(), ConfigError> {
     // A single value is accepted even if it exceeds the item limit.
     let bytes = requests.value_bytes_max.max(requests.item_bytes_max) as u64;
     let bytes = Item::encoded_bytes_max(requests.concurrent_values_max as u64, bytes);
     if bytes > ROW_BYTES_MAX {
         let origin = settings.origin("troupe.concurrent_values_max");
-        return Err(ConfigError::ItemTooLong { origin, bytes, bytes_max: ROW_BYTES_MAX });
+        return Err(ConfigError::ItemTooLong {
+            origin,
+            bytes,
+            bytes_max: ROW_BYTES_MAX,
+        });
     }
     Ok(())
 }
 
 fn finish_tls(settings: &Settings, config: &mut Config) -> Result<(), ConfigError> {
     let ports = [
-        ("k2v_api.tls_cert_file", &mut config.k2v.tls, &config.k2v.bind_addr),
-        ("admin.tls_cert_file", &mut config.admin.tls, &config.admin.bind_addr),
+        (
+            "k2v_api.tls_cert_file",
+            &mut config.k2v.tls,
+            &config.k2v.bind_addr,
+        ),
+        (
+            "admin.tls_cert_file",
+            &mut config.admin.tls,
+            &config.admin.bind_addr,
+        ),
     ];
     for (key, tls, addr) in ports {
         let Some(tls) = tls else { continue };
@@ -133,9 +184,15 @@ fn finish_tls(settings: &Settings, config: &mut Config) -> Result<(), ConfigErro
 
 /// Warns of secrets that are weak, missing, outdated or readable.
 fn note_secrets(settings: &Settings, mode: Option<u32>, config: &mut Config) {
-    let Config { rpc, admin, notices, .. } = config;
+    let Config {
+        rpc,
+        admin,
+        notices,
+        ..
+    } = config;
     let form_of = |key| settings.form_of(key).unwrap_or(key);
-    let is_weak = |secret: &Secret| !hex::decode(secret.reveal()).is_ok_and(|bytes| bytes.len() == 32);
+    let is_weak =
+        |secret: &Secret| !hex::decode(secret.reveal()).is_ok_and(|bytes| bytes.len() == 32);
     if rpc.secret.as_ref().is_some_and(is_weak) {
         notices.push(format!(
             "`{}` is not 64 hex digits: it is used as it is, but a guessable secret does not protect the cluster; \
@@ -149,15 +206,17 @@ fn note_secrets(settings: &Settings, mode: Option<u32>, config: &mut Config) {
         ));
     }
     if rpc.secret.is_none() && !rpc.bootstrap_peers.is_empty() {
-        let notice = "`bootstrap_peers` has no effect without `rpc_secret`: give all nodes the same one";
+        let notice =
+            "`bootstrap_peers` has no effect without `rpc_secret`: give all nodes the same one";
         notices.push(notice.to_owned());
     }
     if !config.allow_world_readable_secrets {
         notices.extend(mode.and_then(|mode| open_file_notice(settings, mode)));
     }
-    for (key, token) in
-        [("admin.admin_token", &admin.admin_token), ("admin.metrics_token", &admin.metrics_token)]
-    {
+    for (key, token) in [
+        ("admin.admin_token", &admin.admin_token),
+        ("admin.metrics_token", &admin.metrics_token),
+    ] {
         if token.as_ref().is_some_and(Secret::is_short) {
             notices.push(format!(
                 "the token of `{}` is short enough to be guessed: `openssl rand -hex 32` prints a good one",
@@ -167,10 +226,12 @@ fn note_secrets(settings: &Settings, mode: Option<u32>, config: &mut Config) {
     }
 }
 
-/// A warning if a configuration file with this `mode` holds secrets that all users can read. Group access is allowed,
-/// because orchestrators and packages assign the file to the service's group.
+/// A warning if a configuration file with this `mode` holds secrets that all users can read. Group
+/// access is allowed, because orchestrators and packages assign the file to the service's group.
 fn open_file_notice(settings: &Settings, mode: u32) -> Option<String> {
-    let held = KEYS.iter().filter(|key| settings.is_in_file(key.path) && keys::file_form(key.path).is_some());
+    let held = KEYS
+        .iter()
+        .filter(|key| settings.is_in_file(key.path) && keys::file_form(key.path).is_some());
     let held: Vec<_> = held.map(|key| format!("`{}`", key.path)).collect();
     if mode & 0o004 == 0 || held.is_empty() {
         return None;
@@ -190,10 +251,20 @@ fn drop_idle_sections(config: &mut Config) {
     if idle_backup.is_some_and(|backup| backup != BackupConfig::default()) {
         note("this node takes no backups, because `backup.repository` is not set");
     }
-    if config.backup.as_ref().is_some_and(|backup| backup.recipient.is_none() && !backup.has_plain_secrets) {
-        note("backups are not encrypted, and so lack the secrets of access keys: set `backup.recipient`");
+    if config
+        .backup
+        .as_ref()
+        .is_some_and(|backup| backup.recipient.is_none() && !backup.has_plain_secrets)
+    {
+        note(
+            "backups are not encrypted, and so lack the secrets of access keys: set `backup.recipient`",
+        );
     }
-    if config.garage.take_if(|garage| garage.url.is_empty()).is_some() {
+    if config
+        .garage
+        .take_if(|garage| garage.url.is_empty())
+        .is_some()
+    {
         note("this node does not follow Garage, because `garage.follow` is not set");
     }
 }

@@ -40,7 +40,10 @@ impl Settings {
     /// Where a key was set; the file as a whole if it was not.
     pub(super) fn origin(&self, path: &str) -> Origin {
         let set = self.values.get(path).map(|(_, origin)| origin.clone());
-        set.unwrap_or_else(|| Origin::File { path: self.file.clone(), line: 1 })
+        set.unwrap_or_else(|| Origin::File {
+            path: self.file.clone(),
+            line: 1,
+        })
     }
 
     pub(super) fn is_set(&self, path: &str) -> bool {
@@ -53,24 +56,40 @@ impl Settings {
 
     /// The key as it was set: itself, or else the form of it that names a file.
     pub(super) fn form_of(&self, path: &'static str) -> Option<&'static str> {
-        [path].into_iter().chain(keys::file_form(path)).find(|form| self.is_set(form))
+        [path]
+            .into_iter()
+            .chain(keys::file_form(path))
+            .find(|form| self.is_set(form))
     }
 
     /// Stores each value in `config`, in the order of [`KEYS`].
     pub(super) fn apply(&self, config: &mut Config) -> Result<(), ConfigError> {
         for key in KEYS {
-            let (Some(store), Some((value, origin))) = (key.store, self.values.get(key.path)) else {
+            let (Some(store), Some((value, origin))) = (key.store, self.values.get(key.path))
+            else {
                 continue;
             };
             let open_files_are_allowed = config.allow_world_readable_secrets;
-            store(config, &Setting { key: key.path, value, origin, open_files_are_allowed })?;
+            store(
+                config,
+                &Setting {
+                    key: key.path,
+                    value,
+                    origin,
+                    open_files_are_allowed,
+                },
+            )?;
         }
         Ok(())
     }
 
     /// The error for an invalid value of a key.
     pub(super) fn refuse(&self, key: &'static str, expected: &str) -> ConfigError {
-        ConfigError::Invalid { key, origin: self.origin(key), expected: expected.to_owned() }
+        ConfigError::Invalid {
+            key,
+            origin: self.origin(key),
+            expected: expected.to_owned(),
+        }
     }
 
     /// Lines to log about the settings.
@@ -78,14 +97,22 @@ impl Settings {
         let mut notices = self.notices.clone();
         if !self.ignored.is_empty() {
             let keys = self.ignored.join(", ");
-            notices.push(format!("ignored, because Troupe does not have these features: {keys}"));
+            notices.push(format!(
+                "ignored, because Troupe does not have these features: {keys}"
+            ));
         }
         notices
     }
 
     fn read_file(&mut self, text: &str) -> Result<(), ConfigError> {
-        let line_of =
-            |offset: usize| 1 + text.as_bytes().iter().take(offset).filter(|b| **b == b'\n').count();
+        let line_of = |offset: usize| {
+            1 + text
+                .as_bytes()
+                .iter()
+                .take(offset)
+                .filter(|b| **b == b'\n')
+                .count()
+        };
         let path = self.file.clone();
         let syntax = |message: &str, span: Option<std::ops::Range<usize>>| ConfigError::Syntax {
             path: path.clone(),
@@ -94,7 +121,8 @@ impl Settings {
         };
         let document = DeTable::parse(text).map_err(|e| syntax(e.message(), e.span()))?;
         // Parse the text again, into owned values.
-        let values: toml::Table = toml::from_str(text).map_err(|e| syntax(e.message(), e.span()))?;
+        let values: toml::Table =
+            toml::from_str(text).map_err(|e| syntax(e.message(), e.span()))?;
         for (name, value) in document.get_ref() {
             let origin = |name: &Spanned<_>| Origin::File {
                 path: self.file.clone(),
@@ -107,13 +135,19 @@ impl Settings {
             }
             match (value.get_ref(), &values[path]) {
                 (DeValue::Table(section), toml::Value::Table(values)) if keys::is_section(path) => {
-                    let places: Vec<_> = section.keys().map(|key| (key.get_ref(), origin(key))).collect();
+                    let places: Vec<_> = section
+                        .keys()
+                        .map(|key| (key.get_ref(), origin(key)))
+                        .collect();
                     for (key, origin) in places {
                         self.set(&format!("{path}.{key}"), &values[key.as_ref()], origin)?;
                     }
                 }
                 _ if keys::is_section(path) => {
-                    return Err(ConfigError::NotASection { key: path.to_owned(), origin: origin(name) });
+                    return Err(ConfigError::NotASection {
+                        key: path.to_owned(),
+                        origin: origin(name),
+                    });
                 }
                 (_, value) => {
                     let origin = origin(name);
@@ -144,14 +178,17 @@ impl Settings {
         for key in KEYS {
             // The variable with the highest precedence is applied last.
             for variable in key.variables().collect::<Vec<_>>().into_iter().rev() {
-                // Compose files set unused variables to the empty string. But no slip may turn encryption off.
-                let is_set = |text: &&String| !cleaned(text).is_empty() || key.path == "backup.recipient";
+                // Compose files set unused variables to the empty string. But no slip may turn
+                // encryption off.
+                let is_set =
+                    |text: &&String| !cleaned(text).is_empty() || key.path == "backup.recipient";
                 let Some(text) = environment.get(&variable).filter(is_set) else {
                     continue;
                 };
                 if key.store.is_some() {
                     self.remove_other_form(key);
-                    self.values.insert(key.path, (text.clone().into(), Origin::Variable(variable)));
+                    self.values
+                        .insert(key.path, (text.clone().into(), Origin::Variable(variable)));
                 } else {
                     self.ignored.push(variable);
                 }
@@ -160,19 +197,28 @@ impl Settings {
         self.note_unknown_variables(environment);
     }
 
-    /// A secret from the environment also overrides the file's other form of it (inline or as a file).
+    /// A secret from the environment also overrides the file's other form of it (inline or as a
+    /// file).
     fn remove_other_form(&mut self, key: &ConfigKey) {
-        let other_form = key.path.strip_suffix("_file").or_else(|| keys::file_form(key.path));
+        let other_form = key
+            .path
+            .strip_suffix("_file")
+            .or_else(|| keys::file_form(key.path));
         if let Some(other_form) = other_form.filter(|other_form| self.is_in_file(other_form)) {
             self.values.remove(other_form);
         }
     }
 
-    /// An unknown variable is only logged, because orchestrators set `TROUPE_PORT` and similar variables for everything
-    /// that runs beside a service called troupe.
+    /// An unknown variable is only logged, because orchestrators set `TROUPE_PORT` and similar
+    /// variables for everything that runs beside a service called troupe.
     fn note_unknown_variables(&mut self, environment: &BTreeMap<String, String>) {
-        for name in environment.keys().filter(|name| name.starts_with("TROUPE_")) {
-            let known = KEYS.iter().any(|key| key.variables().any(|variable| variable == *name));
+        for name in environment
+            .keys()
+            .filter(|name| name.starts_with("TROUPE_"))
+        {
+            let known = KEYS
+                .iter()
+                .any(|key| key.variables().any(|variable| variable == *name));
             if known || keys::OTHER_VARIABLES.contains(&name.as_str()) {
                 continue;
             }
@@ -181,9 +227,15 @@ impl Settings {
                 .flat_map(ConfigKey::variables)
                 .map(|variable| (strsim::damerau_levenshtein(&variable, name), variable))
                 .min()
-                .filter(|(distance, _)| *distance <= 3 && distance * 2 <= name.len() - "TROUPE_".len());
-            let hint = meant.map_or(String::new(), |(_, variable)| format!(" (did you mean {variable}?)"));
-            self.notices.push(format!("environment variable {name} means nothing to Troupe{hint}"));
+                .filter(|(distance, _)| {
+                    *distance <= 3 && distance * 2 <= name.len() - "TROUPE_".len()
+                });
+            let hint = meant.map_or(String::new(), |(_, variable)| {
+                format!(" (did you mean {variable}?)")
+            });
+            self.notices.push(format!(
+                "environment variable {name} means nothing to Troupe{hint}"
+            ));
         }
     }
 }

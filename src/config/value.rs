@@ -1,4 +1,5 @@
-//! The kinds of values that keys take. An environment variable is text, so text can stand for every kind.
+//! The kinds of values that keys take. An environment variable is text, so text can stand for every
+//! kind.
 
 use super::config::{ConsistencySetting, DurabilitySetting, ListenAddr};
 use super::error::{ConfigError, Origin};
@@ -13,17 +14,19 @@ use std::time::Duration;
 use troupe_base::limits::{LINK_TIMEOUT_MS, REPLICATION_FACTOR_MAX, SHARD_COUNT};
 use troupe_transport::PeerAddr;
 
-/// The largest size limit. LMDB and postcard use 32-bit lengths, so values and bodies must stay well below that.
+/// The largest size limit. LMDB and postcard use 32-bit lengths, so values and bodies must stay
+/// well below that.
 const LIMIT_BYTES_MAX: u64 = 1 << 30;
 
-/// The most threads of one kind: one per shard. Each needs a stack and file descriptors, and the system would
-/// run out of those first.
+/// The most threads of one kind: one per shard. Each needs a stack and file descriptors, and the
+/// system would run out of those first.
 const THREADS_MAX: usize = SHARD_COUNT;
 
 /// The alarm for a late backup relies on it.
 const BACKUP_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
-/// What was written for a key. Each method reads it as one kind of value, or describes that kind in its error.
+/// What was written for a key. Each method reads it as one kind of value, or describes that kind in
+/// its error.
 pub(super) struct Setting<'s> {
     pub(super) key: &'static str,
     pub(super) value: &'s toml::Value,
@@ -35,7 +38,10 @@ type Parsed<T> = Result<T, ConfigError>;
 
 impl Setting<'_> {
     pub(super) fn text(&self) -> Parsed<String> {
-        self.or_refuse(self.as_text().map(str::to_owned), "text in quotes, not empty")
+        self.or_refuse(
+            self.as_text().map(str::to_owned),
+            "text in quotes, not empty",
+        )
     }
 
     pub(super) fn path(&self) -> Parsed<PathBuf> {
@@ -51,9 +57,17 @@ impl Setting<'_> {
         let key = self.key;
         let origin = self.origin.clone();
         let secret =
-            Secret::read_file(&self.path()?, self.open_files_are_allowed).map_err(|error| match error {
-                SecretFileError::Unreadable(source) => ConfigError::SecretFile { key, origin, source },
-                SecretFileError::Open { mode } => ConfigError::SecretFileOpen { key, origin, mode },
+            Secret::read_file(&self.path()?, self.open_files_are_allowed).map_err(|error| {
+                match error {
+                    SecretFileError::Unreadable(source) => ConfigError::SecretFile {
+                        key,
+                        origin,
+                        source,
+                    },
+                    SecretFileError::Open { mode } => {
+                        ConfigError::SecretFileOpen { key, origin, mode }
+                    }
+                }
             })?;
         let secret = Some(secret).filter(|secret| !secret.reveal().is_empty());
         self.or_refuse(secret, "the path of a file that is not empty")
@@ -77,28 +91,46 @@ impl Setting<'_> {
     }
 
     pub(super) fn replicas(&self) -> Parsed<NonZeroUsize> {
-        self.or_refuse(self.as_count(REPLICATION_FACTOR_MAX), "a whole number from 1 to 7")
+        self.or_refuse(
+            self.as_count(REPLICATION_FACTOR_MAX),
+            "a whole number from 1 to 7",
+        )
     }
 
     pub(super) fn seconds(&self) -> Parsed<Duration> {
-        self.or_refuse(self.as_number().map(Duration::from_secs), "a number of seconds")
+        self.or_refuse(
+            self.as_number().map(Duration::from_secs),
+            "a number of seconds",
+        )
     }
 
     pub(super) fn milliseconds(&self) -> Parsed<Duration> {
-        self.or_refuse(self.as_number().map(Duration::from_millis), "a number of milliseconds")
+        self.or_refuse(
+            self.as_number().map(Duration::from_millis),
+            "a number of milliseconds",
+        )
     }
 
     pub(super) fn link_timeout(&self) -> Parsed<Duration> {
-        let time_ms = self.as_number().filter(|time_ms| LINK_TIMEOUT_MS.contains(time_ms));
-        self.or_refuse(time_ms.map(Duration::from_millis), "a number of milliseconds from 1000 to 600000")
+        let time_ms = self
+            .as_number()
+            .filter(|time_ms| LINK_TIMEOUT_MS.contains(time_ms));
+        self.or_refuse(
+            time_ms.map(Duration::from_millis),
+            "a number of milliseconds from 1000 to 600000",
+        )
     }
 
     pub(super) fn interval(&self) -> Parsed<Duration> {
         let span = self.as_text().and_then(|text| text.parse::<Span>().ok());
-        let interval = span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()).ok());
+        let interval =
+            span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()).ok());
         let interval = interval.and_then(|interval| Duration::try_from(interval).ok());
         let interval = interval.filter(|interval| interval.as_secs() > 0);
-        self.or_refuse(interval, "a time such as \"6h\", \"1h 30m\" or \"1 day\", at least a second")
+        self.or_refuse(
+            interval,
+            "a time such as \"6h\", \"1h 30m\" or \"1 day\", at least a second",
+        )
     }
 
     pub(super) fn backup_interval(&self) -> Parsed<Duration> {
@@ -110,7 +142,10 @@ impl Setting<'_> {
     }
 
     pub(super) fn map_size(&self) -> Parsed<u64> {
-        self.or_refuse(self.as_bytes(), "a number of bytes such as 1048576, \"10G\" or \"10GiB\"")
+        self.or_refuse(
+            self.as_bytes(),
+            "a number of bytes such as 1048576, \"10G\" or \"10GiB\"",
+        )
     }
 
     pub(super) fn capacity(&self) -> Parsed<u64> {
@@ -121,34 +156,53 @@ impl Setting<'_> {
     pub(super) fn limit(&self) -> Parsed<usize> {
         let bytes = self.as_bytes().filter(|bytes| *bytes <= LIMIT_BYTES_MAX);
         let bytes = bytes.and_then(|bytes| usize::try_from(bytes).ok());
-        self.or_refuse(bytes, "a number of bytes such as 1048576 or \"1MiB\", at most 1GiB")
+        self.or_refuse(
+            bytes,
+            "a number of bytes such as 1048576 or \"1MiB\", at most 1GiB",
+        )
     }
 
     pub(super) fn listen_addr(&self) -> Parsed<ListenAddr> {
         let addr = self.as_text().and_then(|text| text.parse().ok());
-        self.or_refuse(addr, "an address such as \"[::]:3904\", or the absolute path of a Unix socket")
+        self.or_refuse(
+            addr,
+            "an address such as \"[::]:3904\", or the absolute path of a Unix socket",
+        )
     }
 
     pub(super) fn host_and_port(&self) -> Parsed<String> {
-        let peer = self.as_text().and_then(|text| text.parse::<PeerAddr>().ok());
-        let addr = peer.filter(|peer| peer.node.is_none()).map(|peer| peer.addr);
+        let peer = self
+            .as_text()
+            .and_then(|text| text.parse::<PeerAddr>().ok());
+        let addr = peer
+            .filter(|peer| peer.node.is_none())
+            .map(|peer| peer.addr);
         self.or_refuse(addr, "a host and a port, as \"node1.example:3901\"")
     }
 
     pub(super) fn peers(&self) -> Parsed<Vec<PeerAddr>> {
         let peers = self.as_list(|peer| peer.parse().ok());
-        self.or_refuse(peers, "a list of \"<node id>@<host>:<port>\" or \"<host>:<port>\"")
+        self.or_refuse(
+            peers,
+            "a list of \"<node id>@<host>:<port>\" or \"<host>:<port>\"",
+        )
     }
 
     /// Host names in lower case. A port is dropped.
     pub(super) fn hosts(&self) -> Parsed<Vec<String>> {
         let names = self.as_list(|host| {
             let (name, port) = host.split_once(':').unwrap_or((host, "0"));
-            let is_name =
-                !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b));
-            (is_name && port.parse::<u16>().is_ok()).then(|| name.trim_end_matches('.').to_ascii_lowercase())
+            let is_name = !name.is_empty()
+                && name
+                    .bytes()
+                    .all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b));
+            (is_name && port.parse::<u16>().is_ok())
+                .then(|| name.trim_end_matches('.').to_ascii_lowercase())
         });
-        self.or_refuse(names, "a list of host names such as \"node1.example.com\", without wildcards")
+        self.or_refuse(
+            names,
+            "a list of host names such as \"node1.example.com\", without wildcards",
+        )
     }
 
     pub(super) fn consistency(&self) -> Parsed<ConsistencySetting> {
@@ -179,15 +233,22 @@ impl Setting<'_> {
             Some((replicas, "dangerous")) => (replicas, ConsistencySetting::Dangerous),
             _ => (mode, ConsistencySetting::Consistent),
         };
-        let replicas = if replicas == "none" { Some(NonZeroUsize::MIN) } else { replicas.parse().ok() };
+        let replicas = if replicas == "none" {
+            Some(NonZeroUsize::MIN)
+        } else {
+            replicas.parse().ok()
+        };
         let replicas = replicas.filter(|replicas| replicas.get() <= REPLICATION_FACTOR_MAX);
-        let expected = "\"none\", a number up to 7, or such a number with \"-degraded\" or \"-dangerous\"";
+        let expected =
+            "\"none\", a number up to 7, or such a number with \"-degraded\" or \"-dangerous\"";
         Ok((self.or_refuse(replicas, expected)?, consistency))
     }
 
     /// The name of one of Garage's engines.
     pub(super) fn engine(&self) -> Parsed<&str> {
-        let engine = self.as_text().filter(|engine| ["lmdb", "sqlite", "fjall", "sled"].contains(engine));
+        let engine = self
+            .as_text()
+            .filter(|engine| ["lmdb", "sqlite", "fjall", "sled"].contains(engine));
         self.or_refuse(engine, "\"lmdb\"")
     }
 
@@ -201,13 +262,19 @@ impl Setting<'_> {
     }
 
     fn as_text(&self) -> Option<&str> {
-        self.value.as_str().map(cleaned).filter(|text| !text.is_empty())
+        self.value
+            .as_str()
+            .map(cleaned)
+            .filter(|text| !text.is_empty())
     }
 
     /// An array, or text with commas.
     fn as_list<T>(&self, parse: impl Fn(&str) -> Option<T>) -> Option<Vec<T>> {
         if let Some(values) = self.value.as_array() {
-            return values.iter().map(|value| parse(cleaned(value.as_str()?))).collect();
+            return values
+                .iter()
+                .map(|value| parse(cleaned(value.as_str()?)))
+                .collect();
         }
         let texts = cleaned(self.value.as_str()?).split(',').map(str::trim);
         texts.filter(|text| !text.is_empty()).map(parse).collect()
@@ -221,7 +288,10 @@ impl Setting<'_> {
     }
 
     fn as_count(&self, max: usize) -> Option<NonZeroUsize> {
-        usize::try_from(self.as_number()?).ok().filter(|count| *count <= max).and_then(NonZeroUsize::new)
+        usize::try_from(self.as_number()?)
+            .ok()
+            .filter(|count| *count <= max)
+            .and_then(NonZeroUsize::new)
     }
 
     /// A size above 0.
@@ -234,7 +304,8 @@ impl Setting<'_> {
     }
 }
 
-/// A number of bytes, written as `1500`, `10G` (powers of 1,000) or `10GiB` (powers of 1,024), and shown as `1.5 kB`.
+/// A number of bytes, written as `1500`, `10G` (powers of 1,000) or `10GiB` (powers of 1,024), and
+/// shown as `1.5 kB`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Bytes(pub u64);
 
@@ -249,7 +320,11 @@ impl FromStr for Bytes {
     fn from_str(text: &str) -> Result<Bytes, NotBytes> {
         let ByteSize(bytes) = text.trim().parse().map_err(|_| NotBytes)?;
         // The parser saturates on overflow.
-        if bytes == u64::MAX { Err(NotBytes) } else { Ok(Bytes(bytes)) }
+        if bytes == u64::MAX {
+            Err(NotBytes)
+        } else {
+            Ok(Bytes(bytes))
+        }
     }
 }
 
@@ -292,18 +367,32 @@ mod tests {
 
     #[test]
     fn invalid_and_overflowing_sizes_are_refused() {
-        for text in
-            ["", "G", "-1", "1X", "i", "1i", "20000E", "1e400", "99999999999999999999999", "1.2.3", "0x10"]
-        {
+        for text in [
+            "",
+            "G",
+            "-1",
+            "1X",
+            "i",
+            "1i",
+            "20000E",
+            "1e400",
+            "99999999999999999999999",
+            "1.2.3",
+            "0x10",
+        ] {
             check(text, None);
         }
     }
 
     #[test]
     fn sizes_are_shown_with_the_largest_unit() {
-        for (bytes, expect) in
-            [(0, "0 B"), (999, "999 B"), (1500, "1.5 kB"), (1_000_000_000, "1.0 GB"), (1 << 60, "1.2 EB")]
-        {
+        for (bytes, expect) in [
+            (0, "0 B"),
+            (999, "999 B"),
+            (1500, "1.5 kB"),
+            (1_000_000_000, "1.0 GB"),
+            (1 << 60, "1.2 EB"),
+        ] {
             assert_eq!(Bytes(bytes).to_string(), expect);
         }
     }

@@ -42,9 +42,12 @@ impl<T> List<T> {
 impl GarageAdmin {
     /// Checks the form of both arguments, and makes no call.
     pub fn new(url: &str, token: &str) -> Result<GarageAdmin, GarageError> {
-        let bearer = HeaderValue::try_from(format!("Bearer {token}")).ok().filter(|_| !token.is_empty());
-        let mut bearer = bearer
-            .ok_or(GarageError::Setting("Garage's admin token is one line, and not empty: copy it again"))?;
+        let bearer = HeaderValue::try_from(format!("Bearer {token}"))
+            .ok()
+            .filter(|_| !token.is_empty());
+        let mut bearer = bearer.ok_or(GarageError::Setting(
+            "Garage's admin token is one line, and not empty: copy it again",
+        ))?;
         bearer.set_sensitive(true);
         Ok(GarageAdmin {
             endpoint: Endpoint::new(url)?,
@@ -52,12 +55,15 @@ impl GarageAdmin {
         })
     }
 
-    /// Whether no running node has updates of the K2V index queued. Until then, ReadIndex may omit a new partition.
+    /// Whether no running node has updates of the K2V index queued. Until then, ReadIndex may omit
+    /// a new partition.
     pub async fn is_index_current(&self) -> Result<bool, GarageError> {
         const CALL: &str = "ListWorkers";
-        let nodes: WorkersByNode = parse(CALL, &self.send(CALL, &[("node", "*")], Some("{}")).await?)?;
-        let is_index_queue =
-            |worker: &&Worker| worker.name.starts_with("k2v_index") && worker.name.ends_with("queue");
+        let nodes: WorkersByNode =
+            parse(CALL, &self.send(CALL, &[("node", "*")], Some("{}")).await?)?;
+        let is_index_queue = |worker: &&Worker| {
+            worker.name.starts_with("k2v_index") && worker.name.ends_with("queue")
+        };
         Ok(nodes
             .success
             .values()
@@ -68,18 +74,40 @@ impl GarageAdmin {
 
     pub(crate) async fn keys(&self, time: Duration) -> List<KeySummary> {
         const CALL: &str = "ListKeys";
-        let entry = |ListedKey { id, name, expiration }| {
-            Ok((id, KeySummary { name, expires_ms: expires_ms(CALL, expiration)?, ..KeySummary::default() }))
+        let entry = |ListedKey {
+                         id,
+                         name,
+                         expiration,
+                     }| {
+            Ok((
+                id,
+                KeySummary {
+                    name,
+                    expires_ms: expires_ms(CALL, expiration)?,
+                    ..KeySummary::default()
+                },
+            ))
         };
         self.list(CALL, PAGE_ENTRIES, time, entry).await
     }
 
-    /// Local aliases come from this list, because `GetKeyInfo` omits those of a bucket without a grant.
+    /// Local aliases come from this list, because `GetKeyInfo` omits those of a bucket without a
+    /// grant.
     pub(crate) async fn buckets(&self, time: Duration) -> List<GarageBucket> {
         let entry = |bucket: ListedBucket| {
-            let local_aliases =
-                bucket.local_aliases.into_iter().map(|local| (local.access_key_id, local.alias)).collect();
-            Ok((bucket.id, GarageBucket { aliases: bucket.global_aliases, local_aliases, cors_rules: None }))
+            let local_aliases = bucket
+                .local_aliases
+                .into_iter()
+                .map(|local| (local.access_key_id, local.alias))
+                .collect();
+            Ok((
+                bucket.id,
+                GarageBucket {
+                    aliases: bucket.global_aliases,
+                    local_aliases,
+                    cors_rules: None,
+                },
+            ))
         };
         self.list("ListBuckets", PAGE_ENTRIES, time, entry).await
     }
@@ -102,14 +130,20 @@ impl GarageAdmin {
     /// The permissions on each bucket. It needs Garage 2.5.
     pub(crate) async fn buckets_info(&self, time: Duration) -> List<Grants> {
         let entry = |bucket: BucketInfo| Ok((bucket.id, grants(bucket.keys)));
-        self.list("ListBucketsInfo", INFO_PAGE_ENTRIES, time, entry).await
+        self.list("ListBucketsInfo", INFO_PAGE_ENTRIES, time, entry)
+            .await
     }
 
     /// `None` only if Garage itself answers that there is no such key. A proxy's 404 is an error.
     pub(crate) async fn key(&self, id: &str) -> Result<Option<GarageKey>, GarageError> {
         const CALL: &str = "GetKeyInfo";
         let query = [("id", id), ("showSecretKey", "true")];
-        let Some(key) = self.find::<KeyInfo>(CALL, &query, "NoSuchAccessKey").await? else { return Ok(None) };
+        let Some(key) = self
+            .find::<KeyInfo>(CALL, &query, "NoSuchAccessKey")
+            .await?
+        else {
+            return Ok(None);
+        };
         let secret = key.secret_access_key.filter(|_| key.access_key_id == id);
         Ok(Some(GarageKey {
             secret: secret.ok_or(GarageError::Malformed(CALL))?,
@@ -120,9 +154,14 @@ impl GarageAdmin {
         }))
     }
 
-    /// The permissions on a bucket, by key. There are none if Garage answers that there is no such bucket.
+    /// The permissions on a bucket, by key. There are none if Garage answers that there is no such
+    /// bucket.
     pub(crate) async fn grants(&self, bucket: &str) -> Result<Grants, GarageError> {
-        Ok(self.bucket::<BucketInfo>(bucket).await?.map(|info| grants(info.keys)).unwrap_or_default())
+        Ok(self
+            .bucket::<BucketInfo>(bucket)
+            .await?
+            .map(|info| grants(info.keys))
+            .unwrap_or_default())
     }
 
     /// Whether Garage answers that there is no bucket of this id.
@@ -130,17 +169,24 @@ impl GarageAdmin {
         matches!(self.bucket::<BucketInfo>(bucket).await, Ok(None))
     }
 
-    /// `None` if the answer lacks the field, as before Garage 2.3, or if the bucket was deleted meanwhile.
-    pub(crate) async fn cors_rules(&self, bucket: &str) -> Result<Option<Vec<CorsRule>>, GarageError> {
+    /// `None` if the answer lacks the field, as before Garage 2.3, or if the bucket was deleted
+    /// meanwhile.
+    pub(crate) async fn cors_rules(
+        &self,
+        bucket: &str,
+    ) -> Result<Option<Vec<CorsRule>>, GarageError> {
         let info: Value = self.bucket(bucket).await?.unwrap_or_default();
-        let Some(rules) = info.get("corsRules") else { return Ok(None) };
+        let Some(rules) = info.get("corsRules") else {
+            return Ok(None);
+        };
         let rules = Option::<Vec<WireRule>>::deserialize(rules)
             .map_err(|_| GarageError::Malformed("GetBucketInfo"))?;
         Ok(Some(rules.into_iter().flatten().map(Into::into).collect()))
     }
 
     async fn bucket<T: DeserializeOwned>(&self, id: &str) -> Result<Option<T>, GarageError> {
-        self.find("GetBucketInfo", &[("id", id)], "NoSuchBucket").await
+        self.find("GetBucketInfo", &[("id", id)], "NoSuchBucket")
+            .await
     }
 
     /// `None` if Garage refuses with the code `absent`.
@@ -156,8 +202,9 @@ impl GarageAdmin {
         }
     }
 
-    /// Reads a list for at most `time`, in pages of `limit` entries. Each page begins with the last entry of the one
-    /// before. A Garage that knows no pages repeats its first one, so only a page that is not full ends the list.
+    /// Reads a list for at most `time`, in pages of `limit` entries. Each page begins with the last
+    /// entry of the one before. A Garage that knows no pages repeats its first one, so only a page
+    /// that is not full ends the list.
     async fn list<W: DeserializeOwned, T>(
         &self,
         call: &'static str,
@@ -183,7 +230,11 @@ impl GarageAdmin {
                 let page: Vec<W> = parse(call, &body)?;
                 let length = page.len();
                 let count_min = entries.len().saturating_sub(1) + length;
-                entries.extend(page.into_iter().map(&entry).collect::<Result<Vec<_>, _>>()?);
+                entries.extend(
+                    page.into_iter()
+                        .map(&entry)
+                        .collect::<Result<Vec<_>, _>>()?,
+                );
                 if entries.len() < count_min {
                     return Err(GarageError::Cut(call));
                 }
@@ -210,12 +261,20 @@ impl GarageAdmin {
         payload: Option<&'static str>,
     ) -> Result<Vec<u8>, GarageError> {
         let url = self.endpoint.url(&format!("v2/{call}"), query);
-        match self.endpoint.send(call, url, self.headers.clone(), payload).await? {
+        match self
+            .endpoint
+            .send(call, url, self.headers.clone(), payload)
+            .await?
+        {
             (200, body) => Ok(body),
             (status, body) => {
                 let error: Value = serde_json::from_slice(&body).unwrap_or_default();
-                let code =
-                    error["code"].as_str().unwrap_or_default().chars().take(QUOTED_CHARS_MAX).collect();
+                let code = error["code"]
+                    .as_str()
+                    .unwrap_or_default()
+                    .chars()
+                    .take(QUOTED_CHARS_MAX)
+                    .collect();
                 Err(GarageError::Refused { call, status, code })
             }
         }
@@ -228,11 +287,16 @@ fn parse<T: DeserializeOwned>(call: &'static str, body: &[u8]) -> Result<T, Gara
 }
 
 fn grants(grants: Vec<Grant>) -> Grants {
-    grants.into_iter().map(|grant| (grant.id, grant.permissions)).collect()
+    grants
+        .into_iter()
+        .map(|grant| (grant.id, grant.permissions))
+        .collect()
 }
 
 fn expires_ms(call: &'static str, expiration: Option<String>) -> Result<Option<u64>, GarageError> {
-    let Some(text) = expiration else { return Ok(None) };
+    let Some(text) = expiration else {
+        return Ok(None);
+    };
     let time: jiff::Timestamp = text.parse().map_err(|_| GarageError::Malformed(call))?;
     Ok(Some(u64::try_from(time.as_millisecond()).unwrap_or(0)))
 }
@@ -320,7 +384,10 @@ impl GarageS3 {
                 "Garage's region is `s3_region` of its configuration, such as `garage`",
             ));
         }
-        Ok(GarageS3 { endpoint: Endpoint::new(url)?, region: region.to_owned() })
+        Ok(GarageS3 {
+            endpoint: Endpoint::new(url)?,
+            region: region.to_owned(),
+        })
     }
 
     pub(crate) async fn cors_rules(
@@ -330,17 +397,34 @@ impl GarageS3 {
         secret: &str,
     ) -> Result<Vec<CorsRule>, GarageError> {
         let url = self.endpoint.url(bucket, &[("cors", "")]);
-        let owner = AwsCredential { key_id: key_id.to_owned(), secret_key: secret.to_owned(), token: None };
-        let signed =
-            http::Request::get(url.as_str()).body(HttpRequestBody::empty()).ok().and_then(|mut request| {
-                AwsAuthorizer::new(&owner, "s3", &self.region).try_authorize(&mut request, None).ok()?;
+        let owner = AwsCredential {
+            key_id: key_id.to_owned(),
+            secret_key: secret.to_owned(),
+            token: None,
+        };
+        let signed = http::Request::get(url.as_str())
+            .body(HttpRequestBody::empty())
+            .ok()
+            .and_then(|mut request| {
+                AwsAuthorizer::new(&owner, "s3", &self.region)
+                    .try_authorize(&mut request, None)
+                    .ok()?;
                 Some(request.into_parts().0.headers)
             });
-        let (status, body) =
-            self.endpoint.send(CALL, url, signed.ok_or(GarageError::Malformed("ListBuckets"))?, None).await?;
+        let (status, body) = self
+            .endpoint
+            .send(
+                CALL,
+                url,
+                signed.ok_or(GarageError::Malformed("ListBuckets"))?,
+                None,
+            )
+            .await?;
         match (status, quick_xml::de::from_reader(body.as_slice())) {
             (204 | 404, _) if body.is_empty() => Ok(Vec::new()),
-            (404, Ok(Answer::Error { code })) if code == "NoSuchCORSConfiguration" => Ok(Vec::new()),
+            (404, Ok(Answer::Error { code })) if code == "NoSuchCORSConfiguration" => {
+                Ok(Vec::new())
+            }
             (200, Ok(Answer::Rules { rules })) => Ok(rules.into_iter().map(Into::into).collect()),
             (_, Ok(Answer::Error { code })) => Err(GarageError::Refused {
                 call: CALL,
@@ -415,17 +499,29 @@ impl Endpoint {
         let _ = rustls::crypto::ring::default_provider().install_default();
         // Secrets travel both ways, so only the named host is asked.
         let builder = Client::builder().no_proxy().redirect(Policy::none());
-        let builder = if base.scheme() == "http" { builder.tls_certs_only([]) } else { builder };
-        let client =
-            builder.timeout(CALL_TIMEOUT).pool_max_idle_per_host(CALLS_MAX).build().map_err(|_| {
-                GarageError::Setting("no certificate authority was found: name a PEM file in SSL_CERT_FILE")
+        let builder = if base.scheme() == "http" {
+            builder.tls_certs_only([])
+        } else {
+            builder
+        };
+        let client = builder
+            .timeout(CALL_TIMEOUT)
+            .pool_max_idle_per_host(CALLS_MAX)
+            .build()
+            .map_err(|_| {
+                GarageError::Setting(
+                    "no certificate authority was found: name a PEM file in SSL_CERT_FILE",
+                )
             })?;
         Ok(Endpoint { base, client })
     }
 
     fn url(&self, path: &str, query: &[(&str, &str)]) -> Url {
         let mut url = self.base.clone();
-        url.set_path(&format!("{}/{path}", self.base.path().trim_end_matches('/')));
+        url.set_path(&format!(
+            "{}/{path}",
+            self.base.path().trim_end_matches('/')
+        ));
         for (name, value) in query {
             url.query_pairs_mut().append_pair(name, value);
         }
@@ -445,7 +541,10 @@ impl Endpoint {
             while let Some(source) = cause.source() {
                 cause = source;
             }
-            GarageError::Unreachable { url: self.base.to_string(), reason: cause.to_string() }
+            GarageError::Unreachable {
+                url: self.base.to_string(),
+                reason: cause.to_string(),
+            }
         };
         let request = match payload {
             Some(payload) => self.client.post(url).body(payload),

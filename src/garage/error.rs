@@ -1,4 +1,5 @@
-/// Why an import or a round of following failed. Repeating either is safe. No message holds a secret.
+/// Why an import or a round of following failed. Repeating either is safe. No message holds a
+/// secret.
 #[derive(Debug, thiserror::Error)]
 pub enum GarageError {
     #[error("{0}")]
@@ -6,7 +7,11 @@ pub enum GarageError {
     #[error("Garage cannot be reached at {url}: {reason}")]
     Unreachable { url: String, reason: String },
     #[error("Garage answered {call} with status {status} {code:?}: {}", advice(call, *.status))]
-    Refused { call: &'static str, status: u16, code: String },
+    Refused {
+        call: &'static str,
+        status: u16,
+        code: String,
+    },
     #[error(
         "Garage's answer to {0} is incomplete or of another API: check the port, and that Garage is 2.0 or newer"
     )]

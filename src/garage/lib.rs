@@ -1,4 +1,5 @@
-//! Imports the keys, buckets, aliases and grants of a Garage, once or continuously. It only reads from Garage.
+//! Imports the keys, buckets, aliases and grants of a Garage, once or continuously. It only reads
+//! from Garage.
 //!
 //! ```text
 //! SettingsImport, GarageFollower                        GarageService, in a node
@@ -8,11 +9,13 @@
 //! ```
 //!
 //! * Only Garage's explicit answer revokes. A failed call or a gap in a list changes nothing.
-//! * The server at Garage's address is not trusted with what was created in Troupe, whichever ids and names it lists.
+//! * The server at Garage's address is not trusted with what was created in Troupe, whichever ids
+//!   and names it lists.
 //! * Nothing is deleted. A revoked key expires, and a bucket keeps its items.
-//! * A bucket has the id that it has in Garage, so a new bucket under an old name is another bucket.
-//! * Each import raises the revision, and a state that was read at an older revision is refused. A slow follower
-//!   thus cannot undo the work of a faster one, and followers need no leader.
+//! * A bucket has the id that it has in Garage, so a new bucket under an old name is another
+//!   bucket.
+//! * Each import raises the revision, and a state that was read at an older revision is refused. A
+//!   slow follower thus cannot undo the work of a faster one, and followers need no leader.
 
 mod admin_api;
 mod error;

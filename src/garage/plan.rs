@@ -28,14 +28,23 @@ pub(crate) struct Plan {
 
 impl Plan {
     pub(crate) fn of(garage: &GarageState, troupe: &ControlSnapshot) -> Plan {
-        let tags = troupe.bucket_ids.iter().map(|id| id.0[..BUCKET_TAG_BYTES].to_vec()).collect();
-        let mut planner = Planner { troupe, tags, grants: BTreeMap::new(), plan: Plan::default() };
+        let tags = troupe
+            .bucket_ids
+            .iter()
+            .map(|id| id.0[..BUCKET_TAG_BYTES].to_vec())
+            .collect();
+        let mut planner = Planner {
+            troupe,
+            tags,
+            grants: BTreeMap::new(),
+            plan: Plan::default(),
+        };
         for (id, bucket) in &garage.buckets {
             if let Err(reason) = planner.bucket(id, bucket) {
-                planner
-                    .plan
-                    .refusals
-                    .push(format!("bucket {:?}: {reason}", bucket.aliases.first().unwrap_or(id)));
+                planner.plan.refusals.push(format!(
+                    "bucket {:?}: {reason}",
+                    bucket.aliases.first().unwrap_or(id)
+                ));
             }
         }
         for (id, key) in garage.keys.iter().chain(&unread_keys(garage, troupe)) {
@@ -50,10 +59,12 @@ impl Plan {
         planner.plan
     }
 
-    /// Revocations come first and by themselves, so no other change can make them fail. CORS rules may be large, and
-    /// end their decree.
+    /// Revocations come first and by themselves, so no other change can make them fail. CORS rules
+    /// may be large, and end their decree.
     pub(crate) fn decrees(&self) -> impl Iterator<Item = &[ImportChange]> {
-        let others = self.others.split_inclusive(|change| matches!(change, ImportChange::Cors(..)));
+        let others = self
+            .others
+            .split_inclusive(|change| matches!(change, ImportChange::Cors(..)));
         [self.revocations.as_slice()]
             .into_iter()
             .chain(others)
@@ -78,7 +89,8 @@ struct Planner<'a> {
 impl Planner<'_> {
     fn is_imported(&self, id: BucketId) -> bool {
         self.plan.buckets.contains(&id)
-            || self.troupe.bucket(id).is_some() && self.troupe.imported.contains(&Imported::Bucket(id))
+            || self.troupe.bucket(id).is_some()
+                && self.troupe.imported.contains(&Imported::Bucket(id))
     }
 
     fn bucket(&mut self, id: &str, wanted: &GarageBucket) -> Result<(), Refusal> {
@@ -104,8 +116,11 @@ impl Planner<'_> {
         self.plan.buckets.insert(id);
         let held = present.map_or(&[][..], |bucket| &bucket.cors_rules);
         if let Some(rules) = wanted.cors_rules.as_deref().filter(|rules| *rules != held) {
-            check_cors_rules(rules).map_err(|error| format!("{error}: change the rules in Garage"))?;
-            self.plan.others.push(ImportChange::Cors(id, rules.to_vec()));
+            check_cors_rules(rules)
+                .map_err(|error| format!("{error}: change the rules in Garage"))?;
+            self.plan
+                .others
+                .push(ImportChange::Cors(id, rules.to_vec()));
         }
         Ok(())
     }
@@ -115,17 +130,28 @@ impl Planner<'_> {
         let id = id.parse()?;
         let secret = wanted.secret.parse()?;
         let name = printable(&wanted.name).parse()?;
-        let GarageKey { expires_ms, may_create_buckets, .. } = *wanted;
+        let GarageKey {
+            expires_ms,
+            may_create_buckets,
+            ..
+        } = *wanted;
         if self.troupe.deleted_keys.contains(&id) {
-            return Err("it was deleted in Troupe, which never uses an id again: replace it in Garage".into());
+            return Err(
+                "it was deleted in Troupe, which never uses an id again: replace it in Garage"
+                    .into(),
+            );
         }
         let present = self.troupe.key_by_id(id);
         if present.is_some_and(|key| key.secret != secret) {
-            return Err("Troupe has a key of this id with another secret: replace it in Garage".into());
+            return Err(
+                "Troupe has a key of this id with another secret: replace it in Garage".into(),
+            );
         }
         let imported = present.filter(|_| self.troupe.imported.contains(&Imported::Key(id)));
         // The secret of a key that an operator has disabled may have leaked.
-        let own_end = present.filter(|_| imported.is_none()).and_then(|key| key.expires_ms);
+        let own_end = present
+            .filter(|_| imported.is_none())
+            .and_then(|key| key.expires_ms);
         if own_end.is_some_and(|ms| ms < expires_ms.unwrap_or(u64::MAX)) {
             return Err(
                 "it was created in Troupe, and expires sooner there: change that with `troupe key set`"
@@ -133,24 +159,41 @@ impl Planner<'_> {
             );
         }
         let sooner = imported.and_then(|key| expires_ms.filter(|ms| !key.is_expired(*ms)));
-        self.plan.revocations.extend(sooner.map(|ms| ImportChange::Expire(id, ms)));
-        let held = imported.map(|key| (&key.name, sooner.or(key.expires_ms), key.may_create_buckets));
+        self.plan
+            .revocations
+            .extend(sooner.map(|ms| ImportChange::Expire(id, ms)));
+        let held =
+            imported.map(|key| (&key.name, sooner.or(key.expires_ms), key.may_create_buckets));
         if held != Some((&name, expires_ms, may_create_buckets)) {
-            self.plan.others.push(ImportChange::Key { id, secret, name, expires_ms, may_create_buckets });
+            self.plan.others.push(ImportChange::Key {
+                id,
+                secret,
+                name,
+                expires_ms,
+                may_create_buckets,
+            });
         }
         self.grant(
             id,
-            wanted.grants.iter().filter_map(|(id, grant)| Some((id.parse().ok()?, *grant))).collect(),
+            wanted
+                .grants
+                .iter()
+                .filter_map(|(id, grant)| Some((id.parse().ok()?, *grant)))
+                .collect(),
         );
         Ok(())
     }
 
     fn revoke(&mut self, id: &str) {
-        if let Some(key) =
-            self.troupe.key(id).filter(|key| self.troupe.imported.contains(&Imported::Key(key.id)))
+        if let Some(key) = self
+            .troupe
+            .key(id)
+            .filter(|key| self.troupe.imported.contains(&Imported::Key(key.id)))
         {
             if !key.is_expired(REVOKED_MS) {
-                self.plan.revocations.push(ImportChange::Expire(key.id, REVOKED_MS));
+                self.plan
+                    .revocations
+                    .push(ImportChange::Expire(key.id, REVOKED_MS));
             }
             self.grant(key.id, BTreeMap::new());
         }
@@ -158,17 +201,29 @@ impl Planner<'_> {
 
     fn grant(&mut self, key: KeyId, grants: BTreeMap<BucketId, Permissions>) {
         let present = self.troupe.key_by_id(key);
-        let buckets = present.iter().flat_map(|key| key.buckets()).chain(grants.keys().copied());
-        for id in buckets.filter(|id| self.is_imported(*id)).collect::<BTreeSet<_>>() {
+        let buckets = present
+            .iter()
+            .flat_map(|key| key.buckets())
+            .chain(grants.keys().copied());
+        for id in buckets
+            .filter(|id| self.is_imported(*id))
+            .collect::<BTreeSet<_>>()
+        {
             let held = present.map(|key| key.permissions(id)).unwrap_or_default();
             let wanted = grants.get(&id).copied().unwrap_or_default();
             // A denial cannot precede the changes that mark its key and its bucket.
             let is_marked = [Imported::Key(key), Imported::Bucket(id)]
                 .iter()
                 .all(|mark| self.troupe.imported.contains(mark));
-            let denials = if is_marked { &mut self.plan.revocations } else { &mut self.plan.others };
+            let denials = if is_marked {
+                &mut self.plan.revocations
+            } else {
+                &mut self.plan.others
+            };
             denials.extend(without(held, wanted).map(|lost| ImportChange::Deny(key, id, lost)));
-            self.plan.others.extend(without(wanted, held).map(|gained| ImportChange::Allow(key, id, gained)));
+            self.plan
+                .others
+                .extend(without(wanted, held).map(|gained| ImportChange::Allow(key, id, gained)));
         }
         self.grants.insert(key, grants);
     }
@@ -176,10 +231,16 @@ impl Planner<'_> {
     fn aliases(&mut self, garage: &GarageState) {
         let mut wanted = self.wanted_aliases(garage);
         for bucket in self.troupe.buckets() {
-            let global = bucket.global_aliases.iter().map(|alias| (None, alias.clone()));
-            for name in
-                global.chain(bucket.local_aliases.iter().map(|(key, alias)| (Some(*key), alias.clone())))
-            {
+            let global = bucket
+                .global_aliases
+                .iter()
+                .map(|alias| (None, alias.clone()));
+            for name in global.chain(
+                bucket
+                    .local_aliases
+                    .iter()
+                    .map(|(key, alias)| (Some(*key), alias.clone())),
+            ) {
                 let target = wanted.remove(&name);
                 let (key, alias) = name;
                 match target {
@@ -193,29 +254,43 @@ impl Planner<'_> {
                 }
             }
         }
-        self.plan
-            .others
-            .extend(wanted.into_iter().map(|((key, alias), id)| ImportChange::Alias(key, alias, Some(id))));
+        self.plan.others.extend(
+            wanted
+                .into_iter()
+                .map(|((key, alias), id)| ImportChange::Alias(key, alias, Some(id))),
+        );
     }
 
-    /// Whether an alias that Garage does not list is removed. An unlisted bucket keeps its global aliases, so that its
-    /// items can be found. A local alias would hide a new global one, so it goes with the grant,
-    /// unless the list is cut.
+    /// Whether an alias that Garage does not list is removed. An unlisted bucket keeps its global
+    /// aliases, so that its items can be found. A local alias would hide a new global one, so it
+    /// goes with the grant, unless the list is cut.
     fn loses_alias(&self, key: Option<KeyId>, id: BucketId, garage: &GarageState) -> bool {
         let is_listed = self.plan.buckets.contains(&id);
         let Some(key) = key else { return is_listed };
         let is_gone = !garage.are_buckets_cut && self.is_imported(id);
-        self.grants.get(&key).is_some_and(|grants| is_listed || is_gone && !grants.contains_key(&id))
+        self.grants
+            .get(&key)
+            .is_some_and(|grants| is_listed || is_gone && !grants.contains_key(&id))
     }
 
     fn wanted_aliases(&mut self, garage: &GarageState) -> BTreeMap<Name, BucketId> {
         let mut wanted = BTreeMap::new();
         for (id, bucket) in &garage.buckets {
-            let Some(id) = id.parse().ok().filter(|id| self.plan.buckets.contains(id)) else { continue };
+            let Some(id) = id.parse().ok().filter(|id| self.plan.buckets.contains(id)) else {
+                continue;
+            };
             let local = bucket.local_aliases.iter().filter_map(|(key, alias)| {
-                key.parse().ok().filter(|key| self.grants.contains_key(key)).map(|key| (Some(key), alias))
+                key.parse()
+                    .ok()
+                    .filter(|key| self.grants.contains_key(key))
+                    .map(|key| (Some(key), alias))
             });
-            for (key, text) in bucket.aliases.iter().map(|alias| (None, alias)).chain(local) {
+            for (key, text) in bucket
+                .aliases
+                .iter()
+                .map(|alias| (None, alias))
+                .chain(local)
+            {
                 match text.parse::<Alias>() {
                     Ok(alias) => _ = wanted.insert((key, alias), id),
                     Err(error) => {
@@ -230,21 +305,45 @@ impl Planner<'_> {
     }
 }
 
-/// The imported keys that are listed but were not read: as Troupe has them, with what the list and the buckets say. A
-/// revoked key is left out, because it returns only with its secret.
-fn unread_keys(garage: &GarageState, troupe: &ControlSnapshot) -> BTreeMap<String, Option<GarageKey>> {
-    let unread = garage.listed_keys.iter().filter(|(id, _)| !garage.keys.contains_key(*id));
+/// The imported keys that are listed but were not read: as Troupe has them, with what the list and
+/// the buckets say. A revoked key is left out, because it returns only with its secret.
+fn unread_keys(
+    garage: &GarageState,
+    troupe: &ControlSnapshot,
+) -> BTreeMap<String, Option<GarageKey>> {
+    let unread = garage
+        .listed_keys
+        .iter()
+        .filter(|(id, _)| !garage.keys.contains_key(*id));
     let unread = unread.filter_map(|(id, listed)| {
-        let key = troupe
-            .key(id)
-            .filter(|key| troupe.imported.contains(&Imported::Key(key.id)) && !key.is_expired(REVOKED_MS))?;
-        let KeySummary { name, expires_ms, may_create_buckets, grants } = listed.clone();
-        let held = || key.buckets().map(|id| (id.to_string(), key.permissions(id))).collect();
+        let key = troupe.key(id).filter(|key| {
+            troupe.imported.contains(&Imported::Key(key.id)) && !key.is_expired(REVOKED_MS)
+        })?;
+        let KeySummary {
+            name,
+            expires_ms,
+            may_create_buckets,
+            grants,
+        } = listed.clone();
+        let held = || {
+            key.buckets()
+                .map(|id| (id.to_string(), key.permissions(id)))
+                .collect()
+        };
         let mut grants = grants.unwrap_or_else(held);
         grants.retain(|id, _| !garage.grants.contains_key(id));
         let secret = key.secret.reveal().to_owned();
         let may_create_buckets = may_create_buckets.unwrap_or(key.may_create_buckets);
-        Some((id.clone(), Some(GarageKey { secret, name, expires_ms, may_create_buckets, grants })))
+        Some((
+            id.clone(),
+            Some(GarageKey {
+                secret,
+                name,
+                expires_ms,
+                may_create_buckets,
+                grants,
+            }),
+        ))
     });
     let mut keys: BTreeMap<_, _> = unread.collect();
     for (bucket, grants) in &garage.grants {

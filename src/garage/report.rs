@@ -26,10 +26,15 @@ pub struct SyncReport {
 impl SyncReport {
     pub(crate) fn of(plan: &Plan, garage: &GarageState, troupe: &ControlSnapshot) -> SyncReport {
         let unlisted = troupe.buckets().into_iter().filter(|bucket| {
-            troupe.imported.contains(&Imported::Bucket(bucket.id)) && !plan.buckets.contains(&bucket.id)
+            troupe.imported.contains(&Imported::Bucket(bucket.id))
+                && !plan.buckets.contains(&bucket.id)
         });
         SyncReport {
-            changes: plan.decrees().flatten().map(|change| describe(change, garage)).collect(),
+            changes: plan
+                .decrees()
+                .flatten()
+                .map(|change| describe(change, garage))
+                .collect(),
             widens_access: plan.others.iter().any(|change| match change {
                 ImportChange::Allow(key, id, _) => {
                     troupe.key_by_id(*key).is_some() && troupe.bucket(*id).is_some()
@@ -57,20 +62,28 @@ impl SyncReport {
 impl fmt::Display for SyncReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Changes of keys and buckets: {}", self.changes.len())?;
-        for (label, lines) in [("  ", &self.changes), ("Refused: ", &self.refusals), ("Note: ", &self.notes)]
-        {
-            lines.iter().try_for_each(|line| write!(f, "\n{label}{line}"))?;
+        for (label, lines) in [
+            ("  ", &self.changes),
+            ("Refused: ", &self.refusals),
+            ("Note: ", &self.notes),
+        ] {
+            lines
+                .iter()
+                .try_for_each(|line| write!(f, "\n{label}{line}"))?;
         }
         Ok(())
     }
 }
 
 pub(crate) fn describe(change: &ImportChange, garage: &GarageState) -> String {
-    let bucket =
-        |id: &BucketId| match garage.buckets.get(&id.to_string()).and_then(|bucket| bucket.aliases.first()) {
-            Some(alias) => format!("bucket {:.16} {alias:?}", id.to_string()),
-            None => format!("bucket {:.16}", id.to_string()),
-        };
+    let bucket = |id: &BucketId| match garage
+        .buckets
+        .get(&id.to_string())
+        .and_then(|bucket| bucket.aliases.first())
+    {
+        Some(alias) => format!("bucket {:.16} {alias:?}", id.to_string()),
+        None => format!("bucket {:.16}", id.to_string()),
+    };
     match change {
         ImportChange::Key { id, name, .. } => format!("import key {id} \"{name}\""),
         ImportChange::Expire(id, REVOKED_MS) => format!("revoke key {id}"),
@@ -90,11 +103,17 @@ pub(crate) fn describe(change: &ImportChange, garage: &GarageState) -> String {
         ImportChange::Allow(key, id, which) => {
             format!("allow key {key} on {}: {}", bucket(id), words(*which))
         }
-        ImportChange::Deny(key, id, which) => format!("deny key {key} on {}: {}", bucket(id), words(*which)),
+        ImportChange::Deny(key, id, which) => {
+            format!("deny key {key} on {}: {}", bucket(id), words(*which))
+        }
     }
 }
 
 fn words(Permissions { read, write, owner }: Permissions) -> String {
-    let words = [read.then_some("read"), write.then_some("write"), owner.then_some("owner")];
+    let words = [
+        read.then_some("read"),
+        write.then_some("write"),
+        owner.then_some("owner"),
+    ];
     words.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }

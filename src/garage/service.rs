@@ -23,7 +23,8 @@ pub trait TroupeAccess {
 /// How well a follower keeps up.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct FollowerStatus {
-    /// The age of the oldest change in Garage that Troupe may lack. It counts from the follower's start at most.
+    /// The age of the oldest change in Garage that Troupe may lack. It counts from the follower's
+    /// start at most.
     pub age: Duration,
     /// What the last round could not read or import.
     pub problem: Option<String>,
@@ -53,7 +54,8 @@ pub(crate) enum Request {
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Baseline {
     pub(crate) revision: u64,
-    /// The imported keys that are not revoked. Garage is asked for each, whether it lists it or not.
+    /// The imported keys that are not revoked. Garage is asked for each, whether it lists it or
+    /// not.
     pub(crate) keys: BTreeSet<String>,
     /// The imported buckets on which imported keys have grants.
     pub(crate) buckets: BTreeSet<String>,
@@ -66,17 +68,26 @@ pub(crate) struct Baseline {
 impl GarageService {
     /// A service without a follower.
     pub fn new(control: Control) -> GarageService {
-        GarageService { control, follower: Progress::default() }
+        GarageService {
+            control,
+            follower: Progress::default(),
+        }
     }
 
     /// `None` if no follower uses this node.
     pub fn follower(&self) -> Option<FollowerStatus> {
         let (arrived, status) = self.follower.get()?;
-        let problem = status.problem.map(|problem| problem.replace(char::is_control, " "));
-        Some(FollowerStatus { age: status.age.saturating_add(arrived.elapsed()), problem })
+        let problem = status
+            .problem
+            .map(|problem| problem.replace(char::is_control, " "));
+        Some(FollowerStatus {
+            age: status.age.saturating_add(arrived.elapsed()),
+            problem,
+        })
     }
 
-    /// Answers a request. The caller's `token` is checked again with each decree, and each change is audited.
+    /// Answers a request. The caller's `token` is checked again with each decree, and each change
+    /// is audited.
     pub async fn serve(
         &self,
         request: &[u8],
@@ -134,9 +145,16 @@ impl GarageService {
     ) -> Result<Option<SyncReport>, GarageError> {
         let (plan, report) = self.plan(garage)?;
         for (revision, changes) in (garage.revision..u64::MAX).zip(plan.decrees()) {
-            let mut command = Command::Import { revision, changes: changes.to_vec() };
+            let mut command = Command::Import {
+                revision,
+                changes: changes.to_vec(),
+            };
             if let Some(token) = token {
-                command = Command::ByToken { token, endpoint: SYNC_CALL, command: Box::new(command) };
+                command = Command::ByToken {
+                    token,
+                    endpoint: SYNC_CALL,
+                    command: Box::new(command),
+                };
             }
             let begin = |change| {
                 let line = initiator.begin(SYNC_CALL);
@@ -169,12 +187,18 @@ impl GarageService {
 
 impl TroupeAccess for GarageService {
     fn exchange(&self, request: Vec<u8>) -> LocalBoxFuture<'_, Result<Vec<u8>, GarageError>> {
-        Box::pin(async move { self.serve(&request, None, &Initiator::this_node("garage")).await })
+        Box::pin(async move {
+            self.serve(&request, None, &Initiator::this_node("garage"))
+                .await
+        })
     }
 }
 
 impl Request {
-    pub(crate) async fn send<T: DeserializeOwned>(self, troupe: &dyn TroupeAccess) -> Result<T, GarageError> {
+    pub(crate) async fn send<T: DeserializeOwned>(
+        self,
+        troupe: &dyn TroupeAccess,
+    ) -> Result<T, GarageError> {
         decode(&troupe.exchange(encode(&self)).await?)
     }
 }

@@ -2,7 +2,9 @@
 
 use crate::admin_api::{GarageAdmin, GarageS3};
 use crate::error::GarageError;
-use crate::limits::{CALLS_MAX, CORS_BYTES_MAX, IMPORT_LIST_TIME, IMPORT_PASSES_MAX, NAMED_BUCKETS_MAX};
+use crate::limits::{
+    CALLS_MAX, CORS_BYTES_MAX, IMPORT_LIST_TIME, IMPORT_PASSES_MAX, NAMED_BUCKETS_MAX,
+};
 use crate::plan::{GarageBucket, GarageState};
 use crate::report::SyncReport;
 use crate::service::{Baseline, Request, TroupeAccess};
@@ -14,7 +16,8 @@ use troupe_control::{CorsRule, KeyId};
 /// How the name of the key begins that an import creates for itself. That key is meant to expire.
 pub const IMPORT_KEY_NAME: &str = "troupe garage import from";
 
-/// Imports keys, buckets, aliases, grants and CORS rules. Unlike a follower, it fails if any call fails.
+/// Imports keys, buckets, aliases, grants and CORS rules. Unlike a follower, it fails if any call
+/// fails.
 pub struct SettingsImport<'a> {
     /// The source.
     pub garage: &'a GarageAdmin,
@@ -37,7 +40,8 @@ impl SettingsImport<'_> {
         let mut changes = Vec::new();
         for _ in 0..IMPORT_PASSES_MAX {
             let (state, refusals) = self.read().await?;
-            let applied: Option<SyncReport> = Request::Apply(state.clone()).send(self.troupe).await?;
+            let applied: Option<SyncReport> =
+                Request::Apply(state.clone()).send(self.troupe).await?;
             changes.extend(applied.into_iter().flat_map(|applied| applied.changes));
             let rest = self.compare(&state, refusals).await?;
             if rest.changes.is_empty() {
@@ -47,7 +51,11 @@ impl SettingsImport<'_> {
         Err(GarageError::Overtaken)
     }
 
-    async fn compare(&self, state: &GarageState, refusals: Vec<String>) -> Result<SyncReport, GarageError> {
+    async fn compare(
+        &self,
+        state: &GarageState,
+        refusals: Vec<String>,
+    ) -> Result<SyncReport, GarageError> {
         let mut report: SyncReport = Request::Plan(state.clone()).send(self.troupe).await?;
         report.notes.extend(self.unread_rules(state));
         report.notes.extend(stricter_preflights(state));
@@ -57,19 +65,27 @@ impl SettingsImport<'_> {
 
     /// Also returns what it refuses. No bucket's owner can make it fail for the others.
     async fn read(&self) -> Result<(GarageState, Vec<String>), GarageError> {
-        let Baseline { revision, mut keys, buckets: imported, .. } =
-            Request::Baseline.send(self.troupe).await?;
+        let Baseline {
+            revision,
+            mut keys,
+            buckets: imported,
+            ..
+        } = Request::Baseline.send(self.troupe).await?;
         let listed = self.garage.keys(IMPORT_LIST_TIME).await.whole()?;
         let shares_keys = listed.keys().any(|id| keys.contains(id));
         keys.extend(listed.into_keys());
-        let keys =
-            stream::iter(keys).map(|id| async move { self.garage.key(&id).await.map(|key| (id, key)) });
+        let keys = stream::iter(keys)
+            .map(|id| async move { self.garage.key(&id).await.map(|key| (id, key)) });
         let keys = keys.buffer_unordered(CALLS_MAX).try_collect().await?;
         let mut buckets = self.garage.buckets(IMPORT_LIST_TIME).await.whole()?;
         if !shares_keys && !imported.is_empty() && !buckets.keys().any(|id| imported.contains(id)) {
             return Err(GarageError::OtherGarage);
         }
-        let state = GarageState { revision, keys, ..GarageState::default() };
+        let state = GarageState {
+            revision,
+            keys,
+            ..GarageState::default()
+        };
         self.check_listed(&state, &buckets).await?;
         let owners = &owners(&state);
         let reads = stream::iter(&mut buckets).map(|(id, bucket)| async move {
@@ -86,17 +102,28 @@ impl SettingsImport<'_> {
             Ok(None)
         });
         let refusals: Vec<_> = reads.buffer_unordered(CALLS_MAX).try_collect().await?;
-        Ok((GarageState { buckets, ..state }, refusals.into_iter().flatten().collect()))
+        Ok((
+            GarageState { buckets, ..state },
+            refusals.into_iter().flatten().collect(),
+        ))
     }
 
-    /// Fails if a key has a grant on a bucket that exists and is not listed. The keys were read before the list.
+    /// Fails if a key has a grant on a bucket that exists and is not listed. The keys were read
+    /// before the list.
     async fn check_listed(
         &self,
         state: &GarageState,
         listed: &BTreeMap<String, GarageBucket>,
     ) -> Result<(), GarageError> {
-        let granted = state.keys.values().flatten().flat_map(|key| key.grants.keys());
-        for id in granted.filter(|id| !listed.contains_key(*id)).collect::<BTreeSet<_>>() {
+        let granted = state
+            .keys
+            .values()
+            .flatten()
+            .flat_map(|key| key.grants.keys());
+        for id in granted
+            .filter(|id| !listed.contains_key(*id))
+            .collect::<BTreeSet<_>>()
+        {
             if !self.garage.has_deleted(id).await {
                 return Err(GarageError::Cut("ListBuckets"));
             }
@@ -110,7 +137,9 @@ impl SettingsImport<'_> {
         owner: Option<&(&str, &str)>,
     ) -> Result<Option<Vec<CorsRule>>, GarageError> {
         match (self.garage.cors_rules(bucket).await?, self.s3, owner) {
-            (None, Some(s3), Some((id, secret))) => s3.cors_rules(bucket, id, secret).await.map(Some),
+            (None, Some(s3), Some((id, secret))) => {
+                s3.cors_rules(bucket, id, secret).await.map(Some)
+            }
             (rules, ..) => Ok(rules),
         }
     }
@@ -140,8 +169,9 @@ fn stricter_preflights(state: &GarageState) -> Option<String> {
 fn names(state: &GarageState, is_meant: impl Fn(&GarageBucket) -> bool) -> Option<String> {
     let mut meant = state.buckets.iter().filter(|(_, bucket)| is_meant(bucket));
     let first = meant.by_ref().take(NAMED_BUCKETS_MAX);
-    let mut names: Vec<_> =
-        first.map(|(id, bucket)| format!("{:?}", bucket.aliases.first().unwrap_or(id))).collect();
+    let mut names: Vec<_> = first
+        .map(|(id, bucket)| format!("{:?}", bucket.aliases.first().unwrap_or(id)))
+        .collect();
     if let more @ 1.. = meant.count() {
         names.push(format!("and {more} more"));
     }
@@ -150,7 +180,10 @@ fn names(state: &GarageState, is_meant: impl Fn(&GarageBucket) -> bool) -> Optio
 
 /// The id and the secret of a valid owner, by bucket.
 fn owners(state: &GarageState) -> BTreeMap<&str, (&str, &str)> {
-    let keys = state.keys.iter().filter_map(|(id, key)| Some((id.as_str(), key.as_ref()?)));
+    let keys = state
+        .keys
+        .iter()
+        .filter_map(|(id, key)| Some((id.as_str(), key.as_ref()?)));
     let valid = keys.filter(|(id, key)| {
         id.parse::<KeyId>().is_ok() && key.expires_ms.is_none_or(|ms| ms > cluster_now().0)
     });

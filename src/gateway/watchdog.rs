@@ -4,8 +4,8 @@
 //! each thread: heartbeat timer ─▶ count ─▶ WatchdogCore ─ all counts advanced ─▶ WATCHDOG=1
 //! ```
 //!
-//! The notifying thread relies only on heartbeats. A lane that hangs in a write, or a worker in an endless loop, sends
-//! none, and the notifications stop.
+//! The notifying thread relies only on heartbeats. A lane that hangs in a write, or a worker in an
+//! endless loop, sends none, and the notifications stop.
 
 use sd_notify::NotifyState;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,8 +23,8 @@ const STARTUP_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 /// Heartbeats of a thread per timeout of the manager.
 const BEATS_PER_TIMEOUT: u32 = 8;
 
-/// A thread may be silent for the manager's timeout divided by this. The pings end then, and the manager acts a whole
-/// timeout later.
+/// A thread may be silent for the manager's timeout divided by this. The pings end then, and the
+/// manager acts a whole timeout later.
 const STALL_DIVISOR: u32 = 2;
 
 /// Checks per timeout of the manager.
@@ -41,7 +41,8 @@ pub struct Beats(Arc<Mutex<Registered>>);
 struct Registered {
     next: u64,
     parts: BTreeMap<WatchedThread, Arc<AtomicU64>>,
-    /// The time between two heartbeats. Without a watchdog it stays `None`, and each thread sends only its first one.
+    /// The time between two heartbeats. Without a watchdog it stays `None`, and each thread sends
+    /// only its first one.
     pause: watch::Sender<Option<Duration>>,
 }
 
@@ -58,24 +59,32 @@ impl Drop for Registration {
 }
 
 impl Beats {
-    /// Makes the current thread's event loop send heartbeats until it ends. On Linux, `top -H` and profilers then show
-    /// the thread under `name`; the actor runtime gives all of them the same one.
+    /// Makes the current thread's event loop send heartbeats until it ends. On Linux, `top -H` and
+    /// profilers then show the thread under `name`; the actor runtime gives all of them the same
+    /// one.
     pub fn watch_this_thread(&self, name: &'static str) {
         let _ = std::fs::write("/proc/thread-self/comm", name);
         let count = Arc::new(AtomicU64::new(0));
         let (part, mut pause) = {
             let mut registered = self.lock();
             registered.next += 1;
-            let part = WatchedThread { number: registered.next, name };
+            let part = WatchedThread {
+                number: registered.next,
+                name,
+            };
             registered.parts.insert(part.clone(), Arc::clone(&count));
             (part, registered.pause.subscribe())
         };
-        let registration = Registration { beats: self.clone(), part };
+        let registration = Registration {
+            beats: self.clone(),
+            part,
+        };
         actix_rt::spawn(async move {
             let _registration = registration;
             loop {
                 count.fetch_add(1, Ordering::Relaxed);
-                let Ok(Some(pause)) = pause.wait_for(Option::is_some).await.map(|pause| *pause) else {
+                let Ok(Some(pause)) = pause.wait_for(Option::is_some).await.map(|pause| *pause)
+                else {
                     return;
                 };
                 sleep(pause).await;
@@ -89,27 +98,39 @@ impl Beats {
 
     fn counts(&self) -> BTreeMap<WatchedThread, u64> {
         let parts = &self.lock().parts;
-        parts.iter().map(|(part, count)| (part.clone(), count.load(Ordering::Relaxed))).collect()
+        parts
+            .iter()
+            .map(|(part, count)| (part.clone(), count.load(Ordering::Relaxed)))
+            .collect()
     }
 
     /// Whether the HTTP workers and all other threads have sent a heartbeat.
     fn are_all_up(&self) -> bool {
         let counts = self.counts();
-        counts.keys().any(|part| part.name == HTTP_WORKER) && counts.values().all(|count| *count > 0)
+        counts.keys().any(|part| part.name == HTTP_WORKER)
+            && counts.values().all(|count| *count > 0)
     }
 }
 
-/// Notifies the service manager, if there is one, when all threads are up. If it has a watchdog, pings it from then on
-/// while every thread makes progress.
+/// Notifies the service manager, if there is one, when all threads are up. If it has a watchdog,
+/// pings it from then on while every thread makes progress.
 pub async fn run(beats: Beats) {
     // A manager that does not read its socket blocks the sender.
     let notify = async |states| _ = blocking::run_or_inline(move || send(states)).await;
-    watch(beats, sd_notify::watchdog_enabled().filter(|timeout| !timeout.is_zero()), notify).await;
+    watch(
+        beats,
+        sd_notify::watchdog_enabled().filter(|timeout| !timeout.is_zero()),
+        notify,
+    )
+    .await;
 }
 
 /// Notifies the service manager that the node is shutting down.
 pub fn stopping() {
-    send(&[NotifyState::Stopping, NotifyState::Status("finishing what is in progress")]);
+    send(&[
+        NotifyState::Stopping,
+        NotifyState::Status("finishing what is in progress"),
+    ]);
 }
 
 fn send(states: &[NotifyState<'_>]) {
@@ -129,7 +150,10 @@ async fn watch(
     }
     notify(&[NotifyState::Ready, NotifyState::Status("serving")]).await;
     let Some(watchdog) = watchdog else { return };
-    beats.lock().pause.send_replace(Some(watchdog / BEATS_PER_TIMEOUT));
+    beats
+        .lock()
+        .pause
+        .send_replace(Some(watchdog / BEATS_PER_TIMEOUT));
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let mut core = WatchdogCore::new(millis(watchdog / STALL_DIVISOR));
     let started = monotonic_now();
@@ -162,7 +186,8 @@ pub(super) struct WatchedThread {
 /// An action that the watchdog requests.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Effect {
-    /// Notify the service manager that the node works. Emitted only while every thread makes progress.
+    /// Notify the service manager that the node works. Emitted only while every thread makes
+    /// progress.
     Ping,
     /// Log that a thread has made no progress for this many milliseconds. Emitted once per stall.
     ReportStuck(WatchedThread, u64),
@@ -182,7 +207,11 @@ struct WatchdogCore {
 impl WatchdogCore {
     /// A thread without a heartbeat for longer than `stall_timeout_ms` is stuck.
     fn new(stall_timeout_ms: u64) -> WatchdogCore {
-        WatchdogCore { stall_timeout_ms, seen: BTreeMap::new(), stuck: BTreeSet::new() }
+        WatchdogCore {
+            stall_timeout_ms,
+            seen: BTreeMap::new(),
+            stuck: BTreeSet::new(),
+        }
     }
 
     /// Checks the heartbeat count of each thread. `counts` omits threads that have ended.
@@ -230,26 +259,38 @@ mod tests {
                 thread.spawn_fn(move || beats.watch_this_thread(name));
             }
             let (sent, mut manager) = mpsc::unbounded_channel();
-            let notify = async move |states: &[NotifyState<'_>]| _ = sent.send(states[0].to_string());
+            let notify =
+                async move |states: &[NotifyState<'_>]| _ = sent.send(states[0].to_string());
             actix_rt::spawn(watch(beats, Some(Duration::from_secs(1)), notify));
             assert_eq!(manager.recv().await.unwrap(), "READY=1");
             assert_eq!(manager.recv().await.unwrap(), "WATCHDOG=1");
 
             let (release, released) = std::sync::mpsc::channel::<()>();
             lane.spawn_fn(move || released.recv().unwrap_or_default());
-            // Pings continue until the thread has been silent for too long. Then they stop for as long as it hangs.
-            while timeout(Duration::from_secs(5), manager.recv()).await.is_ok() {}
+            // Pings continue until the thread has been silent for too long. Then they stop for as
+            // long as it hangs.
+            while timeout(Duration::from_secs(5), manager.recv())
+                .await
+                .is_ok()
+            {}
             release.send(()).unwrap();
             assert_eq!(manager.recv().await.unwrap(), "WATCHDOG=1");
             http.stop();
             lane.stop();
         };
-        let ended = actix::System::new().block_on(async { timeout(Duration::from_secs(120), test).await });
+        let ended =
+            actix::System::new().block_on(async { timeout(Duration::from_secs(120), test).await });
         ended.expect("pings stop while the lane hangs, and resume after it");
     }
 
-    const LANE: WatchedThread = WatchedThread { number: 1, name: "lane" };
-    const HTTP: WatchedThread = WatchedThread { number: 2, name: "HTTP worker" };
+    const LANE: WatchedThread = WatchedThread {
+        number: 1,
+        name: "lane",
+    };
+    const HTTP: WatchedThread = WatchedThread {
+        number: 2,
+        name: "HTTP worker",
+    };
 
     fn counts(counts: &[(WatchedThread, u64)]) -> BTreeMap<WatchedThread, u64> {
         counts.iter().cloned().collect()
@@ -258,11 +299,21 @@ mod tests {
     #[test]
     fn pings_are_sent_while_every_thread_beats_and_stop_while_a_lane_is_stuck() {
         let mut core = WatchdogCore::new(100);
-        assert_eq!(core.step(0, &counts(&[(LANE, 1), (HTTP, 1)])), [Effect::Ping]);
-        assert_eq!(core.step(100, &counts(&[(LANE, 1), (HTTP, 2)])), [Effect::Ping]);
+        assert_eq!(
+            core.step(0, &counts(&[(LANE, 1), (HTTP, 1)])),
+            [Effect::Ping]
+        );
+        assert_eq!(
+            core.step(100, &counts(&[(LANE, 1), (HTTP, 2)])),
+            [Effect::Ping]
+        );
         let stuck = core.step(101, &counts(&[(LANE, 1), (HTTP, 3)]));
         assert_eq!(stuck, [Effect::ReportStuck(LANE, 101)]);
-        assert_eq!(core.step(500, &counts(&[(LANE, 1), (HTTP, 4)])), [], "said once");
+        assert_eq!(
+            core.step(500, &counts(&[(LANE, 1), (HTTP, 4)])),
+            [],
+            "said once"
+        );
         let back = core.step(600, &counts(&[(LANE, 2), (HTTP, 5)]));
         assert_eq!(back, [Effect::ReportRecovered(LANE), Effect::Ping]);
     }
@@ -271,14 +322,20 @@ mod tests {
     fn a_thread_without_any_heartbeat_is_stuck_after_the_same_time() {
         let mut core = WatchdogCore::new(100);
         assert_eq!(core.step(50, &counts(&[(HTTP, 0)])), [Effect::Ping]);
-        assert_eq!(core.step(151, &counts(&[(HTTP, 0)])), [Effect::ReportStuck(HTTP, 101)]);
+        assert_eq!(
+            core.step(151, &counts(&[(HTTP, 0)])),
+            [Effect::ReportStuck(HTTP, 101)]
+        );
     }
 
     #[test]
     fn a_thread_that_has_ended_is_not_waited_for() {
         let mut core = WatchdogCore::new(100);
         core.step(0, &counts(&[(LANE, 1), (HTTP, 1)]));
-        assert_eq!(core.step(200, &counts(&[(HTTP, 2), (LANE, 1)])), [Effect::ReportStuck(LANE, 200)]);
+        assert_eq!(
+            core.step(200, &counts(&[(HTTP, 2), (LANE, 1)])),
+            [Effect::ReportStuck(LANE, 200)]
+        );
         assert_eq!(core.step(300, &counts(&[(HTTP, 3)])), [Effect::Ping]);
     }
 }

@@ -1,4 +1,5 @@
-//! The servers of the admin API: one on the Unix socket for the commands, and one on a port if configured.
+//! The servers of the admin API: one on the Unix socket for the commands, and one on a port if
+//! configured.
 
 use super::parts::NodeParts;
 use super::{NodeError, servers};
@@ -15,7 +16,8 @@ use troupe_admin::console::{Console, ConsoleItems};
 use troupe_admin::limits::LINK_LIFETIME;
 use troupe_admin::tickets::Tickets;
 use troupe_admin::{
-    Admin, ConsoleEntrance, ListenerAuth, NodeIdentity, PortTokens, Program, StoredData, findings, socket,
+    Admin, ConsoleEntrance, ListenerAuth, NodeIdentity, PortTokens, Program, StoredData, findings,
+    socket,
 };
 use troupe_config::{Config, ConsistencySetting, ListenAddr};
 use troupe_control::layout::{Consistency, LayoutParameters};
@@ -51,7 +53,8 @@ pub(super) struct AdminParts {
 }
 
 impl AdminServers {
-    /// Starts both servers. No other process serves this `metadata_dir`, because the store is locked.
+    /// Starts both servers. No other process serves this `metadata_dir`, because the store is
+    /// locked.
     pub(super) fn start(
         config: &Config,
         parts: AdminParts,
@@ -65,25 +68,47 @@ impl AdminServers {
             engine.control.clone(),
             config.requests.value_bytes_max,
         );
-        let bind = |addr| BoundSocket::bind(addr).map(|bound| (addr, bound)).map_err(cannot_listen(addr));
+        let bind = |addr| {
+            BoundSocket::bind(addr)
+                .map(|bound| (addr, bound))
+                .map_err(cannot_listen(addr))
+        };
         let port = config.admin.bind_addr.as_ref().map(bind).transpose()?;
-        let console = port.as_ref().map(|(_, bound)| Arc::new(entrance(bound, certificate.is_some())));
-        let admin = Admin { console, ..admin_of(config, parts) };
+        let console = port
+            .as_ref()
+            .map(|(_, bound)| Arc::new(entrance(bound, certificate.is_some())));
+        let admin = Admin {
+            console,
+            ..admin_of(config, parts)
+        };
         let socket = config.admin_socket();
         let failures = failures.clone();
         let bound = BoundSocket::Unix(socket::listen(&socket)?);
         let logging = actix_rt::spawn(findings::keep_logging(admin.clone()));
         let handles = Vec::new();
         let path = socket.clone();
-        let mut servers =
-            AdminServers { addr: None, api: admin.clone(), handles, logging, socket: path, failures };
+        let mut servers = AdminServers {
+            addr: None,
+            api: admin.clone(),
+            handles,
+            logging,
+            socket: path,
+            failures,
+        };
         servers
             .serve(admin.clone(), None, bound, None, connection_limits)
             .map_err(cannot_listen(&ListenAddr::Unix(socket)))?;
         if let Some((addr, bound)) = port {
-            let admin = Admin { access: ListenerAuth::Port, ..admin };
-            let console =
-                Console::new(admin.clone(), items, certificate.is_some(), config.requests.log_partition_keys);
+            let admin = Admin {
+                access: ListenerAuth::Port,
+                ..admin
+            };
+            let console = Console::new(
+                admin.clone(),
+                items,
+                certificate.is_some(),
+                config.requests.log_partition_keys,
+            );
             servers.addr = bound.addrs().first().copied();
             servers
                 .serve(admin, Some(console), bound, certificate, connection_limits)
@@ -98,7 +123,8 @@ impl AdminServers {
         for handle in &self.handles {
             handle.stop(true).await;
         }
-        // A leftover socket is harmless: a command finds no listener and reports that the node is not running.
+        // A leftover socket is harmless: a command finds no listener and reports that the node is
+        // not running.
         let _ = std::fs::remove_file(&self.socket);
     }
 
@@ -128,7 +154,8 @@ impl AdminServers {
             drain_s: DRAIN_S,
             capacity: connection_limits.admin(),
             control: None,
-            // Not watched: a slow admin call must not get a node restarted that still serves its clients.
+            // Not watched: a slow admin call must not get a node restarted that still serves its
+            // clients.
             beats: Beats::default(),
         };
         let server = edge::serve(listener, app, check_expect)?;
@@ -140,29 +167,51 @@ impl AdminServers {
 
 fn entrance(bound: &BoundSocket, is_tls: bool) -> ConsoleEntrance {
     let scheme = if is_tls { "https" } else { "http" };
-    let origin = bound.addrs().first().map(|addr| format!("{scheme}://{}", reachable(*addr)));
-    ConsoleEntrance { origin, links: Tickets::new(LINK_LIFETIME) }
+    let origin = bound
+        .addrs()
+        .first()
+        .map(|addr| format!("{scheme}://{}", reachable(*addr)));
+    ConsoleEntrance {
+        origin,
+        links: Tickets::new(LINK_LIFETIME),
+    }
 }
 
 /// The address at which this machine reaches a listener.
 pub fn reachable(addr: SocketAddr) -> SocketAddr {
     match addr {
         SocketAddr::V4(v4) if v4.ip().is_unspecified() => ([127, 0, 0, 1], v4.port()).into(),
-        SocketAddr::V6(v6) if v6.ip().is_unspecified() => (std::net::Ipv6Addr::LOCALHOST, v6.port()).into(),
+        SocketAddr::V6(v6) if v6.ip().is_unspecified() => {
+            (std::net::Ipv6Addr::LOCALHOST, v6.port()).into()
+        }
         addr => addr,
     }
 }
 
 fn cannot_listen(addr: &ListenAddr) -> impl Fn(io::Error) -> NodeError {
-    move |source| NodeError::Bind { what: "admin API", addr: addr.to_string(), source }
+    move |source| NodeError::Bind {
+        what: "admin API",
+        addr: addr.to_string(),
+        source,
+    }
 }
 
 fn admin_of(config: &Config, parts: AdminParts) -> Admin {
-    let AdminParts { node, data, program, rpc_addr, top } = parts;
+    let AdminParts {
+        node,
+        data,
+        program,
+        rpc_addr,
+        top,
+    } = parts;
     let identity = NodeIdentity {
         node: node.prober.node,
         program,
-        rpc_addr: config.rpc.public_addr.clone().unwrap_or_else(|| rpc_addr.to_string()),
+        rpc_addr: config
+            .rpc
+            .public_addr
+            .clone()
+            .unwrap_or_else(|| rpc_addr.to_string()),
         region: config.k2v.region.clone(),
         public: config.public.clone(),
         configured: parameters(config),
@@ -188,8 +237,8 @@ fn admin_of(config: &Config, parts: AdminParts) -> Admin {
     }
 }
 
-// The layout parameters from the configuration file. They apply to the first layout version only. Later, the layout
-// itself holds them.
+// The layout parameters from the configuration file. They apply to the first layout version only.
+// Later, the layout itself holds them.
 
 /// The parameters of a first layout version that this node creates.
 pub(super) fn parameters(config: &Config) -> LayoutParameters {
@@ -199,5 +248,8 @@ pub(super) fn parameters(config: &Config) -> LayoutParameters {
         ConsistencySetting::Degraded => Consistency::Degraded,
         ConsistencySetting::Dangerous => Consistency::Dangerous,
     };
-    LayoutParameters { consistency, ..LayoutParameters::replicated(copies) }
+    LayoutParameters {
+        consistency,
+        ..LayoutParameters::replicated(copies)
+    }
 }

@@ -1,5 +1,5 @@
-//! Checks whether clients can read and write. It queries the replicas, because a working link does not prove a working
-//! replica.
+//! Checks whether clients can read and write. It queries the replicas, because a working link does
+//! not prove a working replica.
 
 use super::disk::Disk;
 use super::operator;
@@ -39,7 +39,9 @@ impl Prober {
     /// Whether this node can serve reads and writes as a replica.
     pub(super) fn own(&self) -> LocalServing {
         LocalServing {
-            votes: ShardIndex::all().filter(|shard| self.shards.may_read(*shard)).collect(),
+            votes: ShardIndex::all()
+                .filter(|shard| self.shards.may_read(*shard))
+                .collect(),
             takes_writes: self.disk.state() == DiskState::Writable,
         }
     }
@@ -56,10 +58,17 @@ impl Prober {
         let others = layout.nodes().into_iter().filter(|node| *node != self.node);
         let asked = others.map(|node| {
             let answer = operator::ask(&*self.rpc, node, &LocalCall::GetServing);
-            let transit = self.rpc.links().get(&node).map(LinkState::transit).unwrap_or_default();
+            let transit = self
+                .rpc
+                .links()
+                .get(&node)
+                .map(LinkState::transit)
+                .unwrap_or_default();
             async move {
                 match timeout(RESPONSE_TIMEOUT + transit, answer).await {
-                    Ok(LocalAnswer::Success(answer)) => Some((node, serde_json::from_value(answer).ok()?)),
+                    Ok(LocalAnswer::Success(answer)) => {
+                        Some((node, serde_json::from_value(answer).ok()?))
+                    }
                     Ok(LocalAnswer::Error(_)) | Err(_) => None,
                 }
             }
@@ -73,15 +82,22 @@ impl Prober {
     }
 }
 
-/// A shard is served if it has a read quorum in the version that reads use, and a write quorum in every live version.
+/// A shard is served if it has a read quorum in the version that reads use, and a write quorum in
+/// every live version.
 fn count(layout: &Layout, replicas: &BTreeMap<NodeId, LocalServing>) -> ShardAvailability {
     let votes = |set: &ReplicaSet, shard| {
-        let voters =
-            set.nodes.iter().filter(|node| replicas.get(node).is_some_and(|it| it.votes.contains(shard)));
+        let voters = set.nodes.iter().filter(|node| {
+            replicas
+                .get(node)
+                .is_some_and(|it| it.votes.contains(shard))
+        });
         voters.count()
     };
     let writers = |set: &ReplicaSet| {
-        set.nodes.iter().filter(|node| replicas.get(node).is_some_and(|it| it.takes_writes)).count()
+        set.nodes
+            .iter()
+            .filter(|node| replicas.get(node).is_some_and(|it| it.takes_writes))
+            .count()
     };
     let mut served = ShardAvailability::default();
     for shard in ShardIndex::all() {

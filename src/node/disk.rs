@@ -14,10 +14,12 @@ use troupe_store::CommitError;
 use troupe_store::lane::actor::{CheckFreeSpace, LaneActor};
 use troupe_transport::DiskState;
 
-/// How often a byte is written to a disk at rest, to notice that it hangs. Otherwise the lane's commits show that.
+/// How often a byte is written to a disk at rest, to notice that it hangs. Otherwise the lane's
+/// commits show that.
 const TOUCH_INTERVAL: Duration = Duration::from_secs(600);
 
-/// The same while commits are not synced yet, because the lane of a relaxed store does not wait for the disk.
+/// The same while commits are not synced yet, because the lane of a relaxed store does not wait for
+/// the disk.
 const UNSYNCED_TOUCH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A disk that takes longer counts as stuck. By then, clients have used up most of their timeout.
@@ -35,8 +37,8 @@ impl Disk {
         self.0.get()
     }
 
-    /// Awaits `work`, and marks the disk as stuck while it takes too long. No other check runs meanwhile, because it
-    /// would block too.
+    /// Awaits `work`, and marks the disk as stuck while it takes too long. No other check runs
+    /// meanwhile, because it would block too.
     async fn waits_for<T>(&self, work: impl Future<Output = T>) -> T {
         tokio::pin!(work);
         if let Ok(outcome) = timeout(STUCK_AFTER, &mut work).await {
@@ -53,7 +55,12 @@ impl Disk {
         let store = Arc::clone(&lane.store);
         let path = dir.join(FILE);
         let touch = move || _ = whole_file::write(&path, b"1");
-        actix_rt::spawn(keep_watching(self.clone(), check_lane, move || store.is_synced(), touch))
+        actix_rt::spawn(keep_watching(
+            self.clone(),
+            check_lane,
+            move || store.is_synced(),
+            touch,
+        ))
     }
 }
 
@@ -66,7 +73,11 @@ async fn keep_watching<Check: Future<Output = DiskState>>(
 ) {
     let mut touched: Option<Instant> = None;
     loop {
-        let pause = if is_synced() { TOUCH_INTERVAL } else { UNSYNCED_TOUCH_INTERVAL };
+        let pause = if is_synced() {
+            TOUCH_INTERVAL
+        } else {
+            UNSYNCED_TOUCH_INTERVAL
+        };
         if touched.is_none_or(|at| at.elapsed() >= pause) {
             touched = Some(monotonic_now());
             // If no thread can be started, this check is skipped.
@@ -97,7 +108,9 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        timeout(10 * STUCK_AFTER, polling).await.unwrap_or_else(|_| panic!("it is {:?}", disk.state()));
+        timeout(10 * STUCK_AFTER, polling)
+            .await
+            .unwrap_or_else(|_| panic!("it is {:?}", disk.state()));
     }
 
     #[actix_rt::test]
@@ -106,8 +119,12 @@ mod tests {
         let is_over = Arc::new(Mutex::new(is_over));
         let touch = move || _ = is_over.lock().unwrap().recv();
         let disk = Disk::default();
-        let watching =
-            actix_rt::spawn(keep_watching(disk.clone(), || async { DiskState::Full }, || true, touch));
+        let watching = actix_rt::spawn(keep_watching(
+            disk.clone(),
+            || async { DiskState::Full },
+            || true,
+            touch,
+        ));
         becomes(&disk, DiskState::Stuck).await;
         drop(go_on);
         becomes(&disk, DiskState::Full).await;
@@ -117,7 +134,12 @@ mod tests {
     #[actix_rt::test]
     async fn an_unresponsive_lane_marks_the_disk_as_stuck() {
         let disk = Disk::default();
-        let watching = actix_rt::spawn(keep_watching(disk.clone(), std::future::pending, || true, || ()));
+        let watching = actix_rt::spawn(keep_watching(
+            disk.clone(),
+            std::future::pending,
+            || true,
+            || (),
+        ));
         becomes(&disk, DiskState::Stuck).await;
         watching.abort();
     }

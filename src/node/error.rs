@@ -53,9 +53,16 @@ pub enum NodeError {
     #[error("{}: `troupe meta new-cluster` was interrupted: run it again", .0.display())]
     NewClusterUnfinished(PathBuf),
     #[error("cannot listen on {addr} ({what}): {source}")]
-    Bind { what: &'static str, addr: String, source: io::Error },
+    Bind {
+        what: &'static str,
+        addr: String,
+        source: io::Error,
+    },
     #[error("TLS of the {what}: {source}")]
-    Certificate { what: &'static str, source: Box<CertificateError> },
+    Certificate {
+        what: &'static str,
+        source: Box<CertificateError>,
+    },
     /// The commands' socket cannot be created.
     #[error(transparent)]
     Socket(#[from] SocketError),

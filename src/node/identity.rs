@@ -1,11 +1,12 @@
-//! The node's identity: an Ed25519 key in its directory, created by `troupe node init` or at the first start.
+//! The node's identity: an Ed25519 key in its directory, created by `troupe node init` or at the
+//! first start.
 //!
 //! ```text
 //! node_key    secret[32] ‖ public[32]
 //! ```
 //!
-//! The halves must match, so a damaged file never names another node. Garage has the same format, so a migrated node
-//! keeps its id.
+//! The halves must match, so a damaged file never names another node. Garage has the same format,
+//! so a migrated node keeps its id.
 
 use ed25519_dalek::{KEYPAIR_LENGTH, SECRET_KEY_LENGTH, SigningKey};
 use rand::Rng;
@@ -42,7 +43,8 @@ pub struct Identity {
     pub(super) key: [u8; SECRET_KEY_LENGTH],
 }
 
-/// Refuses a `metadata_dir` without a node, unless the configuration allows a new one. Creates the folder for that.
+/// Refuses a `metadata_dir` without a node, unless the configuration allows a new one. Creates the
+/// folder for that.
 pub fn prepare_dir(config: &Config) -> Result<(), IdentityError> {
     let path = config.metadata_dir.clone();
     if !config.create_if_missing && read(&path)?.is_none() {
@@ -58,7 +60,10 @@ pub fn read(metadata_dir: &Path) -> Result<Option<Identity>, IdentityError> {
 
 fn read_as(metadata_dir: &Path, file: &str) -> Result<Option<Identity>, IdentityError> {
     let path = metadata_dir.join(file);
-    let failed = |source| IdentityError::Io { path: path.clone(), source };
+    let failed = |source| IdentityError::Io {
+        path: path.clone(),
+        source,
+    };
     let mut file = match File::open(&path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -70,9 +75,15 @@ fn read_as(metadata_dir: &Path, file: &str) -> Result<Option<Identity>, Identity
         return Err(IdentityError::Open { path, mode });
     }
     let mut bytes = Vec::new();
-    (&mut file).take(KEYPAIR_LENGTH as u64 + 1).read_to_end(&mut bytes).map_err(failed)?;
+    (&mut file)
+        .take(KEYPAIR_LENGTH as u64 + 1)
+        .read_to_end(&mut bytes)
+        .map_err(failed)?;
     let key = signing_key(&bytes).ok_or(IdentityError::Malformed { path })?;
-    Ok(Some(Identity { node: NodeId(key.verifying_key().to_bytes()), key: key.to_bytes() }))
+    Ok(Some(Identity {
+        node: NodeId(key.verifying_key().to_bytes()),
+        key: key.to_bytes(),
+    }))
 }
 
 fn signing_key(bytes: &[u8]) -> Option<SigningKey> {
@@ -85,21 +96,31 @@ pub fn read_or_create(metadata_dir: &Path) -> Result<Identity, IdentityError> {
 }
 
 /// Like [`read_or_create`], with another file name.
-pub(super) fn read_or_create_as(metadata_dir: &Path, file: &str) -> Result<Identity, IdentityError> {
+pub(super) fn read_or_create_as(
+    metadata_dir: &Path,
+    file: &str,
+) -> Result<Identity, IdentityError> {
     if let Some(identity) = read_as(metadata_dir, file)? {
         return Ok(identity);
     }
     let mut secret = [0; SECRET_KEY_LENGTH];
     rand::rng().fill_bytes(&mut secret);
     let path = metadata_dir.join(file);
-    create(metadata_dir, &path, &SigningKey::from_bytes(&secret).to_keypair_bytes())
-        .map_err(|source| IdentityError::Io { path: path.clone(), source })?;
+    create(
+        metadata_dir,
+        &path,
+        &SigningKey::from_bytes(&secret).to_keypair_bytes(),
+    )
+    .map_err(|source| IdentityError::Io {
+        path: path.clone(),
+        source,
+    })?;
     // Read the file back, because another process may have created it first.
     read_as(metadata_dir, file)?.ok_or(IdentityError::Malformed { path })
 }
 
-/// Writes a temporary file and links it into place. A crash leaves a complete key or none, and if two processes race,
-/// the first wins.
+/// Writes a temporary file and links it into place. A crash leaves a complete key or none, and if
+/// two processes race, the first wins.
 fn create(metadata_dir: &Path, path: &Path, pair: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension(format!("{:016x}.new", rand::random::<u64>()));
     whole_file::write(&temporary, pair)?;
@@ -123,7 +144,10 @@ mod tests {
         let node = read_or_create(dir.path()).unwrap().node;
         assert_eq!(read_or_create(dir.path()).unwrap().node, node);
         assert_eq!(node_in(dir.path()), node);
-        let mode = fs::metadata(dir.path().join(KEY_FILE)).unwrap().permissions().mode();
+        let mode = fs::metadata(dir.path().join(KEY_FILE))
+            .unwrap()
+            .permissions()
+            .mode();
         assert_eq!(mode & 0o777, 0o600);
     }
 
@@ -131,7 +155,10 @@ mod tests {
     fn a_damaged_key_is_not_silently_replaced() {
         let dir = tempfile::tempdir().unwrap();
         write_key(dir.path(), b"short", 0o600);
-        assert!(matches!(read_or_create(dir.path()), Err(IdentityError::Malformed { .. })));
+        assert!(matches!(
+            read_or_create(dir.path()),
+            Err(IdentityError::Malformed { .. })
+        ));
     }
 
     fn node_in(dir: &Path) -> NodeId {
@@ -168,18 +195,27 @@ mod tests {
     fn a_key_that_everybody_can_read_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         write_key(dir.path(), &[7; 32], 0o644);
-        let Err(error) = read(dir.path()) else { panic!("it is refused") };
+        let Err(error) = read(dir.path()) else {
+            panic!("it is refused")
+        };
         let error = error.to_string();
-        assert!(error.ends_with("can be read by others (mode 0644): run chmod 600 on it"), "{error}");
+        assert!(
+            error.ends_with("can be read by others (mode 0644): run chmod 600 on it"),
+            "{error}"
+        );
     }
 
     #[test]
     fn concurrent_creators_all_get_the_same_key() {
         let dir = tempfile::tempdir().unwrap();
         let nodes: Vec<_> = std::thread::scope(|scope| {
-            let makers: Vec<_> =
-                (0..8).map(|_| scope.spawn(|| read_or_create(dir.path()).unwrap().node)).collect();
-            makers.into_iter().map(|maker| maker.join().unwrap()).collect()
+            let makers: Vec<_> = (0..8)
+                .map(|_| scope.spawn(|| read_or_create(dir.path()).unwrap().node))
+                .collect();
+            makers
+                .into_iter()
+                .map(|maker| maker.join().unwrap())
+                .collect()
         });
         assert!(nodes.iter().all(|node| *node == nodes[0]));
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);

@@ -1,5 +1,5 @@
-//! The file `peers` in `metadata_dir`, which keeps the addresses of other nodes between runs. A starting node uses it
-//! to find peers that the configuration does not name.
+//! The file `peers` in `metadata_dir`, which keeps the addresses of other nodes between runs. A
+//! starting node uses it to find peers that the configuration does not name.
 //!
 //! ```text
 //! boot 1763000000000           the number of the node's latest run
@@ -8,7 +8,8 @@
 //! pings <node id> <process id> <count> <checksum>   how many pings a process of that node has answered
 //! ```
 //!
-//! A count that is too high would stop a healthy peer, so its line ends with four bytes of its SHA-256, in hex.
+//! A count that is too high would stop a healthy peer, so its line ends with four bytes of its
+//! SHA-256, in hex.
 
 use sha2::{Digest, Sha256};
 use std::fmt::Write as _;
@@ -80,15 +81,25 @@ fn parse(text: &str) -> SavedPeers {
                     ["operator"] => AddrSource::Operator,
                     _ => continue,
                 };
-                let known = |node| KnownAddr { node, addr: (*addr).to_owned(), source };
+                let known = |node| KnownAddr {
+                    node,
+                    addr: (*addr).to_owned(),
+                    source,
+                };
                 saved_peers.peers.addrs.extend(node.parse().map(known));
             }
-            ["removed", node] => saved_peers.peers.removed.extend(node.parse::<NodeId>().ok()),
+            ["removed", node] => saved_peers
+                .peers
+                .removed
+                .extend(node.parse::<NodeId>().ok()),
             ["pings", node, run, pings, _] => {
                 if let (Ok(node), Ok(run), Ok(pings)) = (node.parse(), run.parse(), pings.parse())
                     && line == pings_line(node, PingCount { run, pings })
                 {
-                    saved_peers.peers.ping_counts.push((node, PingCount { run, pings }));
+                    saved_peers
+                        .peers
+                        .ping_counts
+                        .push((node, PingCount { run, pings }));
                 }
             }
             _ => {}
@@ -102,15 +113,25 @@ mod tests {
     use super::*;
 
     fn saved_peers() -> SavedPeers {
-        let known =
-            |node, addr: &str, source| KnownAddr { node: NodeId([node; 32]), addr: addr.to_owned(), source };
+        let known = |node, addr: &str, source| KnownAddr {
+            node: NodeId([node; 32]),
+            addr: addr.to_owned(),
+            source,
+        };
         let addrs = vec![
             known(1, "a:1", AddrSource::Hello),
             known(1, "b:1", AddrSource::Gossip),
             known(2, "[::1]:2", AddrSource::Operator),
         ];
         let ping_counts = vec![(NodeId([1; 32]), PingCount { run: 5, pings: 60 })];
-        SavedPeers { boot: 7, peers: KnownPeers { addrs, removed: [NodeId([3; 32])].into(), ping_counts } }
+        SavedPeers {
+            boot: 7,
+            peers: KnownPeers {
+                addrs,
+                removed: [NodeId([3; 32])].into(),
+                ping_counts,
+            },
+        }
     }
 
     #[test]
@@ -122,8 +143,9 @@ mod tests {
             "03".repeat(32)
         );
         assert_eq!(text_of(&saved_peers()), text);
-        let damaged =
-            format!("\nhello\npeer {one}\npeer xyz a:1\nremoved 7\npings {one} 6 70 00000000\n{text}boots 9");
+        let damaged = format!(
+            "\nhello\npeer {one}\npeer xyz a:1\nremoved 7\npings {one} 6 70 00000000\n{text}boots 9"
+        );
         assert_eq!(parse(&damaged), saved_peers());
     }
 }

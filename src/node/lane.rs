@@ -39,7 +39,8 @@ impl Lane {
     ) -> Result<Lane, NodeError> {
         let is_alone = known_peers::read(home).is_ok_and(|saved| saved.peers.addrs.is_empty());
         let options = StoreOptions {
-            map_size: usize::try_from(fitting_map_bytes(config.map_size_bytes)).unwrap_or(usize::MAX),
+            map_size: usize::try_from(fitting_map_bytes(config.map_size_bytes))
+                .unwrap_or(usize::MAX),
             durability: match config.durability {
                 config::DurabilitySetting::Commit => Durability::Commit,
                 config::DurabilitySetting::Relaxed => Durability::Relaxed,
@@ -48,16 +49,28 @@ impl Lane {
             fresh_epoch: Epoch(rand::rng().next_u64()),
             may_resume_epoch: is_alone,
         };
-        checksums::check_and_remove(home).map_err(|(path, source)| NodeError::Snapshot { path, source })?;
+        checksums::check_and_remove(home)
+            .map_err(|(path, source)| NodeError::Snapshot { path, source })?;
         let store = Arc::new(NodeStore::open_in(home, &options)?);
         let arbiter = threads::arbiter(beats, "lane")?;
         let actor = LaneActor::start_on(&arbiter.handle(), Arc::clone(&store) as _, on_broken());
         let handle = LaneHandle::new(actor.clone().recipient());
         let background = [
-            in_background("checkpoint", &store, on_broken(), NodeStore::run_checkpoints)?,
+            in_background(
+                "checkpoint",
+                &store,
+                on_broken(),
+                NodeStore::run_checkpoints,
+            )?,
             in_background("sync", &store, on_broken(), NodeStore::run_syncs)?,
         ];
-        Ok(Lane { store, actor, handle, arbiter, background })
+        Ok(Lane {
+            store,
+            actor,
+            handle,
+            arbiter,
+            background,
+        })
     }
 
     /// Commits all queued batches.
@@ -73,7 +86,9 @@ impl Lane {
         self.store.stop_background();
         let joined = blocking::run_or_inline(|| {
             // A thread that panicked has ended the process.
-            self.background.into_iter().for_each(|thread| _ = thread.join());
+            self.background
+                .into_iter()
+                .for_each(|thread| _ = thread.join());
         });
         let _ = joined.await;
         self.store
@@ -82,7 +97,8 @@ impl Lane {
 
 /// The configured map size, reduced if the address space cannot hold it.
 fn fitting_map_bytes(configured: u64) -> u64 {
-    // No system call returns the width of addresses (39 bits on many ARM kernels), but the stack lies at their upper end.
+    // No system call returns the width of addresses (39 bits on many ARM kernels), but the stack
+    // lies at their upper end.
     let stack = std::ptr::from_ref(&configured).addr() as u64;
     let of_kernel = stack.checked_next_power_of_two().unwrap_or(u64::MAX);
     let space = of_kernel.min(getrlimit(Resource::As).current.unwrap_or(u64::MAX));

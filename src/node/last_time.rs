@@ -1,5 +1,5 @@
-//! The file `last-time` in `metadata_dir`. With it, a node notices that it starts with a wrong clock, and remembers a
-//! jump that it distrusts.
+//! The file `last-time` in `metadata_dir`. With it, a node notices that it starts with a wrong
+//! clock, and remembers a jump that it distrusts.
 //!
 //! ```text
 //! 1798761600000 0 0     the time that had certainly come, how long it has run since it began to doubt its clock,
@@ -47,7 +47,10 @@ impl TimeSaver {
             let mut saved = clock.to_save();
             let mut waited_ms = 0;
             save(&file, saved).await;
-            while timeout(Duration::from_millis(CHECK_INTERVAL_MS), &mut stopped).await.is_err() {
+            while timeout(Duration::from_millis(CHECK_INTERVAL_MS), &mut stopped)
+                .await
+                .is_err()
+            {
                 let time = clock.to_save();
                 waited_ms += CHECK_INTERVAL_MS;
                 if waited_ms >= CLOCK_SAVE_INTERVAL_MS || time.has_jumped_since(&saved) {
@@ -69,7 +72,14 @@ impl TimeSaver {
 }
 
 /// A failure leaves an older time in the file, until the next attempt.
-async fn save(file: &WholeFile, SavedTime { trusted, doubted_ms, jump_ms }: SavedTime) {
+async fn save(
+    file: &WholeFile,
+    SavedTime {
+        trusted,
+        doubted_ms,
+        jump_ms,
+    }: SavedTime,
+) {
     let file = file.clone();
     let text = format!("{} {doubted_ms} {jump_ms}\n", trusted.0);
     if let Ok(Err(error)) = blocking::run(move || file.save(text.into_bytes())).await {
@@ -98,5 +108,9 @@ fn parse(text: &str) -> Option<SavedTime> {
     let mut numbers = text.split_whitespace().map(|number| number.parse().ok());
     let trusted = WallMs(numbers.next()??);
     let doubted_ms = numbers.next()??;
-    Some(SavedTime { trusted, doubted_ms, jump_ms: numbers.next().unwrap_or(Some(0))? })
+    Some(SavedTime {
+        trusted,
+        doubted_ms,
+        jump_ms: numbers.next().unwrap_or(Some(0))?,
+    })
 }

@@ -1,4 +1,5 @@
-//! A running node: the files, sockets, threads and signals around its [`Engine`], in the order in which they start and stop.
+//! A running node: the files, sockets, threads and signals around its [`Engine`], in the order in
+//! which they start and stop.
 //!
 //! ```text
 //! start:  store and lane ─▶ identity ─▶ RPC port ─▶ engine ─▶ links to other nodes, admin servers ─▶ K2V server
@@ -119,8 +120,8 @@ struct EngineThreads {
 }
 
 impl Node {
-    /// Starts a node within the current actix system, without its K2V server. Clients are refused until [`Node::serve`],
-    /// so the caller can provision the node first.
+    /// Starts a node within the current actix system, without its K2V server. Clients are refused
+    /// until [`Node::serve`], so the caller can provision the node first.
     pub async fn prepare(config: &Config, program: Program) -> Result<Node, NodeError> {
         let stop_signals = StopSignals::listen()?;
         let beats = Beats::default();
@@ -128,7 +129,8 @@ impl Node {
         let certificates = Certificates::read(config)?;
         let backup = BackupSettings::read(config)?;
         let garage = upkeep::read(config)?;
-        let connection_limits = ConnectionLimits::make(config.connections_max, more_threads(config))?;
+        let connection_limits =
+            ConnectionLimits::make(config.connections_max, more_threads(config))?;
         let dir = &config.metadata_dir;
         identity::prepare_dir(config)?;
         new_cluster::check_finished(dir)?;
@@ -156,8 +158,14 @@ impl Node {
         let restored_at_ms = last_restore_ms.unwrap_or(clock.now().estimate.0);
         let settings = engine_settings(config, program, &identity, &threads, restored_at_ms);
         let configured = settings.first_parameters.clone();
-        let (engine, services) = Engine::start(stores, rpc.transport(id), clock.clone(), settings).await?;
-        let Engine { control, shards, replicas, .. } = engine.clone();
+        let (engine, services) =
+            Engine::start(stores, rpc.transport(id), clock.clone(), settings).await?;
+        let Engine {
+            control,
+            shards,
+            replicas,
+            ..
+        } = engine.clone();
         for warning in config_mismatches(control.snapshot().layout.version(), &configured)
             .into_iter()
             .chain(memory_warning(memory_limit_bytes()))
@@ -184,7 +192,11 @@ impl Node {
         };
         let top = Arc::new(Top::default());
         let backups = upkeep.backup_service.clone();
-        let data = Arc::new(ClusterData { replicas: replicas.clone(), control: control.clone(), backups });
+        let data = Arc::new(ClusterData {
+            replicas: replicas.clone(),
+            control: control.clone(),
+            backups,
+        });
         let node = Arc::new(NodeParts {
             dir: dir.clone(),
             store: lane.store.clone(),
@@ -202,13 +214,23 @@ impl Node {
         });
         actix_rt::spawn(finish_abandoned_deletions(control.clone(), data.clone()));
         actix_rt::spawn(Arc::clone(&metrics.activity).keep_closing_minutes());
-        let parts = AdminParts { node, data, program, rpc_addr: rpc.addr, top: Arc::clone(&top) };
-        // The admin servers accept their first call when this task yields, and so after the links have started.
+        let parts = AdminParts {
+            node,
+            data,
+            program,
+            rpc_addr: rpc.addr,
+            top: Arc::clone(&top),
+        };
+        // The admin servers accept their first call when this task yields, and so after the links
+        // have started.
         let admin = AdminServers::start(config, parts, connection_limits, &failures)?;
         rpc.start(
             id,
             &engine,
-            services.with(Subsystem::Operator, Arc::new(OperatorService(admin.api.clone()))),
+            services.with(
+                Subsystem::Operator,
+                Arc::new(OperatorService(admin.api.clone())),
+            ),
         )?;
 
         let capacity = connection_limits.k2v();
@@ -226,10 +248,18 @@ impl Node {
             addr: k2v_addr.to_string(),
             source,
         })?;
-        let K2vServer { addrs, server, gate, stop: k2v } = k2v;
+        let K2vServer {
+            addrs,
+            server,
+            gate,
+            stop: k2v,
+        } = k2v;
         let bound = addrs.first().copied();
         let k2v_text = bound.map_or_else(|| k2v_addr.to_string(), |addr| addr.to_string());
-        let line = format!("node {id} started: K2V API on {k2v_text}, RPC on {}", rpc.addr);
+        let line = format!(
+            "node {id} started: K2V API on {k2v_text}, RPC on {}",
+            rpc.addr
+        );
         let outlived = rpc.end_if_outlived(dir, failures.clone());
         Ok(Node {
             id,
@@ -243,7 +273,13 @@ impl Node {
             rpc,
             admin,
             k2v,
-            k2v_port: K2vPort::new(UnopenedPort { server, gate, line, is_open, failures }),
+            k2v_port: K2vPort::new(UnopenedPort {
+                server,
+                gate,
+                line,
+                is_open,
+                failures,
+            }),
             prober,
             watches: [watching, outlived],
             time_saver,
@@ -269,8 +305,9 @@ impl Node {
         self.certificates.clone()
     }
 
-    /// Serves until SIGTERM or SIGINT, then stops: it accepts no new requests, answers waiting polls, finishes requests
-    /// in progress, makes accepted writes durable and closes the store. `on_stop` is called when the stop begins.
+    /// Serves until SIGTERM or SIGINT, then stops: it accepts no new requests, answers waiting
+    /// polls, finishes requests in progress, makes accepted writes durable and closes the store.
+    /// `on_stop` is called when the stop begins.
     ///
     /// # Errors
     /// A fatal failure, such as [`NodeError::StoreBroken`].
@@ -284,14 +321,16 @@ impl Node {
         self.stop().await
     }
 
-    /// Waits for a reason to stop. After a signal, load balancers get the configured time to notice. A second signal
-    /// cuts that short.
+    /// Waits for a reason to stop. After a signal, load balancers get the configured time to
+    /// notice. A second signal cuts that short.
     async fn wait_to_stop(&mut self, on_stop: impl FnOnce()) -> Result<(), NodeError> {
         let name = self.wait_for_signal().await?;
         log::info!("node {} stops: {name}", self.id);
         self.stop.begin();
         on_stop();
-        timeout(self.stop_delay, self.wait_for_signal()).await.map_or(Ok(()), |ended| ended.map(|_| ()))
+        timeout(self.stop_delay, self.wait_for_signal())
+            .await
+            .map_or(Ok(()), |ended| ended.map(|_| ()))
     }
 
     async fn wait_for_signal(&mut self) -> Result<&'static str, NodeError> {
@@ -318,7 +357,8 @@ impl Node {
             stop,
             ..
         } = self;
-        // Set before the port closes, so that `/readyz` warns load balancers. It also cancels snapshots and repairs.
+        // Set before the port closes, so that `/readyz` warns load balancers. It also cancels
+        // snapshots and repairs.
         stop.begin();
         watching.abort();
         // A server that never ran cannot be asked to stop.
@@ -334,7 +374,8 @@ impl Node {
         // An interrupted round restarts after the next boot, and skips what it had repaired.
         lane::stop_and_join(vec![threads.anti_entropy]).await;
         time_saver.stop().await;
-        // The shards learn the outcome of what they have queued. Stopping the lane commits whatever they add.
+        // The shards learn the outcome of what they have queued. Stopping the lane commits whatever
+        // they add.
         lane.drain().await;
         drop(engine);
         lane::stop_and_join(threads.shards).await;
@@ -343,7 +384,9 @@ impl Node {
             return Err(failure);
         }
         if let Err(error) = store.close_clean() {
-            log::warn!("the stop cannot be recorded, so the next start takes it for a crash: {error}");
+            log::warn!(
+                "the stop cannot be recorded, so the next start takes it for a crash: {error}"
+            );
         }
         log::logger().flush();
         log::info!("node {id} stopped");
@@ -355,17 +398,29 @@ impl Node {
 fn more_threads(config: &Config) -> usize {
     let ThreadCounts { http, shards } = ThreadCounts::of(config);
     http + shards - 2
-        + config.backup.as_ref().map_or(0, |_| upkeep::BACKUP_WORKERS_OF_DESCRIPTORS)
-        + config.garage.as_ref().map_or(0, |_| upkeep::GARAGE_WORKERS_OF_DESCRIPTORS)
+        + config
+            .backup
+            .as_ref()
+            .map_or(0, |_| upkeep::BACKUP_WORKERS_OF_DESCRIPTORS)
+        + config
+            .garage
+            .as_ref()
+            .map_or(0, |_| upkeep::GARAGE_WORKERS_OF_DESCRIPTORS)
 }
 
 impl EngineThreads {
     fn start(config: &Config, beats: &Beats) -> Result<EngineThreads, NodeError> {
         let workers = ThreadCounts::of(config).shards;
-        let shards =
-            (0..workers).map(|_| threads::arbiter(beats, "shards")).collect::<Result<Vec<_>, _>>()?;
-        shards.iter().for_each(|arbiter| _ = arbiter.spawn(batch_wakes()));
-        Ok(EngineThreads { shards, anti_entropy: threads::arbiter(beats, "anti-entropy")? })
+        let shards = (0..workers)
+            .map(|_| threads::arbiter(beats, "shards"))
+            .collect::<Result<Vec<_>, _>>()?;
+        shards
+            .iter()
+            .for_each(|arbiter| _ = arbiter.spawn(batch_wakes()));
+        Ok(EngineThreads {
+            shards,
+            anti_entropy: threads::arbiter(beats, "anti-entropy")?,
+        })
     }
 }
 
@@ -387,7 +442,12 @@ fn engine_stores(dir: &Path, lane: &Lane, rpc: &Rpc) -> Result<EngineStores, Nod
 
 /// The restore is recorded last, so a node that stops before that begins again.
 fn finish_restore(engine: &Engine, dir: PathBuf) {
-    let Engine { data_loss, shards, replicas, .. } = engine.clone();
+    let Engine {
+        data_loss,
+        shards,
+        replicas,
+        ..
+    } = engine.clone();
     actix_rt::spawn(replicas.distrust_revocations_during(async move {
         data_loss.revoke_after_restore().await;
         data_loss::record_restore(&dir, shards.change_logs().restored_at_ms());
@@ -405,7 +465,10 @@ fn engine_settings(
     EngineSettings {
         node_key: identity.key,
         seed: rand::random(),
-        about: About { version: program.to_string(), hostname },
+        about: About {
+            version: program.to_string(),
+            hostname,
+        },
         has_peers: !config.rpc.bootstrap_peers.is_empty(),
         first_parameters: admin::parameters(config),
         limits: ShardLimits {

@@ -1,4 +1,5 @@
-//! The metrics of the stored data. They read the totals of all buckets, so only a scrape computes them.
+//! The metrics of the stored data. They read the totals of all buckets, so only a scrape computes
+//! them.
 
 use super::parts::NodeParts;
 use std::cmp::Reverse;
@@ -15,7 +16,10 @@ const BUCKETS_MAX: usize = 100;
 /// Writes the counts of stored items, tombstones and concurrent values, and the totals by bucket.
 pub(super) fn write(node: &NodeParts, out: &mut Exposition) {
     let buckets = node.store.digests().buckets().all();
-    let all = buckets.iter().map(|(_, total)| *total).fold(BucketTotal::default(), BucketTotal::and);
+    let all = buckets
+        .iter()
+        .map(|(_, total)| *total)
+        .fold(BucketTotal::default(), BucketTotal::and);
     let rows: u64 = node.tree.latest().map_or(0, |tree| tree.items);
     let mut gauge = |name, help, value: u64| out.gauge(name, help, value as f64);
     gauge(
@@ -23,23 +27,40 @@ pub(super) fn write(node: &NodeParts, out: &mut Exposition) {
         "Items of which only tombstones are left.",
         rows.saturating_sub(all.counters.entries),
     );
-    gauge("troupe_values", "Values of items, concurrent ones included.", all.counters.values);
-    gauge("troupe_conflicts", "Items with concurrent values.", all.counters.conflicts);
+    gauge(
+        "troupe_values",
+        "Values of items, concurrent ones included.",
+        all.counters.values,
+    );
+    gauge(
+        "troupe_conflicts",
+        "Items with concurrent values.",
+        all.counters.conflicts,
+    );
 
     let mut largest = buckets;
     largest.sort_unstable_by_key(|(bucket, total)| (Reverse(total.counters.bytes), *bucket));
     largest.truncate(BUCKETS_MAX);
     let families: [(&str, &str, OfBucket); 2] = [
-        ("troupe_bucket_items", "Items that this node stores of the largest buckets.", |total| {
-            total.counters.entries
+        (
+            "troupe_bucket_items",
+            "Items that this node stores of the largest buckets.",
+            |total| total.counters.entries,
+        ),
+        ("troupe_bucket_bytes", "Bytes of their values.", |total| {
+            total.counters.bytes
         }),
-        ("troupe_bucket_bytes", "Bytes of their values.", |total| total.counters.bytes),
     ];
     let control = node.engine.control.snapshot();
     for (name, help, of) in families {
         let samples = largest.iter().map(|(bucket, total)| {
-            let alias = control.bucket(*bucket).map_or_else(|| bucket.to_string(), Bucket::name);
-            ([("bucket", alias), ("bucket_id", bucket.to_string())], of(total))
+            let alias = control
+                .bucket(*bucket)
+                .map_or_else(|| bucket.to_string(), Bucket::name);
+            (
+                [("bucket", alias), ("bucket_id", bucket.to_string())],
+                of(total),
+            )
         });
         out.gauges(name, help, samples);
     }

@@ -1,7 +1,8 @@
 //! Turns the data of a stopped node, or of a snapshot, into a new single-node cluster.
 //!
-//! The node gets a new key, because the old cluster knows the old one. The steps are idempotent: a crash between them
-//! leaves the new key in a separate file, and the node does not start until the command has run again.
+//! The node gets a new key, because the old cluster knows the old one. The steps are idempotent: a
+//! crash between them leaves the new key in a separate file, and the node does not start until the
+//! command has run again.
 //!
 //! ```text
 //! node_key.new-cluster written ─▶ control plane written ─▶ node_key replaced ─▶ peers, incarnation, reverted removed
@@ -48,7 +49,12 @@ impl NewClusterPlan {
             Ok(NewCluster::of(&rows, old.node, new_key.node, wall_now())?)
         };
         match plan() {
-            Ok(cluster) => Ok(NewClusterPlan { dir, lane, node: new_key.node, cluster }),
+            Ok(cluster) => Ok(NewClusterPlan {
+                dir,
+                lane,
+                node: new_key.node,
+                cluster,
+            }),
             Err(error) => {
                 lane.stop().await.close_clean()?;
                 remove(&dir, NEW_KEY_FILE)?;
@@ -71,7 +77,10 @@ impl NewClusterPlan {
         let made = self.cluster.make(self.lane.handle.clone()).await;
         self.lane.stop().await.close_clean()?;
         made?;
-        let failed = |source| NodeError::MetadataDir { path: self.dir.clone(), source };
+        let failed = |source| NodeError::MetadataDir {
+            path: self.dir.clone(),
+            source,
+        };
         forget_restore(&self.dir).map_err(failed)?;
         fs::rename(self.dir.join(NEW_KEY_FILE), self.dir.join(KEY_FILE)).map_err(failed)?;
         sync_dir(&self.dir).map_err(failed)?;
@@ -85,14 +94,19 @@ impl NewClusterPlan {
 /// Refuses to start a node whose `meta new-cluster` was interrupted.
 pub(super) fn check_finished(dir: &Path) -> Result<(), NodeError> {
     let is_left = dir.join(NEW_KEY_FILE).exists();
-    if is_left { Err(NodeError::NewClusterUnfinished(dir.to_owned())) } else { Ok(()) }
+    if is_left {
+        Err(NodeError::NewClusterUnfinished(dir.to_owned()))
+    } else {
+        Ok(())
+    }
 }
 
 fn remove(dir: &Path, file: &str) -> Result<(), NodeError> {
     match fs::remove_file(dir.join(file)) {
-        Err(source) if source.kind() != io::ErrorKind::NotFound => {
-            Err(NodeError::MetadataDir { path: dir.join(file), source })
-        }
+        Err(source) if source.kind() != io::ErrorKind::NotFound => Err(NodeError::MetadataDir {
+            path: dir.join(file),
+            source,
+        }),
         Ok(()) | Err(_) => Ok(()),
     }
 }

@@ -23,7 +23,9 @@ impl PeerService for OperatorService {
             // An unknown call comes from a newer version.
             let call: LocalCall = serde_json::from_slice(&body).map_err(|_| Refusal::NotServed)?;
             let answer = local::answer_peer(&admin, peer, call).await;
-            serde_json::to_vec(&answer).map(Bytes::from).map_err(|_| Refusal::Failed)
+            serde_json::to_vec(&answer)
+                .map(Bytes::from)
+                .map_err(|_| Refusal::Failed)
         }
         .boxed()
     }
@@ -41,20 +43,32 @@ impl PeerService for OperatorService {
 const SNAPSHOT_DEADLINE: Duration = Duration::from_millis(REQUEST_DEADLINE_MS_MAX);
 
 /// Sends a call to another node.
-pub(super) fn ask(carry: &dyn Transport, node: NodeId, call: &LocalCall) -> BoxFuture<'static, LocalAnswer> {
+pub(super) fn ask(
+    carry: &dyn Transport,
+    node: NodeId,
+    call: &LocalCall,
+) -> BoxFuture<'static, LocalAnswer> {
     let Ok(body) = serde_json::to_vec(call) else {
-        return std::future::ready(LocalAnswer::Error("the call cannot be sent".to_owned())).boxed();
+        return std::future::ready(LocalAnswer::Error("the call cannot be sent".to_owned()))
+            .boxed();
     };
     let deadline = match call {
         LocalCall::CreateMetadataSnapshot => SNAPSHOT_DEADLINE,
         LocalCall::GetTop { seconds } => DEADLINE + Duration::from_secs((*seconds).into()),
         _ => DEADLINE,
     };
-    let asked = carry.request(node, Link::Request, Subsystem::Operator, body.into(), deadline);
+    let asked = carry.request(
+        node,
+        Link::Request,
+        Subsystem::Operator,
+        body.into(),
+        deadline,
+    );
     async move {
         match asked.await {
-            Ok(body) => serde_json::from_slice(&body)
-                .unwrap_or_else(|_| LocalAnswer::Error("this version cannot parse its response".to_owned())),
+            Ok(body) => serde_json::from_slice(&body).unwrap_or_else(|_| {
+                LocalAnswer::Error("this version cannot parse its response".to_owned())
+            }),
             Err(error) => LocalAnswer::Error(error.to_string()),
         }
     }

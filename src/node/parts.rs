@@ -43,7 +43,8 @@ pub(super) struct NodeParts {
 /// How long a report waits for a reading. After that it shows the previous one.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// The latest reading of a value. Readings run on a thread of their own, one at a time. Cheap to clone.
+/// The latest reading of a value. Readings run on a thread of their own, one at a time. Cheap to
+/// clone.
 #[derive(Clone, Default)]
 pub(super) struct Sample<T> {
     state: Progress<SampleState<T>>,
@@ -63,9 +64,15 @@ impl<T: Clone + Send + 'static> Sample<T> {
         self.state.lock().latest.clone()
     }
 
-    /// Takes a new reading. Returns after [`PATIENCE`] at the latest, and at once while an earlier reading hangs.
+    /// Takes a new reading. Returns after [`PATIENCE`] at the latest, and at once while an earlier
+    /// reading hangs.
     pub(super) async fn refresh(self, read: impl FnOnce() -> T + Send + 'static) {
-        if self.state.lock().reading_since.is_some_and(|since| since.elapsed() >= PATIENCE) {
+        if self
+            .state
+            .lock()
+            .reading_since
+            .is_some_and(|since| since.elapsed() >= PATIENCE)
+        {
             return;
         }
         let reading = async move {
@@ -73,7 +80,10 @@ impl<T: Clone + Send + 'static> Sample<T> {
             let read = move || {
                 self.state.lock().reading_since = Some(monotonic_now());
                 let latest = read();
-                *self.state.lock() = SampleState { latest, reading_since: None };
+                *self.state.lock() = SampleState {
+                    latest,
+                    reading_since: None,
+                };
                 drop(turn);
             };
             blocking::run(read).await
@@ -92,7 +102,10 @@ mod tests {
     async fn the_previous_reading_stays_while_the_next_one_hangs_and_no_third_begins() {
         let sample = Sample::<u8>::default();
         let (release, released) = mpsc::channel();
-        sample.clone().refresh(move || released.recv().unwrap()).await;
+        sample
+            .clone()
+            .refresh(move || released.recv().unwrap())
+            .await;
         sample.clone().refresh(|| 9).await;
         assert_eq!(sample.latest(), 0);
         release.send(1).unwrap();

@@ -1,4 +1,5 @@
-//! Nodes that must not take part: those that an operator removed from the layout, and this one if its memory was reverted.
+//! Nodes that must not take part: those that an operator removed from the layout, and this one if
+//! its memory was reverted.
 
 use super::NodeError;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,17 +14,26 @@ use troupe_control::{Control, ControlSnapshot};
 use troupe_transport::Goodbye;
 use troupe_transport::tcp::Tcp;
 
-/// Disconnects nodes that have lost their role, readmits those that are to get one, and tells the control plane if this
-/// node is the one that is refused. Returns a task that repeats this forever.
-pub(super) fn exclude_removed(own: NodeId, control: Control, tcp: Arc<Tcp>) -> impl Future<Output = ()> {
-    // The file of known peers may still exclude a node that was given a role again just before this process ended.
+/// Disconnects nodes that have lost their role, readmits those that are to get one, and tells the
+/// control plane if this node is the one that is refused. Returns a task that repeats this forever.
+pub(super) fn exclude_removed(
+    own: NodeId,
+    control: Control,
+    tcp: Arc<Tcp>,
+) -> impl Future<Output = ()> {
+    // The file of known peers may still exclude a node that was given a role again just before this
+    // process ended.
     let mut excluded = tcp.known().removed;
     let mut update = move |control: &Control, tcp: &Tcp| {
         let mut removed = removed_by(&control.snapshot());
         removed.remove(&own);
         // A node that an operator has reconnected since then stays connected.
-        removed.difference(&excluded).for_each(|node| tcp.forget(*node));
-        excluded.difference(&removed).for_each(|node| tcp.readmit(*node));
+        removed
+            .difference(&excluded)
+            .for_each(|node| tcp.forget(*node));
+        excluded
+            .difference(&removed)
+            .for_each(|node| tcp.readmit(*node));
         excluded = removed;
     };
     update(&control, &tcp);
@@ -31,7 +41,12 @@ pub(super) fn exclude_removed(own: NodeId, control: Control, tcp: Arc<Tcp>) -> i
         loop {
             job::next_second().await;
             update(&control, &tcp);
-            if !control.is_current() && tcp.rejections().iter().any(|(_, why)| *why == Goodbye::Removed) {
+            if !control.is_current()
+                && tcp
+                    .rejections()
+                    .iter()
+                    .any(|(_, why)| *why == Goodbye::Removed)
+            {
                 control.turned_away().await;
             }
         }
@@ -43,7 +58,12 @@ pub(super) fn removed_by(snapshot: &ControlSnapshot) -> BTreeSet<NodeId> {
     let layout = &snapshot.layout;
     // Nodes that still vote are still needed.
     let needed = layout.nodes().union(&snapshot.voters).copied().collect();
-    removed(&snapshot.layout_history, layout.oldest_live(), &needed, &snapshot.staged_roles)
+    removed(
+        &snapshot.layout_history,
+        layout.oldest_live(),
+        &needed,
+        &snapshot.staged_roles,
+    )
 }
 
 /// Nodes that have a role in a retired version, but none in a live version or a staged change.
@@ -53,17 +73,23 @@ fn removed(
     live: &BTreeSet<NodeId>,
     staged: &BTreeMap<NodeId, StagedRole>,
 ) -> BTreeSet<NodeId> {
-    let retired = history.iter().filter(|version| version.number < oldest_live);
+    let retired = history
+        .iter()
+        .filter(|version| version.number < oldest_live);
     let nodes = retired.flat_map(|version| version.roles.keys());
     let is_to_come = |node: &NodeId| matches!(staged.get(node), Some(StagedRole::Assign(_)));
-    nodes.filter(|node| !live.contains(node) && !is_to_come(node)).copied().collect()
+    nodes
+        .filter(|node| !live.contains(node) && !is_to_come(node))
+        .copied()
+        .collect()
 }
 
-// The file `reverted` in `metadata_dir`, which keeps a node from starting on the data of a reverted process.
+// The file `reverted` in `metadata_dir`, which keeps a node from starting on the data of a reverted
+// process.
 //
-// Until its first handshake, such a process accepts writes under writer ids whose later dots it has forgotten. Its rows
-// and shard clocks then cover those dots. A new epoch does not undo that: anti-entropy would delete the acknowledged
-// values from the other replicas.
+// Until its first handshake, such a process accepts writes under writer ids whose later dots it has
+// forgotten. Its rows and shard clocks then cover those dots. A new epoch does not undo that:
+// anti-entropy would delete the acknowledged values from the other replicas.
 
 /// The file's name. The file is empty, so that a full disk takes it.
 pub(super) const FILE: &str = "reverted";
@@ -71,14 +97,20 @@ pub(super) const FILE: &str = "reverted";
 /// Creates the file, and returns the error with which the process ends.
 pub(super) fn mark(dir: &Path) -> NodeError {
     if let Err(error) = File::create(dir.join(FILE)).and_then(|_| sync_dir(dir)) {
-        log::error!("cannot create the file `{FILE}`, so nothing prevents a start on this data: {error}");
+        log::error!(
+            "cannot create the file `{FILE}`, so nothing prevents a start on this data: {error}"
+        );
     }
     NodeError::Reverted(dir.to_owned())
 }
 
 /// Refuses to start a node that has the file.
 pub(super) fn check(dir: &Path) -> Result<(), NodeError> {
-    if dir.join(FILE).exists() { Err(NodeError::Reverted(dir.to_owned())) } else { Ok(()) }
+    if dir.join(FILE).exists() {
+        Err(NodeError::Reverted(dir.to_owned()))
+    } else {
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -90,12 +122,20 @@ mod tests {
     const B: NodeId = NodeId([2; 32]);
 
     fn role() -> NodeRole {
-        NodeRole { zone: "z".to_owned(), capacity_bytes: None, tags: Vec::new() }
+        NodeRole {
+            zone: "z".to_owned(),
+            capacity_bytes: None,
+            tags: Vec::new(),
+        }
     }
 
     fn version(number: u64, nodes: &[NodeId]) -> Arc<LayoutVersion> {
         let roles = nodes.iter().map(|node| (*node, role())).collect();
-        Arc::new(LayoutVersion { number, roles, ..LayoutVersion::empty() })
+        Arc::new(LayoutVersion {
+            number,
+            roles,
+            ..LayoutVersion::empty()
+        })
     }
 
     #[test]
@@ -104,7 +144,11 @@ mod tests {
         let both = BTreeSet::from([A, B]);
         let one = BTreeSet::from([A]);
         let nothing = BTreeMap::new();
-        assert_eq!(removed(&history, 1, &both, &nothing), BTreeSet::new(), "it hands over what it has");
+        assert_eq!(
+            removed(&history, 1, &both, &nothing),
+            BTreeSet::new(),
+            "it hands over what it has"
+        );
         assert_eq!(removed(&history, 2, &one, &nothing), BTreeSet::from([B]));
         let back = BTreeMap::from([(B, StagedRole::Assign(role()))]);
         assert_eq!(removed(&history, 2, &one, &back), BTreeSet::new());

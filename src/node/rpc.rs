@@ -1,4 +1,5 @@
-//! The node's links to other nodes: the port, the secret, the known peers and the services that handle their requests.
+//! The node's links to other nodes: the port, the secret, the known peers and the services that
+//! handle their requests.
 
 use super::NodeError;
 use super::disk::Disk;
@@ -94,7 +95,10 @@ impl Rpc {
     }
 
     pub(super) fn transport(&self, node: NodeId) -> EngineTransport {
-        let addr = self.public_addr.as_deref().and_then(|addr| AdvertisedAddr::new(addr).ok());
+        let addr = self
+            .public_addr
+            .as_deref()
+            .and_then(|addr| AdvertisedAddr::new(addr).ok());
         let tcp = Arc::clone(&self.tcp);
         EngineTransport {
             peers: self.counted.clone(),
@@ -106,8 +110,8 @@ impl Rpc {
         }
     }
 
-    /// Serves other nodes with `services`. Connects to the known nodes and to those that membership discovers, unless
-    /// they were removed from the layout.
+    /// Serves other nodes with `services`. Connects to the known nodes and to those that membership
+    /// discovers, unless they were removed from the layout.
     pub(super) fn start(
         &mut self,
         own: NodeId,
@@ -123,16 +127,26 @@ impl Rpc {
                 Arc::clone(&self.tcp),
                 engine.control.clone(),
             )),
-            actix_rt::spawn(keep_following(engine.membership.clone(), Arc::clone(&self.tcp))),
+            actix_rt::spawn(keep_following(
+                engine.membership.clone(),
+                Arc::clone(&self.tcp),
+            )),
             actix_rt::spawn(
-                self.peers_file.clone().keep_saving(Arc::clone(&self.tcp), Arc::clone(&self.store)),
+                self.peers_file
+                    .clone()
+                    .keep_saving(Arc::clone(&self.tcp), Arc::clone(&self.store)),
             ),
         ]);
         Ok(())
     }
 
-    /// Stops the node if peers report that an older process runs with its key, or that this one was reverted.
-    pub(super) fn end_if_outlived(&self, dir: &Path, failures: UnboundedSender<NodeError>) -> JoinHandle<()> {
+    /// Stops the node if peers report that an older process runs with its key, or that this one was
+    /// reverted.
+    pub(super) fn end_if_outlived(
+        &self,
+        dir: &Path,
+        failures: UnboundedSender<NodeError>,
+    ) -> JoinHandle<()> {
         let tcp = Arc::clone(&self.tcp);
         let path = dir.to_owned();
         actix_rt::spawn(async move {
@@ -149,7 +163,10 @@ impl Rpc {
 
     /// For the admin API.
     pub(super) fn peering(&self) -> Peering {
-        Peering { tcp: Arc::clone(&self.tcp), has_secret: self.has_secret }
+        Peering {
+            tcp: Arc::clone(&self.tcp),
+            has_secret: self.has_secret,
+        }
     }
 
     /// Sends the pending responses and closes all links.
@@ -170,7 +187,11 @@ pub(super) struct Peering {
 impl Peering {
     pub(super) fn write_links(&self, out: &mut Exposition) {
         let links = self.tcp.links();
-        let links = || links.iter().map(|(node, link)| ([("peer", node.to_string())], link));
+        let links = || {
+            links
+                .iter()
+                .map(|(node, link)| ([("peer", node.to_string())], link))
+        };
         out.gauges(
             "troupe_link_up",
             "Whether there is a link to the peer.",
@@ -181,7 +202,9 @@ impl Peering {
             "The smoothed round trip of pings to the peer.",
             links()
                 .filter(|(_, link)| link.is_up)
-                .filter_map(|(peer, link)| Some((peer, Duration::from_micros(link.round_trip_us?)))),
+                .filter_map(|(peer, link)| {
+                    Some((peer, Duration::from_micros(link.round_trip_us?)))
+                }),
         );
         out.counters(
             "troupe_link_sent_bytes_total",
@@ -198,7 +221,10 @@ impl Peering {
     /// Nodes that were seen running twice in the last minutes, here or at a peer.
     pub(super) fn duplicates(&self) -> Vec<Duplicate> {
         let links = self.tcp.links();
-        let reported = links.values().filter(|link| link.is_up).flat_map(|link| &link.condition.duplicates);
+        let reported = links
+            .values()
+            .filter(|link| link.is_up)
+            .flat_map(|link| &link.condition.duplicates);
         let seen: BTreeSet<Duplicate> = reported.cloned().chain(self.tcp.duplicates()).collect();
         seen.into_iter().collect()
     }
@@ -214,8 +240,14 @@ impl Peering {
 }
 
 fn listen(addr: &ListenAddr) -> Result<(TcpListener, SocketAddr), NodeError> {
-    let ListenAddr::Tcp(addr) = addr else { return Err(NodeError::RpcAddr) };
-    let cannot = |source| NodeError::Bind { what: "RPC", addr: addr.clone(), source };
+    let ListenAddr::Tcp(addr) = addr else {
+        return Err(NodeError::RpcAddr);
+    };
+    let cannot = |source| NodeError::Bind {
+        what: "RPC",
+        addr: addr.clone(),
+        source,
+    };
     let listener = TcpListener::bind(addr).map_err(cannot)?;
     let bound = listener.local_addr().map_err(cannot)?;
     Ok((listener, bound))
@@ -224,12 +256,18 @@ fn listen(addr: &ListenAddr) -> Result<(TcpListener, SocketAddr), NodeError> {
 /// The configured public address, or else the bound address unless that is a wildcard.
 fn public_addr(config: &RpcConfig, bound: SocketAddr) -> Option<String> {
     let is_one_address = !bound.ip().is_unspecified();
-    config.public_addr.clone().or_else(|| is_one_address.then(|| bound.to_string()))
+    config
+        .public_addr
+        .clone()
+        .or_else(|| is_one_address.then(|| bound.to_string()))
 }
 
 /// Without an `rpc_secret`, the node generates a random one that no other node knows.
 fn cluster_secret(config: &RpcConfig) -> RpcSecret {
-    let current = config.secret.as_ref().map_or_else(rand::random, secret_bytes);
+    let current = config
+        .secret
+        .as_ref()
+        .map_or_else(rand::random, secret_bytes);
     RpcSecret::new(current).with_previous(config.previous_secret.as_ref().map(secret_bytes))
 }
 
@@ -239,7 +277,8 @@ fn secret_bytes(secret: &Secret) -> [u8; 32] {
         .unwrap_or_else(|_| Sha256::digest(secret.reveal().as_bytes()).into())
 }
 
-/// Notifies the control plane if all `peers` are this node itself. A new node would otherwise wait for them forever.
+/// Notifies the control plane if all `peers` are this node itself. A new node would otherwise wait
+/// for them forever.
 async fn report_if_alone(peers: Vec<PeerAddr>, tcp: Arc<Tcp>, control: Control) {
     for peer in &peers {
         if !tcp.is_self(peer).await {
@@ -249,7 +288,8 @@ async fn report_if_alone(peers: Vec<PeerAddr>, tcp: Arc<Tcp>, control: Control) 
     control.peers_are_self().await;
 }
 
-/// Passes the addresses that membership discovers to the transport, so that it connects to every member.
+/// Passes the addresses that membership discovers to the transport, so that it connects to every
+/// member.
 async fn keep_following(membership: Membership, tcp: Arc<Tcp>) {
     loop {
         for (node, member) in membership.members().iter() {
@@ -270,31 +310,49 @@ struct PeersFile {
 impl PeersFile {
     /// Starts a new run, and returns the peers saved by earlier ones.
     fn open(metadata_dir: &Path) -> Result<(PeersFile, KnownPeers), NodeError> {
-        let failed = |source| NodeError::MetadataDir { path: metadata_dir.to_owned(), source };
+        let failed = |source| NodeError::MetadataDir {
+            path: metadata_dir.to_owned(),
+            source,
+        };
         let mut saved_peers = known_peers::read(metadata_dir).map_err(failed)?;
         // Derived from the clock, so that the number also increases if the file was lost.
         saved_peers.boot = wall_now().0.max(saved_peers.boot + 1);
         let file = WholeFile::new(metadata_dir, known_peers::FILE);
-        file.save(known_peers::text_of(&saved_peers).into_bytes()).map_err(failed)?;
-        Ok((PeersFile { file, boot: saved_peers.boot }, saved_peers.peers))
+        file.save(known_peers::text_of(&saved_peers).into_bytes())
+            .map_err(failed)?;
+        Ok((
+            PeersFile {
+                file,
+                boot: saved_peers.boot,
+            },
+            saved_peers.peers,
+        ))
     }
 
-    /// Saves the file when an address or a link has changed, or the store has committed. Ping counts alone cause no
-    /// write: a peer that is reverted in an idle cluster has forgotten nothing.
+    /// Saves the file when an address or a link has changed, or the store has committed. Ping
+    /// counts alone cause no write: a peer that is reverted in an idle cluster has forgotten
+    /// nothing.
     async fn keep_saving(self, tcp: Arc<Tcp>, store: Arc<NodeStore>) {
         let mut changes = tcp.changes();
         let mut saved = None;
         let mut commit = store.last_commit();
         let mut due = monotonic_now() + PING_COUNTS_SAVE_INTERVAL;
         loop {
-            let links: Vec<_> = tcp.links().values().map(|link| (link.is_up, link.boot)).collect();
+            let links: Vec<_> = tcp
+                .links()
+                .values()
+                .map(|link| (link.is_up, link.boot))
+                .collect();
             let peers = tcp.known();
             let state = Some((peers.addrs.clone(), peers.removed.clone(), links, commit));
             if state != saved && self.save(peers).await {
                 saved = state;
             }
             job::next_second().await;
-            if due <= monotonic_now() || tokio::time::timeout_at(due.into(), changes.changed()).await.is_err()
+            if due <= monotonic_now()
+                || tokio::time::timeout_at(due.into(), changes.changed())
+                    .await
+                    .is_err()
             {
                 commit = store.last_commit();
                 due = monotonic_now() + PING_COUNTS_SAVE_INTERVAL;
@@ -305,9 +363,16 @@ impl PeersFile {
     /// Returns whether that succeeded.
     async fn save(&self, peers: KnownPeers) -> bool {
         let file = self.file.clone();
-        let text = known_peers::text_of(&SavedPeers { boot: self.boot, peers });
+        let text = known_peers::text_of(&SavedPeers {
+            boot: self.boot,
+            peers,
+        });
         let saved = blocking::run(move || file.save(text.into_bytes())).await;
         let saved = saved.unwrap_or_else(|error| Err(std::io::Error::other(error)));
-        saved.inspect_err(|error| log::warn!("the addresses of other nodes cannot be saved: {error}")).is_ok()
+        saved
+            .inspect_err(|error| {
+                log::warn!("the addresses of other nodes cannot be saved: {error}")
+            })
+            .is_ok()
     }
 }

@@ -8,10 +8,12 @@ use futures_util::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use troupe_admin::model::{DiskReadsResp, FreeSpaceResp, LinkResp, MemoryResp, RepairType, ScrubCommand};
+use troupe_admin::model::{
+    DiskReadsResp, FreeSpaceResp, LinkResp, MemoryResp, RepairType, ScrubCommand,
+};
 use troupe_admin::{
-    JobReport, LocalAnswer, LocalCall, NodeStatus, PeerInfo, PeerLiveness, RunningNode, ShardAvailability,
-    VariableError, local,
+    JobReport, LocalAnswer, LocalCall, NodeStatus, PeerInfo, PeerLiveness, RunningNode,
+    ShardAvailability, VariableError, local,
 };
 use troupe_anti_entropy::CompareNow;
 use troupe_base::clock::{WallMs, monotonic_now};
@@ -26,7 +28,11 @@ use troupe_transport::{LinkState, PeerAddr, Transport};
 
 impl RunningNode for NodeParts {
     fn status(&self) -> NodeStatus {
-        let ports = [("k2v_api", &self.certificates.k2v), ("admin", &self.certificates.admin)].into_iter();
+        let ports = [
+            ("k2v_api", &self.certificates.k2v),
+            ("admin", &self.certificates.admin),
+        ]
+        .into_iter();
         let certificates =
             ports.filter_map(|(port, certificate)| Some((port, certificate.as_ref()?.expires()?)));
         NodeStatus {
@@ -61,16 +67,25 @@ impl RunningNode for NodeParts {
 
     fn free_space(&self) -> BoxFuture<'_, Option<FreeSpaceResp>> {
         let dir = self.dir.clone();
-        let reading = self.free_space.clone().refresh(move || local::free_space(&dir));
+        let reading = self
+            .free_space
+            .clone()
+            .refresh(move || local::free_space(&dir));
         reading.map(|()| self.free_space.latest()).boxed()
     }
 
     fn memory(&self) -> BoxFuture<'_, Option<MemoryResp>> {
         let store = Arc::clone(&self.store);
         Box::pin(async move {
-            self.tree.clone().refresh(move || Some(store.stats().ok()?.tree)).await;
+            self.tree
+                .clone()
+                .refresh(move || Some(store.stats().ok()?.tree))
+                .await;
             let store_bytes = self.tree.latest()?.used_bytes;
-            Some(MemoryResp { store_bytes, limit_bytes: machine::memory_limit_bytes() })
+            Some(MemoryResp {
+                store_bytes,
+                limit_bytes: machine::memory_limit_bytes(),
+            })
         })
     }
 
@@ -82,7 +97,10 @@ impl RunningNode for NodeParts {
         Box::pin(async move {
             let warning = jobs::data_loss_warning(&self.engine);
             if self.engine.data_loss.warning().is_some() {
-                self.engine.shards.change_logs().set_restored_at_ms(record_restore(&self.dir, now.0));
+                self.engine
+                    .shards
+                    .change_logs()
+                    .set_restored_at_ms(record_restore(&self.dir, now.0));
             }
             self.engine.data_loss.accept(now).await?;
             Ok(warning)
@@ -90,7 +108,11 @@ impl RunningNode for NodeParts {
     }
 
     fn take_snapshot(&self) -> Result<String, String> {
-        self.upkeep.snapshots.take().map(|path| path.display().to_string()).map_err(|error| error.to_string())
+        self.upkeep
+            .snapshots
+            .take()
+            .map(|path| path.display().to_string())
+            .map_err(|error| error.to_string())
     }
 
     fn launch_repair(&self, repair: RepairType) -> Result<(), String> {
@@ -141,7 +163,9 @@ impl NodeParts {
         if self.stop.has_begun() {
             Some("the node is stopping")
         } else if self.engine.control.snapshot().lacks_role(self.prober.node) {
-            Some("the node has no role: give it one with `troupe layout assign` on a node that has one")
+            Some(
+                "the node has no role: give it one with `troupe layout assign` on a node that has one",
+            )
         } else if !self.engine.control.serves() {
             Some("the node has had no recent contact with a majority of the nodes with a role")
         } else if !self.is_open.load(Ordering::Relaxed) {
@@ -153,14 +177,23 @@ impl NodeParts {
 }
 
 /// The state of other nodes, combined from the links and from membership.
-fn peers_seen(links: &BTreeMap<NodeId, LinkState>, membership: &Membership) -> BTreeMap<NodeId, PeerInfo> {
+fn peers_seen(
+    links: &BTreeMap<NodeId, LinkState>,
+    membership: &Membership,
+) -> BTreeMap<NodeId, PeerInfo> {
     let members = membership.members();
-    let nodes: BTreeSet<NodeId> = links.keys().copied().chain(members.iter().map(|(node, _)| node)).collect();
+    let nodes: BTreeSet<NodeId> = links
+        .keys()
+        .copied()
+        .chain(members.iter().map(|(node, _)| node))
+        .collect();
     let peer = |node: NodeId| {
         let link = links.get(&node);
         let member = members.get(node);
         let about = member.and_then(|member| member.about.as_ref());
-        let gossiped_addr = member.and_then(|member| member.addr.as_ref()).map(ToString::to_string);
+        let gossiped_addr = member
+            .and_then(|member| member.addr.as_ref())
+            .map(ToString::to_string);
         PeerInfo {
             state: state(link, member.map(|member| member.state)),
             since_s: member.map(|member| membership.ago(member.since).as_secs()),
@@ -169,19 +202,32 @@ fn peers_seen(links: &BTreeMap<NodeId, LinkState>, membership: &Membership) -> B
             program: link.and_then(|link| link.program),
             hostname: about.map(|about| about.hostname.clone()),
             clock_ahead_ms: member.and_then(|member| member.clock_ahead_ms),
-            disk: link.filter(|link| link.is_up).map(|link| link.condition.disk).unwrap_or_default(),
+            disk: link
+                .filter(|link| link.is_up)
+                .map(|link| link.condition.disk)
+                .unwrap_or_default(),
             link_losses: link.map_or(0, |link| link.probation.failures(monotonic_now())),
             link: link.filter(|link| link.is_up).and_then(|link| {
-                let LinkState { round_trip_us, sent_bytes, received_bytes, .. } = *link;
-                Some(LinkResp { round_trip_micros: round_trip_us?, sent_bytes, received_bytes })
+                let LinkState {
+                    round_trip_us,
+                    sent_bytes,
+                    received_bytes,
+                    ..
+                } = *link;
+                Some(LinkResp {
+                    round_trip_micros: round_trip_us?,
+                    sent_bytes,
+                    received_bytes,
+                })
             }),
         }
     };
     nodes.into_iter().map(|node| (node, peer(node))).collect()
 }
 
-/// Both sources are needed: a hanging node keeps its links for a while, and a node that is cut off only from this one
-/// still runs. A link that shows life outweighs membership, whose probes do not wait for a full modem queue.
+/// Both sources are needed: a hanging node keeps its links for a while, and a node that is cut off
+/// only from this one still runs. A link that shows life outweighs membership, whose probes do not
+/// wait for a full modem queue.
 fn state(link: Option<&LinkState>, member: Option<MemberState>) -> PeerLiveness {
     let shows_life = link.is_some_and(|link| !link.is_suspected);
     match (link.is_some_and(|link| link.is_up), member) {
@@ -199,10 +245,20 @@ mod tests {
 
     #[test]
     fn a_peer_is_down_only_if_neither_its_link_nor_membership_shows_life() {
-        let link = |is_up, is_suspected| LinkState { is_up, is_suspected, ..LinkState::default() };
+        let link = |is_up, is_suspected| LinkState {
+            is_up,
+            is_suspected,
+            ..LinkState::default()
+        };
         let down = Some(MemberState::Down);
-        assert_eq!(state(Some(&link(true, false)), down), PeerLiveness::Suspected);
-        assert_eq!(state(Some(&link(false, false)), Some(MemberState::Up)), PeerLiveness::NotConnected);
+        assert_eq!(
+            state(Some(&link(true, false)), down),
+            PeerLiveness::Suspected
+        );
+        assert_eq!(
+            state(Some(&link(false, false)), Some(MemberState::Up)),
+            PeerLiveness::NotConnected
+        );
         assert_eq!(state(Some(&link(true, true)), down), PeerLiveness::Down);
         assert_eq!(state(Some(&link(false, false)), down), PeerLiveness::Down);
     }

@@ -20,8 +20,8 @@ use troupe_config::{Config, ListenAddr, TlsFiles};
 use troupe_control::Readiness;
 use troupe_gateway::edge::{AcceptGate, Certificate};
 
-/// How long the port stays closed while requests cannot be served. After that it opens, and clients get an error with
-/// the reason.
+/// How long the port stays closed while requests cannot be served. After that it opens, and clients
+/// get an error with the reason.
 const OPEN_AFTER: Duration = Duration::from_secs(5);
 
 /// The same for a node without a layout. It may be new, and then has nothing to wait for.
@@ -36,8 +36,8 @@ const BIND_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A missing address is logged once a minute.
 const BIND_CHECKS_PER_WARNING: u32 = 120;
 
-/// The K2V API's port. It opens once requests can be served, because a node that has just started must first contact
-/// the others.
+/// The K2V API's port. It opens once requests can be served, because a node that has just started
+/// must first contact the others.
 #[derive(Default)]
 pub(super) struct K2vPort {
     /// `Some` until the port is opened.
@@ -57,7 +57,10 @@ pub(super) struct UnopenedPort {
 
 impl K2vPort {
     pub(super) fn new(closed: UnopenedPort) -> K2vPort {
-        K2vPort { closed: Rc::new(RefCell::new(Some(closed))), opening: None }
+        K2vPort {
+            closed: Rc::new(RefCell::new(Some(closed))),
+            opening: None,
+        }
     }
 
     /// Opens the port as soon as the node can serve: at once if it needs no other node.
@@ -67,7 +70,11 @@ impl K2vPort {
         }
         let closed = Rc::clone(&self.closed);
         let is_empty = !prober.control.snapshot().layout.is_assigned();
-        let patience = if is_empty { OPEN_EMPTY_AFTER } else { OPEN_AFTER };
+        let patience = if is_empty {
+            OPEN_EMPTY_AFTER
+        } else {
+            OPEN_AFTER
+        };
         self.opening = Some(actix_rt::spawn(async move {
             if timeout(patience, until_served(prober)).await.is_err() {
                 log::warn!(
@@ -89,10 +96,22 @@ impl K2vPort {
 
 impl UnopenedPort {
     fn open(closed: &RefCell<Option<UnopenedPort>>) {
-        let Some(UnopenedPort { server, gate, line, is_open, failures }) = closed.take() else { return };
+        let Some(UnopenedPort {
+            server,
+            gate,
+            line,
+            is_open,
+            failures,
+        }) = closed.take()
+        else {
+            return;
+        };
         if let Err(source) = gate.open() {
             // If the receiver is gone, the node is already stopping.
-            let _ = failures.send(NodeError::Server { what: "K2V API", reason: source.to_string() });
+            let _ = failures.send(NodeError::Server {
+                what: "K2V API",
+                reason: source.to_string(),
+            });
             return;
         }
         run("K2V API", server, &failures);
@@ -107,14 +126,16 @@ async fn until_served(prober: Prober) {
     loop {
         checks.tick().await;
         let is_empty = !prober.control.snapshot().layout.is_assigned();
-        if prober.control.serves() && (is_empty || prober.clone().ask().await.by_quorum == SHARD_COUNT) {
+        if prober.control.serves()
+            && (is_empty || prober.clone().ask().await.by_quorum == SHARD_COUNT)
+        {
             return;
         }
     }
 }
 
-/// Waits until this machine has the address of every listener, which DHCP or a VPN may bring long after the start. Returns
-/// `false` if SIGTERM or SIGINT comes first.
+/// Waits until this machine has the address of every listener, which DHCP or a VPN may bring long
+/// after the start. Returns `false` if SIGTERM or SIGINT comes first.
 ///
 /// # Errors
 /// [`NodeError::Signals`].
@@ -126,7 +147,9 @@ pub async fn await_bind_addrs(config: &Config) -> Result<bool, NodeError> {
         ("admin API", config.admin.bind_addr.as_ref()),
     ];
     for (what, addr) in listeners {
-        let Some(ListenAddr::Tcp(addr)) = addr else { continue };
+        let Some(ListenAddr::Tcp(addr)) = addr else {
+            continue;
+        };
         tokio::select! {
             biased;
             name = signals.wait() => {
@@ -152,9 +175,13 @@ async fn await_bind_addr(what: &str, addr: &str) {
             );
         }
         checks.tick().await;
-        // A lookup may take seconds, and must not delay a signal. After an error, binding reports what is wrong.
+        // A lookup may take seconds, and must not delay a signal. After an error, binding reports
+        // what is wrong.
         let addr = addr.to_owned();
-        reason = blocking::run_or_inline(move || why_absent(&addr)).await.ok().flatten();
+        reason = blocking::run_or_inline(move || why_absent(&addr))
+            .await
+            .ok()
+            .flatten();
     }
 }
 
@@ -168,10 +195,13 @@ fn why_absent(addr: &str) -> Option<String> {
         addr.set_port(0);
         UdpSocket::bind(addr).is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
     };
-    found.all(is_absent).then(|| "no interface of this machine has that address".to_owned())
+    found
+        .all(is_absent)
+        .then(|| "no interface of this machine has that address".to_owned())
 }
 
-/// Runs a server until it is stopped. Any other end, such as a failure to start its threads, is sent to `failures`.
+/// Runs a server until it is stopped. Any other end, such as a failure to start its threads, is
+/// sent to `failures`.
 pub(super) fn run(what: &'static str, server: Server, failures: &UnboundedSender<NodeError>) {
     let server = actix_rt::spawn(server);
     let failures = failures.clone();
@@ -198,7 +228,10 @@ impl Certificates {
     pub(super) fn read(config: &Config) -> Result<Certificates, NodeError> {
         let read = |what, files: &Option<TlsFiles>| {
             let certificate = files.as_ref().map(Certificate::read).transpose();
-            certificate.map_err(|source| NodeError::Certificate { what, source: Box::new(source) })
+            certificate.map_err(|source| NodeError::Certificate {
+                what,
+                source: Box::new(source),
+            })
         };
         Ok(Certificates {
             k2v: read("K2V API", &config.k2v.tls)?,
@@ -223,7 +256,10 @@ impl Certificates {
         }
         for certificate in certificates() {
             match certificate.reload() {
-                Ok(()) => log::info!("SIGHUP: {} is in use from now on", certificate.path().display()),
+                Ok(()) => log::info!(
+                    "SIGHUP: {} is in use from now on",
+                    certificate.path().display()
+                ),
                 Err(error) => log::error!("SIGHUP: the previous certificate stays in use: {error}"),
             }
         }

@@ -6,7 +6,8 @@
 //!                       /20310201T000000Z.partial     being written or removed, or left by a crash
 //! ```
 //!
-//! Each is a `metadata_dir` that a node can start with: the store, the node's key and time, and their checksums.
+//! Each is a `metadata_dir` that a node can start with: the store, the node's key and time, and
+//! their checksums.
 
 use super::{identity, last_time};
 use jiff::Timestamp;
@@ -41,10 +42,12 @@ const NAME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 const AUTOMATIC: &str = "-auto";
 const PARTIAL: &str = "partial";
 
-/// How many automatic snapshots are kept. On a disk without room for one more, all but the newest make way for it.
+/// How many automatic snapshots are kept. On a disk without room for one more, all but the newest
+/// make way for it.
 const AUTOMATIC_MAX: usize = 2;
 
-/// How often the node checks whether an automatic snapshot is due, and the delay before a failed one is retried.
+/// How often the node checks whether an automatic snapshot is due, and the delay before a failed
+/// one is retried.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
@@ -54,10 +57,16 @@ pub(super) enum SnapshotError {
          `metadata_snapshots_dir` to another disk",
         dir.display(), Bytes(*needed), Bytes(*free)
     )]
-    NoRoom { dir: PathBuf, needed: u64, free: u64 },
+    NoRoom {
+        dir: PathBuf,
+        needed: u64,
+        free: u64,
+    },
     #[error("the node is stopping")]
     Stopping,
-    #[error("a node takes one requested snapshot at a time: try again when the other one is finished")]
+    #[error(
+        "a node takes one requested snapshot at a time: try again when the other one is finished"
+    )]
     Busy,
     #[error("a node keeps at most {SNAPSHOTS_REQUESTED_MAX} requested snapshots: move or remove some in {}", dir.display())]
     TooMany { dir: PathBuf },
@@ -106,7 +115,10 @@ impl Snapshots {
         store: Arc<NodeStore>,
         stop: Stop,
     ) -> Snapshots {
-        let dir = config.dir.clone().unwrap_or_else(|| metadata_dir.join(FOLDER));
+        let dir = config
+            .dir
+            .clone()
+            .unwrap_or_else(|| metadata_dir.join(FOLDER));
         Snapshots(Arc::new(SnapshotsInner {
             store,
             metadata_dir: metadata_dir.to_owned(),
@@ -124,14 +136,21 @@ impl Snapshots {
 
     /// Takes a snapshot and returns its path. Blocks until it is durable.
     pub(super) fn take(&self) -> Result<PathBuf, SnapshotError> {
-        let _permit = self.0.requested.try_acquire().map_err(|_| SnapshotError::Busy)?;
+        let _permit = self
+            .0
+            .requested
+            .try_acquire()
+            .map_err(|_| SnapshotError::Busy)?;
         if of_kind(&self.0.dir, "").len() >= SNAPSHOTS_REQUESTED_MAX {
-            return Err(SnapshotError::TooMany { dir: self.0.dir.clone() });
+            return Err(SnapshotError::TooMany {
+                dir: self.0.dir.clone(),
+            });
         }
         self.0.take("")
     }
 
-    /// Takes a snapshot whenever the newest automatic one is older than `interval`, and keeps the latest few.
+    /// Takes a snapshot whenever the newest automatic one is older than `interval`, and keeps the
+    /// latest few.
     pub(super) fn keep_taking(&self, interval: Duration) {
         let parts = Arc::clone(&self.0);
         actix_rt::spawn(job::repeat(async move || {
@@ -169,8 +188,8 @@ impl SnapshotsInner {
         Ok(Duration::ZERO)
     }
 
-    /// The time until the next automatic snapshot is due. Snapshots dated in the future are ignored, because the clock
-    /// was wrong.
+    /// The time until the next automatic snapshot is due. Snapshots dated in the future are
+    /// ignored, because the clock was wrong.
     fn until_due(&self, interval: Duration) -> Duration {
         let newest = of_kind(&self.dir, AUTOMATIC).pop();
         let age = newest.and_then(|(taken, _)| age(taken));
@@ -211,7 +230,11 @@ impl SnapshotsInner {
             free += make_room(&self.dir, needed - free).map_err(failed(&self.dir))?;
         }
         if free < needed {
-            return Err(SnapshotError::NoRoom { dir: self.dir.clone(), needed, free });
+            return Err(SnapshotError::NoRoom {
+                dir: self.dir.clone(),
+                needed,
+                free,
+            });
         }
         {
             let mut progress = self.progress.lock();
@@ -222,7 +245,9 @@ impl SnapshotsInner {
         let partial = path.with_added_extension(PARTIAL);
         let written = self.write(&partial).and_then(|()| {
             // The rename marks the snapshot as complete.
-            fs::rename(&partial, &path).and_then(|()| sync_dir(&self.dir)).map_err(failed(&path))
+            fs::rename(&partial, &path)
+                .and_then(|()| sync_dir(&self.dir))
+                .map_err(failed(&path))
         });
         if let Err(error) = written {
             // If this fails, the next snapshot removes it.
@@ -250,7 +275,11 @@ impl SnapshotsInner {
             let free = free_bytes(&self.dir);
             if free < FREE_BYTES_MIN {
                 let dir = self.dir.clone();
-                abort_reason = Some(SnapshotError::NoRoom { dir, needed: FREE_BYTES_MIN, free });
+                abort_reason = Some(SnapshotError::NoRoom {
+                    dir,
+                    needed: FREE_BYTES_MIN,
+                    free,
+                });
                 return ControlFlow::Break(());
             }
             // Leave half of the disk's time to writers.
@@ -264,17 +293,22 @@ impl SnapshotsInner {
         }
         let copy = |name| {
             let path = partial.join(name);
-            fs::copy(self.metadata_dir.join(name), &path).and_then(|_| File::open(&path)?.sync_all())
+            fs::copy(self.metadata_dir.join(name), &path)
+                .and_then(|_| File::open(&path)?.sync_all())
         };
         copy(identity::KEY_FILE).map_err(failed(partial))?;
-        // With it, a start from the snapshot notices an older clock. A node whose disk was full has none.
+        // With it, a start from the snapshot notices an older clock. A node whose disk was full has
+        // none.
         let _ = copy(last_time::FILE);
         checksums::write(partial).map_err(failed(partial))
     }
 }
 
 fn failed(path: &Path) -> impl Fn(io::Error) -> SnapshotError {
-    move |source| SnapshotError::Io { path: path.to_owned(), source }
+    move |source| SnapshotError::Io {
+        path: path.to_owned(),
+        source,
+    }
 }
 
 fn now() -> SystemTime {
@@ -287,16 +321,21 @@ fn age(taken: SystemTime) -> Option<Duration> {
     (taken <= now + CHECK_INTERVAL).then(|| now.duration_since(taken).unwrap_or_default())
 }
 
-/// The snapshots of one kind and when they were taken, the newest last. Those dated in the future count as the oldest.
+/// The snapshots of one kind and when they were taken, the newest last. Those dated in the future
+/// count as the oldest.
 fn of_kind(dir: &Path, kind: &str) -> Vec<(SystemTime, PathBuf)> {
     let taken = |name: &OsStr| {
         let name = name.to_str()?.strip_suffix(kind)?;
-        let taken = DateTime::strptime(NAME_FORMAT, name).ok()?.to_zoned(TimeZone::UTC).ok()?;
+        let taken = DateTime::strptime(NAME_FORMAT, name)
+            .ok()?
+            .to_zoned(TimeZone::UTC)
+            .ok()?;
         Some(SystemTime::from(taken.timestamp()))
     };
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    let mut found: Vec<_> =
-        entries.filter_map(|entry| Some((taken(&entry.file_name())?, entry.path()))).collect();
+    let mut found: Vec<_> = entries
+        .filter_map(|entry| Some((taken(&entry.file_name())?, entry.path())))
+        .collect();
     found.sort_by_cached_key(|(taken, _)| (age(*taken).is_some(), *taken));
     found
 }
@@ -306,8 +345,11 @@ fn unused_name(dir: &Path, kind: &str) -> PathBuf {
     let now = Timestamp::try_from(now()).unwrap_or(Timestamp::MAX);
     let names = (0..).map(|later| now.saturating_add(Duration::from_secs(later)));
     let mut names = names.map(|time| time.unwrap_or(now).strftime(NAME_FORMAT).to_string());
-    let is_free =
-        |name: &String| ["", AUTOMATIC].iter().all(|kind| !dir.join(format!("{name}{kind}")).exists());
+    let is_free = |name: &String| {
+        ["", AUTOMATIC]
+            .iter()
+            .all(|kind| !dir.join(format!("{name}{kind}")).exists())
+    };
     let name = names.find(is_free).unwrap_or_default();
     dir.join(format!("{name}{kind}"))
 }
@@ -319,12 +361,15 @@ fn discard(path: &Path) -> io::Result<()> {
     fs::remove_dir_all(partial)
 }
 
-/// Removes the automatic snapshots before the newest one, if that frees at least `missing_bytes`. Returns the bytes
-/// freed.
+/// Removes the automatic snapshots before the newest one, if that frees at least `missing_bytes`.
+/// Returns the bytes freed.
 fn make_room(dir: &Path, missing_bytes: u64) -> io::Result<u64> {
     let mut older = of_kind(dir, AUTOMATIC);
     older.pop();
-    let bytes = older.iter().map(|(_, path)| disk_usage(path)).sum::<io::Result<u64>>()?;
+    let bytes = older
+        .iter()
+        .map(|(_, path)| disk_usage(path))
+        .sum::<io::Result<u64>>()?;
     if bytes < missing_bytes {
         return Ok(0);
     }
@@ -337,14 +382,19 @@ fn disk_usage(path: &Path) -> io::Result<u64> {
     if !found.is_dir() {
         return Ok(found.blocks().saturating_mul(512));
     }
-    fs::read_dir(path)?.map(|entry| disk_usage(&entry?.path())).sum()
+    fs::read_dir(path)?
+        .map(|entry| disk_usage(&entry?.path()))
+        .sum()
 }
 
 /// Removes the partial snapshots that a crash left.
 fn remove_partial(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
-        if path.extension().is_some_and(|extension| extension == PARTIAL) {
+        if path
+            .extension()
+            .is_some_and(|extension| extension == PARTIAL)
+        {
             fs::remove_dir_all(path)?;
         }
     }
@@ -369,12 +419,20 @@ mod tests {
             "20191231T235959Z-auto",
             "20200131T120002Z-auto.partial",
         ];
-        taken.iter().for_each(|name| fs::create_dir(dir.path().join(name)).unwrap());
+        taken
+            .iter()
+            .for_each(|name| fs::create_dir(dir.path().join(name)).unwrap());
         let found = of_kind(dir.path(), AUTOMATIC);
-        let names: Vec<_> =
-            found.iter().map(|(_, path)| path.file_name().unwrap().to_str().unwrap()).collect();
+        let names: Vec<_> = found
+            .iter()
+            .map(|(_, path)| path.file_name().unwrap().to_str().unwrap())
+            .collect();
         assert_eq!(names, ["20191231T235959Z-auto", "20200131T120001Z-auto"]);
-        let seconds = found[1].0.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
+        let seconds = found[1]
+            .0
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap()
+            .as_secs();
         assert_eq!(seconds, 1_580_472_001);
         remove_partial(dir.path()).unwrap();
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 3);
@@ -383,17 +441,29 @@ mod tests {
     #[test]
     fn an_older_automatic_snapshot_makes_room_only_if_that_is_enough_and_the_newest_never() {
         let dir = tempfile::tempdir().unwrap();
-        let names = ["20200101T000000Z", "20200102T000000Z-auto", "20200103T000000Z-auto"];
+        let names = [
+            "20200101T000000Z",
+            "20200102T000000Z-auto",
+            "20200103T000000Z-auto",
+        ];
         for name in names {
             fs::create_dir_all(dir.path().join(name).join("store")).unwrap();
             let mut file = File::create(dir.path().join(name).join("store/data")).unwrap();
             let noise: Vec<u8> = (0..100_000).map(|_| rand::random()).collect();
-            io::Write::write_all(&mut file, &noise).and_then(|()| file.sync_all()).unwrap();
+            io::Write::write_all(&mut file, &noise)
+                .and_then(|()| file.sync_all())
+                .unwrap();
         }
         let left = || names.map(|name| dir.path().join(name).exists());
-        assert_eq!((make_room(dir.path(), 190_000).unwrap(), left()), (0, [true; 3]));
+        assert_eq!(
+            (make_room(dir.path(), 190_000).unwrap(), left()),
+            (0, [true; 3])
+        );
         assert!(make_room(dir.path(), 90_000).unwrap() >= 90_000);
-        assert_eq!((make_room(dir.path(), 1).unwrap(), left()), (0, [true, false, true]));
+        assert_eq!(
+            (make_room(dir.path(), 1).unwrap(), left()),
+            (0, [true, false, true])
+        );
     }
 
     #[test]
@@ -407,8 +477,9 @@ mod tests {
             fs::create_dir(&path).unwrap();
             expected.push((path, true));
         }
-        let found =
-            of_kind(dir.path(), AUTOMATIC).into_iter().map(|(taken, path)| (path, age(taken).is_some()));
+        let found = of_kind(dir.path(), AUTOMATIC)
+            .into_iter()
+            .map(|(taken, path)| (path, age(taken).is_some()));
         assert_eq!(found.collect::<Vec<_>>(), expected);
     }
 
@@ -418,6 +489,11 @@ mod tests {
         let first = unused_name(dir.path(), AUTOMATIC);
         fs::create_dir(&first).unwrap();
         let second = unused_name(dir.path(), "");
-        assert!(!first.to_str().unwrap().starts_with(second.to_str().unwrap()));
+        assert!(
+            !first
+                .to_str()
+                .unwrap()
+                .starts_with(second.to_str().unwrap())
+        );
     }
 }

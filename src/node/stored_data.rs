@@ -36,21 +36,34 @@ pub(super) struct ClusterData {
 
 impl StoredData for ClusterData {
     fn usage(&self, bucket: BucketId) -> BucketRead<'_, BucketUsage> {
-        // Calls that change a bucket or a permission also return its usage, and their change is already applied.
+        // Calls that change a bucket or a permission also return its usage, and their change is
+        // already applied.
         Box::pin(retried(move || async move {
             let mut found = self.replicas.bucket_totals(&[bucket]).await;
             let usage = found.held.remove(&bucket).unwrap_or_default().into();
-            if found.shards.len() == SHARD_COUNT { Ok(usage) } else { Err(ReadError::Unavailable) }
+            if found.shards.len() == SHARD_COUNT {
+                Ok(usage)
+            } else {
+                Err(ReadError::Unavailable)
+            }
         }))
     }
 
-    fn usage_by_bucket(&self, buckets: Vec<BucketId>) -> LocalBoxFuture<'_, BTreeMap<BucketId, BucketUsage>> {
+    fn usage_by_bucket(
+        &self,
+        buckets: Vec<BucketId>,
+    ) -> LocalBoxFuture<'_, BTreeMap<BucketId, BucketUsage>> {
         Box::pin(async move {
             let mut usage = BTreeMap::new();
             for buckets in buckets.chunks(BUCKETS_PER_REQUEST_MAX) {
                 let found = self.replicas.bucket_totals(buckets).await;
                 if found.shards.len() == SHARD_COUNT {
-                    usage.extend(found.held.into_iter().map(|(bucket, total)| (bucket, total.into())));
+                    usage.extend(
+                        found
+                            .held
+                            .into_iter()
+                            .map(|(bucket, total)| (bucket, total.into())),
+                    );
                 }
             }
             usage
@@ -73,7 +86,11 @@ impl StoredData for ClusterData {
         }))
     }
 
-    fn conflicts(&self, bucket: BucketId, after: Option<String>) -> BucketRead<'_, Vec<PartitionConflicts>> {
+    fn conflicts(
+        &self,
+        bucket: BucketId,
+        after: Option<String>,
+    ) -> BucketRead<'_, Vec<PartitionConflicts>> {
         Box::pin(async move {
             let mut found = Vec::new();
             let mut range = KeyRange::all();
@@ -88,7 +105,10 @@ impl StoredData for ClusterData {
                 && let IndexEntry::Partition(key, counters, _) = pages.next().await?
             {
                 if counters.conflicts > 0 {
-                    found.push(PartitionConflicts { partition_key: key, conflicts: counters.conflicts });
+                    found.push(PartitionConflicts {
+                        partition_key: key,
+                        conflicts: counters.conflicts,
+                    });
                 }
             }
             Ok(found)
@@ -105,13 +125,16 @@ impl StoredData for ClusterData {
             if found.shards.len() < SHARD_COUNT {
                 return Err(ReadError::Unavailable);
             }
-            let sizes = found.largest.into_iter().map(|(stored_bytes, partition_key, state)| PartitionSize {
-                partition_key,
-                entries: state.counters.entries,
-                bytes: state.counters.bytes,
-                tombstones: state.tombstones(),
-                stored_bytes,
-            });
+            let sizes = found
+                .largest
+                .into_iter()
+                .map(|(stored_bytes, partition_key, state)| PartitionSize {
+                    partition_key,
+                    entries: state.counters.entries,
+                    bytes: state.counters.bytes,
+                    tombstones: state.tombstones(),
+                    stored_bytes,
+                });
             Ok(ListLargestPartitionsResponse {
                 partitions: sizes.collect(),
                 scanned: found.partitions,
@@ -145,7 +168,9 @@ impl StoredData for ClusterData {
 }
 
 /// Right after the first layout, replicas may need a moment before they can be read.
-async fn retried<T, F: Future<Output = Result<T, ReadError>>>(query: impl Fn() -> F) -> Result<T, ReadError> {
+async fn retried<T, F: Future<Output = Result<T, ReadError>>>(
+    query: impl Fn() -> F,
+) -> Result<T, ReadError> {
     let mut tries = interval(RETRY);
     for _ in 0..TRIES {
         tries.tick().await;

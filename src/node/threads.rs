@@ -1,4 +1,5 @@
-//! The threads of a node: how many it runs, which ones it cannot live without, and the signals that stop them.
+//! The threads of a node: how many it runs, which ones it cannot live without, and the signals that
+//! stop them.
 
 use super::NodeError;
 use actix::Arbiter;
@@ -11,11 +12,12 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use troupe_config::Config;
 use troupe_gateway::watchdog::Beats;
 
-/// Cores for each shard thread. Shards take less than half of a node's processor time under any measured load.
+/// Cores for each shard thread. Shards take less than half of a node's processor time under any
+/// measured load.
 const CORES_PER_SHARD_THREAD: usize = 2;
 
-/// The most shard threads by default. All of them feed one lane, and shards take at most twice the lane's processor time.
-/// Further threads would only make their batches smaller.
+/// The most shard threads by default. All of them feed one lane, and shards take at most twice the
+/// lane's processor time. Further threads would only make their batches smaller.
 const SHARD_THREADS_DEFAULT_MAX: usize = 4;
 
 /// The threads whose number depends on the machine.
@@ -28,11 +30,14 @@ pub(super) struct ThreadCounts {
 impl ThreadCounts {
     /// Respects the affinity mask and the processor quota of the cgroup.
     pub(super) fn of(config: &Config) -> ThreadCounts {
-        let default =
-            ThreadCounts::for_cores(std::thread::available_parallelism().map_or(1, NonZeroUsize::get));
+        let default = ThreadCounts::for_cores(
+            std::thread::available_parallelism().map_or(1, NonZeroUsize::get),
+        );
         ThreadCounts {
             http: config.http_workers.map_or(default.http, NonZeroUsize::get),
-            shards: config.shard_workers.map_or(default.shards, NonZeroUsize::get),
+            shards: config
+                .shard_workers
+                .map_or(default.shards, NonZeroUsize::get),
         }
     }
 
@@ -46,9 +51,10 @@ impl ThreadCounts {
 
 // Vital threads: a panic on one of them ends the node.
 //
-// When an actor panics, its shard or lane is lost, but the rest of the node would keep running. So a panic on such a
-// thread ends the process. All acknowledged writes are on disk, and the next start begins a new epoch, as after any
-// crash. A panic on any other thread does not end the process.
+// When an actor panics, its shard or lane is lost, but the rest of the node would keep running. So
+// a panic on such a thread ends the process. All acknowledged writes are on disk, and the next
+// start begins a new epoch, as after any crash. A panic on any other thread does not end the
+// process.
 
 thread_local! {
     static IS_VITAL: Cell<bool> = const { Cell::new(false) };
@@ -62,7 +68,9 @@ pub fn end_with_vital_threads() {
         std::panic::set_hook(Box::new(move |panic| {
             report(panic);
             if IS_VITAL.get() {
-                log::error!("a shard or lane panicked, the node ends: please report what is printed above");
+                log::error!(
+                    "a shard or lane panicked, the node ends: please report what is printed above"
+                );
                 std::process::abort();
             }
         }));
@@ -74,8 +82,13 @@ pub fn end_with_vital_threads() {
 /// # Errors
 /// [`NodeError::Thread`].
 pub(super) fn arbiter(beats: &Beats, name: &'static str) -> Result<Arbiter, NodeError> {
-    // These threads have no sockets. With an I/O driver, each wake-up would be a system call, also while they run.
-    let runtime = || tokio::runtime::Builder::new_current_thread().enable_time().build();
+    // These threads have no sockets. With an I/O driver, each wake-up would be a system call, also
+    // while they run.
+    let runtime = || {
+        tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .build()
+    };
     let arbiter = Arbiter::try_with_tokio_rt(runtime).map_err(NodeError::Thread)?;
     let beats = beats.clone();
     arbiter.spawn_fn(move || {
@@ -89,7 +102,10 @@ pub(super) fn arbiter(beats: &Beats, name: &'static str) -> Result<Arbiter, Node
 ///
 /// # Errors
 /// The thread cannot be started.
-pub(super) fn thread(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
+pub(super) fn thread(
+    name: &str,
+    run: impl FnOnce() + Send + 'static,
+) -> io::Result<JoinHandle<()>> {
     let run = || {
         IS_VITAL.set(true);
         run();
@@ -97,7 +113,8 @@ pub(super) fn thread(name: &str, run: impl FnOnce() + Send + 'static) -> io::Res
     thread::Builder::new().name(name.to_owned()).spawn(run)
 }
 
-/// The handlers are installed at startup, so that no signal kills the node before it has closed its store.
+/// The handlers are installed at startup, so that no signal kills the node before it has closed its
+/// store.
 pub struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
@@ -108,7 +125,10 @@ impl StopSignals {
         let listen = |kind| signal(kind).map_err(NodeError::Signals);
         let terminate = listen(SignalKind::terminate())?;
         let interrupt = listen(SignalKind::interrupt())?;
-        Ok(StopSignals { terminate, interrupt })
+        Ok(StopSignals {
+            terminate,
+            interrupt,
+        })
     }
 
     /// Returns the name of the next signal.
@@ -137,7 +157,11 @@ mod tests {
     fn panic_on(thread: &str) -> ExitStatus {
         let test = "threads::tests::a_panic_ends_the_process_if_the_thread_is_vital_and_only_then";
         let mut process = Command::new(std::env::current_exe().unwrap());
-        process.args(["--exact", test]).env(ROLE, thread).stdout(Stdio::null()).stderr(Stdio::null());
+        process
+            .args(["--exact", test])
+            .env(ROLE, thread)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
         process.status().unwrap()
     }
 
@@ -158,6 +182,10 @@ mod tests {
             return;
         }
         assert!(panic_on("other").success());
-        assert_eq!(panic_on("vital").code(), None, "ended by a signal of its own");
+        assert_eq!(
+            panic_on("vital").code(),
+            None,
+            "ended by a signal of its own"
+        );
     }
 }

@@ -7,7 +7,8 @@ use actix::Arbiter;
 use std::path::{Path, PathBuf};
 use tokio::runtime::Handle;
 use troupe_backup::{
-    BackupError, BackupOptions, BackupService, BackupStatus, ContinuousBackup, Recipient, RepositoryLocation,
+    BackupError, BackupOptions, BackupService, BackupStatus, ContinuousBackup, Recipient,
+    RepositoryLocation,
 };
 use troupe_base::ids::NodeId;
 use troupe_base::job::{Progress, Stop};
@@ -21,7 +22,8 @@ pub(super) struct Upkeep {
     pub(super) backup_service: BackupService,
     /// `None` without a continuous backup.
     pub(super) backup: Option<Progress<BackupStatus>>,
-    /// Ends it. That comes later than the rest, because other nodes take over only when this one has left.
+    /// Ends it. That comes later than the rest, because other nodes take over only when this one
+    /// has left.
     pub(super) backup_stop: Stop,
     pub(super) garage: GarageService,
     pub(super) snapshots: Snapshots,
@@ -39,18 +41,30 @@ impl Upkeep {
         lane: &Lane,
         stop: &Stop,
     ) -> Result<Upkeep, NodeError> {
-        let Engine { control, shards, replicas, .. } = engine.clone();
-        let backup_service = BackupService { node, replicas: replicas.clone(), control: control.clone() };
+        let Engine {
+            control,
+            shards,
+            replicas,
+            ..
+        } = engine.clone();
+        let backup_service = BackupService {
+            node,
+            replicas: replicas.clone(),
+            control: control.clone(),
+        };
         let backup_stop = Stop::default();
-        let backup =
-            backup.map(|backup| backup.start(backup_service.clone(), backup_stop.clone())).transpose()?;
+        let backup = backup
+            .map(|backup| backup.start(backup_service.clone(), backup_stop.clone()))
+            .transpose()?;
         let garage = GarageService::new(control.clone());
         if let Some(followed) = followed {
             let service = garage.clone();
             let stop = stop.clone();
             // The service logs the changes, and problems become findings.
             run_on_own_thread(async move || {
-                GarageFollower::new(&followed, &service).run(stop.wait(), |_, _| {}).await;
+                GarageFollower::new(&followed, &service)
+                    .run(stop.wait(), |_, _| {})
+                    .await;
             })?;
         }
         let dir = &config.metadata_dir;
@@ -69,11 +83,19 @@ impl Upkeep {
             runtime: Handle::current(),
             stop: stop.clone(),
         });
-        Ok(Upkeep { backup_service, backup, backup_stop, garage, snapshots, repairs })
+        Ok(Upkeep {
+            backup_service,
+            backup,
+            backup_stop,
+            garage,
+            snapshots,
+            repairs,
+        })
     }
 }
 
-/// As how many workers the thread counts among the file descriptors, for its connections to the repository.
+/// As how many workers the thread counts among the file descriptors, for its connections to the
+/// repository.
 pub(super) const BACKUP_WORKERS_OF_DESCRIPTORS: usize = 20;
 
 /// The section `[backup]`, checked.
@@ -85,25 +107,40 @@ pub(super) struct BackupSettings {
 
 impl BackupSettings {
     pub(super) fn read(config: &Config) -> Result<Option<BackupSettings>, NodeError> {
-        let Some(backup) = config.backup.clone() else { return Ok(None) };
+        let Some(backup) = config.backup.clone() else {
+            return Ok(None);
+        };
         let location = location(&backup.repository, &config.metadata_dir)
             .map_err(|error| NodeError::BackupSetting("repository", error))?;
         let auth_key = backup.auth_key.as_ref().map_or("", Secret::reveal);
-        let recipient = backup.recipient.as_deref().map(|text| Recipient::new(text, auth_key)).transpose();
+        let recipient = backup
+            .recipient
+            .as_deref()
+            .map(|text| Recipient::new(text, auth_key))
+            .transpose();
         let recipient = recipient.map_err(|error| match error {
             BackupError::AuthKey => NodeError::BackupSetting("auth_key", error),
             _ => NodeError::BackupSetting("recipient", error),
         })?;
-        Ok(Some(BackupSettings { location, recipient, config: backup }))
+        Ok(Some(BackupSettings {
+            location,
+            recipient,
+            config: backup,
+        }))
     }
 
-    /// The backup ends when `stop` begins. The stop does not wait for the thread, because its repository may hang.
+    /// The backup ends when `stop` begins. The stop does not wait for the thread, because its
+    /// repository may hang.
     pub(super) fn start(
         self,
         service: BackupService,
         stop: Stop,
     ) -> Result<Progress<BackupStatus>, NodeError> {
-        let BackupSettings { location, recipient, config } = self;
+        let BackupSettings {
+            location,
+            recipient,
+            config,
+        } = self;
         let status = Progress::new(BackupStatus::starting());
         let backup = ContinuousBackup {
             service,
@@ -132,7 +169,9 @@ fn location(text: &str, metadata_dir: &Path) -> Result<RepositoryLocation, Backu
         RepositoryLocation::Folder(path)
             if path.is_relative() || resolved(&path).starts_with(resolved(metadata_dir)) =>
         {
-            Err(BackupError::Refused("a folder needs an absolute path outside `metadata_dir`".to_owned()))
+            Err(BackupError::Refused(
+                "a folder needs an absolute path outside `metadata_dir`".to_owned(),
+            ))
         }
         location => Ok(location),
     }
@@ -141,9 +180,14 @@ fn location(text: &str, metadata_dir: &Path) -> Result<RepositoryLocation, Backu
 /// Absolute, and without links as far as it exists.
 fn resolved(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    let resolved = path
-        .ancestors()
-        .find_map(|known| Some(known.canonicalize().ok()?.join(path.strip_prefix(known).ok()?)));
+    let resolved = path.ancestors().find_map(|known| {
+        Some(
+            known
+                .canonicalize()
+                .ok()?
+                .join(path.strip_prefix(known).ok()?),
+        )
+    });
     resolved.unwrap_or(path)
 }
 
@@ -152,12 +196,19 @@ pub(super) const GARAGE_WORKERS_OF_DESCRIPTORS: usize = 2;
 
 /// The section `[garage]`, checked.
 pub(super) fn read(config: &Config) -> Result<Option<GarageAdmin>, NodeError> {
-    let garage = config.garage.as_ref().map(|garage| GarageAdmin::new(&garage.url, garage.token.reveal()));
+    let garage = config
+        .garage
+        .as_ref()
+        .map(|garage| GarageAdmin::new(&garage.url, garage.token.reveal()));
     garage.transpose().map_err(NodeError::GarageSetting)
 }
 
 fn run_on_own_thread(work: impl AsyncFnOnce() + Send + 'static) -> Result<(), NodeError> {
-    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = || {
+        tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+    };
     let arbiter = Arbiter::try_with_tokio_rt(runtime).map_err(NodeError::Thread)?;
     arbiter.spawn_fn(|| _ = actix_rt::spawn(async move { work().await }));
     Ok(())
@@ -173,29 +224,47 @@ mod tests {
         std::os::unix::fs::symlink(home.path(), home.path().join("link")).unwrap();
         let home = home.path().display();
         let read = |lines: &str| {
-            let text = format!("metadata_dir = '{home}/meta'\nreplication_factor = 1\n[backup]\n{lines}");
+            let text =
+                format!("metadata_dir = '{home}/meta'\nreplication_factor = 1\n[backup]\n{lines}");
             let config = Config::parse(Path::new("f.toml"), &text, &Default::default())
                 .map_err(|error| error.to_string())?;
             BackupSettings::read(&config)
                 .map(|settings| settings.is_some())
                 .map_err(|error| error.to_string())
         };
-        assert_eq!((read(""), read(&format!("repository = '{home}/backups'"))), (Ok(false), Ok(true)));
+        assert_eq!(
+            (read(""), read(&format!("repository = '{home}/backups'"))),
+            (Ok(false), Ok(true))
+        );
         for place in ["backups", "s3:/b", &format!("{home}/link/meta/backups")] {
             assert!(
-                read(&format!("repository = '{place}'")).unwrap_err().contains("backup.repository"),
+                read(&format!("repository = '{place}'"))
+                    .unwrap_err()
+                    .contains("backup.repository"),
                 "{place}"
             );
         }
-        assert!(read("repository = 's3://b'\ninterval = '1h'").unwrap_err().contains("at most a minute"));
         assert!(
-            !read("repository = 's3://b'\nrecipient = 'AGE-SECRET-KEY-1'").unwrap_err().contains("SECRET")
+            read("repository = 's3://b'\ninterval = '1h'")
+                .unwrap_err()
+                .contains("at most a minute")
         );
-        let recipient = "recipient = 'age1vtqq9lm7s7s72un8c632p9zev6zkl6vdan53ttavsfjjxu5qw5mqvpj2gf'";
-        for lines in [recipient, "auth_key = '00'", &format!("{recipient}\nauth_key = '{}'", "0".repeat(72))]
-        {
+        assert!(
+            !read("repository = 's3://b'\nrecipient = 'AGE-SECRET-KEY-1'")
+                .unwrap_err()
+                .contains("SECRET")
+        );
+        let recipient =
+            "recipient = 'age1vtqq9lm7s7s72un8c632p9zev6zkl6vdan53ttavsfjjxu5qw5mqvpj2gf'";
+        for lines in [
+            recipient,
+            "auth_key = '00'",
+            &format!("{recipient}\nauth_key = '{}'", "0".repeat(72)),
+        ] {
             assert!(
-                read(&format!("repository = 's3://b'\n{lines}")).unwrap_err().contains("backup.auth_key")
+                read(&format!("repository = 's3://b'\n{lines}"))
+                    .unwrap_err()
+                    .contains("backup.auth_key")
             );
         }
         let empty = [("TROUPE_BACKUP__RECIPIENT".to_owned(), String::new())].into();

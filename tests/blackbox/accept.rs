@@ -10,7 +10,9 @@ fn three_items(client: &Client) -> String {
     let pk = unique("accept");
     client.put(&pk, "one", None, "value").expect(204);
     let gone = client.write(&pk, "tombstone", None, "gone");
-    client.delete(&pk, "tombstone", Some(&gone.token)).expect(204);
+    client
+        .delete(&pk, "tombstone", Some(&gone.token))
+        .expect(204);
     client.put(&pk, "several", None, "a").expect(204);
     client.put(&pk, "several", None, "b").expect(204);
     pk
@@ -34,7 +36,11 @@ fn check(client: &Client, pk: &str, sk: &str, accept: Option<&str>, expect: Expe
     assert!(!answer.token().is_empty(), "{context}");
     match expect {
         Expect::List => {
-            assert_eq!((answer.status, answer.header("content-type")), (200, Some(JSON)), "{context}");
+            assert_eq!(
+                (answer.status, answer.header("content-type")),
+                (200, Some(JSON)),
+                "{context}"
+            );
             let values = Item::of_answer(&answer).values;
             match sk {
                 "one" => assert_eq!(values, [Some(b"value".to_vec())], "{context}"),
@@ -43,7 +49,11 @@ fn check(client: &Client, pk: &str, sk: &str, accept: Option<&str>, expect: Expe
             }
         }
         Expect::Bytes => {
-            assert_eq!((answer.status, answer.header("content-type")), (200, Some(BYTES)), "{context}");
+            assert_eq!(
+                (answer.status, answer.header("content-type")),
+                (200, Some(BYTES)),
+                "{context}"
+            );
             assert_eq!(answer.body, b"value", "{context}");
         }
         Expect::NoContent => {
@@ -69,8 +79,14 @@ fn every_row_of_the_table_holds() {
             }
         }
     };
-    row(&[None, Some(JSON)], [Expect::List, Expect::List, Expect::List]);
-    row(&[Some(BYTES)], [Expect::Bytes, Expect::NoContent, Expect::Conflict]);
+    row(
+        &[None, Some(JSON)],
+        [Expect::List, Expect::List, Expect::List],
+    );
+    row(
+        &[Some(BYTES)],
+        [Expect::Bytes, Expect::NoContent, Expect::Conflict],
+    );
     row(
         &[
             Some("*/*"),
@@ -87,12 +103,36 @@ fn parameters_and_wildcards_are_understood() {
     let node = shared_node();
     let client = node.client();
     let pk = three_items(&client);
-    check(&client, &pk, "one", Some("application/json;q=0.9"), Expect::List);
-    check(&client, &pk, "one", Some("application/octet-stream;q=0.5, text/html"), Expect::Bytes);
+    check(
+        &client,
+        &pk,
+        "one",
+        Some("application/json;q=0.9"),
+        Expect::List,
+    );
+    check(
+        &client,
+        &pk,
+        "one",
+        Some("application/octet-stream;q=0.5, text/html"),
+        Expect::Bytes,
+    );
     check(&client, &pk, "several", Some("application/*"), Expect::List);
-    check(&client, &pk, "one", Some("application/*;q=0.1"), Expect::Bytes);
+    check(
+        &client,
+        &pk,
+        "one",
+        Some("application/*;q=0.1"),
+        Expect::Bytes,
+    );
     check(&client, &pk, "one", Some("*/*;q=0.8"), Expect::Bytes);
-    check(&client, &pk, "several", Some("application/octet-stream, application/json; q=0"), Expect::Conflict);
+    check(
+        &client,
+        &pk,
+        "several",
+        Some("application/octet-stream, application/json; q=0"),
+        Expect::Conflict,
+    );
 }
 
 #[test]

@@ -20,7 +20,9 @@ fn the_default_map_shrinks_to_what_fits() {
 fn a_map_that_the_system_refuses_is_named_by_its_setting() {
     let home = Home::new();
     let mut shell = Command::new("sh");
-    shell.args(["-c", &format!("{LIMIT}; exec \"$0\" \"$@\"")]).arg(program());
+    shell
+        .args(["-c", &format!("{LIMIT}; exec \"$0\" \"$@\"")])
+        .arg(program());
     shell.env("TROUPE_LMDB_MAP_SIZE", "524287MiB");
     let ran = run(dev_command(shell, &home, "127.0.0.1:0"));
     assert!(ran.err.contains("lower `lmdb_map_size`"), "{ran:?}");
@@ -29,7 +31,10 @@ fn a_map_that_the_system_refuses_is_named_by_its_setting() {
 #[test]
 #[ignore = "slow: run `.ci/run`"]
 fn a_map_that_fits_only_once_leaves_room_for_copies_that_grow() {
-    let node = Node::dev_under(Home::new(), &format!("{LIMIT}; export TROUPE_LMDB_MAP_SIZE=300GiB"));
+    let node = Node::dev_under(
+        Home::new(),
+        &format!("{LIMIT}; export TROUPE_LMDB_MAP_SIZE=300GiB"),
+    );
     assert!(repair(&node, "compact", "start").contains("after the node's next stop"));
     // More than the first map of a copy: the compacted file follows these writes.
     let items = || (0..20_u8).map(|number| (number.to_string(), vec![number; 1 << 20]));
@@ -38,11 +43,19 @@ fn a_map_that_fits_only_once_leaves_room_for_copies_that_grow() {
     }
     let snapshot = take(&node);
     let holds_all = |node: &Node| {
-        let read = |key: &str| node.client().get_accepting("pk", key, "application/octet-stream").expect(200);
+        let read = |key: &str| {
+            node.client()
+                .get_accepting("pk", key, "application/octet-stream")
+                .expect(200)
+        };
         items().all(|(key, value)| read(&key).body == value)
     };
     let node = Node::dev_in(node.stop(), &[]);
-    assert!(node.log().contains("the compacted file took the place"), "{}", node.log());
+    assert!(
+        node.log().contains("the compacted file took the place"),
+        "{}",
+        node.log()
+    );
     assert!(holds_all(&node));
     let home = node.kill();
     restore(&home, &snapshot);

@@ -44,8 +44,12 @@ fn any_partition_key_and_any_sort_key_round_trips() {
         assert_eq!(listed[0].0, key);
     }
     let index = client.index(&[]).expect(200).json();
-    let listed: Vec<_> =
-        index["partitionKeys"].as_array().unwrap().iter().map(|row| row["pk"].as_str().unwrap()).collect();
+    let listed: Vec<_> = index["partitionKeys"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|row| row["pk"].as_str().unwrap())
+        .collect();
     let mut expected = TRICKY.to_vec();
     expected.sort_unstable();
     assert_eq!(listed, expected, "in the order of their bytes");
@@ -56,7 +60,10 @@ fn any_sort_key_survives_batches_and_polls() {
     let node = shared_node();
     let client = node.client();
     let pk = unique("tricky-batch");
-    let items: Vec<_> = TRICKY.iter().map(|key| json!({ "pk": pk, "sk": key, "v": "" })).collect();
+    let items: Vec<_> = TRICKY
+        .iter()
+        .map(|key| json!({ "pk": pk, "sk": key, "v": "" }))
+        .collect();
     client.insert_batch(&json!(items)).expect(204);
     let page = client.poll_range(&pk, &json!({})).expect(200).json();
     let mut expected = TRICKY.to_vec();
@@ -89,10 +96,20 @@ fn the_path_is_matched_raw_and_decoded_once() {
         (format!("{unique}%e2%82%ac"), format!("{unique}€")),
     ] {
         let path = format!("/{}/{raw}", client.bucket);
-        client.call(client.raw("PUT", &path, "sort_key=sk").with_body(key.as_str())).expect(204);
+        client
+            .call(
+                client
+                    .raw("PUT", &path, "sort_key=sk")
+                    .with_body(key.as_str()),
+            )
+            .expect(204);
         assert!(client.read(&key, "sk").holds(&[Some(&key)]), "{raw}");
     }
-    assert_eq!(client.get(&format!("{unique}/b"), "sk").settled().status, 404, "nothing was normalised");
+    assert_eq!(
+        client.get(&format!("{unique}/b"), "sk").settled().status,
+        404,
+        "nothing was normalised"
+    );
 }
 
 #[test]
@@ -101,9 +118,13 @@ fn query_parameters_are_percent_decoded() {
     let client = node.client();
     let pk = unique("decoded");
     let path = format!("/{}/{pk}", client.bucket);
-    client.call(client.raw("PUT", &path, "sort_key=a%2Fb%20c%e2%82%ac")).expect(204);
+    client
+        .call(client.raw("PUT", &path, "sort_key=a%2Fb%20c%e2%82%ac"))
+        .expect(204);
     assert!(client.read(&pk, "a/b c€").holds(&[Some("")]));
-    client.call(client.raw("GET", &path, "%73ort_key=a%2Fb%20c%e2%82%ac")).expect(200);
+    client
+        .call(client.raw("GET", &path, "%73ort_key=a%2Fb%20c%e2%82%ac"))
+        .expect(200);
 }
 
 #[test]
@@ -130,12 +151,26 @@ fn a_repeated_parameter_is_refused_and_an_unknown_one_ignored() {
     let pk = unique("repeated");
     let path = format!("/{}/{pk}", client.bucket);
     client.put(&pk, "sk", None, "x").expect(204);
-    for query in ["sort_key=sk&sort_key=sk", "sort_key=sk&sort_key=other", "sort_key=sk&%73ort_key=sk"] {
-        check_error(&client.call(client.raw("GET", &path, query)), 400, "InvalidRequest");
+    for query in [
+        "sort_key=sk&sort_key=sk",
+        "sort_key=sk&sort_key=other",
+        "sort_key=sk&%73ort_key=sk",
+    ] {
+        check_error(
+            &client.call(client.raw("GET", &path, query)),
+            400,
+            "InvalidRequest",
+        );
     }
     let index = format!("/{}", client.bucket);
-    check_error(&client.call(client.raw("GET", &index, "limit=1&limit=1")), 400, "InvalidRequest");
-    client.call(client.raw("GET", &path, "sort_key=sk&x-id=ReadItem&unknown")).expect(200);
+    check_error(
+        &client.call(client.raw("GET", &index, "limit=1&limit=1")),
+        400,
+        "InvalidRequest",
+    );
+    client
+        .call(client.raw("GET", &path, "sort_key=sk&x-id=ReadItem&unknown"))
+        .expect(200);
 }
 
 #[test]
@@ -147,19 +182,41 @@ fn a_keyword_comes_bare_or_with_an_empty_value() {
     let bucket = format!("/{}", client.bucket);
     let partition = format!("{bucket}/{pk}");
     let queries = json!([{ "partitionKey": pk }]).to_string();
-    for (method, query) in [("SEARCH", ""), ("SEARCH", "search"), ("POST", "search"), ("POST", "search=")] {
-        let answer = client.call(client.raw(method, &bucket, query).with_body(queries.as_str())).expect(200);
+    for (method, query) in [
+        ("SEARCH", ""),
+        ("SEARCH", "search"),
+        ("POST", "search"),
+        ("POST", "search="),
+    ] {
+        let answer = client
+            .call(
+                client
+                    .raw(method, &bucket, query)
+                    .with_body(queries.as_str()),
+            )
+            .expect(200);
         assert_eq!(page_items(&answer.json()[0]).len(), 1, "{method} ?{query}");
     }
-    for (method, query) in
-        [("SEARCH", "poll_range"), ("SEARCH", "poll_range="), ("POST", "poll_range"), ("POST", "poll_range=")]
-    {
-        let answer = client.call(client.raw(method, &partition, query).with_body("{}")).expect(200);
+    for (method, query) in [
+        ("SEARCH", "poll_range"),
+        ("SEARCH", "poll_range="),
+        ("POST", "poll_range"),
+        ("POST", "poll_range="),
+    ] {
+        let answer = client
+            .call(client.raw(method, &partition, query).with_body("{}"))
+            .expect(200);
         assert_eq!(page_items(&answer.json()).len(), 1, "{method} ?{query}");
     }
     for query in ["delete", "delete="] {
         client.put(&pk, "sk", None, "x").expect(204);
-        let answer = client.call(client.raw("POST", &bucket, query).with_body(queries.as_str())).expect(200);
+        let answer = client
+            .call(
+                client
+                    .raw("POST", &bucket, query)
+                    .with_body(queries.as_str()),
+            )
+            .expect(200);
         assert_eq!(answer.json()[0]["deletedItems"], 1);
     }
 }
@@ -180,7 +237,11 @@ fn what_is_no_call_is_an_invalid_request() {
         ("SEARCH", &partition, ""),
         ("GET", &"/".to_owned(), ""),
     ] {
-        check_error(&client.call(client.raw(method, path, query)), 400, "InvalidRequest");
+        check_error(
+            &client.call(client.raw(method, path, query)),
+            400,
+            "InvalidRequest",
+        );
     }
 }
 
@@ -192,10 +253,23 @@ fn a_bucket_goes_by_its_name_or_by_its_id_in_hex() {
     client.put(&pk, "sk", None, "same bucket").expect(204);
     let id = node.admin().bucket_id(&node.bucket);
     assert_eq!(id.len(), 64);
-    assert!(client.in_bucket(&id).read(&pk, "sk").holds(&[Some("same bucket")]));
+    assert!(
+        client
+            .in_bucket(&id)
+            .read(&pk, "sk")
+            .holds(&[Some("same bucket")])
+    );
     node.admin().allow_creating_buckets(&node.credentials);
-    check_error(&client.in_bucket(&unique("missing")).get(&pk, "sk"), 404, "NoSuchBucket");
-    check_error(&client.in_bucket(&"0".repeat(64)).get(&pk, "sk"), 404, "NoSuchBucket");
+    check_error(
+        &client.in_bucket(&unique("missing")).get(&pk, "sk"),
+        404,
+        "NoSuchBucket",
+    );
+    check_error(
+        &client.in_bucket(&"0".repeat(64)).get(&pk, "sk"),
+        404,
+        "NoSuchBucket",
+    );
 }
 
 #[test]
@@ -205,6 +279,12 @@ fn a_bucket_name_may_be_percent_encoded() {
     let pk = unique("encoded-bucket");
     client.put(&pk, "sk", None, "x").expect(204);
     let first = client.bucket.chars().next().unwrap();
-    let bucket = format!("%{:02X}{}", u32::from(first), &client.bucket[first.len_utf8()..]);
-    client.call(client.raw("GET", &format!("/{bucket}/{}", encoded(&pk)), "sort_key=sk")).expect(200);
+    let bucket = format!(
+        "%{:02X}{}",
+        u32::from(first),
+        &client.bucket[first.len_utf8()..]
+    );
+    client
+        .call(client.raw("GET", &format!("/{bucket}/{}", encoded(&pk)), "sort_key=sk"))
+        .expect(200);
 }

@@ -4,16 +4,25 @@ use serde_json::{Value, json};
 use troupe_harness::{Connection, Home, Node, Request, Response};
 
 pub(crate) fn send(node: &Node, request: &Request) -> Response {
-    Connection::open_at(node.admin_addr()).unwrap().call(request).unwrap()
+    Connection::open_at(node.admin_addr())
+        .unwrap()
+        .call(request)
+        .unwrap()
 }
 
 pub(crate) fn with_token(method: &str, target: &str, token: &str) -> Request {
-    Request::new(method, target, "").with("host", "node").with("authorization", &format!("Bearer {token}"))
+    Request::new(method, target, "")
+        .with("host", "node")
+        .with("authorization", &format!("Bearer {token}"))
 }
 
 /// The secret of a token that an operator creates.
 pub(crate) fn new_token(node: &Node, scope: &str) -> String {
-    secret_of(node.admin().post("/v2/CreateAdminToken", &[], &json!({ "name": "ci", "scope": [scope] })))
+    secret_of(node.admin().post(
+        "/v2/CreateAdminToken",
+        &[],
+        &json!({ "name": "ci", "scope": [scope] }),
+    ))
 }
 
 pub(crate) fn id_of(token: &str) -> &str {
@@ -21,11 +30,17 @@ pub(crate) fn id_of(token: &str) -> &str {
 }
 
 fn secret_of(answer: Response) -> String {
-    answer.expect(200).json()["secretToken"].as_str().unwrap().to_owned()
+    answer.expect(200).json()["secretToken"]
+        .as_str()
+        .unwrap()
+        .to_owned()
 }
 
 fn child_of(node: &Node, token: &str) -> String {
-    secret_of(send(node, &with_token("POST", "/v2/CreateAdminToken", token)))
+    secret_of(send(
+        node,
+        &with_token("POST", "/v2/CreateAdminToken", token),
+    ))
 }
 
 #[test]
@@ -35,16 +50,41 @@ fn a_token_is_deleted_with_its_descendants_even_if_one_in_between_is_gone() {
     let other = new_token(&node, "*");
     let child = child_of(&node, &root);
     let grandchild = child_of(&node, &child);
-    let info = |token: &str| node.admin().get("/v2/GetAdminTokenInfo", &[("id", id_of(token))]);
+    let info = |token: &str| {
+        node.admin()
+            .get("/v2/GetAdminTokenInfo", &[("id", id_of(token))])
+    };
     assert_eq!(info(&root).json()["createdBy"], "operator");
-    assert!(node.cli.run(&["admin-token", "info", id_of(&child)]).contains(id_of(&root)));
+    assert!(
+        node.cli
+            .run(&["admin-token", "info", id_of(&child)])
+            .contains(id_of(&root))
+    );
 
-    let printed = node.cli.run(&["admin-token", "delete", id_of(&child), "--yes"]);
-    assert!(printed.contains("were kept") && printed.contains(id_of(&grandchild)), "{printed}");
+    let printed = node
+        .cli
+        .run(&["admin-token", "delete", id_of(&child), "--yes"]);
+    assert!(
+        printed.contains("were kept") && printed.contains(id_of(&grandchild)),
+        "{printed}"
+    );
     assert_eq!(info(&grandchild).json()["createdBy"], id_of(&child));
-    assert!(node.cli.run(&["admin-token", "info", id_of(&root)]).contains(id_of(&grandchild)));
-    node.cli.run(&["admin-token", "delete", id_of(&root), "--with-descendants", "--yes"]);
-    assert_eq!([root, grandchild, other].map(|token| info(&token).status), [404, 404, 200]);
+    assert!(
+        node.cli
+            .run(&["admin-token", "info", id_of(&root)])
+            .contains(id_of(&grandchild))
+    );
+    node.cli.run(&[
+        "admin-token",
+        "delete",
+        id_of(&root),
+        "--with-descendants",
+        "--yes",
+    ]);
+    assert_eq!(
+        [root, grandchild, other].map(|token| info(&token).status),
+        [404, 404, 200]
+    );
 }
 
 #[test]
@@ -53,9 +93,15 @@ fn a_token_cannot_delete_a_stronger_descendant() {
     let root = new_token(&node, "*");
     child_of(&node, &root);
     let narrow = json!({ "scope": ["DeleteAdminToken"] });
-    node.admin().post("/v2/UpdateAdminToken", &[("id", id_of(&root))], &narrow).expect(200);
+    node.admin()
+        .post("/v2/UpdateAdminToken", &[("id", id_of(&root))], &narrow)
+        .expect(200);
     let delete = format!("/v2/DeleteAdminToken?id={}", id_of(&root));
-    send(&node, &with_token("POST", &format!("{delete}&withDescendants=true"), &root)).expect(403);
+    send(
+        &node,
+        &with_token("POST", &format!("{delete}&withDescendants=true"), &root),
+    )
+    .expect(403);
     send(&node, &with_token("POST", &delete, &root)).expect(200);
 }
 
@@ -66,50 +112,96 @@ fn a_chain_of_creators_is_bounded_and_deleted_tokens_do_not_count() {
     let last = (0..64).fold(root.clone(), |token, _| child_of(&node, &token));
     let create = with_token("POST", "/v2/CreateAdminToken", &last);
     send(&node, &create).expect(400);
-    node.admin().post("/v2/DeleteAdminToken", &[("id", id_of(&root))], &Value::Null).expect(200);
+    node.admin()
+        .post(
+            "/v2/DeleteAdminToken",
+            &[("id", id_of(&root))],
+            &Value::Null,
+        )
+        .expect(200);
     send(&node, &create).expect(200);
 }
 
 #[test]
 fn a_short_token_gets_a_warning_and_works_beside_a_guesser_at_the_same_address() {
     let node = Node::dev_in(Home::new(), &[("TROUPE_ADMIN__ADMIN_TOKEN", "ab")]);
-    assert!(node.log().contains("`admin.admin_token` is short enough to be guessed"), "{}", node.log());
+    assert!(
+        node.log()
+            .contains("`admin.admin_token` is short enough to be guessed"),
+        "{}",
+        node.log()
+    );
     let attempt = |token| with_token("GET", "/v2/ListKeys", token);
-    let guesses: Vec<_> = (0..10).map(|_| Connection::sending(node.admin_addr(), &attempt("aa"))).collect();
+    let guesses: Vec<_> = (0..10)
+        .map(|_| Connection::sending(node.admin_addr(), &attempt("aa")))
+        .collect();
     send(&node, &attempt("ab")).expect(200);
     for mut guess in guesses {
         guess.receive().unwrap().expect(403);
     }
-    let names_guesser = |line: &str| line.contains("token was presented") && line.contains("from=127.");
+    let names_guesser =
+        |line: &str| line.contains("token was presented") && line.contains("from=127.");
     assert!(node.log().lines().any(names_guesser), "{}", node.log());
 
-    let asks_first = with_token("POST", "/v2/CreateKey", "aa").with("expect", "100-continue").with_body("{}");
+    let asks_first = with_token("POST", "/v2/CreateKey", "aa")
+        .with("expect", "100-continue")
+        .with_body("{}");
     let mut connection = Connection::open_at(node.admin_addr()).unwrap();
     connection.send(&asks_first.head()).unwrap();
-    assert_eq!(connection.receive().unwrap().status, 100, "a refusal would not have waited in the queue");
+    assert_eq!(
+        connection.receive().unwrap().status,
+        100,
+        "a refusal would not have waited in the queue"
+    );
 }
 
 #[test]
 fn only_a_browser_without_tls_under_a_foreign_name_is_refused() {
-    let settings = [("TROUPE_ADMIN__ALLOWED_HOSTS", "Own.example.com"), ("TROUPE_ADMIN__ADMIN_TOKEN", "ab")];
+    let settings = [
+        ("TROUPE_ADMIN__ALLOWED_HOSTS", "Own.example.com"),
+        ("TROUPE_ADMIN__ADMIN_TOKEN", "ab"),
+    ];
     let node = Node::dev_in(Home::new(), &settings);
     let tool = |path, host| Request::new("GET", path, "").with("host", host);
     let browser = |path, host| tool(path, host).with("accept-language", "en");
     for path in ["/metrics", "/console/login"] {
-        for host in ["evil.com:3903", "evil.com.", "127.0.0.1.evil.com", "localhost.evil.com", "a{.evil.com"]
-        {
-            assert!(send(&node, &browser(path, host)).expect(421).text().contains("allowed_hosts"));
+        for host in [
+            "evil.com:3903",
+            "evil.com.",
+            "127.0.0.1.evil.com",
+            "localhost.evil.com",
+            "a{.evil.com",
+        ] {
+            assert!(
+                send(&node, &browser(path, host))
+                    .expect(421)
+                    .text()
+                    .contains("allowed_hosts")
+            );
         }
-        for host in ["10.0.0.1:80", "[::1]:3903", "troupe", "a.b.svc.cluster.local", "own.EXAMPLE.com:1"] {
+        for host in [
+            "10.0.0.1:80",
+            "[::1]:3903",
+            "troupe",
+            "a.b.svc.cluster.local",
+            "own.EXAMPLE.com:1",
+        ] {
             send(&node, &browser(path, host)).expect(200);
         }
         send(&node, &tool(path, "any.com")).expect(200);
-        send(&node, &browser(path, "any.com").with("sec-fetch-mode", "navigate")).expect(200);
+        send(
+            &node,
+            &browser(path, "any.com").with("sec-fetch-mode", "navigate"),
+        )
+        .expect(200);
     }
     send(&node, &browser("/livez", "any.com")).expect(200);
     for (token, status) in [("aa", 421), ("ab", 421), (&new_token(&node, "*"), 200)] {
-        send(&node, &browser("/v2/ListKeys", "any.com").with("authorization", &format!("Bearer {token}")))
-            .expect(status);
+        send(
+            &node,
+            &browser("/v2/ListKeys", "any.com").with("authorization", &format!("Bearer {token}")),
+        )
+        .expect(status);
     }
 }
 
@@ -119,8 +211,12 @@ fn a_scope_with_control_characters_is_refused() {
     let id = id_of(&new_token(&node, "CallOfANewerServer")).to_owned();
     for scope in ["\u{1b}[2J", "ListKeys\nforged row"] {
         let body = json!({ "scope": [scope] });
-        node.admin().post("/v2/CreateAdminToken", &[], &body).expect(400);
-        node.admin().post("/v2/UpdateAdminToken", &[("id", &id)], &body).expect(400);
+        node.admin()
+            .post("/v2/CreateAdminToken", &[], &body)
+            .expect(400);
+        node.admin()
+            .post("/v2/UpdateAdminToken", &[("id", &id)], &body)
+            .expect(400);
     }
 }
 

@@ -1,6 +1,8 @@
 //! The command line against a running node.
 
-use troupe_harness::{BUCKET, Config, Credentials, Home, KEY, Node, PROVISIONED, RPC_SECRET, check_error};
+use troupe_harness::{
+    BUCKET, Config, Credentials, Home, KEY, Node, PROVISIONED, RPC_SECRET, check_error,
+};
 
 const KEY_ID: &str = KEY.split_at(26).0;
 const SECRET: &str = KEY.split_at(27).1;
@@ -15,7 +17,8 @@ fn with_layout() -> Node {
     let node = start(Home::new(), &[]);
     let id = node.cli.node_id();
     assert_eq!(id.len(), 64, "{id}");
-    node.cli.run(&["layout", "assign", &id, "-z", "dc1", "-c", "1G"]);
+    node.cli
+        .run(&["layout", "assign", &id, "-z", "dc1", "-c", "1G"]);
     let shown = node.cli.run(&["layout", "show"]);
     assert!(shown.contains("dc1"), "{shown}");
     node.cli.run(&["layout", "apply", "--version", "1"]);
@@ -24,9 +27,15 @@ fn with_layout() -> Node {
 
 /// The value of a line `Name: value`.
 fn field(output: &str, name: &str) -> String {
-    let line =
-        output.lines().find_map(|line| line.trim_start().strip_prefix(name)?.trim_start().strip_prefix(':'));
-    line.unwrap_or_else(|| panic!("no line '{name}:' in {output}")).trim().to_owned()
+    let line = output.lines().find_map(|line| {
+        line.trim_start()
+            .strip_prefix(name)?
+            .trim_start()
+            .strip_prefix(':')
+    });
+    line.unwrap_or_else(|| panic!("no line '{name}:' in {output}"))
+        .trim()
+        .to_owned()
 }
 
 #[test]
@@ -34,29 +43,62 @@ fn a_bucket_and_a_key_are_made_allowed_and_taken_back() {
     let node = with_layout();
     let made = node.cli.run(&["key", "create", "my-app"]);
     let key = Credentials::new(&field(&made, "Key ID"), &field(&made, "Secret key"));
-    assert!(key.key_id.starts_with("GK") && key.key_id.len() == 26, "{made}");
+    assert!(
+        key.key_id.starts_with("GK") && key.key_id.len() == 26,
+        "{made}"
+    );
     assert_eq!(key.secret.len(), 64, "{made}");
     node.cli.run(&["bucket", "create", "photos"]);
     let client = node.client().with_key(&key).in_bucket("photos");
     check_error(&client.put("pk", "sk", None, "x"), 403, "AccessDenied");
-    node.cli.run(&["bucket", "allow", "photos", "--read", "--write", "--owner", "--key", "my-app"]);
+    node.cli.run(&[
+        "bucket", "allow", "photos", "--read", "--write", "--owner", "--key", "my-app",
+    ]);
     client.put("pk", "sk", None, "x").expect(204);
     assert!(node.cli.run(&["bucket", "list"]).contains("photos"));
-    assert!(node.cli.run(&["bucket", "info", "photos"]).contains(&key.key_id));
+    assert!(
+        node.cli
+            .run(&["bucket", "info", "photos"])
+            .contains(&key.key_id)
+    );
     assert!(node.cli.run(&["key", "list"]).contains(&key.key_id));
     let info = node.cli.run(&["key", "info", "my-app"]);
-    assert!(info.contains("photos") && !info.contains(&key.secret), "{info}");
-    assert!(node.cli.run(&["key", "info", "my-app", "--show-secret"]).contains(&key.secret));
+    assert!(
+        info.contains("photos") && !info.contains(&key.secret),
+        "{info}"
+    );
+    assert!(
+        node.cli
+            .run(&["key", "info", "my-app", "--show-secret"])
+            .contains(&key.secret)
+    );
     node.cli.run(&["bucket", "alias", "photos", "pictures"]);
-    assert!(node.client().with_key(&key).in_bucket("pictures").read("pk", "sk").holds(&[Some("x")]));
+    assert!(
+        node.client()
+            .with_key(&key)
+            .in_bucket("pictures")
+            .read("pk", "sk")
+            .holds(&[Some("x")])
+    );
     node.cli.run(&["bucket", "unalias", "photos"]);
     check_error(&client.get("pk", "sk"), 403, "AccessDenied");
-    node.cli.run(&["bucket", "deny", "pictures", "--write", "--key", &key.key_id]);
+    node.cli.run(&[
+        "bucket",
+        "deny",
+        "pictures",
+        "--write",
+        "--key",
+        &key.key_id,
+    ]);
     let client = node.client().with_key(&key).in_bucket("pictures");
     check_error(&client.put("pk", "sk", None, "y"), 403, "AccessDenied");
     client.get("pk", "sk").expect(200);
     node.cli.run(&["key", "rename", "my-app", "renamed"]);
-    assert!(node.cli.run(&["key", "info", "renamed"]).contains(&key.key_id));
+    assert!(
+        node.cli
+            .run(&["key", "info", "renamed"])
+            .contains(&key.key_id)
+    );
     node.cli.run(&["key", "delete", "renamed", "--yes"]);
     check_error(&client.get("pk", "sk"), 403, "AccessDenied");
 }
@@ -66,11 +108,23 @@ fn what_has_expired_is_deleted_at_once() {
     let node = start(Home::new(), &["--single-node"]);
     let past = ["--expires-at", "2020-01-01T00:00:00Z"];
     for kind in ["key", "admin-token"] {
-        assert!(node.cli.run(&[kind, "delete-expired"]).contains("has expired"), "nothing is asked");
+        assert!(
+            node.cli
+                .run(&[kind, "delete-expired"])
+                .contains("has expired"),
+            "nothing is asked"
+        );
         node.cli.run(&[kind, "create", "lasting"]);
-        node.cli.run(&[&[kind, "create", "old"][..], &past].concat());
-        node.cli.run(&[&[kind, "create", "older"][..], &past].concat());
-        assert!(node.cli.fail(&[kind, "delete-expired"]).err.contains("--yes"));
+        node.cli
+            .run(&[&[kind, "create", "old"][..], &past].concat());
+        node.cli
+            .run(&[&[kind, "create", "older"][..], &past].concat());
+        assert!(
+            node.cli
+                .fail(&[kind, "delete-expired"])
+                .err
+                .contains("--yes")
+        );
         let deleted = node.cli.run(&[kind, "delete-expired", "--yes", "-q"]);
         assert_eq!(deleted.lines().count(), 2, "{deleted}");
         let left = node.cli.run(&[kind, "list"]);
@@ -81,9 +135,12 @@ fn what_has_expired_is_deleted_at_once() {
 #[test]
 fn a_key_is_imported_and_a_bucket_with_items_is_not_deleted() {
     let node = with_layout();
-    node.cli.run(&["key", "import", KEY_ID, SECRET, "-n", "imported", "--yes"]);
+    node.cli
+        .run(&["key", "import", KEY_ID, SECRET, "-n", "imported", "--yes"]);
     node.cli.run(&["bucket", "create", "full"]);
-    node.cli.run(&["bucket", "allow", "full", "--read", "--write", "--key", "imported"]);
+    node.cli.run(&[
+        "bucket", "allow", "full", "--read", "--write", "--key", "imported",
+    ]);
     let client = node.client().in_bucket("full");
     let written = client.write("pk", "sk", None, "x");
     let refusal = node.cli.fail(&["bucket", "delete", "full", "--yes"]).err;
@@ -101,23 +158,42 @@ fn the_status_and_a_metric_name_the_same_commit_as_the_program() {
     let (version, commit) = build.trim_end_matches(')').split_once(" (commit ").unwrap();
     let status = node.cli.run(&["status"]);
     assert!(status.contains(build), "{status}");
-    assert_eq!(node.admin().gauge(&format!(r#"build_info{{version="{version}",commit="{commit}"}}"#)), 1);
+    assert_eq!(
+        node.admin().gauge(&format!(
+            r#"build_info{{version="{version}",commit="{commit}"}}"#
+        )),
+        1
+    );
 }
 
 #[test]
 fn mistakes_are_explained() {
     let mut node = start(Home::new(), &["--single-node"]);
     node.cli.run(&["status"]);
-    assert!(node.cli.fail(&["bucket", "info", "missing"]).err.contains("missing"));
+    assert!(
+        node.cli
+            .fail(&["bucket", "info", "missing"])
+            .err
+            .contains("missing")
+    );
     node.cli.run(&["bucket", "create", "taken"]);
-    assert!(node.cli.fail(&["bucket", "create", "taken"]).err.contains("taken"));
+    assert!(
+        node.cli
+            .fail(&["bucket", "create", "taken"])
+            .err
+            .contains("taken")
+    );
     node.cli.fail(&["bucket", "create", "Not A Name!"]);
-    node.cli.fail(&["bucket", "allow", "taken", "--read", "--key", "nobody"]);
+    node.cli
+        .fail(&["bucket", "allow", "taken", "--read", "--key", "nobody"]);
     node.cli.fail(&["layout", "apply", "--version", "99"]);
     node.cli.fail(&["no-such-command"]);
     node.process().kill();
     let said = node.cli.fail(&["bucket", "list"]).err;
-    assert!(said.contains("running") || said.contains("connect"), "{said}");
+    assert!(
+        said.contains("running") || said.contains("connect"),
+        "{said}"
+    );
 }
 
 #[test]
@@ -126,8 +202,15 @@ fn a_single_node_with_a_default_bucket_and_key_is_the_same_after_every_start() {
     for round in 0..3 {
         let node = start(home, PROVISIONED);
         let client = node.client();
-        client.put("pk", &format!("round-{round}"), None, "x").expect(204);
-        assert_eq!(client.list(&serde_json::json!({ "partitionKey": "pk" })).len(), round + 1);
+        client
+            .put("pk", &format!("round-{round}"), None, "x")
+            .expect(204);
+        assert_eq!(
+            client
+                .list(&serde_json::json!({ "partitionKey": "pk" }))
+                .len(),
+            round + 1
+        );
         let keys = node.cli.run(&["key", "list"]);
         assert_eq!(keys.matches(KEY_ID).count(), 1, "{keys}");
         assert_eq!(node.cli.run(&["bucket", "list"]).matches(BUCKET).count(), 1);
@@ -138,13 +221,26 @@ fn a_single_node_with_a_default_bucket_and_key_is_the_same_after_every_start() {
 #[test]
 fn a_default_key_with_another_secret_is_an_error_and_not_a_new_secret() {
     let mut node = start(Home::new(), PROVISIONED);
-    // The node accepts connections before it has created the key: only a response shows that the key exists.
+    // The node accepts connections before it has created the key: only a response shows that the
+    // key exists.
     node.client().put("pk", "sk", None, "x").expect(204);
     node.process().kill();
     let other = format!("{KEY_ID}:{}", "0".repeat(64));
-    let said =
-        node.cli.fail(&["server", "--single-node", "--default-bucket", BUCKET, "--default-key", &other]).err;
-    assert!(said.contains(KEY_ID) && !said.contains(&"0".repeat(64)) && !said.contains(SECRET), "{said}");
+    let said = node
+        .cli
+        .fail(&[
+            "server",
+            "--single-node",
+            "--default-bucket",
+            BUCKET,
+            "--default-key",
+            &other,
+        ])
+        .err;
+    assert!(
+        said.contains(KEY_ID) && !said.contains(&"0".repeat(64)) && !said.contains(SECRET),
+        "{said}"
+    );
 }
 
 #[test]
@@ -155,11 +251,15 @@ fn the_layout_is_needed_before_anything_is_stored() {
     let client = node.client().in_bucket("early");
     check_error(&client.put("pk", "sk", None, "x"), 403, "AccessDenied");
     let id = node.cli.node_id();
-    node.cli.run(&["layout", "assign", &id, "-z", "dc1", "-c", "1G"]);
+    node.cli
+        .run(&["layout", "assign", &id, "-z", "dc1", "-c", "1G"]);
     node.cli.run(&["layout", "apply", "--version", "1"]);
-    node.cli.run(&["key", "import", KEY_ID, SECRET, "-n", "k", "--yes"]);
+    node.cli
+        .run(&["key", "import", KEY_ID, SECRET, "-n", "k", "--yes"]);
     node.cli.run(&["bucket", "create", "early"]);
-    node.cli.run(&["bucket", "allow", "early", "--read", "--write", "--key", "k"]);
+    node.cli.run(&[
+        "bucket", "allow", "early", "--read", "--write", "--key", "k",
+    ]);
     client.put("pk", "sk", None, "x").expect(204);
 }
 
@@ -169,8 +269,11 @@ fn an_unset_variable_or_a_misspelt_field_opens_nothing() {
     node.cli.run(&["bucket", "create", "photos"]);
     let id = node.cli.run(&["bucket", "info", "photos", "-q"]);
     let key = node.cli.run(&["key", "create", "app", "-q"]);
-    node.cli.run(&["bucket", "allow", "photos", "--read", "--key", "app", "--prefix", "u/"]);
-    node.cli.run(&["admin-token", "create", "only", "--scope", "ListKeys"]);
+    node.cli.run(&[
+        "bucket", "allow", "photos", "--read", "--key", "app", "--prefix", "u/",
+    ]);
+    node.cli
+        .run(&["admin-token", "create", "only", "--scope", "ListKeys"]);
     let state = || {
         ["key info app", "key list", "admin-token list"]
             .map(|line| node.cli.run(&line.split(' ').collect::<Vec<_>>()))
@@ -208,11 +311,20 @@ fn an_unset_variable_or_a_misspelt_field_opens_nothing() {
         r#"json-api CreateKey {"expires":"2030-01-01T00:00:00Z"}"#,
         &misspelt,
     ] {
-        node.cli.fail(&line.replace("$UNSET", "").split(' ').collect::<Vec<_>>());
+        node.cli
+            .fail(&line.replace("$UNSET", "").split(' ').collect::<Vec<_>>());
     }
     assert_eq!(state(), before);
-    let delegated =
-        node.cli.run(&["key", "delegate", "app", "--expires-in", "1h", "--all-partitions", "-o", "json"]);
+    let delegated = node.cli.run(&[
+        "key",
+        "delegate",
+        "app",
+        "--expires-in",
+        "1h",
+        "--all-partitions",
+        "-o",
+        "json",
+    ]);
     assert!(delegated.contains("allPartitions"), "{delegated}");
 }
 
@@ -221,16 +333,27 @@ fn delegated_credentials_write_only_if_asked_to_and_an_unlimited_token_comes_wit
     let node = with_layout();
     node.cli.run(&["bucket", "create", "photos"]);
     node.cli.run(&["key", "create", "app"]);
-    node.cli.run(&["bucket", "allow", "photos", "--read", "--write", "--key", "app"]);
-    for (flags, read, write) in [("", true, false), ("--write", false, true), ("--read --write", true, true)]
-    {
+    node.cli.run(&[
+        "bucket", "allow", "photos", "--read", "--write", "--key", "app",
+    ]);
+    for (flags, read, write) in [
+        ("", true, false),
+        ("--write", false, true),
+        ("--read --write", true, true),
+    ] {
         let line = format!("key delegate app --expires-in 1h --prefix u/ -o json {flags}");
         let made: serde_json::Value =
-            serde_json::from_str(&node.cli.run(&line.split_whitespace().collect::<Vec<_>>())).unwrap();
-        assert!(made["policy"]["read"] == read && made["policy"]["write"] == write, "{flags}: {made}");
+            serde_json::from_str(&node.cli.run(&line.split_whitespace().collect::<Vec<_>>()))
+                .unwrap();
+        assert!(
+            made["policy"]["read"] == read && made["policy"]["write"] == write,
+            "{flags}: {made}"
+        );
     }
     for (scope, is_warned) in [(&[][..], true), (&["--scope", "*"], false)] {
-        let output = node.cli.try_run(&[&["admin-token", "create", "ci", "-q"], scope].concat());
+        let output = node
+            .cli
+            .try_run(&[&["admin-token", "create", "ci", "-q"], scope].concat());
         assert!(output.is_success());
         assert_eq!(output.err.contains("every call"), is_warned);
     }
@@ -238,9 +361,10 @@ fn delegated_credentials_write_only_if_asked_to_and_an_unlimited_token_comes_wit
 
 #[test]
 fn an_argument_with_a_secret_in_a_url_is_refused_and_not_repeated() {
-    for arguments in
-        [["backup", "list", "s3://id:hu/sh@store/b"], ["bucket", "info", "k2v://GK1:hu/sh@node/b"]]
-    {
+    for arguments in [
+        ["backup", "list", "s3://id:hu/sh@store/b"],
+        ["bucket", "info", "k2v://GK1:hu/sh@node/b"],
+    ] {
         let mut command = troupe_harness::troupe();
         command.args(arguments);
         let ran = troupe_harness::run(command);

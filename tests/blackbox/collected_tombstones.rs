@@ -1,4 +1,5 @@
-//! Tombstones are collected after a while. A follower that missed a collected tombstone must start over.
+//! Tombstones are collected after a while. A follower that missed a collected tombstone must start
+//! over.
 
 use serde_json::json;
 use troupe_harness::answers::sort_keys_of;
@@ -22,15 +23,25 @@ fn a_tombstone_is_collected_and_a_follower_that_missed_it_starts_over() {
     let old = marker(json!({}));
     let b = client.read("pk", "b");
     client.delete("pk", "b", Some(&b.token)).expect(204);
-    assert!(client.read("pk", "b").holds(&[None]), "for a while it is a tombstone");
+    assert!(
+        client.read("pk", "b").holds(&[None]),
+        "for a while it is a tombstone"
+    );
     let new = marker(json!({ "seenMarker": old }));
     let node = Node::dev_in(node.stop(), SOON);
     let client = node.client();
     wait_until("the deletion is forgotten", || is_gone(&node, "pk", "b"));
 
-    let said = check_error(&client.poll_range("pk", &json!({ "seenMarker": old })), 400, "SeenMarkerExpired");
+    let said = check_error(
+        &client.poll_range("pk", &json!({ "seenMarker": old })),
+        400,
+        "SeenMarkerExpired",
+    );
     assert!(said.contains("poll once without it"), "{said}");
-    let renewed = client.poll_range("pk", &json!({ "seenMarker": new })).expect(200).json();
+    let renewed = client
+        .poll_range("pk", &json!({ "seenMarker": new }))
+        .expect(200)
+        .json();
     assert_eq!(renewed["items"], json!([]));
     let page = client.poll_range("pk", &json!({})).expect(200).json();
     assert_eq!(sort_keys_of(&page), ["a", "c"]);
@@ -42,14 +53,22 @@ fn a_tombstone_is_collected_and_a_follower_that_missed_it_starts_over() {
     let node = Node::dev_in(node.kill(), SOON);
     let client = node.client();
     assert!(client.read("pk", "b").holds(&[Some("again")]));
-    check_error(&client.poll_range("pk", &json!({ "seenMarker": old })), 400, "SeenMarkerExpired");
+    check_error(
+        &client.poll_range("pk", &json!({ "seenMarker": old })),
+        400,
+        "SeenMarkerExpired",
+    );
 }
 
 #[test]
 fn a_client_that_keeps_polling_a_quiet_range_keeps_a_valid_marker() {
-    // A marker is renewed long before a tombstone that is as old can be collected. A busy machine may pause the client
-    // for longer, so the delay grows until the marker lasts.
-    assert!(["4", "16", "64"].into_iter().any(marker_outlasts_a_collection));
+    // A marker is renewed long before a tombstone that is as old can be collected. A busy machine
+    // may pause the client for longer, so the delay grows until the marker lasts.
+    assert!(
+        ["4", "16", "64"]
+            .into_iter()
+            .any(marker_outlasts_a_collection)
+    );
 }
 
 fn marker_outlasts_a_collection(delay_s: &str) -> bool {
@@ -57,7 +76,9 @@ fn marker_outlasts_a_collection(delay_s: &str) -> bool {
     let client = node.client();
     let mut marker = json!(null);
     let mut poll = || {
-        let answer = client.poll_range("pk", &json!({ "prefix": "quiet", "seenMarker": marker })).settled();
+        let answer = client
+            .poll_range("pk", &json!({ "prefix": "quiet", "seenMarker": marker }))
+            .settled();
         if answer.text().contains("SeenMarkerExpired") {
             return None;
         }
@@ -66,12 +87,20 @@ fn marker_outlasts_a_collection(delay_s: &str) -> bool {
         Some(sort_keys_of(&page))
     };
     poll();
-    client.delete("pk", "other", Some(&client.write("pk", "other", None, "v").token)).expect(204);
+    client
+        .delete(
+            "pk",
+            "other",
+            Some(&client.write("pk", "other", None, "v").token),
+        )
+        .expect(204);
     wait_until("the deletion is forgotten", || {
         let Some(changed) = poll() else { return Ok(()) };
         assert_eq!(changed, [""; 0]);
         is_gone(&node, "pk", "other")
     });
     client.put("pk", "quiet", None, "v").expect(204);
-    poll().inspect(|changed| assert_eq!(*changed, ["quiet"])).is_some()
+    poll()
+        .inspect(|changed| assert_eq!(*changed, ["quiet"]))
+        .is_some()
 }

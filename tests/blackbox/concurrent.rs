@@ -18,7 +18,9 @@ fn concurrent_writes_without_tokens_are_all_kept() {
             let pk = &pk;
             scope.spawn(move || {
                 for i in 0..30 {
-                    client.put(pk, "sk", None, format!("{client_number}/{i}")).expect(204);
+                    client
+                        .put(pk, "sk", None, format!("{client_number}/{i}"))
+                        .expect(204);
                 }
             });
         }
@@ -33,7 +35,11 @@ fn read_set(client: &Client, pk: &str) -> (BTreeSet<String>, Option<String>) {
         return (BTreeSet::new(), None);
     }
     let item = troupe_harness::Item::of_answer(&answer.expect(200));
-    let texts = item.values.into_iter().flatten().map(|value| String::from_utf8(value).unwrap());
+    let texts = item
+        .values
+        .into_iter()
+        .flatten()
+        .map(|value| String::from_utf8(value).unwrap());
     let members = texts.flat_map(|text| text.split(',').map(str::to_owned).collect::<Vec<_>>());
     (members.collect(), Some(item.token))
 }
@@ -77,8 +83,13 @@ fn a_reader_sees_all_of_a_batch_in_one_partition_or_nothing_of_it() {
             scope.spawn(move || {
                 while !is_over.load(Ordering::Acquire) {
                     let items = client.list(&json!({ "partitionKey": pk }));
-                    let rounds: BTreeSet<_> = items.iter().map(|(_, item)| item.values.clone()).collect();
-                    assert_eq!((items.len(), rounds.len()), (30, 1), "half a batch: {rounds:?}");
+                    let rounds: BTreeSet<_> =
+                        items.iter().map(|(_, item)| item.values.clone()).collect();
+                    assert_eq!(
+                        (items.len(), rounds.len()),
+                        (30, 1),
+                        "half a batch: {rounds:?}"
+                    );
                 }
             });
         }

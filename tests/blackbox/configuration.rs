@@ -7,7 +7,9 @@ use troupe_harness::{
 #[track_caller]
 fn check_refused(text: &str, expected: &[&str]) {
     let home = Home::new();
-    let said = Cli::new(home.write("troupe.toml", text)).fail(&["server"]).err;
+    let said = Cli::new(home.write("troupe.toml", text))
+        .fail(&["server"])
+        .err;
     for part in expected {
         assert!(said.contains(part), "{part:?} is not in: {said}");
     }
@@ -16,17 +18,21 @@ fn check_refused(text: &str, expected: &[&str]) {
 #[test]
 fn a_mistake_is_named_with_its_file_its_line_and_what_was_meant() {
     let text = "metadata_dir = \"/tmp/never\"\nreplication_facto = 1\n";
-    check_refused(text, &["replication_facto", "troupe.toml:2", "replication_factor"]);
+    check_refused(
+        text,
+        &["replication_facto", "troupe.toml:2", "replication_factor"],
+    );
     check_refused("metadata_dir = \"/tmp/never\"\n", &["replication_factor"]);
     check_refused("metadata_dir = ", &["troupe.toml:1"]);
-    let text =
-        "metadata_dir = \"/tmp/never\"\nreplication_factor = 1\n[k2v_api]\napi_bind_addr = \"nowhere\"\n";
+    let text = "metadata_dir = \"/tmp/never\"\nreplication_factor = 1\n[k2v_api]\napi_bind_addr = \"nowhere\"\n";
     check_refused(text, &["api_bind_addr", "troupe.toml:4"]);
 }
 
 #[test]
 fn a_file_that_is_not_there_is_named() {
-    let said = Cli::new("/nowhere/troupe.toml".into()).fail(&["server"]).err;
+    let said = Cli::new("/nowhere/troupe.toml".into())
+        .fail(&["server"])
+        .err;
     assert!(said.contains("/nowhere/troupe.toml"), "{said}");
 }
 
@@ -35,15 +41,24 @@ fn an_address_that_is_taken_is_named() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = taken.local_addr().unwrap();
     let ran = run(dev_command(troupe(), &Home::new(), &addr.to_string()));
-    assert!(!ran.is_success() && ran.err.contains(&addr.to_string()), "{ran:?}");
+    assert!(
+        !ran.is_success() && ran.err.contains(&addr.to_string()),
+        "{ran:?}"
+    );
 }
 
 #[test]
 fn the_region_of_the_s3_section_is_the_one_to_sign_for() {
     let config = Config::new(1).with("[s3_api]\ns3_region = \"elsewhere\"");
     let node = Node::server(Home::new(), &config, PROVISIONED);
-    let elsewhere = Credentials { region: "elsewhere".to_owned(), ..Credentials::of(KEY) };
-    node.client().with_key(&elsewhere).put("pk", "sk", None, "x").expect(204);
+    let elsewhere = Credentials {
+        region: "elsewhere".to_owned(),
+        ..Credentials::of(KEY)
+    };
+    node.client()
+        .with_key(&elsewhere)
+        .put("pk", "sk", None, "x")
+        .expect(204);
     let answer = node.client().get("pk", "sk");
     let message = check_error(&answer, 400, "AuthorizationHeaderMalformed");
     assert!(message.contains("elsewhere"), "{message}");

@@ -48,10 +48,15 @@ fn the_second_head_of_a_connection_has_a_deadline_too_on_either_port() {
     });
 }
 
-/// Sends a body that the server refuses, until the server stops reading. Returns the bytes that were sent.
+/// Sends a body that the server refuses, until the server stops reading. Returns the bytes that
+/// were sent.
 fn send_unwanted(addr: SocketAddr, framing: &str, piece: &[u8], most: usize) -> usize {
     let mut stream = connect(addr);
-    write!(stream, "PUT /b/pk?sort_key=sk HTTP/1.1\r\nhost: x\r\n{framing}\r\n\r\n").unwrap();
+    write!(
+        stream,
+        "PUT /b/pk?sort_key=sk HTTP/1.1\r\nhost: x\r\n{framing}\r\n\r\n"
+    )
+    .unwrap();
     let mut sent = 0;
     while sent < most && stream.write_all(piece).is_ok() {
         sent += piece.len();
@@ -63,11 +68,17 @@ fn send_unwanted(addr: SocketAddr, framing: &str, piece: &[u8], most: usize) -> 
 fn a_body_that_nobody_reads_is_cut_off_whether_or_not_it_says_how_long_it_is() {
     const MOST: usize = 256 << 20;
     let node = shared_node();
-    let chunk = [b"100000\r\n".to_vec(), vec![b'x'; 1 << 20], b"\r\n".to_vec()].concat();
+    let chunk = [
+        b"100000\r\n".to_vec(),
+        vec![b'x'; 1 << 20],
+        b"\r\n".to_vec(),
+    ]
+    .concat();
     for addr in [node.addr, node.admin_addr()] {
-        for (framing, piece) in
-            [("transfer-encoding: chunked", &chunk[..]), ("content-length: 99999999999", &chunk[..])]
-        {
+        for (framing, piece) in [
+            ("transfer-encoding: chunked", &chunk[..]),
+            ("content-length: 99999999999", &chunk[..]),
+        ] {
             let sent = send_unwanted(addr, framing, piece, MOST);
             assert!(sent < 64 << 20, "{addr} took {sent} bytes with {framing}");
         }
@@ -81,13 +92,16 @@ fn a_body_that_nobody_reads_is_cut_off_however_slowly_it_comes() {
         let stream = connect(addr);
         let trickle = stream.try_clone().unwrap();
         (&stream)
-            .write_all(b"PUT /b/pk?sort_key=sk HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n")
+            .write_all(
+                b"PUT /b/pk?sort_key=sk HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n",
+            )
             .unwrap();
         std::thread::scope(|scope| {
             scope.spawn(move || {
                 // A hundredth of the minimum rate for an accepted body.
                 let pieces = HEAD_TIMEOUT.as_millis() / 10;
-                for _ in (0..pieces).take_while(|_| (&trickle).write_all(b"5\r\nhello\r\n").is_ok()) {
+                for _ in (0..pieces).take_while(|_| (&trickle).write_all(b"5\r\nhello\r\n").is_ok())
+                {
                     std::thread::sleep(Duration::from_millis(10));
                 }
             });
@@ -104,7 +118,10 @@ fn idle_connections_and_unfinished_heads_are_shed_before_waiting_requests() {
     let mut polls: Vec<Connection> = (0..20)
         .map(|_| {
             let mut poll = Connection::open(node.addr).unwrap();
-            let request = client.credentials.sign(client.poll_request("pk", "sk", &seen.token, "600"));
+            let request =
+                client
+                    .credentials
+                    .sign(client.poll_request("pk", "sk", &seen.token, "600"));
             poll.send(&request.to_bytes()).unwrap();
             poll
         })
@@ -127,10 +144,15 @@ fn idle_connections_and_unfinished_heads_are_shed_before_waiting_requests() {
         crowd.push(stream);
         if i % 50 == 0 {
             // A new connection is served at once, however many came before it.
-            node.client().once().put("crowded", &i.to_string(), None, "x").expect(204);
+            node.client()
+                .once()
+                .put("crowded", &i.to_string(), None, "x")
+                .expect(204);
         }
     }
-    client.put("pk", "sk", Some(&seen.token), "news").expect(204);
+    client
+        .put("pk", "sk", Some(&seen.token), "news")
+        .expect(204);
     for poll in &mut polls {
         assert_eq!(poll.receive().unwrap().expect(200).text(), "[\"bmV3cw==\"]");
     }
@@ -142,7 +164,9 @@ fn the_limit_of_open_files_is_raised_to_the_hard_limit() {
     let client = node.client();
     let pk = unique("many");
     client.put(&pk, "sk", None, "x").expect(204);
-    let get = client.credentials.sign(client.request("GET", Some(&pk), &[("sort_key", "sk")]));
+    let get = client
+        .credentials
+        .sign(client.request("GET", Some(&pk), &[("sort_key", "sk")]));
     let open = |_| {
         let mut connection = Connection::open(node.addr).unwrap();
         connection.call(&get).unwrap().expect(200);
@@ -155,17 +179,25 @@ fn the_limit_of_open_files_is_raised_to_the_hard_limit() {
     }
 }
 
-/// Regression: the node kept reading from a client that pipelined requests and read no response, so responses piled up.
+/// Regression: the node kept reading from a client that pipelined requests and read no response, so
+/// responses piled up.
 #[test]
 fn a_client_that_reads_no_responses_is_paused_and_resumes_where_it_stopped() {
     let node = shared_node();
-    let request = Request::new("GET", &format!("/{}", "b".repeat(4_000)), "").with("host", "x").to_bytes();
+    let request = Request::new("GET", &format!("/{}", "b".repeat(4_000)), "")
+        .with("host", "x")
+        .to_bytes();
     let mut connection = Connection::open_narrow(node.addr).unwrap();
     connection.set_timeout(Duration::from_secs(2)).unwrap();
     // More than the kernel buffers in both directions.
     const REQUESTS_MAX: usize = 20_000;
-    let taken = (0..REQUESTS_MAX).take_while(|_| connection.send(&request).is_ok()).count();
-    assert!(taken < REQUESTS_MAX, "{taken} requests were read, and no answer was taken");
+    let taken = (0..REQUESTS_MAX)
+        .take_while(|_| connection.send(&request).is_ok())
+        .count();
+    assert!(
+        taken < REQUESTS_MAX,
+        "{taken} requests were read, and no answer was taken"
+    );
     connection.set_timeout(HEAD_TIMEOUT).unwrap();
     for _ in 0..taken {
         // An unsigned request: the answer names the long path.
@@ -173,7 +205,8 @@ fn a_client_that_reads_no_responses_is_paused_and_resumes_where_it_stopped() {
     }
 }
 
-/// Regression: each of these connections cost up to 2.5 MB, because every buffered request was parsed and queued.
+/// Regression: each of these connections cost up to 2.5 MB, because every buffered request was
+/// parsed and queued.
 #[test]
 #[ignore = "slow: run `.ci/run`"]
 fn requests_behind_one_that_waits_are_kept_as_they_came() {
@@ -181,7 +214,10 @@ fn requests_behind_one_that_waits_are_kept_as_they_came() {
     let node = Node::dev();
     let client = node.client();
     let seen = client.write("pk", "sk", None, "seen");
-    let poll = client.credentials.sign(client.poll_request("pk", "sk", &seen.token, "600")).to_bytes();
+    let poll = client
+        .credentials
+        .sign(client.poll_request("pk", "sk", &seen.token, "600"))
+        .to_bytes();
     // The shortest requests, more than are read ahead.
     let pipelined = [poll, b"GET / HTTP/1.1\r\nhost:x\r\n\r\n".repeat(3_000)].concat();
     let open = || {
@@ -203,7 +239,9 @@ fn requests_behind_one_that_waits_are_kept_as_they_came() {
     // The queued requests are served in the end. Checking one connection is enough.
     let stream = connections.pop().unwrap();
     drop(connections);
-    client.put("pk", "sk", Some(&seen.token), "news").expect(204);
+    client
+        .put("pk", "sk", Some(&seen.token), "news")
+        .expect(204);
     stream.set_nonblocking(false).unwrap();
     let mut connection = Connection::of(stream);
     connection.receive().unwrap().expect(200);
@@ -224,7 +262,11 @@ fn a_head_may_have_32_kib_and_not_a_byte_more_on_either_port() {
             let mut connection = Connection::of(connect(addr));
             for (bytes, status) in [(32 << 10, 403), (32 << 10, 403), (too_long, 431)] {
                 connection.send(head(bytes).as_bytes()).unwrap();
-                assert_eq!(connection.receive().unwrap().status, status, "{bytes} bytes");
+                assert_eq!(
+                    connection.receive().unwrap().status,
+                    status,
+                    "{bytes} bytes"
+                );
             }
             assert!(ends(connection.into_stream()));
         }
@@ -237,9 +279,15 @@ fn polls_after_long_heads_and_bodies_hold_no_more_than_documented() {
     const POLLS: u64 = 200;
     let node = Node::dev();
     let client = node.client();
-    let marker = client.poll_range("pk", &serde_json::json!({})).expect(200).json()["seenMarker"].take();
+    let marker = client
+        .poll_range("pk", &serde_json::json!({}))
+        .expect(200)
+        .json()["seenMarker"]
+        .take();
     let body = serde_json::json!({ "seenMarker": marker }).to_string() + &" ".repeat(300_000);
-    let request = client.request("POST", Some("pk"), &[("poll_range", "")]).with_body(body);
+    let request = client
+        .request("POST", Some("pk"), &[("poll_range", "")])
+        .with_body(body);
     let poll = |count| {
         let connection = client.begin(request.clone().with("x-pad", &"p".repeat(30_000)));
         wait_for_pollers(&node, count);

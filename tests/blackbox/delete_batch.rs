@@ -9,18 +9,29 @@ fn a_range_is_deleted_and_counted() {
     let client = node.client();
     let pk = unique("range");
     client.fill(&pk, &["a1", "a2", "a3", "b1", "b2"]);
-    let answer =
-        client.delete_batch(&json!([{ "partitionKey": pk, "prefix": "a", "start": "a2" }])).expect(200);
+    let answer = client
+        .delete_batch(&json!([{ "partitionKey": pk, "prefix": "a", "start": "a2" }]))
+        .expect(200);
     assert_eq!(answer.header("content-type"), Some("application/json"));
     let expected = json!([{
         "partitionKey": pk, "prefix": "a", "start": "a2", "end": null, "singleItem": false, "deletedItems": 2,
     }]);
     assert_eq!(answer.json(), expected);
-    let left: Vec<_> = client.list(&json!({ "partitionKey": pk })).into_iter().map(|(sk, _)| sk).collect();
+    let left: Vec<_> = client
+        .list(&json!({ "partitionKey": pk }))
+        .into_iter()
+        .map(|(sk, _)| sk)
+        .collect();
     assert_eq!(left, ["a1", "b1", "b2"]);
     assert!(client.read(&pk, "a2").holds(&[None]));
-    let again = client.delete_batch(&json!([{ "partitionKey": pk, "end": "b2" }])).expect(200).json();
-    assert_eq!(again[0]["deletedItems"], 2, "what is deleted already is not deleted again");
+    let again = client
+        .delete_batch(&json!([{ "partitionKey": pk, "end": "b2" }]))
+        .expect(200)
+        .json();
+    assert_eq!(
+        again[0]["deletedItems"], 2,
+        "what is deleted already is not deleted again"
+    );
 }
 
 #[test]
@@ -30,11 +41,17 @@ fn a_whole_partition_goes_and_leaves_the_index() {
     let pk = unique("whole");
     client.fill(&pk, &["1", "2", "3"]);
     client.put(&pk, "2", None, "conflict").expect(204);
-    let answer = client.delete_batch(&json!([{ "partitionKey": pk }])).expect(200).json();
+    let answer = client
+        .delete_batch(&json!([{ "partitionKey": pk }]))
+        .expect(200)
+        .json();
     assert_eq!(answer[0]["deletedItems"], 3);
     let index = client.index(&[("prefix", &pk)]).expect(200).json();
     assert_eq!(index["partitionKeys"], json!([]));
-    assert!(client.read(&pk, "2").holds(&[None]), "all concurrent values are covered");
+    assert!(
+        client.read(&pk, "2").holds(&[None]),
+        "all concurrent values are covered"
+    );
 }
 
 #[test]
@@ -49,8 +66,15 @@ fn a_single_item_is_named_by_start() {
     };
     assert_eq!(delete("missing")["deletedItems"], 0);
     let answer = delete("a");
-    assert_eq!((&answer["deletedItems"], &answer["singleItem"]), (&json!(1), &json!(true)));
-    assert_eq!(client.get(&pk, "missing").settled().status, 404, "nothing was made for what was not there");
+    assert_eq!(
+        (&answer["deletedItems"], &answer["singleItem"]),
+        (&json!(1), &json!(true))
+    );
+    assert_eq!(
+        client.get(&pk, "missing").settled().status,
+        404,
+        "nothing was made for what was not there"
+    );
     assert!(client.read(&pk, "ab").holds(&[Some("ab")]));
 }
 
@@ -78,5 +102,8 @@ fn queries_that_mean_nothing_are_refused_and_delete_nothing() {
         check_error(&answer, 400, "InvalidRequest");
     }
     assert!(client.read(&pk, "a").holds(&[Some("a")]));
-    assert_eq!(client.delete_batch(&json!([])).expect(200).json(), json!([]));
+    assert_eq!(
+        client.delete_batch(&json!([])).expect(200).json(),
+        json!([])
+    );
 }

@@ -7,32 +7,45 @@ use troupe_harness::admin::wait_for_pollers;
 use troupe_harness::memory::anonymous_kib;
 use troupe_harness::{Client, Connection, Node, promised, rounds};
 
-/// How much the allocator's pools may still grow after several rounds of a thousand polls: less than 4 KiB a poll,
-/// which is less than any poll takes.
+/// How much the allocator's pools may still grow after several rounds of a thousand polls: less
+/// than 4 KiB a poll, which is less than any poll takes.
 const KEPT_KIB_MAX: u64 = 4 << 10;
 
-/// A thousand connections need more descriptors than some systems give at first; the processes started after this
-/// inherit the new limit.
+/// A thousand connections need more descriptors than some systems give at first; the processes
+/// started after this inherit the new limit.
 fn allow_many_connections(count: usize) {
     let limit = getrlimit(Resource::Nofile);
     let needed = count as u64 + 500;
     if limit.current.is_some_and(|current| current < needed) {
-        let raised = Rlimit { current: Some(needed), maximum: limit.maximum };
-        setrlimit(Resource::Nofile, raised).expect("the system allows enough open files for this test");
+        let raised = Rlimit {
+            current: Some(needed),
+            maximum: limit.maximum,
+        };
+        setrlimit(Resource::Nofile, raised)
+            .expect("the system allows enough open files for this test");
     }
 }
 
-/// Opens `count` polls, half of them of an item, half of a range, and waits until the node counts them all.
+/// Opens `count` polls, half of them of an item, half of a range, and waits until the node counts
+/// them all.
 fn open_polls(node: &Node, client: &Client, count: usize) -> Vec<Connection> {
     let seen = client.write("pk", "sk", None, "x");
     let marker = client.poll_range("pk", &json!({})).expect(200).json()["seenMarker"].clone();
-    let item = client.credentials.sign(client.poll_request("pk", "sk", &seen.token, "600")).to_bytes();
+    let item = client
+        .credentials
+        .sign(client.poll_request("pk", "sk", &seen.token, "600"))
+        .to_bytes();
     let range_body = json!({ "seenMarker": marker, "timeout": 600 });
-    let range = client.credentials.sign(client.poll_range_request("pk", &range_body)).to_bytes();
+    let range = client
+        .credentials
+        .sign(client.poll_range_request("pk", &range_body))
+        .to_bytes();
     let polls = (0..count)
         .map(|i| {
             let mut connection = Connection::open(client.addr).unwrap();
-            connection.send(if i % 2 == 0 { &item } else { &range }).unwrap();
+            connection
+                .send(if i % 2 == 0 { &item } else { &range })
+                .unwrap();
             connection
         })
         .collect();
@@ -57,10 +70,16 @@ fn a_thousand_polls_whose_clients_hang_up_are_gone_within_five_seconds_with_thei
     let during = anonymous_kib(node.pid());
     drop(polls);
     let took = wait_for_pollers(&node, 0);
-    assert!(took < promised(Duration::from_secs(5)), "they were still counted after {took:?}");
+    assert!(
+        took < promised(Duration::from_secs(5)),
+        "they were still counted after {took:?}"
+    );
     let after = anonymous_kib(node.pid());
     println!("{before} KiB before, {during} KiB with {count} polls, {after} KiB after");
-    assert!(after < before + KEPT_KIB_MAX, "{before} KiB before, {after} KiB after");
+    assert!(
+        after < before + KEPT_KIB_MAX,
+        "{before} KiB before, {after} KiB after"
+    );
     client.put("pk", "sk", None, "nobody listens").expect(204);
 }
 

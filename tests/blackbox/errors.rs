@@ -32,9 +32,14 @@ fn the_connection_lives_on_after_a_refusal() {
     let pk = unique("goes-on");
     let mut connection = troupe_harness::Connection::open(node.addr).unwrap();
     for _ in 0..20 {
-        let refused = client.credentials.sign(client.put_request(&pk, "", None, "a body that nobody reads"));
+        let refused =
+            client
+                .credentials
+                .sign(client.put_request(&pk, "", None, "a body that nobody reads"));
         check_error(&connection.call(&refused).unwrap(), 400, "InvalidRequest");
-        let fine = client.credentials.sign(client.put_request(&pk, "sk", None, "same"));
+        let fine = client
+            .credentials
+            .sign(client.put_request(&pk, "sk", None, "same"));
         connection.call(&fine).unwrap().expect(204);
     }
 }

@@ -1,4 +1,5 @@
-//! One client follows a range while others write to it: nothing is missed, and the marker stays small.
+//! One client follows a range while others write to it: nothing is missed, and the marker stays
+//! small.
 
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -34,7 +35,8 @@ impl Follower {
         true
     }
 
-    /// Polls until no changes are left. Without writers that must be soon: a change is not delivered for ever.
+    /// Polls until no changes are left. Without writers that must be soon: a change is not
+    /// delivered for ever.
     fn catch_up(&mut self, client: &Client, pk: &str, range: &Value) {
         for _ in 0..5 {
             if !self.ask(client, pk, range, 1) {
@@ -45,7 +47,8 @@ impl Follower {
     }
 }
 
-/// Writer `w` of several writes its share, alternating batches and single writes. Every value is unique.
+/// Writer `w` of several writes its share, alternating batches and single writes. Every value is
+/// unique.
 fn write_share(client: &Client, pk: &str, w: usize, writes: usize) {
     let key = |i: usize| format!("{}/{:04}", ["a", "b"][i % 2], i % KEYS);
     let mut written = 0;
@@ -56,8 +59,9 @@ fn write_share(client: &Client, pk: &str, w: usize, writes: usize) {
         if batch == 1 {
             client.put(pk, &address(0), None, value(0)).expect(204);
         } else {
-            let items: Vec<_> =
-                (0..batch).map(|i| json!({ "pk": pk, "sk": address(i), "v": base64(value(i)) })).collect();
+            let items: Vec<_> = (0..batch)
+                .map(|i| json!({ "pk": pk, "sk": address(i), "v": base64(value(i)) }))
+                .collect();
             client.insert_batch(&Value::Array(items)).expect(204);
         }
         written += batch;
@@ -72,7 +76,11 @@ fn every_final_state_is_delivered_whatever_part_of_the_range_is_followed() {
     let pk = unique("follow");
     let writes = rounds("FOLLOWED_WRITES", 10_000);
     let is_over = AtomicBool::new(false);
-    let ranges = [json!({}), json!({ "prefix": "a/" }), json!({ "start": "b/0100", "end": "b/0400" })];
+    let ranges = [
+        json!({}),
+        json!({ "prefix": "a/" }),
+        json!({ "start": "b/0100", "end": "b/0400" }),
+    ];
     let mut followers: Vec<Follower> = ranges.iter().map(|_| Follower::default()).collect();
     thread::scope(|scope| {
         for (follower, range) in followers.iter_mut().zip(&ranges) {
@@ -93,9 +101,13 @@ fn every_final_state_is_delivered_whatever_part_of_the_range_is_followed() {
                 scope.spawn(move || write_share(&client, pk, w, writes / WRITERS))
             })
             .collect();
-        writers.into_iter().for_each(|writer| writer.join().unwrap());
+        writers
+            .into_iter()
+            .for_each(|writer| writer.join().unwrap());
         // Tombstones are changes like any other.
-        client.delete_batch(&json!([{ "partitionKey": pk, "prefix": "b/03" }])).expect(200);
+        client
+            .delete_batch(&json!([{ "partitionKey": pk, "prefix": "b/03" }]))
+            .expect(200);
         is_over.store(true, Ordering::Release);
     });
     for (follower, range) in followers.iter().zip(&ranges) {

@@ -1,5 +1,5 @@
-//! A full map and a full disk: the write is refused, nothing acknowledged is lost, reads go on, deletions work, and
-//! the space comes back.
+//! A full map and a full disk: the write is refused, nothing acknowledged is lost, reads go on,
+//! deletions work, and the space comes back.
 
 use crate::transact::{transact, transaction};
 use serde_json::{Value, json};
@@ -22,7 +22,10 @@ fn fill_up(client: &Client, pk: &str) -> usize {
             return i;
         }
     }
-    panic!("{} MB fit into a small place", 100_000 * VALUE_BYTES / 1_000_000);
+    panic!(
+        "{} MB fit into a small place",
+        100_000 * VALUE_BYTES / 1_000_000
+    );
 }
 
 fn check_everything_is_there(client: &Client, pk: &str, count: usize) {
@@ -40,15 +43,26 @@ fn check_a_full_store(node: Node, start_again: impl Fn(Home) -> Node) {
     let count = fill_up(&client, "first");
     assert!(count > 50, "only {count} values fit");
     for _ in 0..20 {
-        check_error(&client.put("first", "more", None, vec![b'v'; VALUE_BYTES]), 507, "InsufficientStorage");
+        check_error(
+            &client.put("first", "more", None, vec![b'v'; VALUE_BYTES]),
+            507,
+            "InsufficientStorage",
+        );
     }
     check_everything_is_there(&client, "first", count);
     client.get("first", "more").expect(404);
     let batch: Vec<_> = (0..50)
         .map(|i| json!({ "pk": "batch", "sk": format!("{i}"), "v": troupe_harness::base64([b'v'; VALUE_BYTES]) }))
         .collect();
-    check_error(&client.insert_batch(&Value::Array(batch)), 507, "InsufficientStorage");
-    assert!(client.list(&json!({ "partitionKey": "batch" })).is_empty(), "refused as a whole");
+    check_error(
+        &client.insert_batch(&Value::Array(batch)),
+        507,
+        "InsufficientStorage",
+    );
+    assert!(
+        client.list(&json!({ "partitionKey": "batch" })).is_empty(),
+        "refused as a whole"
+    );
 
     // A crash at the worst time loses nothing either.
     let node = start_again(node.kill());
@@ -56,32 +70,53 @@ fn check_a_full_store(node: Node, start_again: impl Fn(Home) -> Node) {
     check_everything_is_there(&client, "first", count);
 
     let one = client.get("first", "000000").expect(200);
-    client.delete("first", "000000", Some(&one.token())).expect(204);
-    let rest = client.delete_batch(&json!([{ "partitionKey": "first" }])).expect(200).json();
+    client
+        .delete("first", "000000", Some(&one.token()))
+        .expect(204);
+    let rest = client
+        .delete_batch(&json!([{ "partitionKey": "first" }]))
+        .expect(200)
+        .json();
     assert_eq!(rest[0]["deletedItems"], count - 1);
     assert!(client.list(&json!({ "partitionKey": "first" })).is_empty());
     let again = fill_up(&client, "second");
-    assert!(again * 10 >= count * 8, "{count} values fitted at first, {again} after everything was deleted");
+    assert!(
+        again * 10 >= count * 8,
+        "{count} values fitted at first, {again} after everything was deleted"
+    );
     check_everything_is_there(&client, "second", again);
 }
 
-/// Regression: each such tombstone adds a row but did not count as growth, so they used up the reserve for deletions.
+/// Regression: each such tombstone adds a row but did not count as growth, so they used up the
+/// reserve for deletions.
 #[test]
 #[ignore = "slow: run `.ci/run`"]
 fn tombstones_for_missing_keys_do_not_use_the_reserve_for_deletions() {
     let environment = [("TROUPE_LMDB_MAP_SIZE", "8MiB")];
     let node = Node::dev_in(Home::new(), &environment);
     let client = node.client();
-    client.put("kept", "large", None, vec![b'v'; VALUE_BYTES]).expect(204);
+    client
+        .put("kept", "large", None, vec![b'v'; VALUE_BYTES])
+        .expect(204);
     client.put("kept", "small", None, "v").expect(204);
     let tombstones = |round: usize| {
-        let of_round = (0..1000).map(|i| json!({ "pk": "never", "sk": format!("{round}/{i}"), "v": null }));
+        let of_round =
+            (0..1000).map(|i| json!({ "pk": "never", "sk": format!("{round}/{i}"), "v": null }));
         Value::Array(of_round.collect())
     };
-    let refused =
-        (0..200).map(|round| client.insert_batch(&tombstones(round))).find(|answer| answer.status != 204);
-    check_error(&refused.expect("the map is full at some time"), 507, "InsufficientStorage");
-    check_error(&client.put("kept", "more", None, "v"), 507, "InsufficientStorage");
+    let refused = (0..200)
+        .map(|round| client.insert_batch(&tombstones(round)))
+        .find(|answer| answer.status != 204);
+    check_error(
+        &refused.expect("the map is full at some time"),
+        507,
+        "InsufficientStorage",
+    );
+    check_error(
+        &client.put("kept", "more", None, "v"),
+        507,
+        "InsufficientStorage",
+    );
     for sk in ["small", "large"] {
         let token = client.get("kept", sk).expect(200).token();
         client.delete("kept", sk, Some(&token)).expect(204);
@@ -94,13 +129,19 @@ fn on_a_full_store_a_transaction_can_read_and_delete_and_a_refused_one_can_be_re
     let node = Node::dev_in(Home::new(), &[("TROUPE_LMDB_MAP_SIZE", "8MiB")]);
     let client = node.client();
     let count = fill_up(&client, "pk");
-    let ops =
-        json!([{ "sk": "n", "add": 1 }, { "sk": "k", "set": troupe_harness::base64([0; VALUE_BYTES]) }]);
+    let ops = json!([{ "sk": "n", "add": 1 }, { "sk": "k", "set": troupe_harness::base64([0; VALUE_BYTES]) }]);
     let growing = transaction(&client, "pk", &ops);
     check_error(&client.call(growing.clone()), 507, "InsufficientStorage");
     transact(&client, "pk", &json!([{ "sk": "n", "if": "absent" }])).expect(200);
-    transact(&client, "pk", &json!([{ "sk": "000000", "get": true, "delete": true }])).expect(200);
-    let rest = (1..count).map(|at| json!({ "sk": format!("{at:06}"), "delete": true })).collect();
+    transact(
+        &client,
+        "pk",
+        &json!([{ "sk": "000000", "get": true, "delete": true }]),
+    )
+    .expect(200);
+    let rest = (1..count)
+        .map(|at| json!({ "sk": format!("{at:06}"), "delete": true }))
+        .collect();
     transact(&client, "pk", &rest).expect(200);
     // A full store looks for space once a second.
     let repeated = wait_for_status("the store has space", 200, || client.call(growing.clone()));
@@ -120,7 +161,9 @@ fn on_a_full_store_a_key_can_be_revoked() {
     fill_up(&client, "pk");
     admin.deny(&bucket, &key, &["write"]);
     check_error(&client.put("pk", "sk", None, "v"), 403, "AccessDenied");
-    admin.post("/v2/DeleteKey", &[("id", &key.key_id)], &json!({})).expect(200);
+    admin
+        .post("/v2/DeleteKey", &[("id", &key.key_id)], &json!({}))
+        .expect(200);
     check_error(&client.get("pk", "000000"), 403, "AccessDenied");
 }
 
@@ -128,7 +171,9 @@ fn on_a_full_store_a_key_can_be_revoked() {
 #[ignore = "slow: run `.ci/run`"]
 fn a_full_map_refuses_writes_and_nothing_else() {
     let environment = [("TROUPE_LMDB_MAP_SIZE", "8MiB")];
-    check_a_full_store(Node::dev_in(Home::new(), &environment), |home| Node::dev_in(home, &environment));
+    check_a_full_store(Node::dev_in(Home::new(), &environment), |home| {
+        Node::dev_in(home, &environment)
+    });
 }
 
 /// An ext4 file system on a loop device. Unlike on tmpfs, a folder needs a block there.
@@ -142,20 +187,32 @@ impl SmallDisk {
         let script = r#"[ -e image ] || { truncate -s 20M image; mkfs.ext4 -q -m 0 -b 4096 image; }
             mkdir -p "$0"
             mount -o loop image "$0""#;
-        let status = Command::new("sh").args(["-ec", script, name]).current_dir(home.path()).status();
+        let status = Command::new("sh")
+            .args(["-ec", script, name])
+            .current_dir(home.path())
+            .status();
         assert!(status.unwrap().success(), "only root can mount");
-        SmallDisk { at: home.path().join(name) }
+        SmallDisk {
+            at: home.path().join(name),
+        }
     }
 
     /// Takes every free block, as another program might.
     fn fill(&self) {
-        let mut file = File::options().append(true).create(true).open(self.at.join("other")).unwrap();
+        let mut file = File::options()
+            .append(true)
+            .create(true)
+            .open(self.at.join("other"))
+            .unwrap();
         // A sync releases blocks that ext4 had set aside for the file's metadata.
         for _ in 0..3 {
             while file.write_all(&[1; 4096]).is_ok() {}
             file.sync_all().unwrap();
         }
-        assert!(std::fs::create_dir(self.at.join("folder")).is_err(), "a block is left");
+        assert!(
+            std::fs::create_dir(self.at.join("folder")).is_err(),
+            "a block is left"
+        );
     }
 }
 
@@ -172,7 +229,9 @@ fn a_full_disk_refuses_writes_and_nothing_else() {
     let home = Home::new();
     let _disk = SmallDisk::mount(&home, "node");
     let environment = [("TROUPE_LMDB_MAP_SIZE", "1GiB")];
-    check_a_full_store(Node::dev_in(home, &environment), |home| Node::dev_in(home, &environment));
+    check_a_full_store(Node::dev_in(home, &environment), |home| {
+        Node::dev_in(home, &environment)
+    });
 }
 
 /// Regression: the admin socket was made in a new folder, for which ext4 had no block.
@@ -194,5 +253,9 @@ fn a_node_starts_and_stops_on_a_disk_that_another_program_has_filled() {
         client.delete("pk", &sort_key, Some(&token)).expect(204);
         assert!(node.cli.run(&["bucket", "list"]).contains(&node.bucket));
     }
-    assert!(node.client().list(&json!({ "partitionKey": "pk" })).is_empty());
+    assert!(
+        node.client()
+            .list(&json!({ "partitionKey": "pk" }))
+            .is_empty()
+    );
 }

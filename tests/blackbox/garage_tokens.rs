@@ -16,7 +16,11 @@ const MARKERS: [&str; 2] = [
 
 /// A token in Garage's form that claims to have seen all that the writer in `own` will ever write.
 fn covering_for_ever(own: &str) -> String {
-    let writer = u64::from_be_bytes(URL_SAFE_NO_PAD.decode(own).unwrap()[8..16].try_into().unwrap());
+    let writer = u64::from_be_bytes(
+        URL_SAFE_NO_PAD.decode(own).unwrap()[8..16]
+            .try_into()
+            .unwrap(),
+    );
     URL_SAFE_NO_PAD.encode([!writer, writer, u64::MAX].map(u64::to_be_bytes).concat())
 }
 
@@ -31,7 +35,11 @@ fn a_poll_with_garages_token_gets_the_item_at_once_and_then_waits() {
         assert!(item.holds(&[value]));
         client.poll(&pk, sk, &item.token, "1").expect(304);
     }
-    check_error(&client.poll(&pk, "sk", &TOKEN.replace('q', "r"), "1"), 400, "CausalityToken");
+    check_error(
+        &client.poll(&pk, "sk", &TOKEN.replace('q', "r"), "1"),
+        400,
+        "CausalityToken",
+    );
 }
 
 #[test]
@@ -41,13 +49,23 @@ fn a_poll_or_a_watch_with_garages_marker_starts_over() {
     let pk = unique("moved");
     client.fill(&pk, &["a"]);
     for (marker, (prefix, count)) in MARKERS.into_iter().zip([("a", 1), ("b", 0)]) {
-        let poll =
-            |marker| client.poll_range(&pk, &json!({ "prefix": prefix, "seenMarker": marker, "timeout": 1 }));
+        let poll = |marker| {
+            client.poll_range(
+                &pk,
+                &json!({ "prefix": prefix, "seenMarker": marker, "timeout": 1 }),
+            )
+        };
         let page = poll(json!(marker)).expect(200).json();
         assert_eq!(page_items(&page).len(), count);
         poll(page["seenMarker"].clone()).expect(304);
-        let mut watch = client.watch(&[("partitions", &json!([pk]).to_string()), ("last_event_id", marker)]);
-        assert_eq!(watch.until("ready"), ["reset *", &format!("item {pk}/a"), "ready"]);
+        let mut watch = client.watch(&[
+            ("partitions", &json!([pk]).to_string()),
+            ("last_event_id", marker),
+        ]);
+        assert_eq!(
+            watch.until("ready"),
+            ["reset *", &format!("item {pk}/a"), "ready"]
+        );
     }
 }
 
@@ -59,12 +77,23 @@ fn a_value_with_garages_token_becomes_a_sibling_and_moves_no_clock() {
     let hostile = covering_for_ever(&client.write(&pk, "sk", None, "a").token);
     client.put(&pk, "sk", Some(TOKEN), "b").expect(204);
     client.put(&pk, "sk", Some(&hostile), "c").expect(204);
-    client.insert_batch(&json!([{ "pk": pk, "sk": "sk", "ct": hostile, "v": base64("d") }])).expect(204);
+    client
+        .insert_batch(&json!([{ "pk": pk, "sk": "sk", "ct": hostile, "v": base64("d") }]))
+        .expect(204);
     let item = client.read(&pk, "sk");
     assert!(item.holds(&["a", "b", "c", "d"].map(Some)));
-    let [sealed, garages] = [item.token.as_str(), TOKEN].map(|token| URL_SAFE_NO_PAD.decode(token).unwrap());
-    assert!(sealed.chunks(8).all(|word| word != [0xff; 8] && *word != garages[8..16]));
-    assert!(client.write(&pk, "sk", Some(&item.token), "e").holds(&[Some("e")]));
+    let [sealed, garages] =
+        [item.token.as_str(), TOKEN].map(|token| URL_SAFE_NO_PAD.decode(token).unwrap());
+    assert!(
+        sealed
+            .chunks(8)
+            .all(|word| word != [0xff; 8] && *word != garages[8..16])
+    );
+    assert!(
+        client
+            .write(&pk, "sk", Some(&item.token), "e")
+            .holds(&[Some("e")])
+    );
 }
 
 #[test]
@@ -73,13 +102,26 @@ fn a_deletion_or_a_condition_with_garages_token_is_refused_and_changes_nothing()
     let client = node.client();
     let pk = unique("moved");
     client.write(&pk, "sk", None, "kept");
-    let batch =
-        json!([{ "pk": pk, "sk": "other", "v": "" }, { "pk": pk, "sk": "sk", "ct": TOKEN, "v": null }]);
-    for refusal in [client.delete(&pk, "sk", Some(TOKEN)), client.insert_batch(&batch)] {
-        assert!(check_error(&refusal, 400, "CausalityToken").contains("Garage's, so nothing was deleted"));
+    let batch = json!([{ "pk": pk, "sk": "other", "v": "" }, { "pk": pk, "sk": "sk", "ct": TOKEN, "v": null }]);
+    for refusal in [
+        client.delete(&pk, "sk", Some(TOKEN)),
+        client.insert_batch(&batch),
+    ] {
+        assert!(
+            check_error(&refusal, 400, "CausalityToken")
+                .contains("Garage's, so nothing was deleted")
+        );
     }
-    client.call(client.put_request(&pk, "sk", Some(TOKEN), "x").with("if-match", "*")).expect(400);
-    client.insert_batch(&json!([{ "pk": pk, "sk": "sk", "ct": TOKEN, "if": "exists", "v": "" }])).expect(400);
+    client
+        .call(
+            client
+                .put_request(&pk, "sk", Some(TOKEN), "x")
+                .with("if-match", "*"),
+        )
+        .expect(400);
+    client
+        .insert_batch(&json!([{ "pk": pk, "sk": "sk", "ct": TOKEN, "if": "exists", "v": "" }]))
+        .expect(400);
     assert!(client.read(&pk, "sk").holds(&[Some("kept")]));
     client.get(&pk, "other").expect(404);
 }

@@ -28,7 +28,8 @@ fn the_file_of_the_guide_starts_a_node_that_names_what_it_ignores() {
     let home = Home::new();
     let addr = free_address();
     let mut command = Cli::new(home.write("garage.toml", GUIDE)).command(&["server"]);
-    // The file stays unchanged. Its directory and ports are overridden, as they may not exist on this machine.
+    // The file stays unchanged. Its directory and ports are overridden, as they may not exist on
+    // this machine.
     command
         .env("TROUPE_METADATA_DIR", home.path().join("meta"))
         .env("TROUPE_K2V_API__API_BIND_ADDR", addr.to_string())
@@ -37,7 +38,10 @@ fn the_file_of_the_guide_starts_a_node_that_names_what_it_ignores() {
     let mut process = home.start(command);
     process.wait_for(|| TcpStream::connect(addr).is_ok());
     let log = process.log();
-    assert!(log.contains("data_dir") && log.contains("s3_api.api_bind_addr"), "{log}");
+    assert!(
+        log.contains("data_dir") && log.contains("s3_api.api_bind_addr"),
+        "{log}"
+    );
     assert!(!log.contains("your-rpc-secret"), "{log}");
     let client = Client::new(addr, Credentials::of(KEY), "my-bucket");
     check_error(&client.get("partition1", "sort-key1"), 403, "AccessDenied");

@@ -31,12 +31,21 @@ impl Caller {
     async fn open(secure: &Secure, signed: &Signed, window: u32) -> Caller {
         let tls = TlsConnector::from(Arc::new(client_config(signed, &[b"h2"])));
         let stream = TcpStream::connect(secure.k2v).await.unwrap();
-        let stream = tls.connect(ServerName::from(secure.k2v.ip()), stream).await.unwrap();
+        let stream = tls
+            .connect(ServerName::from(secure.k2v.ip()), stream)
+            .await
+            .unwrap();
         let mut settings = Builder::new();
-        settings.initial_window_size(window).initial_connection_window_size(1 << 30);
+        settings
+            .initial_window_size(window)
+            .initial_connection_window_size(1 << 30);
         let (requests, connection) = settings.handshake(stream).await.unwrap();
         let driver = tokio::spawn(async move { _ = connection.await });
-        Caller { requests, client: secure.client(), driver }
+        Caller {
+            requests,
+            client: secure.client(),
+            driver,
+        }
     }
 
     async fn send(&mut self, request: &Request) -> ResponseFuture {
@@ -49,9 +58,14 @@ impl Caller {
         }
         let has_body = !request.body.is_empty();
         self.requests = self.requests.clone().ready().await.unwrap();
-        let (answer, mut stream) = self.requests.send_request(head.body(()).unwrap(), !has_body).unwrap();
+        let (answer, mut stream) = self
+            .requests
+            .send_request(head.body(()).unwrap(), !has_body)
+            .unwrap();
         if has_body {
-            stream.send_data(Bytes::from(request.body.clone()), true).unwrap();
+            stream
+                .send_data(Bytes::from(request.body.clone()), true)
+                .unwrap();
         }
         answer
     }
@@ -69,8 +83,14 @@ impl Caller {
     /// Starts polls for the next version of an item. The node may not admit all of them.
     async fn poll(&mut self, sk: &str, count: usize) -> Vec<ResponseFuture> {
         let seen = self.call(self.get(sk)).await;
-        let token = seen.headers()["x-garage-causality-token"].to_str().unwrap().to_owned();
-        let poll = self.client.credentials.sign(self.client.poll_request("pk", sk, &token, "600"));
+        let token = seen.headers()["x-garage-causality-token"]
+            .to_str()
+            .unwrap()
+            .to_owned();
+        let poll = self
+            .client
+            .credentials
+            .sign(self.client.poll_request("pk", sk, &token, "600"));
         let mut polls = Vec::new();
         for _ in 0..count {
             polls.push(self.send(&poll).await);
@@ -96,7 +116,10 @@ async fn wait_for_pollers(secure: &Secure, signed: &Signed, wanted: u64) {
         if waiting == wanted {
             return;
         }
-        assert!(tokio::time::Instant::now() < deadline, "{waiting} polls wait, not {wanted}");
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "{waiting} polls wait, not {wanted}"
+        );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -111,18 +134,31 @@ async fn requests_of_one_connection_are_served_side_by_side() {
     assert_eq!(caller.call(put(&caller, value.clone())).await.status(), 204);
     let mut polls = caller.poll("sk", 2).await;
     wait_for_pollers(&secure, &signed, 2).await;
-    assert_eq!(read(caller.call(caller.get("sk")).await.into_body()).await, value);
+    assert_eq!(
+        read(caller.call(caller.get("sk")).await.into_body()).await,
+        value
+    );
     let missing = caller.call(caller.get("missing")).await;
     assert_eq!(
-        (missing.status().as_u16(), missing.headers()["content-type"].as_bytes()),
+        (
+            missing.status().as_u16(),
+            missing.headers()["content-type"].as_bytes()
+        ),
         (404, &b"application/json"[..])
     );
     let unsigned = caller.send(&caller.get("sk")).await.await.unwrap();
-    assert!(String::from_utf8(read(unsigned.into_body()).await).unwrap().contains("AccessDenied"));
+    assert!(
+        String::from_utf8(read(unsigned.into_body()).await)
+            .unwrap()
+            .contains("AccessDenied")
+    );
     // One poll is cancelled, which ends its stream. The other one receives the change.
     drop(polls.pop());
     wait_for_pollers(&secure, &signed, 1).await;
-    assert_eq!(caller.call(put(&caller, b"news".to_vec())).await.status(), 204);
+    assert_eq!(
+        caller.call(put(&caller, b"news".to_vec())).await.status(),
+        204
+    );
     assert_eq!(polls.pop().unwrap().await.unwrap().status(), 200);
 }
 
@@ -131,7 +167,13 @@ async fn each_request_beside_another_takes_the_place_of_a_connection() {
     let signed = Signed::new();
     let secure = Secure::start(&signed, "[troupe]\nconnections_max = 20\n");
     let mut caller = Caller::open(&secure, &signed, 1 << 20).await;
-    assert_eq!(caller.call(caller.client.put_request("pk", "sk", None, "x")).await.status(), 204);
+    assert_eq!(
+        caller
+            .call(caller.client.put_request("pk", "sk", None, "x"))
+            .await
+            .status(),
+        204
+    );
     let mut polls: FuturesUnordered<_> = caller.poll("sk", 60).await.into_iter().collect();
     // The key's share is 13 polls.
     for _ in 13..60 {
@@ -152,7 +194,13 @@ async fn a_node_that_stops_answers_what_waits_and_lets_its_clients_go() {
     let signed = Signed::new();
     let mut secure = Secure::start(&signed, "");
     let mut caller = Caller::open(&secure, &signed, 1 << 20).await;
-    assert_eq!(caller.call(caller.client.put_request("pk", "sk", None, "x")).await.status(), 204);
+    assert_eq!(
+        caller
+            .call(caller.client.put_request("pk", "sk", None, "x"))
+            .await
+            .status(),
+        204
+    );
     let polls = caller.poll("sk", 3).await;
     wait_for_pollers(&secure, &signed, 3).await;
     secure.node.process().terminate();
@@ -160,7 +208,11 @@ async fn a_node_that_stops_answers_what_waits_and_lets_its_clients_go() {
         assert_eq!(poll.await.unwrap().status(), 304);
     }
     caller.driver.await.unwrap();
-    assert!(secure.node.process().wait().success(), "{}", secure.node.log());
+    assert!(
+        secure.node.process().wait().success(),
+        "{}",
+        secure.node.log()
+    );
 }
 
 #[tokio::test]
@@ -169,7 +221,9 @@ async fn unread_responses_hold_no_more_than_their_budget() {
     let signed = Signed::new();
     let secure = Secure::start(&signed, "");
     let mut caller = Caller::open(&secure, &signed, 1 << 20).await;
-    let put = caller.client.put_request("pk", "large", None, vec![b'v'; MIB]);
+    let put = caller
+        .client
+        .put_request("pk", "large", None, vec![b'v'; MIB]);
     assert_eq!(caller.call(put).await.status(), 204);
     let get = caller.client.credentials.sign(caller.get("large"));
     let before = anonymous_kib(secure.pid());
@@ -178,15 +232,29 @@ async fn unread_responses_hold_no_more_than_their_budget() {
     let mut callers = Vec::new();
     for at in 0..6 {
         // Some streams have no window at all, others have one that never advances.
-        let mut caller = Caller::open(&secure, &signed, if at % 2 == 0 { 0 } else { 64 << 10 }).await;
+        let mut caller =
+            Caller::open(&secure, &signed, if at % 2 == 0 { 0 } else { 64 << 10 }).await;
         for _ in 0..90 {
             unread.push(caller.send(&get).await);
         }
         callers.push(caller);
     }
     // Other clients are served meanwhile.
-    assert_eq!(caller.call(caller.client.put_request("pk", "small", None, "x")).await.status(), 204);
-    assert_eq!(read(caller.call(caller.get("small")).await.into_body()).await, b"x");
+    assert_eq!(
+        caller
+            .call(caller.client.put_request("pk", "small", None, "x"))
+            .await
+            .status(),
+        204
+    );
+    assert_eq!(
+        read(caller.call(caller.get("small")).await.into_body()).await,
+        b"x"
+    );
     let growth_mib = watch.peak_kib().saturating_sub(before) >> 10;
-    assert!(growth_mib < 300, "{growth_mib} MiB more for {} answers of a MiB", unread.len());
+    assert!(
+        growth_mib < 300,
+        "{growth_mib} MiB more for {} answers of a MiB",
+        unread.len()
+    );
 }

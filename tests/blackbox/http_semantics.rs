@@ -8,12 +8,17 @@ fn every_get_of_every_port_has_its_head() {
     // HEAD goes first on each connection: a body behind its answer would spoil the next one.
     let mut port = Connection::open(node.admin_addr()).unwrap();
     let description = node.admin().get("/openapi.json", &[]).json();
-    let gets = description["paths"].as_object().unwrap().iter().filter(|(_, call)| call["get"].is_object());
+    let gets = description["paths"]
+        .as_object()
+        .unwrap()
+        .iter()
+        .filter(|(_, call)| call["get"].is_object());
     assert!(gets.clone().count() > 15);
     for (path, _) in gets {
         let [head, get] = ["HEAD", "GET"].map(|method| {
-            let request =
-                Request::new(method, path, "").with("host", "node").with("authorization", "Bearer root");
+            let request = Request::new(method, path, "")
+                .with("host", "node")
+                .with("authorization", "Bearer root");
             port.call(&request).unwrap().status
         });
         assert!(head == get && get != 403, "{path}: HEAD {head}, GET {get}");
@@ -22,7 +27,11 @@ fn every_get_of_every_port_has_its_head() {
     let old = client.write("pk", "sk", None, "old").token;
     client.write("pk", "sk", Some(&old), "new");
     let poll = [("sort_key", "sk"), ("causality_token", old.as_str())];
-    for (pk, query) in [(None, &poll[..0]), (Some("pk"), &poll[..1]), (Some("pk"), &poll[..])] {
+    for (pk, query) in [
+        (None, &poll[..0]),
+        (Some("pk"), &poll[..1]),
+        (Some("pk"), &poll[..]),
+    ] {
         for method in ["HEAD", "GET"] {
             client.call(client.request(method, pk, query)).expect(200);
         }
@@ -39,7 +48,11 @@ fn a_write_with_an_unsupported_condition_or_an_encoding_is_refused_and_stores_no
         check_error(&client.call(put().with(name, "*")), 501, "NotImplemented");
     }
     for put in [put(), put().with("content-encoding", "identity")] {
-        check_error(&client.call(put.with("content-encoding", "gzip")), 415, "UnsupportedMediaType");
+        check_error(
+            &client.call(put.with("content-encoding", "gzip")),
+            415,
+            "UnsupportedMediaType",
+        );
     }
     client.get(&pk, "sk").expect(404);
 }
@@ -49,7 +62,11 @@ fn an_answer_and_a_refusal_echo_a_short_header_of_their_request() {
     let node = shared_node();
     let client = node.client();
     let echo = |query: &[_], text: &str| {
-        let answer = client.call(client.request("GET", None, query).with("x-troupe-echo", text));
+        let answer = client.call(
+            client
+                .request("GET", None, query)
+                .with("x-troupe-echo", text),
+        );
         (answer.status, answer.header("x-troupe-echo").map(str::len))
     };
     assert_eq!(echo(&[("limit", "0")], &"e".repeat(64)), (200, Some(64)));

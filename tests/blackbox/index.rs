@@ -20,10 +20,12 @@ fn rows(index: &Value) -> Vec<&Value> {
 #[track_caller]
 fn check_counters(client: &Client, pk: &str, expected: [u64; 4]) {
     let index = client.index(&[]).expect(200).json();
-    let row = rows(&index).into_iter().find(|row| row["pk"] == pk).cloned();
+    let row = rows(&index)
+        .into_iter()
+        .find(|row| row["pk"] == pk)
+        .cloned();
     let [entries, conflicts, values, bytes] = expected;
-    let expected =
-        json!({ "pk": pk, "entries": entries, "conflicts": conflicts, "values": values, "bytes": bytes });
+    let expected = json!({ "pk": pk, "entries": entries, "conflicts": conflicts, "values": values, "bytes": bytes });
     if entries == 0 {
         assert_eq!(row, None, "a partition without entries is not listed");
     } else {
@@ -86,24 +88,42 @@ fn partitions_are_listed_in_the_order_of_their_bytes_and_the_answer_echoes_what_
     let answer = client.index(&[]).expect(200);
     assert_eq!(answer.header("content-type"), Some("application/json"));
     let index = answer.json();
-    assert_eq!(rows(&index).iter().map(|row| row["pk"].as_str().unwrap()).collect::<Vec<_>>(), keys);
+    assert_eq!(
+        rows(&index)
+            .iter()
+            .map(|row| row["pk"].as_str().unwrap())
+            .collect::<Vec<_>>(),
+        keys
+    );
     let expected = json!({
         "prefix": null, "start": null, "end": null, "limit": null, "reverse": false,
         "partitionKeys": index["partitionKeys"], "more": false, "nextStart": null,
     });
     assert_eq!(index, expected);
-    let asked = [("prefix", "a"), ("start", "a "), ("end", "a/b"), ("limit", "7"), ("reverse", "false")];
+    let asked = [
+        ("prefix", "a"),
+        ("start", "a "),
+        ("end", "a/b"),
+        ("limit", "7"),
+        ("reverse", "false"),
+    ];
     let index = client.index(&asked).expect(200).json();
     for (name, value) in [("prefix", "a"), ("start", "a "), ("end", "a/b")] {
         assert_eq!(index[name], value);
     }
-    assert_eq!((&index["limit"], &index["reverse"]), (&json!(7), &json!(false)));
+    assert_eq!(
+        (&index["limit"], &index["reverse"]),
+        (&json!(7), &json!(false))
+    );
     assert_eq!(rows(&index).len(), 1);
 }
 
 fn check_page(client: &Client, query: &[(&str, &str)], keys: &[&str], next_start: Option<&str>) {
     let index = client.index(query).expect(200).json();
-    let listed: Vec<_> = rows(&index).iter().map(|row| row["pk"].as_str().unwrap()).collect();
+    let listed: Vec<_> = rows(&index)
+        .iter()
+        .map(|row| row["pk"].as_str().unwrap())
+        .collect();
     assert_eq!(listed, keys, "{query:?}");
     assert_eq!(index["more"], next_start.is_some(), "{query:?}");
     assert_eq!(index["nextStart"], json!(next_start), "{query:?}");
@@ -117,24 +137,89 @@ fn prefix_start_end_limit_and_reverse_cut_the_list() {
         client.put(pk, "sk", None, "x").expect(204);
     }
     check_page(&client, &[("prefix", "a")], &["a1", "a2", "a3"], None);
-    check_page(&client, &[("prefix", "")], &["a1", "a2", "a3", "b1", "b2"], None);
+    check_page(
+        &client,
+        &[("prefix", "")],
+        &["a1", "a2", "a3", "b1", "b2"],
+        None,
+    );
     check_page(&client, &[("start", "a3")], &["a3", "b1", "b2"], None);
-    check_page(&client, &[("start", "")], &["a1", "a2", "a3", "b1", "b2"], None);
+    check_page(
+        &client,
+        &[("start", "")],
+        &["a1", "a2", "a3", "b1", "b2"],
+        None,
+    );
     check_page(&client, &[("end", "b1")], &["a1", "a2", "a3"], None);
-    check_page(&client, &[("start", "a2"), ("end", "b1")], &["a2", "a3"], None);
+    check_page(
+        &client,
+        &[("start", "a2"), ("end", "b1")],
+        &["a2", "a3"],
+        None,
+    );
     check_page(&client, &[("start", "b1"), ("end", "a2")], &[], None);
     check_page(&client, &[("start", "a2"), ("end", "a2")], &[], None);
     check_page(&client, &[("limit", "2")], &["a1", "a2"], Some("a3"));
-    check_page(&client, &[("limit", "5")], &["a1", "a2", "a3", "b1", "b2"], None);
-    check_page(&client, &[("prefix", "a"), ("limit", "3")], &["a1", "a2", "a3"], None);
-    check_page(&client, &[("prefix", "a"), ("start", "a2"), ("limit", "1")], &["a2"], Some("a3"));
-    check_page(&client, &[("limit", "18446744073709551615")], &["a1", "a2", "a3", "b1", "b2"], None);
-    check_page(&client, &[("reverse", "true")], &["b2", "b1", "a3", "a2", "a1"], None);
-    check_page(&client, &[("reverse", "true"), ("prefix", "a")], &["a3", "a2", "a1"], None);
-    check_page(&client, &[("reverse", "true"), ("start", "a3")], &["a3", "a2", "a1"], None);
-    check_page(&client, &[("reverse", "true"), ("start", "b1"), ("end", "a2")], &["b1", "a3"], None);
-    check_page(&client, &[("reverse", "true"), ("limit", "2")], &["b2", "b1"], Some("a3"));
-    check_page(&client, &[("reverse", "true"), ("end", "b2"), ("start", "a1")], &[], None);
+    check_page(
+        &client,
+        &[("limit", "5")],
+        &["a1", "a2", "a3", "b1", "b2"],
+        None,
+    );
+    check_page(
+        &client,
+        &[("prefix", "a"), ("limit", "3")],
+        &["a1", "a2", "a3"],
+        None,
+    );
+    check_page(
+        &client,
+        &[("prefix", "a"), ("start", "a2"), ("limit", "1")],
+        &["a2"],
+        Some("a3"),
+    );
+    check_page(
+        &client,
+        &[("limit", "18446744073709551615")],
+        &["a1", "a2", "a3", "b1", "b2"],
+        None,
+    );
+    check_page(
+        &client,
+        &[("reverse", "true")],
+        &["b2", "b1", "a3", "a2", "a1"],
+        None,
+    );
+    check_page(
+        &client,
+        &[("reverse", "true"), ("prefix", "a")],
+        &["a3", "a2", "a1"],
+        None,
+    );
+    check_page(
+        &client,
+        &[("reverse", "true"), ("start", "a3")],
+        &["a3", "a2", "a1"],
+        None,
+    );
+    check_page(
+        &client,
+        &[("reverse", "true"), ("start", "b1"), ("end", "a2")],
+        &["b1", "a3"],
+        None,
+    );
+    check_page(
+        &client,
+        &[("reverse", "true"), ("limit", "2")],
+        &["b2", "b1"],
+        Some("a3"),
+    );
+    check_page(
+        &client,
+        &[("reverse", "true"), ("end", "b2"), ("start", "a1")],
+        &[],
+        None,
+    );
 }
 
 #[test]
@@ -143,9 +228,18 @@ fn a_limit_of_zero_says_whether_there_is_anything() {
     let client = in_own_bucket(&node, "zero");
     client.put("pk", "sk", None, "x").expect(204);
     let some = client.index(&[("limit", "0")]).expect(200).json();
-    assert_eq!((rows(&some).len(), &some["more"], &some["nextStart"]), (0, &json!(true), &json!("pk")));
-    let none = client.index(&[("limit", "0"), ("prefix", "q")]).expect(200).json();
-    assert_eq!((rows(&none).len(), &none["more"], &none["nextStart"]), (0, &json!(false), &json!(null)));
+    assert_eq!(
+        (rows(&some).len(), &some["more"], &some["nextStart"]),
+        (0, &json!(true), &json!("pk"))
+    );
+    let none = client
+        .index(&[("limit", "0"), ("prefix", "q")])
+        .expect(200)
+        .json();
+    assert_eq!(
+        (rows(&none).len(), &none["more"], &none["nextStart"]),
+        (0, &json!(false), &json!(null))
+    );
 }
 
 #[test]
@@ -153,7 +247,10 @@ fn pages_that_follow_next_start_are_the_whole_list() {
     let node = shared_node();
     let client = in_own_bucket(&node, "pages");
     let mut keys: Vec<_> = (0..23).map(|i| format!("pk{i}")).collect();
-    let items: Vec<_> = keys.iter().map(|pk| json!({ "pk": pk, "sk": "s", "v": "" })).collect();
+    let items: Vec<_> = keys
+        .iter()
+        .map(|pk| json!({ "pk": pk, "sk": "s", "v": "" }))
+        .collect();
     client.insert_batch(&json!(items)).expect(204);
     keys.sort_unstable();
     for reverse in ["false", "true"] {
@@ -165,7 +262,11 @@ fn pages_that_follow_next_start_are_the_whole_list() {
                 query.push(("start", start));
             }
             let page = client.index(&query).expect(200).json();
-            collected.extend(rows(&page).iter().map(|row| row["pk"].as_str().unwrap().to_owned()));
+            collected.extend(
+                rows(&page)
+                    .iter()
+                    .map(|row| row["pk"].as_str().unwrap().to_owned()),
+            );
             match page["nextStart"].as_str() {
                 Some(next) => start = Some(next.to_owned()),
                 None => break,
@@ -183,7 +284,9 @@ fn a_partition_that_was_emptied_does_not_eat_the_limit() {
     client.fill("a", &["1", "2"]);
     client.fill("b", &["1"]);
     client.fill("c", &["1"]);
-    client.delete_batch(&json!([{ "partitionKey": "a" }])).expect(200);
+    client
+        .delete_batch(&json!([{ "partitionKey": "a" }]))
+        .expect(200);
     check_page(&client, &[("limit", "1")], &["b"], Some("c"));
     check_page(&client, &[("limit", "2")], &["b", "c"], None);
 }
@@ -204,8 +307,15 @@ fn parameters_that_mean_nothing_are_refused() {
     ] {
         check_error(&client.index(&[(name, value)]), 400, "InvalidRequest");
     }
-    let message = check_error(&client.index(&[("prefix", "a"), ("start", "b")]), 400, "InvalidRequest");
-    assert!(message.contains("Start key 'b' does not start with prefix 'a'"), "{message}");
+    let message = check_error(
+        &client.index(&[("prefix", "a"), ("start", "b")]),
+        400,
+        "InvalidRequest",
+    );
+    assert!(
+        message.contains("Start key 'b' does not start with prefix 'a'"),
+        "{message}"
+    );
     let reversed = [("prefix", "a"), ("start", "b"), ("reverse", "true")];
     check_error(&client.index(&reversed), 400, "InvalidRequest");
 }

@@ -24,7 +24,10 @@ fn a_batch_writes_deletes_and_replaces() {
     assert!(client.read(&one, "replaced").holds(&[Some("newer")]));
     assert!(client.read(&one, "deleted").holds(&[None]));
     assert!(client.read(&two, "elsewhere").holds(&[Some("")]));
-    assert!(client.read(&two, "nothing").holds(&[None]), "a missing value deletes");
+    assert!(
+        client.read(&two, "nothing").holds(&[None]),
+        "a missing value deletes"
+    );
 }
 
 #[test]
@@ -38,8 +41,7 @@ fn the_same_key_twice_makes_two_concurrent_values() {
     let node = shared_node();
     let client = node.client();
     let pk = unique("twice");
-    let batch =
-        json!([{ "pk": pk, "sk": "sk", "v": base64("a") }, { "pk": pk, "sk": "sk", "v": base64("b") }]);
+    let batch = json!([{ "pk": pk, "sk": "sk", "v": base64("a") }, { "pk": pk, "sk": "sk", "v": base64("b") }]);
     client.insert_batch(&batch).expect(204);
     let both = client.read(&pk, "sk");
     assert!(both.holds(&[Some("a"), Some("b")]));
@@ -65,12 +67,30 @@ fn everything_is_validated_before_anything_is_written() {
         (json!({ "pk": pk, "sk": 5, "v": "" }), "InvalidRequest"),
         (json!({ "pk": pk, "sk": "sk", "v": 5 }), "InvalidRequest"),
         (json!({ "pk": pk, "sk": "sk", "v": "YQ" }), "InvalidRequest"),
-        (json!({ "pk": pk, "sk": "sk", "v": "-_-_" }), "InvalidRequest"),
-        (json!({ "pk": pk, "sk": "sk", "v": "YQ==\n" }), "InvalidRequest"),
-        (json!({ "pk": pk, "sk": "sk", "v": "YR==" }), "InvalidRequest"),
-        (json!({ "pk": pk, "sk": "sk", "v": "Y Q=" }), "InvalidRequest"),
-        (json!({ "pk": pk, "sk": "sk", "ct": "AAAA", "v": "" }), "CausalityToken"),
-        (json!({ "pk": pk, "sk": "sk", "ct": 1, "v": "" }), "InvalidRequest"),
+        (
+            json!({ "pk": pk, "sk": "sk", "v": "-_-_" }),
+            "InvalidRequest",
+        ),
+        (
+            json!({ "pk": pk, "sk": "sk", "v": "YQ==\n" }),
+            "InvalidRequest",
+        ),
+        (
+            json!({ "pk": pk, "sk": "sk", "v": "YR==" }),
+            "InvalidRequest",
+        ),
+        (
+            json!({ "pk": pk, "sk": "sk", "v": "Y Q=" }),
+            "InvalidRequest",
+        ),
+        (
+            json!({ "pk": pk, "sk": "sk", "ct": "AAAA", "v": "" }),
+            "CausalityToken",
+        ),
+        (
+            json!({ "pk": pk, "sk": "sk", "ct": 1, "v": "" }),
+            "InvalidRequest",
+        ),
         (json!({ "pk": long, "sk": "sk", "v": "" }), "KeyTooLong"),
         (json!({ "pk": pk, "sk": long, "v": "" }), "KeyTooLong"),
         (json!("text"), "InvalidRequest"),
@@ -86,11 +106,25 @@ fn everything_is_validated_before_anything_is_written() {
 fn a_body_that_is_no_list_is_refused() {
     let node = shared_node();
     let client = node.client();
-    for body in ["", "{}", "null", "[", "[]]", "\u{feff}[]", "[1]", "\"[]\"", "[{\"pk\":\"a\"}"] {
+    for body in [
+        "",
+        "{}",
+        "null",
+        "[",
+        "[]]",
+        "\u{feff}[]",
+        "[1]",
+        "\"[]\"",
+        "[{\"pk\":\"a\"}",
+    ] {
         let answer = client.call(client.request("POST", None, &[]).with_body(body));
         check_error(&answer, 400, "InvalidRequest");
     }
-    let not_text = client.call(client.request("POST", None, &[]).with_body(&b"[\"\xff\xfe\"]"[..]));
+    let not_text = client.call(
+        client
+            .request("POST", None, &[])
+            .with_body(&b"[\"\xff\xfe\"]"[..]),
+    );
     assert_eq!(not_text.status, 400);
 }
 
@@ -103,11 +137,16 @@ fn a_batch_over_many_partitions_arrives_whole() {
         .map(|i| json!({ "pk": format!("{pk}/{}", i % 100), "sk": format!("{i:04}"), "v": base64(i.to_string()) }))
         .collect();
     client.insert_batch(&json!(items)).expect(204);
-    let queries: Vec<_> = (0..100).map(|i| json!({ "partitionKey": format!("{pk}/{i}") })).collect();
+    let queries: Vec<_> = (0..100)
+        .map(|i| json!({ "partitionKey": format!("{pk}/{i}") }))
+        .collect();
     let answers = client.search(&json!(queries)).expect(200).json();
     for (i, page) in answers.as_array().unwrap().iter().enumerate() {
         let items = troupe_harness::page_items(page);
         let expected: Vec<_> = (0..10).map(|row| format!("{:04}", row * 100 + i)).collect();
-        assert_eq!(items.iter().map(|(sk, _)| sk).collect::<Vec<_>>(), expected.iter().collect::<Vec<_>>());
+        assert_eq!(
+            items.iter().map(|(sk, _)| sk).collect::<Vec<_>>(),
+            expected.iter().collect::<Vec<_>>()
+        );
     }
 }

@@ -8,12 +8,18 @@ fn a_value_is_read_back_as_it_was_written() {
     let client = node.client();
     let pk = unique("value");
     let every_byte: Vec<u8> = (0..=255).collect();
-    for (sk, value) in [("text", b"hello".to_vec()), ("empty", Vec::new()), ("bytes", every_byte)] {
+    for (sk, value) in [
+        ("text", b"hello".to_vec()),
+        ("empty", Vec::new()),
+        ("bytes", every_byte),
+    ] {
         let answer = client.put(&pk, sk, None, &value).expect(204);
         assert!(answer.body.is_empty());
         let read = client.read(&pk, sk);
         assert_eq!(read.values, [Some(value.clone())], "{sk}");
-        let raw = client.get_accepting(&pk, sk, "application/octet-stream").expect(200);
+        let raw = client
+            .get_accepting(&pk, sk, "application/octet-stream")
+            .expect(200);
         assert_eq!(raw.body, value, "{sk}");
     }
 }
@@ -21,7 +27,11 @@ fn a_value_is_read_back_as_it_was_written() {
 #[test]
 fn an_item_that_was_never_written_does_not_exist() {
     let node = shared_node();
-    check_error(&node.client().get(&unique("nothing"), "sk"), 404, "NoSuchKey");
+    check_error(
+        &node.client().get(&unique("nothing"), "sk"),
+        404,
+        "NoSuchKey",
+    );
 }
 
 #[test]
@@ -41,10 +51,21 @@ fn a_write_without_a_token_or_with_a_stale_one_stands_beside_the_others() {
     let client = node.client();
     let pk = unique("siblings");
     let first = client.write(&pk, "sk", None, "one");
-    assert!(client.write(&pk, "sk", None, "two").holds(&[Some("one"), Some("two")]));
+    assert!(
+        client
+            .write(&pk, "sk", None, "two")
+            .holds(&[Some("one"), Some("two")])
+    );
     let third = client.write(&pk, "sk", Some(&first.token), "three");
-    assert!(third.holds(&[Some("two"), Some("three")]), "the stale token covers the first value only");
-    assert!(client.write(&pk, "sk", Some(&third.token), "all").holds(&[Some("all")]));
+    assert!(
+        third.holds(&[Some("two"), Some("three")]),
+        "the stale token covers the first value only"
+    );
+    assert!(
+        client
+            .write(&pk, "sk", Some(&third.token), "all")
+            .holds(&[Some("all")])
+    );
 }
 
 #[test]
@@ -56,7 +77,11 @@ fn equal_concurrent_values_are_shown_once() {
     assert!(client.write(&pk, "sk", None, "same").holds(&[Some("same")]));
     let other = client.write(&pk, "sk", None, "other");
     assert!(other.holds(&[Some("other"), Some("same")]));
-    assert!(client.write(&pk, "sk", Some(&other.token), "resolved").holds(&[Some("resolved")]));
+    assert!(
+        client
+            .write(&pk, "sk", Some(&other.token), "resolved")
+            .holds(&[Some("resolved")])
+    );
 }
 
 #[test]
@@ -116,8 +141,11 @@ fn head_answers_as_get_does_but_for_the_body() {
     let pk = unique("head");
     client.put(&pk, "sk", None, "some value").expect(204);
     for accept in ["application/json", "application/octet-stream", "*/*"] {
-        let request =
-            |method| client.request(method, Some(&pk), &[("sort_key", "sk")]).with("accept", accept);
+        let request = |method| {
+            client
+                .request(method, Some(&pk), &[("sort_key", "sk")])
+                .with("accept", accept)
+        };
         let got = client.call(request("GET")).expect(200);
         let head = client.call(request("HEAD")).expect(200);
         assert!(head.body.is_empty());
@@ -128,8 +156,13 @@ fn head_answers_as_get_does_but_for_the_body() {
     let token = client.read(&pk, "sk").token;
     client.delete(&pk, "sk", Some(&token)).expect(204);
     let head = client.request("HEAD", Some(&pk), &[("sort_key", "sk")]);
-    let gone = client.call(head.with("accept", "application/octet-stream")).expect(204);
-    assert_eq!(gone.header("content-type"), Some("application/octet-stream"));
+    let gone = client
+        .call(head.with("accept", "application/octet-stream"))
+        .expect(204);
+    assert_eq!(
+        gone.header("content-type"),
+        Some("application/octet-stream")
+    );
     let missing = client.call(client.request("HEAD", Some(&pk), &[("sort_key", "missing")]));
     assert_eq!((missing.status, missing.body.len()), (404, 0));
     // The connection is still in step: the next answer is the next request's.
@@ -144,7 +177,9 @@ fn a_sort_key_is_mandatory_and_never_empty() {
     let token = client.write(&pk, "sk", None, "x").token;
     for method in ["GET", "PUT", "DELETE", "HEAD"] {
         for query in [&[][..], &[("sort_key", "")][..]] {
-            let request = client.request(method, Some(&pk), query).with("x-garage-causality-token", &token);
+            let request = client
+                .request(method, Some(&pk), query)
+                .with("x-garage-causality-token", &token);
             let answer = client.call(request);
             if method == "HEAD" {
                 assert_eq!(answer.status, 400);
@@ -161,7 +196,9 @@ fn a_token_in_any_letter_case_of_its_header_is_obeyed() {
     let client = node.client();
     let pk = unique("letter-case");
     let written = client.write(&pk, "sk", None, "one");
-    let request = client.put_request(&pk, "sk", None, "two").with("X-Garage-Causality-Token", &written.token);
+    let request = client
+        .put_request(&pk, "sk", None, "two")
+        .with("X-Garage-Causality-Token", &written.token);
     client.call(request).expect(204);
     assert!(client.read(&pk, "sk").holds(&[Some("two")]));
 }
@@ -173,6 +210,10 @@ fn an_answer_without_accept_is_a_json_list() {
     let pk = unique("list");
     client.put(&pk, "sk", None, "a?>b").expect(204);
     let answer = client.get(&pk, "sk").expect(200);
-    assert_eq!(answer.text(), r#"["YT8+Yg=="]"#, "standard alphabet, with padding");
+    assert_eq!(
+        answer.text(),
+        r#"["YT8+Yg=="]"#,
+        "standard alphabet, with padding"
+    );
     assert_eq!(Item::of_answer(&answer).values, [Some(b"a?>b".to_vec())]);
 }

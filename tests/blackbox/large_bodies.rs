@@ -1,4 +1,5 @@
-//! A large body is hashed and parsed off the HTTP workers, which meanwhile serve their other connections.
+//! A large body is hashed and parsed off the HTTP workers, which meanwhile serve their other
+//! connections.
 
 use std::fs;
 use std::path::Path;
@@ -17,9 +18,13 @@ fn user_time(folder: &Path) -> Option<(String, u64)> {
 /// The ticks of the whole process, and those of its threads that serve.
 fn ticks(node: &Node) -> (u64, u64) {
     let process = Path::new("/proc").join(node.pid().to_string());
-    let threads =
-        fs::read_dir(process.join("task")).unwrap().filter_map(|task| user_time(&task.ok()?.path()));
-    let serving = threads.filter(|(name, _)| name != "blocking").map(|(_, ticks)| ticks).sum();
+    let threads = fs::read_dir(process.join("task"))
+        .unwrap()
+        .filter_map(|task| user_time(&task.ok()?.path()));
+    let serving = threads
+        .filter(|(name, _)| name != "blocking")
+        .map(|(_, ticks)| ticks)
+        .sum();
     (user_time(&process).unwrap().1, serving)
 }
 
@@ -34,11 +39,20 @@ fn most_of_the_time_for_a_large_body_is_not_that_of_a_worker() {
         (None, "tokens", list(r#""pk":"p","sk":"a","ct":"forged""#)),
         (None, "search", list(r#""partitionKey":"""#)),
         (None, "delete", list(r#""partitionKey":"""#)),
-        (Some("p"), "poll_range", format!(r#"{{{padding}"seenMarker":"forged"}}"#)),
+        (
+            Some("p"),
+            "poll_range",
+            format!(r#"{{{padding}"seenMarker":"forged"}}"#),
+        ),
     ] {
         let request = client.request("POST", pk, &[(keyword, "")]).with_body(body);
-        let request =
-            client.credentials.sign_as(request, &Signing { covers_body: false, ..Signing::default() });
+        let request = client.credentials.sign_as(
+            request,
+            &Signing {
+                covers_body: false,
+                ..Signing::default()
+            },
+        );
         let (all_before, serving_before) = ticks(&node);
         while ticks(&node).0 < all_before + TICKS_MIN {
             client.exchange(&request).expect(400);

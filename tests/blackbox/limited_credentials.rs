@@ -1,4 +1,5 @@
-//! Conditions, takes, the tokens of writes and watches, tried with credentials that lack a part of what they need.
+//! Conditions, takes, the tokens of writes and watches, tried with credentials that lack a part of
+//! what they need.
 
 use crate::prefixes::{ANN, Tenants};
 use crate::temporary_credentials::delegate;
@@ -12,13 +13,15 @@ use troupe_harness::{
 const OWN: &str = "u/ann/a";
 const OTHER: &str = "u/bob/a";
 
-/// Calls that read and write at once. On an existing item `sk`, some conditions would hold and some would fail.
+/// Calls that read and write at once. On an existing item `sk`, some conditions would hold and some
+/// would fail.
 fn deciding_calls(client: &Client, pk: &str) -> Vec<Request> {
     let item = |method| client.request(method, Some(pk), &[("sort_key", "sk")]);
     let batch = |query, condition| {
-        let items =
-            json!([{ "pk": pk, "sk": "plain", "v": "" }, { "pk": pk, "sk": "sk", "v": "", "if": condition }]);
-        client.request("POST", None, query).with_body(items.to_string())
+        let items = json!([{ "pk": pk, "sk": "plain", "v": "" }, { "pk": pk, "sk": "sk", "v": "", "if": condition }]);
+        client
+            .request("POST", None, query)
+            .with_body(items.to_string())
     };
     vec![
         item("PUT").with("if-none-match", "*"),
@@ -26,13 +29,17 @@ fn deciding_calls(client: &Client, pk: &str) -> Vec<Request> {
         item("DELETE").with("if-match", "\"0123456789abcdef\""),
         batch(&[], "absent"),
         batch(&[("tokens", "")], "exists"),
-        client.request("POST", Some(pk), &[("take", "")]).with_body("{}"),
+        client
+            .request("POST", Some(pk), &[("take", "")])
+            .with_body("{}"),
     ]
 }
 
 fn reading_calls(client: &Client, pk: &str) -> Vec<Request> {
     vec![
-        client.request("GET", Some(pk), &[("sort_key", "sk")]).with("if-none-match", "*"),
+        client
+            .request("GET", Some(pk), &[("sort_key", "sk")])
+            .with("if-none-match", "*"),
         client.request("GET", Some(pk), &[("sort_key", "never written")]),
         client
             .request("SEARCH", None, &[])
@@ -45,7 +52,9 @@ fn reading_calls(client: &Client, pk: &str) -> Vec<Request> {
 fn writing_calls(client: &Client, pk: &str) -> Vec<Request> {
     let items = json!([{ "pk": OWN, "sk": "new", "v": "" }, { "pk": pk, "sk": "sk", "v": "" }]);
     vec![
-        client.request("POST", None, &[("tokens", "")]).with_body(items.to_string()),
+        client
+            .request("POST", None, &[("tokens", "")])
+            .with_body(items.to_string()),
         client.request("PUT", Some(pk), &[("sort_key", "sk"), ("ttl", "1")]),
     ]
 }
@@ -56,7 +65,13 @@ fn check_denied(client: &Client, calls: Vec<Request>, code: &str) {
     for call in calls {
         let answer = client.call(call);
         check_error(&answer, 403, code);
-        assert_eq!([answer.header("etag"), answer.header("x-garage-causality-token")], [None, None]);
+        assert_eq!(
+            [
+                answer.header("etag"),
+                answer.header("x-garage-causality-token")
+            ],
+            [None, None]
+        );
     }
 }
 
@@ -70,17 +85,38 @@ fn a_call_that_lacks_a_permission_changes_nothing_and_reveals_no_version() {
     // Each of these may read, or write, everything except the partition.
     let [reads_all, writes_all] = [(READ, WRITE), (WRITE, READ)].map(|(wide, narrow)| {
         let client = tenants.restricted(&[wide], "u/");
-        node.admin().allow_prefix(&tenants.id, &client.credentials, &[narrow], ANN);
+        node.admin()
+            .allow_prefix(&tenants.id, &client.credentials, &[narrow], ANN);
         client
     });
     for (client, may_read, may_write, code) in [
-        (tenants.restricted(&[READ, WRITE], ANN), false, false, "AccessDenied"),
+        (
+            tenants.restricted(&[READ, WRITE], ANN),
+            false,
+            false,
+            "AccessDenied",
+        ),
         (user(json!({ "prefix": ANN })), false, false, "AccessDenied"),
-        (user(json!({ "expires": now_s() })), false, false, "ExpiredToken"),
+        (
+            user(json!({ "expires": now_s() })),
+            false,
+            false,
+            "ExpiredToken",
+        ),
         (user(json!({ "write": false })), true, false, "AccessDenied"),
         (user(json!({ "read": false })), false, true, "AccessDenied"),
-        (delegate(&reads_all, &json!({})), true, false, "AccessDenied"),
-        (delegate(&writes_all, &json!({})), false, true, "AccessDenied"),
+        (
+            delegate(&reads_all, &json!({})),
+            true,
+            false,
+            "AccessDenied",
+        ),
+        (
+            delegate(&writes_all, &json!({})),
+            false,
+            true,
+            "AccessDenied",
+        ),
         (reads_all, true, false, "AccessDenied"),
         (writes_all, false, true, "AccessDenied"),
     ] {
@@ -96,9 +132,15 @@ fn a_call_that_lacks_a_permission_changes_nothing_and_reveals_no_version() {
 
     let ann = user(json!({ "prefix": ANN }));
     let statuses = |calls: Vec<Request>| {
-        calls.into_iter().map(|call| ann.call(call).settled().status).collect::<Vec<_>>()
+        calls
+            .into_iter()
+            .map(|call| ann.call(call).settled().status)
+            .collect::<Vec<_>>()
     };
-    assert_eq!(statuses(deciding_calls(&ann, OWN)), [412, 204, 412, 412, 200, 200]);
+    assert_eq!(
+        statuses(deciding_calls(&ann, OWN)),
+        [412, 204, 412, 412, 200, 200]
+    );
     assert_eq!(statuses(writing_calls(&ann, OWN)), [200, 204]);
 }
 
@@ -110,9 +152,21 @@ fn the_tokens_of_a_writer_that_cannot_read_neither_show_nor_replace_the_values_o
     let written = writer.put(OWN, "sk", None, "blind").expect(204);
     assert_ne!(written.etag(), tenants.master.get(OWN, "sk").etag());
     let items = json!([{ "pk": OWN, "sk": "sk", "ct": written.token(), "v": "" }]);
-    let versions = writer.call(writer.request("POST", None, &[("tokens", "")]).with_body(items.to_string()));
-    writer.delete(OWN, "sk", versions.expect(200).json()[0]["ct"].as_str()).expect(204);
-    assert!(tenants.master.read(OWN, "sk").values.contains(&Some(b"x".to_vec())));
+    let versions = writer.call(
+        writer
+            .request("POST", None, &[("tokens", "")])
+            .with_body(items.to_string()),
+    );
+    writer
+        .delete(OWN, "sk", versions.expect(200).json()[0]["ct"].as_str())
+        .expect(204);
+    assert!(
+        tenants
+            .master
+            .read(OWN, "sk")
+            .values
+            .contains(&Some(b"x".to_vec()))
+    );
 }
 
 #[test]
@@ -130,11 +184,20 @@ fn a_watch_shows_no_other_partition_whichever_id_it_resumes_from() {
     tenants.master.put(OTHER, "secret", None, "x").expect(204);
     // The id of a wider stream, alone and behind the own one; a listing that is at "a".
     for id in [wide.clone(), format!("{own}.{wide}"), format!("{own}~YQ")] {
-        let signing = Signing { presigned_for: Some(Duration::from_secs(300)), ..ann.signing() };
-        let request = ann.credentials.sign_as(ann.watch_request(&[]), &signing).with("last-event-id", &id);
+        let signing = Signing {
+            presigned_for: Some(Duration::from_secs(300)),
+            ..ann.signing()
+        };
+        let request = ann
+            .credentials
+            .sign_as(ann.watch_request(&[]), &signing)
+            .with("last-event-id", &id);
         let mut follower = Follower::open(Connection::open(node.addr).unwrap(), &request);
         let events = follower.until("ready");
-        assert!(follower.copy.keys().all(|(pk, _)| pk.starts_with(ANN)), "{id}: {events:?}");
+        assert!(
+            follower.copy.keys().all(|(pk, _)| pk.starts_with(ANN)),
+            "{id}: {events:?}"
+        );
     }
 }
 
@@ -142,12 +205,16 @@ fn a_watch_shows_no_other_partition_whichever_id_it_resumes_from() {
 fn a_watch_sends_nothing_that_was_written_after_its_credentials_expired() {
     let node = shared_node();
     let tenants = Tenants::new(&node);
-    // A busy machine may take longer than the credentials live, so their life grows until they are accepted.
+    // A busy machine may take longer than the credentials live, so their life grows until they are
+    // accepted.
     let open = |seconds| {
         let expires = now_s() + seconds;
         let user = delegate(&tenants.master, &json!({ "expires": expires }));
         let open = |query| {
-            Follower::try_open(Connection::open(node.addr).unwrap(), &user.sign(user.watch_request(query)))
+            Follower::try_open(
+                Connection::open(node.addr).unwrap(),
+                &user.sign(user.watch_request(query)),
+            )
         };
         Some((expires, [open(&[])?, open(&[("partitions", r#"["a"]"#)])?]))
     };
@@ -157,7 +224,11 @@ fn a_watch_sends_nothing_that_was_written_after_its_credentials_expired() {
     }
     tenants.master.put("a", "late", None, "x").expect(204);
     for mut follower in followers {
-        assert!(!follower.until("error ExpiredToken").contains(&"item a/late".to_owned()));
+        assert!(
+            !follower
+                .until("error ExpiredToken")
+                .contains(&"item a/late".to_owned())
+        );
         assert_eq!(follower.next_event(), None);
     }
 }

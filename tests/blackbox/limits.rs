@@ -14,10 +14,17 @@ fn keys_of_1024_bytes_fit_and_the_error_for_longer_ones_names_the_limit() {
     assert!(client.read(&longest, &longest).holds(&[Some("fits")]));
     assert_eq!(client.list(&json!({ "partitionKey": longest })).len(), 1);
     let multi_byte = "é".repeat(513);
-    for (pk, sk) in [(&too_long, "sk"), (&stem, too_long.as_str()), (&stem, multi_byte.as_str())] {
+    for (pk, sk) in [
+        (&too_long, "sk"),
+        (&stem, too_long.as_str()),
+        (&stem, multi_byte.as_str()),
+    ] {
         for answer in [client.get(pk, sk), client.put(pk, sk, None, "x")] {
             let message = check_error(&answer, 400, "KeyTooLong");
-            assert!(message.contains("1024") || message.contains("1,024"), "{message}");
+            assert!(
+                message.contains("1024") || message.contains("1,024"),
+                "{message}"
+            );
         }
     }
     let answer = client.search(&json!([{ "partitionKey": too_long }]));
@@ -31,16 +38,22 @@ fn a_value_up_to_the_limit_fits_and_the_error_for_a_longer_one_names_the_limit()
     let pk = unique("value-limit");
     let largest = vec![b'v'; 1 << 20];
     client.put(&pk, "sk", None, &largest).expect(204);
-    let read = client.get_accepting(&pk, "sk", "application/octet-stream").expect(200);
+    let read = client
+        .get_accepting(&pk, "sk", "application/octet-stream")
+        .expect(200);
     assert!(read.body == largest);
-    let message =
-        check_error(&client.put(&pk, "more", None, [&largest[..], b"v"].concat()), 413, "EntityTooLarge");
+    let message = check_error(
+        &client.put(&pk, "more", None, [&largest[..], b"v"].concat()),
+        413,
+        "EntityTooLarge",
+    );
     assert!(
         message.contains("1048576") || message.contains("1 MiB") || message.contains("1,048,576"),
         "{message}"
     );
     let base64 = troupe_harness::base64([&largest[..], b"v"].concat());
-    let batch = json!([{ "pk": pk, "sk": "first", "v": "" }, { "pk": pk, "sk": "more", "v": base64 }]);
+    let batch =
+        json!([{ "pk": pk, "sk": "first", "v": "" }, { "pk": pk, "sk": "more", "v": base64 }]);
     check_error(&client.insert_batch(&batch), 413, "EntityTooLarge");
     client.get(&pk, "first").expect(404);
     client.get(&pk, "more").expect(404);
@@ -56,15 +69,26 @@ fn configured_limits_are_obeyed_and_stated() {
     let node = Node::fresh(&environment);
     let client = node.client();
     client.put("pk", "sk", None, [b'v'; 100]).expect(204);
-    let message = check_error(&client.put("pk", "sk", None, [b'v'; 101]), 413, "EntityTooLarge");
+    let message = check_error(
+        &client.put("pk", "sk", None, [b'v'; 101]),
+        413,
+        "EntityTooLarge",
+    );
     assert!(message.contains("100"), "{message}");
     let body = format!("[{}]", " ".repeat(2000));
     let batch = client.request("POST", None, &[]).with_body(body);
     let message = check_error(&client.call(batch), 413, "EntityTooLarge");
-    assert!(message.contains("2000") || message.contains("2,000"), "{message}");
+    assert!(
+        message.contains("2000") || message.contains("2,000"),
+        "{message}"
+    );
     client.put("pk", "sk", None, "second").expect(204);
     client.put("pk", "sk", None, "third").expect(204);
-    let message = check_error(&client.put("pk", "sk", None, "fourth"), 409, "TooManyConcurrentValues");
+    let message = check_error(
+        &client.put("pk", "sk", None, "fourth"),
+        409,
+        "TooManyConcurrentValues",
+    );
     assert!(message.contains('3'), "{message}");
 }
 
@@ -79,11 +103,23 @@ fn one_concurrent_value_too_many_is_refused_until_somebody_resolves_them() {
     client.insert_batch(&json!(batch)).expect(204);
     let full = client.read(&pk, "sk");
     assert_eq!(full.values.len(), 256);
-    check_error(&client.put(&pk, "sk", None, "one more"), 409, "TooManyConcurrentValues");
+    check_error(
+        &client.put(&pk, "sk", None, "one more"),
+        409,
+        "TooManyConcurrentValues",
+    );
     let also = json!([{ "pk": pk, "sk": "free", "v": "" }, { "pk": pk, "sk": "sk", "v": "" }]);
     check_error(&client.insert_batch(&also), 409, "TooManyConcurrentValues");
-    assert_eq!(client.get(&pk, "free").settled().status, 404, "the batch is refused as a whole");
+    assert_eq!(
+        client.get(&pk, "free").settled().status,
+        404,
+        "the batch is refused as a whole"
+    );
     assert_eq!(client.read(&pk, "sk"), full);
-    assert!(client.write(&pk, "sk", Some(&full.token), "resolved").holds(&[Some("resolved")]));
+    assert!(
+        client
+            .write(&pk, "sk", Some(&full.token), "resolved")
+            .holds(&[Some("resolved")])
+    );
     client.put(&pk, "sk", None, "again").expect(204);
 }

@@ -21,9 +21,17 @@ fn a_store_that_is_gone_is_neither_made_anew_nor_mapped() {
     let image = fs::read(&data).unwrap();
 
     for bytes in [8192, 0] {
-        File::options().write(true).open(&data).unwrap().set_len(bytes).unwrap();
+        File::options()
+            .write(true)
+            .open(&data)
+            .unwrap()
+            .set_len(bytes)
+            .unwrap();
         let said = refusal(&home);
-        assert!(said.contains("lane-0-of-1: `data.mdb`") && said.contains("Restore it"), "{said}");
+        assert!(
+            said.contains("lane-0-of-1: `data.mdb`") && said.contains("Restore it"),
+            "{said}"
+        );
         assert_eq!(fs::metadata(&data).unwrap().len(), bytes);
     }
     fs::remove_file(&data).unwrap();
@@ -34,7 +42,10 @@ fn a_store_that_is_gone_is_neither_made_anew_nor_mapped() {
     fs::rename(&store, &aside).unwrap();
     let said = refusal(&home);
     assert!(said.contains("the folder is missing"), "{said}");
-    assert!(said.ends_with(&format!("remove {}", home.path().join("node").display())), "{said}");
+    assert!(
+        said.ends_with(&format!("remove {}", home.path().join("node").display())),
+        "{said}"
+    );
     fs::remove_dir_all(&store).unwrap();
     fs::rename(&aside, &store).unwrap();
 
@@ -46,9 +57,15 @@ fn a_store_that_is_gone_is_neither_made_anew_nor_mapped() {
 fn a_node_creates_its_folder_but_no_parent() {
     let home = Home::new();
     let file = home.configure(&Config::new(1)).file;
-    let text = fs::read_to_string(&file).unwrap().replace("/meta", "/disk/meta");
+    let text = fs::read_to_string(&file)
+        .unwrap()
+        .replace("/meta", "/disk/meta");
     let cli = Cli::new(home.write("troupe.toml", &text));
-    for command in [&["node", "id"], &["node", "init"], &["server", "--single-node"]] {
+    for command in [
+        &["node", "id"],
+        &["node", "init"],
+        &["server", "--single-node"],
+    ] {
         assert!(cli.fail(command).err.contains("parent folder is missing"));
     }
     fs::create_dir(home.path().join("disk")).unwrap();
@@ -59,7 +76,8 @@ fn a_node_creates_its_folder_but_no_parent() {
 #[test]
 fn a_node_that_is_created_by_hand_does_not_start_without_its_disk() {
     let home = Home::new();
-    let config = Config::new(1).ending_with("[troupe]\ncreate_if_missing = false\nbootstrap_expect = 1");
+    let config =
+        Config::new(1).ending_with("[troupe]\ncreate_if_missing = false\nbootstrap_expect = 1");
     let cli = home.configure(&config);
     let id = cli.run(&["node", "init", "-q"]);
     let home = Node::server(home, &config, &[]).stop();
@@ -67,7 +85,11 @@ fn a_node_that_is_created_by_hand_does_not_start_without_its_disk() {
     let disk = home.path().join("disk");
     fs::rename(&mount_point, &disk).unwrap();
     fs::create_dir(&mount_point).unwrap();
-    for command in [&["node", "id"][..], &["server"], &["server", "--single-node"]] {
+    for command in [
+        &["node", "id"][..],
+        &["server"],
+        &["server", "--single-node"],
+    ] {
         assert!(cli.fail(command).err.contains("mount its disk"));
     }
     // This fails unless the mount point is still empty.

@@ -1,7 +1,11 @@
-//! The promises of the project, checked against real processes over real HTTP. One topic per file. No test depends on
-//! the server's internals.
+//! The promises of the project, checked against real processes over real HTTP. One topic per file.
+//! No test depends on the server's internals.
 
-#![expect(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on has failed")]
+#![expect(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    reason = "a test that cannot go on has failed"
+)]
 
 mod accept;
 mod address_space;

@@ -15,7 +15,10 @@ fn file(path: &str) -> String {
 /// The metrics that an expression names.
 fn named(expression: &str) -> BTreeSet<String> {
     let words = expression.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-    words.filter(|word| PREFIXES.iter().any(|prefix| word.starts_with(prefix))).map(str::to_owned).collect()
+    words
+        .filter(|word| PREFIXES.iter().any(|prefix| word.starts_with(prefix)))
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Labels and functions look like metrics to [`named`].
@@ -30,19 +33,37 @@ fn every_metric_that_the_dashboard_and_the_alerts_name_exists() {
     client.get("pk", "nobody wrote this").expect(404);
     let metrics = node.admin().metrics();
     let samples = metrics.lines().filter(|line| !line.starts_with('#'));
-    let exist: BTreeSet<&str> = samples.filter_map(|line| line.split(['{', ' ']).next()).collect();
+    let exist: BTreeSet<&str> = samples
+        .filter_map(|line| line.split(['{', ' ']).next())
+        .collect();
 
     let dashboard: Value = serde_json::from_str(&file("deploy/grafana/troupe.json")).unwrap();
-    let targets =
-        dashboard["panels"].as_array().unwrap().iter().flat_map(|panel| panel["targets"].as_array().unwrap());
-    let mut wanted: BTreeSet<String> =
-        targets.flat_map(|target| named(target["expr"].as_str().unwrap())).collect();
-    assert!(wanted.len() > 20, "the dashboard names hardly anything: {wanted:?}");
+    let targets = dashboard["panels"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .flat_map(|panel| panel["targets"].as_array().unwrap());
+    let mut wanted: BTreeSet<String> = targets
+        .flat_map(|target| named(target["expr"].as_str().unwrap()))
+        .collect();
+    assert!(
+        wanted.len() > 20,
+        "the dashboard names hardly anything: {wanted:?}"
+    );
     let alerts = named(&file("deploy/prometheus/alerts.yml"));
-    assert!(alerts.len() > 8, "the alerts name hardly anything: {alerts:?}");
+    assert!(
+        alerts.len() > 8,
+        "the alerts name hardly anything: {alerts:?}"
+    );
     wanted.extend(alerts);
-    for name in wanted.iter().filter(|name| !LABELS.contains(&name.as_str())) {
-        assert!(exist.contains(name.as_str()), "nobody counts {name}: {exist:?}");
+    for name in wanted
+        .iter()
+        .filter(|name| !LABELS.contains(&name.as_str()))
+    {
+        assert!(
+            exist.contains(name.as_str()),
+            "nobody counts {name}: {exist:?}"
+        );
     }
 }
 
@@ -50,10 +71,14 @@ fn every_metric_that_the_dashboard_and_the_alerts_name_exists() {
 fn the_operators_guide_says_of_every_alert_what_to_do() {
     let rules = file("deploy/prometheus/alerts.yml");
     let guide = file("docs/reference/metrics.md");
-    let alerts: BTreeSet<&str> =
-        rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
+    let alerts: BTreeSet<&str> = rules
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("- alert: "))
+        .collect();
     // Name, meaning, what to do.
-    let rows = guide.lines().filter(|line| line.starts_with("| `Troupe") && line.matches(" | ").count() == 2);
+    let rows = guide
+        .lines()
+        .filter(|line| line.starts_with("| `Troupe") && line.matches(" | ").count() == 2);
     let explained: BTreeSet<&str> = rows.filter_map(|row| row.split('`').nth(1)).collect();
     assert_eq!(alerts, explained);
 }
@@ -62,10 +87,20 @@ fn the_operators_guide_says_of_every_alert_what_to_do() {
 fn every_metric_is_described_in_the_operators_guide() {
     let metrics = Node::dev().admin().metrics();
     let guide = file("docs/reference/metrics.md");
-    let names = metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
-    let missing: Vec<&str> =
-        names.filter(|name| !["`", "{"].iter().any(|end| guide.contains(&format!("`{name}{end}")))).collect();
-    assert!(missing.is_empty(), "docs/reference/metrics.md does not say what these are: {missing:?}");
+    let names = metrics
+        .lines()
+        .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
+    let missing: Vec<&str> = names
+        .filter(|name| {
+            !["`", "{"]
+                .iter()
+                .any(|end| guide.contains(&format!("`{name}{end}")))
+        })
+        .collect();
+    assert!(
+        missing.is_empty(),
+        "docs/reference/metrics.md does not say what these are: {missing:?}"
+    );
 }
 
 #[test]
@@ -88,6 +123,9 @@ fn requests_are_counted_under_their_calls_and_errors_under_their_status() {
         "troupe_values 3",
         "troupe_conflicts 0",
     ] {
-        assert!(metrics.text().lines().any(|other| other == line), "{line} is missing: {metrics}");
+        assert!(
+            metrics.text().lines().any(|other| other == line),
+            "{line} is missing: {metrics}"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Operator tasks other than buckets and keys: finding a node, admin tokens, CORS rules, and usage errors.
+//! Operator tasks other than buckets and keys: finding a node, admin tokens, CORS rules, and usage
+//! errors.
 
 use serde_json::{Value, json};
 use std::net::SocketAddr;
@@ -21,7 +22,11 @@ fn fail(cli: &Cli, arguments: &[&str]) -> (i32, String) {
 #[test]
 fn a_dev_node_has_the_same_credentials_after_every_start_and_its_commands_find_it() {
     let node = Node::dev();
-    let before = (node.credentials.key_id.clone(), node.credentials.secret.clone(), node.bucket.clone());
+    let before = (
+        node.credentials.key_id.clone(),
+        node.credentials.secret.clone(),
+        node.bucket.clone(),
+    );
     let id = node.cli.run(&["node", "id", "-q"]);
     assert!(node.cli.run(&["status"]).contains(&id[..16]));
     let mode = |name: &str| {
@@ -29,13 +34,24 @@ fn a_dev_node_has_the_same_credentials_after_every_start_and_its_commands_find_i
         std::fs::metadata(path).unwrap().permissions().mode() & 0o777
     };
     assert_eq!((mode("admin.sock"), mode("node_key")), (0o600, 0o600));
-    assert!(!node.log().contains(&node.credentials.secret), "the log shows a secret");
+    assert!(
+        !node.log().contains(&node.credentials.secret),
+        "the log shows a secret"
+    );
 
     let node = Node::dev_in(node.kill(), &[]);
-    let after = (node.credentials.key_id.clone(), node.credentials.secret.clone(), node.bucket.clone());
+    let after = (
+        node.credentials.key_id.clone(),
+        node.credentials.secret.clone(),
+        node.bucket.clone(),
+    );
     assert_eq!(before, after);
     assert_eq!(node.cli.run(&["node", "id", "-q"]), id);
-    assert_eq!(node.cli.run(&["layout", "history"]).lines().count(), 2, "a head and one version");
+    assert_eq!(
+        node.cli.run(&["layout", "history"]).lines().count(),
+        2,
+        "a head and one version"
+    );
 }
 
 #[test]
@@ -52,7 +68,10 @@ fn a_node_that_never_ran_has_an_id_and_keeps_it() {
     assert_eq!(cli.run(&["node", "id"]), first);
     let (code, said) = fail(&cli, &["status"]);
     assert_eq!(code, 3);
-    assert!(said.contains("the node is not running") && said.contains("server"), "{said}");
+    assert!(
+        said.contains("the node is not running") && said.contains("server"),
+        "{said}"
+    );
 }
 
 #[test]
@@ -60,7 +79,10 @@ fn a_second_process_is_turned_away_and_takes_nothing_from_the_first() {
     let node = Node::dev();
     let Ran { code, err, .. } = node.cli.fail(&["server", "--single-node"]);
     assert_eq!(code, 1);
-    let said: Vec<&str> = err.lines().filter(|line| !line.contains(UNOPTIMISED)).collect();
+    let said: Vec<&str> = err
+        .lines()
+        .filter(|line| !line.contains(UNOPTIMISED))
+        .collect();
     assert!(said[0].starts_with("error: ") && said.len() <= 2, "{err}");
     node.cli.run(&["status"]);
     node.client().put("pk", "sk", None, "x").expect(204);
@@ -79,34 +101,69 @@ fn cors_rules_are_set_shown_and_cleared_and_browsers_see_them() {
             .with("host", "node")
             .with("origin", "https://app.example")
             .with("access-control-request-method", "GET");
-        Connection::open(node.addr).unwrap().call(&request).unwrap().status
+        Connection::open(node.addr)
+            .unwrap()
+            .call(&request)
+            .unwrap()
+            .status
     };
     assert_eq!(preflight(), 403);
-    node.cli.run(&["bucket", "cors", &node.bucket, "--set", rules.to_str().unwrap()]);
+    node.cli.run(&[
+        "bucket",
+        "cors",
+        &node.bucket,
+        "--set",
+        rules.to_str().unwrap(),
+    ]);
     assert_eq!(preflight(), 200);
     let shown: Value =
         serde_json::from_str(&node.cli.run(&["bucket", "cors", &node.bucket, "--get"])).unwrap();
     assert_eq!(shown[0]["AllowedOrigin"], json!(["https://*.example"]));
     let again = node.home.write("again.json", &shown.to_string());
-    node.cli.run(&["bucket", "cors", &node.bucket, "--set", again.to_str().unwrap()]);
+    node.cli.run(&[
+        "bucket",
+        "cors",
+        &node.bucket,
+        "--set",
+        again.to_str().unwrap(),
+    ]);
     node.cli.run(&["bucket", "cors", &node.bucket, "--clear"]);
     assert_eq!(preflight(), 403);
 
-    let wrong = node.home.write("wrong.json", r#"[{"AllowedOrigin": ["*"]}]"#);
-    let (code, said) = fail(&node.cli, &["bucket", "cors", &node.bucket, "--set", wrong.to_str().unwrap()]);
+    let wrong = node
+        .home
+        .write("wrong.json", r#"[{"AllowedOrigin": ["*"]}]"#);
+    let (code, said) = fail(
+        &node.cli,
+        &[
+            "bucket",
+            "cors",
+            &node.bucket,
+            "--set",
+            wrong.to_str().unwrap(),
+        ],
+    );
     assert_eq!(code, 2);
-    assert!(said.contains("wrong.json does not hold a list of CORS rules"), "{said}");
+    assert!(
+        said.contains("wrong.json does not hold a list of CORS rules"),
+        "{said}"
+    );
 }
 
 #[test]
 fn a_key_calls_a_bucket_by_a_name_of_its_own() {
     let node = Node::dev();
     let key = node.credentials.key_id.as_str();
-    node.cli.run(&["bucket", "alias", "--local", key, &node.bucket, "mine"]);
+    node.cli
+        .run(&["bucket", "alias", "--local", key, &node.bucket, "mine"]);
     let client = Client::new(node.addr, node.credentials.clone(), "mine");
     client.put("pk", "sk", None, "x").expect(204);
     assert!(node.client().read("pk", "sk").holds(&[Some("x")]));
-    assert!(node.cli.run(&["bucket", "info", &node.bucket]).contains("mine"));
+    assert!(
+        node.cli
+            .run(&["bucket", "info", &node.bucket])
+            .contains("mine")
+    );
     node.cli.run(&["bucket", "unalias", "--local", key, "mine"]);
     client.get("pk", "sk").expect(404);
     let (_, said) = fail(&node.cli, &["bucket", "unalias", "--local", key, "mine"]);
@@ -119,7 +176,11 @@ fn call(addr: SocketAddr, path: &str, token: Option<&str>) -> u16 {
     if let Some(token) = token {
         request = request.with("authorization", &format!("Bearer {token}"));
     }
-    Connection::open(addr).unwrap().call(&request).unwrap().status
+    Connection::open(addr)
+        .unwrap()
+        .call(&request)
+        .unwrap()
+        .status
 }
 
 #[test]
@@ -135,23 +196,43 @@ fn the_admin_port_opens_to_tokens_and_their_scopes() {
     assert_eq!(call(admin, "/metrics", Some("numbers")), 200);
     assert_eq!(call(admin, "/health", None), 200);
 
-    let token = node.cli.run(&["admin-token", "create", "ci", "--scope", "ListBuckets", "-q"]);
+    let token = node.cli.run(&[
+        "admin-token",
+        "create",
+        "ci",
+        "--scope",
+        "ListBuckets",
+        "-q",
+    ]);
     assert_eq!(call(admin, "/v2/ListBuckets", Some(token.trim())), 200);
     assert_eq!(call(admin, "/v2/ListKeys", Some(token.trim())), 403);
-    assert!(!node.cli.run(&["admin-token", "list"]).contains(token.trim()));
+    assert!(
+        !node
+            .cli
+            .run(&["admin-token", "list"])
+            .contains(token.trim())
+    );
     node.cli.run(&["admin-token", "delete", "ci", "--yes"]);
     assert_eq!(call(admin, "/v2/ListBuckets", Some(token.trim())), 403);
-    assert!(!node.log().contains(ADMIN_TOKEN) && !node.log().contains(token.trim()), "the log shows a token");
+    assert!(
+        !node.log().contains(ADMIN_TOKEN) && !node.log().contains(token.trim()),
+        "the log shows a token"
+    );
 }
 
 #[test]
 fn a_mistake_in_the_configuration_names_the_line_and_what_was_meant() {
     let home = Home::new();
-    let cli = Cli::new(home.write("troupe.toml", "metadata_dir = \"/nowhere\"\nreplication_facto = 1\n"));
+    let cli = Cli::new(home.write(
+        "troupe.toml",
+        "metadata_dir = \"/nowhere\"\nreplication_facto = 1\n",
+    ));
     let (code, said) = fail(&cli, &["server"]);
     assert_eq!(code, 2);
     assert!(
-        said.contains("troupe.toml:2: unknown key `replication_facto`, did you mean `replication_factor`?"),
+        said.contains(
+            "troupe.toml:2: unknown key `replication_facto`, did you mean `replication_factor`?"
+        ),
         "{said}"
     );
 }
@@ -165,13 +246,21 @@ fn under_journald_a_line_carries_its_priority_and_no_time() {
     let node = Node::dev_in(home, &[("JOURNAL_STREAM", &stream)]);
     for line in node.log().lines() {
         assert!(
-            line.starts_with(if line.contains(UNOPTIMISED) { "<4>troupe" } else { "<6>troupe" }),
+            line.starts_with(if line.contains(UNOPTIMISED) {
+                "<4>troupe"
+            } else {
+                "<6>troupe"
+            }),
             "{line}"
         );
     }
     // The variable is inherited by processes whose output goes elsewhere.
     let node = Node::dev_in(node.kill(), &[("JOURNAL_STREAM", "1:1")]);
-    assert!(node.log().lines().last().unwrap().starts_with('['), "{}", node.log());
+    assert!(
+        node.log().lines().last().unwrap().starts_with('['),
+        "{}",
+        node.log()
+    );
 }
 
 #[test]
@@ -179,5 +268,8 @@ fn accepting_data_loss_on_all_nodes_at_once_is_refused_with_advice() {
     let node = Node::dev();
     let (code, said) = fail(&node.cli, &["repair", "-a", "lost-data", "--yes"]);
     assert_eq!(code, 2);
-    assert!(said.contains("takes no --all-nodes: run it on each node that waits"), "{said}");
+    assert!(
+        said.contains("takes no --all-nodes: run it on each node that waits"),
+        "{said}"
+    );
 }

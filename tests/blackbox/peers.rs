@@ -5,8 +5,8 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 use troupe_harness::memory::{Watch, anonymous_kib};
 use troupe_harness::{
-    Config, Credentials, Home, Node, PROVISIONED, RPC_SECRET, free_address, promised, wait_for_status,
-    wait_until,
+    Config, Credentials, Home, Node, PROVISIONED, RPC_SECRET, free_address, promised,
+    wait_for_status, wait_until,
 };
 
 /// A node and its RPC address.
@@ -18,7 +18,10 @@ struct Member {
 /// Starts a node with these bootstrap peers.
 fn start(home: Home, rpc: SocketAddr, secret: &str, peers: &[String]) -> Member {
     let config = Config::at(free_address(), rpc, 3).with_peers(secret, peers);
-    Member { node: Node::server(home, &config, &[]), rpc }
+    Member {
+        node: Node::server(home, &config, &[]),
+        rpc,
+    }
 }
 
 impl Member {
@@ -36,8 +39,15 @@ impl Member {
     fn sees(&self, count: usize) {
         wait_until(&format!("{count} nodes are up"), || {
             let (_, status) = self.says(&["status"]);
-            let up = status.lines().filter(|line| line.trim_end().ends_with(" up")).count();
-            if up == count { Ok(()) } else { Err(format!("{status}\n{}", self.node.log())) }
+            let up = status
+                .lines()
+                .filter(|line| line.trim_end().ends_with(" up"))
+                .count();
+            if up == count {
+                Ok(())
+            } else {
+                Err(format!("{status}\n{}", self.node.log()))
+            }
         });
     }
 }
@@ -72,7 +82,10 @@ fn nodes_with_different_secrets_do_not_connect_and_report_why() {
     let a = start(Home::new(), free_address(), RPC_SECRET, &[]);
     let b = start(Home::new(), free_address(), "another secret", &[]);
     let (is_well, said) = b.says(&["node", "connect", &a.rpc.to_string()]);
-    assert!(!is_well && said.contains("different values of `rpc_secret`"), "{said}");
+    assert!(
+        !is_well && said.contains("different values of `rpc_secret`"),
+        "{said}"
+    );
     a.sees(1);
     b.sees(1);
 }
@@ -92,7 +105,10 @@ fn connecting_comes_to_an_end_and_what_fails_leaves_no_node_behind() {
     let (is_well, said) = a.says(&["node", "connect", &nowhere]);
     assert!(!is_well && said.contains("no link"), "{said}");
     let (_, status) = a.says(&["status"]);
-    assert!(!status.contains(&phantom[..16]) && !status.contains("FAILED NODES"), "{status}");
+    assert!(
+        !status.contains(&phantom[..16]) && !status.contains("FAILED NODES"),
+        "{status}"
+    );
 }
 
 #[test]
@@ -114,12 +130,20 @@ fn a_thousand_strangers_cost_no_memory_and_keep_no_peer_out() {
     a.sees(2);
     b.sees(2);
     for mut stranger in strangers {
-        stranger.set_read_timeout(Some(Duration::from_secs(30))).expect("it is a socket");
+        stranger
+            .set_read_timeout(Some(Duration::from_secs(30)))
+            .expect("it is a socket");
         // The end of the stream, or a reset.
-        assert!(!matches!(stranger.read(&mut [0; 64]), Ok(1..)), "the node sends nothing to an unknown peer");
+        assert!(
+            !matches!(stranger.read(&mut [0; 64]), Ok(1..)),
+            "the node sends nothing to an unknown peer"
+        );
     }
     let peak_kib = watch.peak_kib();
-    assert!(peak_kib < before_kib + (16 << 10), "{peak_kib} KiB at most, {before_kib} KiB before");
+    assert!(
+        peak_kib < before_kib + (16 << 10),
+        "{peak_kib} KiB at most, {before_kib} KiB before"
+    );
 }
 
 /// Each command goes to a different node, and its result is valid at all nodes within two seconds.
@@ -145,18 +169,37 @@ fn a_command_at_one_node_takes_effect_at_all_nodes() {
     tell(0, &["bucket", "create", "photos"]);
     let made = tell(1, &["key", "create", "app"]);
     let field = |name: &str| {
-        let line = made.lines().find(|line| line.starts_with(name)).expect("the key is shown");
+        let line = made
+            .lines()
+            .find(|line| line.starts_with(name))
+            .expect("the key is shown");
         line.rsplit(' ').next().expect("a value").to_owned()
     };
     let key = Credentials::new(&field("Key ID:"), &field("Secret key:"));
-    tell(2, &["bucket", "allow", "--read", "--write", "photos", "--key", "app"]);
+    tell(
+        2,
+        &[
+            "bucket", "allow", "--read", "--write", "photos", "--key", "app",
+        ],
+    );
 
-    let clients = members.each_ref().map(|member| member.node.client().with_key(&key).in_bucket("photos"));
+    let clients = members
+        .each_ref()
+        .map(|member| member.node.client().with_key(&key).in_bucket("photos"));
     let deadline = Instant::now() + promised(Duration::from_secs(2));
     for (number, client) in clients.iter().enumerate() {
-        while client.put("album", &number.to_string(), None, "a picture").status != 204 {
-            assert!(Instant::now() < deadline, "node {number}: {}", members[number].node.log());
-            // A node refuses the request until it has received the key and reached the other nodes of the layout.
+        while client
+            .put("album", &number.to_string(), None, "a picture")
+            .status
+            != 204
+        {
+            assert!(
+                Instant::now() < deadline,
+                "node {number}: {}",
+                members[number].node.log()
+            );
+            // A node refuses the request until it has received the key and reached the other nodes
+            // of the layout.
             std::thread::sleep(Duration::from_millis(50));
         }
     }
@@ -168,8 +211,14 @@ fn a_command_at_one_node_takes_effect_at_all_nodes() {
 
     tell(0, &["key", "delete", "--yes", "app"]);
     let deadline = Instant::now() + promised(Duration::from_secs(2));
-    while clients.iter().any(|client| client.get("album", "0").status != 403) {
-        assert!(Instant::now() < deadline, "a deleted key is refused everywhere");
+    while clients
+        .iter()
+        .any(|client| client.get("album", "0").status != 403)
+    {
+        assert!(
+            Instant::now() < deadline,
+            "a deleted key is refused everywhere"
+        );
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -179,7 +228,12 @@ fn connecting_does_not_tell_open_ports_from_closed_ones() {
     let a = start(Home::new(), free_address(), RPC_SECRET, &[]);
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let ports = serde_json::json!([silent.local_addr().unwrap(), a.node.addr, "127.0.0.1:1"]);
-    let outcomes = a.node.admin().post("/v2/ConnectClusterNodes", &[], &ports).expect(200).json();
+    let outcomes = a
+        .node
+        .admin()
+        .post("/v2/ConnectClusterNodes", &[], &ports)
+        .expect(200)
+        .json();
     assert_eq!(outcomes[0]["success"], false);
     assert_eq!([&outcomes[1], &outcomes[2]], [&outcomes[0]; 2]);
 }
@@ -190,7 +244,13 @@ fn a_new_node_whose_only_bootstrap_peer_is_itself_founds_a_cluster() {
     for (host, arguments) in [("localhost", &PROVISIONED[1..]), ("127.0.0.1", PROVISIONED)] {
         let config = Config::new(1).ending_with("[troupe]\nbootstrap_expect = 1");
         let itself = format!("{host}:{}", config.rpc.port());
-        let node = Node::server(Home::new(), &config.with_peers(RPC_SECRET, &[itself]), arguments);
-        wait_for_status("the node serves", 204, || node.client().put("pk", "sk", None, "value"));
+        let node = Node::server(
+            Home::new(),
+            &config.with_peers(RPC_SECRET, &[itself]),
+            arguments,
+        );
+        wait_for_status("the node serves", 204, || {
+            node.client().put("pk", "sk", None, "value")
+        });
     }
 }

@@ -50,9 +50,12 @@ fn each_call_takes_the_permission_that_the_contract_names() {
         admin.allow(&id, &key, permissions);
         key
     };
-    for (permissions, reads_denied, writes_denied) in
-        [(&[][..], 5, 4), (&[READ][..], 0, 4), (&[WRITE][..], 5, 0), (&[READ, WRITE][..], 0, 0)]
-    {
+    for (permissions, reads_denied, writes_denied) in [
+        (&[][..], 5, 4),
+        (&[READ][..], 0, 4),
+        (&[WRITE][..], 5, 0),
+        (&[READ, WRITE][..], 0, 0),
+    ] {
         let client = master.with_key(&key(permissions));
         let (reads, writes) = reading_and_writing(&client, &token);
         check_denied(&reads, reads_denied);
@@ -91,7 +94,9 @@ fn a_deleted_key_is_an_unknown_key() {
     admin.allow(&id, &key, &[READ, WRITE]);
     let client = node.client().in_bucket(&bucket).with_key(&key);
     client.put("pk", "sk", None, "x").expect(204);
-    admin.post("/v2/DeleteKey", &[("id", &key.key_id)], &json!(null)).expect(200);
+    admin
+        .post("/v2/DeleteKey", &[("id", &key.key_id)], &json!(null))
+        .expect(200);
     check_error(&client.get("pk", "sk"), 403, "AccessDenied");
 }
 
@@ -114,14 +119,26 @@ fn a_local_alias_wins_over_a_global_one_for_its_key_alone() {
     insider.put("pk", "sk", None, "local").expect(204);
     assert!(everybody.read("pk", "sk").holds(&[Some("global")]));
     assert!(insider.read("pk", "sk").holds(&[Some("local")]));
-    assert!(everybody.in_bucket(&local).read("pk", "sk").holds(&[Some("local")]));
-    assert!(insider.in_bucket(&global).read("pk", "sk").holds(&[Some("global")]));
+    assert!(
+        everybody
+            .in_bucket(&local)
+            .read("pk", "sk")
+            .holds(&[Some("local")])
+    );
+    assert!(
+        insider
+            .in_bucket(&global)
+            .read("pk", "sk")
+            .holds(&[Some("global")])
+    );
 }
 
 #[test]
 fn a_missing_bucket_looks_like_a_forbidden_one_unless_the_key_may_create_buckets() {
     let node = shared_node();
-    let key = node.admin().create_key(&unique("curious"), &node.credentials.region);
+    let key = node
+        .admin()
+        .create_key(&unique("curious"), &node.credentials.region);
     let existing = node.client().with_key(&key);
     let missing = existing.in_bucket(&unique("missing"));
     let [of_existing, of_missing] = [&existing, &missing].map(|client| {
@@ -144,8 +161,14 @@ fn a_key_that_may_not_read_deletes_without_learning_what_existed() {
     owner.fill(&pk, &["a", "b"]);
     let delete = |client: &Client, query| client.delete_batch(&json!([query])).expect(200).json();
     assert_eq!(
-        delete(&owner.with_key(&key), json!({ "partitionKey": pk, "prefix": "a" }))[0]["deletedItems"],
+        delete(
+            &owner.with_key(&key),
+            json!({ "partitionKey": pk, "prefix": "a" })
+        )[0]["deletedItems"],
         0
     );
-    assert_eq!(delete(&owner, json!({ "partitionKey": pk }))[0]["deletedItems"], 1);
+    assert_eq!(
+        delete(&owner, json!({ "partitionKey": pk }))[0]["deletedItems"],
+        1
+    );
 }

@@ -2,7 +2,8 @@
 
 use troupe_harness::{Client, Connection, Item, Response, check_error, shared_node, unique};
 
-/// Sends a poll without waiting for the response. The next step runs while the poll waits, or before it begins.
+/// Sends a poll without waiting for the response. The next step runs while the poll waits, or
+/// before it begins.
 fn start_poll(client: &Client, pk: &str, sk: &str, token: &str, timeout: &str) -> Connection {
     client.begin(client.poll_request(pk, sk, token, timeout))
 }
@@ -29,7 +30,9 @@ fn a_write_a_deletion_and_a_batch_wake_the_poll() {
         match round {
             0 => client.put(&pk, "sk", Some(&seen.token), "two").expect(204),
             1 => client.delete(&pk, "sk", Some(&seen.token)).expect(204),
-            _ => client.delete_batch(&serde_json::json!([{ "partitionKey": pk }])).expect(200),
+            _ => client
+                .delete_batch(&serde_json::json!([{ "partitionKey": pk }]))
+                .expect(200),
         };
         if round == 2 {
             client.fill(&pk, &["sk"]);
@@ -76,7 +79,9 @@ fn many_polls_of_one_item_are_all_woken() {
     let client = node.client();
     let pk = unique("crowd");
     let seen = client.write(&pk, "sk", None, "one");
-    let mut polls: Vec<_> = (0..50).map(|_| start_poll(&client, &pk, "sk", &seen.token, "600")).collect();
+    let mut polls: Vec<_> = (0..50)
+        .map(|_| start_poll(&client, &pk, "sk", &seen.token, "600"))
+        .collect();
     client.put(&pk, "sk", Some(&seen.token), "two").expect(204);
     for poll in &mut polls {
         assert!(Item::of_answer(&poll.receive().unwrap().expect(200)).holds(&[Some("two")]));
@@ -90,7 +95,9 @@ fn a_poll_is_answered_in_the_form_that_it_accepts() {
     let pk = unique("poll-accept");
     let seen = client.write(&pk, "sk", None, "one");
     let poll = |accept| {
-        let request = client.poll_request(&pk, "sk", &seen.token, "600").with("accept", accept);
+        let request = client
+            .poll_request(&pk, "sk", &seen.token, "600")
+            .with("accept", accept);
         client.call(request)
     };
     client.put(&pk, "sk", Some(&seen.token), "two").expect(204);
@@ -117,6 +124,10 @@ fn a_timeout_that_is_no_number_of_seconds_is_refused() {
     let pk = unique("bad-timeout");
     let seen = client.write(&pk, "sk", None, "one");
     for timeout in ["-1", "x", "1s"] {
-        check_error(&client.poll(&pk, "sk", &seen.token, timeout), 400, "InvalidRequest");
+        check_error(
+            &client.poll(&pk, "sk", &seen.token, timeout),
+            400,
+            "InvalidRequest",
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! PollRange: the content of a range, then its changes, with a seen marker that records the client's progress.
+//! PollRange: the content of a range, then its changes, with a seen marker that records the
+//! client's progress.
 
 use serde_json::{Value, json};
 use troupe_harness::answers::sort_keys_of;
@@ -10,7 +11,9 @@ fn start_poll(client: &Client, pk: &str, body: &Value) -> Connection {
 
 #[track_caller]
 fn marker_of(page: &Value) -> String {
-    let marker = page["seenMarker"].as_str().unwrap_or_else(|| panic!("no marker in {page}"));
+    let marker = page["seenMarker"]
+        .as_str()
+        .unwrap_or_else(|| panic!("no marker in {page}"));
     assert!(marker.len() < 4096);
     marker.to_owned()
 }
@@ -40,12 +43,22 @@ fn an_empty_range_has_a_marker_too() {
     let node = shared_node();
     let client = node.client();
     let pk = unique("empty");
-    let page = client.poll_range(&pk, &json!({ "seenMarker": null })).expect(200).json();
+    let page = client
+        .poll_range(&pk, &json!({ "seenMarker": null }))
+        .expect(200)
+        .json();
     assert!(sort_keys_of(&page).is_empty());
     let marker = marker_of(&page);
-    let mut poll = start_poll(&client, &pk, &json!({ "seenMarker": marker, "timeout": 600 }));
+    let mut poll = start_poll(
+        &client,
+        &pk,
+        &json!({ "seenMarker": marker, "timeout": 600 }),
+    );
     client.put(&pk, "first", None, "x").expect(204);
-    assert_eq!(sort_keys_of(&poll.receive().unwrap().expect(200).json()), ["first"]);
+    assert_eq!(
+        sort_keys_of(&poll.receive().unwrap().expect(200).json()),
+        ["first"]
+    );
 }
 
 #[test]
@@ -57,11 +70,15 @@ fn with_a_marker_the_changes_since_come_and_nothing_twice() {
     let mut marker = marker_of(&client.poll_range(&pk, &json!({})).expect(200).json());
     for (sk, round) in [("b", 1), ("d", 2), ("a", 3)] {
         client.put(&pk, sk, None, round.to_string()).expect(204);
-        let page =
-            client.poll_range(&pk, &json!({ "seenMarker": marker, "timeout": 600 })).expect(200).json();
+        let page = client
+            .poll_range(&pk, &json!({ "seenMarker": marker, "timeout": 600 }))
+            .expect(200)
+            .json();
         assert_eq!(sort_keys_of(&page), [sk]);
         marker = marker_of(&page);
-        client.poll_range(&pk, &json!({ "seenMarker": marker, "timeout": 1 })).expect(304);
+        client
+            .poll_range(&pk, &json!({ "seenMarker": marker, "timeout": 1 }))
+            .expect(304);
     }
 }
 
@@ -71,13 +88,21 @@ fn a_waiting_poll_is_woken_by_a_change_of_its_range_only() {
     let client = node.client();
     let pk = unique("only");
     client.fill(&pk, &["a1", "a2", "b1"]);
-    let marker = marker_of(&client.poll_range(&pk, &json!({ "prefix": "a" })).expect(200).json());
+    let marker = marker_of(
+        &client
+            .poll_range(&pk, &json!({ "prefix": "a" }))
+            .expect(200)
+            .json(),
+    );
     let body = json!({ "prefix": "a", "seenMarker": marker, "timeout": 600 });
     let mut poll = start_poll(&client, &pk, &body);
     client.put(&pk, "b1", None, "elsewhere").expect(204);
     client.put(&pk, "b2", None, "elsewhere").expect(204);
     client.put(&pk, "a2", None, "here").expect(204);
-    assert_eq!(sort_keys_of(&poll.receive().unwrap().expect(200).json()), ["a2"]);
+    assert_eq!(
+        sort_keys_of(&poll.receive().unwrap().expect(200).json()),
+        ["a2"]
+    );
 }
 
 #[test]
@@ -87,7 +112,9 @@ fn without_changes_the_timeout_is_answered_with_304() {
     let pk = unique("quiet");
     client.fill(&pk, &["a"]);
     let marker = marker_of(&client.poll_range(&pk, &json!({})).expect(200).json());
-    let answer = client.poll_range(&pk, &json!({ "seenMarker": marker, "timeout": 1 })).expect(304);
+    let answer = client
+        .poll_range(&pk, &json!({ "seenMarker": marker, "timeout": 1 }))
+        .expect(304);
     assert!(answer.body.is_empty());
 }
 
@@ -103,8 +130,18 @@ fn prefix_start_and_end_cut_the_range() {
     let pk = unique("cut");
     client.fill(&pk, &["a1", "a2", "a3", "b1"]);
     check_range(&client, &pk, &json!({ "prefix": "a" }), &["a1", "a2", "a3"]);
-    check_range(&client, &pk, &json!({ "prefix": "a", "start": "a2" }), &["a2", "a3"]);
-    check_range(&client, &pk, &json!({ "prefix": "a", "start": "a2", "end": "a3" }), &["a2"]);
+    check_range(
+        &client,
+        &pk,
+        &json!({ "prefix": "a", "start": "a2" }),
+        &["a2", "a3"],
+    );
+    check_range(
+        &client,
+        &pk,
+        &json!({ "prefix": "a", "start": "a2", "end": "a3" }),
+        &["a2"],
+    );
     check_range(&client, &pk, &json!({ "start": "a3" }), &["a3", "b1"]);
     check_range(&client, &pk, &json!({ "end": "a2" }), &["a1"]);
     check_range(&client, &pk, &json!({ "start": "b", "end": "a" }), &[]);
@@ -151,7 +188,9 @@ fn bodies_and_markers_that_do_not_parse_are_refused() {
         r#"{"prefix":1}"#,
         r#"{"prefix":"a","start":"b"}"#,
     ] {
-        let request = client.request("SEARCH", Some(&pk), &[("poll_range", "")]).with_body(body);
+        let request = client
+            .request("SEARCH", Some(&pk), &[("poll_range", "")])
+            .with_body(body);
         check_error(&client.call(request), 400, "InvalidRequest");
     }
     let genuine = marker_of(&client.poll_range(&pk, &json!({})).expect(200).json());
@@ -160,7 +199,14 @@ fn bodies_and_markers_that_do_not_parse_are_refused() {
     } else {
         format!("A{}", &genuine[1..])
     };
-    for marker in ["", "x", "§", &genuine[..genuine.len() - 2], &forged, &"A".repeat(10_000)] {
+    for marker in [
+        "",
+        "x",
+        "§",
+        &genuine[..genuine.len() - 2],
+        &forged,
+        &"A".repeat(10_000),
+    ] {
         let body = json!({ "seenMarker": marker, "timeout": 1 });
         check_error(&client.poll_range(&pk, &body), 400, "InvalidRequest");
     }
@@ -175,5 +221,9 @@ fn a_marker_of_another_partition_is_not_taken_for_this_ones() {
     client.fill(&one, &["a"]);
     client.fill(&two, &["a"]);
     let marker = marker_of(&client.poll_range(&one, &json!({})).expect(200).json());
-    check_error(&client.poll_range(&two, &json!({ "seenMarker": marker })), 400, "InvalidRequest");
+    check_error(
+        &client.poll_range(&two, &json!({ "seenMarker": marker })),
+        400,
+        "InvalidRequest",
+    );
 }

@@ -26,15 +26,23 @@ impl Tenants<'_> {
         let key = admin.create_key(&unique("master"), &node.credentials.region);
         admin.allow(&id, &key, &[READ, WRITE]);
         let master = node.client().in_bucket(&name).with_key(&key);
-        let items = INSIDE.iter().chain(&OUTSIDE).map(|pk| json!({ "pk": pk, "sk": "sk", "v": "eA==" }));
+        let items = INSIDE
+            .iter()
+            .chain(&OUTSIDE)
+            .map(|pk| json!({ "pk": pk, "sk": "sk", "v": "eA==" }));
         master.insert_batch(&items.collect()).expect(204);
         Tenants { node, id, master }
     }
 
     /// A client with a new key.
     pub(crate) fn restricted(&self, permissions: &[&str], prefix: &str) -> Client {
-        let key = self.node.admin().create_key(&unique("user"), &self.node.credentials.region);
-        self.node.admin().allow_prefix(&self.id, &key, permissions, prefix);
+        let key = self
+            .node
+            .admin()
+            .create_key(&unique("user"), &self.node.credentials.region);
+        self.node
+            .admin()
+            .allow_prefix(&self.id, &key, permissions, prefix);
         self.master.with_key(&key)
     }
 
@@ -63,13 +71,20 @@ impl Tenants<'_> {
                 }
             }
         }
-        assert_eq!(self.master.read(pk, "sk").token == token, !may_write, "{pk}");
+        assert_eq!(
+            self.master.read(pk, "sk").token == token,
+            !may_write,
+            "{pk}"
+        );
     }
 
     /// Checks that the client reads, writes and lists the partitions of ann, and no other.
     #[track_caller]
     pub(crate) fn check_is_confined(&self, client: &Client) {
-        assert_eq!(listed(client, &[]), (INSIDE.map(String::from).to_vec(), Value::Null));
+        assert_eq!(
+            listed(client, &[]),
+            (INSIDE.map(String::from).to_vec(), Value::Null)
+        );
         for pk in INSIDE {
             self.check_rights(client, pk, true, true);
         }
@@ -82,8 +97,10 @@ impl Tenants<'_> {
     pub(crate) fn polls(&self, client: &Client, pk: &str) -> [Connection; 2] {
         let page = self.master.poll_range(pk, &json!({})).expect(200).json();
         let item = client.poll_request(pk, "sk", &self.master.read(pk, "sk").token, "600");
-        let range =
-            client.poll_range_request(pk, &json!({ "seenMarker": page["seenMarker"], "timeout": 600 }));
+        let range = client.poll_range_request(
+            pk,
+            &json!({ "seenMarker": page["seenMarker"], "timeout": 600 }),
+        );
         [item, range].map(|request| Connection::sending(self.node.addr, &client.sign(request)))
     }
 
@@ -99,8 +116,11 @@ impl Tenants<'_> {
 fn listed(client: &Client, query: &[(&str, &str)]) -> (Vec<String>, Value) {
     let page = client.index(query).expect(200).json();
     assert_eq!(page["more"], !page["nextStart"].is_null());
-    let keys =
-        page["partitionKeys"].as_array().unwrap().iter().map(|row| row["pk"].as_str().unwrap().to_owned());
+    let keys = page["partitionKeys"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|row| row["pk"].as_str().unwrap().to_owned());
     (keys.collect(), page["nextStart"].clone())
 }
 
@@ -112,7 +132,10 @@ fn a_key_with_a_prefix_reaches_its_partitions_and_no_other() {
     tenants.check_is_confined(&ann);
     let [existing, missing] =
         ["u/bob/a", "u/bob/none"].map(|pk| check_error(&ann.get(pk, "sk"), 403, "AccessDenied"));
-    assert!(existing == missing && existing.contains("'u/ann/'"), "{existing}");
+    assert!(
+        existing == missing && existing.contains("'u/ann/'"),
+        "{existing}"
+    );
     // Paths are not normalised, so this is a partition of ann.
     check_error(&ann.get("u/ann/../bob/a", "sk"), 404, "NoSuchKey");
 }
@@ -122,7 +145,8 @@ fn reading_and_writing_have_a_prefix_each() {
     let node = shared_node();
     let tenants = Tenants::new(&node);
     let ann = tenants.restricted(&[READ], "u/");
-    node.admin().allow_prefix(&tenants.id, &ann.credentials, &[WRITE], ANN);
+    node.admin()
+        .allow_prefix(&tenants.id, &ann.credentials, &[WRITE], ANN);
     tenants.check_rights(&ann, "u/ann/a", true, true);
     tenants.check_rights(&ann, "u/bob/a", true, false);
     tenants.check_rights(&ann, "a", false, false);
@@ -142,10 +166,18 @@ fn the_index_reveals_no_other_partition_from_either_end() {
     check(&[("limit", "3"), reverse], &[third, second, first], None);
     check(&[("limit", "0")], &[], Some(first));
     check(&[("limit", "0"), reverse], &[], Some(third));
-    check(&[("prefix", "u"), ("limit", "2")], &[first, second], Some(third));
+    check(
+        &[("prefix", "u"), ("limit", "2")],
+        &[first, second],
+        Some(third),
+    );
     check(&[("prefix", "u/ann/a")], &[second], None);
     check(&[("start", "a"), ("end", "z")], &INSIDE, None);
-    check(&[("start", "u/ann0"), ("end", "a"), reverse], &[third, second, first], None);
+    check(
+        &[("start", "u/ann0"), ("end", "a"), reverse],
+        &[third, second, first],
+        None,
+    );
     check(&[("start", "u/ann0"), ("limit", "0")], &[], None);
     check(&[("start", "u/ann."), reverse], &[], None);
     check(&[("end", "u/ann/")], &[], None);
@@ -162,12 +194,22 @@ fn a_batch_with_one_forbidden_entry_does_nothing() {
     let keys = ["u/ann/a", "u/ann/é", "u/bob/a"];
     let items = json!(keys.map(|pk| json!({ "pk": pk, "sk": "new", "v": "" })));
     let queries = json!(keys.map(|pk| json!({ "partitionKey": pk })));
-    for answer in [ann.insert_batch(&items), ann.delete_batch(&queries), ann.search(&queries)] {
-        assert!(check_error(&answer, 403, "AccessDenied").starts_with("element 2 "), "{answer}");
+    for answer in [
+        ann.insert_batch(&items),
+        ann.delete_batch(&queries),
+        ann.search(&queries),
+    ] {
+        assert!(
+            check_error(&answer, 403, "AccessDenied").starts_with("element 2 "),
+            "{answer}"
+        );
     }
     for pk in keys {
         let items = tenants.master.list(&json!({ "partitionKey": pk }));
-        assert_eq!(items.iter().map(|(sk, _)| sk.as_str()).collect::<Vec<_>>(), ["sk"]);
+        assert_eq!(
+            items.iter().map(|(sk, _)| sk.as_str()).collect::<Vec<_>>(),
+            ["sk"]
+        );
     }
 }
 
@@ -178,8 +220,12 @@ fn a_narrowed_permission_ends_the_polls_outside_of_it_and_no_others() {
     let user = tenants.restricted(&[READ], "u/");
     let [inside, outside] = ["u/ann/a", "u/bob/a"].map(|pk| tenants.polls(&user, pk));
     wait_for_pollers(&node, 4);
-    node.admin().allow_prefix(&tenants.id, &user.credentials, &[READ], ANN);
-    assert_eq!(tenants.wake(inside, "u/ann/a").map(|answer| answer.status), [200, 200]);
+    node.admin()
+        .allow_prefix(&tenants.id, &user.credentials, &[READ], ANN);
+    assert_eq!(
+        tenants.wake(inside, "u/ann/a").map(|answer| answer.status),
+        [200, 200]
+    );
     for answer in tenants.wake(outside, "u/bob/a") {
         check_error(&answer, 403, "AccessDenied");
     }
@@ -190,15 +236,23 @@ fn a_long_answer_breaks_off_when_one_of_its_partitions_is_no_longer_permitted() 
     let node = shared_node();
     let tenants = Tenants::new(&node);
     let user = tenants.restricted(&[READ], "u/");
-    tenants.master.put("u/ann/large", "sk", None, vec![0; 500_000]).expect(204);
+    tenants
+        .master
+        .put("u/ann/large", "sk", None, vec![0; 500_000])
+        .expect(204);
     // Far more than the buffers of a socket hold.
     let mut queries = vec![json!({ "partitionKey": "u/ann/large" }); 60];
     queries.push(json!({ "partitionKey": "u/bob/a" }));
-    let request = user.request("SEARCH", None, &[]).with_body(json!(queries).to_string());
+    let request = user
+        .request("SEARCH", None, &[])
+        .with_body(json!(queries).to_string());
     let mut connection = Connection::open_narrow(node.addr).unwrap();
-    connection.send(&user.sign(request).with("connection", "close").to_bytes()).unwrap();
+    connection
+        .send(&user.sign(request).with("connection", "close").to_bytes())
+        .unwrap();
     assert!(!connection.is_closed_by_server(), "the answer begins");
-    node.admin().allow_prefix(&tenants.id, &user.credentials, &[READ], ANN);
+    node.admin()
+        .allow_prefix(&tenants.id, &user.credentials, &[READ], ANN);
     let mut answer = Vec::new();
     // It may end in a reset.
     let _ = connection.read_to_end(&mut answer);
@@ -235,15 +289,36 @@ fn the_admin_api_shows_prefixes_and_refuses_requests_that_are_ambiguous() {
     let read = json!({ "read": true });
     for (call, body) in [
         ("Allow", json!({ "permissions": read, "prefix": "" })),
-        ("Allow", json!({ "permissions": read, "prefix": "p".repeat(1025) })),
-        ("Allow", json!({ "permissions": read, "prefix": "a", "wholeBucket": true })),
-        ("Allow", json!({ "permissions": { "read": true, "owner": true }, "prefix": "a" })),
+        (
+            "Allow",
+            json!({ "permissions": read, "prefix": "p".repeat(1025) }),
+        ),
+        (
+            "Allow",
+            json!({ "permissions": read, "prefix": "a", "wholeBucket": true }),
+        ),
+        (
+            "Allow",
+            json!({ "permissions": { "read": true, "owner": true }, "prefix": "a" }),
+        ),
         ("Deny", json!({ "permissions": read, "prefix": "a" })),
     ] {
         check_error(&change(call, body), 400, "InvalidRequest");
     }
-    let shown = || admin.get("/v2/GetKeyInfo", &[("id", &key)]).expect(200).json()["buckets"][0].clone();
-    assert_eq!([&shown()["readPrefix"], &shown()["writePrefix"]], [ANN, ANN]);
+    let shown = || {
+        admin
+            .get("/v2/GetKeyInfo", &[("id", &key)])
+            .expect(200)
+            .json()["buckets"][0]
+            .clone()
+    };
+    assert_eq!(
+        [&shown()["readPrefix"], &shown()["writePrefix"]],
+        [ANN, ANN]
+    );
     change("Allow", json!({ "permissions": read, "wholeBucket": true })).expect(200);
-    assert_eq!((shown().get("readPrefix"), &shown()["writePrefix"]), (None, &json!(ANN)));
+    assert_eq!(
+        (shown().get("readPrefix"), &shown()["writePrefix"]),
+        (None, &json!(ANN))
+    );
 }

@@ -40,29 +40,54 @@ fn files_are_0600_and_folders_0700_under_an_open_umask() {
 #[ignore = "needs root"]
 fn only_the_owner_of_a_folder_opens_it() {
     const OWNER: u32 = 23456;
-    assert!(rustix::process::geteuid().is_root(), "only root can give a folder to another user");
+    assert!(
+        rustix::process::geteuid().is_root(),
+        "only root can give a folder to another user"
+    );
     let config = Config::new(1);
     let home = Node::server(Home::new(), &config, PROVISIONED).stop();
     let file = config.write(home.path());
     let dir = home.path().join("meta");
-    // The folder of the build may be private. A file that this process wrote could be busy while another test forks.
+    // The folder of the build may be private. A file that this process wrote could be busy while
+    // another test forks.
     let copy = home.path().join("troupe");
-    assert!(Command::new("install").arg(program()).arg(&copy).status().unwrap().success());
-    modes(&dir).iter().for_each(|(path, _)| lchown(path, Some(OWNER), Some(OWNER)).unwrap());
+    assert!(
+        Command::new("install")
+            .arg(program())
+            .arg(&copy)
+            .status()
+            .unwrap()
+            .success()
+    );
+    modes(&dir)
+        .iter()
+        .for_each(|(path, _)| lchown(path, Some(OWNER), Some(OWNER)).unwrap());
     fs::set_permissions(home.path(), fs::Permissions::from_mode(0o755)).unwrap();
     fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
     let new_cluster_as = |user| {
         let mut command = unconfigured(&copy);
-        command.uid(user).gid(user).arg("-c").arg(&file).args(["meta", "new-cluster", "--yes"]);
+        command
+            .uid(user)
+            .gid(user)
+            .arg("-c")
+            .arg(&file)
+            .args(["meta", "new-cluster", "--yes"]);
         run(command)
     };
 
     let stranger = new_cluster_as(OWNER + 1).printed();
-    assert!(stranger.contains(&format!("`chown -R {} {}`", OWNER + 1, dir.display())), "{stranger}");
+    assert!(
+        stranger.contains(&format!("`chown -R {} {}`", OWNER + 1, dir.display())),
+        "{stranger}"
+    );
 
     let root = new_cluster_as(0);
     assert!(root.is_success(), "{root:?}");
-    assert!(modes(&dir).iter().all(|(path, _)| path.metadata().unwrap().uid() == OWNER));
+    assert!(
+        modes(&dir)
+            .iter()
+            .all(|(path, _)| path.metadata().unwrap().uid() == OWNER)
+    );
 
     let victim = home.write("victim", "of root");
     let lock = dir.join("store/lane-0-of-1/lock.mdb");

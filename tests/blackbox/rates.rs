@@ -1,4 +1,5 @@
-//! Requests and bytes a second. Each node counts by itself, so these tests use one. Debts last for minutes.
+//! Requests and bytes a second. Each node counts by itself, so these tests use one. Debts last for
+//! minutes.
 
 use crate::prefixes::{ANN, Tenants};
 use crate::temporary_credentials::delegate;
@@ -11,7 +12,10 @@ const OWN: &str = "u/ann/a";
 
 fn limit_key(tenants: &Tenants<'_>, limits: &Value) -> Response {
     let id = &tenants.master.credentials.key_id;
-    tenants.node.admin().post("/v2/UpdateKey", &[("id", id)], &json!({ "limits": limits }))
+    tenants
+        .node
+        .admin()
+        .post("/v2/UpdateKey", &[("id", id)], &json!({ "limits": limits }))
 }
 
 /// A request that costs no bytes.
@@ -24,16 +28,31 @@ fn a_user_in_debt_is_refused_before_its_body_also_with_fresh_credentials() {
     let node = Node::dev();
     let tenants = Tenants::new(&node);
     let ann = |issued: u64| {
-        delegate(&tenants.master, &json!({ "prefix": ANN, "bytesPerSecond": 10, "issued": issued }))
+        delegate(
+            &tenants.master,
+            &json!({ "prefix": ANN, "bytesPerSecond": 10, "issued": issued }),
+        )
     };
     ann(1).put(OWN, "large", None, [0; 10_000]).expect(204);
     let put = ann(2).sign(ann(2).put_request(OWN, "refused", None, "x"));
-    for bytes in [put.to_bytes(), put.head(), put.with("expect", "100-continue").head()] {
+    for bytes in [
+        put.to_bytes(),
+        put.head(),
+        put.with("expect", "100-continue").head(),
+    ] {
         let mut connection = Connection::open(node.addr).unwrap();
         connection.send(&bytes).unwrap();
         let answer = connection.receive().unwrap();
         assert!(check_error(&answer, 429, "SlowDown").contains("10 bytes a second"));
-        assert!((2..=1000).contains(&answer.header("retry-after").unwrap().parse::<u64>().unwrap()));
+        assert!(
+            (2..=1000).contains(
+                &answer
+                    .header("retry-after")
+                    .unwrap()
+                    .parse::<u64>()
+                    .unwrap()
+            )
+        );
     }
     tenants.master.get(OWN, "refused").expect(404);
 }
@@ -43,11 +62,26 @@ fn ten_queries_of_a_batch_count_as_a_request() {
     let node = Node::dev();
     let tenants = Tenants::new(&node);
     for (prefix, call) in [(ANN, "delete"), ("u/bob/", "search")] {
-        let user = delegate(&tenants.master, &json!({ "prefix": prefix, "requestsPerSecond": 1 }));
+        let user = delegate(
+            &tenants.master,
+            &json!({ "prefix": prefix, "requestsPerSecond": 1 }),
+        );
         let queries = json!(vec![json!({ "partitionKey": prefix }); 3000]);
-        user.call(user.request("POST", None, &[(call, "")]).with_body(queries.to_string())).expect(200);
+        user.call(
+            user.request("POST", None, &[(call, "")])
+                .with_body(queries.to_string()),
+        )
+        .expect(200);
         let refused = probe(&user, prefix).expect(429);
-        assert!((3..=301).contains(&refused.header("retry-after").unwrap().parse::<u64>().unwrap()));
+        assert!(
+            (3..=301).contains(
+                &refused
+                    .header("retry-after")
+                    .unwrap()
+                    .parse::<u64>()
+                    .unwrap()
+            )
+        );
     }
 }
 
@@ -57,7 +91,10 @@ fn a_user_has_one_debt_and_one_quota_under_the_alias_and_the_id_of_its_bucket() 
     let tenants = Tenants::new(&node);
     let by_alias_and_id = |prefix: &str, limit: &str, max: u64| {
         [json!(tenants.master.bucket), json!(tenants.id)].map(|bucket| {
-            delegate(&tenants.master, &json!({ "bucket": bucket, "prefix": prefix, limit: max }))
+            delegate(
+                &tenants.master,
+                &json!({ "bucket": bucket, "prefix": prefix, limit: max }),
+            )
         })
     };
     let [by_alias, by_id] = by_alias_and_id(ANN, "bytesPerSecond", 10);
@@ -65,8 +102,14 @@ fn a_user_has_one_debt_and_one_quota_under_the_alias_and_the_id_of_its_bucket() 
     check_error(&by_id.put(OWN, "refused", None, "x"), 429, "SlowDown");
 
     let [by_alias, by_id] = by_alias_and_id("u/eve/", "storedBytes", 15_000);
-    by_alias.put("u/eve/a", "large", None, [0; 10_000]).expect(204);
-    check_error(&by_id.put("u/eve/b", "refused", None, [0; 10_000]), 403, "QuotaExceeded");
+    by_alias
+        .put("u/eve/a", "large", None, [0; 10_000])
+        .expect(204);
+    check_error(
+        &by_id.put("u/eve/b", "refused", None, [0; 10_000]),
+        403,
+        "QuotaExceeded",
+    );
 }
 
 #[test]
@@ -81,10 +124,14 @@ fn answers_and_chunked_bodies_use_up_only_their_senders_part_of_the_keys_bytes()
     probe(&ann, OWN).expect(429);
 
     let value = "x".repeat(0x2000);
-    let put =
-        bob.sign(bob.put_request("u/bob/a", "large", None, &value).with("transfer-encoding", "chunked"));
+    let put = bob.sign(
+        bob.put_request("u/bob/a", "large", None, &value)
+            .with("transfer-encoding", "chunked"),
+    );
     let mut connection = Connection::open(node.addr).unwrap();
-    connection.send(&[put.head(), format!("2000\r\n{value}\r\n0\r\n\r\n").into()].concat()).unwrap();
+    connection
+        .send(&[put.head(), format!("2000\r\n{value}\r\n0\r\n\r\n").into()].concat())
+        .unwrap();
     connection.receive().unwrap().expect(204);
     probe(&bob, "u/bob/a").expect(429);
 
@@ -102,7 +149,10 @@ fn a_rate_of_requests_recovers_while_its_refusals_are_ignored() {
     for invalid in [json!({ "requestsPerSecond": 0 }), json!({ "requests": 1 })] {
         limit_key(&tenants, &invalid).expect(400);
     }
-    let ann = delegate(&tenants.master, &json!({ "prefix": ANN, "requestsPerSecond": 1 }));
+    let ann = delegate(
+        &tenants.master,
+        &json!({ "prefix": ANN, "requestsPerSecond": 1 }),
+    );
     let refusal = wait_for_status("the rate is used up", 429, || probe(&ann, OWN));
     assert_eq!(refusal.header("retry-after"), Some("1"));
     wait_for_status("the rate recovers", 200, || probe(&ann, OWN));
@@ -136,24 +186,43 @@ fn a_change_of_one_limit_keeps_the_others() {
     let cli = &node.cli;
     let key = &tenants.master.credentials.key_id;
     std::thread::scope(|threads| {
-        for option in ["--requests-per-second", "--bytes-per-second", "--stored-bytes"] {
+        for option in [
+            "--requests-per-second",
+            "--bytes-per-second",
+            "--stored-bytes",
+        ] {
             threads.spawn(move || cli.run(&["key", "set", key, option, "7"]));
         }
     });
     limit_key(&tenants, &json!({ "bytePerSecond": null })).expect(400);
-    let info = limit_key(&tenants, &json!({ "bytesPerSecond": null })).expect(200).json();
-    assert_eq!(info["limits"], json!({ "requestsPerSecond": 7, "bytesPerSecond": null, "storedBytes": 7 }));
+    let info = limit_key(&tenants, &json!({ "bytesPerSecond": null }))
+        .expect(200)
+        .json();
+    assert_eq!(
+        info["limits"],
+        json!({ "requestsPerSecond": 7, "bytesPerSecond": null, "storedBytes": 7 })
+    );
 }
 
 #[test]
 fn refused_requests_count_unless_their_credentials_have_expired() {
     let node = Node::dev();
-    let user = |prefix: &str| delegate(&node.client(), &json!({ "prefix": prefix, "requestsPerSecond": 1 }));
+    let user = |prefix: &str| {
+        delegate(
+            &node.client(),
+            &json!({ "prefix": prefix, "requestsPerSecond": 1 }),
+        )
+    };
     let bob = user("u/bob/");
     let eve = user("u/eve/");
     wait_for_status("a foreign prefix counts", 429, || probe(&bob, OWN));
-    wait_for_status("a wrong method counts", 429, || eve.call(eve.request("PATCH", Some("u/eve/a"), &[])));
-    let expired = delegate(&node.client(), &json!({ "prefix": ANN, "requestsPerSecond": 1, "expires": 5 }));
+    wait_for_status("a wrong method counts", 429, || {
+        eve.call(eve.request("PATCH", Some("u/eve/a"), &[]))
+    });
+    let expired = delegate(
+        &node.client(),
+        &json!({ "prefix": ANN, "requestsPerSecond": 1, "expires": 5 }),
+    );
     probe(&expired, OWN).expect(403);
     probe(&user(ANN), OWN).expect(404);
 }
@@ -161,12 +230,20 @@ fn refused_requests_count_unless_their_credentials_have_expired() {
 #[test]
 fn an_aborted_chunked_body_costs_its_bytes() {
     let node = Node::dev();
-    let ann = delegate(&node.client(), &json!({ "prefix": ANN, "bytesPerSecond": 10 }));
+    let ann = delegate(
+        &node.client(),
+        &json!({ "prefix": ANN, "bytesPerSecond": 10 }),
+    );
     let value = "x".repeat(0x2000);
-    let put = ann.sign(ann.put_request(OWN, "large", None, &value).with("transfer-encoding", "chunked"));
+    let put = ann.sign(
+        ann.put_request(OWN, "large", None, &value)
+            .with("transfer-encoding", "chunked"),
+    );
     wait_for_status("the bytes are charged", 429, || {
         let mut connection = Connection::open(node.addr).unwrap();
-        connection.send(&[put.head(), format!("2000\r\n{value}\r\n").into()].concat()).unwrap();
+        connection
+            .send(&[put.head(), format!("2000\r\n{value}\r\n").into()].concat())
+            .unwrap();
         probe(&ann, OWN)
     });
 }
@@ -177,19 +254,44 @@ fn a_debtor_gets_small_answers_and_its_large_answer_waits_for_the_rate() {
     let tenants = Tenants::new(&node);
     let ann = delegate(&tenants.master, &json!({ "prefix": ANN }));
     limit_key(&tenants, &json!({ "bytesPerSecond": 2000 })).expect(200);
-    let echoed =
-        json!([{ "partitionKey": OWN, "start": "x".repeat(1000) }]).to_string() + &" ".repeat(600_000);
-    tenants.master.put(OWN, "large", None, vec![1; 600_000]).expect(204);
-    let answer = ann.call(ann.request("POST", None, &[("delete", "")]).with_body(echoed)).expect(200);
-    assert!(answer.header("content-length").is_some(), "an answer waits for the debt of its own request");
+    let echoed = json!([{ "partitionKey": OWN, "start": "x".repeat(1000) }]).to_string()
+        + &" ".repeat(600_000);
+    tenants
+        .master
+        .put(OWN, "large", None, vec![1; 600_000])
+        .expect(204);
+    let answer = ann
+        .call(
+            ann.request("POST", None, &[("delete", "")])
+                .with_body(echoed),
+        )
+        .expect(200);
+    assert!(
+        answer.header("content-length").is_some(),
+        "an answer waits for the debt of its own request"
+    );
     ann.put(OWN, "small", None, "x").expect(204);
     ann.get(OWN, "small").expect(200);
 
     let mut socket = TcpStream::connect(node.addr).unwrap();
-    socket.write_all(&ann.sign(ann.request("GET", Some(OWN), &[("sort_key", "large")])).to_bytes()).unwrap();
+    socket
+        .write_all(
+            &ann.sign(ann.request("GET", Some(OWN), &[("sort_key", "large")]))
+                .to_bytes(),
+        )
+        .unwrap();
     let mut lines = BufReader::new(socket).lines().map(Result::unwrap);
     let head: Vec<_> = lines.by_ref().take_while(|line| !line.is_empty()).collect();
-    assert!(head.iter().any(|line| line == "transfer-encoding: chunked"), "{head:?}");
+    assert!(
+        head.iter().any(|line| line == "transfer-encoding: chunked"),
+        "{head:?}"
+    );
     limit_key(&tenants, &json!({ "bytesPerSecond": null })).expect(200);
-    assert!(lines.take_while(|line| line != "0").map(|line| line.len()).sum::<usize>() > 600_000);
+    assert!(
+        lines
+            .take_while(|line| line != "0")
+            .map(|line| line.len())
+            .sum::<usize>()
+            > 600_000
+    );
 }

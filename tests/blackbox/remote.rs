@@ -14,23 +14,37 @@ pub(crate) struct Workstation {
 
 impl Workstation {
     fn with_scope(node: &Node, scope: &str) -> Workstation {
-        let made =
-            node.admin().post("/v2/CreateAdminToken", &[], &json!({ "name": scope, "scope": [scope] }));
-        let token = made.expect(200).json()["secretToken"].as_str().unwrap().to_owned();
-        Workstation { home: Home::new(), endpoint: format!("http://{}", node.admin_addr()), token }
+        let made = node.admin().post(
+            "/v2/CreateAdminToken",
+            &[],
+            &json!({ "name": scope, "scope": [scope] }),
+        );
+        let token = made.expect(200).json()["secretToken"]
+            .as_str()
+            .unwrap()
+            .to_owned();
+        Workstation {
+            home: Home::new(),
+            endpoint: format!("http://{}", node.admin_addr()),
+            token,
+        }
     }
 
     /// Runs a command that must exit with `code`, and returns everything that it printed.
     #[track_caller]
     pub(crate) fn run(&self, line: &str, code: i32) -> String {
         let mut command = troupe();
-        command.current_dir(self.home.path()).env("TROUPE_ADMIN__ADMIN_TOKEN", &self.token);
+        command
+            .current_dir(self.home.path())
+            .env("TROUPE_ADMIN__ADMIN_TOKEN", &self.token);
         // A proxy would see the token.
         command
             .env("ALL_PROXY", format!("http://{}", free_address()))
             .env_remove("NO_PROXY")
             .env_remove("no_proxy");
-        command.args(["--endpoint", &self.endpoint]).args(line.split(' '));
+        command
+            .args(["--endpoint", &self.endpoint])
+            .args(line.split(' '));
         let ran = run(command);
         assert_eq!(ran.code, code, "{line}: {ran:?}");
         ran.printed()
@@ -63,11 +77,17 @@ fn commands_work_through_the_admin_port_or_say_why_not() {
     remote.check("bucket list", 0, "123 B");
     let metrics = node.admin().get("/metrics", &[]);
     assert!(
-        metrics.text().contains(&format!("troupe_bucket_bytes{{bucket=\"{}\",", node.bucket)),
+        metrics
+            .text()
+            .contains(&format!("troupe_bucket_bytes{{bucket=\"{}\",", node.bucket)),
         "{metrics}"
     );
 
-    remote.check("key list --admin-token wrong", 1, "ListKeys: the token is unknown");
+    remote.check(
+        "key list --admin-token wrong",
+        1,
+        "ListKeys: the token is unknown",
+    );
     remote.check("meta new-cluster --yes", 2, "run it on the node's machine");
     remote.endpoint = format!("http://{}", free_address());
     remote.check("status", 3, "cannot be reached");
@@ -87,9 +107,21 @@ fn deleting_a_key_first_names_a_way_to_disable_it_that_can_be_undone() {
     let remote = Workstation::with_scope(&node, "*");
     let key = &node.credentials.key_id;
     let asked = remote.run(&format!("key delete {key}"), 2);
-    remote.run(asked.lines().find_map(|line| line.trim().strip_prefix("troupe ")).unwrap(), 0);
+    remote.run(
+        asked
+            .lines()
+            .find_map(|line| line.trim().strip_prefix("troupe "))
+            .unwrap(),
+        0,
+    );
     let put = || node.client().put("pk", "sk", None, "value");
-    wait_until("the key is refused", || if put().status == 403 { Ok(()) } else { Err(String::new()) });
+    wait_until("the key is refused", || {
+        if put().status == 403 {
+            Ok(())
+        } else {
+            Err(String::new())
+        }
+    });
     remote.run(&format!("key set {key} --never-expires"), 0);
     put().expect(204);
 }
@@ -107,7 +139,10 @@ fn commands_end_beside_a_frozen_node() {
             scope.spawn(move || remote.check(line, 3, "does not answer"));
             scope.spawn(move || {
                 let ran = cli.try_run(&Vec::from_iter(line.split(' ')));
-                assert!(ran.code == 3 && ran.err.contains("does not answer"), "{line}: {ran:?}");
+                assert!(
+                    ran.code == 3 && ran.err.contains("does not answer"),
+                    "{line}: {ran:?}"
+                );
             });
         }
     });
@@ -125,6 +160,11 @@ fn a_port_that_speaks_no_http_is_named() {
         stream.write_all(b"SSH-2.0\r\n\r\n").unwrap();
         stream
     });
-    Workstation { home: Home::new(), endpoint, token: "token".to_owned() }.check("status", 3, "is not HTTP");
+    Workstation {
+        home: Home::new(),
+        endpoint,
+        token: "token".to_owned(),
+    }
+    .check("status", 3, "is not HTTP");
     server.join().unwrap();
 }

@@ -9,7 +9,11 @@ const VALUE: &str = "the value that the disk is going to damage";
 /// Runs a repair and returns its report once it is over.
 pub(crate) fn repair(node: &Node, kind: &str, command: &str) -> String {
     let admin = node.admin();
-    let started = admin.post("/v2/LaunchRepairOperation", &[], &json!({ "repairType": { kind: command } }));
+    let started = admin.post(
+        "/v2/LaunchRepairOperation",
+        &[],
+        &json!({ "repairType": { kind: command } }),
+    );
     assert_eq!(started.expect(200).json()["error"], json!({}));
     wait_until("the repair is over", || match worker(node) {
         worker if worker["state"] == "idle" => Ok(worker["freeform"].to_string()),
@@ -18,9 +22,24 @@ pub(crate) fn repair(node: &Node, kind: &str, command: &str) -> String {
 }
 
 fn worker(node: &Node) -> serde_json::Value {
-    let answer = node.admin().post("/v2/ListWorkers", &[], &json!({})).expect(200).json();
-    let of_node = answer["success"].as_object().unwrap().values().next().unwrap();
-    of_node.as_array().unwrap().iter().find(|worker| worker["name"] == "Scrub").unwrap().clone()
+    let answer = node
+        .admin()
+        .post("/v2/ListWorkers", &[], &json!({}))
+        .expect(200)
+        .json();
+    let of_node = answer["success"]
+        .as_object()
+        .unwrap()
+        .values()
+        .next()
+        .unwrap();
+    of_node
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|worker| worker["name"] == "Scrub")
+        .unwrap()
+        .clone()
 }
 
 #[test]
@@ -34,13 +53,18 @@ fn a_damaged_item_is_named_and_a_wrong_count_is_corrected() {
     let dir = home.path().join("node");
     damage(&dir, VALUE.as_bytes(), &VALUE.to_uppercase().into_bytes());
     // Entries, conflicts, values, bytes and rows of the partition.
-    damage(&dir, b"miscounted\x05\x00\x05\x05\x05", b"miscounted\x07\x00\x05\x05\x05");
+    damage(
+        &dir,
+        b"miscounted\x05\x00\x05\x05\x05",
+        b"miscounted\x07\x00\x05\x05\x05",
+    );
     assert!(hide_rows(&dir, |key| key.len() > 16 && key[16..] == *b"hidden") > 0);
 
     let node = Node::dev_in(home, &[]);
     let client = node.client();
     check_error(&client.get("pk", "victim"), 500, "InternalError");
-    let entries = |pk: &str| client.index(&[("prefix", pk)]).json()["partitionKeys"][0]["entries"].clone();
+    let entries =
+        |pk: &str| client.index(&[("prefix", pk)]).json()["partitionKeys"][0]["entries"].clone();
     assert_eq!(entries("miscounted"), 5, "its row has a checksum");
     assert_eq!(entries("hidden"), 2, "nobody has counted the items");
     let said = repair(&node, "recount", "start");
@@ -51,7 +75,8 @@ fn a_damaged_item_is_named_and_a_wrong_count_is_corrected() {
     assert_eq!(entries("hidden"), 1);
     let said = repair(&node, "scrub", "start");
     assert!(
-        said.contains("0 partitions corrected") && said.contains("no other node holds a copy of it"),
+        said.contains("0 partitions corrected")
+            && said.contains("no other node holds a copy of it"),
         "{said}"
     );
     assert!(node.log().contains("victim"));
@@ -63,11 +88,17 @@ fn a_repair_that_was_paused_is_still_so_after_a_restart_and_goes_on() {
     node.client().fill("pk", &["a", "b"]);
     let order = |node: &Node, command: &str| {
         let body = json!({ "repairType": { "scrub": command } });
-        node.admin().post("/v2/LaunchRepairOperation", &[], &body).expect(200).json()["error"].to_string()
+        node.admin()
+            .post("/v2/LaunchRepairOperation", &[], &body)
+            .expect(200)
+            .json()["error"]
+            .to_string()
     };
     let set_rate = |node: &Node, rate: &str| {
         let body = json!({ "variable": "repair-bytes-per-second", "value": rate });
-        node.admin().post("/v2/SetWorkerVariable", &[], &body).expect(200);
+        node.admin()
+            .post("/v2/SetWorkerVariable", &[], &body)
+            .expect(200);
     };
     set_rate(&node, "1");
     assert!(order(&node, "pause").contains("no scrub is under way"));
@@ -75,7 +106,13 @@ fn a_repair_that_was_paused_is_still_so_after_a_restart_and_goes_on() {
     assert!(order(&node, "start").contains("cancel it first"));
     assert_eq!(order(&node, "pause"), "{}");
     let node = Node::dev_in(node.stop(), &[]);
-    assert!(worker(&node)["progress"].to_string().contains("/1024 shards"), "{}", worker(&node));
+    assert!(
+        worker(&node)["progress"]
+            .to_string()
+            .contains("/1024 shards"),
+        "{}",
+        worker(&node)
+    );
     set_rate(&node, "1GiB");
     let said = repair(&node, "scrub", "resume");
     assert!(said.contains("last scrub: 0 damaged items"), "{said}");
@@ -94,8 +131,11 @@ fn a_compacted_store_is_shorter_after_a_restart_and_holds_the_same() {
         }
     }
     let home = node.stop();
-    let length =
-        |home: &Home| std::fs::metadata(home.path().join("node/store/lane-0-of-1/data.mdb")).unwrap().len();
+    let length = |home: &Home| {
+        std::fs::metadata(home.path().join("node/store/lane-0-of-1/data.mdb"))
+            .unwrap()
+            .len()
+    };
     let before = length(&home);
     let node = Node::dev_in(home, &[]);
     assert!(repair(&node, "compact", "start").contains("after the node's next stop"));
@@ -104,5 +144,8 @@ fn a_compacted_store_is_shorter_after_a_restart_and_holds_the_same() {
     assert!(length(&home) < before / 2, "{} of {before}", length(&home));
     let node = Node::dev_in(home, &[]);
     assert!(node.client().read("pk", "late").holds(&[Some("value")]));
-    assert_eq!(node.client().read("pk", "07").values, [Some(vec![7; 1 << 19])]);
+    assert_eq!(
+        node.client().read("pk", "07").values,
+        [Some(vec![7; 1 << 19])]
+    );
 }

@@ -4,26 +4,48 @@ use crate::prefixes::Tenants;
 use crate::transact::{id_at, transaction};
 use serde_json::{Value, json};
 use troupe_harness::admin::{READ, WRITE};
-use troupe_harness::{Client, Node, Request, Response, base64, check_error, now_s, shared_node, unique};
+use troupe_harness::{
+    Client, Node, Request, Response, base64, check_error, now_s, shared_node, unique,
+};
 
 fn add(client: &Client, pk: &str, id: &str, amount: i64) -> Response {
     let body = json!({ "id": id, "ops": [{ "sk": "n", "add": amount }] });
-    client.call(client.request("POST", Some(pk), &[("transact", "")]).with_body(body.to_string()))
+    client.call(
+        client
+            .request("POST", Some(pk), &[("transact", "")])
+            .with_body(body.to_string()),
+    )
 }
 
-/// Requests of every kind with their statuses. Each would get another answer if the list were evaluated a second time.
+/// Requests of every kind with their statuses. Each would get another answer if the list were
+/// evaluated a second time.
 fn requests(client: &Client) -> Vec<(Request, u16)> {
     let id = || id_at(now_s());
     let item = |method, sk| client.request(method, Some("p"), &[("sort_key", sk), ("id", &id())]);
-    let take = |body: Value| client.request("POST", Some("p"), &[("take", "")]).with_body(body.to_string());
+    let take = |body: Value| {
+        client
+            .request("POST", Some("p"), &[("take", "")])
+            .with_body(body.to_string())
+    };
     let batch = json!([{ "pk": "p", "sk": "b", "v": "", "if": "absent" }]).to_string();
     vec![
         (item("DELETE", "a").with("if-match", "*"), 412),
         (take(json!({ "id": id(), "prefix": "a" })), 200),
-        (take(json!({ "id": id(), "prefix": "a", "wait": 0.01 })), 200),
-        (item("PUT", "a").with("if-none-match", "*").with_body("a"), 204),
+        (
+            take(json!({ "id": id(), "prefix": "a", "wait": 0.01 })),
+            200,
+        ),
+        (
+            item("PUT", "a").with("if-none-match", "*").with_body("a"),
+            204,
+        ),
         (item("DELETE", "old").with("if-match", "*"), 204),
-        (client.request("POST", None, &[("tokens", ""), ("id", &id())]).with_body(batch), 200),
+        (
+            client
+                .request("POST", None, &[("tokens", ""), ("id", &id())])
+                .with_body(batch),
+            200,
+        ),
         (
             transaction(
                 client,
@@ -32,7 +54,14 @@ fn requests(client: &Client) -> Vec<(Request, u16)> {
             ),
             200,
         ),
-        (transaction(client, "p", &json!([{ "sk": "large", "get": true, "delete": true }])), 200),
+        (
+            transaction(
+                client,
+                "p",
+                &json!([{ "sk": "large", "get": true, "delete": true }]),
+            ),
+            200,
+        ),
         (take(json!({ "id": id(), "prefix": "queued" })), 200),
         (take(json!({ "id": id(), "lease": 3600 })), 200),
     ]
@@ -47,11 +76,17 @@ fn a_repetition_gets_the_first_outcome_and_changes_nothing_also_after_a_crash() 
     let requests = requests(&client);
     let send_all = |client: &Client| {
         let answers = requests.iter().map(|(request, status)| {
-            let request = request.clone().without("host").with("host", &client.addr.to_string());
+            let request = request
+                .clone()
+                .without("host")
+                .with("host", &client.addr.to_string());
             let answer = client.call(request).expect(*status);
             format!("{:?} {}", answer.header("etag"), answer.repeatable_text())
         });
-        (answers.collect::<Vec<_>>(), client.list(&json!({ "partitionKey": "p" })))
+        (
+            answers.collect::<Vec<_>>(),
+            client.list(&json!({ "partitionKey": "p" })),
+        )
     };
     let first = send_all(&client);
     assert!(first.0[7].contains(&base64(vec![7; 600_000])));
@@ -68,7 +103,10 @@ fn copies_that_race_count_once() {
     for sum in 1..=5 {
         let request = transaction(&client, &pk, &json!([{ "sk": "n", "add": 1 }]));
         for mut copy in [(); 6].map(|()| client.begin(request.clone())) {
-            assert_eq!(copy.receive().unwrap().expect(200).json()["results"][0]["sum"], sum);
+            assert_eq!(
+                copy.receive().unwrap().expect(200).json()["results"][0]["sum"],
+                sum
+            );
         }
     }
 }
@@ -82,10 +120,17 @@ fn an_id_belongs_to_one_request_of_one_key_in_one_partition() {
     add(&client, "u/p", &id, 1).expect(200);
     check_error(&add(&client, "u/p", &id, 2), 400, "RequestIdReused");
     add(&client, "u/q", &id, 2).expect(200);
-    assert_eq!(add(&other, "u/p", &id, 1).expect(200).json()["results"][0]["sum"], 2);
+    assert_eq!(
+        add(&other, "u/p", &id, 1).expect(200).json()["results"][0]["sum"],
+        2
+    );
 
     let put = |[sk, ttl, condition, value]: [&str; 4]| {
-        let request = client.request("PUT", Some("u/r"), &[("sort_key", sk), ("ttl", ttl), ("id", &id)]);
+        let request = client.request(
+            "PUT",
+            Some("u/r"),
+            &[("sort_key", sk), ("ttl", ttl), ("id", &id)],
+        );
         client.call(request.with(condition, "*").with_body(value))
     };
     let first = ["k", "60", "if-none-match", "v"];
@@ -105,17 +150,36 @@ fn an_id_that_would_protect_nothing_is_refused() {
     let client = node.client();
     let pk = unique("ids");
     let id = id_at(now_s());
-    for malformed in ["", "7", &id[..30], &format!("+{id}"), &format!("{id}g"), &format!("99999999{id}")] {
+    for malformed in [
+        "",
+        "7",
+        &id[..30],
+        &format!("+{id}"),
+        &format!("{id}g"),
+        &format!("99999999{id}"),
+    ] {
         check_error(&add(&client, &pk, malformed, 1), 400, "InvalidRequest");
     }
-    check_error(&add(&client, &pk, &id_at(now_s() + 3600), 1), 400, "RequestIdTooNew");
-    check_error(&add(&client, &pk, &id_at(now_s() - 3600), 1), 409, "RequestIdExpired");
+    check_error(
+        &add(&client, &pk, &id_at(now_s() + 3600), 1),
+        400,
+        "RequestIdTooNew",
+    );
+    check_error(
+        &add(&client, &pk, &id_at(now_s() - 3600), 1),
+        409,
+        "RequestIdExpired",
+    );
     let batch = json!([{ "pk": pk, "sk": "n", "v": "" }]).to_string();
     for plain in [
         client.request("PUT", Some(&pk), &[("sort_key", "n"), ("id", &id)]),
-        client.request("POST", None, &[("id", &id)]).with_body(batch),
+        client
+            .request("POST", None, &[("id", &id)])
+            .with_body(batch),
     ] {
-        assert!(check_error(&client.call(plain), 400, "InvalidRequest").contains("needs a condition"));
+        assert!(
+            check_error(&client.call(plain), 400, "InvalidRequest").contains("needs a condition")
+        );
     }
     client.get(&pk, "n").expect(404);
 }
@@ -125,6 +189,8 @@ fn a_take_stops_waiting_before_its_id_expires() {
     let node = shared_node();
     let client = node.client();
     let body = json!({ "id": id_at(now_s() - 14 * 60), "wait": 600 });
-    let take = client.request("POST", Some(&unique("late")), &[("take", "")]).with_body(body.to_string());
+    let take = client
+        .request("POST", Some(&unique("late")), &[("take", "")])
+        .with_body(body.to_string());
     assert_eq!(client.call(take).expect(200).json(), json!({ "items": [] }));
 }

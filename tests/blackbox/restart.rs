@@ -11,11 +11,20 @@ enum End {
 }
 
 fn restarted(node: Node, end: End) -> Node {
-    Node::restart(if let End::Asked = end { node.stop() } else { node.kill() }, &[])
+    Node::restart(
+        if let End::Asked = end {
+            node.stop()
+        } else {
+            node.kill()
+        },
+        &[],
+    )
 }
 
 fn changes_since(client: &Client, marker: &Value) -> (Vec<String>, Value) {
-    let answer = client.poll_range("pk", &json!({ "seenMarker": marker, "timeout": 1 })).settled();
+    let answer = client
+        .poll_range("pk", &json!({ "seenMarker": marker, "timeout": 1 }))
+        .settled();
     if answer.status == 304 {
         return (Vec::new(), marker.clone());
     }
@@ -33,10 +42,17 @@ fn tokens_are_still_good() {
         let node = restarted(node, end);
         let client = node.client();
         let after = client.write("pk", "sk", Some(&covered.token), "after");
-        assert!(after.holds(&[Some("beside"), Some("after")]), "{end:?}: {after:?}");
+        assert!(
+            after.holds(&[Some("beside"), Some("after")]),
+            "{end:?}: {after:?}"
+        );
         let polled = client.poll("pk", "sk", &covered.token, "600").expect(200);
         assert_eq!(polled.token(), after.token);
-        assert_eq!(client.poll("pk", "sk", &after.token, "1").settled().status, 304, "{end:?}");
+        assert_eq!(
+            client.poll("pk", "sk", &after.token, "1").settled().status,
+            304,
+            "{end:?}"
+        );
     }
 }
 
@@ -67,7 +83,12 @@ fn an_idle_partition_is_not_shown_again_after_a_clean_restart() {
     let node = Node::fresh(&[]);
     node.client().fill("pk", &["a", "b", "c"]);
     let node = restarted(node, End::Killed);
-    let marker = node.client().poll_range("pk", &json!({})).expect(200).json()["seenMarker"].clone();
+    let marker = node
+        .client()
+        .poll_range("pk", &json!({}))
+        .expect(200)
+        .json()["seenMarker"]
+        .clone();
     let node = restarted(node, End::Asked);
     let (changed, _) = changes_since(&node.client(), &marker);
     assert!(changed.is_empty(), "{changed:?} came again");
@@ -81,21 +102,39 @@ fn a_follower_through_many_restarts_sees_every_final_state() {
     for round in 0..8 {
         let client = node.client();
         for sk in ["a", "b", "c"] {
-            client.put("pk", &format!("{sk}{}", round % 3), None, round.to_string()).expect(204);
+            client
+                .put("pk", &format!("{sk}{}", round % 3), None, round.to_string())
+                .expect(204);
         }
-        let page =
-            client.poll_range("pk", &json!({ "seenMarker": marker, "timeout": 600 })).expect(200).json();
+        let page = client
+            .poll_range("pk", &json!({ "seenMarker": marker, "timeout": 600 }))
+            .expect(200)
+            .json();
         shown.extend(page_items(&page));
         marker = page["seenMarker"].clone();
-        client.put("pk", "unseen", None, round.to_string()).expect(204);
-        node = restarted(node, if round % 2 == 0 { End::Killed } else { End::Asked });
+        client
+            .put("pk", "unseen", None, round.to_string())
+            .expect(204);
+        node = restarted(
+            node,
+            if round % 2 == 0 {
+                End::Killed
+            } else {
+                End::Asked
+            },
+        );
     }
     let client = node.client();
-    let page = client.poll_range("pk", &json!({ "seenMarker": marker, "timeout": 600 })).expect(200).json();
+    let page = client
+        .poll_range("pk", &json!({ "seenMarker": marker, "timeout": 600 }))
+        .expect(200)
+        .json();
     shown.extend(page_items(&page));
     assert!(page["seenMarker"].as_str().unwrap().len() < 4096);
-    let truth: std::collections::BTreeMap<_, _> =
-        client.list(&json!({ "partitionKey": "pk", "tombstones": true })).into_iter().collect();
+    let truth: std::collections::BTreeMap<_, _> = client
+        .list(&json!({ "partitionKey": "pk", "tombstones": true }))
+        .into_iter()
+        .collect();
     assert_eq!(shown, truth);
 }
 

@@ -10,7 +10,11 @@ use troupe_harness::{Client, Node, Signing, check_error, now_ms, wait_for_status
 const OWN: &str = "u/ann/a";
 
 fn presigning(client: &Client) -> Signing {
-    Signing { presigned_for: Some(Duration::from_secs(600)), states_payload: false, ..client.signing() }
+    Signing {
+        presigned_for: Some(Duration::from_secs(600)),
+        states_payload: false,
+        ..client.signing()
+    }
 }
 
 #[test]
@@ -18,11 +22,14 @@ fn a_revocation_ends_the_calls_urls_polls_and_watches_of_one_prefix() {
     let node = Node::dev();
     let tenants = Tenants::new(&node);
     let master = &tenants.master;
-    let user = |parent, prefix: &str| delegate(parent, &json!({ "prefix": prefix, "issued": now_ms() }));
+    let user =
+        |parent, prefix: &str| delegate(parent, &json!({ "prefix": prefix, "issued": now_ms() }));
     let other_key = tenants.restricted(&[READ], "u/");
     let ann = user(master, ANN);
     let spared = [user(master, "u/"), user(master, OWN), user(&other_key, ANN)];
-    let url = ann.credentials.sign_as(ann.request("GET", None, &[]), &presigning(&ann));
+    let url = ann
+        .credentials
+        .sign_as(ann.request("GET", None, &[]), &presigning(&ann));
     let polls = tenants.polls(&ann, OWN);
     wait_for_pollers(&node, 2);
     let mut follower = ann.watch(&[]);
@@ -33,8 +40,15 @@ fn a_revocation_ends_the_calls_urls_polls_and_watches_of_one_prefix() {
         client.get(OWN, "sk").expect(200);
     }
     let undated = delegate(master, &json!({ "prefix": ANN, "bucket": tenants.id }));
-    let answers = [ann.put(OWN, "sk", None, "x"), ann.exchange(&url), undated.get(OWN, "sk")];
-    for answer in answers.into_iter().chain(polls.map(|mut poll| poll.receive().unwrap())) {
+    let answers = [
+        ann.put(OWN, "sk", None, "x"),
+        ann.exchange(&url),
+        undated.get(OWN, "sk"),
+    ];
+    for answer in answers
+        .into_iter()
+        .chain(polls.map(|mut poll| poll.receive().unwrap()))
+    {
         check_error(&answer, 403, "RevokedToken");
     }
     follower.until("error RevokedToken");
@@ -48,7 +62,11 @@ fn only_the_key_revokes_and_a_backend_whose_clock_is_ahead_spares_nobody() {
     let ann = |issued: u64| delegate(&reader, &json!({ "prefix": ANN, "issued": issued }));
     let ahead = now_ms() + 600_000;
     let body = json!({ "prefix": ANN, "now": ahead });
-    check_error(&delegate(&reader, &json!({})).revoke(&body), 403, "AccessDenied");
+    check_error(
+        &delegate(&reader, &json!({})).revoke(&body),
+        403,
+        "AccessDenied",
+    );
     ann(ahead).get(OWN, "sk").expect(200);
 
     reader.revoke(&body).expect(204);
@@ -64,14 +82,24 @@ fn a_flood_of_sign_outs_blocks_no_revocation_lifts_none_and_signs_nobody_else_ou
     const THREADS: usize = 32;
     let node = Node::dev();
     let user = |node: &Node, name: &str, issued: u64| {
-        delegate(&node.client(), &json!({ "prefix": format!("u/{name}/"), "issued": issued }))
+        delegate(
+            &node.client(),
+            &json!({ "prefix": format!("u/{name}/"), "issued": issued }),
+        )
     };
     let read = |user: Client, name: &str| user.get(&format!("u/{name}/x"), "sk").settled();
-    let sign_out = |client: &Client, name: &str| client.revoke(&json!({ "prefix": format!("u/{name}/") }));
+    let sign_out =
+        |client: &Client, name: &str| client.revoke(&json!({ "prefix": format!("u/{name}/") }));
     let issued = now_ms();
     sign_out(&node.client(), "early").expect(204);
     let renewed = now_ms();
-    node.cli.run(&["key", "revoke", &node.credentials.key_id, "--prefix", "u/banned/"]);
+    node.cli.run(&[
+        "key",
+        "revoke",
+        &node.credentials.key_id,
+        "--prefix",
+        "u/banned/",
+    ]);
     std::thread::scope(|threads| {
         for thread in 0..THREADS {
             let client = node.client();
@@ -90,15 +118,30 @@ fn a_flood_of_sign_outs_blocks_no_revocation_lifts_none_and_signs_nobody_else_ou
     for name in ["early", "banned", "late"] {
         check_error(&read(user(&node, name, issued), name), 403, "RevokedToken");
     }
-    check_error(&read(user(&node, "other", issued), "other"), 404, "NoSuchKey");
-    check_error(&read(user(&node, "early", renewed), "early"), 404, "NoSuchKey");
-    check_error(&read(user(&node, "other", issued - 7 * 86_400_000), "other"), 404, "NoSuchKey");
+    check_error(
+        &read(user(&node, "other", issued), "other"),
+        404,
+        "NoSuchKey",
+    );
+    check_error(
+        &read(user(&node, "early", renewed), "early"),
+        404,
+        "NoSuchKey",
+    );
+    check_error(
+        &read(user(&node, "other", issued - 7 * 86_400_000), "other"),
+        404,
+        "NoSuchKey",
+    );
 }
 
 #[test]
 fn a_node_that_starts_on_an_older_copy_of_its_store_refuses_the_credentials_from_before() {
     let status = |node: &Node, issued: u64| {
-        delegate(&node.client(), &json!({ "prefix": ANN, "issued": issued })).get(OWN, "sk").settled().status
+        delegate(&node.client(), &json!({ "prefix": ANN, "issued": issued }))
+            .get(OWN, "sk")
+            .settled()
+            .status
     };
     let issued = now_ms();
     let node = Node::dev_in(Node::dev().stop(), &[]);
@@ -110,5 +153,8 @@ fn a_node_that_starts_on_an_older_copy_of_its_store_refuses_the_credentials_from
         .status();
     assert!(record.unwrap().success());
     let node = Node::dev_in(home, &[]);
-    assert_eq!([status(&node, issued), status(&node, now_ms() + 1)], [403, 404]);
+    assert_eq!(
+        [status(&node, issued), status(&node, now_ms() + 1)],
+        [403, 404]
+    );
 }

@@ -11,18 +11,26 @@ use troupe_harness::{BUCKET, Config, Credentials, Home, KEY, Node, PROVISIONED, 
 
 const WRITERS: usize = 16;
 
-/// A single node with the same key as the others. They form no cluster, so each keeps only its own writes.
+/// A single node with the same key as the others. They form no cluster, so each keeps only its own
+/// writes.
 fn start(home: Home, addr: SocketAddr) -> Node {
     Node::server(home, &Config::at(addr, free_address(), 1), PROVISIONED)
 }
 
 fn bucket(addrs: &[SocketAddr]) -> Bucket {
     let endpoints: Vec<_> = addrs.iter().map(|addr| format!("http://{addr}")).collect();
-    let Credentials { key_id, secret, region } = Credentials::of(KEY);
-    K2vClient::new(region, endpoints.join(","), key_id, secret).unwrap().bucket(BUCKET)
+    let Credentials {
+        key_id,
+        secret,
+        region,
+    } = Credentials::of(KEY);
+    K2vClient::new(region, endpoints.join(","), key_id, secret)
+        .unwrap()
+        .bucket(BUCKET)
 }
 
-/// Writes values without tokens, which a client must not retry by itself. Returns the keys of the acknowledged writes.
+/// Writes values without tokens, which a client must not retry by itself. Returns the keys of the
+/// acknowledged writes.
 async fn write_until(
     is_over: Arc<AtomicBool>,
     bucket: Bucket,
@@ -49,13 +57,21 @@ async fn a_rolling_restart_fails_no_call_and_repeats_no_write() {
     let is_over = Arc::new(AtomicBool::new(false));
     let all = bucket(&addrs);
     let at_work = Arc::new(Barrier::new(WRITERS + 1));
-    let spawn =
-        |writer| tokio::spawn(write_until(Arc::clone(&is_over), all.clone(), writer, Arc::clone(&at_work)));
+    let spawn = |writer| {
+        tokio::spawn(write_until(
+            Arc::clone(&is_over),
+            all.clone(),
+            writer,
+            Arc::clone(&at_work),
+        ))
+    };
     let writers: Vec<_> = (0..WRITERS).map(spawn).collect();
     at_work.wait().await;
     for index in [0, 1, 0, 1] {
         let node = nodes.remove(index);
-        let node = tokio::task::spawn_blocking(move || start(node.stop(), addrs[index])).await.unwrap();
+        let node = tokio::task::spawn_blocking(move || start(node.stop(), addrs[index]))
+            .await
+            .unwrap();
         nodes.insert(index, node);
     }
     is_over.store(true, Ordering::Relaxed);
@@ -71,6 +87,10 @@ async fn a_rolling_restart_fails_no_call_and_repeats_no_write() {
         }
     }
     assert!(!acknowledged.is_empty());
-    assert_eq!(kept.len(), acknowledged.len(), "a write was lost, or is at both nodes");
+    assert_eq!(
+        kept.len(),
+        acknowledged.len(),
+        "a write was lost, or is at both nodes"
+    );
     assert_eq!(kept.into_iter().collect::<BTreeSet<_>>(), acknowledged);
 }

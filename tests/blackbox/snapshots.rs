@@ -9,7 +9,12 @@ use troupe_harness::{Home, Node, check_error, wait_for_text, wait_until};
 
 /// Runs `troupe meta snapshot` and returns the snapshot's path.
 pub(crate) fn take(node: &Node) -> PathBuf {
-    node.cli.run(&["meta", "snapshot"]).split_whitespace().last().unwrap().into()
+    node.cli
+        .run(&["meta", "snapshot"])
+        .split_whitespace()
+        .last()
+        .unwrap()
+        .into()
 }
 
 /// Replaces the store of a stopped node with a snapshot.
@@ -32,20 +37,26 @@ fn a_snapshot_under_writes_is_what_the_node_had_at_one_moment() {
             let writer = node.client();
             while !is_over.load(Ordering::Relaxed) {
                 let next = acknowledged.load(Ordering::Relaxed);
-                writer.put("log", &format!("{next:06}"), None, [7; 3000]).expect(204);
+                writer
+                    .put("log", &format!("{next:06}"), None, [7; 3000])
+                    .expect(204);
                 acknowledged.store(next + 1, Ordering::Relaxed);
             }
         });
-        let before = wait_until("the writer is under way", || match acknowledged.load(Ordering::Relaxed) {
-            count @ 200.. => Ok(count),
-            count => Err(count.to_string()),
+        let before = wait_until("the writer is under way", || {
+            match acknowledged.load(Ordering::Relaxed) {
+                count @ 200.. => Ok(count),
+                count => Err(count.to_string()),
+            }
         });
         let snapshot = take(&node);
         is_over.store(true, Ordering::Relaxed);
         (before, snapshot)
     });
     let (before, snapshot) = snapshot;
-    client.put("pk", "kept", Some(&kept.token), "newer").expect(204);
+    client
+        .put("pk", "kept", Some(&kept.token), "newer")
+        .expect(204);
 
     let home = node.kill();
     restore(&home, &snapshot);
@@ -54,9 +65,16 @@ fn a_snapshot_under_writes_is_what_the_node_had_at_one_moment() {
     assert!(client.read("pk", "kept").holds(&[Some("value")]));
     let log = client.list(&json!({ "partitionKey": "log" }));
     assert!(log.len() >= before, "{} of {before}", log.len());
-    assert!(log.iter().enumerate().all(|(at, (key, _))| *key == format!("{at:06}")), "there is a gap");
+    assert!(
+        log.iter()
+            .enumerate()
+            .all(|(at, (key, _))| *key == format!("{at:06}")),
+        "there is a gap"
+    );
     // The restored node works as usual, and accepts tokens from before.
-    client.put("pk", "kept", Some(&kept.token), "again").expect(204);
+    client
+        .put("pk", "kept", Some(&kept.token), "again")
+        .expect(204);
     assert!(client.read("pk", "kept").holds(&[Some("again")]));
 }
 
@@ -69,7 +87,11 @@ fn followers_start_over_after_a_restore_and_carry_on_after_a_crash() {
     let changed = client.write("pk", "changed", Some(&old.token), "new");
     let added = client.write("pk", "added", None, "new");
     let resumed = |node: &Node| {
-        let page = node.client().poll_range("pk", &json!({})).expect(200).json();
+        let page = node
+            .client()
+            .poll_range("pk", &json!({}))
+            .expect(200)
+            .json();
         json!({ "seenMarker": page["seenMarker"], "timeout": 1 })
     };
     let before = resumed(&node);
@@ -81,11 +103,17 @@ fn followers_start_over_after_a_restore_and_carry_on_after_a_crash() {
     });
     let reasons = |node: &Node| {
         let reasons = |(query, id): (&[(&str, &str)], &String)| {
-            let mut follower = node.client().watch(&[query, &[("last_event_id", id.as_str())]].concat());
+            let mut follower = node
+                .client()
+                .watch(&[query, &[("last_event_id", id.as_str())]].concat());
             follower.until("ready");
             follower.reasons.concat()
         };
-        queries.into_iter().zip(&ids).map(reasons).collect::<Vec<_>>()
+        queries
+            .into_iter()
+            .zip(&ids)
+            .map(reasons)
+            .collect::<Vec<_>>()
     };
     let node = Node::dev_in(node.kill(), &[]);
     node.client().poll_range("pk", &before).expect(304);
@@ -96,15 +124,27 @@ fn followers_start_over_after_a_restore_and_carry_on_after_a_crash() {
     let node = Node::dev_in(home, &[]);
     let client = node.client();
     check_error(&client.poll_range("pk", &before), 400, "SeenMarkerLost");
-    assert_eq!(client.poll("pk", "changed", &changed.token, "1").expect(200).token(), old.token);
+    assert_eq!(
+        client
+            .poll("pk", "changed", &changed.token, "1")
+            .expect(200)
+            .token(),
+        old.token
+    );
     let poll = client.poll_request("pk", "added", &added.token, "1");
-    let gone = client.call(poll.without("accept").with("accept", "application/json")).expect(200);
+    let gone = client
+        .call(poll.without("accept").with("accept", "application/json"))
+        .expect(200);
     assert_eq!(gone.json(), json!([null]));
     client.poll("pk", "added", &gone.token(), "1").expect(304);
 
     let after = resumed(&node);
     let node = Node::dev_in(node.kill(), &[]);
-    check_error(&node.client().poll_range("pk", &before), 400, "SeenMarkerLost");
+    check_error(
+        &node.client().poll_range("pk", &before),
+        400,
+        "SeenMarkerLost",
+    );
     assert_eq!(reasons(&node), ["lost", "lost"]);
     assert_ne!(node.client().poll_range("pk", &after).status, 400);
 }
@@ -123,13 +163,24 @@ fn automatic_snapshots_come_by_themselves_and_the_latest_two_are_kept() {
     );
     let names = || -> BTreeSet<String> {
         let entries = fs::read_dir(&folder).unwrap().flatten();
-        entries.map(|entry| entry.file_name().into_string().unwrap()).collect()
+        entries
+            .map(|entry| entry.file_name().into_string().unwrap())
+            .collect()
     };
-    let whole = || names().into_iter().filter(|name| name.ends_with("-auto")).collect::<BTreeSet<_>>();
+    let whole = || {
+        names()
+            .into_iter()
+            .filter(|name| name.ends_with("-auto"))
+            .collect::<BTreeSet<_>>()
+    };
     let mut seen = BTreeSet::new();
     wait_until("four snapshots were taken", || {
         seen.extend(whole());
-        if seen.len() >= 4 { Ok(()) } else { Err(format!("{seen:?}: {}", node.log())) }
+        if seen.len() >= 4 {
+            Ok(())
+        } else {
+            Err(format!("{seen:?}: {}", node.log()))
+        }
     });
     let _home = node.stop();
     assert!((2..=3).contains(&whole().len()), "{:?}", names());
@@ -143,8 +194,15 @@ fn a_node_keeps_eight_requested_snapshots_and_refuses_more_until_one_is_removed(
     for day in 1..8 {
         fs::create_dir(first.with_file_name(format!("2020010{day}T000000Z"))).unwrap();
     }
-    let answer = node.admin().post("/v2/CreateMetadataSnapshot", &[], &serde_json::Value::Null);
-    assert!(answer.json()["error"].to_string().contains("at most 8 requested snapshots"), "{answer}");
+    let answer = node
+        .admin()
+        .post("/v2/CreateMetadataSnapshot", &[], &serde_json::Value::Null);
+    assert!(
+        answer.json()["error"]
+            .to_string()
+            .contains("at most 8 requested snapshots"),
+        "{answer}"
+    );
     fs::remove_dir_all(first).unwrap();
     take(&node);
 }
@@ -155,11 +213,15 @@ fn automatic_snapshots_that_fail_are_an_alarm_until_one_succeeds() {
     let in_the_way = home.write("copies", "");
     let environment = [
         ("TROUPE_METADATA_AUTO_SNAPSHOT_INTERVAL", "1s"),
-        ("TROUPE_METADATA_SNAPSHOTS_DIR", in_the_way.to_str().unwrap()),
+        (
+            "TROUPE_METADATA_SNAPSHOTS_DIR",
+            in_the_way.to_str().unwrap(),
+        ),
     ];
     let node = Node::dev_in(home, &environment);
     let wait_for = |count: u8| {
-        let line = format!("troupe_findings{{finding=\"snapshot_failed\",severity=\"warning\"}} {count}");
+        let line =
+            format!("troupe_findings{{finding=\"snapshot_failed\",severity=\"warning\"}} {count}");
         wait_for_text(&line, || node.admin().metrics());
     };
     wait_for(1);

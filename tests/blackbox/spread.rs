@@ -35,5 +35,9 @@ fn a_cluster_answers_every_call_as_one_node_does() {
         .env(CLUSTER, "spread")
         .output()
         .unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stdout)
+    );
 }

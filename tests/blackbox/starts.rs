@@ -7,17 +7,20 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 use troupe_harness::{
-    Cli, Config, Home, KEY, Node, PROVISIONED, Process, dev_command, free_address, program, run, troupe,
-    unconfigured, wait_for_text, wait_until,
+    Cli, Config, Home, KEY, Node, PROVISIONED, Process, dev_command, free_address, program, run,
+    troupe, unconfigured, wait_for_text, wait_until,
 };
 
 const KEY_ID: &str = KEY.split_at(26).0;
 
-/// Every plain file below a folder, with its content. Leaves out the store's files and those that the running node
-/// keeps writing: its incarnation and its known peers.
+/// Every plain file below a folder, with its content. Leaves out the store's files and those that
+/// the running node keeps writing: its incarnation and its known peers.
 fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
-    for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
+    for path in fs::read_dir(dir)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+    {
         if path.is_dir() {
             found.extend(contents(&path));
         } else if path.is_file() && !is_written_by_the_node(&path) {
@@ -30,7 +33,9 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 fn is_written_by_the_node(path: &Path) -> bool {
     let is_of_the_node = |name: &str| ["incarnation", "last-time", "peers"].contains(&name);
     path.extension().is_some_and(|extension| extension == "mdb")
-        || path.file_stem().is_some_and(|name| name.to_str().is_some_and(is_of_the_node))
+        || path
+            .file_stem()
+            .is_some_and(|name| name.to_str().is_some_and(is_of_the_node))
 }
 
 #[test]
@@ -60,11 +65,16 @@ fn a_node_waits_for_the_address_of_each_listener_and_can_be_stopped_meanwhile() 
     for (what, config) in [
         ("RPC", Config::at(free_address(), absent, 1)),
         ("K2V API", Config::at(absent, free_address(), 1)),
-        ("admin API", Config::new(1).ending_with(&format!("[admin]\napi_bind_addr = \"{ABSENT}\"\n"))),
+        (
+            "admin API",
+            Config::new(1).ending_with(&format!("[admin]\napi_bind_addr = \"{ABSENT}\"\n")),
+        ),
     ] {
         let home = Home::new();
         let mut process = home.start(home.configure(&config).command(&["server"]));
-        wait_for_text(&format!("waiting to listen on {ABSENT} ({what})"), || process.log());
+        wait_for_text(&format!("waiting to listen on {ABSENT} ({what})"), || {
+            process.log()
+        });
         process.stop();
     }
 }
@@ -75,8 +85,18 @@ fn a_node_starts_when_its_address_arrives() {
     let home = Home::new();
     let config = Config::at(free_address(), ABSENT.parse().unwrap(), 1).write(home.path());
     let mut server = unconfigured(Path::new("unshare"));
-    server.args(["--net", "sh", "-c", "ip link set lo up && exec \"$@\"", "sh"]);
-    server.arg(program()).arg("-c").arg(config).args(["server", "--single-node"]);
+    server.args([
+        "--net",
+        "sh",
+        "-c",
+        "ip link set lo up && exec \"$@\"",
+        "sh",
+    ]);
+    server
+        .arg(program())
+        .arg("-c")
+        .arg(config)
+        .args(["server", "--single-node"]);
     let mut process = home.start(server);
     wait_for_text("waiting to listen", || process.log());
     let mut add = Command::new("nsenter");
@@ -91,12 +111,18 @@ fn a_node_starts_when_its_address_arrives() {
 fn a_default_key_that_was_deleted_or_has_expired_stops_no_start() {
     let node = Node::server(Home::new(), &Config::new(1), PROVISIONED);
     node.client().put("pk", "sk", None, "x").expect(204);
-    let expired = node.cli.try_run(&["key", "set", KEY_ID, "--expires-at", "2020-01-01T00:00:00Z"]);
+    let expired = node
+        .cli
+        .try_run(&["key", "set", KEY_ID, "--expires-at", "2020-01-01T00:00:00Z"]);
     assert!(expired.is_success(), "{expired:?}");
     let node = Node::server(node.kill(), &Config::new(1), PROVISIONED);
     assert!(node.cli.try_run(&["status"]).is_success());
     assert!(node.log().contains("has expired"), "{}", node.log());
-    assert!(node.cli.try_run(&["key", "delete", "--yes", KEY_ID]).is_success());
+    assert!(
+        node.cli
+            .try_run(&["key", "delete", "--yes", KEY_ID])
+            .is_success()
+    );
 
     let node = Node::server(node.kill(), &Config::new(1), PROVISIONED);
     assert!(node.cli.try_run(&["status"]).is_success());
@@ -114,10 +140,16 @@ fn a_damaged_last_time_is_reported_and_replaced() {
 
     let node = Node::server(home, &Config::new(1), PROVISIONED);
     node.client().get("pk", "sk").expect(200);
-    assert!(node.log().contains("last-time: it is damaged"), "{}", node.log());
-    wait_until("the time is saved", || match fs::read_to_string(&file).unwrap() {
-        text if text.starts_with(|first: char| first.is_ascii_digit()) => Ok(()),
-        text => Err(text),
+    assert!(
+        node.log().contains("last-time: it is damaged"),
+        "{}",
+        node.log()
+    );
+    wait_until("the time is saved", || {
+        match fs::read_to_string(&file).unwrap() {
+            text if text.starts_with(|first: char| first.is_ascii_digit()) => Ok(()),
+            text => Err(text),
+        }
     });
 }
 
@@ -126,13 +158,20 @@ fn a_default_key_may_come_from_a_file() {
     let home = Home::new();
     let secret = home.write("key", &format!("{KEY}\n"));
     fs::set_permissions(&secret, fs::Permissions::from_mode(0o600)).unwrap();
-    let arguments =
-        ["--single-node", "--default-bucket", "data", "--default-key-file", secret.to_str().unwrap()];
+    let arguments = [
+        "--single-node",
+        "--default-bucket",
+        "data",
+        "--default-key-file",
+        secret.to_str().unwrap(),
+    ];
     let mut node = Node::server(home, &Config::new(1), &arguments);
     node.client().put("pk", "sk", None, "x").expect(204);
     fs::set_permissions(&secret, fs::Permissions::from_mode(0o644)).unwrap();
     node.process().kill();
-    let output = node.cli.try_run(&["server", "--default-key-file", secret.to_str().unwrap()]);
+    let output = node
+        .cli
+        .try_run(&["server", "--default-key-file", secret.to_str().unwrap()]);
     assert_eq!(output.code, 2);
     assert!(output.err.contains("chmod 600"), "{output:?}");
 }
@@ -163,8 +202,8 @@ fn status_succeeds_once_the_node_answers_and_healthcheck_once_it_serves() {
     assert!(node.cli.try_run(&["healthcheck"]).is_success());
 }
 
-/// The layout decides the number of copies. A configuration that differs must neither change it nor keep the node from
-/// starting.
+/// The layout decides the number of copies. A configuration that differs must neither change it nor
+/// keep the node from starting.
 #[test]
 fn a_configuration_that_differs_from_the_layout_is_reported_in_the_log_and_in_status() {
     let node = Node::server(Home::new(), &Config::new(1), &["--single-node"]);
@@ -185,7 +224,8 @@ fn a_configuration_that_differs_from_the_layout_is_reported_in_the_log_and_in_st
 
 #[test]
 fn a_configuration_with_secrets_that_others_can_read_is_reported() {
-    let secret = "rpc_secret = \"4425f5c26c5e11581d3223904324dcb5b5d5dfb14e5e7f35e38c595424f5f1e6\"";
+    let secret =
+        "rpc_secret = \"4425f5c26c5e11581d3223904324dcb5b5d5dfb14e5e7f35e38c595424f5f1e6\"";
     let warning = "holds secrets (`rpc_secret`) and can be read by others";
     let config = || Config::new(1).with(secret);
     let home = Home::new();
@@ -197,7 +237,10 @@ fn a_configuration_with_secrets_that_others_can_read_is_reported() {
     let node = Node::server(home, &config(), &[]);
     assert!(node.log().contains(warning), "{}", node.log());
     assert!(!node.log().contains("4425f5"));
-    for (mode, config) in [(0o640, config()), (0o644, config().with("allow_world_readable_secrets = true"))] {
+    for (mode, config) in [
+        (0o640, config()),
+        (0o644, config().with("allow_world_readable_secrets = true")),
+    ] {
         let home = Home::new();
         open(&home, mode);
         let node = Node::server(home, &config, &[]);
@@ -208,20 +251,41 @@ fn a_configuration_with_secrets_that_others_can_read_is_reported() {
 /// The start fails with a message that names the rule, without a panic or a half-started node.
 #[test]
 fn what_no_node_can_run_with_is_refused_with_a_message() {
-    let meta = |home: &Home| format!("metadata_dir = \"{}\"\n", home.path().join("meta").display());
+    let meta = |home: &Home| {
+        format!(
+            "metadata_dir = \"{}\"\n",
+            home.path().join("meta").display()
+        )
+    };
     let k2v = "[k2v_api]\napi_bind_addr = \"127.0.0.1:0\"\n";
     for (name, wrong) in [
-        ("metadata_dir", "metadata_dir = \"\"\nreplication_factor = 1\n".to_owned() + k2v),
+        (
+            "metadata_dir",
+            "metadata_dir = \"\"\nreplication_factor = 1\n".to_owned() + k2v,
+        ),
         ("s3_region", format!("META{k2v}s3_region = \"\"\n")),
-        ("http_workers", format!("META{k2v}[troupe]\nhttp_workers = 1000000\n")),
-        ("shard_workers", format!("META{k2v}[troupe]\nshard_workers = 1000000\n")),
+        (
+            "http_workers",
+            format!("META{k2v}[troupe]\nhttp_workers = 1000000\n"),
+        ),
+        (
+            "shard_workers",
+            format!("META{k2v}[troupe]\nshard_workers = 1000000\n"),
+        ),
     ] {
         let home = Home::new();
         let text = wrong.replace("META", &format!("{}replication_factor = 1\n", meta(&home)));
-        let output = Cli::new(home.write("troupe.toml", &text)).try_run(&["server", "--single-node"]);
+        let output =
+            Cli::new(home.write("troupe.toml", &text)).try_run(&["server", "--single-node"]);
         assert_eq!(output.code, 2, "{name}: {}", output.err);
-        assert!(output.err.contains(name) && !output.err.contains("panicked"), "{output:?}");
-        assert!(!home.path().join("meta").exists(), "{name}: nothing was written");
+        assert!(
+            output.err.contains(name) && !output.err.contains("panicked"),
+            "{output:?}"
+        );
+        assert!(
+            !home.path().join("meta").exists(),
+            "{name}: nothing was written"
+        );
     }
 }
 
@@ -231,16 +295,27 @@ fn too_few_file_descriptors_are_refused_with_a_message() {
         let home = Home::new();
         let mut shell = Command::new("sh");
         let script = format!("ulimit -n {descriptors}; exec \"$0\" \"$@\"");
-        shell.args(["-c", &script]).arg(program()).args(["dev", "--dir"]).arg(home.path().join("node"));
+        shell
+            .args(["-c", &script])
+            .arg(program())
+            .args(["dev", "--dir"])
+            .arg(home.path().join("node"));
         let output = run(shell);
         assert_eq!(output.code, 1, "{descriptors}: {}", output.err);
         let expected = format!("the limit of open files is {descriptors}");
-        assert!(output.err.contains(&expected) && !output.err.contains("panicked"), "{output:?}");
-        assert!(!home.path().join("node/store").exists(), "nothing was started");
+        assert!(
+            output.err.contains(&expected) && !output.err.contains("panicked"),
+            "{output:?}"
+        );
+        assert!(
+            !home.path().join("node/store").exists(),
+            "nothing was started"
+        );
     }
 }
 
-/// Regression: a thread that the system refused ended the start with a panic, or left a node that served no requests.
+/// Regression: a thread that the system refused ended the start with a panic, or left a node that
+/// served no requests.
 #[test]
 #[ignore = "needs root"]
 fn a_node_that_is_refused_a_thread_logs_it_and_exits() {
@@ -250,24 +325,47 @@ fn a_node_that_is_refused_a_thread_logs_it_and_exits() {
     std::os::unix::fs::chown(home.path(), Some(user), None).expect("root gives the folder away");
     // The folder of the build may be private.
     let copy = home.path().join("troupe");
-    assert!(Command::new("install").arg(program()).arg(&copy).status().unwrap().success());
+    assert!(
+        Command::new("install")
+            .arg(program())
+            .arg(&copy)
+            .status()
+            .unwrap()
+            .success()
+    );
     let mut refused = 0;
     for threads in 2..100 {
         let mut command = Command::new("setpriv");
         let script = format!("ulimit -u {threads}; exec \"$0\" \"$@\"");
-        command.args([&format!("--reuid={user}"), "--clear-groups", "bash", "-c", &script]);
+        command.args([
+            &format!("--reuid={user}"),
+            "--clear-groups",
+            "bash",
+            "-c",
+            &script,
+        ]);
         command.arg(&copy);
         let log = home.path().join(format!("{threads}.log"));
         let mut process = Process::start(dev_command(command, &home, "127.0.0.1:0"), &log);
         loop {
             if let Some(status) = process.has_ended() {
-                assert_eq!(status.code(), Some(1), "with {threads} threads: {}", process.log());
-                assert!(process.log().contains("error: "), "with {threads} threads: {}", process.log());
+                assert_eq!(
+                    status.code(),
+                    Some(1),
+                    "with {threads} threads: {}",
+                    process.log()
+                );
+                assert!(
+                    process.log().contains("error: "),
+                    "with {threads} threads: {}",
+                    process.log()
+                );
                 refused += 1;
                 break;
             }
             let socket = home.path().join("node/admin.sock");
-            if std::os::unix::net::UnixStream::connect(socket).is_ok() && process.log().contains(" started: ")
+            if std::os::unix::net::UnixStream::connect(socket).is_ok()
+                && process.log().contains(" started: ")
             {
                 // The node may still find that a server has no threads.
                 std::thread::sleep(Duration::from_millis(200));

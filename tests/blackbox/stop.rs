@@ -1,4 +1,5 @@
-//! Stopping and starting: SIGTERM ends a node without losing anything, and one directory has one process.
+//! Stopping and starting: SIGTERM ends a node without losing anything, and one directory has one
+//! process.
 
 use serde_json::json;
 use std::io::ErrorKind;
@@ -20,18 +21,27 @@ fn sigterm_answers_the_polls_drains_and_ends_with_success() {
         let request = if i % 2 == 0 {
             client.poll_request("pk", "sk", &seen.token, "600")
         } else {
-            client.poll_range_request("pk", &json!({ "seenMarker": page["seenMarker"], "timeout": 600 }))
+            client.poll_range_request(
+                "pk",
+                &json!({ "seenMarker": page["seenMarker"], "timeout": 600 }),
+            )
         };
-        poll.send(&client.credentials.sign(request).to_bytes()).unwrap();
+        poll.send(&client.credentials.sign(request).to_bytes())
+            .unwrap();
     }
     let mut idle = open();
-    idle.call(&client.credentials.sign(client.request("GET", None, &[]))).unwrap().expect(200);
+    idle.call(&client.credentials.sign(client.request("GET", None, &[])))
+        .unwrap()
+        .expect(200);
     // A request whose body is still on its way.
     let mut late = open();
-    let signed = client.credentials.sign(client.put_request("pk", "late", None, "0123456789"));
+    let signed = client
+        .credentials
+        .sign(client.put_request("pk", "late", None, "0123456789"));
     late.send(&signed.head()).unwrap();
     late.send(b"01234").unwrap();
-    // Requests on one connection are read in order: once a later one is answered, the earlier ones have arrived.
+    // Requests on one connection are read in order: once a later one is answered, the earlier ones
+    // have arrived.
     client.put("elsewhere", "other", None, "x").expect(204);
     troupe_harness::admin::wait_for_pollers(&node, 20);
 
@@ -43,19 +53,33 @@ fn sigterm_answers_the_polls_drains_and_ends_with_success() {
     }
     late.send(b"56789").unwrap();
     late.receive().unwrap().expect(204);
-    // Its client could have sent a request in the moment of the close, and would take this for the answer.
-    assert_eq!(idle.receive().unwrap().expect(408).header("x-troupe-applied"), Some("no"));
+    // Its client could have sent a request in the moment of the close, and would take this for the
+    // answer.
+    assert_eq!(
+        idle.receive()
+            .unwrap()
+            .expect(408)
+            .header("x-troupe-applied"),
+        Some("no")
+    );
     assert!(idle.is_closed_by_server());
     let status = node.process().wait();
     assert!(status.success(), "{status}: {}", node.log());
-    assert!(asked.elapsed() < promised(Duration::from_secs(12)), "it took {:?}", asked.elapsed());
+    assert!(
+        asked.elapsed() < promised(Duration::from_secs(12)),
+        "it took {:?}",
+        asked.elapsed()
+    );
     assert!(TcpStream::connect(client.addr).is_err());
 
     let node = Node::dev_in(node.kill(), &[]);
     let client = node.client();
     assert_eq!(client.read("pk", "sk"), seen, "token and all");
     assert!(client.read("pk", "late").holds(&[Some("0123456789")]));
-    assert_eq!(client.index(&[("prefix", "pk")]).expect(200).json()["partitionKeys"][0]["entries"], 2);
+    assert_eq!(
+        client.index(&[("prefix", "pk")]).expect(200).json()["partitionKeys"][0]["entries"],
+        2
+    );
 }
 
 #[test]
@@ -64,7 +88,12 @@ fn a_busy_client_gets_connection_close_and_loses_no_request() {
     const IDLE: Duration = Duration::from_millis(500);
 
     /// Writes on one connection until an answer asks to close it.
-    fn write_until_closed(client: &Client, number: usize, mut connection: Connection, mut sent: Instant) {
+    fn write_until_closed(
+        client: &Client,
+        number: usize,
+        mut connection: Connection,
+        mut sent: Instant,
+    ) {
         for round in 0.. {
             let previous = std::mem::replace(&mut sent, Instant::now());
             let request = client.put_request("pk", &format!("{number}-{round}"), None, "x");
@@ -75,7 +104,10 @@ fn a_busy_client_gets_connection_close_and_loses_no_request() {
                 return;
             }
             let answer = answer.expect(204);
-            if answer.header("connection").is_some_and(|value| value.eq_ignore_ascii_case("close")) {
+            if answer
+                .header("connection")
+                .is_some_and(|value| value.eq_ignore_ascii_case("close"))
+            {
                 assert!(connection.is_closed_by_server());
                 return;
             }
@@ -89,7 +121,10 @@ fn a_busy_client_gets_connection_close_and_loses_no_request() {
             let mut connection = Connection::open(client.addr).unwrap();
             let request = client.put_request("pk", "first", None, "x");
             let sent = Instant::now();
-            connection.call(&client.credentials.sign(request)).unwrap().expect(204);
+            connection
+                .call(&client.credentials.sign(request))
+                .unwrap()
+                .expect(204);
             scope.spawn(move || write_until_closed(&client, number, connection, sent));
         }
         node.process().terminate();
@@ -101,7 +136,11 @@ fn a_busy_client_gets_connection_close_and_loses_no_request() {
 fn a_write_that_crosses_the_close_of_its_connection_is_known_not_to_be_applied() {
     let mut node = Node::dev();
     let client = node.client();
-    let put = |sort_key| client.credentials.sign(client.put_request("pk", sort_key, None, "x"));
+    let put = |sort_key| {
+        client
+            .credentials
+            .sign(client.put_request("pk", sort_key, None, "x"))
+    };
     let [mut crossing, mut half_sent] = ["first", "second"].map(|sort_key| {
         let mut connection = Connection::open(client.addr).unwrap();
         connection.call(&put(sort_key)).unwrap().expect(204);
@@ -114,7 +153,8 @@ fn a_write_that_crosses_the_close_of_its_connection_is_known_not_to_be_applied()
     half_sent.receive().unwrap().expect(408);
 }
 
-/// A connection that is cut off before its answer leaves a client with a write whose outcome it does not know.
+/// A connection that is cut off before its answer leaves a client with a write whose outcome it
+/// does not know.
 #[test]
 #[cfg(target_os = "linux")]
 fn who_connects_while_a_node_stops_is_served_or_refused() {
@@ -137,7 +177,9 @@ fn who_connects_while_a_node_stops_is_served_or_refused() {
             let client = node.client();
             scope.spawn(move || write_until_refused(&client, number));
         }
-        wait_for_status("the last writer is under way", 200, || node.client().get("pk", "7-3"));
+        wait_for_status("the last writer is under way", 200, || {
+            node.client().get("pk", "7-3")
+        });
         node.process().terminate();
     });
     assert!(node.process().wait().success(), "{}", node.log());
@@ -153,7 +195,10 @@ fn load_balancers_have_time_to_notice_a_stop_and_a_second_signal_ends_it() {
     let refusal = wait_for_status("the node says that it stops", 503, ready);
     assert!(refusal.text().contains("stop"), "{refusal}");
     // Each call is made on a new connection.
-    node.client().once().put("pk", "sk", None, "served meanwhile").expect(204);
+    node.client()
+        .once()
+        .put("pk", "sk", None, "served meanwhile")
+        .expect(204);
     admin.get("/livez", &[]).expect(200);
     node.process().terminate();
     assert!(node.process().wait().success(), "{}", node.log());
@@ -164,14 +209,20 @@ fn a_client_that_does_not_finish_does_not_hold_up_the_end() {
     let mut node = Node::dev();
     let client = node.client();
     let mut stuck = Connection::open(client.addr).unwrap();
-    let signed = client.credentials.sign(client.put_request("pk", "sk", None, "0123456789"));
+    let signed = client
+        .credentials
+        .sign(client.put_request("pk", "sk", None, "0123456789"));
     stuck.send(&signed.head()).unwrap();
     stuck.send(b"0").unwrap();
     client.put("pk", "other", None, "x").expect(204);
     node.process().terminate();
     let asked = Instant::now();
     assert!(node.process().wait().success(), "{}", node.log());
-    assert!(asked.elapsed() < promised(Duration::from_secs(20)), "it took {:?}", asked.elapsed());
+    assert!(
+        asked.elapsed() < promised(Duration::from_secs(20)),
+        "it took {:?}",
+        asked.elapsed()
+    );
     let node = Node::dev_in(node.kill(), &[]);
     node.client().get("pk", "sk").expect(404);
     assert!(node.client().read("pk", "other").holds(&[Some("x")]));
@@ -188,7 +239,10 @@ fn a_second_process_on_the_same_directory_is_refused_clearly_and_harms_nobody() 
     let status = second.wait();
     assert!(!status.success());
     let said = second.log();
-    assert!(said.contains("in use") || said.contains("already") || said.contains("another"), "{said}");
+    assert!(
+        said.contains("in use") || said.contains("already") || said.contains("another"),
+        "{said}"
+    );
     assert!(!said.contains("panicked"), "{said}");
     assert!(client.read(&pk, "sk").holds(&[Some("x")]));
     // The commands still find the first.
@@ -201,7 +255,12 @@ fn dev_keeps_its_bucket_and_its_key_across_restarts() {
     first.client().put("pk", "sk", None, "kept").expect(204);
     let exports = first.exports.clone();
     let second = Node::dev_in(first.kill(), &[]);
-    for name in ["AWS_REGION", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "K2V_BUCKET"] {
+    for name in [
+        "AWS_REGION",
+        "AWS_ACCESS_KEY_ID",
+        "AWS_SECRET_ACCESS_KEY",
+        "K2V_BUCKET",
+    ] {
         assert_eq!(second.exports[name], exports[name], "{name}");
     }
     assert!(second.client().read("pk", "sk").holds(&[Some("kept")]));

@@ -6,13 +6,22 @@ use troupe_harness::admin::{READ, WRITE};
 use troupe_harness::{Client, Response, base64, check_error, shared_node, unique};
 
 fn take(client: &Client, pk: &str, body: &Value) -> Response {
-    client.call(client.request("POST", Some(pk), &[("take", "")]).with_body(body.to_string()))
+    client.call(
+        client
+            .request("POST", Some(pk), &[("take", "")])
+            .with_body(body.to_string()),
+    )
 }
 
 #[track_caller]
 fn taken_keys(client: &Client, pk: &str, body: &Value) -> Vec<String> {
     let answer = take(client, pk, body).expect(200).json();
-    answer["items"].as_array().unwrap().iter().map(|item| item["sk"].as_str().unwrap().to_owned()).collect()
+    answer["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|item| item["sk"].as_str().unwrap().to_owned())
+        .collect()
 }
 
 #[test]
@@ -22,10 +31,16 @@ fn a_take_returns_and_deletes_the_first_items_of_its_range() {
     let pk = unique("take");
     client.fill(&pk, &["a", "b1", "b2", "b3", "c", "d", "e"]);
     let first = take(&client, &pk, &json!({})).expect(200).json();
-    assert_eq!(first, json!({ "items": [{ "sk": "a", "v": [base64("a")] }] }));
+    assert_eq!(
+        first,
+        json!({ "items": [{ "sk": "a", "v": [base64("a")] }] })
+    );
     assert!(client.read(&pk, "a").holds(&[None]));
     for (body, expected) in [
-        (json!({ "prefix": "b", "reverse": true, "limit": 2 }), &["b3", "b2"][..]),
+        (
+            json!({ "prefix": "b", "reverse": true, "limit": 2 }),
+            &["b3", "b2"][..],
+        ),
         (json!({ "start": "d", "singleItem": true }), &["d"]),
         (json!({ "start": "d", "singleItem": true }), &[]),
         (json!({ "start": "b2", "end": "e", "limit": 1000 }), &["c"]),
@@ -41,11 +56,18 @@ fn all_values_of_an_item_go_to_the_same_client_without_its_tombstones() {
     let node = shared_node();
     let client = node.client();
     let pk = unique("take-siblings");
-    client.insert_batch(&json!([{ "pk": pk, "sk": "k", "v": null }])).expect(204);
+    client
+        .insert_batch(&json!([{ "pk": pk, "sk": "k", "v": null }]))
+        .expect(204);
     client.put(&pk, "k", None, "a").expect(204);
     client.put(&pk, "k", None, "b").expect(204);
     let answer = take(&client, &pk, &json!({})).expect(200).json();
-    let mut values: Vec<_> = answer["items"][0]["v"].as_array().unwrap().iter().map(Value::as_str).collect();
+    let mut values: Vec<_> = answer["items"][0]["v"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(Value::as_str)
+        .collect();
     values.sort_unstable();
     assert_eq!(values, [Some("YQ=="), Some("Yg==")]);
     assert!(client.read(&pk, "k").holds(&[None]));
@@ -57,12 +79,22 @@ fn a_take_passes_over_expired_values_and_shows_the_expiry_of_others() {
     let client = node.client();
     let pk = unique("take-expiring");
     let far = 32_503_680_000_u64;
-    let job = |sk, value, expires| json!({ "pk": pk, "sk": sk, "v": base64(value), "expires": expires });
+    let job =
+        |sk, value, expires| json!({ "pk": pk, "sk": sk, "v": base64(value), "expires": expires });
     client
-        .insert_batch(&json!([job("a", "ended", 1), job("b", "ended", 1), job("b", "live", far)]))
+        .insert_batch(&json!([
+            job("a", "ended", 1),
+            job("b", "ended", 1),
+            job("b", "live", far)
+        ]))
         .expect(204);
-    let answer = take(&client, &pk, &json!({ "limit": 2 })).expect(200).json();
-    assert_eq!(answer, json!({ "items": [{ "sk": "b", "v": [base64("live")], "expires": [far] }] }));
+    let answer = take(&client, &pk, &json!({ "limit": 2 }))
+        .expect(200)
+        .json();
+    assert_eq!(
+        answer,
+        json!({ "items": [{ "sk": "b", "v": [base64("live")], "expires": [far] }] })
+    );
 }
 
 #[test]
@@ -75,8 +107,13 @@ fn large_values_come_in_short_pages_and_none_is_left_behind() {
         client.put(&pk, sk, None, vec![7; bytes]).expect(204);
     }
     for (sk, bytes) in jobs {
-        let answer = take(&client, &pk, &json!({ "limit": 3 })).expect(200).json();
-        assert!(answer == json!({ "items": [{ "sk": sk, "v": [base64(vec![7; bytes])] }] }), "{sk}");
+        let answer = take(&client, &pk, &json!({ "limit": 3 }))
+            .expect(200)
+            .json();
+        assert!(
+            answer == json!({ "items": [{ "sk": sk, "v": [base64(vec![7; bytes])] }] }),
+            "{sk}"
+        );
     }
 }
 
@@ -86,19 +123,33 @@ fn a_take_that_is_not_understood_deletes_nothing() {
     let client = node.client();
     let pk = unique("take-refused");
     client.fill(&pk, &["a"]);
-    check_error(&take(&client, &pk, &json!({ "prefix": "" })), 400, "InvalidRequest");
+    check_error(
+        &take(&client, &pk, &json!({ "prefix": "" })),
+        400,
+        "InvalidRequest",
+    );
     let misspelt = json!({ "prefx": "b" });
-    for body in
-        [misspelt, json!({ "limit": 0 }), json!({ "limit": 1001 }), json!({ "singleItem": true }), json!([])]
-    {
+    for body in [
+        misspelt,
+        json!({ "limit": 0 }),
+        json!({ "limit": 1001 }),
+        json!({ "singleItem": true }),
+        json!([]),
+    ] {
         check_error(&take(&client, &pk, &body), 400, "InvalidRequest");
     }
     for (method, pk, query) in [
         ("POST", None, &[("take", "")][..]),
         ("SEARCH", Some(pk.as_str()), &[("take", "")]),
-        ("POST", Some(pk.as_str()), &[("poll_range", ""), ("take", "")]),
+        (
+            "POST",
+            Some(pk.as_str()),
+            &[("poll_range", ""), ("take", "")],
+        ),
     ] {
-        client.call(client.request(method, pk, query).with_body("{}")).expect(400);
+        client
+            .call(client.request(method, pk, query).with_body("{}"))
+            .expect(400);
     }
     assert!(client.read(&pk, "a").holds(&[Some("a")]));
 }
@@ -112,7 +163,12 @@ fn a_take_needs_the_permissions_to_read_and_to_write() {
     for (permissions, status) in [(&[READ][..], 403), (&[WRITE], 403), (&[READ, WRITE], 200)] {
         let key = admin.create_key(&unique("key"), &node.credentials.region);
         admin.allow(&id, &key, permissions);
-        take(&node.client().in_bucket(&bucket).with_key(&key), "pk", &json!({})).expect(status);
+        take(
+            &node.client().in_bucket(&bucket).with_key(&key),
+            "pk",
+            &json!({}),
+        )
+        .expect(status);
     }
 }
 
@@ -122,10 +178,17 @@ fn a_take_or_a_condition_needs_a_partition_within_the_prefixes_of_both_permissio
     let tenants = Tenants::new(&node);
     for (wide, narrow) in [(READ, WRITE), (WRITE, READ)] {
         let client = tenants.restricted(&[wide], "u/");
-        node.admin().allow_prefix(&tenants.id, &client.credentials, &[narrow], "u/ann/");
+        node.admin()
+            .allow_prefix(&tenants.id, &client.credentials, &[narrow], "u/ann/");
         for (pk, of_take, of_write) in [("u/ann/jobs", 200, 412), ("u/bob/jobs", 403, 403)] {
             take(&client, pk, &json!({})).expect(of_take);
-            client.call(client.put_request(pk, "sk", None, "x").with("if-match", "*")).expect(of_write);
+            client
+                .call(
+                    client
+                        .put_request(pk, "sk", None, "x")
+                        .with("if-match", "*"),
+                )
+                .expect(of_write);
             client
                 .insert_batch(&json!([{ "pk": pk, "sk": "sk", "v": null, "if": "exists" }]))
                 .expect(of_write);
@@ -142,7 +205,10 @@ fn racing_takers_share_a_queue_and_stop_only_when_it_is_empty() {
     client.fill(&pk, &jobs.iter().map(String::as_str).collect::<Vec<_>>());
     let work = |client: Client, limit: usize| {
         let pages = std::iter::repeat_with(|| taken_keys(&client, &pk, &json!({ "limit": limit })));
-        let done: Vec<String> = pages.take_while(|page| !page.is_empty()).flatten().collect();
+        let done: Vec<String> = pages
+            .take_while(|page| !page.is_empty())
+            .flatten()
+            .collect();
         assert_eq!(client.list(&json!({ "partitionKey": pk })), []);
         done
     };
@@ -152,7 +218,10 @@ fn racing_takers_share_a_queue_and_stop_only_when_it_is_empty() {
             scope.spawn(move || work(client, 1 + taker % 3))
         };
         let takers: Vec<_> = (0..10).map(start).collect();
-        takers.into_iter().flat_map(|taker| taker.join().unwrap()).collect()
+        takers
+            .into_iter()
+            .flat_map(|taker| taker.join().unwrap())
+            .collect()
     });
     done.sort();
     assert_eq!(done, jobs);

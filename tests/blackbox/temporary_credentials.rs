@@ -1,11 +1,13 @@
-//! Temporary credentials: derived without the server, signed by a stock signer, never stronger than their key.
+//! Temporary credentials: derived without the server, signed by a stock signer, never stronger than
+//! their key.
 
 use crate::prefixes::{ANN, Tenants};
 use serde_json::{Value, json};
 use std::time::Duration;
 use troupe_harness::admin::{READ, WRITE, wait_for_pollers};
 use troupe_harness::{
-    Client, Connection, Home, Node, Request, Signing, check_error, flood, now_s, shared_node, unique,
+    Client, Connection, Home, Node, Request, Signing, check_error, flood, now_s, shared_node,
+    unique,
 };
 
 /// Credentials for an hour to read and write the parent's bucket, with `changes` to that policy.
@@ -13,7 +15,10 @@ pub(crate) fn delegate(parent: &Client, changes: &Value) -> Client {
     let mut policy =
         json!({ "expires": now_s() + 3600, "bucket": parent.bucket, "read": true, "write": true });
     policy["allPartitions"] = changes.get("prefix").is_none().into();
-    policy.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+    policy
+        .as_object_mut()
+        .unwrap()
+        .extend(changes.as_object().unwrap().clone());
     parent.delegated(&policy)
 }
 
@@ -31,9 +36,17 @@ fn every_form_of_signature_carries_the_token_and_its_restriction() {
     let ann = delegate(&tenants.master, &json!({ "prefix": ANN }));
     for presigned_for in [None, Some(Duration::from_secs(300))] {
         for states_payload in [true, false] {
-            let signing = Signing { presigned_for, states_payload, ..ann.signing() };
-            let put =
-                |pk| ann.exchange(&ann.credentials.sign_as(ann.put_request(pk, "sk", None, "x"), &signing));
+            let signing = Signing {
+                presigned_for,
+                states_payload,
+                ..ann.signing()
+            };
+            let put = |pk| {
+                ann.exchange(
+                    &ann.credentials
+                        .sign_as(ann.put_request(pk, "sk", None, "x"), &signing),
+                )
+            };
             put("u/ann/a").expect(204);
             assert!(check_error(&put("u/bob/a"), 403, "AccessDenied").contains(ANN));
         }
@@ -53,12 +66,28 @@ fn the_rights_are_those_that_both_the_policy_and_the_key_have_now() {
     check(json!({ "prefix": "u/" }), "u/bob/a", false, false);
     check(json!({ "prefix": "u/bob/" }), "u/bob/a", false, false);
     check(json!({ "prefix": "u/bob/" }), "u/ann/a", false, false);
-    check(json!({ "prefix": "u/", "write": false }), "u/ann/a", true, false);
-    check(json!({ "bucket": tenants.id, "read": false }), "u/ann/a", false, true);
+    check(
+        json!({ "prefix": "u/", "write": false }),
+        "u/ann/a",
+        true,
+        false,
+    );
+    check(
+        json!({ "bucket": tenants.id, "read": false }),
+        "u/ann/a",
+        false,
+        true,
+    );
     let user = delegate(&parent, &json!({}));
     admin.deny(&tenants.id, &parent.credentials, &[WRITE]);
     tenants.check_rights(&user, "u/ann/a", true, false);
-    admin.post("/v2/DeleteKey", &[("id", &parent.credentials.key_id)], &json!(null)).expect(200);
+    admin
+        .post(
+            "/v2/DeleteKey",
+            &[("id", &parent.credentials.key_id)],
+            &json!(null),
+        )
+        .expect(200);
     tenants.check_rights(&user, "u/ann/a", false, false);
 }
 
@@ -68,7 +97,11 @@ fn other_buckets_of_the_key_look_like_missing_ones() {
     let tenants = Tenants::new(&node);
     let admin = node.admin();
     let other = unique("other");
-    admin.allow(&admin.create_bucket(&other), &tenants.master.credentials, &[READ, WRITE]);
+    admin.allow(
+        &admin.create_bucket(&other),
+        &tenants.master.credentials,
+        &[READ, WRITE],
+    );
     admin.allow_creating_buckets(&tenants.master.credentials);
     let user = delegate(&tenants.master, &json!({}));
     user.in_bucket(&tenants.id).index(&[]).expect(200);
@@ -83,17 +116,32 @@ fn the_holder_cannot_change_drop_or_pass_on_the_token() {
     let tenants = Tenants::new(&node);
     let ann = delegate(&tenants.master, &json!({ "prefix": ANN }));
     let wider = delegate(&tenants.master, &json!({})).session_token;
-    for token in [wider.clone(), None, Some(String::new()), Some("not a token".to_owned())] {
+    for token in [
+        wider.clone(),
+        None,
+        Some(String::new()),
+        Some("not a token".to_owned()),
+    ] {
         let mut forger = ann.clone();
         forger.session_token = token;
         check_error(&forger.get("u/ann/a", "sk"), 403, "AccessDenied");
     }
-    check_error(&delegate(&ann, &json!({ "prefix": ANN })).get("u/ann/a", "sk"), 403, "AccessDenied");
+    check_error(
+        &delegate(&ann, &json!({ "prefix": ANN })).get("u/ann/a", "sk"),
+        403,
+        "AccessDenied",
+    );
     let wider = wider.unwrap();
     let query = [("sort_key", "sk")];
-    let twice = ann.request("GET", Some("a"), &[query[0], ("X-Amz-Security-Token", &wider)]);
+    let twice = ann.request(
+        "GET",
+        Some("a"),
+        &[query[0], ("X-Amz-Security-Token", &wider)],
+    );
     check_error(&ann.call(twice), 400, "InvalidRequest");
-    let repeated = ann.sign(ann.request("GET", Some("a"), &query)).with("x-amz-security-token", &wider);
+    let repeated = ann
+        .sign(ann.request("GET", Some("a"), &query))
+        .with("x-amz-security-token", &wider);
     check_error(&ann.exchange(&repeated), 400, "InvalidRequest");
     // Neither the forgeries nor the session have touched the cached signing key of the parent.
     ann.get("u/ann/a", "sk").expect(200);
@@ -107,8 +155,13 @@ fn the_admin_api_takes_no_temporary_credentials() {
     let admin = Client::new(node.admin_addr(), user.credentials.clone(), "");
     let request = || Request::new("GET", "/v2/ListKeys", "").with("host", "node");
     admin.exchange(&user.sign(request())).expect(403);
-    for token in [&user.credentials.secret, user.session_token.as_ref().unwrap()] {
-        admin.exchange(&request().with("authorization", &format!("Bearer {token}"))).expect(403);
+    for token in [
+        &user.credentials.secret,
+        user.session_token.as_ref().unwrap(),
+    ] {
+        admin
+            .exchange(&request().with("authorization", &format!("Bearer {token}")))
+            .expect(403);
     }
 }
 
@@ -116,12 +169,18 @@ fn the_admin_api_takes_no_temporary_credentials() {
 fn mistakes_of_a_backend_are_named() {
     let node = shared_node();
     let parent = node.client();
-    let refusal = |changes, status, code| check_error(&delegate(&parent, &changes).index(&[]), status, code);
+    let refusal =
+        |changes, status, code| check_error(&delegate(&parent, &changes).index(&[]), status, code);
     refusal(json!({ "expires": now_s() }), 403, "ExpiredToken");
-    assert!(refusal(json!({ "prefixes": [ANN] }), 400, "InvalidToken").contains("unknown field `prefixes`"));
+    assert!(
+        refusal(json!({ "prefixes": [ANN] }), 400, "InvalidToken")
+            .contains("unknown field `prefixes`")
+    );
     assert!(refusal(json!({ "bucket": "b".repeat(7000) }), 400, "InvalidToken").contains("8192"));
     for prefix in [json!(null), json!("")] {
-        assert!(refusal(json!({ "prefix": prefix }), 400, "InvalidToken").contains("allPartitions"));
+        assert!(
+            refusal(json!({ "prefix": prefix }), 400, "InvalidToken").contains("allPartitions")
+        );
     }
     let mut stray = parent.clone();
     stray.session_token = Some("left-over".to_owned());
@@ -133,7 +192,10 @@ fn a_poll_delivers_nothing_that_was_written_after_its_credentials_expired() {
     let node = shared_node();
     let tenants = Tenants::new(&node);
     let expires = now_s() + 3;
-    let polls = tenants.polls(&delegate(&tenants.master, &json!({ "expires": expires })), "a");
+    let polls = tenants.polls(
+        &delegate(&tenants.master, &json!({ "expires": expires })),
+        "a",
+    );
     while now_s() < expires {
         std::thread::sleep(Duration::from_millis(50));
     }
@@ -150,13 +212,19 @@ fn a_poll_ends_with_its_presigned_url_and_with_its_credentials() {
     let master = &tenants.master;
     let token = master.read("a", "sk").token;
     let marker = master.poll_range("a", &json!({})).json()["seenMarker"].take();
-    let signing =
-        Signing { presigned_for: Some(Duration::from_secs(3)), states_payload: false, ..Signing::default() };
+    let signing = Signing {
+        presigned_for: Some(Duration::from_secs(3)),
+        states_payload: false,
+        ..Signing::default()
+    };
     let range = master.poll_range_request("a", &json!({ "seenMarker": marker, "timeout": 600 }));
     let presigned = [master.poll_request("a", "sk", &token, "600"), range]
         .map(|poll| Connection::sending(node.addr, &master.credentials.sign_as(poll, &signing)));
     let delegated = tenants.polls(&delegate(master, &json!({ "expires": now_s() + 3 })), "a");
-    for (polls, code) in [(presigned, "RequestTimeTooSkewed"), (delegated, "ExpiredToken")] {
+    for (polls, code) in [
+        (presigned, "RequestTimeTooSkewed"),
+        (delegated, "ExpiredToken"),
+    ] {
         for mut poll in polls {
             check_error(&poll.receive().unwrap(), 403, code);
         }
@@ -169,13 +237,26 @@ fn the_polls_of_one_user_leave_places_for_the_other_users_of_the_key() {
     let tenants = Tenants::new(&node);
     let token = tenants.master.read("u/ann/a", "sk").token;
     let poll = |number: u64| {
-        let ann = delegate(&tenants.master, &json!({ "prefix": ANN, "expires": now_s() + 3600 + number }));
+        let ann = delegate(
+            &tenants.master,
+            &json!({ "prefix": ANN, "expires": now_s() + 3600 + number }),
+        );
         ann.sign(ann.poll_request("u/ann/a", "sk", &token, "600"))
     };
     let _polls = flood::send(node.addr, &poll(0).to_bytes(), 17);
     wait_for_pollers(&node, 17);
-    check_error(&tenants.master.exchange(&poll(1)), 503, "ServiceUnavailable");
-    let bob = tenants.polls(&delegate(&tenants.master, &json!({ "prefix": "u/bob/" })), "u/bob/a");
+    check_error(
+        &tenants.master.exchange(&poll(1)),
+        503,
+        "ServiceUnavailable",
+    );
+    let bob = tenants.polls(
+        &delegate(&tenants.master, &json!({ "prefix": "u/bob/" })),
+        "u/bob/a",
+    );
     wait_for_pollers(&node, 19);
-    assert_eq!(tenants.wake(bob, "u/bob/a").map(|answer| answer.status), [200, 200]);
+    assert_eq!(
+        tenants.wake(bob, "u/bob/a").map(|answer| answer.status),
+        [200, 200]
+    );
 }

@@ -1,4 +1,5 @@
-//! A cluster under load, of which one node after the other is killed. `tests/cluster` has all other faults.
+//! A cluster under load, of which one node after the other is killed. `tests/cluster` has all other
+//! faults.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

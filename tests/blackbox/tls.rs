@@ -1,5 +1,5 @@
-//! TLS on the ports: with the client library, while certificates change, and with clients that never finish a
-//! handshake.
+//! TLS on the ports: with the client library, while certificates change, and with clients that
+//! never finish a handshake.
 
 use crate::remote::Workstation;
 use k2v_client::K2vClient;
@@ -11,8 +11,8 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use troupe_harness::tls::{Signed, Tls, call, client_config, connect};
 use troupe_harness::{
-    BUCKET, Client, Config, Home, KEY, Node, PROVISIONED, Request, Response, bystander, flood, free_address,
-    wait_until,
+    BUCKET, Client, Config, Home, KEY, Node, PROVISIONED, Request, Response, bystander, flood,
+    free_address, wait_until,
 };
 
 fn get(connection: &mut Tls, path: &str) -> Response {
@@ -20,7 +20,10 @@ fn get(connection: &mut Tls, path: &str) -> Response {
 }
 
 fn try_get(connection: &mut Tls, path: &str) -> io::Result<Response> {
-    call(connection, &Request::new("GET", path, "").with("host", "node"))
+    call(
+        connection,
+        &Request::new("GET", path, "").with("host", "node"),
+    )
 }
 
 pub(crate) struct Secure {
@@ -34,11 +37,17 @@ impl Secure {
         let home = Home::new();
         let admin = free_address();
         let files = signed.install(home.path());
-        let config = Config::new(1)
-            .ending_with(&format!("{files}[admin]\napi_bind_addr = \"{admin}\"\n{files}{extra}"));
+        let config = Config::new(1).ending_with(&format!(
+            "{files}[admin]\napi_bind_addr = \"{admin}\"\n{files}{extra}"
+        ));
         let mut node = Node::server_unawaited(home, &config, PROVISIONED, &[]);
-        node.process().wait_for(|| connect(config.k2v, signed).is_ok());
-        Secure { node, k2v: config.k2v, admin }
+        node.process()
+            .wait_for(|| connect(config.k2v, signed).is_ok());
+        Secure {
+            node,
+            k2v: config.k2v,
+            admin,
+        }
     }
 
     /// Builds and signs requests. It cannot send them, as it speaks no TLS.
@@ -52,7 +61,9 @@ impl Secure {
 
     /// The value of one of the node's metrics.
     pub(crate) fn gauge(&self, signed: &Signed, name: &str) -> u64 {
-        get(&mut connect(self.admin, signed).unwrap(), "/metrics").expect(200).metric(name)
+        get(&mut connect(self.admin, signed).unwrap(), "/metrics")
+            .expect(200)
+            .metric(name)
     }
 
     /// Makes the node reload its certificates, and waits until it logs the result.
@@ -61,7 +72,11 @@ impl Secure {
         let before = said();
         self.node.signal("HUP");
         wait_until("each port logs the result", || {
-            if said() >= before + 2 { Ok(()) } else { Err(self.node.log()) }
+            if said() >= before + 2 {
+                Ok(())
+            } else {
+                Err(self.node.log())
+            }
         });
     }
 }
@@ -71,12 +86,20 @@ fn commands_verify_the_admin_port_and_metrics_follow_its_certificate() {
     let signed = Signed::valid_until(2999);
     let secure = Secure::start(&signed, "admin_token = \"token\"\n");
     let endpoint = format!("https://{}", secure.admin);
-    let mut remote = Workstation { home: Home::new(), endpoint, token: "token".to_owned() };
+    let mut remote = Workstation {
+        home: Home::new(),
+        endpoint,
+        token: "token".to_owned(),
+    };
     let renewed = Signed::valid_until(3000);
     remote.home.write("ca.pem", &signed.authority);
     remote.home.write("other.pem", &renewed.authority);
     remote.check("bucket list --ca-file ca.pem", 0, BUCKET);
-    remote.check("bucket list --ca-file other.pem", 3, "invalid peer certificate");
+    remote.check(
+        "bucket list --ca-file other.pem",
+        3,
+        "invalid peer certificate",
+    );
     remote.endpoint = format!("http://{}", secure.admin);
     remote.check("bucket list --ca-file ca.pem", 2, "needs an https endpoint");
 
@@ -94,12 +117,21 @@ async fn the_client_library_speaks_https_with_an_authority_of_its_own() {
     let (key_id, secret) = KEY.split_once(':').unwrap();
     let endpoint = format!("https://{}", secure.k2v);
     let client = K2vClient::builder("garage", &endpoint, key_id, secret);
-    let client = client.root_certificates_pem(signed.authority.clone()).build().unwrap();
+    let client = client
+        .root_certificates_pem(signed.authority.clone())
+        .build()
+        .unwrap();
     let bucket = client.bucket(BUCKET);
     bucket.insert_item("pk", "sk", "value", None).await.unwrap();
-    assert_eq!(bucket.read_item("pk", "sk").await.unwrap().values, ["value".into()]);
+    assert_eq!(
+        bucket.read_item("pk", "sk").await.unwrap().values,
+        ["value".into()]
+    );
     let stranger = K2vClient::builder("garage", &endpoint, key_id, secret);
-    let stranger = stranger.root_certificates_pem(Signed::new().authority).build().unwrap();
+    let stranger = stranger
+        .root_certificates_pem(Signed::new().authority)
+        .build()
+        .unwrap();
     assert!(stranger.bucket(BUCKET).read_item("pk", "sk").await.is_err());
 }
 
@@ -114,7 +146,10 @@ fn a_new_certificate_is_taken_while_connections_go_on_and_a_bad_one_is_not() {
     new.install(secure.node.home.path());
     secure.reload("is in use from now on");
     get(&mut connect(secure.admin, &new).unwrap(), "/livez").expect(200);
-    assert!(connect(secure.k2v, &old).is_err(), "the old authority did not sign the new certificate");
+    assert!(
+        connect(secure.k2v, &old).is_err(),
+        "the old authority did not sign the new certificate"
+    );
     get(&mut open, "/livez").expect(200);
 
     // The key of another certificate, and no certificate at all.
@@ -126,7 +161,11 @@ fn a_new_certificate_is_taken_while_connections_go_on_and_a_bad_one_is_not() {
     // One that has expired, with its key.
     Signed::valid_until(2020).install(secure.node.home.path());
     secure.reload("the previous certificate stays in use");
-    assert!(secure.node.log().contains("2020-12-31T00:00:00Z"), "{}", secure.node.log());
+    assert!(
+        secure.node.log().contains("2020-12-31T00:00:00Z"),
+        "{}",
+        secure.node.log()
+    );
     get(&mut connect(secure.admin, &new).unwrap(), "/livez").expect(200);
     get(&mut open, "/livez").expect(200);
 }
@@ -135,15 +174,25 @@ fn a_new_certificate_is_taken_while_connections_go_on_and_a_bad_one_is_not() {
 fn unfinished_handshakes_are_shed_for_clients() {
     let signed = Signed::new();
     let secure = Secure::start(&signed, "[troupe]\nconnections_max = 2\n");
-    let mut idle: Vec<TcpStream> = (0..8).map(|_| TcpStream::connect(secure.k2v).unwrap()).collect();
+    let mut idle: Vec<TcpStream> = (0..8)
+        .map(|_| TcpStream::connect(secure.k2v).unwrap())
+        .collect();
     // The beginning of a handshake, and bytes that are not TLS.
-    idle[0].write_all(&[0x16, 0x03, 0x01, 0x02, 0x00, 0x01]).unwrap();
-    idle[1].write_all(b"GET / HTTP/1.1\r\nhost: node\r\n\r\n").unwrap();
+    idle[0]
+        .write_all(&[0x16, 0x03, 0x01, 0x02, 0x00, 0x01])
+        .unwrap();
+    idle[1]
+        .write_all(b"GET / HTTP/1.1\r\nhost: node\r\n\r\n")
+        .unwrap();
     for _ in 0..4 {
-        // The node may accept an idle connection after a client that connected later, and then sheds that client.
-        let serves = || connect(secure.k2v, &signed).and_then(|mut client| try_get(&mut client, "/"));
+        // The node may accept an idle connection after a client that connected later, and then
+        // sheds that client.
+        let serves =
+            || connect(secure.k2v, &signed).and_then(|mut client| try_get(&mut client, "/"));
         let answer = (0..=idle.len()).find_map(|_| serves().ok());
-        answer.expect("there are not more idle ones than that").expect(403);
+        answer
+            .expect("there are not more idle ones than that")
+            .expect(403);
     }
 }
 
@@ -168,18 +217,26 @@ fn first_byte(tcp: &TcpStream) -> u8 {
 fn replayed_hellos_get_nothing_dearer_than_p256_and_leave_tenants_served() {
     let signed = Signed::new();
     let secure = Secure::start(&signed, "");
-    let [x25519, p256, p384] = [kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1].map(|group| {
-        let provider = Arc::new(CryptoProvider { kx_groups: vec![group], ..default_provider() });
-        let config =
-            ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
-        begin_handshake(
-            config.with_root_certificates(RootCertStore::empty()).with_no_client_auth(),
-            secure.k2v,
-        )
-        .1
-    });
+    let [x25519, p256, p384] =
+        [kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1].map(|group| {
+            let provider = Arc::new(CryptoProvider {
+                kx_groups: vec![group],
+                ..default_provider()
+            });
+            let config = ClientConfig::builder_with_provider(provider)
+                .with_safe_default_protocol_versions()
+                .unwrap();
+            begin_handshake(
+                config
+                    .with_root_certificates(RootCertStore::empty())
+                    .with_no_client_auth(),
+                secure.k2v,
+            )
+            .1
+        });
     for addr in [secure.k2v, secure.admin] {
-        let answers = [&x25519, &p256, &p384].map(|hello| first_byte(&flood::send(addr, hello, 1)[0]));
+        let answers =
+            [&x25519, &p256, &p384].map(|hello| first_byte(&flood::send(addr, hello, 1)[0]));
         assert_eq!(answers, [HANDSHAKE_RECORD, HANDSHAKE_RECORD, ALERT_RECORD]);
     }
     let client = secure.client();
@@ -189,8 +246,14 @@ fn replayed_hellos_get_nothing_dearer_than_p256_and_leave_tenants_served() {
     bystander::calling_during("replayed hellos", read, || {
         for _ in 0..4 {
             let replayed = flood::send(secure.k2v, &p256, 25);
-            call(&mut connect(secure.k2v, &signed).unwrap(), &index).unwrap().expect(200);
-            assert!(replayed.iter().all(|tcp| first_byte(tcp) == HANDSHAKE_RECORD));
+            call(&mut connect(secure.k2v, &signed).unwrap(), &index)
+                .unwrap()
+                .expect(200);
+            assert!(
+                replayed
+                    .iter()
+                    .all(|tcp| first_byte(tcp) == HANDSHAKE_RECORD)
+            );
         }
     });
 }
@@ -198,11 +261,18 @@ fn replayed_hellos_get_nothing_dearer_than_p256_and_leave_tenants_served() {
 #[test]
 fn the_handshake_of_a_distant_client_outlasts_younger_connections_that_send_nothing() {
     let signed = Signed::new();
-    let secure = Secure::start(&signed, "[troupe]\nconnections_max = 16\nhttp_workers = 1\n");
+    let secure = Secure::start(
+        &signed,
+        "[troupe]\nconnections_max = 16\nhttp_workers = 1\n",
+    );
     let (session, hello) = begin_handshake(client_config(&signed, &[]), secure.k2v);
     let distant = flood::send(secure.k2v, &hello, 1).remove(0);
     assert_eq!(first_byte(&distant), HANDSHAKE_RECORD);
     let mut silent = flood::send(secure.k2v, b"", 48);
     assert_eq!(silent[16].read(&mut [0]).unwrap(), 0);
-    get(&mut Tls::new(rustls::StreamOwned::new(session, distant)), "/").expect(403);
+    get(
+        &mut Tls::new(rustls::StreamOwned::new(session, distant)),
+        "/",
+    )
+    .expect(403);
 }

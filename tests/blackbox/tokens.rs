@@ -44,8 +44,7 @@ fn check_refused_everywhere(client: &Client, pk: &str, what: &str, token: &str) 
         check_error(&client.delete(pk, "sk", Some(token)), 400, "CausalityToken");
     }
     check_error(&client.poll(pk, "sk", token, "1"), 400, "CausalityToken");
-    let batch =
-        json!([{ "pk": pk, "sk": "first", "v": "" }, { "pk": pk, "sk": "sk", "ct": token, "v": null }]);
+    let batch = json!([{ "pk": pk, "sk": "first", "v": "" }, { "pk": pk, "sk": "sk", "ct": token, "v": null }]);
     check_error(&client.insert_batch(&batch), 400, "CausalityToken");
 }
 
@@ -85,7 +84,11 @@ fn a_seen_marker_is_no_token_and_a_token_is_no_marker() {
     let page = client.poll_range(&pk, &json!({})).expect(200).json();
     let marker = page["seenMarker"].as_str().unwrap();
     check_error(&client.poll(&pk, "sk", marker, "1"), 400, "CausalityToken");
-    check_error(&client.poll_range(&pk, &json!({ "seenMarker": item.token })), 400, "InvalidRequest");
+    check_error(
+        &client.poll_range(&pk, &json!({ "seenMarker": item.token })),
+        400,
+        "InvalidRequest",
+    );
 }
 
 #[test]
@@ -113,7 +116,9 @@ fn a_token_is_text_that_fits_into_a_header_and_a_query() {
     let client = node.client();
     let token = client.write(&unique("text"), "sk", None, "x").token;
     assert!(
-        token.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_'),
+        token
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_'),
         "{token}"
     );
 }
@@ -129,7 +134,10 @@ fn a_token_of_another_item_is_refused_and_changes_nothing() {
     check_refused_everywhere(&client, &pk, "of another sort key", &neighbour.token);
     let namesake = client.write(&elsewhere, "sk", None, "x");
     check_refused_everywhere(&client, &pk, "of another partition", &namesake.token);
-    let page = client.search(&json!([{ "partitionKey": elsewhere }])).expect(200).json();
+    let page = client
+        .search(&json!([{ "partitionKey": elsewhere }]))
+        .expect(200)
+        .json();
     let listed = page[0]["items"][0]["ct"].as_str().unwrap();
     check_refused_everywhere(&client, &pk, "of a listing of another partition", listed);
     assert!(client.read(&pk, "sk").holds(&[Some("genuine")]));
@@ -142,10 +150,17 @@ fn the_token_of_a_listing_or_a_poll_serves_its_item() {
     let client = node.client();
     let pk = unique("listed");
     client.put(&pk, "sk", None, "one").expect(204);
-    let page = client.search(&json!([{ "partitionKey": pk }])).expect(200).json();
-    client.put(&pk, "sk", page[0]["items"][0]["ct"].as_str(), "two").expect(204);
+    let page = client
+        .search(&json!([{ "partitionKey": pk }]))
+        .expect(200)
+        .json();
+    client
+        .put(&pk, "sk", page[0]["items"][0]["ct"].as_str(), "two")
+        .expect(204);
     let page = client.poll_range(&pk, &json!({})).expect(200).json();
-    client.put(&pk, "sk", page["items"][0]["ct"].as_str(), "three").expect(204);
+    client
+        .put(&pk, "sk", page["items"][0]["ct"].as_str(), "three")
+        .expect(204);
     assert!(client.read(&pk, "sk").holds(&[Some("three")]));
 }
 
@@ -155,8 +170,19 @@ fn a_marker_shows_neither_a_writer_nor_the_time_of_a_write() {
     let pk = unique("hidden");
     let written = context_of(&node.client().write(&pk, "sk", None, "x").token);
     let page = node.client().poll_range(&pk, &json!({})).expect(200).json();
-    let marker = URL_SAFE_NO_PAD.decode(page["seenMarker"].as_str().unwrap()).unwrap();
-    for word in marker.as_chunks().0.iter().map(|word| u64::from_be_bytes(*word)) {
-        assert!(written.iter().all(|(writer, time)| word != *writer && word.abs_diff(*time) > 1 << 32));
+    let marker = URL_SAFE_NO_PAD
+        .decode(page["seenMarker"].as_str().unwrap())
+        .unwrap();
+    for word in marker
+        .as_chunks()
+        .0
+        .iter()
+        .map(|word| u64::from_be_bytes(*word))
+    {
+        assert!(
+            written
+                .iter()
+                .all(|(writer, time)| word != *writer && word.abs_diff(*time) > 1 << 32)
+        );
     }
 }

@@ -3,7 +3,9 @@
 use crate::prefixes::Tenants;
 use serde_json::{Value, json};
 use troupe_harness::admin::{READ, WRITE};
-use troupe_harness::{Client, Request, Response, Signing, base64, check_error, now_s, shared_node, unique};
+use troupe_harness::{
+    Client, Request, Response, Signing, base64, check_error, now_s, shared_node, unique,
+};
 
 /// A moment in the year 3000.
 const FAR: f64 = 32_503_680_000.125;
@@ -16,7 +18,9 @@ pub(crate) fn id_at(unix_s: u64) -> String {
 /// A Transact with a new id. Each clone of it is a repetition.
 pub(crate) fn transaction(client: &Client, pk: &str, ops: &Value) -> Request {
     let body = json!({ "id": id_at(now_s()), "ops": ops });
-    client.request("POST", Some(pk), &[("transact", "")]).with_body(body.to_string())
+    client
+        .request("POST", Some(pk), &[("transact", "")])
+        .with_body(body.to_string())
 }
 
 pub(crate) fn transact(client: &Client, pk: &str, ops: &Value) -> Response {
@@ -31,7 +35,11 @@ pub(crate) fn result_of(client: &Client, pk: &str, op: &Value) -> Value {
 
 /// One field of each object of a list.
 pub(crate) fn column(list: &Value, field: &str) -> Value {
-    list.as_array().unwrap().iter().map(|object| object[field].clone()).collect()
+    list.as_array()
+        .unwrap()
+        .iter()
+        .map(|object| object[field].clone())
+        .collect()
 }
 
 #[test]
@@ -51,20 +59,52 @@ fn each_operation_has_a_result_that_agrees_with_a_later_read() {
         { "sk": "t", "touch": true, "ttl": 60 },
     ]);
     let results = transact(&client, &pk, &ops).expect(200).json()["results"].take();
-    assert_eq!(column(&results, "existed"), json!([true, false, true, true, false, true, false]));
-    assert_eq!(column(&results, "v"), json!([[base64("a")], [], null, [base64("d")], null, null, null]));
-    assert_eq!(column(&results, "sum"), json!([null, null, null, null, -3, null, null]));
-    assert_eq!(column(&results, "expires"), json!([null, null, null, null, null, FAR, null]));
+    assert_eq!(
+        column(&results, "existed"),
+        json!([true, false, true, true, false, true, false])
+    );
+    assert_eq!(
+        column(&results, "v"),
+        json!([[base64("a")], [], null, [base64("d")], null, null, null])
+    );
+    assert_eq!(
+        column(&results, "sum"),
+        json!([null, null, null, null, -3, null, null])
+    );
+    assert_eq!(
+        column(&results, "expires"),
+        json!([null, null, null, null, null, FAR, null])
+    );
     for result in results.as_array().unwrap() {
-        assert_eq!(result["etag"], client.get(&pk, result["sk"].as_str().unwrap()).etag(), "{result}");
+        assert_eq!(
+            result["etag"],
+            client.get(&pk, result["sk"].as_str().unwrap()).etag(),
+            "{result}"
+        );
     }
-    for (sk, value) in [("c", Some("only")), ("d", None), ("n", Some("-3")), ("s", Some("s"))] {
+    for (sk, value) in [
+        ("c", Some("only")),
+        ("d", None),
+        ("n", Some("-3")),
+        ("s", Some("s")),
+    ] {
         assert!(client.read(&pk, sk).holds(&[value]), "{sk}");
     }
     client.get(&pk, "t").expect(404);
-    assert!(client.write(&pk, "c", results[2]["ct"].as_str(), "next").holds(&[Some("next")]));
-    let kept = result_of(&client, &pk, &json!({ "sk": "s", "get": true, "touch": true, "expires": "never" }));
-    assert_eq!((&kept["vExpires"], kept.get("expires")), (&json!([FAR]), None));
+    assert!(
+        client
+            .write(&pk, "c", results[2]["ct"].as_str(), "next")
+            .holds(&[Some("next")])
+    );
+    let kept = result_of(
+        &client,
+        &pk,
+        &json!({ "sk": "s", "get": true, "touch": true, "expires": "never" }),
+    );
+    assert_eq!(
+        (&kept["vExpires"], kept.get("expires")),
+        (&json!([FAR]), None)
+    );
 }
 
 #[test]
@@ -76,7 +116,11 @@ fn a_refusal_names_each_reason_and_changes_nothing() {
         client.put(&pk, sk, None, value).expect(204);
     }
     assert_eq!(
-        result_of(&client, &pk, &json!({ "sk": "top", "add": i64::MAX, "expires": FAR }))["sum"],
+        result_of(
+            &client,
+            &pk,
+            &json!({ "sk": "top", "add": i64::MAX, "expires": FAR })
+        )["sum"],
         i64::MAX
     );
     let ops = json!([
@@ -89,12 +133,30 @@ fn a_refusal_names_each_reason_and_changes_nothing() {
         { "sk": "high", "add": 2, "max": 1 },
     ]);
     let failed = transact(&client, &pk, &ops).expect(412).json()["failed"].take();
-    let reasons = ["condition", "notInteger", "severalValues", "overflow", "belowMin", "aboveMax"];
+    let reasons = [
+        "condition",
+        "notInteger",
+        "severalValues",
+        "overflow",
+        "belowMin",
+        "aboveMax",
+    ];
     assert_eq!(column(&failed, "reason"), json!(reasons));
-    assert_eq!(column(&failed, "expires"), json!([null, null, null, FAR, null, null]));
+    assert_eq!(
+        column(&failed, "expires"),
+        json!([null, null, null, FAR, null, null])
+    );
     client.get(&pk, "fine").expect(404);
-    let refusal = transact(&client, &pk, &json!([ops[2], ops[1]])).expect(412).json();
-    assert!(refusal["message"].as_str().unwrap().contains("is not an integer"), "{refusal}");
+    let refusal = transact(&client, &pk, &json!([ops[2], ops[1]]))
+        .expect(412)
+        .json();
+    assert!(
+        refusal["message"]
+            .as_str()
+            .unwrap()
+            .contains("is not an integer"),
+        "{refusal}"
+    );
 }
 
 #[test]
@@ -105,11 +167,20 @@ fn revisions_ascend_across_deletions_and_a_repetition_has_the_same() {
     let mut last = (now_s() - 3600) * 1_000_000;
     for sk in ["a", "a", "b"] {
         let set = transaction(&client, &pk, &json!([{ "sk": sk, "set": "" }]));
-        let [revision, repeated] = [set.clone(), set]
-            .map(|copy| client.call(copy).expect(200).json()["results"][0]["revision"].as_u64().unwrap());
-        assert!(last < revision && revision < 1 << 53, "{last}, then {revision}");
+        let [revision, repeated] = [set.clone(), set].map(|copy| {
+            client.call(copy).expect(200).json()["results"][0]["revision"]
+                .as_u64()
+                .unwrap()
+        });
+        assert!(
+            last < revision && revision < 1 << 53,
+            "{last}, then {revision}"
+        );
         assert_eq!(repeated, revision);
-        assert_eq!(result_of(&client, &pk, &json!({ "sk": sk, "delete": true })).get("revision"), None);
+        assert_eq!(
+            result_of(&client, &pk, &json!({ "sk": sk, "delete": true })).get("revision"),
+            None
+        );
         last = revision;
     }
 }
@@ -119,10 +190,19 @@ fn a_counter_keeps_its_first_expiry_and_starts_anew_after_it() {
     let node = shared_node();
     let client = node.client();
     let pk = unique("window");
-    let add = |expires: f64| result_of(&client, &pk, &json!({ "sk": "n", "add": 1, "expires": expires }));
+    let add = |expires: f64| {
+        result_of(
+            &client,
+            &pk,
+            &json!({ "sk": "n", "add": 1, "expires": expires }),
+        )
+    };
     add(1.0);
     let sums = json!([add(FAR), add(FAR + 1.0)]);
-    assert_eq!((column(&sums, "sum"), column(&sums, "expires")), (json!([1, 2]), json!([FAR, FAR])));
+    assert_eq!(
+        (column(&sums, "sum"), column(&sums, "expires")),
+        (json!([1, 2]), json!([FAR, FAR]))
+    );
 }
 
 #[test]
@@ -130,13 +210,19 @@ fn racing_additions_all_succeed_with_different_sums() {
     let node = shared_node();
     let client = node.client();
     let pk = unique("counter");
-    let add =
-        |client: &Client| result_of(client, &pk, &json!({ "sk": "n", "add": 1 }))["sum"].as_u64().unwrap();
+    let add = |client: &Client| {
+        result_of(client, &pk, &json!({ "sk": "n", "add": 1 }))["sum"]
+            .as_u64()
+            .unwrap()
+    };
     let mut sums: Vec<u64> = std::thread::scope(|scope| {
         let racers = [(); 8]
             .map(|()| client.clone())
             .map(|client| scope.spawn(move || [(); 10].map(|()| add(&client))));
-        racers.into_iter().flat_map(|racer| racer.join().unwrap()).collect()
+        racers
+            .into_iter()
+            .flat_map(|racer| racer.join().unwrap())
+            .collect()
     });
     sums.sort_unstable();
     assert_eq!(sums, (1..=80).collect::<Vec<_>>());
@@ -150,39 +236,86 @@ fn a_transaction_that_is_not_understood_does_nothing() {
     for (op, naming) in [
         (json!({ "sk": "first", "get": true }), "each item once"),
         (json!({ "sk": "k", "delete": false }), "or an action"),
-        (json!({ "sk": "k", "set": null, "if": "exists" }), "needs a value"),
-        (json!({ "sk": "k", "set": "", "delete": true }), "only one of"),
+        (
+            json!({ "sk": "k", "set": null, "if": "exists" }),
+            "needs a value",
+        ),
+        (
+            json!({ "sk": "k", "set": "", "delete": true }),
+            "only one of",
+        ),
         (json!({ "sk": "k", "set": "", "max": 1 }), "need 'add'"),
         (json!({ "sk": "k", "set": "", "delay": 1 }), "'delay' needs"),
         (json!({ "sk": "k", "set": "", "ttl": 0 }), "'ttl' must"),
         (json!({ "sk": "k", "set": "?" }), "base64"),
-        (json!({ "sk": "k", "add": 1, "maximum": 1 }), "unknown field"),
+        (
+            json!({ "sk": "k", "add": 1, "maximum": 1 }),
+            "unknown field",
+        ),
         (json!({ "sk": "k", "add": 1, "min": 2, "max": 1 }), "exceed"),
         (json!({ "sk": "k", "add": 1.5 }), "i64"),
         (json!({ "sk": "k", "delete": true, "ttl": 1 }), "need 'set'"),
-        (json!({ "sk": "k", "touch": true, "ttl": null }), "'touch' needs"),
-        (json!({ "sk": "k", "touch": true, "ttl": 1, "expires": "never" }), "combined"),
-        (json!({ "sk": "k", "touch": true, "expires": "soon" }), "never"),
-        (json!({ "sk": "k", "enqueue": "", "if": "absent" }), "neither 'if'"),
-        (json!({ "sk": "k", "enqueue": "", "delay": 1e18 }), "'delay' must"),
+        (
+            json!({ "sk": "k", "touch": true, "ttl": null }),
+            "'touch' needs",
+        ),
+        (
+            json!({ "sk": "k", "touch": true, "ttl": 1, "expires": "never" }),
+            "combined",
+        ),
+        (
+            json!({ "sk": "k", "touch": true, "expires": "soon" }),
+            "never",
+        ),
+        (
+            json!({ "sk": "k", "enqueue": "", "if": "absent" }),
+            "neither 'if'",
+        ),
+        (
+            json!({ "sk": "k", "enqueue": "", "delay": 1e18 }),
+            "'delay' must",
+        ),
         (json!({ "sk": "k", "requeue": true }), "job's key"),
-        (json!({ "sk": "k", "enqueue": "", "lease": 1 }), "'lease' needs"),
-        (json!({ "sk": "k", "requeue": true, "lease": 1, "delay": 1 }), "combined"),
+        (
+            json!({ "sk": "k", "enqueue": "", "lease": 1 }),
+            "'lease' needs",
+        ),
+        (
+            json!({ "sk": "k", "requeue": true, "lease": 1, "delay": 1 }),
+            "combined",
+        ),
     ] {
         let answer = transact(&client, &pk, &json!([{ "sk": "first", "set": "" }, op]));
-        assert!(check_error(&answer, 400, "InvalidRequest").contains(naming), "{op}: {answer}");
+        assert!(
+            check_error(&answer, 400, "InvalidRequest").contains(naming),
+            "{op}: {answer}"
+        );
     }
     for (count, status) in [(0, 400), (1000, 200), (1001, 400)] {
-        let ops = (0..count).map(|at| json!({ "sk": at.to_string(), "get": true })).collect();
+        let ops = (0..count)
+            .map(|at| json!({ "sk": at.to_string(), "get": true }))
+            .collect();
         transact(&client, &pk, &ops).expect(status);
     }
-    transact(&client, &pk, &json!([{ "sk": "k", "set": base64(vec![0; (1 << 20) + 1]) }])).expect(413);
+    transact(
+        &client,
+        &pk,
+        &json!([{ "sk": "k", "set": base64(vec![0; (1 << 20) + 1]) }]),
+    )
+    .expect(413);
     check_error(
-        &transact(&client, &pk, &json!([{ "sk": "k".repeat(1024), "enqueue": "" }])),
+        &transact(
+            &client,
+            &pk,
+            &json!([{ "sk": "k".repeat(1024), "enqueue": "" }]),
+        ),
         400,
         "KeyTooLong",
     );
-    assert_eq!(client.list(&json!({ "partitionKey": pk, "tombstones": true })), []);
+    assert_eq!(
+        client.list(&json!({ "partitionKey": pk, "tombstones": true })),
+        []
+    );
 }
 
 #[test]
@@ -192,12 +325,12 @@ fn the_operations_decide_which_permissions_a_transaction_needs() {
     // Each has the other permission too, but for other partitions.
     let [reader, writer] = [(READ, WRITE), (WRITE, READ)].map(|(here, elsewhere)| {
         let client = tenants.restricted(&[here], "u/ann/");
-        node.admin().allow_prefix(&tenants.id, &client.credentials, &[elsewhere], "u/bob/");
+        node.admin()
+            .allow_prefix(&tenants.id, &client.credentials, &[elsewhere], "u/bob/");
         client
     });
     let delegate = |access: &str| {
-        let policy =
-            json!({ "expires": now_s() + 3600, "bucket": tenants.id, "prefix": "u/ann/", access: true });
+        let policy = json!({ "expires": now_s() + 3600, "bucket": tenants.id, "prefix": "u/ann/", access: true });
         tenants.restricted(&[READ, WRITE], "u/").delegated(&policy)
     };
     for (reader, writer) in [(reader, writer), (delegate(READ), delegate(WRITE))] {
@@ -231,12 +364,21 @@ fn a_presigned_url_must_cover_its_operations() {
     let request = transaction(&client, &pk, &json!([{ "sk": "k", "set": "" }]));
     let open = client.exchange(&client.credentials.presign(request.clone()));
     assert!(check_error(&open, 400, "InvalidRequest").contains("hash of its body"));
-    let take = client.request("POST", Some(&pk), &[("take", "")]).with_body("{}".to_owned());
-    check_error(&client.exchange(&client.credentials.presign(take)), 400, "InvalidRequest");
+    let take = client
+        .request("POST", Some(&pk), &[("take", "")])
+        .with_body("{}".to_owned());
+    check_error(
+        &client.exchange(&client.credentials.presign(take)),
+        400,
+        "InvalidRequest",
+    );
     client
         .exchange(&client.credentials.sign_as(
             request,
-            &Signing { presigned_for: Some(std::time::Duration::from_secs(300)), ..Signing::default() },
+            &Signing {
+                presigned_for: Some(std::time::Duration::from_secs(300)),
+                ..Signing::default()
+            },
         ))
         .expect(200);
 }

@@ -28,11 +28,18 @@ fn a_body_may_come_in_chunks() {
     let node = shared_node();
     let client = node.client();
     let pk = unique("chunks");
-    let put = client.put_request(&pk, "sk", None, "hello, world").with("transfer-encoding", "chunked");
+    let put = client
+        .put_request(&pk, "sk", None, "hello, world")
+        .with("transfer-encoding", "chunked");
     let signed = client.credentials.sign(put);
     let mut connection = Connection::open(node.addr).unwrap();
     connection.send(&signed.head()).unwrap();
-    for chunk in ["5\r\nhello\r\n", "2\r\n, \r\n", "5;extension=1\r\nworld\r\n", "0\r\n\r\n"] {
+    for chunk in [
+        "5\r\nhello\r\n",
+        "2\r\n, \r\n",
+        "5;extension=1\r\nworld\r\n",
+        "0\r\n\r\n",
+    ] {
         connection.send(chunk.as_bytes()).unwrap();
     }
     connection.receive().unwrap().expect(204);
@@ -44,7 +51,9 @@ fn expect_100_continue_is_answered_before_the_body() {
     let node = shared_node();
     let client = node.client();
     let pk = unique("expect");
-    let put = client.put_request(&pk, "sk", None, "worth it").with("expect", "100-continue");
+    let put = client
+        .put_request(&pk, "sk", None, "worth it")
+        .with("expect", "100-continue");
     let signed = client.credentials.sign(put.clone());
     let mut connection = Connection::open(node.addr).unwrap();
     connection.send(&signed.head()).unwrap();
@@ -60,7 +69,10 @@ fn expect_100_continue_is_answered_before_the_body() {
         assert!(connection.is_closed_by_server());
     };
     refused(&put, 403, "AccessDenied");
-    let stranger = Credentials { secret: "0".repeat(64), ..client.credentials.clone() };
+    let stranger = Credentials {
+        secret: "0".repeat(64),
+        ..client.credentials.clone()
+    };
     refused(&stranger.sign(put.clone()), 403, "AccessDenied");
     let too_large = put.with("content-length", &(64 << 20).to_string());
     refused(&client.credentials.sign(too_large), 413, "EntityTooLarge");
@@ -80,7 +92,9 @@ fn an_upgrade_request_is_answered_in_http_1_and_closed() {
     let pk = unique("upgrade");
     for (protocol, value) in [("websocket", "one"), ("h2c", "two")] {
         let as_asked = |request: Request| {
-            let request = request.with("connection", "Upgrade").with("upgrade", protocol);
+            let request = request
+                .with("connection", "Upgrade")
+                .with("upgrade", protocol);
             let mut connection = Connection::open(node.addr).unwrap();
             let answer = connection.call(&client.credentials.sign(request)).unwrap();
             assert!(connection.is_closed_by_server(), "{answer}");
@@ -98,9 +112,14 @@ fn connection_close_ends_the_connection_after_the_response() {
     let client = node.client();
     let pk = unique("close");
     client.put(&pk, "sk", None, "x").expect(204);
-    let get = client.request("GET", Some(&pk), &[("sort_key", "sk")]).with("connection", "close");
+    let get = client
+        .request("GET", Some(&pk), &[("sort_key", "sk")])
+        .with("connection", "close");
     let mut connection = Connection::open(node.addr).unwrap();
-    connection.call(&client.credentials.sign(get)).unwrap().expect(200);
+    connection
+        .call(&client.credentials.sign(get))
+        .unwrap()
+        .expect(200);
     assert!(connection.is_closed_by_server());
 }
 
@@ -109,7 +128,9 @@ fn an_http_1_0_client_closes_no_connection_of_others() {
     let node = troupe_harness::Node::dev();
     let client = node.client();
     let signed = client.credentials.sign(client.request("GET", None, &[]));
-    let old = String::from_utf8(signed.head()).unwrap().replacen("HTTP/1.1", "HTTP/1.0", 1);
+    let old = String::from_utf8(signed.head())
+        .unwrap()
+        .replacen("HTTP/1.1", "HTTP/1.0", 1);
     let mut other = Connection::open(node.addr).unwrap();
     // Connections go to the workers in turn.
     for _ in 0..2 * std::thread::available_parallelism().unwrap().get() {
@@ -126,14 +147,21 @@ fn an_http_1_0_client_is_answered_and_disconnected() {
     let client = node.client();
     let pk = unique("old");
     client.put(&pk, "sk", None, "x").expect(204);
-    let signed = client.credentials.sign(client.request("GET", Some(&pk), &[("sort_key", "sk")]));
-    let head = String::from_utf8(signed.head()).unwrap().replacen("HTTP/1.1", "HTTP/1.0", 1);
+    let signed = client
+        .credentials
+        .sign(client.request("GET", Some(&pk), &[("sort_key", "sk")]));
+    let head = String::from_utf8(signed.head())
+        .unwrap()
+        .replacen("HTTP/1.1", "HTTP/1.0", 1);
     let mut connection = Connection::open(node.addr).unwrap();
     connection.send(head.as_bytes()).unwrap();
     let mut answer = Vec::new();
     connection.read_to_end(&mut answer).unwrap();
     let answer = String::from_utf8(answer).unwrap();
-    assert!(answer.starts_with("HTTP/1.0 200") || answer.starts_with("HTTP/1.1 200"), "{answer}");
+    assert!(
+        answer.starts_with("HTTP/1.0 200") || answer.starts_with("HTTP/1.1 200"),
+        "{answer}"
+    );
     assert!(answer.ends_with(r#"["eA=="]"#), "{answer}");
 }
 
@@ -143,7 +171,9 @@ fn a_get_with_a_body_stays_in_step() {
     let client = node.client();
     let pk = unique("get-body");
     client.put(&pk, "sk", None, "x").expect(204);
-    let get = client.request("GET", Some(&pk), &[("sort_key", "sk")]).with_body("nobody asked for this");
+    let get = client
+        .request("GET", Some(&pk), &[("sort_key", "sk")])
+        .with_body("nobody asked for this");
     let signed = client.credentials.sign(get);
     let mut connection = Connection::open(node.addr).unwrap();
     for _ in 0..3 {

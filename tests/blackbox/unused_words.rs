@@ -1,10 +1,12 @@
-//! A call refuses every parameter, field and header of the API that it would not honour, and then changes nothing.
+//! A call refuses every parameter, field and header of the API that it would not honour, and then
+//! changes nothing.
 
 use crate::index::in_own_bucket;
 use serde_json::{Value, json};
 use troupe_harness::{Client, Request, Signing, check_error, shared_node};
 
-/// Each with a value that the calls which take it accept. Keywords that select another call are left to `route`.
+/// Each with a value that the calls which take it accept. Keywords that select another call are
+/// left to `route`.
 const PARAMETERS: [(&str, &str); 15] = [
     ("sort_key", "a"),
     ("timeout", "1"),
@@ -82,15 +84,27 @@ impl Sample {
         parameter: Option<(&str, &str)>,
         field: Option<(&str, Value)>,
     ) -> Request {
-        let query: Vec<_> =
-            self.query.iter().map(|(name, value)| (*name, value.as_str())).chain(parameter).collect();
+        let query: Vec<_> = self
+            .query
+            .iter()
+            .map(|(name, value)| (*name, value.as_str()))
+            .chain(parameter)
+            .collect();
         let request = client.request(self.method, self.pk, &query);
         let mut body = self.body.clone();
         if let Some((name, value)) = field {
-            let object = if body.is_array() { &mut body[0] } else { &mut body };
+            let object = if body.is_array() {
+                &mut body[0]
+            } else {
+                &mut body
+            };
             object[name] = value;
         }
-        if body.is_null() { request } else { request.with_body(body.to_string()) }
+        if body.is_null() {
+            request
+        } else {
+            request.with_body(body.to_string())
+        }
     }
 
     fn has_keyword(&self, keyword: &str) -> bool {
@@ -118,19 +132,43 @@ fn samples(token: &str) -> Vec<Sample> {
     let mut poll = item("GET", "sort_key timeout");
     poll.query.push(("causality_token", token.to_owned()));
     let range = json!([{ "partitionKey": "p" }]);
-    let of_reads =
-        "partitionKey prefix start end limit reverse singleItem conflictsOnly tombstones etags keysOnly";
+    let of_reads = "partitionKey prefix start end limit reverse singleItem conflictsOnly tombstones etags keysOnly";
     let of_watches = "partitions prefix last_event_id last-event-id";
     vec![
         poll,
         item("GET", "sort_key if-match if-none-match"),
-        item("PUT", "sort_key ttl expires x-garage-causality-token if-match if-none-match"),
-        item("DELETE", "sort_key x-garage-causality-token if-match if-none-match"),
-        Sample { pk: None, query: Vec::new(), ..item("GET", "prefix start end limit reverse") },
-        Sample { method: "GET", ..post(None, "watch", Value::Null, of_watches, "") },
-        post(None, "watch", json!({}), "last-event-id", "partitions prefix lastEventId"),
+        item(
+            "PUT",
+            "sort_key ttl expires x-garage-causality-token if-match if-none-match",
+        ),
+        item(
+            "DELETE",
+            "sort_key x-garage-causality-token if-match if-none-match",
+        ),
+        Sample {
+            pk: None,
+            query: Vec::new(),
+            ..item("GET", "prefix start end limit reverse")
+        },
+        Sample {
+            method: "GET",
+            ..post(None, "watch", Value::Null, of_watches, "")
+        },
+        post(
+            None,
+            "watch",
+            json!({}),
+            "last-event-id",
+            "partitions prefix lastEventId",
+        ),
         post(None, "search", range.clone(), "", of_reads),
-        post(Some("p"), "poll_range", json!({}), "", "prefix start end timeout seenMarker etags"),
+        post(
+            Some("p"),
+            "poll_range",
+            json!({}),
+            "",
+            "prefix start end timeout seenMarker etags",
+        ),
         post(
             None,
             "tokens",
@@ -138,9 +176,27 @@ fn samples(token: &str) -> Vec<Sample> {
             "tokens",
             "pk sk ct v if ttl expires",
         ),
-        post(Some("p"), "take", json!({}), "", "prefix start end limit reverse singleItem id lease wait"),
-        post(Some("p"), "transact", json!({ "ops": [{ "sk": "a", "delete": true }] }), "", "id ops"),
-        post(None, "delete", range, "", "partitionKey prefix start end singleItem"),
+        post(
+            Some("p"),
+            "take",
+            json!({}),
+            "",
+            "prefix start end limit reverse singleItem id lease wait",
+        ),
+        post(
+            Some("p"),
+            "transact",
+            json!({ "ops": [{ "sk": "a", "delete": true }] }),
+            "",
+            "id ops",
+        ),
+        post(
+            None,
+            "delete",
+            range,
+            "",
+            "partitionKey prefix start end singleItem",
+        ),
     ]
 }
 
@@ -164,13 +220,22 @@ fn every_call_refuses_the_words_of_the_other_calls() {
     for sample in samples(&token) {
         let with_token =
             (sample.method != "GET" || sample.pk.is_none()).then_some(("causality_token", &*token));
-        for parameter in
-            PARAMETERS.into_iter().chain(with_token).filter(|(name, _)| !is_listed(sample.in_head, name))
+        for parameter in PARAMETERS
+            .into_iter()
+            .chain(with_token)
+            .filter(|(name, _)| !is_listed(sample.in_head, name))
         {
             let request = sample.request(&client, Some(parameter), None);
-            check_refused(&client, request, &format!("query parameter '{}'", parameter.0));
+            check_refused(
+                &client,
+                request,
+                &format!("query parameter '{}'", parameter.0),
+            );
         }
-        for name in HEADERS.into_iter().filter(|name| !is_listed(sample.in_head, name)) {
+        for name in HEADERS
+            .into_iter()
+            .filter(|name| !is_listed(sample.in_head, name))
+        {
             check_refused(
                 &client,
                 sample.request(&client, None, None).with(name, "*"),
@@ -179,11 +244,18 @@ fn every_call_refuses_the_words_of_the_other_calls() {
         }
         if sample.body.is_null() {
             if sample.method != "PUT" {
-                check_refused(&client, sample.request(&client, None, None).with_body("{}"), "no body");
+                check_refused(
+                    &client,
+                    sample.request(&client, None, None).with_body("{}"),
+                    "no body",
+                );
             }
             continue;
         }
-        for name in FIELDS.into_iter().filter(|name| !is_listed(sample.in_body, name)) {
+        for name in FIELDS
+            .into_iter()
+            .filter(|name| !is_listed(sample.in_body, name))
+        {
             for value in [json!(1), json!(false), json!("")] {
                 check_refused(
                     &client,
@@ -193,22 +265,29 @@ fn every_call_refuses_the_words_of_the_other_calls() {
             }
         }
     }
-    assert_eq!((client.contents(), client.read("p", "a").token), (before, token));
+    assert_eq!(
+        (client.contents(), client.read("p", "a").token),
+        (before, token)
+    );
 }
 
 #[test]
 fn a_word_that_is_null_is_accepted_and_only_reads_ignore_unknown_fields() {
     let node = shared_node();
     let client = in_own_bucket(&node, "nulls");
-    for sample in samples("").into_iter().filter(|sample| !sample.body.is_null()) {
+    for sample in samples("")
+        .into_iter()
+        .filter(|sample| !sample.body.is_null())
+    {
         let unknown = sample.request(&client, None, Some(("value", json!("YQ=="))));
         if sample.has_keyword("search") || sample.has_keyword("poll_range") {
             client.call(unknown).expect(200);
         } else {
             check_refused(&client, unknown, "unknown field `value`");
         }
-        for name in
-            FIELDS.into_iter().filter(|name| !sample.has_keyword("watch") && !is_listed(sample.in_body, name))
+        for name in FIELDS
+            .into_iter()
+            .filter(|name| !sample.has_keyword("watch") && !is_listed(sample.in_body, name))
         {
             client
                 .call(sample.request(&client, Some(("x-id", "Call")), Some((name, Value::Null))))
@@ -225,16 +304,27 @@ fn a_write_refuses_unknown_parameters_except_those_of_signers() {
     let token = client.read("p", "a").token;
     let is_write = |sample: &Sample| {
         matches!(sample.method, "PUT" | "DELETE")
-            || ["tokens", "take", "delete"].iter().any(|keyword| sample.has_keyword(keyword))
+            || ["tokens", "take", "delete"]
+                .iter()
+                .any(|keyword| sample.has_keyword(keyword))
     };
     let writes: Vec<_> = samples(&token).into_iter().filter(is_write).collect();
     let request = |sample: &Sample, parameter| {
         let request = sample.request(&client, Some(parameter), None);
-        if sample.method == "DELETE" { request.with("x-garage-causality-token", &token) } else { request }
+        if sample.method == "DELETE" {
+            request.with("x-garage-causality-token", &token)
+        } else {
+            request
+        }
     };
     let before = client.contents();
     for sample in &writes {
-        for parameter in [("dry_run", "true"), ("expires_in", "60"), ("x-amz", ""), ("x-amzé", "")] {
+        for parameter in [
+            ("dry_run", "true"),
+            ("expires_in", "60"),
+            ("x-amz", ""),
+            ("x-amzé", ""),
+        ] {
             check_refused(
                 &client,
                 request(sample, parameter),
@@ -243,11 +333,16 @@ fn a_write_refuses_unknown_parameters_except_those_of_signers() {
         }
     }
     assert_eq!(client.contents(), before);
-    let presigned =
-        Signing { presigned_for: Some(std::time::Duration::from_secs(300)), ..Signing::default() };
+    let presigned = Signing {
+        presigned_for: Some(std::time::Duration::from_secs(300)),
+        ..Signing::default()
+    };
     for sample in &writes {
-        let answer =
-            client.exchange(&client.credentials.sign_as(request(sample, ("x-id", "PutObject")), &presigned));
+        let answer = client.exchange(
+            &client
+                .credentials
+                .sign_as(request(sample, ("x-id", "PutObject")), &presigned),
+        );
         assert!(answer.status < 300, "{answer}");
     }
 }
@@ -258,23 +353,33 @@ fn a_write_refuses_the_words_that_its_other_words_would_cancel() {
     let client = in_own_bucket(&node, "cancelled");
     let token = client.write("p", "a", None, "seen").token;
     client.put("p", "a", None, "unseen").expect(204);
-    let both = client.put_request("p", "a", Some(&token), "x").with("if-match", "*");
+    let both = client
+        .put_request("p", "a", Some(&token), "x")
+        .with("if-match", "*");
     check_refused(&client, both, "a causality token or a condition");
     for (item, naming) in [
         (
             json!({ "pk": "p", "sk": "a", "ct": token, "v": "", "if": "exists" }),
             "a causality token or a condition",
         ),
-        (json!({ "pk": "p", "sk": "a", "ct": token, "ttl": 60 }), "a deletion takes neither"),
+        (
+            json!({ "pk": "p", "sk": "a", "ct": token, "ttl": 60 }),
+            "a deletion takes neither",
+        ),
         (
             json!({ "pk": "p", "sk": "a", "v": null, "if": "exists", "expires": 1 }),
             "a deletion takes neither",
         ),
-        (json!({ "pk": "p", "sk": "a", "if": "exists" }), "have 'v' in every item"),
+        (
+            json!({ "pk": "p", "sk": "a", "if": "exists" }),
+            "have 'v' in every item",
+        ),
     ] {
         check_refused(
             &client,
-            client.request("POST", None, &[]).with_body(json!([item]).to_string()),
+            client
+                .request("POST", None, &[])
+                .with_body(json!([item]).to_string()),
             naming,
         );
     }

@@ -28,7 +28,10 @@ fn a_node_that_was_down_catches_up_and_then_serves_alone_what_it_missed() {
     cluster.wait_until_served(2);
     // With one of the two others down, each read needs the third node's own copy.
     cluster.wait_until_compared(2);
-    println!("{items} items were caught up with in {:.1} s", started.elapsed().as_secs_f64());
+    println!(
+        "{items} items were caught up with in {:.1} s",
+        started.elapsed().as_secs_f64()
+    );
     // Digests alone show that replicas agree, however much they hold.
     cluster.stop(2);
     cluster.start_node(2);
@@ -40,8 +43,16 @@ fn a_node_that_was_down_catches_up_and_then_serves_alone_what_it_missed() {
     cluster.kill(0);
     let partitions: Vec<_> = (0..partitions).map(|at| format!("missed-{at}")).collect();
     wait_until_nodes_agree(&cluster, &[1, 2], &partitions);
-    let index = cluster.client(2).index(&[("prefix", "missed-")]).expect(200).json();
-    let entries: u64 =
-        index["partitionKeys"].as_array().unwrap().iter().map(|row| row["entries"].as_u64().unwrap()).sum();
+    let index = cluster
+        .client(2)
+        .index(&[("prefix", "missed-")])
+        .expect(200)
+        .json();
+    let entries: u64 = index["partitionKeys"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|row| row["entries"].as_u64().unwrap())
+        .sum();
     assert_eq!(entries, items as u64);
 }

@@ -20,7 +20,10 @@ fn value(item: usize) -> String {
 fn fill(client: &Client) {
     for some in (0..PARTITIONS).collect::<Vec<_>>().chunks(16) {
         let item = |(partition, item)| json!({"pk": format!("p{partition}"), "sk": format!("{item}"), "v": base64(value(item))});
-        let items = some.iter().flat_map(|partition| (0..8).map(move |item| (partition, item))).map(item);
+        let items = some
+            .iter()
+            .flat_map(|partition| (0..8).map(move |item| (partition, item)))
+            .map(item);
         client.insert_batch(&Value::from_iter(items)).expect(204);
     }
 }
@@ -36,14 +39,26 @@ fn call_once_each(client: &Client) {
             0 | 1 => assert!(client.read(pk, sk).holds(&[Some(&value(item))])),
             2 => _ = client.put(pk, sk, None, "sibling").expect(204),
             3 => {
-                client.call(client.put_request(pk, sk, None, "new").with("if-none-match", "*")).expect(412);
+                client
+                    .call(
+                        client
+                            .put_request(pk, sk, None, "new")
+                            .with("if-none-match", "*"),
+                    )
+                    .expect(412);
             }
             4 => assert_eq!(client.list(&range).len(), 8),
             5 => _ = client.poll_range(pk, &json!({})).expect(200),
-            6 => _ = client.delete_batch(&json!([{"partitionKey": pk}])).expect(200),
+            6 => {
+                _ = client
+                    .delete_batch(&json!([{"partitionKey": pk}]))
+                    .expect(200)
+            }
             _ => {
                 let new = |pk: String| json!({"pk": pk, "sk": "new", "v": "dg=="});
-                client.insert_batch(&json!([new(pk.clone()), new(format!("{pk}-new"))])).expect(204);
+                client
+                    .insert_batch(&json!([new(pk.clone()), new(format!("{pk}-new"))]))
+                    .expect(204);
                 client.index(&[("start", pk), ("limit", "3")]).expect(200);
             }
         }
@@ -53,12 +68,22 @@ fn call_once_each(client: &Client) {
 /// Major faults by the name of the thread.
 fn faults(pid: u32) -> BTreeMap<String, u64> {
     let mut faults = BTreeMap::new();
-    for task in fs::read_dir(format!("/proc/{pid}/task")).expect("the node runs").flatten() {
+    for task in fs::read_dir(format!("/proc/{pid}/task"))
+        .expect("the node runs")
+        .flatten()
+    {
         let stat = fs::read_to_string(task.path().join("stat")).unwrap_or_default();
-        let Some((name, fields)) = stat.split_once('(').and_then(|(_, rest)| rest.rsplit_once(") ")) else {
+        let Some((name, fields)) = stat
+            .split_once('(')
+            .and_then(|(_, rest)| rest.rsplit_once(") "))
+        else {
             continue;
         };
-        let count: u64 = fields.split(' ').nth(9).and_then(|count| count.parse().ok()).expect("a number");
+        let count: u64 = fields
+            .split(' ')
+            .nth(9)
+            .and_then(|count| count.parse().ok())
+            .expect("a number");
         *faults.entry(name.to_owned()).or_default() += count;
     }
     faults
@@ -72,8 +97,8 @@ fn only_readers_wait(nodes: usize) {
     // The program's own pages must not fault.
     fs::read(program()).expect("the program is readable");
     for at in 0..nodes {
-        let file =
-            File::open(find(cluster.home(at).path(), "data.mdb").expect("a store")).expect("it is readable");
+        let file = File::open(find(cluster.home(at).path(), "data.mdb").expect("a store"))
+            .expect("it is readable");
         let kind = rustix::fs::fstatfs(&file).expect("a file system").f_type;
         assert!(
             matches!(kind, 0xEF53 | 0x5846_5342),
@@ -83,16 +108,24 @@ fn only_readers_wait(nodes: usize) {
     }
     (0..nodes).for_each(|at| cluster.start_node(at));
     (0..nodes).for_each(|at| cluster.wait_until_served(at));
-    let before: Vec<_> = (0..nodes).map(|at| faults(cluster.node(at).pid())).collect();
+    let before: Vec<_> = (0..nodes)
+        .map(|at| faults(cluster.node(at).pid()))
+        .collect();
     call_once_each(&cluster.client(0));
     for (at, before) in before.iter().enumerate() {
         let mut after = faults(cluster.node(at).pid());
-        assert!(at > 0 || after.contains_key("reader"), "no read was cold: {after:?}");
-        after
-            .iter_mut()
-            .for_each(|(name, count)| *count = count.saturating_sub(*before.get(name).unwrap_or(&0)));
-        let serving = after.iter().filter(|(name, _)| !WAITING_THREADS.contains(&name.as_str()));
-        // The machine may evict any page at any time. One kind of call that waits in place would cause twice as many.
+        assert!(
+            at > 0 || after.contains_key("reader"),
+            "no read was cold: {after:?}"
+        );
+        after.iter_mut().for_each(|(name, count)| {
+            *count = count.saturating_sub(*before.get(name).unwrap_or(&0))
+        });
+        let serving = after
+            .iter()
+            .filter(|(name, _)| !WAITING_THREADS.contains(&name.as_str()));
+        // The machine may evict any page at any time. One kind of call that waits in place would
+        // cause twice as many.
         assert!(
             serving.map(|(_, count)| count).sum::<u64>() <= PARTITIONS as u64 / 16,
             "node {at}: {after:?}"

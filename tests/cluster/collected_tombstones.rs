@@ -17,13 +17,17 @@ fn a_node_that_was_away_resurrects_no_item_whose_tombstone_was_collected() {
     cluster.kill(2);
     let client = cluster.client(0);
     for name in &names {
-        client.delete(name, "sk", Some(&client.read(name, "sk").token)).expect(204);
+        client
+            .delete(name, "sk", Some(&client.read(name, "sk").token))
+            .expect(204);
     }
     cluster.release_permit();
     for at in 0..2 {
-        // It collects the tombstone itself, or follows the other node. That takes several comparisons, 20 seconds
-        // apart.
-        wait_within(2 * TIMEOUT, "the deletions are forgotten", || match cluster.gauge(at, "tombstones") {
+        // It collects the tombstone itself, or follows the other node. That takes several
+        // comparisons, 20 seconds apart.
+        wait_within(2 * TIMEOUT, "the deletions are forgotten", || match cluster
+            .gauge(at, "tombstones")
+        {
             0 => Ok(()),
             kept => Err(format!("node {at} keeps {kept}")),
         });

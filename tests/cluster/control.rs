@@ -3,7 +3,8 @@
 use serde_json::json;
 use std::time::{Duration, Instant};
 use troupe_harness::{
-    BUCKET, Client, Cluster, Response, promised, wait_for_status, wait_for_text, wait_until, wait_within,
+    BUCKET, Client, Cluster, Response, promised, wait_for_status, wait_for_text, wait_until,
+    wait_within,
 };
 
 /// How long a change of the control plane may take to reach every connected node.
@@ -24,11 +25,17 @@ fn a_change_at_one_node_soon_reaches_all_nodes() {
     let key = admin.create_key("app", "garage");
     admin.allow(&bucket, &key, &["read", "write"]);
     for at in 0..3 {
-        wait_for_change(&Client::new(cluster.members[at].k2v_addr, key.clone(), "shared"), 204);
+        wait_for_change(
+            &Client::new(cluster.members[at].k2v_addr, key.clone(), "shared"),
+            204,
+        );
     }
     cluster.admin(2).deny(&bucket, &key, &["write"]);
     for at in 0..3 {
-        wait_for_change(&Client::new(cluster.members[at].k2v_addr, key.clone(), "shared"), 403);
+        wait_for_change(
+            &Client::new(cluster.members[at].k2v_addr, key.clone(), "shared"),
+            403,
+        );
     }
 }
 
@@ -48,7 +55,17 @@ fn a_bucket_is_not_deleted_because_the_node_that_is_asked_holds_nothing_of_it() 
     let mut cluster = Cluster::start(3);
     cluster.client(0).put("pk", "sk", None, "kept").expect(204);
     let gateway = cluster.add_node();
-    cluster.command(0, &["layout", "assign", "-z", "elsewhere", "-g", &cluster.members[gateway].id]);
+    cluster.command(
+        0,
+        &[
+            "layout",
+            "assign",
+            "-z",
+            "elsewhere",
+            "-g",
+            &cluster.members[gateway].id,
+        ],
+    );
     cluster.apply();
     cluster.wait_until_served(gateway);
     let output = cluster.try_command(gateway, &["bucket", "delete", "--yes", BUCKET]);
@@ -61,10 +78,16 @@ fn a_bucket_is_not_deleted_because_the_node_that_is_asked_holds_nothing_of_it() 
 /// A restart ends the minute for which a node relies on its last contact, so this takes no minute.
 fn restart_alone_after_a_revocation(mode: &str) -> Cluster {
     let mut cluster = Cluster::start_with(3, &format!("consistency_mode = \"{mode}\""));
-    cluster.client(2).put("pk", "sk", None, "before").expect(204);
+    cluster
+        .client(2)
+        .put("pk", "sk", None, "before")
+        .expect(204);
     cluster.kill(2);
     let key = cluster.credentials.key_id.clone();
-    cluster.admin(0).post("/v2/DeleteKey", &[("id", &key)], &serde_json::Value::Null).expect(200);
+    cluster
+        .admin(0)
+        .post("/v2/DeleteKey", &[("id", &key)], &serde_json::Value::Null)
+        .expect(200);
     cluster.kill(0);
     cluster.kill(1);
     cluster.start_node(2);
@@ -72,7 +95,8 @@ fn restart_alone_after_a_revocation(mode: &str) -> Cluster {
 }
 
 #[test]
-fn in_the_weak_modes_a_node_that_restarts_alone_serves_the_keys_that_it_knows_until_the_cut_heals() {
+fn in_the_weak_modes_a_node_that_restarts_alone_serves_the_keys_that_it_knows_until_the_cut_heals()
+{
     const ALARM: &str = "no revocation reaches it";
     for (mode, written) in [("degraded", 503), ("dangerous", 204)] {
         let mut cluster = restart_alone_after_a_revocation(mode);
@@ -80,11 +104,22 @@ fn in_the_weak_modes_a_node_that_restarts_alone_serves_the_keys_that_it_knows_un
         wait_for_status("the node serves", 200, || client.get("pk", "sk"));
         assert!(client.read("pk", "sk").holds(&[Some("before")]));
         assert_eq!(client.list(&json!({ "partitionKey": "pk" })).len(), 1);
-        assert_eq!(client.index(&[]).expect(200).json()["partitionKeys"][0]["pk"], "pk");
+        assert_eq!(
+            client.index(&[]).expect(200).json()["partitionKeys"][0]["pk"],
+            "pk"
+        );
         client.poll_range("pk", &json!({})).expect(200);
         let lasting = [("sort_key", "lasting"), ("ttl", "3600")];
-        client.call(client.request("PUT", Some("pk"), &lasting).with_body("x")).expect(written);
-        client.call(client.put_request("pk", "new", None, "x").with("if-none-match", "*")).expect(503);
+        client
+            .call(client.request("PUT", Some("pk"), &lasting).with_body("x"))
+            .expect(written);
+        client
+            .call(
+                client
+                    .put_request("pk", "new", None, "x")
+                    .with("if-none-match", "*"),
+            )
+            .expect(503);
         let status = |cluster: &Cluster| cluster.try_command(2, &["status"]).text();
         wait_for_text(ALARM, || status(&cluster));
 
@@ -120,28 +155,48 @@ fn a_node_that_is_cut_off_refuses_a_deleted_key_within_a_minute() {
         let link = format!("with node {} (Request)", cluster.members[2].id);
         wait_until("the link with the node is given up", || {
             let log = cluster.node(at).log();
-            let news = log.lines().rfind(|line| line.contains(&link)).unwrap_or_default();
-            if news.contains("ended") { Ok(()) } else { Err(log) }
+            let news = log
+                .lines()
+                .rfind(|line| line.contains(&link))
+                .unwrap_or_default();
+            if news.contains("ended") {
+                Ok(())
+            } else {
+                Err(log)
+            }
         });
     }
     let key = cluster.credentials.key_id.clone();
-    cluster.admin(0).post("/v2/DeleteKey", &[("id", &key)], &serde_json::Value::Null).expect(200);
+    cluster
+        .admin(0)
+        .post("/v2/DeleteKey", &[("id", &key)], &serde_json::Value::Null)
+        .expect(200);
     cluster.kill(0);
     cluster.kill(1);
     cluster.signal(2, "CONT");
     cluster.release_permit();
     let client = cluster.client(2).once();
     // A search without queries needs no replica, so only the node's copy of the key decides.
-    assert_eq!(client.search(&json!([])).status, 200, "the node has not received the deletion");
+    assert_eq!(
+        client.search(&json!([])).status,
+        200,
+        "the node has not received the deletion"
+    );
     let refusal = loop {
         let asked_after = cut_off.elapsed();
         let answer = client.search(&json!([]));
         if answer.status != 200 {
             break answer;
         }
-        assert!(asked_after < Duration::from_secs(61), "it still serves the key");
+        assert!(
+            asked_after < Duration::from_secs(61),
+            "it still serves the key"
+        );
         std::thread::sleep(Duration::from_millis(100));
     };
-    assert!(is_cut_off(&refusal), "the node cannot know that the key is deleted: {refusal}");
+    assert!(
+        is_cut_off(&refusal),
+        "the node cannot know that the key is deleted: {refusal}"
+    );
     println!("refused after {:?}", cut_off.elapsed());
 }

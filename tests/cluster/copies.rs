@@ -1,5 +1,5 @@
-//! The layout decides the number of copies, whatever a node's configuration says. Also: what works with two copies
-//! while a node is down.
+//! The layout decides the number of copies, whatever a node's configuration says. Also: what works
+//! with two copies while a node is down.
 
 use crate::membership::wait_until_settled;
 use serde_json::Value;
@@ -16,11 +16,15 @@ fn write_to_all(cluster: &Cluster) {
 }
 
 fn layout(cluster: &Cluster, at: usize) -> Value {
-    cluster.admin(at).get("/v2/GetClusterLayout", &[]).expect(200).json()
+    cluster
+        .admin(at)
+        .get("/v2/GetClusterLayout", &[])
+        .expect(200)
+        .json()
 }
 
-/// Regression: one node's file said 1, so two of three copies were dropped, and the next failure lost a third of the
-/// items.
+/// Regression: one node's file said 1, so two of three copies were dropped, and the next failure
+/// lost a third of the items.
 #[test]
 fn a_change_typed_at_a_node_whose_file_says_one_copy_keeps_three() {
     let mut cluster = Cluster::start(3);
@@ -28,18 +32,37 @@ fn a_change_typed_at_a_node_whose_file_says_one_copy_keeps_three() {
     cluster.kill(2);
     cluster.start_node_configured(2, 1);
     cluster.wait_until_all_are_linked();
-    let differs = "`replication_factor` is 1 in this node's configuration and 3 in the cluster's layout";
+    let differs =
+        "`replication_factor` is 1 in this node's configuration and 3 in the cluster's layout";
     assert!(cluster.command(2, &["status"]).contains(differs));
-    assert!(cluster.node(2).log().contains(differs), "{}", cluster.node(2).log());
+    assert!(
+        cluster.node(2).log().contains(differs),
+        "{}",
+        cluster.node(2).log()
+    );
 
-    cluster.command(2, &["layout", "assign", "-z", "elsewhere", &cluster.members[1].id]);
+    cluster.command(
+        2,
+        &[
+            "layout",
+            "assign",
+            "-z",
+            "elsewhere",
+            &cluster.members[1].id,
+        ],
+    );
     let preview = cluster.command(2, &["layout", "show"]);
-    assert!(preview.contains("each on 3 of 3 storage node(s)"), "{preview}");
+    assert!(
+        preview.contains("each on 3 of 3 storage node(s)"),
+        "{preview}"
+    );
     cluster.command(2, &["layout", "apply", "--version", "2"]);
     // A majority has acknowledged the command, but it need not include the first node.
-    wait_until("the first node knows the new version", || match cluster.layout_version() {
-        2 => Ok(()),
-        version => Err(version.to_string()),
+    wait_until("the first node knows the new version", || {
+        match cluster.layout_version() {
+            2 => Ok(()),
+            version => Err(version.to_string()),
+        }
     });
     wait_until_settled(&cluster);
     let layout = layout(&cluster, 2);
@@ -62,23 +85,36 @@ fn fewer_copies_are_asked_about_and_then_lose_nothing() {
     let refused = cluster.try_command(0, &lower);
     let said = refused.err;
     assert_eq!(refused.code, 2, "{said}");
-    assert!(said.contains("Now:   3 copies of each item (consistent): reads and writes go on"), "{said}");
+    assert!(
+        said.contains("Now:   3 copies of each item (consistent): reads and writes go on"),
+        "{said}"
+    );
     assert!(
         said.contains("After: 2 copies of each item (consistent): reads go on without 1 of them"),
         "{said}"
     );
     assert!(said.contains("--yes"), "{said}");
-    assert_eq!(layout(&cluster, 0)["stagedParameters"], Value::Null, "nothing was staged");
+    assert_eq!(
+        layout(&cluster, 0)["stagedParameters"],
+        Value::Null,
+        "nothing was staged"
+    );
 
     cluster.command(0, &[&lower[..], &["--yes"]].concat());
     let preview = cluster.command(0, &["layout", "show"]);
-    assert!(preview.contains("Before: 3 copies") && preview.contains("After:  2 copies"), "{preview}");
+    assert!(
+        preview.contains("Before: 3 copies") && preview.contains("After:  2 copies"),
+        "{preview}"
+    );
     cluster.apply();
     wait_until_settled(&cluster);
     for at in 0..3 {
         let client = cluster.client(at);
         for pk in partitions() {
-            assert!(client.read(&pk, "sk").holds(&[Some("kept")]), "{pk} at node {at}");
+            assert!(
+                client.read(&pk, "sk").holds(&[Some("kept")]),
+                "{pk} at node {at}"
+            );
         }
     }
     // More copies need no confirmation.
@@ -90,7 +126,10 @@ fn fewer_copies_are_asked_about_and_then_lose_nothing() {
 #[test]
 fn with_two_copies_reads_go_on_without_a_node_and_writes_do_not() {
     let mut cluster = Cluster::start(3);
-    cluster.command(0, &["layout", "config", "--replication-factor", "2", "--yes"]);
+    cluster.command(
+        0,
+        &["layout", "config", "--replication-factor", "2", "--yes"],
+    );
     cluster.apply();
     wait_until_settled(&cluster);
     write_to_all(&cluster);
@@ -99,11 +138,20 @@ fn with_two_copies_reads_go_on_without_a_node_and_writes_do_not() {
     for at in [0, 1] {
         let client = cluster.client(at).once();
         for pk in partitions() {
-            assert!(client.read(&pk, "sk").holds(&[Some("kept")]), "{pk} at node {at}");
+            assert!(
+                client.read(&pk, "sk").holds(&[Some("kept")]),
+                "{pk} at node {at}"
+            );
         }
         let index = client.index(&[]).expect(200).json();
-        assert_eq!(index["partitionKeys"].as_array().map(Vec::len), Some(partitions().count()), "{index}");
-        client.poll_range("pk-0", &serde_json::json!({})).expect(200);
+        assert_eq!(
+            index["partitionKeys"].as_array().map(Vec::len),
+            Some(partitions().count()),
+            "{index}"
+        );
+        client
+            .poll_range("pk-0", &serde_json::json!({}))
+            .expect(200);
         for pk in partitions() {
             let answer = client.put(&pk, "more", None, "x");
             if answer.status != 204 {
@@ -112,7 +160,10 @@ fn with_two_copies_reads_go_on_without_a_node_and_writes_do_not() {
             }
         }
     }
-    assert!(!refused.is_empty(), "some partitions have a copy at the node that is away");
+    assert!(
+        !refused.is_empty(),
+        "some partitions have a copy at the node that is away"
+    );
     cluster.admin(0).get("/readyz", &[]).expect(503);
     wait_for_status("the node is ready for reads", 200, || {
         cluster.admin(0).get("/readyz", &[("readOnly", "true")])

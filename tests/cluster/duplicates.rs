@@ -1,4 +1,5 @@
-//! A machine was cloned with its data folder, or a folder was copied: two processes have the identity of one node.
+//! A machine was cloned with its data folder, or a folder was copied: two processes have the
+//! identity of one node.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -14,22 +15,35 @@ impl Copied {
     fn of(cluster: &Cluster, at: usize) -> Copied {
         let home = Home::new();
         let original = cluster.home(at).path();
-        let copied = Command::new("cp").arg("-a").arg(original.join("meta")).arg(home.path()).status();
+        let copied = Command::new("cp")
+            .arg("-a")
+            .arg(original.join("meta"))
+            .arg(home.path())
+            .status();
         assert!(copied.expect("there is cp").success());
-        Copied { home, config: cluster.config(at, free_address(), free_address(), free_address()) }
+        Copied {
+            home,
+            config: cluster.config(at, free_address(), free_address(), free_address()),
+        }
     }
 }
 
 fn check_named(text: &str, addrs: [SocketAddr; 2], whose: &str) {
     for addr in addrs {
-        assert!(text.contains(&addr.to_string()), "{whose} does not name {addr}:\n{text}");
+        assert!(
+            text.contains(&addr.to_string()),
+            "{whose} does not name {addr}:\n{text}"
+        );
     }
 }
 
 #[test]
 fn a_copy_that_starts_beside_its_original_exits_and_both_addresses_are_reported() {
     let mut cluster = Cluster::start(3);
-    cluster.client(0).put("pk", "before", None, "value").expect(204);
+    cluster
+        .client(0)
+        .put("pk", "before", None, "value")
+        .expect(204);
     cluster.stop(2);
     let copy = Copied::of(&cluster, 2);
     cluster.start_node(2);
@@ -48,17 +62,35 @@ fn a_copy_that_starts_beside_its_original_exits_and_both_addresses_are_reported(
         wait_until(&format!("`status` of node {at} names both"), || {
             let status = cluster.command(at, &["status"]);
             let is_named = |addr: &SocketAddr| {
-                status.lines().any(|line| line.starts_with("Critical") && line.contains(&addr.to_string()))
+                status
+                    .lines()
+                    .any(|line| line.starts_with("Critical") && line.contains(&addr.to_string()))
             };
-            if both.iter().all(is_named) { Ok(()) } else { Err(status) }
+            if both.iter().all(is_named) {
+                Ok(())
+            } else {
+                Err(status)
+            }
         });
         wait_until(&format!("the log of node {at} names both"), || {
             let log = cluster.node(at).log();
             let is_named = |line: &str| both.iter().all(|addr| line.contains(&addr.to_string()));
-            if log.lines().any(is_named) { Ok(()) } else { Err(log) }
+            if log.lines().any(is_named) {
+                Ok(())
+            } else {
+                Err(log)
+            }
         });
-        assert!(cluster.client(at).read("pk", "before").holds(&[Some("value")]));
-        cluster.client(at).put("pk", &format!("after {at}"), None, "value").expect(204);
+        assert!(
+            cluster
+                .client(at)
+                .read("pk", "before")
+                .holds(&[Some("value")])
+        );
+        cluster
+            .client(at)
+            .put("pk", &format!("after {at}"), None, "value")
+            .expect(204);
     }
     assert!(cluster.is_running(2), "the original goes on");
 }
@@ -76,8 +108,15 @@ fn a_copy_that_took_the_place_of_a_stopped_node_stays_and_the_original_ends() {
     let ended = cluster.try_command(2, &["server"]);
     let said = ended.err;
     assert_eq!(ended.code, 1, "{said}");
-    check_named(&said, [cluster.members[2].rpc_addr, copy.config.rpc], "the original");
-    running.client().put("pk", "later", None, "value").expect(204);
+    check_named(
+        &said,
+        [cluster.members[2].rpc_addr, copy.config.rpc],
+        "the original",
+    );
+    running
+        .client()
+        .put("pk", "later", None, "value")
+        .expect(204);
 
     // The copy stops and the original returns. It lacks what the copy stored, and detects that.
     drop(running);
@@ -85,7 +124,11 @@ fn a_copy_that_took_the_place_of_a_stopped_node_stays_and_the_original_ends() {
     cluster.wait_until_served(2);
     wait_until("the original has what its copy stored", || {
         let items = ["sk", "later"].map(|sk| cluster.client(2).get("pk", sk));
-        if items.iter().all(|item| item.status == 200) { Ok(()) } else { Err(items[1].to_string()) }
+        if items.iter().all(|item| item.status == 200) {
+            Ok(())
+        } else {
+            Err(items[1].to_string())
+        }
     });
 }
 

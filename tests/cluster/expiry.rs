@@ -4,8 +4,8 @@ use crate::users::read_as_user;
 use serde_json::json;
 use std::path::PathBuf;
 use troupe_harness::{
-    BUCKET, Client, Cluster, Home, Item, Response, faketime, now_ms, now_s, wait_for_status, wait_for_text,
-    wait_until,
+    BUCKET, Client, Cluster, Home, Item, Response, faketime, now_ms, now_s, wait_for_status,
+    wait_for_text, wait_until,
 };
 
 /// Longer than a test, and shorter than a jump. Signatures tolerate the jumps.
@@ -61,46 +61,70 @@ impl Clocked {
     /// Sets a node's clock, and waits until the node has noticed the jump.
     fn jump(&self, at: usize, offset: &str) {
         self.set(at, offset);
-        wait_for_text("troupe repair trust-clock", || self.cluster.command(at, &["status"]));
+        wait_for_text("troupe repair trust-clock", || {
+            self.cluster.command(at, &["status"])
+        });
     }
 
     fn trust(&self, at: usize) {
-        self.cluster.command(at, &["repair", "trust-clock", "--yes"]);
+        self.cluster
+            .command(at, &["repair", "trust-clock", "--yes"]);
     }
 
     fn wait_until_counted(&self, items: u64) {
         wait_until("the bucket's totals follow", || {
-            let info = self.cluster.admin(0).get("/v2/GetBucketInfo", &[("globalAlias", BUCKET)]);
+            let info = self
+                .cluster
+                .admin(0)
+                .get("/v2/GetBucketInfo", &[("globalAlias", BUCKET)]);
             let info = info.expect(200).json();
-            if info["objects"] == items { Ok(()) } else { Err(info.to_string()) }
+            if info["objects"] == items {
+                Ok(())
+            } else {
+                Err(info.to_string())
+            }
         });
     }
 
     fn wait_until_deleted(&self, at: usize, items: u64) {
-        wait_until("expired values are deleted", || match self.cluster.gauge(at, "expiry_items_total") {
-            deleted if deleted == items => Ok(()),
-            deleted => Err(format!("{deleted} items")),
+        wait_until("expired values are deleted", || {
+            match self.cluster.gauge(at, "expiry_items_total") {
+                deleted if deleted == items => Ok(()),
+                deleted => Err(format!("{deleted} items")),
+            }
         });
     }
 }
 
 fn put(client: &Client, sk: &str, name: &str, seconds: u64) {
-    let request = client.request("PUT", Some("pk"), &[("sort_key", sk), (name, &seconds.to_string())]);
+    let request = client.request(
+        "PUT",
+        Some("pk"),
+        &[("sort_key", sk), (name, &seconds.to_string())],
+    );
     client.call(request.with_body("v")).expect(204);
 }
 
 fn get(client: &Client, sk: &str) -> Response {
-    client.get_accepting("pk", sk, "application/json").expect(200)
+    client
+        .get_accepting("pk", sk, "application/json")
+        .expect(200)
 }
 
 /// Waits until the item read, the listing and the index all show `live`, or all do not.
 fn wait_until_shown(client: &Client, is_shown: bool) {
     wait_until("all reads agree", || {
         let read = Item::of_answer(&get(client, "live")).holds(&[Some("v")]);
-        let listed = !client.list(&json!({ "partitionKey": "pk", "prefix": "live" })).is_empty();
+        let listed = !client
+            .list(&json!({ "partitionKey": "pk", "prefix": "live" }))
+            .is_empty();
         let counted = client.index(&[]).expect(200).json()["partitionKeys"] != json!([]);
         let shown = [read, listed, counted];
-        if shown == [is_shown; 3] { Ok(()) } else { Err(format!("{shown:?}")) }
+        if shown == [is_shown; 3] {
+            Ok(())
+        } else {
+            Err(format!("{shown:?}"))
+        }
     });
 }
 
@@ -114,7 +138,9 @@ fn check_a_poll_receives_an_expiry(client: &Client) {
         item.holds(&[Some("v")]).then_some((sk, item.token))
     };
     let (sk, token) = (1..).find_map(read_in_time).unwrap();
-    let poll = client.poll_request("pk", &sk, &token, "30").with("accept", "application/json");
+    let poll = client
+        .poll_request("pk", &sk, &token, "30")
+        .with("accept", "application/json");
     assert!(Item::of_answer(&client.call(poll).expect(200)).holds(&[None]));
 }
 
@@ -148,9 +174,14 @@ fn a_lease_that_begins_after_a_jump_ends_in_time_and_older_values_stay() {
             answer if Item::of_answer(&answer).holds(&[None]) => Ok(()),
             answer => Err(answer.to_string()),
         });
-        // A clock that is distrusted keeps the write from discarding the lease, which no read shows beside it.
+        // A clock that is distrusted keeps the write from discarding the lease, which no read shows
+        // beside it.
         assert!(client.write("pk", sk, None, "next").holds(&[Some("next")]));
-        assert!(client.write("pk", "live", None, "beside").holds(&[Some("v"), Some("beside")]));
+        assert!(
+            client
+                .write("pk", "live", None, "beside")
+                .holds(&[Some("v"), Some("beside")])
+        );
         clocked.restart(0, AHEAD);
         clocked.cluster.wait_until_served(0);
     }
@@ -167,12 +198,19 @@ fn a_follower_learns_of_the_end_of_a_lease_that_began_after_a_jump() {
     let seen_in_time = |ttl: u64| {
         let prefix = format!("lease {ttl}.");
         put(&client, &prefix, "ttl", ttl);
-        let first = client.poll_range("pk", &json!({ "prefix": prefix })).expect(200).json();
-        let poll = json!({ "prefix": prefix, "seenMarker": first["seenMarker"], "timeout": ttl + 20 });
+        let first = client
+            .poll_range("pk", &json!({ "prefix": prefix }))
+            .expect(200)
+            .json();
+        let poll =
+            json!({ "prefix": prefix, "seenMarker": first["seenMarker"], "timeout": ttl + 20 });
         first["items"][0]["v"][0].is_string().then_some(poll)
     };
     let poll = (2..).find_map(seen_in_time).unwrap();
-    assert_eq!(client.poll_range("pk", &poll).expect(200).json()["items"][0]["v"], json!([null]));
+    assert_eq!(
+        client.poll_range("pk", &poll).expect(200).json()["items"][0]["v"],
+        json!([null])
+    );
 }
 
 #[test]
@@ -189,7 +227,9 @@ fn a_single_node_that_starts_with_a_clock_far_ahead_hides_values_and_deletes_non
     // A second start does not take the time of the first one for right.
     for _ in 0..2 {
         let client = restart(&mut clocked, AHEAD);
-        wait_for_text("this node was stopped for", || clocked.cluster.command(0, &["status"]));
+        wait_for_text("this node was stopped for", || {
+            clocked.cluster.command(0, &["status"])
+        });
         wait_until_shown(&client, false);
         // The value keeps its space, and so its part of the quota.
         clocked.wait_until_counted(1);
@@ -214,7 +254,12 @@ fn a_rolling_restart_while_all_clocks_are_ahead_deletes_nothing_early() {
         clocked.cluster.wait_until_served(at);
     }
     // Once this value is deleted, a pass has run with the clocks of a majority.
-    put(&clocked.cluster.client(2), "short", "expires", now_s() - TTL_S);
+    put(
+        &clocked.cluster.client(2),
+        "short",
+        "expires",
+        now_s() - TTL_S,
+    );
     clocked.wait_until_deleted(2, 1);
 
     (0..3).for_each(|at| _ = clocked.set(at, "+0"));
@@ -239,24 +284,40 @@ fn wrong_clocks_in_a_cluster_destroy_no_value() {
     for (round, offset) in (1..).zip([AHEAD, BEHIND]) {
         clocked.jump(1, offset);
         clocked.trust(1);
-        // The peers' clocks were ahead a moment ago, and a setback is believed only when it has lasted.
+        // The peers' clocks were ahead a moment ago, and a setback is believed only when it has
+        // lasted.
         wait_until("a time to live counts from the right time", || {
             let before = now_s();
             let sk = troupe_harness::unique("ttl");
             put(&client, &sk, "ttl", TTL_S);
             let answer = get(&client, &sk);
-            let at: u64 =
-                answer.header("x-troupe-expires").unwrap().split('.').next().unwrap().parse().unwrap();
+            let at: u64 = answer
+                .header("x-troupe-expires")
+                .unwrap()
+                .split('.')
+                .next()
+                .unwrap()
+                .parse()
+                .unwrap();
             // The peers' clocks are known only as well as their messages are fast.
             let is_right = (before + TTL_S - 60..now_s() + TTL_S + 60).contains(&at);
-            if is_right { Ok(()) } else { Err(answer.to_string()) }
+            if is_right {
+                Ok(())
+            } else {
+                Err(answer.to_string())
+            }
         });
         put(&client, &format!("short {round}"), "expires", now_s() - 60);
         assert!(Item::of_answer(&get(&client, &format!("short {round}"))).holds(&[None]));
         if offset == AHEAD {
             // A peer may delete a value first, and pass the deletion on.
             wait_until("the node with the wrong clock has run a pass", || {
-                put(&client, &troupe_harness::unique("short"), "expires", now_s() - 60);
+                put(
+                    &client,
+                    &troupe_harness::unique("short"),
+                    "expires",
+                    now_s() - 60,
+                );
                 (clocked.cluster.gauge(1, "expiry_items_total") > 0)
                     .then_some(())
                     .ok_or("no deletion".to_owned())
@@ -274,32 +335,72 @@ fn a_node_that_starts_a_month_behind_refuses_what_needs_the_time_until_its_clock
     put(&clocked.cluster.client(0), "live", "ttl", TTL_S);
     put(&clocked.cluster.client(0), "ended", "expires", now_s() - 60);
     let expiring = clocked.cluster.admin(0).create_key("expiring", "garage");
-    clocked.cluster.command(0, &["key", "set", &expiring.key_id, "--expires-in", "1h"]);
-    clocked.cluster.command(0, &["bucket", "allow", BUCKET, "--read", "--key", &expiring.key_id]);
+    clocked
+        .cluster
+        .command(0, &["key", "set", &expiring.key_id, "--expires-in", "1h"]);
+    clocked.cluster.command(
+        0,
+        &[
+            "bucket",
+            "allow",
+            BUCKET,
+            "--read",
+            "--key",
+            &expiring.key_id,
+        ],
+    );
     clocked.restart(0, "-30d");
-    wait_for_text("time_unknown", || clocked.cluster.try_command(0, &["alarms"]).text());
+    wait_for_text("time_unknown", || {
+        clocked.cluster.try_command(0, &["alarms"]).text()
+    });
 
     let client = clocked.cluster.client(0);
-    assert!(client.write("other", "plain", None, "v").holds(&[Some("v")]));
+    assert!(
+        client
+            .write("other", "plain", None, "v")
+            .holds(&[Some("v")])
+    );
     assert!(Item::of_answer(&get(&client, "ended")).holds(&[None]));
     let post = |call, pk, body: serde_json::Value| {
-        client.request("POST", pk, &[(call, "")]).with_body(body.to_string())
+        client
+            .request("POST", pk, &[(call, "")])
+            .with_body(body.to_string())
     };
     let refused = [
-        client.request("PUT", Some("pk"), &[("sort_key", "new"), ("ttl", "60")]).with_body("v"),
+        client
+            .request("PUT", Some("pk"), &[("sort_key", "new"), ("ttl", "60")])
+            .with_body("v"),
         client.request("GET", Some("pk"), &[("sort_key", "live")]),
         post("search", None, json!([{ "partitionKey": "pk" }])),
         post("take", Some("jobs"), json!({ "lease": 5 })),
-        post("transact", Some("jobs"), json!({ "ops": [{ "sk": "a", "enqueue": "", "delay": 5 }] })),
+        post(
+            "transact",
+            Some("jobs"),
+            json!({ "ops": [{ "sk": "a", "enqueue": "", "delay": 5 }] }),
+        ),
         post("revoke", None, json!({ "allPartitions": true })),
-        post("transact", Some("pk"), json!({ "ops": [{ "sk": "live", "get": true }] })),
-        post("take", Some("pk"), json!({ "start": "live", "singleItem": true })),
+        post(
+            "transact",
+            Some("pk"),
+            json!({ "ops": [{ "sk": "live", "get": true }] }),
+        ),
+        post(
+            "take",
+            Some("pk"),
+            json!({ "start": "live", "singleItem": true }),
+        ),
         post("poll_range", Some("pk"), json!({})),
-        client.request("PUT", Some("pk"), &[("sort_key", "live")]).with("if-none-match", "*"),
+        client
+            .request("PUT", Some("pk"), &[("sort_key", "live")])
+            .with("if-none-match", "*"),
     ];
     for request in refused {
         let answer = clocked.cluster.client(0).once().call(request);
-        assert_eq!((answer.status, answer.header("x-troupe-applied")), (503, Some("no")), "{answer}");
+        assert_eq!(
+            (answer.status, answer.header("x-troupe-applied")),
+            (503, Some("no")),
+            "{answer}"
+        );
     }
     let revoke = ["key", "revoke", &key, "--bucket", BUCKET, "--prefix", "u/"];
     for command in [&revoke[..], &["key", "set", &key, "--expires-in", "1h"]] {
@@ -307,7 +408,11 @@ fn a_node_that_starts_a_month_behind_refuses_what_needs_the_time_until_its_clock
         assert!(refusal.contains("cannot trust its clock"), "{refusal}");
     }
     let expiring = client.with_key(&expiring);
-    assert_eq!(expiring.once().get("other", "plain").status, 503, "the key may have expired");
+    assert_eq!(
+        expiring.once().get("other", "plain").status,
+        503,
+        "the key may have expired"
+    );
 
     clocked.set(0, "+0");
     wait_until_shown(&client, true);
@@ -319,16 +424,27 @@ fn a_node_that_starts_a_month_behind_refuses_what_needs_the_time_until_its_clock
 #[ignore = "needs libfaketime"]
 fn a_snapshot_that_starts_with_an_old_clock_revives_no_revoked_user() {
     let mut clocked = Clocked::start(1);
-    let snapshot = PathBuf::from(clocked.cluster.command(0, &["meta", "snapshot", "-q"]).trim());
+    let snapshot = PathBuf::from(
+        clocked
+            .cluster
+            .command(0, &["meta", "snapshot", "-q"])
+            .trim(),
+    );
     let issued = now_ms() + 1;
-    clocked.cluster.client(0).revoke(&json!({ "prefix": "u/ann/", "now": issued })).expect(204);
+    clocked
+        .cluster
+        .client(0)
+        .revoke(&json!({ "prefix": "u/ann/", "now": issued }))
+        .expect(204);
     clocked.cluster.stop(0);
     let home = clocked.cluster.home(0).path().to_owned();
     std::fs::rename(snapshot, home.join("snapshot")).unwrap();
     std::fs::remove_dir_all(home.join("meta")).unwrap();
     std::fs::rename(home.join("snapshot"), home.join("meta")).unwrap();
     clocked.start_with(0, "-30d");
-    wait_for_text("time_unknown", || clocked.cluster.try_command(0, &["alarms"]).text());
+    wait_for_text("time_unknown", || {
+        clocked.cluster.try_command(0, &["alarms"]).text()
+    });
 
     clocked.set(0, "+0");
     assert_eq!(read_as_user(&clocked.cluster, 0, issued).status, 403);
@@ -343,23 +459,44 @@ fn a_restore_takes_the_newest_backup_while_a_step_of_the_clock_is_distrusted() {
     let repository = home.path().join("repository").display().to_string();
     let back_up = |clocked: &Clocked, sk| {
         clocked.cluster.client(0).write("pk", sk, None, "v");
-        clocked.cluster.command(0, &["backup", "create", &repository]);
+        clocked
+            .cluster
+            .command(0, &["backup", "create", &repository]);
     };
     clocked.restart(0, BEHIND);
     clocked.trust(0);
     back_up(&clocked, "old");
     clocked.jump(0, "+0");
     back_up(&clocked, "new");
-    clocked
-        .cluster
-        .command(0, &["backup", "restore", &repository, "--bucket", BUCKET, "--mode", "exact", "--yes"]);
-    assert!(clocked.cluster.client(0).read("pk", "new").holds(&[Some("v")]));
+    clocked.cluster.command(
+        0,
+        &[
+            "backup",
+            "restore",
+            &repository,
+            "--bucket",
+            BUCKET,
+            "--mode",
+            "exact",
+            "--yes",
+        ],
+    );
+    assert!(
+        clocked
+            .cluster
+            .client(0)
+            .read("pk", "new")
+            .holds(&[Some("v")])
+    );
 }
 
 #[test]
 #[ignore = "needs libfaketime"]
 fn tombstones_are_collected_after_a_start_with_a_clock_far_ahead() {
-    let mut clocked = Clocked { tombstone_delay_s: "1", ..Clocked::start(1) };
+    let mut clocked = Clocked {
+        tombstone_delay_s: "1",
+        ..Clocked::start(1)
+    };
     clocked.restart(0, AHEAD);
     clocked.cluster.wait_until_served(0);
     let token = clocked.cluster.client(0).write("pk", "sk", None, "v").token;

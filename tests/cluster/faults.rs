@@ -13,13 +13,22 @@ pub(crate) const WRITERS: usize = 8;
 #[test]
 fn a_node_that_hangs_holds_nobody_up_for_long_and_comes_back() {
     let cluster = Cluster::start(3);
-    let load = Load::start(WRITERS, &[cluster.members[0].k2v_addr], &cluster.credentials, 2);
+    let load = Load::start(
+        WRITERS,
+        &[cluster.members[0].k2v_addr],
+        &cluster.credentials,
+        2,
+    );
     let mut rng = StdRng::seed_from_u64(2);
     for _ in 0..rounds("CLUSTER_STOPS", 2) {
         for_a_while(&mut rng);
         cluster.signal(1, "STOP");
         // The others form a majority.
-        wait_for_writes(&load, load.acknowledged() + 200, promised(Duration::from_secs(20)));
+        wait_for_writes(
+            &load,
+            load.acknowledged() + 200,
+            promised(Duration::from_secs(20)),
+        );
         cluster.signal(1, "CONT");
     }
     check_all(&cluster, load);
@@ -65,7 +74,8 @@ fn a_node_with_an_older_copy_of_its_disk_costs_no_acknowledged_write() {
     check_all(&cluster, load);
 }
 
-/// A virtual machine is shut down for a snapshot, and later goes back to it. That keeps inodes and change times.
+/// A virtual machine is shut down for a snapshot, and later goes back to it. That keeps inodes and
+/// change times.
 #[test]
 fn a_whole_disk_that_goes_back_to_a_clean_stop_costs_no_acknowledged_write() {
     let mut cluster = Cluster::start(3);
@@ -89,15 +99,26 @@ fn a_whole_disk_that_goes_back_to_a_clean_stop_costs_no_acknowledged_write() {
     let data = data.metadata().unwrap();
     let nonce = std::fs::read(&witness).unwrap();
     let changed_ns = i128::from(data.ctime()) * 1_000_000_000 + i128::from(data.ctime_nsec());
-    std::fs::write(witness, [&nonce[..8], &data.ino().to_be_bytes(), &changed_ns.to_be_bytes()].concat())
-        .unwrap();
+    std::fs::write(
+        witness,
+        [
+            &nonce[..8],
+            &data.ino().to_be_bytes(),
+            &changed_ns.to_be_bytes(),
+        ]
+        .concat(),
+    )
+    .unwrap();
     cluster.start_node(0);
     write(&cluster, "after");
 
     for at in 0..3 {
         cluster.wait_until_compared(at);
         let item = cluster.client(at).read("pk", "sk");
-        assert!(item.holds(&[Some("before"), Some("forgotten"), Some("after")]), "{item:?}");
+        assert!(
+            item.holds(&[Some("before"), Some("forgotten"), Some("after")]),
+            "{item:?}"
+        );
     }
 }
 
@@ -118,7 +139,11 @@ pub(crate) fn wait_until_whole(cluster: &Cluster, at: usize) {
     wait_until("the node has everything again", || {
         let left = cluster.gauge(at, "shards_recovering") + cluster.gauge(at, "shards_receiving");
         let status = cluster.command(at, &["status"]);
-        if left == 0 && !status.contains("votes in no read") { Ok(()) } else { Err(status) }
+        if left == 0 && !status.contains("votes in no read") {
+            Ok(())
+        } else {
+            Err(status)
+        }
     });
 }
 

@@ -13,15 +13,24 @@ const VALUE_BYTES: usize = 20_000;
 fn count(cluster: &Cluster, at: usize, finding: &str) -> u64 {
     let metrics = cluster.admin(at).get("/metrics", &[]).expect(200);
     let start = format!("troupe_findings{{finding=\"{finding}\"");
-    let line = metrics.text().lines().find(|line| line.starts_with(&start)).expect("each kind has a series");
-    line.rsplit(' ').next().and_then(|number| number.parse().ok()).expect("a number")
+    let line = metrics
+        .text()
+        .lines()
+        .find(|line| line.starts_with(&start))
+        .expect("each kind has a series");
+    line.rsplit(' ')
+        .next()
+        .and_then(|number| number.parse().ok())
+        .expect("a number")
 }
 
 /// Waits until the first node has no finding of this kind.
 fn wait_until_cleared(cluster: &Cluster, finding: &str) {
-    wait_until(&format!("`{finding}` is cleared"), || match count(cluster, 0, finding) {
-        0 => Ok(()),
-        left => Err(left.to_string()),
+    wait_until(&format!("`{finding}` is cleared"), || {
+        match count(cluster, 0, finding) {
+            0 => Ok(()),
+            left => Err(left.to_string()),
+        }
     });
 }
 
@@ -29,7 +38,9 @@ fn wait_until_cleared(cluster: &Cluster, finding: &str) {
 fn wait_for_line(cluster: &Cluster, at: usize, words: &[&str]) -> String {
     wait_until(&format!("`status` of node {at} says {words:?}"), || {
         let status = cluster.command(at, &["status"]);
-        let line = status.lines().find(|line| words.iter().all(|word| line.contains(word)));
+        let line = status
+            .lines()
+            .find(|line| words.iter().all(|word| line.contains(word)));
         line.map(str::to_owned).ok_or(status)
     })
 }
@@ -43,26 +54,44 @@ fn a_full_disk_is_named_everywhere_is_not_sent_repairs_in_vain_and_catches_up() 
     cluster.wait_until_served(2);
     let value = vec![b'v'; VALUE_BYTES];
     for item in 0..600 {
-        cluster.client(item % 2).put(&format!("pk {item}"), "sk", None, &value).expect(204);
+        cluster
+            .client(item % 2)
+            .put(&format!("pk {item}"), "sk", None, &value)
+            .expect(204);
     }
     for at in 0..3 {
         let line = wait_for_line(&cluster, at, &["Critical", "disk", "is full"]);
-        assert!(line.contains("lmdb_map_size"), "it ends with the next step: {line}");
+        assert!(
+            line.contains("lmdb_map_size"),
+            "it ends with the next step: {line}"
+        );
         assert_eq!(count(&cluster, at, "disk_full"), 1);
     }
-    let health = cluster.admin(0).get("/v2/GetClusterHealth", &[]).expect(200).json();
+    let health = cluster
+        .admin(0)
+        .get("/v2/GetClusterHealth", &[])
+        .expect(200)
+        .json();
     assert_eq!(health["status"], "degraded", "{health}");
     cluster.command(0, &["healthcheck"]);
 
     cluster.release_permit();
     // The node fetches single pages at intervals, not everything that is missing.
-    let moved = || (0..3).map(|at| cluster.gauge(at, "anti_entropy_bytes_total")).sum::<u64>();
+    let moved = || {
+        (0..3)
+            .map(|at| cluster.gauge(at, "anti_entropy_bytes_total"))
+            .sum::<u64>()
+    };
     let before = moved();
     let began = Instant::now();
     std::thread::sleep(std::time::Duration::from_secs(20));
     let bytes = moved() - before;
     let missing = 600 * VALUE_BYTES as u64 / 2;
-    assert!(bytes < missing, "{bytes} bytes in {:?}, and {missing} are missing", began.elapsed());
+    assert!(
+        bytes < missing,
+        "{bytes} bytes in {:?}, and {missing} are missing",
+        began.elapsed()
+    );
 
     cluster.stop(2);
     cluster.start_node(2);
@@ -85,7 +114,11 @@ fn a_removed_node_reports_its_removal_and_raises_no_alarm() {
                 let is_harmless = line.contains("notice") || line.contains("disk_low");
                 line.starts_with("troupe_findings{") && !is_harmless && !line.ends_with(" 0")
             };
-            metrics.text().lines().find(is_urgent).map_or(Ok(()), |line| Err(line.to_owned()))
+            metrics
+                .text()
+                .lines()
+                .find(is_urgent)
+                .map_or(Ok(()), |line| Err(line.to_owned()))
         });
     }
     cluster.kill(3);
@@ -95,7 +128,10 @@ fn a_removed_node_reports_its_removal_and_raises_no_alarm() {
 #[test]
 fn a_rejected_node_reports_the_reason() {
     let cluster = Cluster::start(3);
-    let peers = [format!("{}@{}", cluster.members[0].id, cluster.members[0].rpc_addr)];
+    let peers = [format!(
+        "{}@{}",
+        cluster.members[0].id, cluster.members[0].rpc_addr
+    )];
     // A node that formed its own cluster, and is then given peers.
     let alone = |secret: &str| {
         let k2v = free_address();
@@ -108,14 +144,19 @@ fn a_rejected_node_reports_the_reason() {
         };
         start(start(Home::new(), &[]).kill(), &peers)
     };
-    for (secret, words) in
-        [("another one", "another `rpc_secret`"), (RPC_SECRET, "belongs to another cluster")]
-    {
+    for (secret, words) in [
+        ("another one", "another `rpc_secret`"),
+        (RPC_SECRET, "belongs to another cluster"),
+    ] {
         let node = alone(secret);
         wait_until(words, || {
             let said = node.cli.run(&["status"]);
             let is_it = |line: &str| line.starts_with("Critical") && line.contains(words);
-            if said.lines().any(is_it) { Ok(()) } else { Err(said) }
+            if said.lines().any(is_it) {
+                Ok(())
+            } else {
+                Err(said)
+            }
         });
     }
 }
@@ -123,7 +164,11 @@ fn a_rejected_node_reports_the_reason() {
 #[test]
 fn a_node_whose_peers_are_a_larger_cluster_is_not_ready_and_they_stay_ready() {
     let cluster = Cluster::start(3);
-    let peers: Vec<String> = cluster.members.iter().map(|member| member.rpc_addr.to_string()).collect();
+    let peers: Vec<String> = cluster
+        .members
+        .iter()
+        .map(|member| member.rpc_addr.to_string())
+        .collect();
     let config = |peers: &[String]| Config::new(1).with_peers(RPC_SECRET, peers);
     let home = Node::server(Home::new(), &config(&[]), PROVISIONED).stop();
     let node = Node::server_unawaited(home, &config(&peers), &[], &[]);
@@ -135,15 +180,20 @@ fn a_node_whose_peers_are_a_larger_cluster_is_not_ready_and_they_stay_ready() {
             Err(ran.printed())
         }
     });
-    (0..3).for_each(|at| _ = wait_for_status("it is ready", 200, || cluster.admin(at).get("/readyz", &[])));
+    (0..3).for_each(|at| {
+        _ = wait_for_status("it is ready", 200, || cluster.admin(at).get("/readyz", &[]))
+    });
 }
 
 /// The responses to the first request that finds the port open.
 fn first_answer(cluster: &Cluster, at: usize) -> Response {
     let client = cluster.client(at);
-    let request = client.credentials.sign(client.request("GET", Some("pk"), &[("sort_key", "sk")]));
+    let request = client
+        .credentials
+        .sign(client.request("GET", Some("pk"), &[("sort_key", "sk")]));
     wait_until("the port is open", || {
-        let opened = Connection::open_at(client.addr).and_then(|mut connection| connection.call(&request));
+        let opened =
+            Connection::open_at(client.addr).and_then(|mut connection| connection.call(&request));
         opened.map_err(|error| error.to_string())
     })
 }
@@ -169,11 +219,19 @@ fn what_follows_a_successful_healthcheck_succeeds_also_after_all_nodes_were_rest
         for at in 0..3 {
             wait_until(&format!("node {at} is healthy"), || {
                 let output = cluster.try_command(at, &["healthcheck"]);
-                if output.is_success() { Ok(()) } else { Err(output.err) }
+                if output.is_success() {
+                    Ok(())
+                } else {
+                    Err(output.err)
+                }
             });
             let sk = format!("{round} at {at}");
             cluster.client(at).once().get("pk", "sk").expect(200);
-            cluster.client(at).once().put("pk", &sk, None, "value").expect(204);
+            cluster
+                .client(at)
+                .once()
+                .put("pk", &sk, None, "value")
+                .expect(204);
         }
         (0..3).for_each(|at| wait_until_ready(&cluster, at));
     }
@@ -184,8 +242,16 @@ fn a_node_that_starts_without_the_others_reports_that_it_waits_and_what_to_do() 
     let mut cluster = Cluster::start(3);
     (0..3).for_each(|at| cluster.kill(at));
     cluster.start_node(0);
-    let line = wait_for_line(&cluster, 0, &["Warning", "waiting for contact with the other nodes"]);
-    for advice in ["start them", "troupe node connect", "troupe repair lost-data"] {
+    let line = wait_for_line(
+        &cluster,
+        0,
+        &["Warning", "waiting for contact with the other nodes"],
+    );
+    for advice in [
+        "start them",
+        "troupe node connect",
+        "troupe repair lost-data",
+    ] {
         assert!(line.contains(advice), "{line}");
     }
     assert_eq!(count(&cluster, 0, "joining"), 1);

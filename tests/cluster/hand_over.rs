@@ -15,24 +15,48 @@ const ITEMS: usize = 40;
 fn with_two_dead_newcomers() -> Cluster {
     let mut cluster = Cluster::start(3);
     let client = cluster.client(0);
-    (0..ITEMS).for_each(|at| _ = client.put(&format!("pk-{at}"), "sk", None, "kept").expect(204));
+    (0..ITEMS).for_each(|at| {
+        _ = client
+            .put(&format!("pk-{at}"), "sk", None, "kept")
+            .expect(204)
+    });
     for at in [cluster.add_node(), cluster.add_node()] {
         cluster.command(
             0,
-            &["layout", "assign", "-z", &format!("zone{at}"), "-c", "2G", &cluster.members[at].id],
+            &[
+                "layout",
+                "assign",
+                "-z",
+                &format!("zone{at}"),
+                "-c",
+                "2G",
+                &cluster.members[at].id,
+            ],
         );
         cluster.kill(at);
     }
-    cluster.command(0, &["layout", "apply", "--version", "2", "--allow-down-nodes"]);
+    cluster.command(
+        0,
+        &["layout", "apply", "--version", "2", "--allow-down-nodes"],
+    );
     cluster
 }
 
 fn check_reads(client: &Client) {
     for pk in (0..ITEMS).map(|at| format!("pk-{at}")) {
         assert!(client.read(&pk, "sk").holds(&[Some("kept")]));
-        assert_eq!(client.poll_range(&pk, &json!({})).expect(200).json()["items"][0]["sk"], "sk");
+        assert_eq!(
+            client.poll_range(&pk, &json!({})).expect(200).json()["items"][0]["sk"],
+            "sk"
+        );
     }
-    assert_eq!(client.index(&[]).expect(200).json()["partitionKeys"].as_array().unwrap().len(), ITEMS);
+    assert_eq!(
+        client.index(&[]).expect(200).json()["partitionKeys"]
+            .as_array()
+            .unwrap()
+            .len(),
+        ITEMS
+    );
 }
 
 fn check_writes(cluster: &Cluster) {
@@ -50,9 +74,18 @@ fn a_version_whose_new_nodes_died_takes_nothing_offline_and_is_withdrawn() {
     let cluster = with_two_dead_newcomers();
     (0..3).for_each(|at| check_reads(&cluster.client(at).once()));
     let status = cluster.command(0, &["status"]);
-    assert!(status.contains("troupe layout withdraw --version 2"), "{status}");
-    for (arguments, words) in [(&["1", "--yes"][..], "cannot be withdrawn"), (&["2"], "loses its role")] {
-        let output = cluster.try_command(0, &[&["layout", "withdraw", "--version"], arguments].concat());
+    assert!(
+        status.contains("troupe layout withdraw --version 2"),
+        "{status}"
+    );
+    for (arguments, words) in [
+        (&["1", "--yes"][..], "cannot be withdrawn"),
+        (&["2"], "loses its role"),
+    ] {
+        let output = cluster.try_command(
+            0,
+            &[&["layout", "withdraw", "--version"], arguments].concat(),
+        );
         let said = &output.err;
         assert!(!output.is_success() && said.contains(words), "{said}");
     }
@@ -69,23 +102,57 @@ fn a_version_whose_new_nodes_died_takes_nothing_offline_and_is_withdrawn() {
 fn writes_go_on_without_an_operator_after_the_second_of_two_nodes_died_as_a_newcomer() {
     let mut cluster = Cluster::start(1);
     let client = cluster.client(0);
-    (0..ITEMS).for_each(|at| _ = client.put(&format!("pk-{at}"), "sk", None, "kept").expect(204));
+    (0..ITEMS).for_each(|at| {
+        _ = client
+            .put(&format!("pk-{at}"), "sk", None, "kept")
+            .expect(204)
+    });
     let new = cluster.add_node();
-    cluster.command(0, &["layout", "assign", "-z", "other", "-c", "2G", &cluster.members[new].id]);
+    cluster.command(
+        0,
+        &[
+            "layout",
+            "assign",
+            "-z",
+            "other",
+            "-c",
+            "2G",
+            &cluster.members[new].id,
+        ],
+    );
     cluster.command(0, &["layout", "config", "--replication-factor", "2"]);
     cluster.kill(new);
-    cluster.command(0, &["layout", "apply", "--version", "2", "--allow-down-nodes"]);
+    cluster.command(
+        0,
+        &["layout", "apply", "--version", "2", "--allow-down-nodes"],
+    );
     client.put("pk-0", "refused", None, "new").expect(503);
 
     cluster.release_permit();
     wait_within(Duration::from_secs(300), "the version is withdrawn", || {
-        if cluster.layout_version() == 3 { Ok(()) } else { Err("version 2".to_owned()) }
+        if cluster.layout_version() == 3 {
+            Ok(())
+        } else {
+            Err("version 2".to_owned())
+        }
     });
     check_writes(&cluster);
     let create = client.request("PUT", Some("pk-0"), &[("sort_key", "with a condition")]);
-    cluster.client(0).call(create.with("if-none-match", "*").with_body("new")).expect(204);
-    assert!((0..ITEMS).all(|at| cluster.client(0).read(&format!("pk-{at}"), "sk").holds(&[Some("kept")])));
-    let is_reported = || cluster.command(0, &["status"]).contains("layout version 2 was withdrawn");
+    cluster
+        .client(0)
+        .call(create.with("if-none-match", "*").with_body("new"))
+        .expect(204);
+    assert!((0..ITEMS).all(|at| {
+        cluster
+            .client(0)
+            .read(&format!("pk-{at}"), "sk")
+            .holds(&[Some("kept")])
+    }));
+    let is_reported = || {
+        cluster
+            .command(0, &["status"])
+            .contains("layout version 2 was withdrawn")
+    };
     assert!(is_reported());
     cluster.command(0, &["layout", "revert"]);
     assert!(!is_reported());
@@ -107,15 +174,26 @@ fn a_member_that_was_down_when_a_removed_node_was_added_again_lets_it_in() {
     let mut cluster = Cluster::start(3);
     let again = cluster.add_node();
     let id = cluster.members[again].id.clone();
-    for change in [&["layout", "assign", "-z", "z", "-g", &id][..], &["layout", "remove", &id]] {
+    for change in [
+        &["layout", "assign", "-z", "z", "-g", &id][..],
+        &["layout", "remove", &id],
+    ] {
         cluster.command(0, change);
         cluster.apply();
         wait_until_settled(&cluster);
     }
     wait_until("the member has cut the node off", || {
-        let status = cluster.admin(1).get("/v2/GetClusterStatus", &[]).expect(200).json();
+        let status = cluster
+            .admin(1)
+            .get("/v2/GetClusterStatus", &[])
+            .expect(200)
+            .json();
         let is_up = |node: &Value| node["id"] == id.as_str() && node["isUp"] == true;
-        if status["nodes"].as_array().unwrap().iter().any(is_up) { Err(status.to_string()) } else { Ok(()) }
+        if status["nodes"].as_array().unwrap().iter().any(is_up) {
+            Err(status.to_string())
+        } else {
+            Ok(())
+        }
     });
     cluster.command(1, &["layout", "assign", "-z", "z", "-g", &id]);
     cluster.kill(1);
@@ -127,34 +205,57 @@ fn a_member_that_was_down_when_a_removed_node_was_added_again_lets_it_in() {
     cluster.wait_until_all_are_linked();
 }
 
-/// Reads an answer at 40 kB/s, which takes minutes, until `may_hurry`. `begun` is called after its first bytes.
-fn read_slowly(cluster: &Cluster, request: Request, begun: impl FnOnce(), may_hurry: &AtomicBool) -> Value {
-    let mut stream = Connection::open_narrow(cluster.members[0].k2v_addr).unwrap().into_stream();
-    stream.write_all(&cluster.credentials.sign(request).to_bytes()).unwrap();
+/// Reads an answer at 40 kB/s, which takes minutes, until `may_hurry`. `begun` is called after its
+/// first bytes.
+fn read_slowly(
+    cluster: &Cluster,
+    request: Request,
+    begun: impl FnOnce(),
+    may_hurry: &AtomicBool,
+) -> Value {
+    let mut stream = Connection::open_narrow(cluster.members[0].k2v_addr)
+        .unwrap()
+        .into_stream();
+    stream
+        .write_all(&cluster.credentials.sign(request).to_bytes())
+        .unwrap();
     let mut head = vec![0; 1];
     stream.read_exact(&mut head).unwrap();
     begun();
     while !may_hurry.load(Ordering::Relaxed) {
-        assert_eq!((&stream).take(4_000).read_to_end(&mut head).unwrap(), 4_000, "the answer ended early");
+        assert_eq!(
+            (&stream).take(4_000).read_to_end(&mut head).unwrap(),
+            4_000,
+            "the answer ended early"
+        );
         std::thread::sleep(Duration::from_millis(100));
     }
     let mut all = std::io::BufReader::new(head.as_slice().chain(stream));
-    troupe_harness::Response::read(&mut all, false).unwrap().expect(200).json()
+    troupe_harness::Response::read(&mut all, false)
+        .unwrap()
+        .expect(200)
+        .json()
 }
 
-/// Two clients read 16 MB slowly through node 0, while `change` takes the partition to other replicas.
+/// Two clients read 16 MB slowly through node 0, while `change` takes the partition to other
+/// replicas.
 fn check_slow_readers(cluster: &Cluster, change: impl FnOnce()) {
     let client = cluster.client(0);
     let value = vec![b'v'; 100_000];
     let keys: Vec<String> = (0..120).map(|at| format!("{at:03}")).collect();
-    keys.iter().for_each(|key| _ = client.put("big", key, None, &value).expect(204));
-    let search = client.request("POST", None, &[("search", "")]).with_body(r#"[{"partitionKey":"big"}]"#);
+    keys.iter()
+        .for_each(|key| _ = client.put("big", key, None, &value).expect(204));
+    let search = client
+        .request("POST", None, &[("search", "")])
+        .with_body(r#"[{"partitionKey":"big"}]"#);
     let poll = client.poll_range_request("big", &json!({}));
     let may_hurry = &AtomicBool::new(false);
     let (begun, have_begun) = std::sync::mpsc::channel();
     let [search, poll] = std::thread::scope(|scope| {
         let readers = [(search, begun.clone()), (poll, begun)].map(|(request, begun)| {
-            scope.spawn(move || read_slowly(cluster, request, move || begun.send(()).unwrap(), may_hurry))
+            scope.spawn(move || {
+                read_slowly(cluster, request, move || begun.send(()).unwrap(), may_hurry)
+            })
         });
         assert_eq!(have_begun.iter().count(), 2);
         change();
@@ -164,7 +265,13 @@ fn check_slow_readers(cluster: &Cluster, change: impl FnOnce()) {
     });
     let values = json!([base64(&value)]);
     for items in [&search[0]["items"], &poll["items"]].map(|items| items.as_array().unwrap()) {
-        assert_eq!(items.iter().map(|item| item["sk"].as_str().unwrap()).collect::<Vec<_>>(), keys);
+        assert_eq!(
+            items
+                .iter()
+                .map(|item| item["sk"].as_str().unwrap())
+                .collect::<Vec<_>>(),
+            keys
+        );
         assert!(items.iter().all(|item| item["v"] == values));
     }
 }
@@ -182,8 +289,12 @@ fn slow_readers_hold_no_change_up_and_go_on_at_the_new_replicas() {
 #[test]
 fn slow_readers_of_a_sole_replica_go_on_when_its_shards_leave() {
     let cluster = Cluster::start(3);
-    let assign = |at: usize, role| cluster.command(0, &["layout", "assign", role, &cluster.members[at].id]);
-    cluster.command(0, &["layout", "config", "--replication-factor", "1", "--yes"]);
+    let assign =
+        |at: usize, role| cluster.command(0, &["layout", "assign", role, &cluster.members[at].id]);
+    cluster.command(
+        0,
+        &["layout", "config", "--replication-factor", "1", "--yes"],
+    );
     (1..3).for_each(|at| _ = assign(at, "-g"));
     cluster.apply();
     wait_until_settled(&cluster);

@@ -19,12 +19,20 @@ fn handshakes_of_strangers_are_cheap_and_rationed_and_keep_no_node_out() {
     let cluster = Cluster::start(3);
     let addr = cluster.members[0].rpc_addr;
     for group in [kx_group::SECP256R1, kx_group::SECP384R1] {
-        assert_eq!(refusal_of(addr, group), Error::AlertReceived(AlertDescription::HandshakeFailure));
+        assert_eq!(
+            refusal_of(addr, group),
+            Error::AlertReceived(AlertDescription::HandshakeFailure)
+        );
     }
 
     let hello = recorded_client_hello(&cluster);
-    let per_second = bystander::during("replayed hellos", &cluster.client(0), || replay(addr, &hello));
-    assert!(per_second < 1.1 * f64::from(HANDSHAKES_PER_SECOND_MAX), "{per_second} handshakes a second");
+    let per_second = bystander::during("replayed hellos", &cluster.client(0), || {
+        replay(addr, &hello)
+    });
+    assert!(
+        per_second < 1.1 * f64::from(HANDSHAKES_PER_SECOND_MAX),
+        "{per_second} handshakes a second"
+    );
 
     // A distant node is the oldest pending connection when the others arrive.
     let mut distant = Stranger::connect(addr, 9);
@@ -36,12 +44,22 @@ fn handshakes_of_strangers_are_cheap_and_rationed_and_keep_no_node_out() {
 
 /// The error of a handshake that offers only this group.
 fn refusal_of(addr: SocketAddr, group: &'static dyn SupportedKxGroup) -> Error {
-    let provider = Arc::new(CryptoProvider { kx_groups: vec![group], ..default_provider() });
-    let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
-    let config = config.with_root_certificates(RootCertStore::empty()).with_no_client_auth();
+    let provider = Arc::new(CryptoProvider {
+        kx_groups: vec![group],
+        ..default_provider()
+    });
+    let config = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap();
+    let config = config
+        .with_root_certificates(RootCertStore::empty())
+        .with_no_client_auth();
     let mut session = ClientConnection::new(Arc::new(config), addr.ip().into()).unwrap();
     let error = session.complete_io(&mut connect(addr)).unwrap_err();
-    assert!(session.negotiated_cipher_suite().is_none(), "the node answered {group:?} with a ServerHello");
+    assert!(
+        session.negotiated_cipher_suite().is_none(),
+        "the node answered {group:?} with a ServerHello"
+    );
     error.downcast().unwrap()
 }
 
@@ -57,7 +75,11 @@ fn recorded_client_hello(cluster: &Cluster) -> Vec<u8> {
         tcp.take(length.into()).read_to_end(&mut record).unwrap();
         record
     });
-    assert!(!cluster.try_command(1, &["node", "connect", &addr]).is_success());
+    assert!(
+        !cluster
+            .try_command(1, &["node", "connect", &addr])
+            .is_success()
+    );
     recording.join().unwrap()
 }
 
@@ -68,7 +90,9 @@ fn replay(addr: SocketAddr, hello: &[u8]) -> f64 {
     let begun = Instant::now();
     for _ in 0..ROUNDS {
         let mut connections: Vec<_> = (0..AT_ONCE).map(|_| connect(addr)).collect();
-        connections.iter_mut().for_each(|tcp| tcp.write_all(hello).unwrap());
+        connections
+            .iter_mut()
+            .for_each(|tcp| tcp.write_all(hello).unwrap());
         for mut tcp in connections {
             let mut first = [0];
             tcp.read_exact(&mut first).unwrap();

@@ -1,4 +1,5 @@
-//! A peer that is not a node of the cluster, or misbehaves, is disconnected and costs the others nothing.
+//! A peer that is not a node of the cluster, or misbehaves, is disconnected and costs the others
+//! nothing.
 
 use rand::RngExt;
 use std::io::Write;
@@ -26,8 +27,12 @@ fn random(bytes: usize) -> Vec<u8> {
 
 /// Connections that speak no TLS, or begin it and stop.
 fn without_tls(addr: SocketAddr) -> Vec<TcpStream> {
-    let beginnings =
-        [random(64 << 10), b"GET / HTTP/1.1\r\nhost: x\r\n\r\n".to_vec(), vec![0x16, 3, 1, 0x40], vec![]];
+    let beginnings = [
+        random(64 << 10),
+        b"GET / HTTP/1.1\r\nhost: x\r\n\r\n".to_vec(),
+        vec![0x16, 3, 1, 0x40],
+        vec![],
+    ];
     let begin = |beginning: Vec<u8>| {
         let mut stream = connect(addr);
         // The node may disconnect before everything is sent.
@@ -88,7 +93,10 @@ fn strangers_and_peers_that_send_garbage_are_disconnected_and_cost_nothing() {
         assert!(is_let_go(stream), "who speaks no TLS is let go");
     }
     for stranger in &mut strangers {
-        assert!(is_let_go(&mut stranger.stream), "who sends no frames is let go");
+        assert!(
+            is_let_go(&mut stranger.stream),
+            "who sends no frames is let go"
+        );
     }
 
     // Malformed requests are refused, whichever subsystem they address.
@@ -107,7 +115,11 @@ fn strangers_and_peers_that_send_garbage_are_disconnected_and_cost_nothing() {
     cluster.client(0).put("pk", "after", None, "x").expect(204);
     for at in 0..3 {
         cluster.client(at).get("pk", "after").expect(200);
-        assert!(!cluster.node(at).log().contains("panicked"), "{}", cluster.node(at).log());
+        assert!(
+            !cluster.node(at).log().contains("panicked"),
+            "{}",
+            cluster.node(at).log()
+        );
     }
     cluster.stop(0);
 }

@@ -6,16 +6,25 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 use troupe_harness::{Cluster, wait_until};
 
-/// Longer than the interval of anti-entropy. Every rewrite that this test guards against came at least twice in this time.
+/// Longer than the interval of anti-entropy. Every rewrite that this test guards against came at
+/// least twice in this time.
 const REST: Duration = Duration::from_secs(25);
 
-/// When each file below `dir` was last written. Readers of LMDB register in `lock.mdb`, which is never flushed.
+/// When each file below `dir` was last written. Readers of LMDB register in `lock.mdb`, which is
+/// never flushed.
 fn modified(dir: &Path) -> BTreeMap<PathBuf, SystemTime> {
     let mut found = BTreeMap::new();
-    for entry in fs::read_dir(dir).unwrap().flatten().filter(|entry| entry.file_name() != "lock.mdb") {
+    for entry in fs::read_dir(dir)
+        .unwrap()
+        .flatten()
+        .filter(|entry| entry.file_name() != "lock.mdb")
+    {
         match entry.metadata() {
             Ok(file) if file.is_dir() => found.extend(modified(&entry.path())),
-            file => found.extend(file.and_then(|file| file.modified()).map(|at| (entry.path(), at))),
+            file => found.extend(
+                file.and_then(|file| file.modified())
+                    .map(|at| (entry.path(), at)),
+            ),
         }
     }
     found
@@ -28,17 +37,25 @@ fn wait_until_it_rests(cluster: &Cluster) {
     let mut since = std::time::Instant::now();
     wait_until("the disk rests", || {
         let now = modified(&dir);
-        let written: Vec<_> = now.iter().filter(|(path, at)| last.get(*path) != Some(at)).collect();
+        let written: Vec<_> = now
+            .iter()
+            .filter(|(path, at)| last.get(*path) != Some(at))
+            .collect();
         let seen = format!("it wrote {written:?}");
         if !written.is_empty() {
             since = std::time::Instant::now();
         }
         last = now;
-        if since.elapsed() >= REST { Ok(()) } else { Err(seen) }
+        if since.elapsed() >= REST {
+            Ok(())
+        } else {
+            Err(seen)
+        }
     });
 }
 
-/// Regression: `peers` and `heartbeat` were rewritten every ten seconds, and `peers` at each failed attempt to connect.
+/// Regression: `peers` and `heartbeat` were rewritten every ten seconds, and `peers` at each failed
+/// attempt to connect.
 #[test]
 fn an_idle_node_writes_nothing_also_while_a_peer_is_off() {
     let mut cluster = Cluster::start(3);

@@ -9,14 +9,23 @@ use troupe_harness::{Client, Cluster, Connection, Home, now_s, wait_until};
 /// Enough partitions that each node leads some.
 const PARTITIONS: usize = 12;
 
-/// Creates a job in each partition and takes it. A request is repeated only if it was certainly not applied.
+/// Creates a job in each partition and takes it. A request is repeated only if it was certainly not
+/// applied.
 fn pass_jobs(client: &Client, queue: &str) {
     for partition in (0..PARTITIONS).map(|number| format!("{queue} {number}")) {
         client
-            .call(client.put_request(&partition, "job", None, "work").with("if-none-match", "*"))
+            .call(
+                client
+                    .put_request(&partition, "job", None, "work")
+                    .with("if-none-match", "*"),
+            )
             .expect(204);
         let taken = client
-            .call(client.request("POST", Some(&partition), &[("take", "")]).with_body("{}"))
+            .call(
+                client
+                    .request("POST", Some(&partition), &[("take", "")])
+                    .with_body("{}"),
+            )
             .expect(200);
         assert_eq!(taken.json()["items"][0]["sk"], "job");
     }
@@ -28,7 +37,11 @@ fn count_with_ids(client: &Client) {
         let id = format!("{}-{:024}", now_s() * 1000, rand::random::<u64>());
         let body = json!({ "id": id, "ops": [{ "sk": "n", "add": 1 }] }).to_string();
         client
-            .call(client.request("POST", Some(&partition), &[("transact", "")]).with_body(body))
+            .call(
+                client
+                    .request("POST", Some(&partition), &[("transact", "")])
+                    .with_body(body),
+            )
             .expect(200);
     }
 }
@@ -62,17 +75,29 @@ fn a_leader_zone_leads_all_transactions_and_they_go_on_when_it_is_lost() {
     let mut cluster = Cluster::start(3);
     let id = cluster.command(2, &["node", "id", "--quiet"]);
     cluster.command(0, &["layout", "assign", &id[..64], "--zone", "near"]);
-    assert!(!cluster.try_command(0, &["layout", "config", "--leader-zones", "near,nowhere"]).is_success());
+    assert!(
+        !cluster
+            .try_command(0, &["layout", "config", "--leader-zones", "near,nowhere"])
+            .is_success()
+    );
     cluster.command(0, &["layout", "config", "--leader-zones", "near"]);
     cluster.apply();
-    assert!(cluster.command(0, &["layout", "show"]).contains("Transactions are led from near."));
+    assert!(
+        cluster
+            .command(0, &["layout", "show"])
+            .contains("Transactions are led from near.")
+    );
     wait_until("only the node in that zone decides", || {
         let recorded = || [0, 1, 2].map(|at| cluster.gauge(at, "outcome_bytes"));
         let before = recorded();
         count_with_ids(&cluster.client(0));
         let after = recorded();
         let leads = after[..2] == before[..2] && after[2] > before[2];
-        if leads { Ok(()) } else { Err(format!("outcomes grew from {before:?} to {after:?}")) }
+        if leads {
+            Ok(())
+        } else {
+            Err(format!("outcomes grew from {before:?} to {after:?}"))
+        }
     });
     cluster.stop(2);
     pass_jobs(&cluster.client(0), "queue");
@@ -99,14 +124,18 @@ fn a_take_whose_connection_is_closed_while_the_disk_stalls_takes_nothing() {
     let tools = Home::new();
     let (cluster, sign) = start_with_a_disk_that_stalls(1, &tools);
     let client = cluster.client(0);
-    let take = || client.request("POST", Some("queue"), &[("take", "")]).with_body("{}");
+    let take = || {
+        client
+            .request("POST", Some("queue"), &[("take", "")])
+            .with_body("{}")
+    };
     let send = |request| Connection::sending(client.addr, &client.sign(request));
     let wait_for_requests = |count| {
-        wait_until(&format!("{count} requests are in flight"), || {
-            match cluster.gauge(0, "requests_in_flight") {
-                in_flight if in_flight == count => Ok(()),
-                in_flight => Err(format!("{in_flight} are")),
-            }
+        wait_until(&format!("{count} requests are in flight"), || match cluster
+            .gauge(0, "requests_in_flight")
+        {
+            in_flight if in_flight == count => Ok(()),
+            in_flight => Err(format!("{in_flight} are")),
         });
     };
     client.put("queue", "job", None, "work").expect(204);
@@ -114,7 +143,11 @@ fn a_take_whose_connection_is_closed_while_the_disk_stalls_takes_nothing() {
     let mut stuck = send(client.put_request("queue", "later job", None, "work"));
     wait_until("the node knows of the stall", || {
         let ready = cluster.admin(0).get("/readyz", &[]);
-        if ready.text().contains("disk") { Ok(()) } else { Err(ready.to_string()) }
+        if ready.text().contains("disk") {
+            Ok(())
+        } else {
+            Err(ready.to_string())
+        }
     });
     let taking = send(take());
     wait_for_requests(2);
@@ -122,5 +155,8 @@ fn a_take_whose_connection_is_closed_while_the_disk_stalls_takes_nothing() {
     wait_for_requests(1);
     std::fs::remove_file(sign).unwrap();
     stuck.receive().unwrap().expect(204);
-    assert_eq!(client.call(take()).expect(200).json()["items"][0]["sk"], "job");
+    assert_eq!(
+        client.call(take()).expect(200).json()["items"][0]["sk"],
+        "job"
+    );
 }

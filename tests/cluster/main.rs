@@ -1,7 +1,11 @@
-//! The promises of a cluster, checked against real processes on loopback addresses. One topic per file. No test depends
-//! on the server's internals.
+//! The promises of a cluster, checked against real processes on loopback addresses. One topic per
+//! file. No test depends on the server's internals.
 
-#![expect(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on has failed")]
+#![expect(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    reason = "a test that cannot go on has failed"
+)]
 
 mod replicas;
 

@@ -16,10 +16,17 @@ pub(crate) fn wait_until_settled(cluster: &Cluster) {
 pub(crate) fn wait_until_settled_at(cluster: &Cluster, at: usize) {
     let version = cluster.layout_version();
     wait_within(HAND_OVER, "the older layout versions are retired", || {
-        let history = cluster.admin(at).get("/v2/GetClusterLayoutHistory", &[]).expect(200).json();
-        let is_current = |row: &serde_json::Value| row["version"] == version && row["status"] == "Current";
+        let history = cluster
+            .admin(at)
+            .get("/v2/GetClusterLayoutHistory", &[])
+            .expect(200)
+            .json();
+        let is_current =
+            |row: &serde_json::Value| row["version"] == version && row["status"] == "Current";
         let versions = history["versions"].as_array().cloned().unwrap_or_default();
-        let live = versions.iter().filter(|row| row["status"] == "Current" || row["status"] == "Draining");
+        let live = versions
+            .iter()
+            .filter(|row| row["status"] == "Current" || row["status"] == "Draining");
         if live.clone().count() == 1 && live.clone().all(is_current) {
             Ok(())
         } else {
@@ -42,15 +49,29 @@ fn a_fourth_node_joins_and_another_one_leaves_under_load() {
     cluster.apply();
     wait_until_settled(&cluster);
     wait_until("who left is cut off", || {
-        let status = cluster.admin(0).get("/v2/GetClusterStatus", &[]).expect(200).json();
+        let status = cluster
+            .admin(0)
+            .get("/v2/GetClusterStatus", &[])
+            .expect(200)
+            .json();
         let nodes = status["nodes"].as_array().into_iter().flatten();
-        let is_up = nodes.clone().any(|node| node["id"] == leaver.as_str() && node["isUp"] == true);
-        if is_up { Err(status.to_string()) } else { Ok(()) }
+        let is_up = nodes
+            .clone()
+            .any(|node| node["id"] == leaver.as_str() && node["isUp"] == true);
+        if is_up {
+            Err(status.to_string())
+        } else {
+            Ok(())
+        }
     });
     let acknowledged = load.acknowledged();
     wait_until("writes go on", || {
         let now = load.acknowledged();
-        if now > acknowledged + 100 { Ok(()) } else { Err(now.to_string()) }
+        if now > acknowledged + 100 {
+            Ok(())
+        } else {
+            Err(now.to_string())
+        }
     });
     let promises = load.finish();
     for at in [0, 2, fourth] {
@@ -64,14 +85,25 @@ fn a_fourth_node_joins_and_another_one_leaves_under_load() {
 fn a_dead_node_is_replaced_and_nobody_waits_for_it() {
     let mut cluster = Cluster::start(3);
     let written = cluster.client(0);
-    (0..50).for_each(|at| _ = written.put(&format!("pk-{at}"), "sk", None, "kept").expect(204));
+    (0..50).for_each(|at| {
+        _ = written
+            .put(&format!("pk-{at}"), "sk", None, "kept")
+            .expect(204)
+    });
     cluster.kill(2);
     let dead = cluster.members[2].id.clone();
     let fourth = cluster.add_node();
     cluster.command(0, &["layout", "remove", &dead]);
     cluster.assign(&[fourth]);
-    let history = cluster.admin(0).get("/v2/GetClusterLayoutHistory", &[]).expect(200).json();
-    assert_eq!(history["versions"][1]["status"], "Draining", "the dead node may still hold something");
+    let history = cluster
+        .admin(0)
+        .get("/v2/GetClusterLayoutHistory", &[])
+        .expect(200)
+        .json();
+    assert_eq!(
+        history["versions"][1]["status"], "Draining",
+        "the dead node may still hold something"
+    );
     let said = cluster.command(0, &["layout", "skip-dead-nodes", "--version", "2"]);
     assert!(said.contains(&dead), "{said}");
     // A node also reads by the older version until it learns that the version is retired.
@@ -81,11 +113,13 @@ fn a_dead_node_is_replaced_and_nobody_waits_for_it() {
         let client = cluster.client(fourth);
         let key = format!("pk-{at}");
         // A node that has just lost a replica may return an error for a moment.
-        wait_until("the item is read", || match client.get_accepting(&key, "sk", "application/json") {
-            answer if answer.status == 503 => Err(answer.to_string()),
-            answer => {
-                assert!(Item::of_answer(&answer.expect(200)).holds(&[Some("kept")]));
-                Ok(())
+        wait_until("the item is read", || {
+            match client.get_accepting(&key, "sk", "application/json") {
+                answer if answer.status == 503 => Err(answer.to_string()),
+                answer => {
+                    assert!(Item::of_answer(&answer.expect(200)).holds(&[Some("kept")]));
+                    Ok(())
+                }
             }
         });
     }

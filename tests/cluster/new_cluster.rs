@@ -11,19 +11,31 @@ const ITEMS: usize = 60;
 
 fn write_items(cluster: &Cluster) {
     for item in 0..ITEMS {
-        cluster.client(item % 3).put(&format!("p{item}"), "sk", None, "kept").expect(204);
+        cluster
+            .client(item % 3)
+            .put(&format!("p{item}"), "sk", None, "kept")
+            .expect(204);
     }
     (0..3).for_each(|at| cluster.wait_for_gauge(at, "items", ITEMS as u64));
 }
 
 fn missing(cluster: &Cluster, at: usize) -> Vec<usize> {
     let client = cluster.client(at);
-    (0..ITEMS).filter(|item| !client.read(&format!("p{item}"), "sk").holds(&[Some("kept")])).collect()
+    (0..ITEMS)
+        .filter(|item| {
+            !client
+                .read(&format!("p{item}"), "sk")
+                .holds(&[Some("kept")])
+        })
+        .collect()
 }
 
 /// Runs the command at a stopped node, which gets a new id.
 pub(crate) fn revive(cluster: &mut Cluster, at: usize) {
-    cluster.members[at].id = cluster.command(at, &["meta", "new-cluster", "--yes", "-q"]).trim().to_owned();
+    cluster.members[at].id = cluster
+        .command(at, &["meta", "new-cluster", "--yes", "-q"])
+        .trim()
+        .to_owned();
 }
 
 #[test]
@@ -46,7 +58,11 @@ fn one_surviving_copy_becomes_a_new_cluster_and_grows_again() {
     // A node of the old cluster comes back: neither takes anything from the other.
     cluster.start_node(1);
     wait_for_text("different clusters", || cluster.node(1).log());
-    assert!(!cluster.command(0, &["layout", "show"]).contains(&cluster.members[1].id));
+    assert!(
+        !cluster
+            .command(0, &["layout", "show"])
+            .contains(&cluster.members[1].id)
+    );
     cluster.stop(1);
 
     for at in [1, 2] {
@@ -63,7 +79,11 @@ fn one_surviving_copy_becomes_a_new_cluster_and_grows_again() {
     }
     wait_until("the older layout has retired", || {
         let history = cluster.command(0, &["layout", "history"]);
-        if history.contains("draining") { Err(history) } else { Ok(()) }
+        if history.contains("draining") {
+            Err(history)
+        } else {
+            Ok(())
+        }
     });
     cluster.kill(0);
     assert_eq!(missing(&cluster, 1), [0_usize; 0]);
@@ -75,7 +95,10 @@ fn a_snapshot_becomes_a_copy_to_try_things_on_beside_the_original() {
     let mut cluster = Cluster::start(3);
     write_items(&cluster);
     (0..3).for_each(|at| cluster.wait_until_compared(at));
-    let snapshot = cluster.command(0, &["meta", "snapshot", "-q"]).trim().to_owned();
+    let snapshot = cluster
+        .command(0, &["meta", "snapshot", "-q"])
+        .trim()
+        .to_owned();
     let copy = cluster.add_node();
     cluster.stop(copy);
     let meta = cluster.home(copy).path().join("meta");
@@ -85,49 +108,78 @@ fn a_snapshot_becomes_a_copy_to_try_things_on_beside_the_original() {
     cluster.start_node(copy);
     cluster.wait_until_served(copy);
     assert_eq!(missing(&cluster, copy), [0_usize; 0]);
-    cluster.client(copy).put("p0", "sk", None, "changed in the copy").expect(204);
+    cluster
+        .client(copy)
+        .put("p0", "sk", None, "changed in the copy")
+        .expect(204);
     cluster.command(copy, &["key", "create", "of the copy"]);
     for at in 0..3 {
         assert_eq!(missing(&cluster, at), [0_usize; 0], "the original goes on");
-        assert!(!cluster.command(at, &["key", "list"]).contains("of the copy"));
+        assert!(
+            !cluster
+                .command(at, &["key", "list"])
+                .contains("of the copy")
+        );
     }
 }
 
-/// Each snapshot holds the incarnations of the other nodes as of its own time, and no node knows newer ones.
+/// Each snapshot holds the incarnations of the other nodes as of its own time, and no node knows
+/// newer ones.
 #[test]
 fn nodes_that_all_go_back_to_their_snapshots_serve_again() {
     let mut cluster = Cluster::start(3);
     write_items(&cluster);
     (0..3).for_each(|at| cluster.wait_until_compared(at));
     let take = |at| {
-        let snapshot = cluster.command(at, &["meta", "snapshot", "-q"]).trim().to_owned();
+        let snapshot = cluster
+            .command(at, &["meta", "snapshot", "-q"])
+            .trim()
+            .to_owned();
         // Write between the snapshots, so that they all differ.
         cluster.command(at, &["bucket", "create", &format!("after-{at}")]);
-        cluster.client(at).put("later", &at.to_string(), None, "x").expect(204);
+        cluster
+            .client(at)
+            .put("later", &at.to_string(), None, "x")
+            .expect(204);
         snapshot
     };
     let snapshots: Vec<String> = (0..3).map(take).collect();
     let issued = now_ms();
-    cluster.client(0).revoke(&json!({ "prefix": "u/ann/" })).expect(204);
+    cluster
+        .client(0)
+        .revoke(&json!({ "prefix": "u/ann/" }))
+        .expect(204);
     (0..3).for_each(|at| cluster.stop(at));
     for (at, snapshot) in snapshots.iter().enumerate() {
         let home = cluster.home(at).path().to_owned();
         let meta = home.join("meta");
         let old = home.join("old");
         std::fs::rename(&meta, &old).unwrap();
-        std::fs::rename(old.join(Path::new(snapshot).strip_prefix(&meta).unwrap()), &meta).unwrap();
+        std::fs::rename(
+            old.join(Path::new(snapshot).strip_prefix(&meta).unwrap()),
+            &meta,
+        )
+        .unwrap();
     }
     (0..3).for_each(|at| cluster.start_node(at));
     (0..3).for_each(|at| cluster.wait_until_served(at));
     for at in 0..3 {
         assert_eq!(missing(&cluster, at), [0_usize; 0]);
-        cluster.client(at).put("now", &at.to_string(), None, "x").expect(204);
+        cluster
+            .client(at)
+            .put("now", &at.to_string(), None, "x")
+            .expect(204);
         cluster.command(at, &["bucket", "create", &format!("restored-{at}")]);
     }
     let buckets = cluster.command(0, &["bucket", "list"]);
-    assert!(buckets.contains("after-0") && !buckets.contains("after-2"), "{buckets}");
+    assert!(
+        buckets.contains("after-0") && !buckets.contains("after-2"),
+        "{buckets}"
+    );
     for at in 0..3 {
-        wait_for_status("the revoked user stays out", 403, || read_as_user(&cluster, at, issued));
+        wait_for_status("the revoked user stays out", 403, || {
+            read_as_user(&cluster, at, issued)
+        });
         read_as_user(&cluster, at, now_ms()).expect(404);
     }
 }

@@ -3,8 +3,8 @@
 use crate::faults::lose_disk;
 use std::collections::BTreeMap;
 use troupe_harness::{
-    BUCKET, Client, Cluster, Config, Credentials, Home, Node, RPC_SECRET, free_address, wait_for_status,
-    wait_for_text,
+    BUCKET, Client, Cluster, Config, Credentials, Home, Node, RPC_SECRET, free_address,
+    wait_for_status, wait_for_text,
 };
 
 const KEY: &str = "GK0123456789abcdef01234567";
@@ -15,7 +15,10 @@ const ITEMS: usize = 50;
 /// A cluster whose machines all have the same default bucket and key in their environment.
 fn cluster() -> Cluster {
     let pair = format!("{KEY}:{SECRET}");
-    let environment = [("TROUPE_DEFAULT_BUCKET", DEFAULT), ("TROUPE_DEFAULT_KEY", &pair)];
+    let environment = [
+        ("TROUPE_DEFAULT_BUCKET", DEFAULT),
+        ("TROUPE_DEFAULT_KEY", &pair),
+    ];
     let cluster = Cluster::start_under(3, "", &environment);
     (0..3).for_each(|at| wait_for(&cluster, at, 204));
     cluster
@@ -25,13 +28,23 @@ fn client(cluster: &Cluster, at: usize) -> Client {
     let key_id = KEY.to_owned();
     let secret = SECRET.to_owned();
     let region = "garage".to_owned();
-    Client::new(cluster.members[at].k2v_addr, Credentials { key_id, secret, region }, DEFAULT)
+    Client::new(
+        cluster.members[at].k2v_addr,
+        Credentials {
+            key_id,
+            secret,
+            region,
+        },
+        DEFAULT,
+    )
 }
 
 /// Waits until a write with the default key gets this status.
 fn wait_for(cluster: &Cluster, at: usize, status: u16) {
     let client = client(cluster, at);
-    wait_for_status(&format!("node {at} answers {status}"), status, || client.put("probe", "sk", None, "x"));
+    wait_for_status(&format!("node {at} answers {status}"), status, || {
+        client.put("probe", "sk", None, "x")
+    });
 }
 
 /// The statuses that reads of all items get through a node.
@@ -39,7 +52,9 @@ fn statuses(cluster: &Cluster, at: usize) -> BTreeMap<u16, usize> {
     let client = client(cluster, at);
     let mut statuses = BTreeMap::new();
     for item in 0..ITEMS {
-        *statuses.entry(client.get(&format!("p{item}"), "sk").settled().status).or_default() += 1;
+        *statuses
+            .entry(client.get(&format!("p{item}"), "sk").settled().status)
+            .or_default() += 1;
     }
     statuses
 }
@@ -49,7 +64,9 @@ fn statuses(cluster: &Cluster, at: usize) -> BTreeMap<u16, usize> {
 fn a_machine_that_starts_anew_takes_no_bucket_name_or_grant() {
     let mut cluster = cluster();
     for item in 0..ITEMS {
-        client(&cluster, item % 3).put(&format!("p{item}"), "sk", None, "kept").expect(204);
+        client(&cluster, item % 3)
+            .put(&format!("p{item}"), "sk", None, "kept")
+            .expect(204);
     }
     let buckets = |cluster: &Cluster, at: usize| cluster.command(at, &["bucket", "list"]);
     let before = buckets(&cluster, 0);
@@ -66,13 +83,28 @@ fn a_machine_that_starts_anew_takes_no_bucket_name_or_grant() {
     cluster.start_node(2);
     for at in [0, 1, 2] {
         wait_for(&cluster, at, 204);
-        assert_eq!(statuses(&cluster, at), BTreeMap::from([(200, ITEMS)]), "through node {at}");
+        assert_eq!(
+            statuses(&cluster, at),
+            BTreeMap::from([(200, ITEMS)]),
+            "through node {at}"
+        );
     }
-    wait_for_text("this node has no role", || cluster.command(stranger, &["status"]));
-    assert_eq!(buckets(&cluster, 0).lines().count(), before.lines().count() + 1);
+    wait_for_text("this node has no role", || {
+        cluster.command(stranger, &["status"])
+    });
+    assert_eq!(
+        buckets(&cluster, 0).lines().count(),
+        before.lines().count() + 1
+    );
     let granted = cluster.command(0, &["bucket", "info", DEFAULT]);
-    let grant = granted.lines().find(|line| line.contains(KEY)).unwrap_or_default();
-    assert!(!grant.contains("owner") && !grant.contains("RWO"), "{granted}");
+    let grant = granted
+        .lines()
+        .find(|line| line.contains(KEY))
+        .unwrap_or_default();
+    assert!(
+        !grant.contains("owner") && !grant.contains("RWO"),
+        "{granted}"
+    );
 }
 
 #[test]
@@ -90,7 +122,14 @@ fn what_was_revoked_stays_revoked_after_every_restart() {
     for at in 0..3 {
         // The default key may still read, which shows that its bucket is the one of before.
         client(&cluster, at).get("probe", "sk").expect(200);
-        assert_eq!(client(&cluster, at).put("probe", "sk", None, "x").settled().status, 403, "at node {at}");
+        assert_eq!(
+            client(&cluster, at)
+                .put("probe", "sk", None, "x")
+                .settled()
+                .status,
+            403,
+            "at node {at}"
+        );
     }
 }
 
@@ -102,17 +141,33 @@ fn of_several_operators_who_want_a_name_at_once_one_gets_it() {
         let create = |at| cluster.try_command(at, &["bucket", "create", &name]);
         let outputs = std::thread::scope(|scope| {
             let racers: Vec<_> = (0..3).map(|at| scope.spawn(move || create(at))).collect();
-            racers.into_iter().map(|racer| racer.join().unwrap()).collect::<Vec<_>>()
+            racers
+                .into_iter()
+                .map(|racer| racer.join().unwrap())
+                .collect::<Vec<_>>()
         });
         let said: Vec<_> = outputs.iter().map(|output| &output.err).collect();
-        assert_eq!(outputs.iter().filter(|output| output.is_success()).count(), 1, "{said:?}");
-        assert_eq!(said.iter().filter(|said| said.contains("already taken")).count(), 2, "{said:?}");
+        assert_eq!(
+            outputs.iter().filter(|output| output.is_success()).count(),
+            1,
+            "{said:?}"
+        );
+        assert_eq!(
+            said.iter()
+                .filter(|said| said.contains("already taken"))
+                .count(),
+            2,
+            "{said:?}"
+        );
     }
     let admin = cluster.admin(1);
     let buckets = admin.get("/v2/ListBuckets", &[]).expect(200).json();
     let names = |bucket: &serde_json::Value| bucket["globalAliases"].as_array().map_or(0, Vec::len);
     let buckets = buckets.as_array().unwrap();
-    assert!(buckets.iter().all(|bucket| names(bucket) == 1), "a bucket has no name: {buckets:?}");
+    assert!(
+        buckets.iter().all(|bucket| names(bucket) == 1),
+        "a bucket has no name: {buckets:?}"
+    );
     assert_eq!(buckets.len(), 7, "six rounds, and `{BUCKET}`");
 }
 
@@ -126,7 +181,9 @@ fn storage_nodes_go_on_without_their_gateways() {
         cluster.command(0, &["layout", "assign", "-z", "edge", "-g", &id]);
     }
     cluster.apply();
-    gateways.iter().for_each(|&at| cluster.wait_until_served(at));
+    gateways
+        .iter()
+        .for_each(|&at| cluster.wait_until_served(at));
     gateways.iter().for_each(|&at| cluster.kill(at));
     cluster.command(1, &["bucket", "create", "made-without-them"]);
     // After a restart, a node must reach a majority again.
@@ -136,7 +193,8 @@ fn storage_nodes_go_on_without_their_gateways() {
     cluster.client(0).put("pk", "sk", None, "x").expect(204);
 }
 
-/// The two nodes with the smaller ids advertise addresses at which nothing listens, so only the third can be reached.
+/// The two nodes with the smaller ids advertise addresses at which nothing listens, so only the
+/// third can be reached.
 #[test]
 fn two_nodes_behind_nat_name_their_missing_link_and_found_a_cluster_through_the_third() {
     let mut homes = [(); 3].map(|()| {
@@ -146,8 +204,10 @@ fn two_nodes_behind_nat_name_their_missing_link_and_found_a_cluster_through_the_
     homes.sort_by(|(one, _), (other, _)| one.cmp(other));
     let [(first_id, first), (second_id, second), (hub_id, hub)] = homes;
     let hub_addr = free_address();
-    let environment =
-        [("TROUPE_DEFAULT_BUCKET", DEFAULT.to_owned()), ("TROUPE_DEFAULT_KEY", format!("{KEY}:{SECRET}"))];
+    let environment = [
+        ("TROUPE_DEFAULT_BUCKET", DEFAULT.to_owned()),
+        ("TROUPE_DEFAULT_KEY", format!("{KEY}:{SECRET}")),
+    ];
     let environment = environment.map(|(name, value)| (name.to_owned(), value));
     let start = |home, rpc, peers: &[String], public_addr, expect: usize| {
         let config = Config::at(free_address(), rpc, 3)
@@ -162,18 +222,28 @@ fn two_nodes_behind_nat_name_their_missing_link_and_found_a_cluster_through_the_
     let hub = start(hub, hub_addr, &[], hub_addr, 4);
     let peers = [format!("{hub_id}@{hub_addr}")];
     let hidden = [first, second].map(|home| start(home, free_address(), &peers, free_address(), 3));
-    wait_for_text(&format!("no link with node {}", &second_id[..16]), || hidden[0].log());
-    wait_for_text(&format!("no link with node {}", &first_id[..16]), || hidden[1].log());
+    wait_for_text(&format!("no link with node {}", &second_id[..16]), || {
+        hidden[0].log()
+    });
+    wait_for_text(&format!("no link with node {}", &first_id[..16]), || {
+        hidden[1].log()
+    });
 
     let _hub = start(hub.stop(), hub_addr, &[], hub_addr, 3);
     let [writer, reader] = hidden.each_ref().map(|node| {
         let region = "garage".to_owned();
         Client::new(
             node.addr,
-            Credentials { key_id: KEY.to_owned(), secret: SECRET.to_owned(), region },
+            Credentials {
+                key_id: KEY.to_owned(),
+                secret: SECRET.to_owned(),
+                region,
+            },
             DEFAULT,
         )
     });
-    wait_for_status("one hidden node takes writes", 204, || writer.put("pk", "sk", None, "x"));
+    wait_for_status("one hidden node takes writes", 204, || {
+        writer.put("pk", "sk", None, "x")
+    });
     wait_for_status("the other returns them", 200, || reader.get("pk", "sk"));
 }

@@ -2,7 +2,12 @@
 
 use troupe_harness::{Cluster, rounds};
 
-fn writes_at_one_node_and_reads_at_the_others(cluster: &Cluster, nodes: &[usize], writes: usize, name: &str) {
+fn writes_at_one_node_and_reads_at_the_others(
+    cluster: &Cluster,
+    nodes: &[usize],
+    writes: usize,
+    name: &str,
+) {
     let clients: Vec<_> = nodes.iter().map(|&at| cluster.client(at)).collect();
     for round in 0..writes {
         let writer = &clients[round % clients.len()];
@@ -12,13 +17,22 @@ fn writes_at_one_node_and_reads_at_the_others(cluster: &Cluster, nodes: &[usize]
         let value = round.to_string();
         writer.put(&pk, &sk, None, &value).expect(204);
         let item = reader.read(&pk, &sk);
-        assert!(item.holds(&[Some(&value)]), "write {round} is not read: {item:?}");
+        assert!(
+            item.holds(&[Some(&value)]),
+            "write {round} is not read: {item:?}"
+        );
         if round % 50 == 49 {
-            let index = reader.index(&[("prefix", &format!("{name}-"))]).expect(200).json();
+            let index = reader
+                .index(&[("prefix", &format!("{name}-"))])
+                .expect(200)
+                .json();
             let rows = index["partitionKeys"].as_array().unwrap();
             assert_eq!(rows.len(), 50, "{index}");
             let entries = round as u64 / 50 + 1;
-            assert!(rows.iter().all(|row| row["entries"] == entries), "{entries} entries each: {index}");
+            assert!(
+                rows.iter().all(|row| row["entries"] == entries),
+                "{entries} entries each: {index}"
+            );
         }
     }
 }

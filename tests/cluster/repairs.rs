@@ -20,7 +20,8 @@ fn written() -> Cluster {
 
 /// The key of an item's row: 16 bytes of its partition's place, and its sort key.
 fn item_key(meta: &Path, sort_key: &[u8]) -> Vec<u8> {
-    let data = fs::read(find(meta, "data.mdb").expect("there is a store")).expect("the tree is readable");
+    let data =
+        fs::read(find(meta, "data.mdb").expect("there is a store")).expect("the tree is readable");
     let at = memchr::memmem::find(&data, sort_key).expect("the item is in the tree");
     data[at - 16..at + sort_key.len()].to_vec()
 }
@@ -50,13 +51,22 @@ fn a_damaged_item_is_replaced_from_the_other_replicas() {
         cluster.command(1, &["repair", "scrub"]);
         wait_until("the scrub ends", || {
             let said = cluster.command(1, &["worker", "info", number]);
-            if said.contains("Idle") && said.contains(expected) { Ok(()) } else { Err(said) }
+            if said.contains("Idle") && said.contains(expected) {
+                Ok(())
+            } else {
+                Err(said)
+            }
         });
     };
     scrub("last scrub: 1 damaged items, 1 of them replaced");
     scrub("last scrub: 0 damaged items, 0 of them replaced, 0 partitions corrected");
     for at in 0..3 {
-        assert!(cluster.client(at).read("pk", "victim").holds(&[Some(VALUE)]));
+        assert!(
+            cluster
+                .client(at)
+                .read("pk", "victim")
+                .holds(&[Some(VALUE)])
+        );
     }
 }
 
@@ -64,7 +74,9 @@ fn a_damaged_item_is_replaced_from_the_other_replicas() {
 fn a_damaged_item_is_replaced_when_it_is_read() {
     let cluster = damaged();
     assert!(cluster.client(1).read("pk", "victim").holds(&[Some(VALUE)]));
-    wait_for_text("is replaced with the copy of the other replicas", || cluster.node(1).log());
+    wait_for_text("is replaced with the copy of the other replicas", || {
+        cluster.node(1).log()
+    });
     cluster.command(1, &["repair", "scrub"]);
     let is_intact =
         |log: &str| log.contains("scrub done: 0 damaged items, 0 replaced, 0 partitions corrected");
@@ -85,9 +97,11 @@ fn an_item_whose_key_is_damaged_comes_back_by_itself() {
     other[15] ^= 1;
     damage(&meta, &key, &other);
     cluster.start_node(1);
-    wait_until("the item is back", || match (cluster.gauge(1, "items"), cluster.node(1).log()) {
-        (2, log) if log.contains("lacks rows") => Ok(()),
-        (items, log) => Err(format!("{items} items, {log}")),
+    wait_until("the item is back", || {
+        match (cluster.gauge(1, "items"), cluster.node(1).log()) {
+            (2, log) if log.contains("lacks rows") => Ok(()),
+            (items, log) => Err(format!("{items} items, {log}")),
+        }
     });
     // The orphaned row does not delay the node that gains the shard.
     let leaver = cluster.members[2].id.clone();
@@ -96,6 +110,11 @@ fn an_item_whose_key_is_damaged_comes_back_by_itself() {
     cluster.assign(&[fourth]);
     wait_until_settled(&cluster);
     for at in [0, 1, fourth] {
-        assert!(cluster.client(at).read("pk", "victim").holds(&[Some(VALUE)]));
+        assert!(
+            cluster
+                .client(at)
+                .read("pk", "victim")
+                .holds(&[Some(VALUE)])
+        );
     }
 }

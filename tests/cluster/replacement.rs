@@ -18,16 +18,36 @@ fn a_layout_with_a_node_that_is_down_is_applied_only_if_the_operator_confirms() 
     cluster.command(0, &["layout", "assign", "-z", "elsewhere", &one]);
     cluster.command(0, &["layout", "assign", "-z", "elsewhere too", &down]);
     let shown = cluster.command(0, &["layout", "show"]);
-    assert!(rows(&shown, &one).iter().all(|row| row.ends_with(" up")), "{shown}");
+    assert!(
+        rows(&shown, &one).iter().all(|row| row.ends_with(" up")),
+        "{shown}"
+    );
     let rows_of_down = rows(&shown, &down);
     let is_marked = |row: &&str| row.contains("down for") || row.contains("not connected for");
-    assert!(rows_of_down.len() == 2 && rows_of_down.iter().all(is_marked), "{shown}");
+    assert!(
+        rows_of_down.len() == 2 && rows_of_down.iter().all(is_marked),
+        "{shown}"
+    );
 
-    let said = cluster.members[0].cli.fail(&["layout", "apply", "--version", "2"]).err;
-    let wanted = [&down, "1024 shards", "fewer copies", "layout apply --version 2 --allow-down-nodes"];
-    assert!(wanted.iter().all(|part| said.contains(part)) && !said.contains(&one), "{said}");
+    let said = cluster.members[0]
+        .cli
+        .fail(&["layout", "apply", "--version", "2"])
+        .err;
+    let wanted = [
+        &down,
+        "1024 shards",
+        "fewer copies",
+        "layout apply --version 2 --allow-down-nodes",
+    ];
+    assert!(
+        wanted.iter().all(|part| said.contains(part)) && !said.contains(&one),
+        "{said}"
+    );
     assert_eq!(cluster.layout_version(), 1);
-    cluster.command(0, &["layout", "apply", "--version", "2", "--allow-down-nodes"]);
+    cluster.command(
+        0,
+        &["layout", "apply", "--version", "2", "--allow-down-nodes"],
+    );
     assert_eq!(cluster.layout_version(), 2);
 }
 
@@ -56,7 +76,11 @@ fn replace_with_interruptions(cluster: &Cluster, arguments: &[&str]) -> u32 {
 fn a_node_that_lost_its_disk_and_its_key_is_replaced_by_one_command_whatever_interrupts_it() {
     let mut cluster = Cluster::start(3);
     let written = cluster.client(0);
-    (0..50).for_each(|at| _ = written.put(&format!("pk-{at}"), "sk", None, "kept").expect(204));
+    (0..50).for_each(|at| {
+        _ = written
+            .put(&format!("pk-{at}"), "sk", None, "kept")
+            .expect(204)
+    });
     cluster.kill(2);
     let dead = cluster.members[2].id.clone();
     let new = cluster.add_node();
@@ -67,33 +91,54 @@ fn a_node_that_lost_its_disk_and_its_key_is_replaced_by_one_command_whatever_int
     let other = cluster.members[1].id.clone();
     cluster.kill(1);
     let said = cluster.members[0].cli.fail(&replace).err;
-    assert!(said.contains(&other) && said.contains("--allow-down-nodes"), "{said}");
+    assert!(
+        said.contains(&other) && said.contains("--allow-down-nodes"),
+        "{said}"
+    );
     let shown = cluster.command(0, &["layout", "show"]);
-    assert!(!shown.contains("STAGED"), "a refused command leaves nothing behind: {shown}");
+    assert!(
+        !shown.contains("STAGED"),
+        "a refused command leaves nothing behind: {shown}"
+    );
     cluster.start_node(1);
     cluster.wait_until_all_are_linked();
 
     let said = cluster.members[0].cli.fail(&replace[..4]).err;
-    assert!(said.contains("takes its place") && said.contains("--yes"), "{said}");
+    assert!(
+        said.contains("takes its place") && said.contains("--yes"),
+        "{said}"
+    );
     let rounds = replace_with_interruptions(&cluster, &replace);
     println!("the command came to its end when it was run {rounds} times");
     let again = cluster.command(0, &replace);
     assert!(again.contains("holds all of its shards"), "{again}");
-    let layout = cluster.admin(0).get("/v2/GetClusterLayout", &[]).expect(200).json();
+    let layout = cluster
+        .admin(0)
+        .get("/v2/GetClusterLayout", &[])
+        .expect(200)
+        .json();
     assert_eq!(layout["version"], 2, "it was applied once");
     let roles = layout["roles"].as_array().unwrap();
-    let role = roles.iter().find(|role| role["id"] == new_id.as_str()).expect("the new node has a role");
-    assert_eq!((&role["zone"], &role["capacity"]), (&"zone2".into(), &1_000_000_000_u64.into()));
+    let role = roles
+        .iter()
+        .find(|role| role["id"] == new_id.as_str())
+        .expect("the new node has a role");
+    assert_eq!(
+        (&role["zone"], &role["capacity"]),
+        (&"zone2".into(), &1_000_000_000_u64.into())
+    );
 
     cluster.kill(1);
     for at in 0..50 {
         let client = cluster.client(new);
         let key = format!("pk-{at}");
-        wait_until("the item is read", || match client.get_accepting(&key, "sk", "application/json") {
-            answer if answer.status == 503 => Err(answer.to_string()),
-            answer => {
-                assert!(Item::of_answer(&answer.expect(200)).holds(&[Some("kept")]));
-                Ok(())
+        wait_until("the item is read", || {
+            match client.get_accepting(&key, "sk", "application/json") {
+                answer if answer.status == 503 => Err(answer.to_string()),
+                answer => {
+                    assert!(Item::of_answer(&answer.expect(200)).holds(&[Some("kept")]));
+                    Ok(())
+                }
             }
         });
     }

@@ -16,7 +16,10 @@ pub(crate) fn wait_until_nodes_agree(cluster: &Cluster, nodes: &[usize], partiti
             let values = |at: usize| {
                 let items = answers[at].json();
                 let items = items[0]["items"].as_array().cloned().unwrap_or_default();
-                items.into_iter().map(|item| (item["sk"].clone(), item["v"].clone())).collect::<Vec<_>>()
+                items
+                    .into_iter()
+                    .map(|item| (item["sk"].clone(), item["v"].clone()))
+                    .collect::<Vec<_>>()
             };
             if (1..clients.len()).any(|at| values(at) != values(0)) {
                 return Err(format!("{pk} differs"));

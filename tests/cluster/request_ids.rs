@@ -1,4 +1,5 @@
-//! The outcome of a request with an id outlives its leader, the disks that stored it, and its replicas.
+//! The outcome of a request with an id outlives its leader, the disks that stored it, and its
+//! replicas.
 
 use crate::faults::{lose_disk, wait_until_whole};
 use crate::membership::wait_until_settled_at;
@@ -8,18 +9,26 @@ use troupe_harness::{Cluster, now_s, wait_for_status};
 /// Enough partitions that each node leads some.
 const PARTITIONS: usize = 12;
 
-/// Sends the additions `1..=count` to each partition through one node. The same number has the same id, so it must always
-/// give that sum.
+/// Sends the additions `1..=count` to each partition through one node. The same number has the same
+/// id, so it must always give that sum.
 fn add_up_to(cluster: &Cluster, at: usize, began_s: u64, count: usize) {
     let client = cluster.client(at);
-    for (partition, sum) in (0..PARTITIONS).flat_map(|partition| (1..=count).map(move |sum| (partition, sum)))
+    for (partition, sum) in
+        (0..PARTITIONS).flat_map(|partition| (1..=count).map(move |sum| (partition, sum)))
     {
-        let body = json!({ "id": format!("{began_s}000-{sum:024}"), "ops": [{ "sk": "n", "add": 1 }] });
+        let body =
+            json!({ "id": format!("{began_s}000-{sum:024}"), "ops": [{ "sk": "n", "add": 1 }] });
         let request = client
             .request("POST", Some(&partition.to_string()), &[("transact", "")])
             .with_body(body.to_string());
-        let answer = wait_for_status("the addition has an outcome", 200, || client.call(request.clone()));
-        assert_eq!(answer.json()["results"][0]["sum"], sum, "partition {partition} through node {at}");
+        let answer = wait_for_status("the addition has an outcome", 200, || {
+            client.call(request.clone())
+        });
+        assert_eq!(
+            answer.json()["results"][0]["sum"],
+            sum,
+            "partition {partition} through node {at}"
+        );
     }
 }
 

@@ -1,4 +1,5 @@
-//! A change of the layout waits for requests that are planned by the old one, but never for a client.
+//! A change of the layout waits for requests that are planned by the old one, but never for a
+//! client.
 
 use serde_json::json;
 use std::io::Read;
@@ -20,10 +21,14 @@ fn a_hand_over_ends_while_a_body_arrives_and_an_answer_is_read() {
     let queries = json!(vec![json!({ "partitionKey": "pk" }); 500]).to_string();
     let search = client.request("SEARCH", None, &[]).with_body(queries);
     let mut download = Connection::open_narrow(cluster.node(0).addr).unwrap();
-    download.send(&client.credentials.sign(search).to_bytes()).unwrap();
+    download
+        .send(&client.credentials.sign(search).to_bytes())
+        .unwrap();
     let mut download = download.into_stream();
     // At this pace, the body lasts longer than the wait below.
-    let batch = client.request("POST", None, &[]).with_body(vec![b' '; 32 << 20]);
+    let batch = client
+        .request("POST", None, &[])
+        .with_body(vec![b' '; 32 << 20]);
     let mut upload = Connection::open_at(cluster.node(0).addr).unwrap();
     upload.send(&client.credentials.sign(batch).head()).unwrap();
     let mut trickle = move || {
@@ -41,7 +46,10 @@ fn a_hand_over_ends_while_a_body_arrives_and_an_answer_is_read() {
         });
         cluster.assign(&[new]);
         wait_until("the old version is historical", || {
-            let history = cluster.admin(0).get("/v2/GetClusterLayoutHistory", &[]).expect(200);
+            let history = cluster
+                .admin(0)
+                .get("/v2/GetClusterLayoutHistory", &[])
+                .expect(200);
             if history.json()["versions"][1]["status"] == "Historical" {
                 Ok(())
             } else {

@@ -10,11 +10,18 @@ pub(crate) fn start_with_a_disk_that_stalls(nodes: usize, tools: &Home) -> (Clus
     let library = tools.path().join("stalled_disk.so");
     let sign = tools.path().join("stalled");
     let source = tools.write("stalled_disk.c", include_str!("stalled_disk.c"));
-    let built = Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source).status();
+    let built = Command::new("cc")
+        .args(["-shared", "-fPIC", "-o"])
+        .arg(&library)
+        .arg(source)
+        .status();
     assert!(built.unwrap().success());
     let mut cluster = Cluster::start(nodes);
     cluster.stop(nodes - 1);
-    let environment = [("LD_PRELOAD", library.to_str().unwrap()), ("STALLED_WHILE", sign.to_str().unwrap())];
+    let environment = [
+        ("LD_PRELOAD", library.to_str().unwrap()),
+        ("STALLED_WHILE", sign.to_str().unwrap()),
+    ];
     cluster.start_node_under(nodes - 1, &environment);
     (0..nodes).for_each(|at| wait_until_ready(&cluster, at));
     (cluster, sign)
@@ -30,22 +37,44 @@ fn a_node_whose_disk_hangs_reports_that_and_is_not_ready_until_the_disk_goes_on(
     for at in [2, 0] {
         wait_until(&format!("node {at} reports the disk"), || {
             let metrics = cluster.admin(at).get("/metrics", &[]).expect(200);
-            let mut findings = metrics.text().lines().filter(|line| line.contains("disk_stuck"));
-            if findings.any(|line| line.ends_with(" 1")) { Ok(()) } else { Err(metrics.to_string()) }
+            let mut findings = metrics
+                .text()
+                .lines()
+                .filter(|line| line.contains("disk_stuck"));
+            if findings.any(|line| line.ends_with(" 1")) {
+                Ok(())
+            } else {
+                Err(metrics.to_string())
+            }
         });
         let status = cluster.command(at, &["status"]);
         assert!(status.contains("has completed no write"), "{status}");
         // With `status`, these make the calls of the console's overview.
-        assert!(cluster.command(at, &["stats", "--all-nodes"]).contains("journal_bytes"));
+        assert!(
+            cluster
+                .command(at, &["stats", "--all-nodes"])
+                .contains("journal_bytes")
+        );
         cluster.command(at, &["worker", "list", "-a"]);
         cluster.command(at, &["activity"]);
-        assert!(cluster.try_command(at, &["alarms"]).text().contains("no write"));
+        assert!(
+            cluster
+                .try_command(at, &["alarms"])
+                .text()
+                .contains("no write")
+        );
     }
     let stuck = cluster.admin(2);
     stuck.get("/livez", &[]).expect(200);
     assert!(stuck.get("/health", &[]).text().contains("shards"));
     for query in [&[][..], &[("readOnly", "true")]] {
-        assert!(stuck.get("/readyz", query).expect(503).text().contains("disk"));
+        assert!(
+            stuck
+                .get("/readyz", query)
+                .expect(503)
+                .text()
+                .contains("disk")
+        );
     }
     wait_for_text("critical, disk_stuck", || cluster.node(2).log());
     wait_until_ready(&cluster, 0);

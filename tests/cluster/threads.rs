@@ -1,4 +1,5 @@
-//! Nodes with several shard threads, as a machine with more cores than the tests' has them by default.
+//! Nodes with several shard threads, as a machine with more cores than the tests' has them by
+//! default.
 
 use serde_json::json;
 use troupe_harness::Cluster;
@@ -6,7 +7,9 @@ use troupe_harness::Cluster;
 #[test]
 fn a_batch_over_the_shards_of_several_threads_is_replicated_and_outlives_a_crash() {
     let mut cluster = Cluster::start_under(3, "", &[("TROUPE_SHARD_WORKERS", "4")]);
-    let items: Vec<_> = (0..200).map(|pk| json!({ "pk": pk.to_string(), "sk": "sk", "v": "eA==" })).collect();
+    let items: Vec<_> = (0..200)
+        .map(|pk| json!({ "pk": pk.to_string(), "sk": "sk", "v": "eA==" }))
+        .collect();
     cluster.client(0).insert_batch(&json!(items)).expect(204);
     cluster.kill(0);
     cluster.start_node(0);

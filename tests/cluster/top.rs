@@ -9,8 +9,13 @@ fn top_and_the_slow_log_name_the_partition_that_makes_the_load() {
     let writer = cluster.client(1);
     let reader = cluster.client(2);
     let item = |pk: &str, sk: &str| json!({ "pk": pk, "sk": sk, "v": "eA==" });
-    let batch =
-        |sk: &str| json!([item("hot\u{1b}", sk), item("hot\u{1b}", &format!("{sk}+")), item("warm", sk)]);
+    let batch = |sk: &str| {
+        json!([
+            item("hot\u{1b}", sk),
+            item("hot\u{1b}", &format!("{sk}+")),
+            item("warm", sk)
+        ])
+    };
     writer.insert_batch(&batch("a")).expect(204);
     // New keys each time, because an item takes only so many writes without a token.
     let mut written = 0;
@@ -20,21 +25,37 @@ fn top_and_the_slow_log_name_the_partition_that_makes_the_load() {
             let top = scope.spawn(|| cluster.command(0, &["top", "--seconds", "1"]));
             while !top.is_finished() {
                 written += 1;
-                writer.insert_batch(&batch(&written.to_string())).expect(204);
+                writer
+                    .insert_batch(&batch(&written.to_string()))
+                    .expect(204);
                 reader.get("hot\u{1b}", "a").expect(200);
             }
             top.join().unwrap()
         });
-        let first: Vec<&str> = shown.lines().nth(2).unwrap_or_default().split_whitespace().collect();
+        let first: Vec<&str> = shown
+            .lines()
+            .nth(2)
+            .unwrap_or_default()
+            .split_whitespace()
+            .collect();
         match first[..] {
             [reads, writes, id, r"data/hot\u{1b}"] if reads != "0.0" && writes != "0.0" => {
                 id.clone_into(&mut hash);
             }
             _ => return Err(shown),
         }
-        assert!(shown.contains("data/warm") && shown.contains(&cluster.credentials.key_id), "{shown}");
+        assert!(
+            shown.contains("data/warm") && shown.contains(&cluster.credentials.key_id),
+            "{shown}"
+        );
         let (_, disks) = shown.split_once("READS FROM DISKS").unwrap();
-        assert!(cluster.members.iter().all(|member| disks.contains(&member.id[..16])), "{shown}");
+        assert!(
+            cluster
+                .members
+                .iter()
+                .all(|member| disks.contains(&member.id[..16])),
+            "{shown}"
+        );
         Ok(())
     });
 
@@ -50,7 +71,11 @@ fn top_and_the_slow_log_name_the_partition_that_makes_the_load() {
             };
             let log = cluster.node(0).log();
             let is_it = |line: &str| [call, &hash, &peer].iter().all(|part| line.contains(part));
-            if log.lines().any(is_it) { Ok(()) } else { Err(log) }
+            if log.lines().any(is_it) {
+                Ok(())
+            } else {
+                Err(log)
+            }
         });
     }
 }
@@ -64,7 +89,11 @@ fn alarms_lists_what_only_another_node_knows_and_each_finding_once() {
             let shown = output.text();
             let is_expected = output.code == code && shown.matches(expected).count() == 1;
             // The disk of the machine that runs the tests may really be low.
-            if is_expected || (code == 0 && shown.contains("disk_low")) { Ok(()) } else { Err(shown) }
+            if is_expected || (code == 0 && shown.contains("disk_low")) {
+                Ok(())
+            } else {
+                Err(shown)
+            }
         });
     };
     wait_for(&cluster, 0, "No alarms");
@@ -72,7 +101,11 @@ fn alarms_lists_what_only_another_node_knows_and_each_finding_once() {
     cluster.stop(2);
     wait_for(&cluster, 1, &format!("Node {last} did not report"));
     cluster.start_node_configured(2, 2);
-    wait_for(&cluster, 1, &format!("warning, other_configuration, reported by {last}:"));
+    wait_for(
+        &cluster,
+        1,
+        &format!("warning, other_configuration, reported by {last}:"),
+    );
     cluster.command(0, &["key", "create", "job", "--expires-in", "2d"]);
     wait_for(&cluster, 1, "key_expires");
 }

@@ -3,12 +3,17 @@
 use serde_json::{Value, json};
 use troupe_harness::{BUCKET, Cluster, Response, check_error, now_s, wait_for_status};
 
-/// Reads an absent item with the temporary credentials of `u/ann/` that were `issued` at this Unix millisecond.
+/// Reads an absent item with the temporary credentials of `u/ann/` that were `issued` at this Unix
+/// millisecond.
 pub(crate) fn read_as_user(cluster: &Cluster, at: usize, issued: u64) -> Response {
     let policy = json!({
         "expires": now_s() + 3600, "issued": issued, "bucket": BUCKET, "prefix": "u/ann/", "read": true,
     });
-    cluster.client(at).delegated(&policy).get("u/ann/notes", "sk").settled()
+    cluster
+        .client(at)
+        .delegated(&policy)
+        .get("u/ann/notes", "sk")
+        .settled()
 }
 
 #[test]
@@ -19,14 +24,20 @@ fn limits_and_revocations_reach_a_node_that_was_down_and_each_node_counts_by_its
     cluster.command(0, &["key", "set", &key, "--bytes-per-second", "10"]);
     cluster.command(0, &["key", "set", &key, "--requests-per-second", "500"]);
     cluster.command(0, &["key", "revoke", &key, "--prefix", "u/ann/"]);
-    cluster.client(1).revoke(&json!({ "prefix": "u/bob/" })).expect(204);
+    cluster
+        .client(1)
+        .revoke(&json!({ "prefix": "u/bob/" }))
+        .expect(204);
     cluster.start_node(2);
 
     for at in 0..3 {
         let put = |prefix: &str| {
-            let policy =
-                json!({ "expires": now_s() + 3600, "bucket": BUCKET, "prefix": prefix, "write": true });
-            cluster.client(at).delegated(&policy).put(prefix, "sk", None, [0; 10_000]).settled()
+            let policy = json!({ "expires": now_s() + 3600, "bucket": BUCKET, "prefix": prefix, "write": true });
+            cluster
+                .client(at)
+                .delegated(&policy)
+                .put(prefix, "sk", None, [0; 10_000])
+                .settled()
         };
         for prefix in ["u/ann/", "u/bob/"] {
             check_error(
@@ -38,8 +49,16 @@ fn limits_and_revocations_reach_a_node_that_was_down_and_each_node_counts_by_its
         assert_ne!(put("u/eve/").status, 429);
         check_error(&put("u/eve/"), 429, "SlowDown");
     }
-    let line = format!("key delegate {key} --expires-in 1h --prefix u/ann/ --stored-bytes 1KiB -o json");
-    let made: Value = cluster.command(2, &line.split(' ').collect::<Vec<_>>()).parse().unwrap();
+    let line =
+        format!("key delegate {key} --expires-in 1h --prefix u/ann/ --stored-bytes 1KiB -o json");
+    let made: Value = cluster
+        .command(2, &line.split(' ').collect::<Vec<_>>())
+        .parse()
+        .unwrap();
     assert_eq!(made["policy"]["storedBytes"], 1024);
-    cluster.client(0).delegated(&made["policy"]).index(&[]).expect(200);
+    cluster
+        .client(0)
+        .delegated(&made["policy"])
+        .index(&[])
+        .expect(200);
 }

@@ -6,21 +6,33 @@ use troupe_harness::absence::{SHORT_TOMBSTONE_DELAY, measure};
 use troupe_harness::events::Follower;
 use troupe_harness::{Client, Cluster, base64};
 
-const QUERIES: [&[(&str, &str)]; 2] = [&[("partitions", r#"["p0","p1","p2","p3","p4","p5"]"#)], &[]];
+const QUERIES: [&[(&str, &str)]; 2] =
+    [&[("partitions", r#"["p0","p1","p2","p3","p4","p5"]"#)], &[]];
 
 /// Deletes one partition, and writes to two others, of which one is new in the first rounds.
 fn change(client: &Client, round: usize) {
     let pk = |offset: usize| format!("p{}", (round + offset) % 6);
     let item = |offset| json!({ "pk": pk(offset), "sk": round.to_string(), "v": base64("x") });
-    client.insert_batch(&Value::Array([1, 2].map(item).into())).expect(204);
-    client.delete_batch(&json!([{ "partitionKey": pk(0) }])).expect(200);
+    client
+        .insert_batch(&Value::Array([1, 2].map(item).into()))
+        .expect(204);
+    client
+        .delete_batch(&json!([{ "partitionKey": pk(0) }]))
+        .expect(200);
 }
 
 fn check_follow(followers: &mut [Follower], client: &Client) {
     let contents = client.contents();
     for follower in followers {
         follower.until_equal(&contents);
-        assert!(!follower.events.iter().any(|event| event.starts_with("reset")), "{:?}", follower.events);
+        assert!(
+            !follower
+                .events
+                .iter()
+                .any(|event| event.starts_with("reset")),
+            "{:?}",
+            follower.events
+        );
     }
 }
 
@@ -78,7 +90,9 @@ fn open_streams_follow_the_shards_to_a_node_that_replaces_another() {
     let client = cluster.client(0);
     change(&client, 0);
     let mut followers = QUERIES.map(|query| client.watch(query));
-    followers.iter_mut().for_each(|follower| _ = follower.until("ready"));
+    followers
+        .iter_mut()
+        .for_each(|follower| _ = follower.until("ready"));
     let fourth = cluster.add_node();
     cluster.command(0, &["layout", "remove", &cluster.members[1].id]);
     cluster.assign(&[fourth]);
@@ -89,7 +103,9 @@ fn open_streams_follow_the_shards_to_a_node_that_replaces_another() {
         cluster.kill(dying);
         change(&client, round);
         let contents = client.contents();
-        followers.iter_mut().for_each(|follower| follower.until_equal(&contents));
+        followers
+            .iter_mut()
+            .for_each(|follower| follower.until_equal(&contents));
     }
 }
 
@@ -97,15 +113,26 @@ fn open_streams_follow_the_shards_to_a_node_that_replaces_another() {
 #[ignore = "slow: run `.ci/run`"]
 fn a_device_that_returns_after_restarts_and_forgotten_deletions_downloads_a_twentieth_at_most() {
     for nodes in [1, 3] {
-        let downloads = measure(&mut Cluster::start_under(nodes, "", &[SHORT_TOMBSTONE_DELAY]), 2000, 2);
-        assert!(20 * downloads.pruned <= downloads.first, "{nodes} nodes: {downloads:?}");
+        let downloads = measure(
+            &mut Cluster::start_under(nodes, "", &[SHORT_TOMBSTONE_DELAY]),
+            2000,
+            2,
+        );
+        assert!(
+            20 * downloads.pruned <= downloads.first,
+            "{nodes} nodes: {downloads:?}"
+        );
     }
 }
 
 #[test]
 #[ignore = "slow: run `.ci/run`"]
 fn a_device_catches_up_while_the_replicas_still_list_a_forgotten_deletion_as_a_recent_change() {
-    let downloads = measure(&mut Cluster::start_under(3, "", &[SHORT_TOMBSTONE_DELAY]), 2000, 0);
+    let downloads = measure(
+        &mut Cluster::start_under(3, "", &[SHORT_TOMBSTONE_DELAY]),
+        2000,
+        0,
+    );
     assert!(20 * downloads.pruned <= downloads.first, "{downloads:?}");
 }
 
@@ -116,11 +143,17 @@ fn followers_are_told_of_a_loss_that_an_operator_accepts_and_of_a_new_cluster() 
     change(&cluster.client(0), 0);
     let check_lost = |followers: [Follower; 2], client: &Client| {
         let followers = resume(followers, client);
-        assert!(followers.iter().all(|follower| follower.reasons.iter().any(|reason| reason == "lost")));
+        assert!(
+            followers
+                .iter()
+                .all(|follower| follower.reasons.iter().any(|reason| reason == "lost"))
+        );
         followers
     };
     let mut followers = QUERIES.map(|query| cluster.client(0).watch(query));
-    followers.iter_mut().for_each(|follower| _ = follower.until("ready"));
+    followers
+        .iter_mut()
+        .for_each(|follower| _ = follower.until("ready"));
     (0..3).for_each(|at| cluster.wait_until_incarnation_is_persisted(at));
     for at in [1, 2] {
         cluster.kill(at);
@@ -135,7 +168,9 @@ fn followers_are_told_of_a_loss_that_an_operator_accepts_and_of_a_new_cluster() 
             }
         });
     }
-    [1, 2].into_iter().for_each(|at| _ = cluster.command(at, &["repair", "lost-data", "--yes"]));
+    [1, 2]
+        .into_iter()
+        .for_each(|at| _ = cluster.command(at, &["repair", "lost-data", "--yes"]));
     (0..3).for_each(|at| cluster.wait_until_served(at));
     let followers = check_lost(followers, &cluster.client(0));
 

@@ -1,6 +1,7 @@
 //! Engines with memory stores and a memory network, all on one thread.
 //!
-//! This is no part of the test kit, because the unit tests of every crate would then wait for the engine to compile.
+//! This is no part of the test kit, because the unit tests of every crate would then wait for the
+//! engine to compile.
 
 mod slow_disk;
 
@@ -59,20 +60,28 @@ pub struct Cluster {
 /// Runs a test with three replicas, and a fourth node that is a gateway only.
 pub fn with_cluster(story: impl AsyncFnOnce(Cluster)) {
     with_nodes(3, 4, async |cluster| {
-        tokio::time::timeout(PATIENCE * 15, story(cluster)).await.expect("the story ends");
+        tokio::time::timeout(PATIENCE * 15, story(cluster))
+            .await
+            .expect("the story ends");
     });
 }
 
-/// The same with this many nodes, of which the first ones have a capacity. Three replicas, or one of a single node.
+/// The same with this many nodes, of which the first ones have a capacity. Three replicas, or one
+/// of a single node.
 pub fn with_nodes(storage: u8, nodes: u8, story: impl AsyncFnOnce(Cluster)) {
     with_paused_time(async { story(Cluster::start(storage, nodes).await).await });
 }
 
-/// Time passes only while all actors wait. So the machine's speed decides no deadline, and not which replica is nearest.
+/// Time passes only while all actors wait. So the machine's speed decides no deadline, and not
+/// which replica is nearest.
 pub fn with_paused_time<T>(story: impl Future<Output = T>) -> T {
     let runtime = || {
         let mut builder = tokio::runtime::Builder::new_current_thread();
-        builder.enable_time().start_paused(true).build().expect("a runtime without threads")
+        builder
+            .enable_time()
+            .start_paused(true)
+            .build()
+            .expect("a runtime without threads")
     };
     System::with_tokio_rt(runtime).block_on(async {
         simulate_clocks(WallMs(1_000_000));
@@ -90,10 +99,13 @@ pub fn layout_of_copies(storage: u8, nodes: u8, copies: u8) -> Layout {
         capacity_bytes: (number < storage).then_some(1_000_000_000),
         tags: Vec::new(),
     };
-    let roles: BTreeMap<NodeId, StagedRole> =
-        (0..nodes).map(|number| (node_id(number), StagedRole::Assign(role(number)))).collect();
+    let roles: BTreeMap<NodeId, StagedRole> = (0..nodes)
+        .map(|number| (node_id(number), StagedRole::Assign(role(number))))
+        .collect();
     Layout::new(Arc::new(
-        LayoutVersion::empty().next(&roles, LayoutParameters::replicated(copies)).expect("an assignment"),
+        LayoutVersion::empty()
+            .next(&roles, LayoutParameters::replicated(copies))
+            .expect("an assignment"),
     ))
 }
 
@@ -114,13 +126,17 @@ impl Cluster {
         Cluster::without_background(layout, nodes, ShardLimits::default()).await
     }
 
-    /// The thread of anti-entropy, tombstone collection and expiry has ended, so replicas differ for as long as a test wants.
+    /// The thread of anti-entropy, tombstone collection and expiry has ended, so replicas differ
+    /// for as long as a test wants.
     async fn without_background(layout: Layout, nodes: u8, limits: ShardLimits) -> Cluster {
         let thread = Arbiter::new();
         let background = thread.handle();
         thread.stop();
         thread.join().expect("an idle thread ends");
-        Cluster::found(layout, nodes, limits, background, |network, id| network.node(id)).await
+        Cluster::found(layout, nodes, limits, background, |network, id| {
+            network.node(id)
+        })
+        .await
     }
 
     /// Each node sends through the transport that `links` makes for it.
@@ -129,16 +145,35 @@ impl Cluster {
         nodes: u8,
         links: impl Fn(&MemoryNetwork, NodeId) -> Peers,
     ) -> Cluster {
-        Cluster::found(layout(storage, nodes), nodes, ShardLimits::default(), Arbiter::current(), links).await
+        Cluster::found(
+            layout(storage, nodes),
+            nodes,
+            ShardLimits::default(),
+            Arbiter::current(),
+            links,
+        )
+        .await
     }
 
-    /// Three replicas with all their background work, which collects tombstones after `tombstone_delay_ms`.
+    /// Three replicas with all their background work, which collects tombstones after
+    /// `tombstone_delay_ms`.
     pub async fn start_with_collection(tombstone_delay_ms: u64) -> Cluster {
-        let limits = ShardLimits { tombstone_delay_ms, ..ShardLimits::default() };
-        Cluster::found(layout(3, 3), 3, limits, Arbiter::current(), |network, id| network.node(id)).await
+        let limits = ShardLimits {
+            tombstone_delay_ms,
+            ..ShardLimits::default()
+        };
+        Cluster::found(
+            layout(3, 3),
+            3,
+            limits,
+            Arbiter::current(),
+            |network, id| network.node(id),
+        )
+        .await
     }
 
-    /// Starts the nodes, applies the layout's versions as an operator does, and waits until every replica votes.
+    /// Starts the nodes, applies the layout's versions as an operator does, and waits until every
+    /// replica votes.
     async fn found(
         layout: Layout,
         count: u8,
@@ -166,11 +201,31 @@ impl Cluster {
         until(|| engines.iter().all(|engine| engine.control.serves())).await;
         for version in layout.live_versions() {
             let before = nodes[0].replicas.layout().version().roles.clone();
-            let mut roles: BTreeMap<_, _> = before.into_keys().map(|id| (id, StagedRole::Remove)).collect();
-            roles.extend(version.roles.iter().map(|(id, role)| (*id, StagedRole::Assign(role.clone()))));
-            let stage = Command::StageLayout { roles: roles.into_iter().collect(), parameters: None };
-            for command in [stage, Command::ApplyLayout { version: version.number }] {
-                nodes[0].control.change(command).await.expect("the layout is valid");
+            let mut roles: BTreeMap<_, _> = before
+                .into_keys()
+                .map(|id| (id, StagedRole::Remove))
+                .collect();
+            roles.extend(
+                version
+                    .roles
+                    .iter()
+                    .map(|(id, role)| (*id, StagedRole::Assign(role.clone()))),
+            );
+            let stage = Command::StageLayout {
+                roles: roles.into_iter().collect(),
+                parameters: None,
+            };
+            for command in [
+                stage,
+                Command::ApplyLayout {
+                    version: version.number,
+                },
+            ] {
+                nodes[0]
+                    .control
+                    .change(command)
+                    .await
+                    .expect("the layout is valid");
             }
             let is_ready = |engine: &Engine| {
                 engine.replicas.layout().version().number == version.number
@@ -183,18 +238,30 @@ impl Cluster {
             applied.version().assignment == layout.version().assignment,
             "the same roles, the same shards"
         );
-        Cluster { nodes, network, layout }
+        Cluster {
+            nodes,
+            network,
+            layout,
+        }
     }
 
     /// Cuts node `at` off from all others.
     pub fn sever(&self, at: usize) {
-        for other in self.nodes.iter().filter(|other| other.id != self.nodes[at].id) {
+        for other in self
+            .nodes
+            .iter()
+            .filter(|other| other.id != self.nodes[at].id)
+        {
             self.network.sever(self.nodes[at].id, other.id);
         }
     }
 
     pub fn reconnect(&self, at: usize) {
-        for other in self.nodes.iter().filter(|other| other.id != self.nodes[at].id) {
+        for other in self
+            .nodes
+            .iter()
+            .filter(|other| other.id != self.nodes[at].id)
+        {
             self.network.reconnect(self.nodes[at].id, other.id);
         }
     }
@@ -207,7 +274,14 @@ impl Cluster {
         context: Context,
         value: &str,
     ) -> Result<(), WriteError> {
-        self.write_to(at, "pk", sort_key, context, Value::Bytes(value.as_bytes().to_vec().into())).await
+        self.write_to(
+            at,
+            "pk",
+            sort_key,
+            context,
+            Value::Bytes(value.as_bytes().to_vec().into()),
+        )
+        .await
     }
 
     pub async fn write_to(
@@ -226,7 +300,11 @@ impl Cluster {
             context,
             value,
         };
-        self.nodes[at].replicas.write(&self.layout, shard, Arc::new(vec![write])).await.map(drop)
+        self.nodes[at]
+            .replicas
+            .write(&self.layout, shard, Arc::new(vec![write]))
+            .await
+            .map(drop)
     }
 
     /// Writes at one replica only.
@@ -242,7 +320,11 @@ impl Cluster {
             value,
         };
         node.shards
-            .write(shard, Arc::new(vec![write]), WritePlan::new(held_by(&[node.id])))
+            .write(
+                shard,
+                Arc::new(vec![write]),
+                WritePlan::new(held_by(&[node.id])),
+            )
             .await
             .expect("nothing fails here");
     }
@@ -261,10 +343,15 @@ impl Cluster {
     ) -> Result<Item<'static>, ReadError> {
         let partition = partition(partition_key);
         let sort_key = SortKey::new(sort_key).expect("it is short");
-        let key = ItemKey { partition: partition.hash, sort_key };
+        let key = ItemKey {
+            partition: partition.hash,
+            sort_key,
+        };
         self.nodes[at]
             .replicas
-            .read_item(&partition, &key, usize::MAX, |item| item.clone().into_owned())
+            .read_item(&partition, &key, usize::MAX, |item| {
+                item.clone().into_owned()
+            })
             .await
             .map(|(item, _)| item)
     }
@@ -292,17 +379,35 @@ impl Cluster {
     }
 
     /// Reads a range through node `at`, a few items at a time.
-    pub async fn range(&self, at: usize, range: KeyRange) -> Result<Vec<(String, Vec<String>)>, ReadError> {
-        let limits = PageLimits { items_max: 3, ..PageLimits::default() };
-        let filter = ItemFilter { with_tombstones: false, ..ItemFilter::default() };
+    pub async fn range(
+        &self,
+        at: usize,
+        range: KeyRange,
+    ) -> Result<Vec<(String, Vec<String>)>, ReadError> {
+        let limits = PageLimits {
+            items_max: 3,
+            ..PageLimits::default()
+        };
+        let filter = ItemFilter {
+            with_tombstones: false,
+            ..ItemFilter::default()
+        };
         let mut reader = ItemsReader::new(Selection::Range(range), filter, None);
         let mut returned = Vec::new();
         loop {
             let mut budget = PageBudget::new(limits);
-            let mut emit = |key: &str, item: &Item<'_>| returned.push((key.to_owned(), texts(item)));
+            let mut emit =
+                |key: &str, item: &Item<'_>| returned.push((key.to_owned(), texts(item)));
             let replicas = &self.nodes[at].replicas;
-            let progress =
-                replicas.read_range(&partition("pk"), &mut reader, limits, &mut budget, &mut emit).await?;
+            let progress = replicas
+                .read_range(
+                    &partition("pk"),
+                    &mut reader,
+                    limits,
+                    &mut budget,
+                    &mut emit,
+                )
+                .await?;
             if progress != ReadProgress::More {
                 return Ok(returned);
             }
@@ -336,15 +441,21 @@ impl Node {
         let on_broken = Box::new(|failure: &_| panic!("{failure}"));
         let lane = LaneActor::start_on(&Arbiter::current(), Arc::clone(&store) as _, on_broken);
         let (disk, lane) = SlowDisk::before(lane.recipient());
-        let positions = move || Environment { id: number, sequence: 0 };
+        let positions = move || Environment {
+            id: number,
+            sequence: 0,
+        };
         let stores = EngineStores {
             store: Arc::clone(&store) as _,
             lane: LaneHandle::new(lane),
             positions: Arc::new(positions),
             incarnation: OpenedIncarnation::in_memory(positions(), 1, number),
         };
-        let transport =
-            EngineTransport { peers, own: MemberId::new(id, 1, None), on_cluster: Box::new(|_, _| ()) };
+        let transport = EngineTransport {
+            peers,
+            own: MemberId::new(id, 1, None),
+            on_cluster: Box::new(|_, _| ()),
+        };
         let settings = EngineSettings {
             node_key: id.0,
             seed: id.0,
@@ -358,8 +469,24 @@ impl Node {
         let started = Engine::start(stores, transport, ClusterClock::start(), settings).await;
         let (engine, services) = started.expect("a store in memory can be read");
         network.start(id, 1, services);
-        let Engine { control, shards, replicas, .. } = engine.clone();
-        (Node { id, control, shards, replicas, engine: engine.clone(), store, disk }, engine)
+        let Engine {
+            control,
+            shards,
+            replicas,
+            ..
+        } = engine.clone();
+        (
+            Node {
+                id,
+                control,
+                shards,
+                replicas,
+                engine: engine.clone(),
+                store,
+                disk,
+            },
+            engine,
+        )
     }
 }
 
@@ -370,7 +497,9 @@ pub async fn until(is_so: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE * 3, polling).await.expect("the condition comes true");
+    tokio::time::timeout(PATIENCE * 3, polling)
+        .await
+        .expect("the condition comes true");
 }
 
 pub fn partition(key: &str) -> Partition {
@@ -380,7 +509,9 @@ pub fn partition(key: &str) -> Partition {
 pub fn texts(item: &Item<'_>) -> Vec<String> {
     let values = item.values().into_iter();
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).expect("nothing fails here");
-    let mut texts: Vec<_> = values.map(|value| value.bytes().map_or("(deleted)".to_owned(), text)).collect();
+    let mut texts: Vec<_> = values
+        .map(|value| value.bytes().map_or("(deleted)".to_owned(), text))
+        .collect();
     texts.sort();
     texts
 }

@@ -1,6 +1,8 @@
 //! A disk that stalls without blocking the thread: it holds a lane's batches back.
 
-use actix::prelude::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Recipient, WrapFuture};
+use actix::prelude::{
+    Actor, ActorFutureExt, AsyncContext, Context, Handler, Recipient, WrapFuture,
+};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -33,7 +35,9 @@ impl Gate {
             let batches = group.iter().flat_map(|batches| &batches.0);
             batches.for_each(|batch| batch.payload.permit.commit_begins());
             context.run_later(rest, |gate, context| {
-                group.into_iter().for_each(|batches| gate.lane.try_send(batches).expect("the lane runs"));
+                group
+                    .into_iter()
+                    .for_each(|batches| gate.lane.try_send(batches).expect("the lane runs"));
                 if let Some(next) = gate.unflushed.take().filter(|next| !next.is_empty()) {
                     gate.flush(next, context);
                 }
@@ -48,7 +52,11 @@ impl SlowDisk {
         let disk = SlowDisk::default();
         let gate = Gate::create(|context| {
             context.set_mailbox_capacity(LANE_BATCHES_MAX);
-            Gate { disk: disk.clone(), lane, unflushed: None }
+            Gate {
+                disk: disk.clone(),
+                lane,
+                unflushed: None,
+            }
         });
         (disk, gate.recipient())
     }
@@ -80,7 +88,11 @@ impl Handler<PersistAll> for Gate {
         }
         let pass = |gate: &mut Gate| gate.lane.try_send(batches).expect("the lane runs");
         match self.disk.resumes_at.get().filter(|at| *at > Instant::now()) {
-            Some(at) => context.wait(sleep_until(at).into_actor(self).map(|(), gate, _| pass(gate))),
+            Some(at) => context.wait(
+                sleep_until(at)
+                    .into_actor(self)
+                    .map(|(), gate, _| pass(gate)),
+            ),
             None => pass(self),
         }
     }

@@ -28,7 +28,9 @@ fn versions() -> Vec<PathBuf> {
     if std::env::var_os("TROUPE_TEST_WRITE_GOLDEN").is_some() {
         WRITE.call_once(|| write(env!("CARGO_PKG_VERSION")));
     }
-    let paths = fs::read_dir(in_repository("tests/golden")).unwrap().map(|entry| entry.unwrap().path());
+    let paths = fs::read_dir(in_repository("tests/golden"))
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
     paths.filter(|path| path.is_dir()).collect()
 }
 
@@ -53,14 +55,20 @@ fn write(version: &str) {
 }
 
 fn lines(rows: impl IntoIterator<Item = impl ToString>) -> Vec<u8> {
-    rows.into_iter().flat_map(|row| (row.to_string() + "\n").into_bytes()).collect()
+    rows.into_iter()
+        .flat_map(|row| (row.to_string() + "\n").into_bytes())
+        .collect()
 }
 
 /// Each version with its date.
 fn changelog() -> Vec<(String, String)> {
     let text = read(&in_repository("CHANGELOG.md"));
-    let headings = text.lines().filter_map(|line| line.strip_prefix("## [")?.split_once("] - "));
-    headings.map(|(version, date)| (version.to_owned(), date.to_owned())).collect()
+    let headings = text
+        .lines()
+        .filter_map(|line| line.strip_prefix("## [")?.split_once("] - "));
+    headings
+        .map(|(version, date)| (version.to_owned(), date.to_owned()))
+        .collect()
 }
 
 fn in_repository(path: &str) -> PathBuf {
@@ -80,12 +88,16 @@ fn check_kept(place: &str, recorded: &Value, now: &Value) {
     match (recorded, now) {
         (Value::Object(fields), Value::Object(now)) => {
             for (name, field) in fields {
-                let now = now.get(name).unwrap_or_else(|| panic!("{place} has lost `{name}`"));
+                let now = now
+                    .get(name)
+                    .unwrap_or_else(|| panic!("{place} has lost `{name}`"));
                 check_kept(&format!("{place}.{name}"), field, now);
             }
         }
         (Value::Array(list), Value::Array(now)) if list.len() == now.len() => {
-            list.iter().zip(now).for_each(|(recorded, now)| check_kept(place, recorded, now));
+            list.iter()
+                .zip(now)
+                .for_each(|(recorded, now)| check_kept(place, recorded, now));
         }
         _ => assert_eq!(recorded, now, "{place}"),
     }
@@ -97,6 +109,9 @@ fn every_version_in_the_changelog_has_golden_files() {
     let listed = changelog();
     assert!(!listed.is_empty());
     for (version, _) in listed {
-        assert!(folders.iter().any(|folder| folder.ends_with(&version)), "{version}: see CONTRIBUTING.md");
+        assert!(
+            folders.iter().any(|folder| folder.ends_with(&version)),
+            "{version}: see CONTRIBUTING.md"
+        );
     }
 }

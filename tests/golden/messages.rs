@@ -1,7 +1,8 @@
-//! The messages between nodes. A sample has their bytes, and their meaning with the names of variants and fields.
+//! The messages between nodes. A sample has their bytes, and their meaning with the names of
+//! variants and fields.
 //!
-//! Postcard sends no names, so a reordered type often still decodes, to something else. The meaning reveals that. A field
-//! that is renamed in Rust keeps its name here with `#[serde(rename)]`.
+//! Postcard sends no names, so a reordered type often still decodes, to something else. The meaning
+//! reveals that. A field that is renamed in Rust keeps its name here with `#[serde(rename)]`.
 
 use crate::{check_kept, read, sampler, text, versions};
 use serde::{Deserialize, Serialize};
@@ -91,7 +92,11 @@ fn formats_of(subsystem: Subsystem) -> Vec<Format> {
 fn formats() -> Vec<(Option<u8>, Format)> {
     let mut formats = vec![(None, binary::<troupe_transport::frame::Head>("frame"))];
     for subsystem in Subsystem::ALL {
-        formats.extend(formats_of(subsystem).into_iter().map(|format| (Some(subsystem as u8), format)));
+        formats.extend(
+            formats_of(subsystem)
+                .into_iter()
+                .map(|format| (Some(subsystem as u8), format)),
+        );
     }
     formats
 }
@@ -105,7 +110,9 @@ fn binary<T: Serialize + Deserialize<'static>>(name: &'static str) -> Format {
 }
 
 /// For a type with a map whose keys JSON cannot have.
-fn binary_with_map<T: Serialize + Deserialize<'static> + std::fmt::Debug>(name: &'static str) -> Format {
+fn binary_with_map<T: Serialize + Deserialize<'static> + std::fmt::Debug>(
+    name: &'static str,
+) -> Format {
     Format {
         decode: |sent| decode::<T>(sent).map(|message| format!("{message:?}").into()),
         ..binary::<T>(name)
@@ -117,18 +124,29 @@ fn encode<T: Serialize>(message: &T) -> String {
 }
 
 fn decode<T: Serialize + Deserialize<'static>>(sent: &str) -> Result<T, String> {
-    let message =
-        postcard::from_bytes(hex::decode(sent).unwrap().leak()).map_err(|error| error.to_string())?;
+    let message = postcard::from_bytes(hex::decode(sent).unwrap().leak())
+        .map_err(|error| error.to_string())?;
     let again = encode(&message);
-    if again == sent { Ok(message) } else { Err(format!("it is now sent as {again}")) }
+    if again == sent {
+        Ok(message)
+    } else {
+        Err(format!("it is now sent as {again}"))
+    }
 }
 
 fn json<T: Serialize + Deserialize<'static>>(name: &'static str) -> Format {
     Format {
         name,
-        samples: || sampler::samples::<T>().iter().map(|message| json!(message).to_string()).collect(),
+        samples: || {
+            sampler::samples::<T>()
+                .iter()
+                .map(|message| json!(message).to_string())
+                .collect()
+        },
         decode: |sent| {
-            serde_json::from_str::<T>(sent).and_then(serde_json::to_value).map_err(|error| error.to_string())
+            serde_json::from_str::<T>(sent)
+                .and_then(serde_json::to_value)
+                .map_err(|error| error.to_string())
         },
     }
 }
@@ -140,25 +158,41 @@ fn with_hex(value: Value) -> Value {
     }
     match value {
         Value::Array(list) => list.into_iter().map(with_hex).collect(),
-        Value::Object(fields) => fields.into_iter().map(|(name, field)| (name, with_hex(field))).collect(),
+        Value::Object(fields) => fields
+            .into_iter()
+            .map(|(name, field)| (name, with_hex(field)))
+            .collect(),
         other => other,
     }
 }
 
 pub(crate) fn samples() -> Vec<Value> {
     let mut samples = Vec::new();
-    for (subsystem, Format { name, samples: make, decode }) in formats() {
+    for (
+        subsystem,
+        Format {
+            name,
+            samples: make,
+            decode,
+        },
+    ) in formats()
+    {
         for sent in make() {
-            let meaning =
-                decode(sent.clone().leak()).unwrap_or_else(|error| panic!("{name} {sent}: {error}"));
-            samples.push(json!({ "format": name, "meaning": meaning, "sent": sent, "subsystem": subsystem }));
+            let meaning = decode(sent.clone().leak())
+                .unwrap_or_else(|error| panic!("{name} {sent}: {error}"));
+            samples.push(
+                json!({ "format": name, "meaning": meaning, "sent": sent, "subsystem": subsystem }),
+            );
         }
     }
     samples
 }
 
 fn recorded() -> Vec<Value> {
-    let lines: String = versions().iter().map(|folder| read(&folder.join("messages.jsonl"))).collect();
+    let lines: String = versions()
+        .iter()
+        .map(|folder| read(&folder.join("messages.jsonl")))
+        .collect();
     lines.lines().map(|line| line.parse().unwrap()).collect()
 }
 
@@ -166,11 +200,13 @@ fn recorded() -> Vec<Value> {
 fn recorded_messages_keep_their_bytes_and_their_meaning() {
     let formats = formats();
     for sample in &*recorded().leak() {
-        let found = formats.iter().find(|(_, format)| sample["format"] == format.name);
+        let found = formats
+            .iter()
+            .find(|(_, format)| sample["format"] == format.name);
         let (subsystem, format) = found.unwrap_or_else(|| panic!("no format reads {sample}"));
         assert_eq!(sample["subsystem"], json!(subsystem), "{sample}");
-        let meaning =
-            (format.decode)(text(&sample["sent"])).unwrap_or_else(|error| panic!("{sample}: {error}"));
+        let meaning = (format.decode)(text(&sample["sent"]))
+            .unwrap_or_else(|error| panic!("{sample}: {error}"));
         check_kept(format.name, &sample["meaning"], &meaning);
     }
 }

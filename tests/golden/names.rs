@@ -1,4 +1,5 @@
-//! The public names. They come from the programs, and from the descriptions that other tests compare with the code.
+//! The public names. They come from the programs, and from the descriptions that other tests
+//! compare with the code.
 
 use crate::{in_repository, read, text, versions};
 use serde_json::Value;
@@ -39,11 +40,16 @@ pub(crate) fn all() -> Names {
     }
     for line in JSON_COMMANDS {
         let answer = output(&node, &format!("{line} -o json"));
-        add_fields(&format!("json of {line}: "), &answer.parse::<Value>().expect(line), &mut names);
+        add_fields(
+            &format!("json of {line}: "),
+            &answer.parse::<Value>().expect(line),
+            &mut names,
+        );
     }
     add_metrics(&node, &mut names);
     add_tables("configuration", &[1, 4], &mut names);
-    // A node has some metrics only with a certificate, a backup or a Garage. The page also lists labels and alerts.
+    // A node has some metrics only with a certificate, a backup or a Garage. The page also lists
+    // labels and alerts.
     add_tables("metrics", &[1], &mut names);
     add_tables("audit-log", &[1], &mut names);
     names
@@ -65,13 +71,22 @@ fn add_api(api: &str, file: &str, names: &mut Names) {
     }
 }
 
-/// Adds the parameters, fields, headers, constants and error codes in a part of an OpenAPI document.
+/// Adds the parameters, fields, headers, constants and error codes in a part of an OpenAPI
+/// document.
 fn add_described(owner: &str, described: &Value, names: &mut Names) {
-    described.as_array().into_iter().flatten().for_each(|part| add_described(owner, part, names));
+    described
+        .as_array()
+        .into_iter()
+        .flatten()
+        .for_each(|part| add_described(owner, part, names));
     for (keyword, part) in described.as_object().into_iter().flatten() {
         let found: Vec<&str> = match (keyword.as_str(), part) {
-            ("properties" | "headers", Value::Object(fields)) => fields.keys().map(String::as_str).collect(),
-            ("enum" | "x-codes", Value::Array(words)) => words.iter().filter_map(Value::as_str).collect(),
+            ("properties" | "headers", Value::Object(fields)) => {
+                fields.keys().map(String::as_str).collect()
+            }
+            ("enum" | "x-codes", Value::Array(words)) => {
+                words.iter().filter_map(Value::as_str).collect()
+            }
             ("name" | "const", Value::String(word)) => vec![word.as_str()],
             ("example" | "examples", _) => continue,
             _ => Vec::new(),
@@ -83,23 +98,38 @@ fn add_described(owner: &str, described: &Value, names: &mut Names) {
 
 fn add_admin_errors(names: &mut Names) {
     let source = read(&in_repository("src/admin/error.rs"));
-    let pairs = source.split("(StatusCode::").filter_map(|rest| rest.split_once(')')?.0.split_once(", \""));
-    names.extend(pairs.map(|(status, code)| format!("admin error {status} {}", code.trim_matches('"'))));
+    let pairs = source
+        .split("(StatusCode::")
+        .filter_map(|rest| rest.split_once(')')?.0.split_once(", \""));
+    names.extend(
+        pairs.map(|(status, code)| format!("admin error {status} {}", code.trim_matches('"'))),
+    );
 }
 
-/// Adds a command, its variables, and its subcommands. Flags that it shares with its program are not repeated.
+/// Adds a command, its variables, and its subcommands. Flags that it shares with its program are
+/// not repeated.
 fn add_command(node: &Node, command: &str, global: &Names, names: &mut Names) {
     let help = output(node, &format!("{command} -h"));
     let entries = help.lines().filter_map(|line| line.strip_prefix("  "));
-    let flags = entries.clone().map(|entry| entry.strip_prefix("    ").unwrap_or(entry));
+    let flags = entries
+        .clone()
+        .map(|entry| entry.strip_prefix("    ").unwrap_or(entry));
     let flags = flags.flat_map(|entry| entry.split(' ').take_while(|word| word.starts_with('-')));
-    let flags: Names = flags.map(|flag| flag.trim_end_matches(',').to_owned()).collect();
+    let flags: Names = flags
+        .map(|flag| flag.trim_end_matches(',').to_owned())
+        .collect();
     names.insert(format!("command {command}"));
-    names.extend(flags.difference(global).map(|flag| format!("command {command} {flag}")));
+    names.extend(
+        flags
+            .difference(global)
+            .map(|flag| format!("command {command} {flag}")),
+    );
     let words: Vec<&str> = help.split_whitespace().collect();
     let variables = words.windows(2).filter(|pair| pair[0] == "[env:");
-    names
-        .extend(variables.filter_map(|pair| Some(format!("variable {}", pair[1].split(['=', ']']).next()?))));
+    names.extend(
+        variables
+            .filter_map(|pair| Some(format!("variable {}", pair[1].split(['=', ']']).next()?))),
+    );
     if global.is_empty() || help.contains("\nCommands:") {
         for (word, _) in entries.filter_map(|entry| entry.split_once("  ")) {
             if word.starts_with(char::is_lowercase) && !word.contains(' ') && word != "help" {
@@ -115,21 +145,39 @@ fn add_command(node: &Node, command: &str, global: &Names, names: &mut Names) {
 }
 
 fn output(node: &Node, line: &str) -> String {
-    let line = line.replace("KEY", &node.credentials.key_id).replace("BUCKET", &node.bucket);
+    let line = line
+        .replace("KEY", &node.credentials.key_id)
+        .replace("BUCKET", &node.bucket);
     let mut words = line.split(' ');
     let file = program().with_file_name(words.next().unwrap());
-    assert!(file.exists(), "{} is missing: run `cargo build --workspace`", file.display());
+    assert!(
+        file.exists(),
+        "{} is missing: run `cargo build --workspace`",
+        file.display()
+    );
     let mut command = unconfigured(&file);
-    command.args(words).current_dir(node.home.path()).envs(&node.exports).env_remove("CLICOLOR_FORCE");
-    command.env("TROUPE_CONFIG_FILE", &node.cli.file).env("COLUMNS", "200");
-    command.env("HOME", node.home.path()).env_remove("XDG_CONFIG_HOME");
+    command
+        .args(words)
+        .current_dir(node.home.path())
+        .envs(&node.exports)
+        .env_remove("CLICOLOR_FORCE");
+    command
+        .env("TROUPE_CONFIG_FILE", &node.cli.file)
+        .env("COLUMNS", "200");
+    command
+        .env("HOME", node.home.path())
+        .env_remove("XDG_CONFIG_HOME");
     let ran = run(command);
     assert!(ran.is_success(), "{line}: {ran:?}");
     ran.text()
 }
 
 fn add_fields(path: &str, value: &Value, names: &mut Names) {
-    value.as_array().into_iter().flatten().for_each(|entry| add_fields(&format!("{path}[]"), entry, names));
+    value
+        .as_array()
+        .into_iter()
+        .flatten()
+        .for_each(|entry| add_fields(&format!("{path}[]"), entry, names));
     for (name, field) in value.as_object().into_iter().flatten() {
         let path = format!("{path}.{name}");
         add_fields(&path, field, names);
@@ -139,22 +187,37 @@ fn add_fields(path: &str, value: &Value, names: &mut Names) {
 
 fn add_metrics(node: &Node, names: &mut Names) {
     // The kernel may not report these.
-    const OPTIONAL: [&str; 2] = ["troupe_major_page_faults_total", "troupe_disk_read_bytes_total"];
-    for line in node.admin().metrics().lines().filter(|line| !OPTIONAL.iter().any(|name| line.contains(name)))
+    const OPTIONAL: [&str; 2] = [
+        "troupe_major_page_faults_total",
+        "troupe_disk_read_bytes_total",
+    ];
+    for line in node
+        .admin()
+        .metrics()
+        .lines()
+        .filter(|line| !OPTIONAL.iter().any(|name| line.contains(name)))
     {
-        names.extend(line.strip_prefix("# TYPE ").map(|metric| format!("metric {metric}")));
-        let finding = line.strip_prefix("troupe_findings{finding=\"").and_then(|rest| rest.split('"').next());
+        names.extend(
+            line.strip_prefix("# TYPE ")
+                .map(|metric| format!("metric {metric}")),
+        );
+        let finding = line
+            .strip_prefix("troupe_findings{finding=\"")
+            .and_then(|rest| rest.split('"').next());
         names.extend(finding.map(|finding| format!("finding {finding}")));
     }
 }
 
-/// Adds what is quoted in these columns of a reference page. `name{a,b}` is a metric with two labels.
+/// Adds what is quoted in these columns of a reference page. `name{a,b}` is a metric with two
+/// labels.
 fn add_tables(page: &str, columns: &[usize], names: &mut Names) {
     for row in read(&in_repository(&format!("docs/reference/{page}.md")))
         .lines()
         .filter(|line| line.starts_with('|'))
     {
-        let cells = columns.iter().filter_map(|column| row.split('|').nth(*column));
+        let cells = columns
+            .iter()
+            .filter_map(|column| row.split('|').nth(*column));
         for quoted in cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)) {
             let mut parts = quoted.split_terminator(['{', ',', '}']);
             let name = format!("{page}.md {}", parts.next().unwrap());
@@ -169,7 +232,14 @@ fn no_public_name_disappears() {
     let names = all();
     for file in versions().iter().map(|folder| folder.join("names.txt")) {
         let recorded = read(&file);
-        let lost: Vec<&str> = recorded.lines().filter(|name| !names.contains(*name)).collect();
-        assert!(lost.is_empty(), "{} has {lost:#?}: see docs/reference/compatibility.md", file.display());
+        let lost: Vec<&str> = recorded
+            .lines()
+            .filter(|name| !names.contains(*name))
+            .collect();
+        assert!(
+            lost.is_empty(),
+            "{} has {lost:#?}: see docs/reference/compatibility.md",
+            file.display()
+        );
     }
 }

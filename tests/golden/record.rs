@@ -1,7 +1,8 @@
 //! Has a node write every kind of row, and records its files and its answers.
 //!
-//! The same items are written twice. Those whose partition keys begin with `tree/` are in LMDB, the snapshot and the
-//! backups. Those under `journal/` are in the journal alone. All times of expiry are long past or centuries ahead.
+//! The same items are written twice. Those whose partition keys begin with `tree/` are in LMDB, the
+//! snapshot and the backups. Those under `journal/` are in the journal alone. All times of expiry
+//! are long past or centuries ahead.
 
 use crate::stored::{self, items};
 use serde_json::{Value, json};
@@ -64,15 +65,20 @@ pub(crate) fn files_and_answers() -> (Vec<u8>, Value) {
 }
 
 fn wait_until_shipped(node: &Node) {
-    let line =
-        format!("backup restore continuous --identity identity --bucket {BUCKET} --mode exact --dry-run");
-    wait_until("the backup equals the bucket", || match stored::command(node, &line) {
-        ran if ran.is_success()
-            && ["added", "changed", "deleted"].iter().all(|count| ran.json()["buckets"][0][count] == 0) =>
-        {
-            Ok(())
+    let line = format!(
+        "backup restore continuous --identity identity --bucket {BUCKET} --mode exact --dry-run"
+    );
+    wait_until("the backup equals the bucket", || {
+        match stored::command(node, &line) {
+            ran if ran.is_success()
+                && ["added", "changed", "deleted"]
+                    .iter()
+                    .all(|count| ran.json()["buckets"][0][count] == 0) =>
+            {
+                Ok(())
+            }
+            ran => Err(format!("{ran:?}")),
         }
-        ran => Err(format!("{ran:?}")),
     });
 }
 
@@ -96,8 +102,7 @@ fn configure(node: &Node, part: &str) {
     for line in lines.lines() {
         stored::succeed(node, line);
     }
-    let rules =
-        json!([{ "AllowedOrigin": ["https://app.example"], "AllowedMethod": ["GET"], "MaxAgeSeconds": 60 }]);
+    let rules = json!([{ "AllowedOrigin": ["https://app.example"], "AllowedMethod": ["GET"], "MaxAgeSeconds": 60 }]);
     node.admin().set_cors(&node.admin().bucket_id(part), &rules);
 }
 
@@ -114,13 +119,28 @@ fn settings(node: &Node) -> Value {
         "json-api GetClusterLayout",
         "worker get anti-entropy-bytes-per-second",
     ];
-    lines.into_iter().map(|line| (line, stored::succeed(node, line))).collect()
+    lines
+        .into_iter()
+        .map(|line| (line, stored::succeed(node, line)))
+        .collect()
 }
 
 fn write_items(client: &Client, part: &str) {
     let pk = &format!("{part}/items");
-    client.fill(pk, &["plain", "siblings", "deleted", "beside a tombstone", "large", "ключ/../🔑"]);
-    client.delete(pk, "deleted", Some(&client.read(pk, "deleted").token)).expect(204);
+    client.fill(
+        pk,
+        &[
+            "plain",
+            "siblings",
+            "deleted",
+            "beside a tombstone",
+            "large",
+            "ключ/../🔑",
+        ],
+    );
+    client
+        .delete(pk, "deleted", Some(&client.read(pk, "deleted").token))
+        .expect(204);
     let more = json!([
         { "pk": pk, "sk": "empty", "v": "" },
         { "pk": pk, "sk": "siblings", "v": base64([0, 255]) },
@@ -131,12 +151,21 @@ fn write_items(client: &Client, part: &str) {
     ]);
     client.insert_batch(&more).expect(204);
     let job = json!({ "ops": [{ "sk": "job", "enqueue": base64("work") }] });
-    stored::post(client, &format!("{part}/jobs"), "transact", &job.to_string()).expect(200);
+    stored::post(
+        client,
+        &format!("{part}/jobs"),
+        "transact",
+        &job.to_string(),
+    )
+    .expect(200);
 
     let pk = format!("{part}/tombstones");
-    let run = (0..2 * DELETED_RUN_ROWS_MIN).map(|at| json!({ "pk": pk, "sk": at.to_string(), "v": "" }));
+    let run =
+        (0..2 * DELETED_RUN_ROWS_MIN).map(|at| json!({ "pk": pk, "sk": at.to_string(), "v": "" }));
     client.insert_batch(&run.collect()).expect(204);
-    client.delete_batch(&json!([{ "partitionKey": pk }])).expect(200);
+    client
+        .delete_batch(&json!([{ "partitionKey": pk }]))
+        .expect(200);
 }
 
 /// What a client keeps across an upgrade. One write follows its marker and its event ids.
@@ -186,13 +215,25 @@ fn pack(home: &Path) -> Vec<u8> {
 }
 
 fn check_coverage(data_file: &Path) {
-    let is_applied = memchr::memmem::find(&fs::read(data_file).unwrap(), b"imported-journal").is_some();
-    assert!(!is_applied, "a checkpoint has emptied the journal: try again on an idle machine");
-    let options = LmdbOptions { map_size: 1 << 30, fresh_epoch: Epoch(1) };
+    let is_applied =
+        memchr::memmem::find(&fs::read(data_file).unwrap(), b"imported-journal").is_some();
+    assert!(
+        !is_applied,
+        "a checkpoint has emptied the journal: try again on an idle machine"
+    );
+    let options = LmdbOptions {
+        map_size: 1 << 30,
+        fresh_epoch: Epoch(1),
+    };
     let tree = LmdbTree::open(data_file.parent().unwrap(), &options).unwrap();
     let view = tree.view().unwrap();
     for keyspace in Keyspace::ALL {
-        let mut rows = view.range(keyspace, (Bound::Unbounded, Bound::Unbounded), false).unwrap();
-        assert!(rows.next().is_some(), "{keyspace:?} has no row: add one in `write_items`");
+        let mut rows = view
+            .range(keyspace, (Bound::Unbounded, Bound::Unbounded), false)
+            .unwrap();
+        assert!(
+            rows.next().is_some(),
+            "{keyspace:?} has no row: add one in `write_items`"
+        );
     }
 }

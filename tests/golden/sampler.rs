@@ -1,11 +1,14 @@
-//! Makes samples of a type from its `Deserialize`, until each variant of each enum within it has occurred.
+//! Makes samples of a type from its `Deserialize`, until each variant of each enum within it has
+//! occurred.
 //!
-//! Options are present, lists and maps have one entry, and numbers and texts count up, so that two fields cannot swap
-//! places unnoticed. `serde-reflection` walks types likewise, but needs all their names to differ.
+//! Options are present, lists and maps have one entry, and numbers and texts count up, so that two
+//! fields cannot swap places unnoticed. `serde-reflection` walks types likewise, but needs all
+//! their names to differ.
 
 use serde::de::value::Error;
 use serde::de::{
-    DeserializeSeed, EnumAccess, Error as _, IntoDeserializer, MapAccess, SeqAccess, VariantAccess, Visitor,
+    DeserializeSeed, EnumAccess, Error as _, IntoDeserializer, MapAccess, SeqAccess, VariantAccess,
+    Visitor,
 };
 use serde::{Deserialize, Deserializer};
 use std::any::type_name;
@@ -21,12 +24,18 @@ pub(crate) fn samples<T: Deserialize<'static>>() -> Vec<T> {
     let mut known = BTreeSet::new();
     let mut plans = VecDeque::from([Vec::new()]);
     while let Some(choices) = plans.pop_front() {
-        let mut sampler = Sampler { choices, enums: Vec::new(), count: 0 };
+        let mut sampler = Sampler {
+            choices,
+            enums: Vec::new(),
+            count: 0,
+        };
         let sample = T::deserialize(&mut sampler);
         samples.push(sample.unwrap_or_else(|error| panic!("{}: {error}", type_name::<T>())));
         for (at, (name, variants)) in sampler.enums.into_iter().enumerate() {
             if known.insert(name) {
-                plans.extend((1..variants).map(|variant| [&sampler.choices[..at], &[variant]].concat()));
+                plans.extend(
+                    (1..variants).map(|variant| [&sampler.choices[..at], &[variant]].concat()),
+                );
             }
         }
     }
@@ -34,7 +43,8 @@ pub(crate) fn samples<T: Deserialize<'static>>() -> Vec<T> {
 }
 
 struct Sampler {
-    /// The variant of each enum, in the order of their occurrence. Further enums get their first variant.
+    /// The variant of each enum, in the order of their occurrence. Further enums get their first
+    /// variant.
     choices: Vec<usize>,
     /// The enums that have occurred, with the number of their variants.
     enums: Vec<(&'static str, usize)>,
@@ -48,7 +58,8 @@ impl Sampler {
     }
 }
 
-/// A number does not fit into the next smaller type, so a narrowed field cannot read its sample. A `u128` is an expiry.
+/// A number does not fit into the next smaller type, so a narrowed field cannot read its sample. A
+/// `u128` is an expiry.
 macro_rules! numbers {
     ($($method:ident $visit:ident $top:expr;)*) => {$(
         fn $method<V: Visitor<'static>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -76,7 +87,8 @@ impl Deserializer<'static> for &mut Sampler {
     serde::forward_to_deserialize_any! { <V: Visitor<'static>> i8 i16 i32 f32 f64 char unit_struct identifier ignored_any }
 
     fn deserialize_any<V: Visitor<'static>>(self, visitor: V) -> Result<V::Value, Error> {
-        let unknown = |_: Error| Error::custom(format!("add {} to {}", type_name::<V::Value>(), file!()));
+        let unknown =
+            |_: Error| Error::custom(format!("add {} to {}", type_name::<V::Value>(), file!()));
         visitor.visit_unit().map_err(unknown)
     }
 
@@ -108,7 +120,11 @@ impl Deserializer<'static> for &mut Sampler {
         visitor.visit_some(self)
     }
 
-    fn deserialize_newtype_struct<V: Visitor<'static>>(self, _: &str, visitor: V) -> Result<V::Value, Error> {
+    fn deserialize_newtype_struct<V: Visitor<'static>>(
+        self,
+        _: &str,
+        visitor: V,
+    ) -> Result<V::Value, Error> {
         visitor.visit_newtype_struct(self)
     }
 
@@ -116,8 +132,15 @@ impl Deserializer<'static> for &mut Sampler {
         self.deserialize_tuple(1, visitor)
     }
 
-    fn deserialize_tuple<V: Visitor<'static>>(self, left: usize, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_seq(Entries { sampler: self, left })
+    fn deserialize_tuple<V: Visitor<'static>>(
+        self,
+        left: usize,
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        visitor.visit_seq(Entries {
+            sampler: self,
+            left,
+        })
     }
 
     fn deserialize_tuple_struct<V: Visitor<'static>>(
@@ -130,7 +153,10 @@ impl Deserializer<'static> for &mut Sampler {
     }
 
     fn deserialize_map<V: Visitor<'static>>(self, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_map(Entries { sampler: self, left: 1 })
+        visitor.visit_map(Entries {
+            sampler: self,
+            left: 1,
+        })
     }
 
     fn deserialize_struct<V: Visitor<'static>>(
@@ -149,7 +175,8 @@ impl Deserializer<'static> for &mut Sampler {
         visitor: V,
     ) -> Result<V::Value, Error> {
         self.enums.push((type_name::<V::Value>(), variants.len()));
-        self.choices.resize(self.choices.len().max(self.enums.len()), 0);
+        self.choices
+            .resize(self.choices.len().max(self.enums.len()), 0);
         visitor.visit_enum(self)
     }
 
@@ -164,7 +191,8 @@ impl EnumAccess<'static> for &mut Sampler {
 
     fn variant_seed<S: DeserializeSeed<'static>>(self, seed: S) -> Result<(S::Value, Self), Error> {
         let variant = self.choices[self.enums.len() - 1];
-        seed.deserialize(variant.into_deserializer()).map(|variant| (variant, self))
+        seed.deserialize(variant.into_deserializer())
+            .map(|variant| (variant, self))
     }
 }
 
@@ -179,11 +207,19 @@ impl VariantAccess<'static> for &mut Sampler {
         seed.deserialize(self)
     }
 
-    fn tuple_variant<V: Visitor<'static>>(self, length: usize, visitor: V) -> Result<V::Value, Error> {
+    fn tuple_variant<V: Visitor<'static>>(
+        self,
+        length: usize,
+        visitor: V,
+    ) -> Result<V::Value, Error> {
         self.deserialize_tuple(length, visitor)
     }
 
-    fn struct_variant<V: Visitor<'static>>(self, fields: &[&str], visitor: V) -> Result<V::Value, Error> {
+    fn struct_variant<V: Visitor<'static>>(
+        self,
+        fields: &[&str],
+        visitor: V,
+    ) -> Result<V::Value, Error> {
         self.deserialize_tuple(fields.len(), visitor)
     }
 }
@@ -196,8 +232,13 @@ struct Entries<'a> {
 impl SeqAccess<'static> for Entries<'_> {
     type Error = Error;
 
-    fn next_element_seed<S: DeserializeSeed<'static>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
-        let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
+    fn next_element_seed<S: DeserializeSeed<'static>>(
+        &mut self,
+        seed: S,
+    ) -> Result<Option<S::Value>, Error> {
+        let Some(left) = self.left.checked_sub(1) else {
+            return Ok(None);
+        };
         self.left = left;
         seed.deserialize(&mut *self.sampler).map(Some)
     }
@@ -206,7 +247,10 @@ impl SeqAccess<'static> for Entries<'_> {
 impl MapAccess<'static> for Entries<'_> {
     type Error = Error;
 
-    fn next_key_seed<S: DeserializeSeed<'static>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
+    fn next_key_seed<S: DeserializeSeed<'static>>(
+        &mut self,
+        seed: S,
+    ) -> Result<Option<S::Value>, Error> {
         self.next_element_seed(seed)
     }
 
@@ -218,5 +262,12 @@ impl MapAccess<'static> for Entries<'_> {
 #[test]
 fn variants_within_variants_lists_and_options_are_sampled() {
     let sampled = samples::<Result<u8, Vec<Option<Result<(), (u16, u16)>>>>>();
-    assert_eq!(sampled, [Ok(254), Err(vec![Some(Ok(()))]), Err(vec![Some(Err((999, 998)))])]);
+    assert_eq!(
+        sampled,
+        [
+            Ok(254),
+            Err(vec![Some(Ok(()))]),
+            Err(vec![Some(Err((999, 998)))])
+        ]
+    );
 }

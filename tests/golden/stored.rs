@@ -7,21 +7,30 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 use troupe_harness::{
-    Client, Config, Home, Node, Ran, Response, check_error, faketime, free_address, run, wait_for_status,
+    Client, Config, Home, Node, Ran, Response, check_error, faketime, free_address, run,
+    wait_for_status,
 };
 
 /// Tombstones stay for centuries, and a node accepts signatures whatever its date is.
-const TIMELESS: &str = "[troupe]\ntombstone_delay_seconds = 4000000000\nclock_window_seconds = 4000000000";
+const TIMELESS: &str =
+    "[troupe]\ntombstone_delay_seconds = 4000000000\nclock_window_seconds = 4000000000";
 
 /// The values of each item with their expiries, sorted.
 pub(crate) fn items(client: &Client) -> Value {
     let mut items = json!({});
-    for row in client.index(&[]).expect(200).json()["partitionKeys"].as_array().unwrap() {
-        let page = client.search(&json!([{ "partitionKey": row["pk"] }])).expect(200).json();
+    for row in client.index(&[]).expect(200).json()["partitionKeys"]
+        .as_array()
+        .unwrap()
+    {
+        let page = client
+            .search(&json!([{ "partitionKey": row["pk"] }]))
+            .expect(200)
+            .json();
         for item in page[0]["items"].as_array().unwrap() {
             let values = item["v"].as_array().unwrap().iter().enumerate();
-            let mut values: Vec<Value> =
-                values.map(|(at, value)| json!([value, item["expires"][at]])).collect();
+            let mut values: Vec<Value> = values
+                .map(|(at, value)| json!([value, item["expires"][at]]))
+                .collect();
             values.sort_by_key(Value::to_string);
             items[text(&row["pk"])][text(&item["sk"])] = values.into();
         }
@@ -30,13 +39,19 @@ pub(crate) fn items(client: &Client) -> Value {
 }
 
 pub(crate) fn post(client: &Client, pk: &str, keyword: &str, body: &str) -> Response {
-    client.call(client.request("POST", Some(pk), &[(keyword, "")]).with_body(body))
+    client.call(
+        client
+            .request("POST", Some(pk), &[(keyword, "")])
+            .with_body(body),
+    )
 }
 
 /// Runs `troupe -o json LINE` in the node's directory.
 pub(crate) fn command(node: &Node, line: &str) -> Ran {
     let mut command = node.cli.command(&["-o", "json"]);
-    command.args(line.split_whitespace()).current_dir(node.home.path());
+    command
+        .args(line.split_whitespace())
+        .current_dir(node.home.path());
     run(command)
 }
 
@@ -54,10 +69,16 @@ fn unpack(version: &Path) -> (Home, Value) {
     tar::Archive::new(archive).unpack(home.path()).unwrap();
     // The node would notice that its folder is a copy, and end all markers as after a restore.
     let store = fs::metadata(home.path().join("meta/store")).unwrap();
-    let created = store.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    let created = store
+        .created()
+        .ok()
+        .and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     let identity = created.map_or(store.ino().into(), |time| time.as_nanos());
     let saved = read(&home.path().join("meta/last-restore"));
-    home.write("meta/last-restore", &format!("{identity} {}", saved.split_once(' ').unwrap().1));
+    home.write(
+        "meta/last-restore",
+        &format!("{identity} {}", saved.split_once(' ').unwrap().1),
+    );
     (home, read(&version.join("answers.json")).parse().unwrap())
 }
 
@@ -74,9 +95,15 @@ fn a_killed_node_starts_with_all_its_data_and_its_clients_carry_on() {
     for version in versions() {
         let (home, answers) = unpack(&version);
         let admin = free_address();
-        let node = start(home, &[("TROUPE_ADMIN__API_BIND_ADDR".to_owned(), admin.to_string())]);
+        let node = start(
+            home,
+            &[("TROUPE_ADMIN__API_BIND_ADDR".to_owned(), admin.to_string())],
+        );
         let token = text(&answers["adminToken"]);
-        succeed(&node, &format!("json-api ListKeys --endpoint http://{admin} --admin-token {token}"));
+        succeed(
+            &node,
+            &format!("json-api ListKeys --endpoint http://{admin} --admin-token {token}"),
+        );
         let client = node.client();
         assert_eq!(items(&client), answers["items"]);
         check_kept("index", &answers["index"], &client.index(&[]).json());
@@ -85,16 +112,31 @@ fn a_killed_node_starts_with_all_its_data_and_its_clients_carry_on() {
         }
         for (part, state) in answers["clients"].as_object().unwrap() {
             let pk = &format!("{part}/items");
-            assert!(client.read(pk, "deleted").holds(&[None]) && client.read(pk, "expired").holds(&[None]));
-            assert!(client.read(&format!("{part}/tombstones"), "7").holds(&[None]));
+            assert!(
+                client.read(pk, "deleted").holds(&[None])
+                    && client.read(pk, "expired").holds(&[None])
+            );
+            assert!(
+                client
+                    .read(&format!("{part}/tombstones"), "7")
+                    .holds(&[None])
+            );
             check_followers(&client, pk, state);
             let [valid, revoked] = users(&client, state);
             valid.get(pk, "plain").expect(200);
             check_error(&valid.get("other", "plain"), 403, "AccessDenied");
             check_error(&revoked.get(pk, "plain"), 403, "RevokedToken");
-            assert!(client.write(pk, "siblings", state["token"].as_str(), "one").holds(&[Some("one")]));
+            assert!(
+                client
+                    .write(pk, "siblings", state["token"].as_str(), "one")
+                    .holds(&[Some("one")])
+            );
             client
-                .call(client.put_request(pk, "plain", None, "new").with("if-match", text(&state["etag"])))
+                .call(
+                    client
+                        .put_request(pk, "plain", None, "new")
+                        .with("if-match", text(&state["etag"])),
+                )
                 .expect(204);
         }
         succeed(&node, "bucket create new");
@@ -108,15 +150,31 @@ fn a_killed_node_starts_with_all_its_data_and_its_clients_carry_on() {
 }
 
 fn check_followers(client: &Client, pk: &str, state: &Value) {
-    let changes = client.poll_range(pk, &json!({ "seenMarker": state["marker"] })).expect(200).json();
-    let has = |sk: &str| changes["items"].as_array().unwrap().iter().any(|item| item["sk"] == sk);
+    let changes = client
+        .poll_range(pk, &json!({ "seenMarker": state["marker"] }))
+        .expect(200)
+        .json();
+    let has = |sk: &str| {
+        changes["items"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .any(|item| item["sk"] == sk)
+    };
     assert!(has("unseen") && !has("plain"), "{changes}");
 
     let list = json!([pk]).to_string();
-    let events =
-        client.watch(&[("partitions", &list), ("last_event_id", text(&state["listEventId"]))]).until("ready");
+    let events = client
+        .watch(&[
+            ("partitions", &list),
+            ("last_event_id", text(&state["listEventId"])),
+        ])
+        .until("ready");
     assert!(events.contains(&format!("item {pk}/unseen")), "{events:?}");
-    assert!(!events.iter().any(|event| event.starts_with("reset")), "{events:?}");
+    assert!(
+        !events.iter().any(|event| event.starts_with("reset")),
+        "{events:?}"
+    );
 
     // The change log of a bucket ends with its process.
     let mut follower = client.watch(&[("last_event_id", text(&state["bucketEventId"]))]);
@@ -148,12 +206,29 @@ fn a_repeated_request_gets_its_recorded_outcome_and_a_job_is_delivered() {
             ("TZ", "UTC"),
             ("DONT_FAKE_MONOTONIC", "1"),
         ];
-        let node = start(home, &clock.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        let node = start(
+            home,
+            &clock.map(|(name, value)| (name.to_owned(), value.to_owned())),
+        );
         for (part, state) in answers["clients"].as_object().unwrap() {
-            let again = post(&node.client(), &format!("{part}/counter"), "transact", text(&state["request"]));
+            let again = post(
+                &node.client(),
+                &format!("{part}/counter"),
+                "transact",
+                text(&state["request"]),
+            );
             check_kept("outcome", &state["outcome"], &again.expect(200).json());
-            let taken = post(&node.client(), &format!("{part}/jobs"), "take", r#"{"lease":30}"#);
-            check_kept("take", &json!({ "items": [{ "name": "job", "attempts": 1 }] }), &taken.json());
+            let taken = post(
+                &node.client(),
+                &format!("{part}/jobs"),
+                "take",
+                r#"{"lease":30}"#,
+            );
+            check_kept(
+                "take",
+                &json!({ "items": [{ "name": "job", "attempts": 1 }] }),
+                &taken.json(),
+            );
         }
         node.stop();
     }
@@ -179,7 +254,10 @@ fn a_plain_and_an_encrypted_continuous_backup_are_restored_into_a_new_cluster() 
             let verified = succeed(&node, &format!("backup verify {repository}"));
             // Only its exact time selects a backup that is ahead of this machine's clock.
             let time = text(&verified["newestIntact"]);
-            succeed(&node, &format!("backup restore {repository} --at {time} --yes"));
+            succeed(
+                &node,
+                &format!("backup restore {repository} --at {time} --yes"),
+            );
             assert_eq!(items(&node.client()), answers["backedUp"]);
             for line in ["bucket info tree", "key info tree --show-secret"] {
                 let mut recorded = answers["settings"][line].clone();

@@ -26,7 +26,10 @@ pub const OWNER: &str = "owner";
 
 impl Admin {
     pub fn at(socket: PathBuf) -> Admin {
-        Admin { socket, others: Vec::new() }
+        Admin {
+            socket,
+            others: Vec::new(),
+        }
     }
 
     /// Makes calls wait until a change has reached the nodes at these sockets too.
@@ -38,7 +41,8 @@ impl Admin {
         self.read(Request::new("GET", path, &query_of(query)))
     }
 
-    /// A read may need a quorum, and can be repeated. But the 503 of a probe, such as `/readyz`, is its answer.
+    /// A read may need a quorum, and can be repeated. But the 503 of a probe, such as `/readyz`, is
+    /// its answer.
     fn read(&self, request: Request) -> Response {
         let mut response = self.call(request.clone());
         let is_probe = request.path.matches('/').count() == 1;
@@ -50,7 +54,8 @@ impl Admin {
     }
 
     pub fn post(&self, path: &str, query: &[(&str, &str)], body: &Value) -> Response {
-        let request = Request::new("POST", path, &query_of(query)).with("content-type", "application/json");
+        let request =
+            Request::new("POST", path, &query_of(query)).with("content-type", "application/json");
         let answer = self.call(request.with_body(body.to_string()));
         if answer.status == 200 {
             self.wait_until_all_know(&answer);
@@ -72,9 +77,15 @@ impl Admin {
 
     /// The node's view of the keys, the buckets, and the object that was changed.
     fn knowledge(&self, changed: &Value) -> Vec<Value> {
-        let mut known = vec![self.get("/v2/ListKeys", &[]).json(), self.get("/v2/ListBuckets", &[]).json()];
+        let mut known = vec![
+            self.get("/v2/ListKeys", &[]).json(),
+            self.get("/v2/ListBuckets", &[]).json(),
+        ];
         if let Some(id) = changed["id"].as_str() {
-            let bucket = self.get("/v2/GetBucketInfo", &[("id", id)]).settled().json();
+            let bucket = self
+                .get("/v2/GetBucketInfo", &[("id", id)])
+                .settled()
+                .json();
             known.extend(["globalAliases", "keys", "corsRules"].map(|field| bucket[field].clone()));
         }
         if let Some(id) = changed["accessKeyId"].as_str() {
@@ -84,14 +95,17 @@ impl Admin {
     }
 
     fn call(&self, request: Request) -> Response {
-        self.try_call(request).expect("the node listens on its admin socket, and answers")
+        self.try_call(request)
+            .expect("the node listens on its admin socket, and answers")
     }
 
     /// Calls a node that may be down or hang.
     pub fn try_call(&self, request: Request) -> io::Result<Response> {
         let mut stream = UnixStream::connect(&self.socket)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
-        let request = request.with("host", "localhost").with("connection", "close");
+        let request = request
+            .with("host", "localhost")
+            .with("connection", "close");
         stream.write_all(&request.to_bytes())?;
         Response::read(&mut BufReader::new(stream), false)
     }
@@ -103,18 +117,26 @@ impl Admin {
 
     /// The value of the integer metric `troupe_<name>`.
     pub fn gauge(&self, name: &str) -> u64 {
-        self.get("/metrics", &[]).expect(200).metric(&format!("troupe_{name}"))
+        self.get("/metrics", &[])
+            .expect(200)
+            .metric(&format!("troupe_{name}"))
     }
 
     /// Creates a bucket with this alias and returns its id.
     pub fn create_bucket(&self, alias: &str) -> String {
-        let answer = self.post("/v2/CreateBucket", &[], &json!({ "globalAlias": alias })).expect(200).json();
+        let answer = self
+            .post("/v2/CreateBucket", &[], &json!({ "globalAlias": alias }))
+            .expect(200)
+            .json();
         answer["id"].as_str().expect("a bucket id").to_owned()
     }
 
     /// Creates a key without permissions.
     pub fn create_key(&self, name: &str, region: &str) -> Credentials {
-        let answer = self.post("/v2/CreateKey", &[], &json!({ "name": name })).expect(200).json();
+        let answer = self
+            .post("/v2/CreateKey", &[], &json!({ "name": name }))
+            .expect(200)
+            .json();
         let text = |field: &str| answer[field].as_str().expect("it is shown once").to_owned();
         Credentials {
             key_id: text("accessKeyId"),
@@ -125,16 +147,32 @@ impl Admin {
 
     /// Allows the key to create buckets, which also lets it see that a bucket does not exist.
     pub fn allow_creating_buckets(&self, key: &Credentials) {
-        self.post("/v2/UpdateKey", &[("id", &key.key_id)], &json!({ "allow": { "createBucket": true } }))
-            .expect(200);
+        self.post(
+            "/v2/UpdateKey",
+            &[("id", &key.key_id)],
+            &json!({ "allow": { "createBucket": true } }),
+        )
+        .expect(200);
     }
 
     pub fn allow(&self, bucket_id: &str, key: &Credentials, permissions: &[&str]) {
         self.change_permissions("/v2/AllowBucketKey", bucket_id, key, permissions, None);
     }
 
-    pub fn allow_prefix(&self, bucket_id: &str, key: &Credentials, permissions: &[&str], prefix: &str) {
-        self.change_permissions("/v2/AllowBucketKey", bucket_id, key, permissions, Some(prefix));
+    pub fn allow_prefix(
+        &self,
+        bucket_id: &str,
+        key: &Credentials,
+        permissions: &[&str],
+        prefix: &str,
+    ) {
+        self.change_permissions(
+            "/v2/AllowBucketKey",
+            bucket_id,
+            key,
+            permissions,
+            Some(prefix),
+        );
     }
 
     pub fn deny(&self, bucket_id: &str, key: &Credentials, permissions: &[&str]) {
@@ -149,13 +187,17 @@ impl Admin {
         permissions: &[&str],
         prefix: Option<&str>,
     ) {
-        let flags: serde_json::Map<String, Value> =
-            permissions.iter().map(|name| ((*name).to_owned(), Value::Bool(true))).collect();
-        let mut body = json!({ "bucketId": bucket_id, "accessKeyId": key.key_id, "permissions": flags });
+        let flags: serde_json::Map<String, Value> = permissions
+            .iter()
+            .map(|name| ((*name).to_owned(), Value::Bool(true)))
+            .collect();
+        let mut body =
+            json!({ "bucketId": bucket_id, "accessKeyId": key.key_id, "permissions": flags });
         if let Some(prefix) = prefix {
             body["prefix"] = prefix.into();
         }
-        // The answer counts what the bucket holds: nodes that have just met may not reach a quorum for that yet.
+        // The answer counts what the bucket holds: nodes that have just met may not reach a quorum
+        // for that yet.
         let answer = wait_until("a quorum answers", || match self.post(path, &[], &body) {
             answer if answer.status == 503 => Err(answer.to_string()),
             answer => Ok(answer),
@@ -169,12 +211,20 @@ impl Admin {
     }
 
     pub fn bucket_id(&self, alias: &str) -> String {
-        let answer = self.get("/v2/GetBucketInfo", &[("globalAlias", alias)]).expect(200).json();
+        let answer = self
+            .get("/v2/GetBucketInfo", &[("globalAlias", alias)])
+            .expect(200)
+            .json();
         answer["id"].as_str().expect("a bucket id").to_owned()
     }
 
     pub fn set_cors(&self, bucket_id: &str, rules: &Value) {
-        self.post("/v2/UpdateBucket", &[("id", bucket_id)], &json!({ "corsRules": rules })).expect(200);
+        self.post(
+            "/v2/UpdateBucket",
+            &[("id", bucket_id)],
+            &json!({ "corsRules": rules }),
+        )
+        .expect(200);
     }
 }
 
@@ -187,8 +237,10 @@ pub fn wait_for_pollers(node: &Node, count: u32) -> Duration {
 pub fn wait_until_pollers(node: &Node, is_wanted: impl Fn(u32) -> bool) -> Duration {
     let admin = node.admin();
     let begun = Instant::now();
-    wait_until("the expected number of polls wait", || match admin.gauge("pollers") as u32 {
-        waiting if is_wanted(waiting) => Ok(begun.elapsed()),
-        waiting => Err(waiting.to_string()),
+    wait_until("the expected number of polls wait", || {
+        match admin.gauge("pollers") as u32 {
+            waiting if is_wanted(waiting) => Ok(begun.elapsed()),
+            waiting => Err(waiting.to_string()),
+        }
     })
 }

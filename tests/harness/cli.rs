@@ -4,13 +4,19 @@ use crate::{Ran, run};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The program under test: the one that `TROUPE_TEST_PROGRAM` names, or the one that cargo built for this test.
+/// The program under test: the one that `TROUPE_TEST_PROGRAM` names, or the one that cargo built
+/// for this test.
 pub fn program() -> PathBuf {
-    let named = ["TROUPE_TEST_PROGRAM", "CARGO_BIN_EXE_troupe"].into_iter().find_map(std::env::var_os);
-    named.expect("run the test with cargo, or set TROUPE_TEST_PROGRAM").into()
+    let named = ["TROUPE_TEST_PROGRAM", "CARGO_BIN_EXE_troupe"]
+        .into_iter()
+        .find_map(std::env::var_os);
+    named
+        .expect("run the test with cargo, or set TROUPE_TEST_PROGRAM")
+        .into()
 }
 
-/// A command that runs the program under test, without the environment variables that would configure it.
+/// A command that runs the program under test, without the environment variables that would
+/// configure it.
 pub fn troupe() -> Command {
     unconfigured(&program())
 }
@@ -20,7 +26,10 @@ pub fn unconfigured(program: &Path) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         let name = name.to_string_lossy().into_owned();
-        if ["TROUPE_", "GARAGE_", "AWS_", "K2V_", "RUST_"].iter().any(|prefix| name.starts_with(prefix)) {
+        if ["TROUPE_", "GARAGE_", "AWS_", "K2V_", "RUST_"]
+            .iter()
+            .any(|prefix| name.starts_with(prefix))
+        {
             command.env_remove(name);
         }
     }
@@ -36,7 +45,10 @@ pub struct Cli {
 
 impl Cli {
     pub fn new(file: PathBuf) -> Cli {
-        Cli { program: program(), file }
+        Cli {
+            program: program(),
+            file,
+        }
     }
 
     /// The command, not started yet.
@@ -69,6 +81,11 @@ impl Cli {
 
     /// The node's id. This creates it if the node never ran.
     pub fn node_id(&self) -> String {
-        self.run(&["node", "id", "-q"]).trim().split('@').next().expect("an id").to_owned()
+        self.run(&["node", "id", "-q"])
+            .trim()
+            .split('@')
+            .next()
+            .expect("an id")
+            .to_owned()
     }
 }

@@ -2,8 +2,8 @@
 
 use crate::permit::ClusterPermit;
 use crate::{
-    Admin, BUCKET, Cli, Client, Config, Credentials, Home, Node, Ran, Response, free_address, program,
-    wait_until,
+    Admin, BUCKET, Cli, Client, Config, Credentials, Home, Node, Ran, Response, free_address,
+    program, wait_until,
 };
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -36,7 +36,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts `nodes` nodes, each in its own zone, with three replicas of every shard, or as many as nodes.
+    /// Starts `nodes` nodes, each in its own zone, with three replicas of every shard, or as many
+    /// as nodes.
     pub fn start(nodes: usize) -> Cluster {
         Cluster::start_with(nodes, "")
     }
@@ -54,8 +55,14 @@ impl Cluster {
         cluster
     }
 
-    /// Like [`Cluster::start_under`], for any build, and without waiting until few other clusters run.
-    pub fn start_at_once(program: &Path, nodes: usize, extra: &str, environment: &[(&str, &str)]) -> Cluster {
+    /// Like [`Cluster::start_under`], for any build, and without waiting until few other clusters
+    /// run.
+    pub fn start_at_once(
+        program: &Path,
+        nodes: usize,
+        extra: &str,
+        environment: &[(&str, &str)],
+    ) -> Cluster {
         let mut cluster = Cluster {
             members: (0..nodes).map(|_| Member::new(program)).collect(),
             credentials: Credentials::new("", ""),
@@ -100,7 +107,18 @@ impl Cluster {
     pub fn assign(&self, nodes: &[usize]) {
         for &at in nodes {
             let zone = format!("zone{at}");
-            self.command(0, &["layout", "assign", "-z", &zone, "-c", "1G", &self.members[at].id]);
+            self.command(
+                0,
+                &[
+                    "layout",
+                    "assign",
+                    "-z",
+                    &zone,
+                    "-c",
+                    "1G",
+                    &self.members[at].id,
+                ],
+            );
         }
         self.apply();
     }
@@ -113,7 +131,11 @@ impl Cluster {
 
     /// The newest layout version that the first node knows.
     pub fn layout_version(&self) -> u64 {
-        let layout = self.admin(0).get("/v2/GetClusterLayout", &[]).expect(200).json();
+        let layout = self
+            .admin(0)
+            .get("/v2/GetClusterLayout", &[])
+            .expect(200)
+            .json();
         layout["version"].as_u64().expect("a version")
     }
 
@@ -125,14 +147,26 @@ impl Cluster {
 
     /// Waits until a node that was started answers, if only with an error.
     pub fn wait_until_it_responds(&mut self, at: usize) {
-        self.members[at].node.as_mut().expect("it was started").wait_until_it_responds();
+        self.members[at]
+            .node
+            .as_mut()
+            .expect("it was started")
+            .wait_until_it_responds();
     }
 
     /// Like [`Cluster::start_node`], without waiting for the node.
     pub fn start_node_unawaited(&mut self, at: usize) {
-        let Member { k2v_addr, rpc_addr, admin_addr, .. } = self.members[at];
+        let Member {
+            k2v_addr,
+            rpc_addr,
+            admin_addr,
+            ..
+        } = self.members[at];
         let config = self.config(at, k2v_addr, rpc_addr, admin_addr);
-        let home = self.members[at].home.take().expect("the node is not running");
+        let home = self.members[at]
+            .home
+            .take()
+            .expect("the node is not running");
         let mut node = Node::server_unawaited(home, &config, &[], &self.environment);
         node.credentials = self.credentials.clone();
         self.members[at].node = Some(node);
@@ -145,15 +179,16 @@ impl Cluster {
         self.environment = usual;
     }
 
-    /// Like [`Cluster::start_node`], with a configured replication factor that differs from the cluster's.
+    /// Like [`Cluster::start_node`], with a configured replication factor that differs from the
+    /// cluster's.
     pub fn start_node_configured(&mut self, at: usize, replication_factor: usize) {
         let usual = std::mem::replace(&mut self.replication_factor, replication_factor);
         self.start_node(at);
         self.replication_factor = usual;
     }
 
-    /// Hands a running node to a test that is unaware of the cluster. The other nodes run until the node's [`Home`] is
-    /// dropped.
+    /// Hands a running node to a test that is unaware of the cluster. The other nodes run until the
+    /// node's [`Home`] is dropped.
     pub fn lend(mut self, at: usize) -> Node {
         let mut node = self.members[at].node.take().expect("the node is running");
         node.credentials = self.credentials.clone();
@@ -163,10 +198,12 @@ impl Cluster {
         node
     }
 
-    /// Restarts a lent node. An unacknowledged write may be on one replica only, and appear whenever that replica is
-    /// read. So this waits until anti-entropy has compared every shard, which settles such writes.
+    /// Restarts a lent node. An unacknowledged write may be on one replica only, and appear
+    /// whenever that replica is read. So this waits until anti-entropy has compared every shard,
+    /// which settles such writes.
     pub fn start_lent(mut home: Home, environment: &[(&str, &str)]) -> Node {
-        let Lender { mut cluster, at } = *home.others.take().expect("the node was lent by a cluster");
+        let Lender { mut cluster, at } =
+            *home.others.take().expect("the node was lent by a cluster");
         cluster.members[at].home = Some(home);
         cluster.start_node_under(at, environment);
         cluster.wait_until_served(at);
@@ -201,7 +238,10 @@ impl Cluster {
 
     /// The folder of a node that is not running.
     pub fn home(&self, at: usize) -> &Home {
-        self.members[at].home.as_ref().expect("the node is not running")
+        self.members[at]
+            .home
+            .as_ref()
+            .expect("the node is not running")
     }
 
     /// A client of one node.
@@ -231,10 +271,13 @@ impl Cluster {
     /// Waits until an integer metric of the node has this value.
     #[track_caller]
     pub fn wait_for_gauge(&self, at: usize, name: &str, value: u64) {
-        wait_until(&format!("`{name}` of node {at} is {value}"), || match self.gauge(at, name) {
-            found if found == value => Ok(()),
-            found => Err(found.to_string()),
-        });
+        wait_until(
+            &format!("`{name}` of node {at} is {value}"),
+            || match self.gauge(at, name) {
+                found if found == value => Ok(()),
+                found => Err(found.to_string()),
+            },
+        );
     }
 
     /// Waits until the node serves reads of the bucket without an error.
@@ -242,9 +285,14 @@ impl Cluster {
         let client = self.client(at);
         wait_until(&format!("node {at} serves"), || {
             let answers = ["a", "m", "z"].map(|pk| client.get(pk, "nobody wrote this"));
-            match answers.iter().all(|answer| answer.status == 404 || answer.status == 200) {
+            match answers
+                .iter()
+                .all(|answer| answer.status == 404 || answer.status == 200)
+            {
                 true => Ok(()),
-                false => Err(answers.map(|answer: Response| answer.to_string()).join(", ")),
+                false => Err(answers
+                    .map(|answer: Response| answer.to_string())
+                    .join(", ")),
             }
         });
     }
@@ -253,38 +301,54 @@ impl Cluster {
     pub fn wait_until_compared(&self, at: usize) {
         wait_until(&format!("node {at} has compared everything"), || {
             let gauge = |name| self.gauge(at, &format!("anti_entropy_{name}"));
-            // The other gauges are 0 before the first comparison too. Read this one first: each is read at another
-            // moment.
+            // The other gauges are 0 before the first comparison too. Read this one first: each is
+            // read at another moment.
             let has_begun = gauge("comparisons_total") > 0;
             let left = gauge("never_compared") + gauge("waiting") + gauge("running");
-            if has_begun && left == 0 { Ok(()) } else { Err(format!("{left} are left")) }
+            if has_begun && left == 0 {
+                Ok(())
+            } else {
+                Err(format!("{left} are left"))
+            }
         });
     }
 
-    /// Waits until the other running nodes have persisted a node's incarnation, which takes two seconds at most. Before
-    /// that they cannot detect that it lost its disk.
+    /// Waits until the other running nodes have persisted a node's incarnation, which takes two
+    /// seconds at most. Before that they cannot detect that it lost its disk.
     pub fn wait_until_incarnation_is_persisted(&self, at: usize) {
         let id = hex::decode(&self.members[at].id).expect("hex digits");
-        for other in (0..self.members.len()).filter(|&other| other != at && self.is_running(other)) {
+        for other in (0..self.members.len()).filter(|&other| other != at && self.is_running(other))
+        {
             let file = self.node(other).home.path().join("meta/incarnation");
-            wait_until(&format!("node {other} has persisted the incarnation of node {at}"), || {
-                let kept = std::fs::read(&file).map_err(|error| error.to_string())?;
-                let is_persisted = kept.windows(id.len()).any(|bytes| bytes == id);
-                if is_persisted { Ok(()) } else { Err("the file lacks the node".to_owned()) }
-            });
+            wait_until(
+                &format!("node {other} has persisted the incarnation of node {at}"),
+                || {
+                    let kept = std::fs::read(&file).map_err(|error| error.to_string())?;
+                    let is_persisted = kept.windows(id.len()).any(|bytes| bytes == id);
+                    if is_persisted {
+                        Ok(())
+                    } else {
+                        Err("the file lacks the node".to_owned())
+                    }
+                },
+            );
         }
     }
 
     /// Waits until each running node is linked with every other one.
     pub fn wait_until_all_are_linked(&self) {
-        let running: Vec<usize> = (0..self.members.len()).filter(|&at| self.is_running(at)).collect();
+        let running: Vec<usize> = (0..self.members.len())
+            .filter(|&at| self.is_running(at))
+            .collect();
         for &at in &running {
             let admin = self.admin(at);
             wait_until(&format!("node {at} sees the others"), || {
                 let status = admin.get("/v2/GetClusterStatus", &[]).expect(200).json();
                 let up = |id: &str| {
                     let nodes = status["nodes"].as_array().into_iter().flatten();
-                    nodes.clone().any(|node| node["id"] == id && node["isUp"] == true)
+                    nodes
+                        .clone()
+                        .any(|node| node["id"] == id && node["isUp"] == true)
                 };
                 match running.iter().all(|&other| up(&self.members[other].id)) {
                     true => Ok(()),
@@ -296,8 +360,13 @@ impl Cluster {
 
     /// The configuration of a member at these addresses.
     pub fn config(&self, at: usize, k2v: SocketAddr, rpc: SocketAddr, admin: SocketAddr) -> Config {
-        let others = self.members.iter().filter(|other| other.id != self.members[at].id);
-        let peers: Vec<String> = others.map(|other| format!("{}@{}", other.id, other.rpc_addr)).collect();
+        let others = self
+            .members
+            .iter()
+            .filter(|other| other.id != self.members[at].id);
+        let peers: Vec<String> = others
+            .map(|other| format!("{}@{}", other.id, other.rpc_addr))
+            .collect();
         Config::at(k2v, rpc, self.replication_factor)
             .with(&format!("rpc_public_addr = \"{rpc}\""))
             .with_peers(RPC_SECRET, &peers)
@@ -307,7 +376,10 @@ impl Cluster {
 }
 
 fn owned(environment: &[(&str, &str)]) -> Vec<(String, String)> {
-    environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+    environment
+        .iter()
+        .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+        .collect()
 }
 
 /// The cluster that lent a node, and the node's index in it.

@@ -25,7 +25,12 @@ impl Config {
     }
 
     pub fn at(k2v: SocketAddr, rpc: SocketAddr, replication_factor: usize) -> Config {
-        Config { k2v, rpc, top: format!("replication_factor = {replication_factor}\n"), end: String::new() }
+        Config {
+            k2v,
+            rpc,
+            top: format!("replication_factor = {replication_factor}\n"),
+            end: String::new(),
+        }
     }
 
     /// Adds lines before the section `[k2v_api]`.
@@ -36,7 +41,9 @@ impl Config {
 
     /// Adds the secret of a cluster, and the peers that the node connects to first.
     pub fn with_peers(self, secret: &str, peers: &[String]) -> Config {
-        self.with(&format!("rpc_secret = \"{secret}\"\nbootstrap_peers = {peers:?}"))
+        self.with(&format!(
+            "rpc_secret = \"{secret}\"\nbootstrap_peers = {peers:?}"
+        ))
     }
 
     /// Adds lines at the end. They belong to `[k2v_api]` until one opens another section.
@@ -68,8 +75,9 @@ pub fn free_address() -> SocketAddr {
         }
         // A process owns a block of ports for as long as it listens on the first.
         let mut blocks = PORTS.step_by(BLOCK_PORTS.into());
-        let (first, lock) =
-            blocks.find_map(|first| Some((first, listen(first)?))).expect("a free block of ports");
+        let (first, lock) = blocks
+            .find_map(|first| Some((first, listen(first)?)))
+            .expect("a free block of ports");
         *ports = first + 1..first + BLOCK_PORTS;
         locks.push(lock);
     }

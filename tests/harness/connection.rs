@@ -7,7 +7,8 @@ use std::io::{self, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// One TCP connection, to be used for one request after the other. Its own requests are never repeated.
+/// One TCP connection, to be used for one request after the other. Its own requests are never
+/// repeated.
 #[derive(Debug)]
 pub struct Connection {
     reader: BufReader<TcpStream>,
@@ -24,7 +25,9 @@ impl Connection {
     /// Connects and sends a request, without waiting for the response.
     pub fn sending(addr: SocketAddr, request: &Request) -> Connection {
         let mut connection = Connection::open(addr).expect("the node accepts connections");
-        connection.send(&request.to_bytes()).expect("the node reads");
+        connection
+            .send(&request.to_bytes())
+            .expect("the node reads");
         connection
     }
 
@@ -36,7 +39,8 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Connects with a small receive buffer, so that the kernel accepts little of an unread response.
+    /// Connects with a small receive buffer, so that the kernel accepts little of an unread
+    /// response.
     pub fn open_narrow(addr: SocketAddr) -> io::Result<Connection> {
         let socket = Socket::new(Domain::for_address(addr), Type::STREAM, None)?;
         socket.set_recv_buffer_size(32 << 10)?;
@@ -46,12 +50,18 @@ impl Connection {
     }
 
     pub fn of(stream: TcpStream) -> Connection {
-        Connection { reader: BufReader::with_capacity(64 << 10, stream), repeat: None }
+        Connection {
+            reader: BufReader::with_capacity(64 << 10, stream),
+            repeat: None,
+        }
     }
 
     /// The socket. Every response must have been read.
     pub fn into_stream(self) -> TcpStream {
-        assert!(self.reader.buffer().is_empty(), "bytes of an answer would be lost");
+        assert!(
+            self.reader.buffer().is_empty(),
+            "bytes of an answer would be lost"
+        );
         self.reader.into_inner()
     }
 
@@ -92,10 +102,13 @@ impl Connection {
         self.reader.read_to_end(bytes)
     }
 
-    /// Whether the server has left an idle connection open, as a client's pool checks before it sends a request.
+    /// Whether the server has left an idle connection open, as a client's pool checks before it
+    /// sends a request.
     pub fn is_reusable(&self) -> bool {
         let stream = self.reader.get_ref();
-        let peeked = stream.set_nonblocking(true).and_then(|()| stream.peek(&mut [0]));
+        let peeked = stream
+            .set_nonblocking(true)
+            .and_then(|()| stream.peek(&mut [0]));
         stream.set_nonblocking(false).is_ok()
             && peeked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     }

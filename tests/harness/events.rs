@@ -16,7 +16,8 @@ pub struct Follower {
     pub head: Response,
     pub copy: Contents,
     pub last_id: Option<String>,
-    /// The events of this stream so far: `reset *`, `reset pk`, `item pk/sk`, `ready`, `error code`.
+    /// The events of this stream so far: `reset *`, `reset pk`, `item pk/sk`, `ready`,
+    /// `error code`.
     pub events: Vec<String>,
     /// The reason of each reset of this stream.
     pub reasons: Vec<String>,
@@ -39,7 +40,11 @@ impl Client {
         let signed = self.sign(request);
         let follower = wait_until("the watch is answered", || {
             let follower = Follower::send(Connection::open(self.addr).unwrap(), &signed).unwrap();
-            if follower.head.is_unapplied() { Err(follower.head.to_string()) } else { Ok(follower) }
+            if follower.head.is_unapplied() {
+                Err(follower.head.to_string())
+            } else {
+                Ok(follower)
+            }
         });
         assert_eq!(follower.head.status, 200, "{}", follower.head);
         follower
@@ -49,11 +54,22 @@ impl Client {
     pub fn contents(&self) -> Contents {
         let index = self.index(&[]).expect(200).json();
         let partitions = index["partitionKeys"].as_array().unwrap().iter();
-        let queries: Vec<Value> = partitions.map(|row| json!({ "partitionKey": row["pk"] })).collect();
+        let queries: Vec<Value> = partitions
+            .map(|row| json!({ "partitionKey": row["pk"] }))
+            .collect();
         let mut contents = Contents::new();
-        for page in self.search(&Value::Array(queries)).expect(200).json().as_array().unwrap() {
+        for page in self
+            .search(&Value::Array(queries))
+            .expect(200)
+            .json()
+            .as_array()
+            .unwrap()
+        {
             for item in page["items"].as_array().unwrap() {
-                contents.insert((text(&page["partitionKey"]), text(&item["sk"])), item["v"].clone());
+                contents.insert(
+                    (text(&page["partitionKey"]), text(&item["sk"])),
+                    item["v"].clone(),
+                );
             }
         }
         contents
@@ -67,7 +83,9 @@ impl Follower {
 
     /// `None` if the request is refused.
     pub fn try_open(connection: Connection, signed: &Request) -> Option<Follower> {
-        Follower::send(connection, signed).ok().filter(|follower| follower.head.status == 200)
+        Follower::send(connection, signed)
+            .ok()
+            .filter(|follower| follower.head.status == 200)
     }
 
     fn send(mut connection: Connection, signed: &Request) -> io::Result<Follower> {
@@ -89,12 +107,28 @@ impl Follower {
     }
 
     /// Disconnects, runs `meanwhile`, and resumes through `client`.
-    pub fn resume(self, client: &Client, query: &[(&str, &str)], meanwhile: impl FnOnce()) -> Follower {
-        let Follower { reader, copy, last_id, .. } = self;
+    pub fn resume(
+        self,
+        client: &Client,
+        query: &[(&str, &str)],
+        meanwhile: impl FnOnce(),
+    ) -> Follower {
+        let Follower {
+            reader,
+            copy,
+            last_id,
+            ..
+        } = self;
         drop(reader);
         meanwhile();
-        let request = client.watch_request(query).with("last-event-id", last_id.as_deref().unwrap());
-        Follower { copy, last_id, ..client.follow(request) }
+        let request = client
+            .watch_request(query)
+            .with("last-event-id", last_id.as_deref().unwrap());
+        Follower {
+            copy,
+            last_id,
+            ..client.follow(request)
+        }
     }
 
     /// Reads up to this event, and returns the events of that stretch.
@@ -102,7 +136,11 @@ impl Follower {
     pub fn until(&mut self, event: &str) -> Vec<String> {
         let first = self.events.len();
         while self.events[first..].last().is_none_or(|last| last != event) {
-            assert!(self.next_event().is_some(), "the stream ended without {event}: {:?}", self.events);
+            assert!(
+                self.next_event().is_some(),
+                "the stream ended without {event}: {:?}",
+                self.events
+            );
         }
         self.events[first..].to_vec()
     }
@@ -120,7 +158,8 @@ impl Follower {
         }
     }
 
-    /// Applies the next event and returns its data; `None` at the end of the stream, or after two minutes of comments.
+    /// Applies the next event and returns its data; `None` at the end of the stream, or after two
+    /// minutes of comments.
     pub fn next_event(&mut self) -> Option<Value> {
         let mut name = String::new();
         let mut data = None;
@@ -161,7 +200,8 @@ impl Follower {
             }
             "reset" => {
                 self.reasons.push(text(&data["reason"]));
-                self.copy.retain(|(pk, _), _| data["pk"].as_str().is_some_and(|dropped| dropped != pk));
+                self.copy
+                    .retain(|(pk, _), _| data["pk"].as_str().is_some_and(|dropped| dropped != pk));
                 format!("reset {}", data["pk"].as_str().unwrap_or("*"))
             }
             "error" => format!("error {}", text(&data["code"])),
@@ -175,11 +215,15 @@ impl Follower {
             if let Some(end) = memchr::memchr(b'\n', &self.unparsed) {
                 let rest = self.unparsed.split_off(end + 1);
                 self.unparsed.pop();
-                return Some(String::from_utf8(std::mem::replace(&mut self.unparsed, rest)).unwrap());
+                return Some(
+                    String::from_utf8(std::mem::replace(&mut self.unparsed, rest)).unwrap(),
+                );
             }
             let mut size = String::new();
             self.reader.read_line(&mut size).ok()?;
-            let size = usize::from_str_radix(size.trim(), 16).ok().filter(|size| *size > 0)?;
+            let size = usize::from_str_radix(size.trim(), 16)
+                .ok()
+                .filter(|size| *size > 0)?;
             let mut chunk = vec![0; size + 2];
             self.reader.read_exact(&mut chunk).ok()?;
             self.unparsed.extend_from_slice(&chunk[..size]);

@@ -48,7 +48,10 @@ pub struct Windowless {
 
 impl Windowless {
     pub fn open(addr: SocketAddr, signed: &Signed) -> io::Result<Windowless> {
-        let mut client = Windowless { tls: handshake(connect(addr)?, signed, b"h2")?, streams: 0 };
+        let mut client = Windowless {
+            tls: handshake(connect(addr)?, signed, b"h2")?,
+            streams: 0,
+        };
         client.send(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")?;
         client.send(&frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]))?;
         Ok(client)
@@ -61,12 +64,25 @@ impl Windowless {
     /// Sends the head of `request` on `count` streams. A body never follows.
     pub fn ask(&mut self, request: &Request, count: usize) -> io::Result<()> {
         let target = request.target();
-        let pseudo = [(":method", request.method.as_str()), (":scheme", "https"), (":path", &target)];
-        let headers =
-            pseudo.into_iter().chain(request.headers.iter().map(|(name, value)| (&**name, &**value)));
-        let block: Vec<u8> =
-            headers.flat_map(|(name, value)| [vec![0], literal(name), literal(value)].concat()).collect();
-        let flags = if request.body.is_empty() { END_HEADERS | END_STREAM } else { END_HEADERS };
+        let pseudo = [
+            (":method", request.method.as_str()),
+            (":scheme", "https"),
+            (":path", &target),
+        ];
+        let headers = pseudo.into_iter().chain(
+            request
+                .headers
+                .iter()
+                .map(|(name, value)| (&**name, &**value)),
+        );
+        let block: Vec<u8> = headers
+            .flat_map(|(name, value)| [vec![0], literal(name), literal(value)].concat())
+            .collect();
+        let flags = if request.body.is_empty() {
+            END_HEADERS | END_STREAM
+        } else {
+            END_HEADERS
+        };
         (0..count).try_for_each(|_| {
             self.streams += 1;
             self.send(&frame(HEADERS, flags, 2 * self.streams - 1, &block))
@@ -75,7 +91,8 @@ impl Windowless {
 
     /// Lets one byte of each answer through.
     pub fn trickle(&mut self) -> io::Result<()> {
-        (0..self.streams).try_for_each(|at| self.send(&frame(WINDOW_UPDATE, 0, 2 * at + 1, &[0, 0, 0, 1])))
+        (0..self.streams)
+            .try_for_each(|at| self.send(&frame(WINDOW_UPDATE, 0, 2 * at + 1, &[0, 0, 0, 1])))
     }
 
     /// Reads until the last stream ends. Returns false if it was reset instead.
@@ -84,9 +101,13 @@ impl Windowless {
             let mut head = [0; 9];
             self.tls.read_exact(&mut head)?;
             let [high, middle, low, kind, flags, stream @ ..] = head;
-            self.tls.read_exact(&mut vec![0; u32::from_be_bytes([0, high, middle, low]) as usize])?;
+            self.tls.read_exact(&mut vec![
+                0;
+                u32::from_be_bytes([0, high, middle, low]) as usize
+            ])?;
             let is_end = matches!(kind, DATA | HEADERS) && flags & END_STREAM != 0;
-            if u32::from_be_bytes(stream) == 2 * self.streams - 1 && (kind == RST_STREAM || is_end) {
+            if u32::from_be_bytes(stream) == 2 * self.streams - 1 && (kind == RST_STREAM || is_end)
+            {
                 return Ok(kind != RST_STREAM);
             }
         }
@@ -94,7 +115,13 @@ impl Windowless {
 }
 
 pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+    [
+        &(payload.len() as u32).to_be_bytes()[1..],
+        &[kind, flags],
+        &stream.to_be_bytes(),
+        payload,
+    ]
+    .concat()
 }
 
 /// An HPACK string, shorter than 16 KiB.

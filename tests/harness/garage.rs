@@ -21,7 +21,8 @@ pub struct Garage {
 impl Garage {
     pub const TOKEN: &str = "the-admin-token-of-garage";
 
-    /// Panics unless the program `garage` is on the path. Its tests are `#[ignore = "needs garage"]`.
+    /// Panics unless the program `garage` is on the path. Its tests are
+    /// `#[ignore = "needs garage"]`.
     pub fn start() -> Garage {
         let home = Home::new();
         let [rpc, s3_addr, k2v_addr, admin_addr] = [(); 4].map(|()| free_address());
@@ -35,10 +36,18 @@ impl Garage {
              [admin]\napi_bind_addr = '{admin_addr}'\nadmin_token = '{token}'\n"
         );
         home.write("garage.toml", &config);
-        let garage =
-            Garage { process: home.start(program(&home, "server")), s3_addr, k2v_addr, admin_addr, home };
+        let garage = Garage {
+            process: home.start(program(&home, "server")),
+            s3_addr,
+            k2v_addr,
+            admin_addr,
+            home,
+        };
         garage.run("status");
-        garage.run(&format!("layout assign -z a -c 1G {}", &garage.run("node id -q")[..16]));
+        garage.run(&format!(
+            "layout assign -z a -c 1G {}",
+            &garage.run("node id -q")[..16]
+        ));
         garage.run("layout apply --version 1");
         garage
     }
@@ -54,11 +63,19 @@ impl Garage {
     /// A call of the admin API that must succeed: a POST if it has a body.
     #[track_caller]
     pub fn admin(&self, call: &str, query: &[(&str, &str)], body: Option<&Value>) -> Value {
-        let request = Request::new(body.map_or("GET", |_| "POST"), &format!("/v2/{call}"), &query_of(query))
-            .with("host", "garage")
-            .with("authorization", &format!("Bearer {}", Garage::TOKEN))
-            .with_body(body.map(Value::to_string).unwrap_or_default());
-        let answer = Connection::open_at(self.admin_addr).unwrap().call(&request).unwrap().expect(200);
+        let request = Request::new(
+            body.map_or("GET", |_| "POST"),
+            &format!("/v2/{call}"),
+            &query_of(query),
+        )
+        .with("host", "garage")
+        .with("authorization", &format!("Bearer {}", Garage::TOKEN))
+        .with_body(body.map(Value::to_string).unwrap_or_default());
+        let answer = Connection::open_at(self.admin_addr)
+            .unwrap()
+            .call(&request)
+            .unwrap()
+            .expect(200);
         serde_json::from_slice(&answer.body).unwrap_or_default()
     }
 
@@ -72,15 +89,26 @@ impl Garage {
 
     pub fn create_key(&self, name: &str) -> Credentials {
         let key = self.admin("CreateKey", &[], Some(&json!({ "name": name })));
-        Credentials::new(key["accessKeyId"].as_str().unwrap(), key["secretAccessKey"].as_str().unwrap())
+        Credentials::new(
+            key["accessKeyId"].as_str().unwrap(),
+            key["secretAccessKey"].as_str().unwrap(),
+        )
     }
 
     pub fn allow(&self, bucket_id: &str, key: &Credentials, permissions: &[&str]) {
-        self.admin("AllowBucketKey", &[], Some(&grant(bucket_id, key, permissions)));
+        self.admin(
+            "AllowBucketKey",
+            &[],
+            Some(&grant(bucket_id, key, permissions)),
+        );
     }
 
     pub fn deny(&self, bucket_id: &str, key: &Credentials, permissions: &[&str]) {
-        self.admin("DenyBucketKey", &[], Some(&grant(bucket_id, key, permissions)));
+        self.admin(
+            "DenyBucketKey",
+            &[],
+            Some(&grant(bucket_id, key, permissions)),
+        );
     }
 
     /// A client of Garage's K2V API.
@@ -90,7 +118,10 @@ impl Garage {
 
     /// `troupe garage import OPTIONS` into the Troupe with this K2V port.
     pub fn import(&self, cli: &Cli, k2v_addr: SocketAddr, options: &str) -> Command {
-        let ports = format!("--garage-k2v http://{} --k2v http://{k2v_addr}", self.k2v_addr);
+        let ports = format!(
+            "--garage-k2v http://{} --k2v http://{k2v_addr}",
+            self.k2v_addr
+        );
         let mut command = self.command(cli, &format!("import {ports} {options}"));
         command.env("XDG_STATE_HOME", self.home.path());
         command
@@ -99,7 +130,9 @@ impl Garage {
     /// `troupe garage LINE`, with this Garage's admin port and token.
     pub fn command(&self, cli: &Cli, line: &str) -> Command {
         let mut command = cli.command(&["garage"]);
-        command.args(line.split_whitespace()).arg(format!("--garage-admin=http://{}", self.admin_addr));
+        command
+            .args(line.split_whitespace())
+            .arg(format!("--garage-admin=http://{}", self.admin_addr));
         command.env("TROUPE_GARAGE__ADMIN_TOKEN", Garage::TOKEN);
         command
     }
@@ -112,6 +145,9 @@ fn grant(bucket_id: &str, key: &Credentials, permissions: &[&str]) -> Value {
 
 fn program(home: &Home, line: &str) -> Command {
     let mut command = unconfigured("garage".as_ref());
-    command.arg("-c").arg(home.path().join("garage.toml")).args(line.split(' '));
+    command
+        .arg("-c")
+        .arg(home.path().join("garage.toml"))
+        .args(line.split(' '));
     command
 }

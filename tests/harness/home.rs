@@ -23,7 +23,11 @@ impl Home {
     /// A directory for another build than the one under test.
     pub fn for_build(program: &Path) -> Home {
         let dir = TempDir::with_prefix("troupe-test-").expect("a temporary directory");
-        Home { others: None, program: program.to_owned(), dir }
+        Home {
+            others: None,
+            program: program.to_owned(),
+            dir,
+        }
     }
 
     pub fn path(&self) -> &Path {
@@ -39,12 +43,18 @@ impl Home {
 
     /// Writes the configuration file of a server.
     pub fn configure(&self, config: &Config) -> Cli {
-        Cli { program: self.program.clone(), file: config.write(self.path()) }
+        Cli {
+            program: self.program.clone(),
+            file: config.write(self.path()),
+        }
     }
 
     /// The commands for the configuration file of this name.
     pub fn cli(&self, file: &str) -> Cli {
-        Cli { program: self.program.clone(), file: self.path().join(file) }
+        Cli {
+            program: self.program.clone(),
+            file: self.path().join(file),
+        }
     }
 
     /// Starts a process that adds to the directory's log.
@@ -67,20 +77,26 @@ pub fn find(dir: &Path, name: &str) -> Option<PathBuf> {
     below.iter().find_map(|dir| find(dir, name))
 }
 
-/// Replaces every occurrence of `bytes` in the trees below `dir` with as many other bytes, as a failing disk might. The
-/// node must have stopped cleanly, so that the tree holds everything from its journal.
+/// Replaces every occurrence of `bytes` in the trees below `dir` with as many other bytes, as a
+/// failing disk might. The node must have stopped cleanly, so that the tree holds everything from
+/// its journal.
 pub fn damage(dir: &Path, bytes: &[u8], by: &[u8]) {
     let path = find(dir, "data.mdb").expect("there is a store");
     let mut data = fs::read(&path).expect("the tree is readable");
     let places: Vec<usize> = memchr::memmem::find_iter(&data, bytes).collect();
-    assert!(!places.is_empty() && bytes.len() == by.len(), "the tree does not hold what is to be damaged");
-    places.into_iter().for_each(|at| data[at..at + by.len()].copy_from_slice(by));
+    assert!(
+        !places.is_empty() && bytes.len() == by.len(),
+        "the tree does not hold what is to be damaged"
+    );
+    places
+        .into_iter()
+        .for_each(|at| data[at..at + by.len()].copy_from_slice(by));
     fs::write(&path, data).expect("the tree is writable");
 }
 
-/// Hides the rows with these keys from the trees below `dir`, as a flipped bit in a key or a branch page might. Their
-/// digests and counters stay. Each page must keep at least one row, and the node must have stopped cleanly. Returns the
-/// number of hidden rows, including those on stale pages.
+/// Hides the rows with these keys from the trees below `dir`, as a flipped bit in a key or a branch
+/// page might. Their digests and counters stay. Each page must keep at least one row, and the node
+/// must have stopped cleanly. Returns the number of hidden rows, including those on stale pages.
 ///
 /// ```text
 /// leaf page of LMDB:  number u64, unused u16, flags u16 (2: a leaf), end of the places u16, unused u16, places [u16] … rows
@@ -100,7 +116,10 @@ pub fn hide_rows(dir: &Path, is_hidden: impl Fn(&[u8]) -> bool) -> usize {
         if number(page, 10) != LEAF || !(HEAD_BYTES..PAGE_BYTES).contains(&end) {
             continue;
         }
-        let places: Vec<u16> = (HEAD_BYTES..end).step_by(2).map(|at| number(page, at)).collect();
+        let places: Vec<u16> = (HEAD_BYTES..end)
+            .step_by(2)
+            .map(|at| number(page, at))
+            .collect();
         let is_kept = |place: &&u16| {
             let row = page.get(usize::from(**place)..).unwrap_or_default();
             let key = row.get(8..).filter(|_| row.len() > 8);

@@ -15,8 +15,9 @@ use std::sync::Arc;
 
 /// A client with one bucket, one key, and one connection to each node that it uses.
 ///
-/// A request that a busy node refuses unapplied is repeated as soon as the test [expects](Response::expect) another
-/// status. A test whose claim is that no request fails uses [`Client::once`].
+/// A request that a busy node refuses unapplied is repeated as soon as the test
+/// [expects](Response::expect) another status. A test whose claim is that no request fails uses
+/// [`Client::once`].
 #[derive(Debug)]
 pub struct Client {
     pub addr: SocketAddr,
@@ -54,7 +55,10 @@ impl Client {
 
     /// A client that sends each request only once, as do the clients that are derived from it.
     pub fn once(self) -> Client {
-        Client { repeats: false, ..self }
+        Client {
+            repeats: false,
+            ..self
+        }
     }
 
     /// The same key and node, another bucket.
@@ -68,29 +72,45 @@ impl Client {
 
     /// The same node and bucket, another key.
     pub fn with_key(&self, credentials: &Credentials) -> Client {
-        Client { repeats: self.repeats, ..Client::new(self.addr, credentials.clone(), &self.bucket) }
+        Client {
+            repeats: self.repeats,
+            ..Client::new(self.addr, credentials.clone(), &self.bucket)
+        }
     }
 
-    /// The same node and bucket, with temporary credentials that are derived from this client's secret.
+    /// The same node and bucket, with temporary credentials that are derived from this client's
+    /// secret.
     pub fn delegated(&self, policy: &Value) -> Client {
         let token = base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(policy.to_string());
-        let mac =
-            Hmac::<sha2::Sha256>::new_from_slice(self.credentials.secret.as_bytes()).expect("any length");
-        let secret =
-            hex::encode(mac.chain_update(format!("troupe-delegation-v1\n{token}")).finalize().into_bytes());
+        let mac = Hmac::<sha2::Sha256>::new_from_slice(self.credentials.secret.as_bytes())
+            .expect("any length");
+        let secret = hex::encode(
+            mac.chain_update(format!("troupe-delegation-v1\n{token}"))
+                .finalize()
+                .into_bytes(),
+        );
         Client {
             session_token: Some(token),
-            ..self.with_key(&Credentials { secret, ..self.credentials.clone() })
+            ..self.with_key(&Credentials {
+                secret,
+                ..self.credentials.clone()
+            })
         }
     }
 
     pub fn revoke(&self, body: &Value) -> Response {
-        self.call(self.request("POST", None, &[("revoke", "")]).with_body(body.to_string()))
+        self.call(
+            self.request("POST", None, &[("revoke", "")])
+                .with_body(body.to_string()),
+        )
     }
 
     /// The usual way to sign, with the session token if there is one.
     pub fn signing(&self) -> Signing {
-        Signing { session_token: self.session_token.clone(), ..Signing::default() }
+        Signing {
+            session_token: self.session_token.clone(),
+            ..Signing::default()
+        }
     }
 
     pub fn sign(&self, request: Request) -> Request {
@@ -100,7 +120,9 @@ impl Client {
     /// An unsigned request on the bucket, or on one of its partitions.
     pub fn request(&self, method: &str, pk: Option<&str>, query: &[(&str, &str)]) -> Request {
         let bucket = encoded(&self.bucket);
-        let path = pk.map_or(format!("/{bucket}"), |pk| format!("/{bucket}/{}", encoded(pk)));
+        let path = pk.map_or(format!("/{bucket}"), |pk| {
+            format!("/{bucket}/{}", encoded(pk))
+        });
         Request::new(method, &path, &query_of(query)).with("host", &self.addr.to_string())
     }
 
@@ -165,7 +187,10 @@ impl Client {
     }
 
     pub fn get_accepting(&self, pk: &str, sk: &str, accept: &str) -> Response {
-        self.call(self.request("GET", Some(pk), &[("sort_key", sk)]).with("accept", accept))
+        self.call(
+            self.request("GET", Some(pk), &[("sort_key", sk)])
+                .with("accept", accept),
+        )
     }
 
     /// What the item holds now.
@@ -173,12 +198,26 @@ impl Client {
         Item::of_answer(&self.get(pk, sk).expect(200))
     }
 
-    pub fn put(&self, pk: &str, sk: &str, token: Option<&str>, value: impl AsRef<[u8]>) -> Response {
+    pub fn put(
+        &self,
+        pk: &str,
+        sk: &str,
+        token: Option<&str>,
+        value: impl AsRef<[u8]>,
+    ) -> Response {
         self.call(self.put_request(pk, sk, token, value))
     }
 
-    pub fn put_request(&self, pk: &str, sk: &str, token: Option<&str>, value: impl AsRef<[u8]>) -> Request {
-        let request = self.request("PUT", Some(pk), &[("sort_key", sk)]).with_body(value.as_ref());
+    pub fn put_request(
+        &self,
+        pk: &str,
+        sk: &str,
+        token: Option<&str>,
+        value: impl AsRef<[u8]>,
+    ) -> Request {
+        let request = self
+            .request("PUT", Some(pk), &[("sort_key", sk)])
+            .with_body(value.as_ref());
         with_token(request, token)
     }
 
@@ -190,11 +229,18 @@ impl Client {
     }
 
     pub fn delete(&self, pk: &str, sk: &str, token: Option<&str>) -> Response {
-        self.call(with_token(self.request("DELETE", Some(pk), &[("sort_key", sk)]), token))
+        self.call(with_token(
+            self.request("DELETE", Some(pk), &[("sort_key", sk)]),
+            token,
+        ))
     }
 
     pub fn poll_request(&self, pk: &str, sk: &str, token: &str, timeout: &str) -> Request {
-        let query = [("sort_key", sk), ("causality_token", token), ("timeout", timeout)];
+        let query = [
+            ("sort_key", sk),
+            ("causality_token", token),
+            ("timeout", timeout),
+        ];
         self.request("GET", Some(pk), &query)
     }
 
@@ -207,7 +253,8 @@ impl Client {
     }
 
     pub fn poll_range_request(&self, pk: &str, body: &Value) -> Request {
-        self.request("SEARCH", Some(pk), &[("poll_range", "")]).with_body(body.to_string())
+        self.request("SEARCH", Some(pk), &[("poll_range", "")])
+            .with_body(body.to_string())
     }
 
     pub fn index(&self, query: &[(&str, &str)]) -> Response {
@@ -219,11 +266,17 @@ impl Client {
     }
 
     pub fn search(&self, queries: &Value) -> Response {
-        self.call(self.request("SEARCH", None, &[]).with_body(queries.to_string()))
+        self.call(
+            self.request("SEARCH", None, &[])
+                .with_body(queries.to_string()),
+        )
     }
 
     pub fn delete_batch(&self, queries: &Value) -> Response {
-        self.call(self.request("POST", None, &[("delete", "")]).with_body(queries.to_string()))
+        self.call(
+            self.request("POST", None, &[("delete", "")])
+                .with_body(queries.to_string()),
+        )
     }
 
     /// The items that one ReadBatch query finds.
@@ -235,8 +288,10 @@ impl Client {
     /// Writes one value under each sort key, all in one batch.
     #[track_caller]
     pub fn fill(&self, pk: &str, sort_keys: &[&str]) {
-        let items: Vec<_> =
-            sort_keys.iter().map(|sk| json!({ "pk": pk, "sk": sk, "v": base64(sk.as_bytes()) })).collect();
+        let items: Vec<_> = sort_keys
+            .iter()
+            .map(|sk| json!({ "pk": pk, "sk": sk, "v": base64(sk.as_bytes()) }))
+            .collect();
         self.insert_batch(&Value::Array(items)).expect(204);
     }
 }

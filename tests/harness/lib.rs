@@ -1,8 +1,12 @@
-//! Starts and drives `troupe` processes for the test programs and benchmarks of the root package: single nodes and
-//! clusters, a client that controls every byte, and a signer. It shares no code with the server.
+//! Starts and drives `troupe` processes for the test programs and benchmarks of the root package:
+//! single nodes and clusters, a client that controls every byte, and a signer. It shares no code
+//! with the server.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
-#![expect(clippy::new_without_default, reason = "a folder or a certificate is no default value")]
+#![expect(
+    clippy::new_without_default,
+    reason = "a folder or a certificate is no default value"
+)]
 
 pub mod absence;
 pub mod admin;
@@ -70,7 +74,12 @@ pub fn now_s() -> u64 {
 
 /// Milliseconds since 1970.
 pub fn now_ms() -> u64 {
-    UNIX_EPOCH.elapsed().unwrap().as_millis().try_into().unwrap()
+    UNIX_EPOCH
+        .elapsed()
+        .unwrap()
+        .as_millis()
+        .try_into()
+        .unwrap()
 }
 
 /// How often a long test repeats: `TROUPE_TEST_<name>` from the environment, or `promised`.

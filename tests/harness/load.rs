@@ -1,7 +1,8 @@
 //! Writers that use all nodes, and a record of what was acknowledged to each.
 //!
-//! A writer has keys of its own. It replaces a value with the token of its last read, adds concurrent values without one,
-//! and deletes; a request without a clear answer may have happened or not, and stays in doubt for ever.
+//! A writer has keys of its own. It replaces a value with the token of its last read, adds
+//! concurrent values without one, and deletes; a request without a clear answer may have happened
+//! or not, and stays in doubt for ever.
 
 use crate::percent::{encoded, query_of};
 use crate::wait::{TIMEOUT, wait_within};
@@ -56,7 +57,12 @@ pub struct Load {
 
 impl Load {
     /// Starts writers that know all of these addresses.
-    pub fn start(writers: usize, addrs: &[SocketAddr], credentials: &Credentials, seed: u64) -> Load {
+    pub fn start(
+        writers: usize,
+        addrs: &[SocketAddr],
+        credentials: &Credentials,
+        seed: u64,
+    ) -> Load {
         Load::paced(writers, addrs, credentials, seed, Duration::ZERO)
     }
 
@@ -89,7 +95,11 @@ impl Load {
             })
         };
         let writers = (0..writers).map(start).collect();
-        Load { is_over, acknowledged, writers }
+        Load {
+            is_over,
+            acknowledged,
+            writers,
+        }
     }
 
     /// How many writes were acknowledged so far.
@@ -97,16 +107,26 @@ impl Load {
         self.acknowledged.load(Ordering::Relaxed)
     }
 
-    /// Stops the writers and returns their records. A broken promise that a writer saw fails the test.
+    /// Stops the writers and returns their records. A broken promise that a writer saw fails the
+    /// test.
     pub fn finish(self) -> Vec<Promises> {
         self.is_over.store(true, Ordering::Relaxed);
-        self.writers.into_iter().map(|writer| writer.join().expect("no promise was broken")).collect()
+        self.writers
+            .into_iter()
+            .map(|writer| writer.join().expect("no promise was broken"))
+            .collect()
     }
 }
 
 impl Promises {
     fn new(pk: String) -> Promises {
-        Promises { pk, keys: BTreeMap::new(), acknowledged: 0, unknown: 0, reads: 0 }
+        Promises {
+            pk,
+            keys: BTreeMap::new(),
+            acknowledged: 0,
+            unknown: 0,
+            reads: 0,
+        }
     }
 
     /// Checks every key at one node.
@@ -125,8 +145,8 @@ impl Promises {
 }
 
 impl Key {
-    /// Every acknowledged value that nothing can have covered is there; every value that an acknowledged write covered is
-    /// not.
+    /// Every acknowledged value that nothing can have covered is there; every value that an
+    /// acknowledged write covered is not.
     fn check(&self, values: &BTreeSet<String>, place: &str) {
         for (value, fate) in &self.fates {
             let is_there = values.contains(value);
@@ -144,7 +164,10 @@ impl Key {
             }
         }
         for value in values {
-            assert!(self.fates.contains_key(value), "{place}: {value} came from nowhere");
+            assert!(
+                self.fates.contains_key(value),
+                "{place}: {value} came from nowhere"
+            );
         }
     }
 }
@@ -172,7 +195,9 @@ impl Worker {
     fn read(&mut self, sk: &str) {
         let addr = self.pick();
         let request = get(&self.promises.pk, sk, addr);
-        let Some(answer) = self.call(addr, request) else { return };
+        let Some(answer) = self.call(addr, request) else {
+            return;
+        };
         let values = match answer.status {
             200 => values_of(&Item::of_answer(&answer)),
             404 => BTreeSet::new(),
@@ -194,15 +219,23 @@ impl Worker {
             request = request.with("x-garage-causality-token", token);
         }
         let covered = read.map(|(_, values)| values).unwrap_or_default();
-        self.promises.keys.entry(sk.to_owned()).or_default().fates.insert(value.clone(), Fate::default());
+        self.promises
+            .keys
+            .entry(sk.to_owned())
+            .or_default()
+            .fates
+            .insert(value.clone(), Fate::default());
         let answer = self.call(addr, request);
         self.settle(sk, Some(&value), &covered, answer.as_ref());
     }
 
     fn delete(&mut self, sk: &str) {
-        let Some((token, covered)) = self.read_of(sk) else { return };
+        let Some((token, covered)) = self.read_of(sk) else {
+            return;
+        };
         let addr = self.pick();
-        let request = call("DELETE", &self.promises.pk, sk, addr).with("x-garage-causality-token", &token);
+        let request =
+            call("DELETE", &self.promises.pk, sk, addr).with("x-garage-causality-token", &token);
         let answer = self.call(addr, request);
         self.settle(sk, None, &covered, answer.as_ref());
     }
@@ -243,7 +276,10 @@ impl Worker {
                 }
             }
             Some(status) => {
-                panic!("{sk}: {status}: {}", answer.map_or_else(String::new, ToString::to_string))
+                panic!(
+                    "{sk}: {status}: {}",
+                    answer.map_or_else(String::new, ToString::to_string)
+                )
             }
         }
     }
@@ -284,7 +320,9 @@ fn call(method: &str, pk: &str, sk: &str, addr: SocketAddr) -> Request {
 
 fn values_of(item: &Item) -> BTreeSet<String> {
     let values = item.values.iter().flatten();
-    values.map(|value| String::from_utf8_lossy(value).into_owned()).collect()
+    values
+        .map(|value| String::from_utf8_lossy(value).into_owned())
+        .collect()
 }
 
 /// Stops the load, and checks its acknowledged writes at every node.
@@ -300,17 +338,24 @@ pub fn check_all(cluster: &Cluster, load: Load) -> Vec<Promises> {
     let sum = |of: fn(&Promises) -> u64| promises.iter().map(of).sum::<u64>();
     let acknowledged = sum(|p| p.acknowledged);
     let unknown = sum(|p| p.unknown);
-    println!("{acknowledged} acknowledged, {unknown} unknown, {} reads", sum(|p| p.reads));
+    println!(
+        "{acknowledged} acknowledged, {unknown} unknown, {} reads",
+        sum(|p| p.reads)
+    );
     promises
 }
 
 /// Waits until so many writes were acknowledged in all.
 #[track_caller]
 pub fn wait_for_writes(load: &Load, count: u64, timeout: Duration) {
-    wait_within(timeout, &format!("{count} writes are acknowledged"), || match load.acknowledged() {
-        so_far if so_far >= count => Ok(()),
-        so_far => Err(so_far.to_string()),
-    });
+    wait_within(
+        timeout,
+        &format!("{count} writes are acknowledged"),
+        || match load.acknowledged() {
+            so_far if so_far >= count => Ok(()),
+            so_far => Err(so_far.to_string()),
+        },
+    );
 }
 
 /// Lets the load run for a random time.

@@ -8,23 +8,34 @@ use std::time::Duration;
 
 /// The memory of a process that no file backs, in KiB.
 ///
-/// `RssAnon`, not `VmRSS`: LMDB reads through a memory map, whose pages count as `RssFile` as long as the kernel has
-/// no better use for them. They are the page cache under another name and go away under pressure; what the process
-/// itself allocates does not.
+/// `RssAnon`, not `VmRSS`: LMDB reads through a memory map, whose pages count as `RssFile` as long
+/// as the kernel has no better use for them. They are the page cache under another name and go away
+/// under pressure; what the process itself allocates does not.
 pub fn anonymous_kib(pid: u32) -> u64 {
     kib_while_running(pid).expect("the process runs")
 }
 
 fn kib_while_running(pid: u32) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?.trim().trim_end_matches(" kB").parse().ok()
+    status
+        .lines()
+        .find_map(|line| line.strip_prefix("RssAnon:"))?
+        .trim()
+        .trim_end_matches(" kB")
+        .parse()
+        .ok()
 }
 
-/// Waits for a [`promised`] minute until a process uses at most `kib_max`. Returns its memory at that point.
+/// Waits for a [`promised`] minute until a process uses at most `kib_max`. Returns its memory at
+/// that point.
 pub fn settled_kib(pid: u32, kib_max: u64) -> u64 {
     let settled = || Some(anonymous_kib(pid)).filter(|kib| *kib <= kib_max);
-    poll(promised(Duration::from_secs(60)), Duration::from_millis(100), settled)
-        .unwrap_or_else(|| anonymous_kib(pid))
+    poll(
+        promised(Duration::from_secs(60)),
+        Duration::from_millis(100),
+        settled,
+    )
+    .unwrap_or_else(|| anonymous_kib(pid))
 }
 
 /// Samples the memory of a process every two milliseconds while it runs, and keeps the peak.
@@ -51,7 +62,11 @@ impl Watch {
                 }
             }
         });
-        Watch { kib, is_over, watcher: Some(watcher) }
+        Watch {
+            kib,
+            is_over,
+            watcher: Some(watcher),
+        }
     }
 
     /// The peak so far.
@@ -80,7 +95,11 @@ pub struct Peak<R> {
 
 impl<R: Read> Peak<R> {
     pub fn new(inner: R, pid: u32) -> Peak<R> {
-        Peak { inner, pid, watch: Watch::begin(pid) }
+        Peak {
+            inner,
+            pid,
+            watch: Watch::begin(pid),
+        }
     }
 
     /// The peak so far.
@@ -91,7 +110,9 @@ impl<R: Read> Peak<R> {
 
 impl<R: Read> Read for Peak<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.watch.kib.fetch_max(anonymous_kib(self.pid), Ordering::Relaxed);
+        self.watch
+            .kib
+            .fetch_max(anonymous_kib(self.pid), Ordering::Relaxed);
         self.inner.read(buffer)
     }
 }

@@ -6,10 +6,12 @@
 //!  [tun 10.a.b.2]  ── read ──  delay, reorder   ── write ── …
 //! ```
 //!
-//! Each packet of a namespace's only device passes through the switch, so a link can be cut in one direction, lose packets or
-//! delay them with what every kernel has: `tc netem` is a module that many lack. The devices end with this process.
+//! Each packet of a namespace's only device passes through the switch, so a link can be cut in one
+//! direction, lose packets or delay them with what every kernel has: `tc netem` is a module that
+//! many lack. The devices end with this process.
 //!
-//! Clients always reach a node at its first address, and without delay. Its peers reach it at its current one.
+//! Clients always reach a node at its first address, and without delay. Its peers reach it at its
+//! current one.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -25,7 +27,8 @@ use tappers::{Interface, Tun};
 /// What namespaces, devices and folders of these tests are called, before the test's process id.
 pub const PREFIX: &str = "troupe-torture";
 
-/// The number of the clients' device among the devices of a network, and the last part of its address.
+/// The number of the clients' device among the devices of a network, and the last part of its
+/// address.
 const CLIENTS: u8 = 254;
 
 /// The addresses of one node are this far apart, so a network has at most as many nodes.
@@ -40,7 +43,8 @@ const UPLINK_BUFFER: Duration = Duration::from_millis(100);
 /// Three sites, to which the nodes go in turn. The default is one fast network.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Sites {
-    /// Between the first site and the second, the first and the third, and the second and the third.
+    /// Between the first site and the second, the first and the third, and the second and the
+    /// third.
     pub round_trips: [Duration; 3],
     /// What each node can send to all others together.
     pub uplink_bits_per_s: Option<u32>,
@@ -96,33 +100,50 @@ pub fn obstacle() -> Option<String> {
     }
     for (program, package) in [("ip", "iproute2"), ("setpriv", "util-linux")] {
         if Command::new(program).arg("-V").output().is_err() {
-            return Some(format!("there is no `{program}` (Debian's package {package})"));
+            return Some(format!(
+                "there is no `{program}` (Debian's package {package})"
+            ));
         }
     }
     let name = format!("{PREFIX}-{}-trial", std::process::id());
     let made = ip(&["netns", "add", &name]);
     // It is there only if it could be made.
     let _ = ip(&["netns", "del", &name]);
-    made.err().map(|error| format!("no network namespace can be made: {error}"))
+    made.err()
+        .map(|error| format!("no network namespace can be made: {error}"))
 }
 
 /// Removes what runs that were killed have left: their nodes, namespaces, mounts and folders.
 pub fn sweep() {
     let is_left = |name: &str| {
-        let pid = name.strip_prefix(PREFIX)?.strip_prefix('-')?.split('-').next()?;
+        let pid = name
+            .strip_prefix(PREFIX)?
+            .strip_prefix('-')?
+            .split('-')
+            .next()?;
         let pid: u32 = pid.parse().ok()?;
         (!Path::new(&format!("/proc/{pid}")).exists()).then_some(())
     };
     let names = ip(&["netns", "list"]).unwrap_or_default();
-    for name in names.lines().filter_map(|line| line.split_whitespace().next()) {
+    for name in names
+        .lines()
+        .filter_map(|line| line.split_whitespace().next())
+    {
         if is_left(name).is_some() {
-            for pid in ip(&["netns", "pids", name]).unwrap_or_default().split_whitespace() {
+            for pid in ip(&["netns", "pids", name])
+                .unwrap_or_default()
+                .split_whitespace()
+            {
                 let _ = Command::new("kill").args(["-9", pid]).status();
             }
             let _ = ip(&["netns", "del", name]);
         }
     }
-    for entry in std::fs::read_dir(std::env::temp_dir()).into_iter().flatten().flatten() {
+    for entry in std::fs::read_dir(std::env::temp_dir())
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
         if is_left(&entry.file_name().to_string_lossy()).is_some() {
             remove_folder(&entry.path());
         }
@@ -140,31 +161,55 @@ pub fn remove_folder(folder: &Path) {
 /// The mount points below a folder, the newest first.
 pub fn mounts_below(folder: &Path) -> Vec<String> {
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
-    let places = mounts.lines().rev().filter_map(|line| line.split(' ').nth(1));
-    places.filter(|place| Path::new(place).starts_with(folder)).map(str::to_owned).collect()
+    let places = mounts
+        .lines()
+        .rev()
+        .filter_map(|line| line.split(' ').nth(1));
+    places
+        .filter(|place| Path::new(place).starts_with(folder))
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Runs `ip` and returns its output.
 pub fn ip(arguments: &[&str]) -> Result<String, String> {
-    let output = Command::new("ip").args(arguments).output().map_err(|error| format!("ip: {error}"))?;
+    let output = Command::new("ip")
+        .args(arguments)
+        .output()
+        .map_err(|error| format!("ip: {error}"))?;
     match output.status.success() {
         true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(format!("ip {arguments:?}: {}", String::from_utf8_lossy(&output.stderr).trim())),
+        false => Err(format!(
+            "ip {arguments:?}: {}",
+            String::from_utf8_lossy(&output.stderr).trim()
+        )),
     }
 }
 
 impl Sites {
     pub fn evenly_apart(round_trip: Duration) -> Sites {
-        Sites { round_trips: [round_trip; 3], uplink_bits_per_s: None }
+        Sites {
+            round_trips: [round_trip; 3],
+            uplink_bits_per_s: None,
+        }
     }
 
     fn one_way(&self, from: usize, to: usize) -> Duration {
-        if from % 3 == to % 3 { Duration::ZERO } else { self.round_trips[from % 3 + to % 3 - 1] / 2 }
+        if from % 3 == to % 3 {
+            Duration::ZERO
+        } else {
+            self.round_trips[from % 3 + to % 3 - 1] / 2
+        }
     }
 
-    /// With jumbo frames fewer packets pass through this process, but one would hold a thin uplink for too long.
+    /// With jumbo frames fewer packets pass through this process, but one would hold a thin uplink
+    /// for too long.
     fn mtu(&self) -> &'static str {
-        if self.uplink_bits_per_s.is_some() { "1500" } else { "9000" }
+        if self.uplink_bits_per_s.is_some() {
+            "1500"
+        } else {
+            "9000"
+        }
     }
 }
 
@@ -176,16 +221,28 @@ impl Network {
         let mut devices = Vec::new();
         for node in 0..=nodes {
             let device = format!("tt{pid}-{node}");
-            devices
-                .push(Tun::new_named(Interface::new(&device).expect("a short name")).expect("a tun device"));
+            devices.push(
+                Tun::new_named(Interface::new(&device).expect("a short name"))
+                    .expect("a tun device"),
+            );
             if node < nodes {
                 let namespace = namespace(pid, node);
                 ip(&["netns", "add", &namespace]).expect("a namespace");
                 ip(&["link", "set", &device, "netns", &namespace]).expect("the device moves there");
                 ip(&["-n", &namespace, "link", "set", "lo", "up"]).expect("loopback");
-                set_up(&["-n", &namespace], &device, address(pid, node), sites.mtu());
+                set_up(
+                    &["-n", &namespace],
+                    &device,
+                    address(pid, node),
+                    sites.mtu(),
+                );
             } else {
-                set_up(&[], &device, address(pid, usize::from(CLIENTS) - 1), sites.mtu());
+                set_up(
+                    &[],
+                    &device,
+                    address(pid, usize::from(CLIENTS) - 1),
+                    sites.mtu(),
+                );
             }
         }
         let switch = Arc::new(Switch {
@@ -224,14 +281,24 @@ impl Network {
         address(self.pid, self.switch.hosts[node].load(Relaxed))
     }
 
-    /// Gives a node a new address towards its peers. Their packets to and from the old one are dropped without notice.
+    /// Gives a node a new address towards its peers. Their packets to and from the old one are
+    /// dropped without notice.
     pub fn renumber(&self, node: usize) -> Result<(), String> {
-        let host = (self.switch.hosts[node].load(Relaxed) + NODES_MAX) % (NODES_MAX * ADDRESSES_PER_NODE);
+        let host =
+            (self.switch.hosts[node].load(Relaxed) + NODES_MAX) % (NODES_MAX * ADDRESSES_PER_NODE);
         let namespace = self.namespace(node);
         let device = format!("tt{}-{node}", self.pid);
         let new = address(self.pid, host).to_string();
         let [a, b, c, _] = address(self.pid, host).octets();
-        ip(&["-n", &namespace, "address", "replace", &format!("{new}/24"), "dev", &device])?;
+        ip(&[
+            "-n",
+            &namespace,
+            "address",
+            "replace",
+            &format!("{new}/24"),
+            "dev",
+            &device,
+        ])?;
         ip(&[
             "-n",
             &namespace,
@@ -254,13 +321,21 @@ impl Network {
 
     /// Changes the link from one node to another, in this direction alone.
     pub fn change(&self, from: usize, to: usize, change: impl Fn(&mut Link)) {
-        let mut links = self.switch.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self
+            .switch
+            .links
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         change(&mut links[from][to]);
     }
 
     /// Whether two nodes can reach each other.
     pub fn are_linked(&self, one: usize, other: usize) -> bool {
-        let links = self.switch.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let links = self
+            .switch
+            .links
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         [links[one][other], links[other][one]]
             .iter()
             .all(|link| !link.is_cut && link.packet_bytes_max.is_none())
@@ -268,8 +343,15 @@ impl Network {
 
     /// Ends the faults of all links.
     pub fn reconnect(&self) {
-        let mut links = self.switch.links.lock().unwrap_or_else(PoisonError::into_inner);
-        links.iter_mut().flatten().for_each(|link| *link = Link::default());
+        let mut links = self
+            .switch
+            .links
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        links
+            .iter_mut()
+            .flatten()
+            .for_each(|link| *link = Link::default());
     }
 }
 
@@ -279,7 +361,11 @@ impl Drop for Network {
             // Its device goes with it, and ends the thread that reads from it.
             let _ = ip(&["netns", "del", &namespace(self.pid, node)]);
         }
-        let _ = ip(&["link", "del", &format!("tt{}-{}", self.pid, self.switch.nodes)]);
+        let _ = ip(&[
+            "link",
+            "del",
+            &format!("tt{}-{}", self.pid, self.switch.nodes),
+        ]);
     }
 }
 
@@ -291,13 +377,19 @@ impl Switch {
         let mut uplink_free = Instant::now();
         while let Ok(length) = self.devices[from].recv(&mut buffer) {
             let packet = &buffer[..length];
-            let Some(to) = self.target_of(packet) else { continue };
+            let Some(to) = self.target_of(packet) else {
+                continue;
+            };
             let delay = if from == self.nodes || to == self.nodes {
                 Duration::ZERO
             } else {
                 self.bytes_between_nodes.fetch_add(length as u64, Relaxed);
-                let Some(departure) = self.departure(&mut uplink_free, length) else { continue };
-                let Some(travel) = self.travel(from, to, packet) else { continue };
+                let Some(departure) = self.departure(&mut uplink_free, length) else {
+                    continue;
+                };
+                let Some(travel) = self.travel(from, to, packet) else {
+                    continue;
+                };
                 departure + travel
             };
             if delay.is_zero() {
@@ -306,8 +398,16 @@ impl Switch {
                 continue;
             }
             number += 1;
-            let late = Late { due: Instant::now() + delay, number, to, packet: packet.to_vec() };
-            self.late.lock().unwrap_or_else(PoisonError::into_inner).push(late);
+            let late = Late {
+                due: Instant::now() + delay,
+                number,
+                to,
+                packet: packet.to_vec(),
+            };
+            self.late
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .push(late);
             self.is_late.notify_one();
         }
     }
@@ -319,13 +419,17 @@ impl Switch {
         }
         match *packet.get(19)? {
             CLIENTS => Some(self.nodes),
-            last => Some(usize::from(last).checked_sub(1)? % NODES_MAX).filter(|&node| node < self.nodes),
+            last => Some(usize::from(last).checked_sub(1)? % NODES_MAX)
+                .filter(|&node| node < self.nodes),
         }
     }
 
-    /// Queues a packet at an uplink that is busy until `free`. Returns the time until it has left, or `None` if it is dropped.
+    /// Queues a packet at an uplink that is busy until `free`. Returns the time until it has left,
+    /// or `None` if it is dropped.
     fn departure(&self, free: &mut Instant, bytes: usize) -> Option<Duration> {
-        let Some(bits_per_s) = self.sites.uplink_bits_per_s else { return Some(Duration::ZERO) };
+        let Some(bits_per_s) = self.sites.uplink_bits_per_s else {
+            return Some(Duration::ZERO);
+        };
         let now = Instant::now();
         let wait = free.saturating_duration_since(now);
         if wait > UPLINK_BUFFER {
@@ -338,12 +442,17 @@ impl Switch {
 
     /// How long a packet takes between two nodes; `None` if it is lost.
     fn travel(&self, from: usize, to: usize, packet: &[u8]) -> Option<Duration> {
-        let is_current = |node: usize, last: u8| usize::from(last) == self.hosts[node].load(Relaxed) + 1;
+        let is_current =
+            |node: usize, last: u8| usize::from(last) == self.hosts[node].load(Relaxed) + 1;
         if !is_current(from, packet[15]) || !is_current(to, packet[19]) {
             return None;
         }
         let link = self.links.lock().unwrap_or_else(PoisonError::into_inner)[from][to];
-        if link.is_cut || link.packet_bytes_max.is_some_and(|bytes_max| packet.len() > bytes_max) {
+        if link.is_cut
+            || link
+                .packet_bytes_max
+                .is_some_and(|bytes_max| packet.len() > bytes_max)
+        {
             return None;
         }
         let delay = self.sites.one_way(from, to) + link.delay;
@@ -370,7 +479,11 @@ impl Switch {
                 Some(next) => next.due - now,
                 None => Duration::from_secs(3600),
             };
-            late = self.is_late.wait_timeout(late, wait).unwrap_or_else(PoisonError::into_inner).0;
+            late = self
+                .is_late
+                .wait_timeout(late, wait)
+                .unwrap_or_else(PoisonError::into_inner)
+                .0;
         }
     }
 }
@@ -401,7 +514,12 @@ fn namespace(pid: u32, node: usize) -> String {
 
 fn address(pid: u32, host: usize) -> Ipv4Addr {
     let [_, _, high, low] = pid.to_be_bytes();
-    Ipv4Addr::new(10, 64 + high % 64, low, u8::try_from(host + 1).expect("few nodes"))
+    Ipv4Addr::new(
+        10,
+        64 + high % 64,
+        low,
+        u8::try_from(host + 1).expect("few nodes"),
+    )
 }
 
 fn set_up(place: &[&str], device: &str, address: Ipv4Addr, mtu: &str) {
@@ -409,5 +527,14 @@ fn set_up(place: &[&str], device: &str, address: Ipv4Addr, mtu: &str) {
         ip(&[place, arguments].concat()).unwrap_or_else(|error| panic!("{error}"));
     };
     run(&["address", "add", &format!("{address}/24"), "dev", device]);
-    run(&["link", "set", device, "mtu", mtu, "txqueuelen", "5000", "up"]);
+    run(&[
+        "link",
+        "set",
+        device,
+        "mtu",
+        mtu,
+        "txqueuelen",
+        "5000",
+        "up",
+    ]);
 }

@@ -3,7 +3,8 @@
 use crate::home::find;
 use crate::topology::is_spread;
 use crate::{
-    Admin, Cli, Client, Config, Connection, Credentials, Home, Member, Process, Request, unconfigured,
+    Admin, Cli, Client, Config, Connection, Credentials, Home, Member, Process, Request,
+    unconfigured,
 };
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -18,7 +19,13 @@ pub const KEY: &str =
     "GK31c2f218a2e44f485b94239e:b892c0665f0ada8a4755dae98baa3b133590e11dae3bcc1f9d769d67f16c3835";
 
 /// The arguments of a server that forms a cluster of one, and creates [`BUCKET`] and [`KEY`].
-pub const PROVISIONED: &[&str] = &["--single-node", "--default-bucket", BUCKET, "--default-key", KEY];
+pub const PROVISIONED: &[&str] = &[
+    "--single-node",
+    "--default-bucket",
+    BUCKET,
+    "--default-key",
+    KEY,
+];
 
 const ANY_PORT: &str = "127.0.0.1:0";
 
@@ -89,8 +96,8 @@ impl Node {
         home.start(command)
     }
 
-    /// Runs `troupe server` with these arguments, and waits until it responds. The node's clients use [`BUCKET`] and
-    /// [`KEY`], which exist if the test or [`PROVISIONED`] creates them.
+    /// Runs `troupe server` with these arguments, and waits until it responds. The node's clients
+    /// use [`BUCKET`] and [`KEY`], which exist if the test or [`PROVISIONED`] creates them.
     pub fn server(home: Home, config: &Config, arguments: &[&str]) -> Node {
         let mut node = Node::server_unawaited(home, config, arguments, &[]);
         node.wait_until_it_responds();
@@ -106,11 +113,22 @@ impl Node {
     ) -> Node {
         let cli = home.configure(config);
         let mut command = cli.command(&["server"]);
-        command.args(arguments).envs(environment.iter().cloned()).stdout(Stdio::null());
+        command
+            .args(arguments)
+            .envs(environment.iter().cloned())
+            .stdout(Stdio::null());
         let process = home.start(command);
         let credentials = Credentials::of(KEY);
         let bucket = BUCKET.to_owned();
-        Node { process, home, cli, addr: config.k2v, credentials, bucket, exports: BTreeMap::new() }
+        Node {
+            process,
+            home,
+            cli,
+            addr: config.k2v,
+            credentials,
+            bucket,
+            exports: BTreeMap::new(),
+        }
     }
 
     /// Connecting is not enough: a bound socket accepts connections before the server reads.
@@ -122,7 +140,11 @@ impl Node {
 
     /// This node, and the running others of a cluster that lent it.
     pub fn cluster_nodes(&self) -> impl Iterator<Item = &Node> {
-        let others = self.home.others.iter().flat_map(|others| &others.cluster.members);
+        let others = self
+            .home
+            .others
+            .iter()
+            .flat_map(|others| &others.cluster.members);
         std::iter::once(self).chain(others.filter_map(Member::node))
     }
 
@@ -141,10 +163,14 @@ impl Node {
     }
 
     pub fn admin(&self) -> Admin {
-        let socket =
-            |node: &Node| find(node.home.path(), "admin.sock").expect("a running node has an admin socket");
+        let socket = |node: &Node| {
+            find(node.home.path(), "admin.sock").expect("a running node has an admin socket")
+        };
         // If the next request may go to any node, a change must have reached all of them.
-        let others = self.cluster_nodes().skip(1).filter(|_| is_spread(self.addr));
+        let others = self
+            .cluster_nodes()
+            .skip(1)
+            .filter(|_| is_spread(self.addr));
         Admin::at(socket(self)).with_others(others.map(socket).collect())
     }
 
@@ -179,28 +205,48 @@ impl Node {
     }
 }
 
-/// Adds the arguments of `troupe dev` in this directory, with K2V at `k2v_addr` and free ports for the rest.
+/// Adds the arguments of `troupe dev` in this directory, with K2V at `k2v_addr` and free ports for
+/// the rest.
 pub fn dev_command(mut command: Command, home: &Home, k2v_addr: &str) -> Command {
     command.args(["dev", "--dir"]).arg(home.path().join("node"));
-    command.args(["--k2v-addr", k2v_addr, "--admin-addr", ANY_PORT, "--rpc-addr", ANY_PORT]);
+    command.args([
+        "--k2v-addr",
+        k2v_addr,
+        "--admin-addr",
+        ANY_PORT,
+        "--rpc-addr",
+        ANY_PORT,
+    ]);
     command
 }
 
 /// Reads the lines that `dev` prints, until all of them are there.
 fn read_exports(process: &mut Process) -> BTreeMap<String, String> {
-    const NAMES: [&str; 5] =
-        ["K2V_ENDPOINT", "AWS_REGION", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "K2V_BUCKET"];
-    let mut lines = BufReader::new(process.child.stdout.take().expect("its output is piped")).lines();
+    const NAMES: [&str; 5] = [
+        "K2V_ENDPOINT",
+        "AWS_REGION",
+        "AWS_ACCESS_KEY_ID",
+        "AWS_SECRET_ACCESS_KEY",
+        "K2V_BUCKET",
+    ];
+    let mut lines =
+        BufReader::new(process.child.stdout.take().expect("its output is piped")).lines();
     let mut exports = BTreeMap::new();
     while !NAMES.iter().all(|name| exports.contains_key(*name)) {
         let Some(Ok(line)) = lines.next() else {
-            panic!("`dev` exited before it printed its variables:\n{}", process.log());
+            panic!(
+                "`dev` exited before it printed its variables:\n{}",
+                process.log()
+            );
         };
         if let Some(endpoint) = line.strip_prefix("# Admin API: ") {
             let endpoint = endpoint.split(' ').next().unwrap_or_default();
             exports.insert("ADMIN_ENDPOINT".to_owned(), endpoint.to_owned());
         }
-        if let Some((name, value)) = line.strip_prefix("export ").and_then(|pair| pair.split_once('=')) {
+        if let Some((name, value)) = line
+            .strip_prefix("export ")
+            .and_then(|pair| pair.split_once('='))
+        {
             exports.insert(name.to_owned(), value.trim_matches(['"', '\'']).to_owned());
         }
     }
@@ -211,6 +257,9 @@ fn read_exports(process: &mut Process) -> BTreeMap<String, String> {
 
 /// The socket address of `http://host:port`.
 pub fn address_of(endpoint: &str) -> SocketAddr {
-    let host_and_port = endpoint.strip_prefix("http://").expect("an http endpoint").trim_end_matches('/');
+    let host_and_port = endpoint
+        .strip_prefix("http://")
+        .expect("an http endpoint")
+        .trim_end_matches('/');
     host_and_port.parse().expect("an address and a port")
 }

@@ -14,7 +14,9 @@ pub fn encoded(text: &str) -> String {
 
 /// The query string of these parameters.
 pub fn query_of(parameters: &[(&str, &str)]) -> String {
-    let pairs: Vec<_> =
-        parameters.iter().map(|(name, value)| format!("{}={}", encoded(name), encoded(value))).collect();
+    let pairs: Vec<_> = parameters
+        .iter()
+        .map(|(name, value)| format!("{}={}", encoded(name), encoded(value)))
+        .collect();
     pairs.join("&")
 }

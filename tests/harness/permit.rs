@@ -1,4 +1,5 @@
-//! Limits how many clusters run at a time, because a cluster takes more processor time than other tests.
+//! Limits how many clusters run at a time, because a cluster takes more processor time than other
+//! tests.
 
 use std::num::NonZero;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -8,8 +9,8 @@ use std::time::Duration;
 /// One cluster a processor. A larger cluster counts as this many nodes too.
 const NODES_PER_PROCESSOR: usize = 3;
 
-/// Clusters mostly wait for their timers. While half a processor is idle, one more starts after each [`SAMPLE`], up to
-/// this many times the nodes.
+/// Clusters mostly wait for their timers. While half a processor is idle, one more starts after
+/// each [`SAMPLE`], up to this many times the nodes.
 const IDLE_FACTOR: usize = 3;
 const SAMPLE: Duration = Duration::from_millis(500);
 
@@ -19,7 +20,8 @@ type Running = Vec<(ThreadId, usize)>;
 static RUNNING: Mutex<Running> = Mutex::new(Vec::new());
 static ENDED: Condvar = Condvar::new();
 
-/// The permission to run one cluster. [`Cluster::start`](crate::Cluster::start) takes one by itself.
+/// The permission to run one cluster. [`Cluster::start`](crate::Cluster::start) takes one by
+/// itself.
 #[derive(Debug)]
 pub struct ClusterPermit {
     test: ThreadId,
@@ -27,7 +29,8 @@ pub struct ClusterPermit {
 }
 
 impl ClusterPermit {
-    /// Waits until there is room for the nodes. A test that has a permit does not wait, because that could deadlock.
+    /// Waits until there is room for the nodes. A test that has a permit does not wait, because
+    /// that could deadlock.
     pub fn take(nodes: usize) -> ClusterPermit {
         let test = thread::current().id();
         let nodes = nodes.min(NODES_PER_PROCESSOR);
@@ -50,29 +53,45 @@ fn wait_for_room(nodes: usize) -> MutexGuard<'static, ()> {
     let wanted = |running: &Running| nodes + running.iter().map(|(_, nodes)| nodes).sum::<usize>();
     loop {
         let idle_before = idle_seconds();
-        let waited = ENDED.wait_timeout_while(running(), SAMPLE, |running| wanted(running) > nodes_max);
+        let waited =
+            ENDED.wait_timeout_while(running(), SAMPLE, |running| wanted(running) > nodes_max);
         let (running, _) = waited.unwrap_or_else(PoisonError::into_inner);
         let is_idle = idle_seconds() - idle_before >= SAMPLE.as_secs_f64() / 2.0;
-        if wanted(&running) <= if is_idle { IDLE_FACTOR * nodes_max } else { nodes_max } {
+        if wanted(&running)
+            <= if is_idle {
+                IDLE_FACTOR * nodes_max
+            } else {
+                nodes_max
+            }
+        {
             return turn;
         }
     }
 }
 
-/// The time for which the processors have been idle or have run work of low priority, summed over all of them.
+/// The time for which the processors have been idle or have run work of low priority, summed over
+/// all of them.
 fn idle_seconds() -> f64 {
     const TICKS_PER_SECOND: f64 = 100.0;
     let times = std::fs::read_to_string("/proc/stat").unwrap_or_default();
     // The file begins with: cpu, user, nice, system, idle.
-    let ticks =
-        |field| times.split_whitespace().nth(field).and_then(|ticks| ticks.parse().ok()).unwrap_or(0.0);
+    let ticks = |field| {
+        times
+            .split_whitespace()
+            .nth(field)
+            .and_then(|ticks| ticks.parse().ok())
+            .unwrap_or(0.0)
+    };
     (ticks(2) + ticks(4)) / TICKS_PER_SECOND
 }
 
 impl Drop for ClusterPermit {
     fn drop(&mut self) {
         let mut running = running();
-        if let Some(at) = running.iter().position(|permit| *permit == (self.test, self.nodes)) {
+        if let Some(at) = running
+            .iter()
+            .position(|permit| *permit == (self.test, self.nodes))
+        {
             running.swap_remove(at);
         }
         ENDED.notify_all();

@@ -20,7 +20,11 @@ pub struct Process {
 impl Process {
     /// Starts a process whose errors are appended to `log`.
     pub fn start(mut command: Command, log: &Path) -> Process {
-        let file = File::options().create(true).append(true).open(log).expect("the log is writable");
+        let file = File::options()
+            .create(true)
+            .append(true)
+            .open(log)
+            .expect("the log is writable");
         let mut process = Process::spawn(command.stdin(Stdio::null()).stderr(file));
         process.log = Some(log.to_owned());
         process
@@ -28,7 +32,9 @@ impl Process {
 
     /// Starts a process with the streams that `command` names.
     pub fn spawn(command: &mut Command) -> Process {
-        let child = command.spawn().unwrap_or_else(|error| panic!("{:?}: {error}", command.get_program()));
+        let child = command
+            .spawn()
+            .unwrap_or_else(|error| panic!("{:?}: {error}", command.get_program()));
         Process { child, log: None }
     }
 
@@ -39,7 +45,13 @@ impl Process {
     /// Sends the signal of this name, such as `TERM`.
     pub fn signal(&self, name: &str) {
         let script = format!("kill -{name} {}", self.id());
-        assert!(Command::new("sh").args(["-c", &script]).status().expect("there is a shell").success());
+        assert!(
+            Command::new("sh")
+                .args(["-c", &script])
+                .status()
+                .expect("there is a shell")
+                .success()
+        );
     }
 
     /// Sends `SIGTERM`.
@@ -76,7 +88,11 @@ impl Process {
             }
             responds().then_some(())
         });
-        assert!(responded.is_some(), "the server does not respond:\n{}", self.log());
+        assert!(
+            responded.is_some(),
+            "the server does not respond:\n{}",
+            self.log()
+        );
     }
 
     pub fn has_ended(&mut self) -> Option<ExitStatus> {
@@ -85,7 +101,10 @@ impl Process {
 
     /// The log of this process and of earlier ones with the same file.
     pub fn log(&self) -> String {
-        self.log.as_ref().and_then(|log| fs::read_to_string(log).ok()).unwrap_or_default()
+        self.log
+            .as_ref()
+            .and_then(|log| fs::read_to_string(log).ok())
+            .unwrap_or_default()
     }
 }
 
@@ -127,13 +146,22 @@ impl Ran {
 
     /// One JSON value a line.
     pub fn json_lines(&self) -> Vec<serde_json::Value> {
-        self.text().lines().map(|line| serde_json::from_str(line).expect("a line of JSON")).collect()
+        self.text()
+            .lines()
+            .map(|line| serde_json::from_str(line).expect("a line of JSON"))
+            .collect()
     }
 }
 
 impl std::fmt::Debug for Ran {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "exit code {}: {}{}", self.code, String::from_utf8_lossy(&self.out), self.err)
+        write!(
+            f,
+            "exit code {}: {}{}",
+            self.code,
+            String::from_utf8_lossy(&self.out),
+            self.err
+        )
     }
 }
 
@@ -144,8 +172,12 @@ pub fn run(command: Command) -> Ran {
 
 /// Like [`run`], with bytes on the standard input, and its own timeout.
 pub fn run_with_input(mut command: Command, input: &[u8], timeout: Duration) -> Ran {
-    let mut process =
-        Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()));
+    let mut process = Process::spawn(
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped()),
+    );
     let child = &mut process.child;
     let mut stdin = child.stdin.take().unwrap();
     let stdout = child.stdout.take().unwrap();
@@ -175,7 +207,10 @@ fn read_all(mut pipe: impl Read) -> Vec<u8> {
 
 /// The library that fakes a process's clock, if Debian's package libfaketime is installed.
 pub fn faketime() -> Option<PathBuf> {
-    let places = ["x86_64", "aarch64"]
-        .map(|machine| PathBuf::from(format!("/usr/lib/{machine}-linux-gnu/faketime/libfaketime.so.1")));
+    let places = ["x86_64", "aarch64"].map(|machine| {
+        PathBuf::from(format!(
+            "/usr/lib/{machine}-linux-gnu/faketime/libfaketime.so.1"
+        ))
+    });
     places.into_iter().find(|place| place.exists())
 }

@@ -33,7 +33,8 @@ impl Request {
     }
 
     pub fn without(mut self, name: &str) -> Request {
-        self.headers.retain(|(known, _)| !known.eq_ignore_ascii_case(name));
+        self.headers
+            .retain(|(known, _)| !known.eq_ignore_ascii_case(name));
         self
     }
 
@@ -54,7 +55,11 @@ impl Request {
 
     /// Path and query, as in the request line.
     pub fn target(&self) -> String {
-        if self.query.is_empty() { self.path.clone() } else { format!("{}?{}", self.path, self.query) }
+        if self.query.is_empty() {
+            self.path.clone()
+        } else {
+            format!("{}?{}", self.path, self.query)
+        }
     }
 
     /// The head alone, with a truthful `Content-Length` unless the request brings its own framing.
@@ -63,7 +68,8 @@ impl Request {
         for (name, value) in &self.headers {
             head.push_str(&format!("{name}: {value}\r\n"));
         }
-        let is_framed = self.header("content-length").is_some() || self.header("transfer-encoding").is_some();
+        let is_framed =
+            self.header("content-length").is_some() || self.header("transfer-encoding").is_some();
         let may_have_body = !matches!(self.method.as_str(), "GET" | "HEAD" | "OPTIONS");
         if !is_framed && (may_have_body || !self.body.is_empty()) {
             head.push_str(&format!("content-length: {}\r\n", self.body.len()));

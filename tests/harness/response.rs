@@ -24,7 +24,8 @@ impl std::fmt::Debug for Repeat {
 }
 
 impl Response {
-    /// Reads one response. Set `has_no_body` for `HEAD`, whose `Content-Length` describes a body that is not sent.
+    /// Reads one response. Set `has_no_body` for `HEAD`, whose `Content-Length` describes a body
+    /// that is not sent.
     pub fn read(reader: &mut impl BufRead, has_no_body: bool) -> io::Result<Response> {
         let status_line = line(reader)?;
         let status = status_line
@@ -38,10 +39,17 @@ impl Response {
             if line.is_empty() {
                 break;
             }
-            let (name, value) = line.split_once(':').ok_or_else(|| invalid("a header without a colon"))?;
+            let (name, value) = line
+                .split_once(':')
+                .ok_or_else(|| invalid("a header without a colon"))?;
             headers.push((name.to_owned(), value.trim().to_owned()));
         }
-        let mut response = Response { status, headers, body: Vec::new(), repeat: None };
+        let mut response = Response {
+            status,
+            headers,
+            body: Vec::new(),
+            repeat: None,
+        };
         if !has_no_body && status != 204 && status != 304 && status >= 200 {
             response.read_body(reader)?;
         }
@@ -49,13 +57,17 @@ impl Response {
     }
 
     fn read_body(&mut self, reader: &mut impl BufRead) -> io::Result<()> {
-        if self.header("transfer-encoding").is_some_and(|coding| coding.eq_ignore_ascii_case("chunked")) {
+        if self
+            .header("transfer-encoding")
+            .is_some_and(|coding| coding.eq_ignore_ascii_case("chunked"))
+        {
             return self.read_chunks(reader);
         }
         match self.header("content-length") {
             Some(length) => {
-                let length: usize =
-                    length.parse().map_err(|_| invalid("a content-length that is no number"))?;
+                let length: usize = length
+                    .parse()
+                    .map_err(|_| invalid("a content-length that is no number"))?;
                 self.body.resize(length, 0);
                 reader.read_exact(&mut self.body)
             }
@@ -66,8 +78,8 @@ impl Response {
     fn read_chunks(&mut self, reader: &mut impl BufRead) -> io::Result<()> {
         loop {
             let size = line(reader)?;
-            let size =
-                usize::from_str_radix(size.trim(), 16).map_err(|_| invalid("a chunk without a size"))?;
+            let size = usize::from_str_radix(size.trim(), 16)
+                .map_err(|_| invalid("a chunk without a size"))?;
             let start = self.body.len();
             self.body.resize(start + size, 0);
             reader.read_exact(&mut self.body[start..])?;
@@ -89,22 +101,28 @@ impl Response {
 
     /// The causality token, which must be there.
     pub fn token(&self) -> String {
-        self.header("x-garage-causality-token").unwrap_or_else(|| panic!("no token: {self}")).to_owned()
+        self.header("x-garage-causality-token")
+            .unwrap_or_else(|| panic!("no token: {self}"))
+            .to_owned()
     }
 
     /// The ETag, which must be there.
     pub fn etag(&self) -> String {
         assert_eq!(self.header("x-troupe-etag"), self.header("etag"), "{self}");
-        self.header("etag").unwrap_or_else(|| panic!("no ETag: {self}")).to_owned()
+        self.header("etag")
+            .unwrap_or_else(|| panic!("no ETag: {self}"))
+            .to_owned()
     }
 
     pub fn text(&self) -> &str {
         std::str::from_utf8(&self.body).expect("the body is text")
     }
 
-    /// The text without the id that an error has for the logs, which differs between repetitions of a request.
+    /// The text without the id that an error has for the logs, which differs between repetitions of
+    /// a request.
     pub fn repeatable_text(&self) -> String {
-        self.text().replace(self.header("x-amz-request-id").unwrap_or_default(), "")
+        self.text()
+            .replace(self.header("x-amz-request-id").unwrap_or_default(), "")
     }
 
     pub fn json(&self) -> serde_json::Value {
@@ -113,36 +131,49 @@ impl Response {
 
     /// Whether the server closes the connection after this response.
     pub fn is_closing(&self) -> bool {
-        self.header("connection").is_some_and(|value| value.eq_ignore_ascii_case("close"))
+        self.header("connection")
+            .is_some_and(|value| value.eq_ignore_ascii_case("close"))
     }
 
     /// The response if it has this status, and else its text for a wait's message.
     pub fn with_status(self, status: u16) -> Result<Response, String> {
-        if self.status == status { Ok(self) } else { Err(self.to_string()) }
+        if self.status == status {
+            Ok(self)
+        } else {
+            Err(self.to_string())
+        }
     }
 
     /// The value of an integer metric in a response of `/metrics`.
     pub fn metric(&self, name: &str) -> u64 {
-        let line = self.text().lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        line.and_then(|number| number.trim().parse().ok()).unwrap_or_else(|| panic!("no {name} among {self}"))
+        let line = self
+            .text()
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        line.and_then(|number| number.trim().parse().ok())
+            .unwrap_or_else(|| panic!("no {name} among {self}"))
     }
 
-    /// Whether this is a 503 after which nothing was stored. A node on a busy machine may rightly answer so at any time.
+    /// Whether this is a 503 after which nothing was stored. A node on a busy machine may rightly
+    /// answer so at any time.
     pub fn is_unapplied(&self) -> bool {
         self.status == 503 && self.header("x-troupe-applied") == Some("no")
     }
 
-    /// Repeats the request of a [`Client`](crate::Client) while its response [is unapplied](Response::is_unapplied), as
-    /// the client libraries do, and a read of an [`Admin`](crate::Admin) while it gets a 503. Returns the first other
-    /// response, or this one after [`TIMEOUT`].
+    /// Repeats the request of a [`Client`](crate::Client) while its response [is
+    /// unapplied](Response::is_unapplied), as the client libraries do, and a read of an
+    /// [`Admin`](crate::Admin) while it gets a 503. Returns the first other response, or this one
+    /// after [`TIMEOUT`].
     pub fn settled(self) -> Response {
-        let Some(Repeat(repeat)) = &self.repeat else { return self };
+        let Some(Repeat(repeat)) = &self.repeat else {
+            return self;
+        };
         let other = || Some(repeat()).filter(|response| response.repeat.is_none());
         poll(TIMEOUT, Duration::from_millis(20), other).unwrap_or(self)
     }
 
-    /// Asserts the status and returns the response. Unless the status is 503, that is the [settled](Response::settled)
-    /// response.
+    /// Asserts the status and returns the response. Unless the status is 503, that is the
+    /// [settled](Response::settled) response.
     #[track_caller]
     pub fn expect(self, status: u16) -> Response {
         let response = if status == 503 { self } else { self.settled() };
@@ -154,7 +185,13 @@ impl Response {
 impl std::fmt::Display for Response {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let shown = &self.body[..self.body.len().min(600)];
-        write!(f, "{} {:?} {}", self.status, self.headers, String::from_utf8_lossy(shown))
+        write!(
+            f,
+            "{} {:?} {}",
+            self.status,
+            self.headers,
+            String::from_utf8_lossy(shown)
+        )
     }
 }
 
@@ -164,7 +201,9 @@ fn line(reader: &mut impl BufRead) -> io::Result<String> {
     if line.is_empty() {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    let line = line.strip_suffix(b"\r\n").ok_or_else(|| invalid("a line that does not end"))?;
+    let line = line
+        .strip_suffix(b"\r\n")
+        .ok_or_else(|| invalid("a line that does not end"))?;
     String::from_utf8(line.to_vec()).map_err(|_| invalid("a head that is not text"))
 }
 

@@ -47,7 +47,11 @@ impl Default for Signing {
 impl Credentials {
     /// A key in the default region.
     pub fn new(key_id: &str, secret: &str) -> Credentials {
-        Credentials { key_id: key_id.to_owned(), secret: secret.to_owned(), region: "garage".to_owned() }
+        Credentials {
+            key_id: key_id.to_owned(),
+            secret: secret.to_owned(),
+            region: "garage".to_owned(),
+        }
     }
 
     /// The key `ID:SECRET` in the default region.
@@ -64,7 +68,14 @@ impl Credentials {
     /// Signs in the query, for five minutes.
     pub fn presign(&self, request: Request) -> Request {
         let presigned_for = Some(Duration::from_secs(300));
-        self.sign_as(request, &Signing { presigned_for, covers_body: false, ..Signing::default() })
+        self.sign_as(
+            request,
+            &Signing {
+                presigned_for,
+                covers_body: false,
+                ..Signing::default()
+            },
+        )
     }
 
     pub fn sign_as(&self, mut request: Request, signing: &Signing) -> Request {
@@ -97,24 +108,41 @@ impl Credentials {
             .build()
             .expect("every parameter is given")
             .into();
-        let host = request.header("host").expect("requests are signed with their host").to_owned();
+        let host = request
+            .header("host")
+            .expect("requests are signed with their host")
+            .to_owned();
         let body = request.body.clone();
-        let signable_body =
-            if signing.covers_body { SignableBody::Bytes(&body) } else { SignableBody::UnsignedPayload };
+        let signable_body = if signing.covers_body {
+            SignableBody::Bytes(&body)
+        } else {
+            SignableBody::UnsignedPayload
+        };
         let signable = SignableRequest::new(
             &request.method,
             format!("http://{host}{}", request.target()),
-            request.headers.iter().map(|(name, value)| (name.as_str(), value.as_str())),
+            request
+                .headers
+                .iter()
+                .map(|(name, value)| (name.as_str(), value.as_str())),
             signable_body,
         )
         .expect("a request that the library can sign");
-        let (headers, parameters) = sign(signable, &params).expect("a signature").into_parts().0.into_parts();
+        let (headers, parameters) = sign(signable, &params)
+            .expect("a signature")
+            .into_parts()
+            .0
+            .into_parts();
         for header in headers {
             request = request.with(header.name(), header.value());
         }
         for (name, value) in parameters {
             let pair = format!("{name}={}", encoded(&value));
-            request.query = if request.query.is_empty() { pair } else { format!("{}&{pair}", request.query) };
+            request.query = if request.query.is_empty() {
+                pair
+            } else {
+                format!("{}&{pair}", request.query)
+            };
         }
         request
     }

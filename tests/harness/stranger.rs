@@ -9,7 +9,9 @@ use rustls::crypto::ring::{default_provider, sign};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use rustls::sign::CertifiedKey;
 use rustls::version::TLS13;
-use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, Error, SignatureScheme, StreamOwned};
+use rustls::{
+    ClientConfig, ClientConnection, DigitallySignedStruct, Error, SignatureScheme, StreamOwned,
+};
 use sha2::Sha256;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -40,7 +42,10 @@ pub fn is_let_go(stream: &mut impl Read) -> bool {
             Ok(0) => return true,
             Ok(_) => {}
             Err(error) => {
-                return !matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut);
+                return !matches!(
+                    error.kind(),
+                    io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut
+                );
             }
         }
     }
@@ -60,8 +65,13 @@ impl Stranger {
     /// Connects to a node that may be down.
     pub fn try_connect(addr: SocketAddr, number: u8) -> io::Result<Stranger> {
         let seed = [number; 32];
-        let der = |prefix: &str, key: &[u8]| [&hex::decode(prefix).expect("hex digits")[..], key].concat();
-        let shown = der(PUBLIC_KEY_PREFIX, SigningKey::from_bytes(&seed).verifying_key().as_bytes());
+        let der = |prefix: &str, key: &[u8]| {
+            [&hex::decode(prefix).expect("hex digits")[..], key].concat()
+        };
+        let shown = der(
+            PUBLIC_KEY_PREFIX,
+            SigningKey::from_bytes(&seed).verifying_key().as_bytes(),
+        );
         let key = PrivatePkcs8KeyDer::from(der(PRIVATE_KEY_PREFIX, &seed));
         let key = sign::any_eddsa_type(&key).expect("an Ed25519 key");
         let certified = CertifiedKey::new(vec![CertificateDer::from(shown)], key);
@@ -70,7 +80,9 @@ impl Stranger {
             .expect("the provider knows TLS 1.3")
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(AnyNode))
-            .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(Arc::new(certified))));
+            .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(Arc::new(
+                certified,
+            ))));
         let name = ServerName::try_from("node.invalid").expect("a name");
         let mut session = ClientConnection::new(Arc::new(config), name).expect("a session");
         let mut tcp = TcpStream::connect(addr)?;
@@ -78,13 +90,19 @@ impl Stranger {
         while session.is_handshaking() {
             session.complete_io(&mut tcp)?;
         }
-        Ok(Stranger { stream: StreamOwned::new(session, tcp) })
+        Ok(Stranger {
+            stream: StreamOwned::new(session, tcp),
+        })
     }
 
     /// Sends the hello of a node that knows the secret.
     pub fn greet(&mut self, secret: &[u8; 32], cluster: Option<[u8; 32]>) {
         let label = b"EXPORTER-troupe-rpc-secret";
-        let session = self.stream.conn.export_keying_material([0; 32], label, None).expect("a session");
+        let session = self
+            .stream
+            .conn
+            .export_keying_material([0; 32], label, None)
+            .expect("a session");
         let mut proof = Hmac::<Sha256>::new_from_slice(secret).expect("a key of any length");
         proof.update(b"troupe rpc dialer");
         proof.update(&session);
@@ -94,10 +112,17 @@ impl Stranger {
             Some(cluster) => hello.extend([&[1][..], &cluster].concat()),
             None => hello.push(0),
         }
-        // First start, new process, a link for requests, its address, no stores, no duplicate reported, one secret, no format version,
-        // no counts of pings.
+        // First start, new process, a link for requests, its address, no stores, no duplicate
+        // reported, one secret, no format version, no counts of pings.
         let addr = free_address().to_string();
-        hello.extend([1, 9, 0, 0, 1, u8::try_from(addr.len()).expect("it is short")]);
+        hello.extend([
+            1,
+            9,
+            0,
+            0,
+            1,
+            u8::try_from(addr.len()).expect("it is short"),
+        ]);
         hello.extend_from_slice(addr.as_bytes());
         hello.extend([0, 0, 0, 0, 0]);
         self.say(&hello);
@@ -111,7 +136,10 @@ impl Stranger {
 
     /// Sends these bytes. The node may have disconnected already.
     pub fn write(&mut self, bytes: &[u8]) {
-        let _ = self.stream.write_all(bytes).and_then(|()| self.stream.flush());
+        let _ = self
+            .stream
+            .write_all(bytes)
+            .and_then(|()| self.stream.flush());
     }
 
     /// The content of the next frame; `None` once the connection has ended.

@@ -36,7 +36,11 @@ impl Signed {
         let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
         params.not_after = rcgen::date_time_ymd(year, 12, 31);
         let certificate = params.signed_by(&key, &issuer).unwrap().pem();
-        Signed { authority, certificate, key: key.serialize_pem() }
+        Signed {
+            authority,
+            certificate,
+            key: key.serialize_pem(),
+        }
     }
 
     /// Writes both files into `folder`. Returns the lines of a configuration that name them.
@@ -55,10 +59,13 @@ pub type Tls = BufReader<StreamOwned<ClientConnection, TcpStream>>;
 /// Trusts the authority, and offers these protocols.
 pub fn client_config(signed: &Signed, protocols: &[&[u8]]) -> ClientConfig {
     let mut roots = RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_slice(signed.authority.as_bytes()).unwrap()).unwrap();
+    roots
+        .add(CertificateDer::from_pem_slice(signed.authority.as_bytes()).unwrap())
+        .unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder =
-        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
+    let builder = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap();
     let mut config = builder.with_root_certificates(roots).with_no_client_auth();
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
     config
@@ -73,8 +80,10 @@ pub fn handshake(tcp: TcpStream, signed: &Signed, protocol: &[u8]) -> io::Result
     let config = Arc::new(client_config(signed, &[protocol]));
     tcp.set_read_timeout(Some(Duration::from_secs(60)))?;
     tcp.set_nodelay(true)?;
-    let mut stream =
-        StreamOwned::new(ClientConnection::new(config, Ipv4Addr::LOCALHOST.into()).unwrap(), tcp);
+    let mut stream = StreamOwned::new(
+        ClientConnection::new(config, Ipv4Addr::LOCALHOST.into()).unwrap(),
+        tcp,
+    );
     while stream.conn.is_handshaking() {
         stream.conn.complete_io(&mut stream.sock)?;
     }

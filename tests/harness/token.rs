@@ -4,9 +4,12 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use std::collections::BTreeMap;
 
-/// The writer ids and times of a token: eight bytes of seal, then pairs of big-endian 64-bit numbers, writer ids ascending.
+/// The writer ids and times of a token: eight bytes of seal, then pairs of big-endian 64-bit
+/// numbers, writer ids ascending.
 pub fn context_of(token: &str) -> BTreeMap<u64, u64> {
-    let bytes = URL_SAFE_NO_PAD.decode(token).expect("base64url without padding");
+    let bytes = URL_SAFE_NO_PAD
+        .decode(token)
+        .expect("base64url without padding");
     let number = |bytes: &[u8]| u64::from_be_bytes(bytes.try_into().expect("eight bytes"));
     let pairs: Vec<(u64, u64)> = bytes[8..]
         .chunks(16)

@@ -1,8 +1,8 @@
 //! What the tests run against: a single node, or a cluster. The results must be the same.
 //!
-//! `TROUPE_TEST_CLUSTER` is `1`, `2` or `3` for one of three nodes, or `spread`, which sends each request for the
-//! shared node to a random one. Tests of one process (its files, signals and exit codes) start it with [`Node::dev`] or
-//! a variant, and always run against a single node.
+//! `TROUPE_TEST_CLUSTER` is `1`, `2` or `3` for one of three nodes, or `spread`, which sends each
+//! request for the shared node to a random one. Tests of one process (its files, signals and exit
+//! codes) start it with [`Node::dev`] or a variant, and always run against a single node.
 
 use crate::{Cluster, Home, Node, Process, program};
 use rand::seq::IndexedRandom;
@@ -39,7 +39,9 @@ static SPREAD: OnceLock<Vec<SocketAddr>> = OnceLock::new();
 /// Where a request to this address goes.
 pub(crate) fn one_of(addr: SocketAddr) -> SocketAddr {
     match SPREAD.get() {
-        Some(nodes) if nodes.contains(&addr) => *nodes.choose(&mut rand::rng()).expect("there are nodes"),
+        Some(nodes) if nodes.contains(&addr) => {
+            *nodes.choose(&mut rand::rng()).expect("there are nodes")
+        }
         Some(_) | None => addr,
     }
 }
@@ -50,8 +52,8 @@ pub(crate) fn is_spread(addr: SocketAddr) -> bool {
 }
 
 impl Node {
-    /// A node that the test may stop, measure and configure through the environment. In a cluster, it is the node that
-    /// `TROUPE_TEST_CLUSTER` selects.
+    /// A node that the test may stop, measure and configure through the environment. In a cluster,
+    /// it is the node that `TROUPE_TEST_CLUSTER` selects.
     pub fn fresh(environment: &[(&str, &str)]) -> Node {
         let at = match topology() {
             Topology::Alone => return Node::dev_in(Home::new(), environment),
@@ -88,7 +90,9 @@ pub fn shared_node() -> Arc<Node> {
         let node = Node::fresh(&[]);
         let nodes: Vec<&Node> = node.cluster_nodes().collect();
         if topology() == Topology::Spread {
-            SPREAD.set(nodes.iter().map(|node| node.addr).collect()).expect("this is done once");
+            SPREAD
+                .set(nodes.iter().map(|node| node.addr).collect())
+                .expect("this is done once");
         }
         let guard = end_with_this_process(&nodes);
         (Arc::new(node), guard)
@@ -96,11 +100,15 @@ pub fn shared_node() -> Arc<Node> {
     Arc::clone(node)
 }
 
-/// Starts a shell that kills these nodes and removes their folders when this process ends, because statics are never
-/// dropped. The shell waits for the end of its input, a pipe that this process holds.
+/// Starts a shell that kills these nodes and removes their folders when this process ends, because
+/// statics are never dropped. The shell waits for the end of its input, a pipe that this process
+/// holds.
 fn end_with_this_process(nodes: &[&Node]) -> Child {
     let pids: Vec<String> = nodes.iter().map(|node| node.pid().to_string()).collect();
-    let script = format!("read -r _; kill -9 {}; sleep 1; rm -rf \"$@\"", pids.join(" "));
+    let script = format!(
+        "read -r _; kill -9 {}; sleep 1; rm -rf \"$@\"",
+        pids.join(" ")
+    );
     Command::new("sh")
         .args(["-c", &script, "sh"])
         .args(nodes.iter().map(|node| node.home.path()))

@@ -3,17 +3,22 @@
 use crate::Response;
 use std::time::{Duration, Instant};
 
-/// The timeout for anything that a node or a cluster does by itself. It only ends a test that has failed, so it is far
-/// longer than a correct node needs on a busy machine.
+/// The timeout for anything that a node or a cluster does by itself. It only ends a test that has
+/// failed, so it is far longer than a correct node needs on a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(180);
 
-/// The longest pause between two checks. Pauses grow, so that long waits leave the processors to the nodes.
+/// The longest pause between two checks. Pauses grow, so that long waits leave the processors to
+/// the nodes.
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
-/// A time that the documents promise. Only a calm machine can keep it, so it is [`TIMEOUT`] unless `TROUPE_TEST_TIMED`
-/// is set, as in the long tier.
+/// A time that the documents promise. Only a calm machine can keep it, so it is [`TIMEOUT`] unless
+/// `TROUPE_TEST_TIMED` is set, as in the long tier.
 pub fn promised(time: Duration) -> Duration {
-    if std::env::var_os("TROUPE_TEST_TIMED").is_some() { time } else { TIMEOUT }
+    if std::env::var_os("TROUPE_TEST_TIMED").is_some() {
+        time
+    } else {
+        TIMEOUT
+    }
 }
 
 /// Polls `check` until it returns `Ok`. On a timeout, panics with `what` and the last error.
@@ -24,10 +29,18 @@ pub fn wait_until<T>(what: &str, check: impl FnMut() -> Result<T, String>) -> T 
 
 /// Like [`wait_until`], with its own timeout.
 #[track_caller]
-pub fn wait_within<T>(timeout: Duration, what: &str, mut check: impl FnMut() -> Result<T, String>) -> T {
+pub fn wait_within<T>(
+    timeout: Duration,
+    what: &str,
+    mut check: impl FnMut() -> Result<T, String>,
+) -> T {
     let mut seen = String::new();
-    let found = poll(timeout, Duration::from_millis(20), || check().map_err(|error| seen = error).ok());
-    let Some(found) = found else { panic!("timed out waiting until: {what}. Last seen: {seen}") };
+    let found = poll(timeout, Duration::from_millis(20), || {
+        check().map_err(|error| seen = error).ok()
+    });
+    let Some(found) = found else {
+        panic!("timed out waiting until: {what}. Last seen: {seen}")
+    };
     found
 }
 
@@ -47,7 +60,11 @@ pub fn wait_for_text(part: &str, mut read: impl FnMut() -> String) -> String {
 }
 
 /// The first result of `check`, or `None` after the timeout.
-pub(crate) fn poll<T>(timeout: Duration, pause: Duration, mut check: impl FnMut() -> Option<T>) -> Option<T> {
+pub(crate) fn poll<T>(
+    timeout: Duration,
+    pause: Duration,
+    mut check: impl FnMut() -> Option<T>,
+) -> Option<T> {
     let begun = Instant::now();
     loop {
         let waited = begun.elapsed();

@@ -1,5 +1,5 @@
-//! How much the searches try. By default they try a sample, so that `cargo test` ends soon. With `TROUPE_TEST_WHOLE=1` they
-//! make the whole run, which is meant for `--profile checked`.
+//! How much the searches try. By default they try a sample, so that `cargo test` ends soon. With
+//! `TROUPE_TEST_WHOLE=1` they make the whole run, which is meant for `--profile checked`.
 
 /// Returns `whole` in a whole run and `part` in a short one.
 pub fn tried<T>(whole: T, part: T) -> T {

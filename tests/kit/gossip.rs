@@ -1,6 +1,7 @@
 //! Membership cores on a simulated network with virtual time.
 
-// The unit tests of membership are another copy of that crate, and take the types of this one from here.
+// The unit tests of membership are another copy of that crate, and take the types of this one from
+// here.
 pub use troupe_membership::{AdvertisedAddr, Event, MemberState, Message};
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -11,8 +12,14 @@ use troupe_membership::{About, Effect, MemberId, MembershipCore, Now};
 
 /// A scheduled event.
 enum ScheduledEvent {
-    Arrives { from: usize, to: usize, message: Message },
-    Wakes { node: usize },
+    Arrives {
+        from: usize,
+        to: usize,
+        message: Message,
+    },
+    Wakes {
+        node: usize,
+    },
 }
 
 /// A node, and the events that queue up while it hangs.
@@ -48,7 +55,11 @@ const WALL_START_MS: u64 = 1_700_000_000_000;
 
 pub fn node_id(node: usize) -> NodeId {
     let mut bytes = [0x5a; 32];
-    bytes[..8].copy_from_slice(&(node as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes());
+    bytes[..8].copy_from_slice(
+        &(node as u64 + 1)
+            .wrapping_mul(0x9e37_79b9_7f4a_7c15)
+            .to_be_bytes(),
+    );
     NodeId(bytes)
 }
 
@@ -104,7 +115,8 @@ impl World {
 
     /// Restarts a killed node with a clock offset and an address, and links it with all others.
     pub fn start(&mut self, node: usize, clock_ahead_ms: i64, addr: &str) {
-        let boot = (WALL_START_MS + self.now.as_millis() as u64).saturating_add_signed(clock_ahead_ms);
+        let boot =
+            (WALL_START_MS + self.now.as_millis() as u64).saturating_add_signed(clock_ahead_ms);
         let state = &mut self.nodes[node];
         state.core = core(node, boot, addr, boot);
         state.is_running = true;
@@ -143,7 +155,14 @@ impl World {
         }
         let wall_ms = WALL_START_MS + self.now.as_millis() as u64;
         let wall = WallMs(wall_ms.saturating_add_signed(state.clock_ahead_ms));
-        let effects = state.core.step(Now { monotone: self.now, wall, distrusted_ms: 0 }, event);
+        let effects = state.core.step(
+            Now {
+                monotone: self.now,
+                wall,
+                distrusted_ms: 0,
+            },
+            event,
+        );
         for effect in effects {
             match effect {
                 Effect::Tell { to, message } => self.send(node, to, message),
@@ -164,15 +183,25 @@ impl World {
         self.now = end;
     }
 
-    /// Runs until a condition holds, for at most `most`. Returns the time taken, or `None` on timeout.
-    pub fn time_until(&mut self, most: Duration, holds: impl Fn(&World) -> bool) -> Option<Duration> {
+    /// Runs until a condition holds, for at most `most`. Returns the time taken, or `None` on
+    /// timeout.
+    pub fn time_until(
+        &mut self,
+        most: Duration,
+        holds: impl Fn(&World) -> bool,
+    ) -> Option<Duration> {
         let start = self.now;
-        self.run_until(start + most, holds).then(|| self.now - start)
+        self.run_until(start + most, holds)
+            .then(|| self.now - start)
     }
 
     fn run_until(&mut self, end: Duration, holds: impl Fn(&World) -> bool) -> bool {
         let mut checked = self.now;
-        while let Some(entry) = self.queue.first_entry().filter(|entry| entry.key().0 <= end) {
+        while let Some(entry) = self
+            .queue
+            .first_entry()
+            .filter(|entry| entry.key().0 <= end)
+        {
             self.now = entry.key().0;
             match entry.remove() {
                 ScheduledEvent::Arrives { from, to, message } => {
@@ -194,20 +223,39 @@ impl World {
     fn wake(&mut self, node: usize) {
         let state = &self.nodes[node];
         if state.is_running && !state.hangs && state.wake_at.is_some_and(|at| at <= self.now) {
-            // At worst a peer has answered a ping just before it fell silent. Links never go down here.
+            // At worst a peer has answered a ping just before it fell silent. Links never go down
+            // here.
             let silent_since = self.nodes.iter().filter_map(|peer| peer.silent_since).min();
-            let is_cut = self.cut.iter().any(|(from, to)| node == *from || node == *to);
-            let silence = if is_cut { Duration::MAX } else { self.now - silent_since.unwrap_or(self.now) };
-            self.step(node, Event::Links { silence, transit: 8 * self.latency });
+            let is_cut = self
+                .cut
+                .iter()
+                .any(|(from, to)| node == *from || node == *to);
+            let silence = if is_cut {
+                Duration::MAX
+            } else {
+                self.now - silent_since.unwrap_or(self.now)
+            };
+            self.step(
+                node,
+                Event::Links {
+                    silence,
+                    transit: 8 * self.latency,
+                },
+            );
             self.step(node, Event::Tick);
         }
     }
 
     fn send(&mut self, from: usize, to: NodeId, message: Message) {
         self.nodes[from].bytes_sent += message.encode().len() as u64;
-        let Some(&to) = self.by_id.get(&to) else { return };
+        let Some(&to) = self.by_id.get(&to) else {
+            return;
+        };
         if !self.cut.contains(&(from, to)) {
-            self.at(self.now + self.latency, ScheduledEvent::Arrives { from, to, message });
+            self.at(
+                self.now + self.latency,
+                ScheduledEvent::Arrives { from, to, message },
+            );
         }
     }
 
@@ -231,27 +279,44 @@ impl World {
     /// Whether all running nodes see `seen` in `state`.
     pub fn all_see(&self, seen: usize, state: MemberState) -> bool {
         let running = |node: &usize| self.nodes[*node].is_running && !self.nodes[*node].hangs;
-        (0..self.nodes.len()).filter(running).all(|by| by == seen || self.state(by, seen) == state)
+        (0..self.nodes.len())
+            .filter(running)
+            .all(|by| by == seen || self.state(by, seen) == state)
     }
 
     /// Whether all nodes that run see each other up.
     pub fn is_converged(&self) -> bool {
         let running = |node: &usize| self.nodes[*node].is_running && !self.nodes[*node].hangs;
-        (0..self.nodes.len()).filter(running).all(|seen| self.all_see(seen, MemberState::Up))
+        (0..self.nodes.len())
+            .filter(running)
+            .all(|seen| self.all_see(seen, MemberState::Up))
     }
 }
 
 fn core(node: usize, boot: u64, addr: &str, seed: u64) -> MembershipCore {
     let default = format!("10.0.{}.{}:3901", node / 256, node % 256);
     let addr = AdvertisedAddr::new(if addr.is_empty() { &default } else { addr }).ok();
-    let about = About { version: "troupe".to_owned(), hostname: format!("node{node}") };
-    MembershipCore::new(MemberId::new(node_id(node), boot, addr), about, seed ^ node as u64)
+    let about = About {
+        version: "troupe".to_owned(),
+        hostname: format!("node{node}"),
+    };
+    MembershipCore::new(
+        MemberId::new(node_id(node), boot, addr),
+        about,
+        seed ^ node as u64,
+    )
 }
 
 /// The event that a message causes at its receiver.
 pub fn received(from: NodeId, message: Message) -> Event {
     match message {
-        Message::Gossip { wall_ms, packet, .. } => Event::Gossip { from, wall_ms, packet },
+        Message::Gossip {
+            wall_ms, packet, ..
+        } => Event::Gossip {
+            from,
+            wall_ms,
+            packet,
+        },
         Message::About(about) => Event::About { from, about },
         Message::Incarnation(_) => Event::Tick,
     }

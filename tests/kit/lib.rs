@@ -8,9 +8,11 @@
 //! | [`network`] | the sockets between nodes |
 //! | [`no_peers`] | the sockets of a node that is alone |
 //!
-//! The contracts in `actors/store/tests` and `actors/transport/tests` check that each behaves like the real one.
+//! The contracts in `actors/store/tests` and `actors/transport/tests` check that each behaves like
+//! the real one.
 //!
-//! [`model`] makes writes and knows what a store must hold after them. [`effort`] decides how much an open-ended test tries.
+//! [`model`] makes writes and knows what a store must hold after them. [`effort`] decides how much
+//! an open-ended test tries.
 
 pub mod effort;
 pub mod gossip;

@@ -13,16 +13,23 @@ use troupe_store::partition::PartitionCounters;
 use troupe_store::partition::{PartitionState, StoredPartition};
 use troupe_store::range::KeyRange;
 use troupe_store::segments::Segment;
-use troupe_store::{Epoch, Position, ScannedItem, Snapshot, Store, StoreSnapshot, StoredItem, Write};
+use troupe_store::{
+    Epoch, Position, ScannedItem, Snapshot, Store, StoreSnapshot, StoredItem, Write,
+};
 
 pub const BUCKET: BucketId = BucketId([1; 32]);
 
 pub fn options(fresh_epoch: u64) -> LmdbOptions {
-    LmdbOptions { map_size: 64 << 20, fresh_epoch: Epoch(fresh_epoch) }
+    LmdbOptions {
+        map_size: 64 << 20,
+        fresh_epoch: Epoch(fresh_epoch),
+    }
 }
 
-pub const JOURNAL: JournalOptions =
-    JournalOptions { bytes_max: JOURNAL_BYTES, durability: Durability::Commit };
+pub const JOURNAL: JournalOptions = JournalOptions {
+    bytes_max: JOURNAL_BYTES,
+    durability: Durability::Commit,
+};
 
 /// A small journal, so that it wraps around.
 pub const JOURNAL_BYTES: u64 = 256 << 10;
@@ -36,7 +43,10 @@ pub fn partition(name: &str) -> Partition {
 }
 
 pub fn key(partition_name: &str, sort_key: &str) -> ItemKey {
-    ItemKey { partition: partition(partition_name).hash, sort_key: SortKey::new(sort_key).unwrap() }
+    ItemKey {
+        partition: partition(partition_name).hash,
+        sort_key: SortKey::new(sort_key).unwrap(),
+    }
 }
 
 pub fn commit<S: Store>(store: &S, writes: &[Write]) {
@@ -64,12 +74,27 @@ impl Model {
         self.write(partition_name, sort_key, value, &Context::empty())
     }
 
-    fn write(&mut self, partition_name: &str, sort_key: &str, value: Option<&[u8]>, seen: &Context) -> Write {
+    fn write(
+        &mut self,
+        partition_name: &str,
+        sort_key: &str,
+        value: Option<&[u8]>,
+        seen: &Context,
+    ) -> Write {
         let old = self.item(partition_name, sort_key);
         let mut new = old.clone();
         self.time += 1;
-        let value = value.map_or(Value::Tombstone, |bytes| Value::Bytes(bytes.to_vec().into()));
-        new.write(Dot { writer: WriterId(7), time: self.time }, seen, value);
+        let value = value.map_or(Value::Tombstone, |bytes| {
+            Value::Bytes(bytes.to_vec().into())
+        });
+        new.write(
+            Dot {
+                writer: WriterId(7),
+                time: self.time,
+            },
+            seen,
+            value,
+        );
         let partition = partition(partition_name);
         let at = Position(self.time);
         let write = Write::put_item(partition, SortKey::new(sort_key).unwrap(), at, &old, &new);
@@ -85,7 +110,13 @@ impl Model {
         self.forget(partition_name, sort_key);
         let partition = partition(partition_name);
         let sort_key = SortKey::new(sort_key).unwrap();
-        Write::put_item(partition, sort_key, Position::default(), &old, &Item::empty())
+        Write::put_item(
+            partition,
+            sort_key,
+            Position::default(),
+            &old,
+            &Item::empty(),
+        )
     }
 
     pub fn item(&self, partition_name: &str, sort_key: &str) -> Item<'static> {
@@ -95,12 +126,18 @@ impl Model {
 
     /// Undoes an item's first write, which the store refused.
     pub fn forget(&mut self, partition_name: &str, sort_key: &str) {
-        self.items.remove(&(partition_name.to_owned(), sort_key.to_owned()));
+        self.items
+            .remove(&(partition_name.to_owned(), sort_key.to_owned()));
     }
 
     pub fn items(&self, partition_name: &str) -> Vec<(String, Item<'static>)> {
-        let of_partition = self.items.iter().filter(|((name, _), _)| name == partition_name);
-        of_partition.map(|((_, sort_key), item)| (sort_key.clone(), item.clone())).collect()
+        let of_partition = self
+            .items
+            .iter()
+            .filter(|((name, _), _)| name == partition_name);
+        of_partition
+            .map(|((_, sort_key), item)| (sort_key.clone(), item.clone()))
+            .collect()
     }
 
     /// Each partition's state, counted from its items.
@@ -123,8 +160,13 @@ impl Model {
 
     /// The bucket's index.
     pub fn index(&self) -> Vec<(String, PartitionCounters)> {
-        let counters = self.partitions().into_iter().map(|(name, state)| (name, state.counters));
-        counters.filter(|(_, counters)| *counters != PartitionCounters::default()).collect()
+        let counters = self
+            .partitions()
+            .into_iter()
+            .map(|(name, state)| (name, state.counters));
+        counters
+            .filter(|(_, counters)| *counters != PartitionCounters::default())
+            .collect()
     }
 
     /// Checks that a store holds exactly these items, counters and digests.
@@ -134,11 +176,21 @@ impl Model {
         for ((name, sort_key), item) in &self.items {
             let stored = snapshot.stored_item(&key(name, sort_key)).unwrap();
             let changed = self.changed[&(name.clone(), sort_key.clone())];
-            assert_eq!(stored, Some(StoredItem { changed, item: item.clone() }), "{name} {sort_key}");
+            assert_eq!(
+                stored,
+                Some(StoredItem {
+                    changed,
+                    item: item.clone()
+                }),
+                "{name} {sort_key}"
+            );
         }
         let names: BTreeSet<_> = self.items.keys().map(|(name, _)| name).collect();
         for name in names {
-            assert!(items(&snapshot, name, &KeyRange::all()) == self.items(name), "items of {name}");
+            assert!(
+                items(&snapshot, name, &KeyRange::all()) == self.items(name),
+                "items of {name}"
+            );
         }
         assert_eq!(index(&snapshot, &KeyRange::all()), self.index());
         self.check_partitions(store, &snapshot);
@@ -153,12 +205,20 @@ impl Model {
             *digests.entry(segment).or_default() ^= state.digest;
             let expected = StoredPartition { partition, state };
             let mut scanned = Vec::new();
-            assert_eq!(snapshot.partition(expected.partition.hash).unwrap().as_ref(), Some(&expected));
+            assert_eq!(
+                snapshot
+                    .partition(expected.partition.hash)
+                    .unwrap()
+                    .as_ref(),
+                Some(&expected)
+            );
             let mut visit = |partition| {
                 scanned.push(partition);
                 ControlFlow::Continue(())
             };
-            snapshot.scan_segment_partitions(segment, None, &mut visit).unwrap();
+            snapshot
+                .scan_segment_partitions(segment, None, &mut visit)
+                .unwrap();
             assert!(scanned.contains(&expected), "{scanned:?}");
         }
         for shard in ShardIndex::all() {
@@ -176,13 +236,19 @@ impl Model {
     }
 }
 
-pub fn items(snapshot: &impl Snapshot, name: &str, range: &KeyRange) -> Vec<(String, Item<'static>)> {
+pub fn items(
+    snapshot: &impl Snapshot,
+    name: &str,
+    range: &KeyRange,
+) -> Vec<(String, Item<'static>)> {
     let mut items = Vec::new();
     let mut visit = |sort_key: &str, scanned: ScannedItem<'_>| {
         items.push((sort_key.to_owned(), scanned.unwrap().item.into_owned()));
         ControlFlow::Continue(())
     };
-    snapshot.scan_items(partition(name).hash, range, &mut visit).unwrap();
+    snapshot
+        .scan_items(partition(name).hash, range, &mut visit)
+        .unwrap();
     items
 }
 

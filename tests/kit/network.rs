@@ -49,7 +49,8 @@ struct NetworkState {
     is_backlogged: bool,
 }
 
-/// The messages sent, whether or not they arrived, except the gossip of membership and the control plane.
+/// The messages sent, whether or not they arrived, except the gossip of membership and the control
+/// plane.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct MemoryTraffic {
     /// Requests, answers and tells.
@@ -79,7 +80,8 @@ struct MemoryLink {
     /// Since when a message that is too long has blocked all others, as a lost packet does in TCP.
     blocked: Option<Instant>,
     probation: Probation,
-    /// Notified whenever the link goes down, which fails its pending requests. A `watch` channel would wake them in random order.
+    /// Notified whenever the link goes down, which fails its pending requests. A `watch` channel
+    /// would wake them in random order.
     went_down: Arc<Notify>,
 }
 
@@ -89,19 +91,32 @@ impl MemoryNetwork {
     /// # Panics
     /// Outside of a Tokio runtime.
     pub fn new() -> MemoryNetwork {
-        MemoryNetwork { inner: Arc::default(), runtime: Handle::current() }
+        MemoryNetwork {
+            inner: Arc::default(),
+            runtime: Handle::current(),
+        }
     }
 
     /// Creates a node's transport. The node is reachable after [`MemoryNetwork::start`].
     pub fn node(&self, id: NodeId) -> Arc<MemoryNode> {
-        Arc::new(MemoryNode { id, network: self.clone() })
+        Arc::new(MemoryNode {
+            id,
+            network: self.clone(),
+        })
     }
 
     /// Starts node `id` with the boot number `boot`. A running node is stopped first.
     pub fn start(&self, id: NodeId, boot: u64, services: Services) {
         self.stop(id);
         let mut inner = self.lock();
-        inner.nodes.insert(id, MemoryEndpoint { services, boot, pinged: (0, monotonic_now()) });
+        inner.nodes.insert(
+            id,
+            MemoryEndpoint {
+                services,
+                boot,
+                pinged: (0, monotonic_now()),
+            },
+        );
         let up = inner.linked_with(id);
         drop(inner);
         up.iter().for_each(|end| end.services.link(end.peer, true));
@@ -117,7 +132,9 @@ impl MemoryNetwork {
         let stopped = inner.nodes.remove(&id);
         drop(inner);
         // The stopped node gets no more link events.
-        down.iter().filter(|end| end.at != id).for_each(|end| end.services.link(end.peer, false));
+        down.iter()
+            .filter(|end| end.at != id)
+            .for_each(|end| end.services.link(end.peer, false));
         drop(stopped);
     }
 
@@ -131,13 +148,14 @@ impl MemoryNetwork {
         self.lock().path(from, to).loses_next = count;
     }
 
-    /// Delays everything that `from` sends to `to` from now on. Later messages may overtake earlier ones when the delay
-    /// is shortened.
+    /// Delays everything that `from` sends to `to` from now on. Later messages may overtake earlier
+    /// ones when the delay is shortened.
     pub fn delay(&self, from: NodeId, to: NodeId, delay: Duration) {
         self.lock().path(from, to).delay = delay;
     }
 
-    /// From now on the links report the delays of their paths as round trips. Otherwise they report a microsecond.
+    /// From now on the links report the delays of their paths as round trips. Otherwise they report
+    /// a microsecond.
     pub fn measure_delays(&self) {
         self.lock().measures_delays = true;
     }
@@ -147,19 +165,24 @@ impl MemoryNetwork {
         self.lock().is_backlogged = is_backlogged;
     }
 
-    /// Drops everything between two nodes in both directions. The link stays up, like a real one before its timeout.
+    /// Drops everything between two nodes in both directions. The link stays up, like a real one
+    /// before its timeout.
     pub fn cut(&self, a: NodeId, b: NodeId) {
         self.lose(a, b);
         self.lose(b, a);
     }
 
-    /// Puts a tunnel between two nodes. A longer message blocks their link until it times out, and then the link returns.
+    /// Puts a tunnel between two nodes. A longer message blocks their link until it times out, and
+    /// then the link returns.
     pub fn drop_above(&self, a: NodeId, b: NodeId, bytes: usize) {
         self.lock().pair(a, b).packet_bytes_max = Some(bytes);
     }
 
     async fn time_out_and_return(self, a: NodeId, b: NodeId) {
-        tokio::time::sleep(Duration::from_millis(PING_INTERVAL_BUSY_MS + PING_TIMEOUT_MS)).await;
+        tokio::time::sleep(Duration::from_millis(
+            PING_INTERVAL_BUSY_MS + PING_TIMEOUT_MS,
+        ))
+        .await;
         self.sever(a, b);
         tokio::time::sleep(Duration::from_millis(DIAL_STAGGER_MS)).await;
         self.lock().pair(a, b).blocked = None;
@@ -184,7 +207,8 @@ impl MemoryNetwork {
         pair.went_down.notify_waiters();
         let both = inner.ends(a, b);
         drop(inner);
-        both.iter().for_each(|end| end.services.link(end.peer, false));
+        both.iter()
+            .for_each(|end| end.services.link(end.peer, false));
     }
 
     /// Removes all faults between two nodes, and restores their link if it was severed.
@@ -193,9 +217,14 @@ impl MemoryNetwork {
         *inner.path(a, b) = PathFaults::default();
         *inner.path(b, a) = PathFaults::default();
         let was_severed = std::mem::replace(&mut inner.pair(a, b).is_severed, false);
-        let both = if was_severed { inner.ends(a, b) } else { Vec::new() };
+        let both = if was_severed {
+            inner.ends(a, b)
+        } else {
+            Vec::new()
+        };
         drop(inner);
-        both.iter().for_each(|end| end.services.link(end.peer, true));
+        both.iter()
+            .for_each(|end| end.services.link(end.peer, true));
     }
 
     /// The total traffic so far.
@@ -208,7 +237,13 @@ impl MemoryNetwork {
     }
 
     /// Waits for the path's delay and counts the traffic. Returns `None` if the message is lost.
-    async fn travel(&self, from: NodeId, to: NodeId, subsystem: Subsystem, bytes: usize) -> Option<()> {
+    async fn travel(
+        &self,
+        from: NodeId,
+        to: NodeId,
+        subsystem: Subsystem,
+        bytes: usize,
+    ) -> Option<()> {
         let path = {
             let mut inner = self.lock();
             if !matches!(subsystem, Subsystem::Control | Subsystem::Membership) {
@@ -222,9 +257,14 @@ impl MemoryNetwork {
         }
         let mut inner = self.lock();
         let pair = inner.pair(from, to);
-        if pair.blocked.is_none() && pair.packet_bytes_max.is_some_and(|bytes_max| bytes > bytes_max) {
+        if pair.blocked.is_none()
+            && pair
+                .packet_bytes_max
+                .is_some_and(|bytes_max| bytes > bytes_max)
+        {
             pair.blocked = Some(monotonic_now());
-            self.runtime.spawn(self.clone().time_out_and_return(from, to));
+            self.runtime
+                .spawn(self.clone().time_out_and_return(from, to));
         }
         if pair.blocked.is_some() {
             return None;
@@ -254,7 +294,8 @@ impl MemoryNetwork {
             Ok(answer) => answer.await,
             Err(refusal) => Err(refusal),
         };
-        self.travel(to, from, subsystem, answer.as_ref().map_or(0, Bytes::len)).await?;
+        self.travel(to, from, subsystem, answer.as_ref().map_or(0, Bytes::len))
+            .await?;
         Some(answer)
     }
 }
@@ -284,15 +325,23 @@ impl NetworkState {
     }
 
     fn is_up(&self, a: NodeId, b: NodeId) -> bool {
-        let is_severed = self.pairs.get(&(a.min(b), a.max(b))).is_some_and(|pair| pair.is_severed);
+        let is_severed = self
+            .pairs
+            .get(&(a.min(b), a.max(b)))
+            .is_some_and(|pair| pair.is_severed);
         a != b && !is_severed && self.nodes.contains_key(&a) && self.nodes.contains_key(&b)
     }
 
     /// Both ends of a link between running nodes.
     fn ends(&self, a: NodeId, b: NodeId) -> Vec<LinkEndpoint> {
-        let (Some(at_a), Some(at_b)) = (self.nodes.get(&a), self.nodes.get(&b)) else { return Vec::new() };
-        let end =
-            |at, node: &MemoryEndpoint, peer| LinkEndpoint { at, services: node.services.clone(), peer };
+        let (Some(at_a), Some(at_b)) = (self.nodes.get(&a), self.nodes.get(&b)) else {
+            return Vec::new();
+        };
+        let end = |at, node: &MemoryEndpoint, peer| LinkEndpoint {
+            at,
+            services: node.services.clone(),
+            peer,
+        };
         vec![end(a, at_a, b), end(b, at_b, a)]
     }
 
@@ -378,16 +427,27 @@ impl Transport for MemoryNode {
                 node.pinged = (node.services.commit_ms(), now);
             }
         }
-        // The bulk link of a peer on probation keeps failing in a tunnel, each time after a ping's timeout.
+        // The bulk link of a peer on probation keeps failing in a tunnel, each time after a ping's
+        // timeout.
         let is_due = |failed_at| now >= failed_at + Duration::from_millis(PING_TIMEOUT_MS);
-        let tunnels = inner.pairs.values_mut().filter(|pair| pair.packet_bytes_max.is_some());
+        let tunnels = inner
+            .pairs
+            .values_mut()
+            .filter(|pair| pair.packet_bytes_max.is_some());
         let due = tunnels.filter(|pair| pair.probation.failed_at(now).is_some_and(is_due));
         due.for_each(|pair| pair.probation.fail(now));
         let others = inner.nodes.iter().filter(|(id, _)| **id != self.id);
         let states = others.map(|(id, node)| {
-            let delay = |path| inner.paths.get(&path).map_or(Duration::ZERO, |faults| faults.delay);
+            let delay = |path| {
+                inner
+                    .paths
+                    .get(&path)
+                    .map_or(Duration::ZERO, |faults| faults.delay)
+            };
             let round_trip = delay((self.id, *id)) + delay((*id, self.id));
-            let measured_us = u64::try_from(round_trip.as_micros()).ok().filter(|_| inner.measures_delays);
+            let measured_us = u64::try_from(round_trip.as_micros())
+                .ok()
+                .filter(|_| inner.measures_delays);
             let pair = inner.pairs.get(&(self.id.min(*id), self.id.max(*id)));
             let suspected_after = Duration::from_millis(PING_INTERVAL_BUSY_MS + LINK_SUSPECT_MS);
             let state = LinkState {
@@ -395,7 +455,10 @@ impl Transport for MemoryNode {
                     .and_then(|pair| pair.blocked)
                     .is_some_and(|at| now >= at + suspected_after),
                 probation: pair.map(|pair| pair.probation).unwrap_or_default(),
-                condition: NodeCondition { commit_ms: node.pinged.0, ..NodeCondition::default() },
+                condition: NodeCondition {
+                    commit_ms: node.pinged.0,
+                    ..NodeCondition::default()
+                },
                 is_up: inner.is_up(self.id, *id),
                 addr: Some("memory:0".to_owned()),
                 round_trip_us: measured_us.or(Some(1)),

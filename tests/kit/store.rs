@@ -1,4 +1,5 @@
-//! A tree and a journal file in memory, for the simulator and for tests of the code above the store.
+//! A tree and a journal file in memory, for the simulator and for tests of the code above the
+//! store.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,11 +11,12 @@ use troupe_store::rows::{Keyspace, RowBounds, RowChange, RowIter, RowView};
 use troupe_store::tree::{SpaceNeed, Tree};
 use troupe_store::{CommitError, Epoch, StoreError};
 
-/// The store that nodes run, without a disk. It has no background thread: a commit that finds the journal full runs
-/// the checkpoint itself.
+/// The store that nodes run, without a disk. It has no background thread: a commit that finds the
+/// journal full runs the checkpoint itself.
 pub type MemoryStore = JournalledStore<MemoryTree, MemoryFile>;
 
-/// The capacity of a [`MemoryStore`]'s journal. It is small, so that tests read from both the memtable and the tree.
+/// The capacity of a [`MemoryStore`]'s journal. It is small, so that tests read from both the
+/// memtable and the tree.
 const JOURNAL_BYTES: u64 = 64 << 10;
 
 /// An empty store.
@@ -27,7 +29,10 @@ pub fn memory_store(epoch: Epoch) -> MemoryStore {
 /// # Errors
 /// As for [`JournalledStore::recover`].
 pub fn store_over<T: Tree>(tree: T) -> Result<JournalledStore<T, MemoryFile>, JournalError> {
-    let header = JournalHeader { environment: tree.epoch().0, capacity: JOURNAL_BYTES };
+    let header = JournalHeader {
+        environment: tree.epoch().0,
+        capacity: JOURNAL_BYTES,
+    };
     let file = MemoryFile(Mutex::new(vec![0; (HEADER_BYTES + JOURNAL_BYTES) as usize]));
     JournalledStore::recover(tree, file, header, Durability::Commit)
 }
@@ -40,14 +45,19 @@ impl JournalFile for MemoryFile {
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
         let file = lock(&self.0);
         let at = offset as usize;
-        bytes.copy_from_slice(file.get(at..at + bytes.len()).ok_or(io::ErrorKind::UnexpectedEof)?);
+        bytes.copy_from_slice(
+            file.get(at..at + bytes.len())
+                .ok_or(io::ErrorKind::UnexpectedEof)?,
+        );
         Ok(())
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let mut file = lock(&self.0);
         let at = offset as usize;
-        file.get_mut(at..at + bytes.len()).ok_or(io::ErrorKind::UnexpectedEof)?.copy_from_slice(bytes);
+        file.get_mut(at..at + bytes.len())
+            .ok_or(io::ErrorKind::UnexpectedEof)?
+            .copy_from_slice(bytes);
         Ok(())
     }
 
@@ -65,7 +75,11 @@ type RowMap = BTreeMap<Vec<u8>, Vec<u8>>;
 impl Image {
     /// Bytes of all keys and values.
     pub fn bytes(&self) -> u64 {
-        self.0.iter().flatten().map(|(key, row)| (key.len() + row.len()) as u64).sum()
+        self.0
+            .iter()
+            .flatten()
+            .map(|(key, row)| (key.len() + row.len()) as u64)
+            .sum()
     }
 }
 
@@ -84,7 +98,8 @@ impl MemoryTree {
         MemoryTree::from_image(Image::default(), epoch)
     }
 
-    /// A tree with the rows of `image`. Reuse the image's epoch only if nothing can have been lost since.
+    /// A tree with the rows of `image`. Reuse the image's epoch only if nothing can have been lost
+    /// since.
     pub fn from_image(image: Image, epoch: Epoch) -> MemoryTree {
         MemoryTree {
             epoch,
@@ -99,8 +114,8 @@ impl MemoryTree {
         lock(&self.image).clone()
     }
 
-    /// Sets or clears a failure. It refuses reservations, and so every growing commit. [`CommitError::Broken`] also fails
-    /// transactions.
+    /// Sets or clears a failure. It refuses reservations, and so every growing commit.
+    /// [`CommitError::Broken`] also fails transactions.
     pub fn fail(&self, failure: Option<CommitError>) {
         *lock(&self.failure) = failure;
     }
@@ -124,7 +139,12 @@ impl Tree for MemoryTree {
         }
         let mut image = lock(&self.image);
         let keyspaces = Arc::make_mut(&mut image.0);
-        for RowChange { keyspace, key, value } in rows {
+        for RowChange {
+            keyspace,
+            key,
+            value,
+        } in rows
+        {
             match value {
                 Some(value) => keyspaces[keyspace.index()].insert(key.to_vec(), value.to_vec()),
                 None => keyspaces[keyspace.index()].remove(key),
@@ -163,7 +183,11 @@ impl RowView for MemorySnapshot {
     ) -> Result<RowIter<'_>, StoreError> {
         let rows = self.0.0[keyspace.index()].range(bounds);
         let rows = rows.map(|(key, value)| Ok((key.as_slice(), value.as_slice())));
-        Ok(if descending { Box::new(rows.rev()) } else { Box::new(rows) })
+        Ok(if descending {
+            Box::new(rows.rev())
+        } else {
+            Box::new(rows)
+        })
     }
 }
 

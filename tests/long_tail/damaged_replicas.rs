@@ -17,7 +17,12 @@ fn value(at: usize) -> String {
 /// Writes three items, ends all nodes, has `damage` work on each folder, and starts them again.
 fn damaged(end: fn(&mut Cluster, usize), damage: impl Fn(&Path, usize)) -> Cluster {
     let mut cluster = Cluster::start(3);
-    (0..3).for_each(|at| _ = cluster.client(at).put("pk", &sort_key(at), None, value(at)).expect(204));
+    (0..3).for_each(|at| {
+        _ = cluster
+            .client(at)
+            .put("pk", &sort_key(at), None, value(at))
+            .expect(204)
+    });
     (0..3).for_each(|at| cluster.wait_for_gauge(at, "items", 3));
     (0..3).for_each(|at| end(&mut cluster, at));
     (0..3).for_each(|at| damage(cluster.home(at).path(), at));
@@ -26,13 +31,21 @@ fn damaged(end: fn(&mut Cluster, usize), damage: impl Fn(&Path, usize)) -> Clust
     cluster
 }
 
-/// The first listing that each node returns must be whole. In the end, no replica has a damaged row.
+/// The first listing that each node returns must be whole. In the end, no replica has a damaged
+/// row.
 fn check_repaired(cluster: &Cluster) {
     for at in 0..3 {
-        let list = || cluster.client(at).search(&json!([{ "partitionKey": "pk" }]));
+        let list = || {
+            cluster
+                .client(at)
+                .search(&json!([{ "partitionKey": "pk" }]))
+        };
         let items = page_items(&wait_for_status("the partition is listed", 200, list).json()[0]);
         assert_eq!(items.len(), 3, "{items:?}");
-        assert!((0..3).all(|at| items[at].1.holds(&[Some(&value(at))])), "{items:?}");
+        assert!(
+            (0..3).all(|at| items[at].1.holds(&[Some(&value(at))])),
+            "{items:?}"
+        );
     }
     for at in 0..3 {
         cluster.wait_for_gauge(at, "shards_recovering", 0);
@@ -45,12 +58,16 @@ fn check_repaired(cluster: &Cluster) {
 
 #[test]
 fn replicas_that_each_have_another_damaged_value_repair_each_other() {
-    check_repaired(&damaged(Cluster::stop, |home, at| flip(home, "data.mdb", value(at).as_bytes())));
+    check_repaired(&damaged(Cluster::stop, |home, at| {
+        flip(home, "data.mdb", value(at).as_bytes())
+    }));
 }
 
 #[test]
 fn replicas_that_each_have_a_flipped_bit_in_their_journal_all_start() {
-    check_repaired(&damaged(Cluster::kill, |home, at| flip(home, "journal", value(at).as_bytes())));
+    check_repaired(&damaged(Cluster::kill, |home, at| {
+        flip(home, "journal", value(at).as_bytes())
+    }));
 }
 
 /// No replica knows which rows it lost, so none can rule out that an item is gone from all.

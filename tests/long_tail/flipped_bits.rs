@@ -1,4 +1,5 @@
-//! One flipped bit in a node's files is corrected, or keeps the node from starting. It never takes effect.
+//! One flipped bit in a node's files is corrected, or keeps the node from starting. It never takes
+//! effect.
 
 use crate::writers;
 use std::fs;
@@ -11,8 +12,13 @@ pub(crate) fn flip(dir: &Path, file: &str, bytes: &[u8]) {
     let path = find(dir, file).unwrap();
     let mut data = fs::read(&path).unwrap();
     let places: Vec<usize> = memchr::memmem::find_iter(&data, bytes).collect();
-    assert!(!places.is_empty(), "{file} does not hold what is to be damaged");
-    places.into_iter().for_each(|at| data[at + bytes.len() - 1] ^= 1);
+    assert!(
+        !places.is_empty(),
+        "{file} does not hold what is to be damaged"
+    );
+    places
+        .into_iter()
+        .for_each(|at| data[at + bytes.len() - 1] ^= 1);
     fs::write(path, data).unwrap();
 }
 
@@ -20,7 +26,9 @@ pub(crate) fn flip(dir: &Path, file: &str, bytes: &[u8]) {
 fn node() -> (Node, Config) {
     let config = Config::new(1);
     let node = Node::server(Home::new(), &config, PROVISIONED);
-    node.client().put("pk", "sk", None, "the last write").expect(204);
+    node.client()
+        .put("pk", "sk", None, "the last write")
+        .expect(204);
     (node, config)
 }
 
@@ -30,7 +38,11 @@ fn the_last_write_survives_a_crash_and_a_flipped_bit_in_the_journal() {
     let home = node.kill();
     flip(home.path(), "journal", b"the last write");
     let node = Node::server(home, &config, &[]);
-    assert!(node.client().read("pk", "sk").holds(&[Some("the last write")]));
+    assert!(
+        node.client()
+            .read("pk", "sk")
+            .holds(&[Some("the last write")])
+    );
 }
 
 #[test]
@@ -45,7 +57,10 @@ fn a_node_with_a_flipped_bit_in_its_key_starts_only_when_the_key_is_restored() {
         assert!(error.contains("node_key is damaged"), "{error}");
     }
     fs::write(path, key).unwrap();
-    Node::server(home, &config, &[]).client().get("pk", "sk").expect(200);
+    Node::server(home, &config, &[])
+        .client()
+        .get("pk", "sk")
+        .expect(200);
 }
 
 #[test]

@@ -1,7 +1,8 @@
-//! A node in a virtual machine under QEMU's software emulation. Its disk is in its memory, so one snapshot holds both.
+//! A node in a virtual machine under QEMU's software emulation. Its disk is in its memory, so one
+//! snapshot holds both.
 //!
-//! The machine has one network for clients and one for peers. `TROUPE_TEST_KERNEL` names the folder into which Debian's
-//! cloud kernel was unpacked.
+//! The machine has one network for clients and one for peers. `TROUPE_TEST_KERNEL` names the folder
+//! into which Debian's cloud kernel was unpacked.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -11,11 +12,12 @@ use std::process::{Command, Stdio};
 use std::time::UNIX_EPOCH;
 use troupe_harness::wait::TIMEOUT;
 use troupe_harness::{
-    BUCKET, Client, Cluster, Config, Home, Process, RPC_SECRET, free_address, program, run, wait_for_text,
-    wait_until, wait_within,
+    BUCKET, Client, Cluster, Config, Home, Process, RPC_SECRET, free_address, program, run,
+    wait_for_text, wait_until, wait_within,
 };
 
-/// Makes the initial file system. Its arguments are the program, the kernel's folder and the node's folder.
+/// Makes the initial file system. Its arguments are the program, the kernel's folder and the node's
+/// folder.
 const PACK: &str = r#"set -e
 mkdir -p root/bin root/dev root/proc "root$PWD"
 cp "$(command -v busybox)" "$1" root/bin
@@ -62,13 +64,17 @@ pub(crate) struct Machine {
 impl Image {
     /// Stops a node of the cluster, and packs its folder.
     pub(crate) fn of(cluster: &mut Cluster, at: usize) -> Image {
-        let kernel =
-            std::env::var_os("TROUPE_TEST_KERNEL").expect("`.ci/run long_tail` sets TROUPE_TEST_KERNEL");
+        let kernel = std::env::var_os("TROUPE_TEST_KERNEL")
+            .expect("`.ci/run long_tail` sets TROUPE_TEST_KERNEL");
         cluster.stop(at);
-        let others = cluster.members.iter().filter(|other| other.id != cluster.members[at].id);
+        let others = cluster
+            .members
+            .iter()
+            .filter(|other| other.id != cluster.members[at].id);
         // The host is the second address of each network.
-        let peers: Vec<String> =
-            others.map(|peer| format!("{}@10.0.2.2:{}", peer.id, peer.rpc_addr.port())).collect();
+        let peers: Vec<String> = others
+            .map(|peer| format!("{}@10.0.2.2:{}", peer.id, peer.rpc_addr.port()))
+            .collect();
         let any = |port| SocketAddr::from(([0; 4], port));
         let home = Home::new();
         home.configure(&Config::at(any(3904), any(3901), 3).with_peers(RPC_SECRET, &peers));
@@ -88,9 +94,11 @@ impl Image {
         let mut machine = self.start(cluster, &[]);
         machine.command("cont");
         // Emulation is slow, above all beside other tests.
-        wait_within(5 * TIMEOUT, "the node has started", || match machine.console() {
-            console if console.contains("started: K2V API") => Ok(()),
-            console => Err(console),
+        wait_within(5 * TIMEOUT, "the node has started", || {
+            match machine.console() {
+                console if console.contains("started: K2V API") => Ok(()),
+                console => Err(console),
+            }
         });
         machine
     }
@@ -99,20 +107,32 @@ impl Image {
     pub(crate) fn snapshot(&self, machine: &mut Machine) {
         machine.command("migrate_set_parameter max-bandwidth 100g");
         machine.command("stop");
-        machine.command(&format!("migrate \"exec:cat >{}\"", self.file("snapshot").display()));
+        machine.command(&format!(
+            "migrate \"exec:cat >{}\"",
+            self.file("snapshot").display()
+        ));
         wait_for_text("status: completed", || machine.command("info migrate"));
         machine.command("cont");
     }
 
-    /// Continues from the snapshot in a new machine. Packets to peers are lost until [`Machine::reach_peers`].
+    /// Continues from the snapshot in a new machine. Packets to peers are lost until
+    /// [`Machine::reach_peers`].
     pub(crate) fn resume(&self, cluster: &Cluster) -> Machine {
-        let mut machine =
-            self.start(cluster, &["-incoming", &format!("exec:cat {}", self.file("snapshot").display())]);
+        let mut machine = self.start(
+            cluster,
+            &[
+                "-incoming",
+                &format!("exec:cat {}", self.file("snapshot").display()),
+            ],
+        );
         wait_for_text("status: completed", || machine.command("info migrate"));
         machine.command("set_link peers off");
         machine.command("cont");
         // As the agent of a hypervisor does.
-        machine.run(&format!("date -s @{}", UNIX_EPOCH.elapsed().unwrap().as_secs()));
+        machine.run(&format!(
+            "date -s @{}",
+            UNIX_EPOCH.elapsed().unwrap().as_secs()
+        ));
         machine
     }
 
@@ -133,15 +153,32 @@ impl Image {
             "-m",
             "768",
         ])
-        .args(["-serial", "file:console", "-monitor", "unix:monitor,server,nowait"])
-        .args(["-netdev", "user,id=peers", "-device", "virtio-net-pci,netdev=peers,romfile="])
+        .args([
+            "-serial",
+            "file:console",
+            "-monitor",
+            "unix:monitor,server,nowait",
+        ])
         .args([
             "-netdev",
-            &format!("user,id=clients,net=10.0.3.0/24,hostfwd=tcp:{k2v}-:3904,hostfwd=tcp:{shell}-:23"),
+            "user,id=peers",
+            "-device",
+            "virtio-net-pci,netdev=peers,romfile=",
+        ])
+        .args([
+            "-netdev",
+            &format!(
+                "user,id=clients,net=10.0.3.0/24,hostfwd=tcp:{k2v}-:3904,hostfwd=tcp:{shell}-:23"
+            ),
         ])
         .args(["-device", "virtio-net-pci,netdev=clients,romfile="])
         .args(["-append", "console=ttyS0 quiet mitigations=off"])
-        .args([Path::new("-kernel"), &self.file("kernel"), Path::new("-initrd"), &self.file("initrd")])
+        .args([
+            Path::new("-kernel"),
+            &self.file("kernel"),
+            Path::new("-initrd"),
+            &self.file("initrd"),
+        ])
         .args(arguments)
         .current_dir(home.path())
         .stdout(Stdio::null());
@@ -151,7 +188,13 @@ impl Image {
         });
         monitor.set_read_timeout(Some(TIMEOUT)).unwrap();
         let client = Client::new(k2v, cluster.credentials.clone(), BUCKET);
-        let mut machine = Machine { client, monitor, shell, _qemu: qemu, home };
+        let mut machine = Machine {
+            client,
+            monitor,
+            shell,
+            _qemu: qemu,
+            home,
+        };
         machine.read_to_prompt();
         machine
     }
@@ -168,7 +211,8 @@ impl Machine {
 
     /// What the kernel and the node have printed in this machine.
     pub(crate) fn console(&self) -> String {
-        String::from_utf8_lossy(&std::fs::read(self.home.path().join("console")).unwrap()).into_owned()
+        String::from_utf8_lossy(&std::fs::read(self.home.path().join("console")).unwrap())
+            .into_owned()
     }
 
     fn run(&self, script: &str) {

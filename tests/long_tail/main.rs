@@ -4,7 +4,11 @@
 //! cargo test --workspace --test long_tail -- --nocapture
 //! ```
 
-#![expect(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on has failed")]
+#![expect(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    reason = "a test that cannot go on has failed"
+)]
 
 mod machine;
 mod writers;

@@ -1,4 +1,5 @@
-//! A virtual machine continues from a snapshot of its memory: in place of its original, or beside it.
+//! A virtual machine continues from a snapshot of its memory: in place of its original, or beside
+//! it.
 
 use crate::machine::{Image, Machine};
 use crate::writers;
@@ -6,36 +7,55 @@ use std::time::Duration;
 use troupe_harness::load::Load;
 use troupe_harness::{Client, Cluster, wait_for_status, wait_until};
 
-/// Boots the third node, and takes a snapshot. Then the node acknowledges a write that the snapshot lacks.
+/// Boots the third node, and takes a snapshot. Then the node acknowledges a write that the snapshot
+/// lacks.
 fn outdate_snapshot(cluster: &Cluster, image: &Image) -> (Machine, Load) {
     let mut original = image.boot(cluster);
-    wait_for_status("the machine writes", 204, || original.client.put("pk", "before", None, "value"));
-    wait_for_status("the machine reads", 200, || original.client.get("pk", "before"));
+    wait_for_status("the machine writes", 204, || {
+        original.client.put("pk", "before", None, "value")
+    });
+    wait_for_status("the machine reads", 200, || {
+        original.client.get("pk", "before")
+    });
     image.snapshot(&mut original);
-    wait_for_status("the machine writes again", 204, || original.client.put("pk", "after", None, "value"));
+    wait_for_status("the machine writes again", 204, || {
+        original.client.put("pk", "after", None, "value")
+    });
     // That takes longer than the interval of pings.
     let load = writers::start(cluster, &[0, 1], 1);
     (0..2).for_each(|_| writers::wait_for_progress(&load));
     (original, load)
 }
 
-/// The worst order: the process takes writes while its links seem to be up, and only then reaches a peer. Their dots
-/// have the writer id of the forgotten write and later times, so the shard's clock covers that write.
+/// The worst order: the process takes writes while its links seem to be up, and only then reaches a
+/// peer. Their dots have the writer id of the forgotten write and later times, so the shard's clock
+/// covers that write.
 fn resume_until_it_refuses_to_start(cluster: &Cluster, image: &Image) {
     let mut machine = image.resume(cluster);
     let write = |number: u32| {
         std::thread::sleep(Duration::from_millis(200));
-        machine.client.begin(machine.client.put_request("pk", &number.to_string(), None, "value"))
+        machine.client.begin(
+            machine
+                .client
+                .put_request("pk", &number.to_string(), None, "value"),
+        )
     };
     let _unanswered: Vec<_> = (0..15).map(write).collect();
     machine.reach_peers();
     wait_until("the process ends, and so does the next", || {
         check_kept(&cluster.client(0));
         let console = machine.console();
-        if console.matches("was reverted to a snapshot").count() >= 2 { Ok(()) } else { Err(console) }
+        if console.matches("was reverted to a snapshot").count() >= 2 {
+            Ok(())
+        } else {
+            Err(console)
+        }
     });
     let console = machine.console();
-    assert!(console.contains("exit code 1") && !console.contains("started: K2V API"), "{console}");
+    assert!(
+        console.contains("exit code 1") && !console.contains("started: K2V API"),
+        "{console}"
+    );
 }
 
 #[track_caller]
@@ -85,5 +105,9 @@ fn a_live_clone_ends_and_its_original_serves_on() {
         original.client.put("pk", "last", None, "value")
     });
     check_kept(&original.client);
-    assert!(!original.console().contains("exit code"), "{}", original.console());
+    assert!(
+        !original.console().contains("exit code"),
+        "{}",
+        original.console()
+    );
 }

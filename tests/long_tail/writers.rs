@@ -6,8 +6,17 @@ use troupe_harness::{Cluster, wait_until};
 
 /// Starts four writers that use these nodes. Loads on one cluster need different seeds.
 pub(crate) fn start(cluster: &Cluster, nodes: &[usize], seed: u64) -> Load {
-    let addrs: Vec<_> = nodes.iter().map(|&at| cluster.members[at].k2v_addr).collect();
-    Load::paced(4, &addrs, &cluster.credentials, seed, Duration::from_millis(200))
+    let addrs: Vec<_> = nodes
+        .iter()
+        .map(|&at| cluster.members[at].k2v_addr)
+        .collect();
+    Load::paced(
+        4,
+        &addrs,
+        &cluster.credentials,
+        seed,
+        Duration::from_millis(200),
+    )
 }
 
 #[track_caller]
@@ -32,5 +41,8 @@ pub(crate) fn check(cluster: &Cluster, nodes: &[usize], load: Load) {
         acknowledged += writer.acknowledged;
         unknown += writer.unknown;
     }
-    println!("{}: {acknowledged} acknowledged, {unknown} unknown", std::thread::current().name().unwrap());
+    println!(
+        "{}: {acknowledged} acknowledged, {unknown} unknown",
+        std::thread::current().name().unwrap()
+    );
 }

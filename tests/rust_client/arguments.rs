@@ -17,9 +17,17 @@ fn check_refused(program: &Program, ran: &Ran, words: &str) {
 fn a_mistyped_option_never_becomes_a_value() {
     let program = Program::shared("mistyped");
     program.ok_args(&["put", "carts", "ann", KEPT]);
-    for option in
-        ["--blnd", "--forse", "--yes", "--version", "--dry-run", "-y", "-v", "-blind", "\u{2014}blind"]
-    {
+    for option in [
+        "--blnd",
+        "--forse",
+        "--yes",
+        "--version",
+        "--dry-run",
+        "-y",
+        "-v",
+        "-blind",
+        "\u{2014}blind",
+    ] {
         let input = b"4 apples";
         for arguments in [
             &["put", "carts", "ann", option][..],
@@ -32,14 +40,22 @@ fn a_mistyped_option_never_becomes_a_value() {
         }
     }
     for option in ["--force", "--json", "-y"] {
-        check_refused(&program, &program.run_args(&["insert", "carts", "ann", "-t", option]), "--text=");
+        check_refused(
+            &program,
+            &program.run_args(&["insert", "carts", "ann", "-t", option]),
+            "--text=",
+        );
         check_refused(
             &program,
             &program.run_args(&["insert", "carts", "ann", "--value", option]),
             "--value=",
         );
     }
-    check_refused(&program, &program.run("put carts ann --flie /etc/hostname"), "--flie");
+    check_refused(
+        &program,
+        &program.run("put carts ann --flie /etc/hostname"),
+        "--flie",
+    );
     let suggested = program.run("put carts ann --blnd");
     check_refused(&program, &suggested, "'--blind'");
 }
@@ -47,7 +63,12 @@ fn a_mistyped_option_never_becomes_a_value() {
 #[test]
 fn a_value_may_begin_with_a_dash_and_an_option_like_one_is_marked() {
     let program = Program::shared("dashes");
-    let token = || program.ok("get pk sk -o json").json()["ct"].as_str().unwrap().to_owned();
+    let token = || {
+        program.ok("get pk sk -o json").json()["ct"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    };
     for value in ["-5", "-5 degrees", "- milk\n- eggs", "-----BEGIN KEY-----"] {
         program.ok_args(&["put", "pk", "sk", value]);
         assert_eq!(program.ok("get pk sk").text(), value);
@@ -66,23 +87,43 @@ fn a_value_may_begin_with_a_dash_and_an_option_like_one_is_marked() {
 fn an_empty_variable_writes_nothing() {
     let program = Program::shared("empty-variable");
     program.ok_args(&["put", "carts", "ann", KEPT]);
-    check_refused(&program, &program.run("put carts ann"), "the standard input is empty");
+    check_refused(
+        &program,
+        &program.run("put carts ann"),
+        "the standard input is empty",
+    );
     check_refused(&program, &program.run("put carts ann -"), "--file -");
-    check_refused(&program, &program.run_args(&["put", "carts", "ann", "x", "-c", ""]), "token is empty");
+    check_refused(
+        &program,
+        &program.run_args(&["put", "carts", "ann", "x", "-c", ""]),
+        "token is empty",
+    );
     check_refused(
         &program,
         &program.run_args(&["insert", "carts", "ann", "-c", "", "-t", "x"]),
         "token is empty",
     );
-    check_refused(&program, &program.run_args(&["delete", "carts", "ann", "-c", ""]), "token is empty");
-    check_refused(&program, &program.run_args(&["put", "carts", "", "x"]), "sort key is empty");
+    check_refused(
+        &program,
+        &program.run_args(&["delete", "carts", "ann", "-c", ""]),
+        "token is empty",
+    );
+    check_refused(
+        &program,
+        &program.run_args(&["put", "carts", "", "x"]),
+        "sort key is empty",
+    );
     check_refused(
         &program,
         &program.run_args(&["--bucket", "", "put", "carts", "ann", "x"]),
         "bucket name is empty",
     );
     program.ok_args(&["put", "carts", "ann", ""]);
-    assert_eq!(program.ok("get carts ann").text(), "", "an empty text is a value if it is given");
+    assert_eq!(
+        program.ok("get carts ann").text(),
+        "",
+        "an empty text is a value if it is given"
+    );
 }
 
 #[test]
@@ -114,7 +155,11 @@ fn an_empty_variable_does_not_widen_a_command() {
         ("copy --to-bucket other --prefix ''", "--prefix"),
         ("copy --to-bucket ''", "bucket name is empty"),
     ] {
-        check_refused(&program, &program.shell(&format!("k2v-cli {command}")), words);
+        check_refused(
+            &program,
+            &program.shell(&format!("k2v-cli {command}")),
+            words,
+        );
     }
     for (name, rest) in [
         ("K2V_TO_PROFILE", "--to-bucket other"),
@@ -151,8 +196,14 @@ fn an_endpoint_or_a_secret_after_the_command_is_no_bound_of_a_deletion() {
         }
     }
     let imported = program.with("AWS_SECRET_ACCESS_KEY", "an-imported-secret");
-    check_refused(&program, &imported.run("delete-range carts -s an-imported-secret"), "--secret or --start");
-    let deleted = program.ok(&format!("delete-range carts --start={secret} --end http://localhost:3904"));
+    check_refused(
+        &program,
+        &imported.run("delete-range carts -s an-imported-secret"),
+        "--secret or --start",
+    );
+    let deleted = program.ok(&format!(
+        "delete-range carts --start={secret} --end http://localhost:3904"
+    ));
     assert_eq!(deleted.text(), "deleted 1 keys\n");
 }
 
@@ -160,22 +211,39 @@ fn an_endpoint_or_a_secret_after_the_command_is_no_bound_of_a_deletion() {
 fn resolving_what_is_no_conflict_does_not_pretend() {
     let program = Program::shared("no-conflict");
     program.ok_args(&["put", "carts", "ann", KEPT]);
-    for choice in [&["--value", "4 apples"][..], &["--delete"], &["--keep", "2"]] {
+    for choice in [
+        &["--value", "4 apples"][..],
+        &["--delete"],
+        &["--keep", "2"],
+    ] {
         let ran = program.run_args(&[&["resolve", "carts", "ann"], choice].concat());
-        assert!(ran.code == 1 && ran.err.contains("nothing was written: "), "{choice:?}: {ran:?}");
+        assert!(
+            ran.code == 1 && ran.err.contains("nothing was written: "),
+            "{choice:?}: {ran:?}"
+        );
         assert!(
             ran.err.contains("k2v-cli put carts ann") || ran.err.contains("k2v-cli rm carts ann"),
             "{ran:?}"
         );
         assert_eq!(program.ok("get carts ann").text(), KEPT);
     }
-    for choice in [&["--value", KEPT][..], &["--keep", "1"], &["--merge", "cat"]] {
+    for choice in [
+        &["--value", KEPT][..],
+        &["--keep", "1"],
+        &["--merge", "cat"],
+    ] {
         let ran = program.ok_args(&[&["resolve", "carts", "ann"], choice].concat());
-        assert!(ran.err.contains("nothing to resolve"), "{choice:?}: {ran:?}");
+        assert!(
+            ran.err.contains("nothing to resolve"),
+            "{choice:?}: {ran:?}"
+        );
     }
     program.ok_args(&["put", "--blind", "carts", "ann", "4 apples"]);
     let ran = program.run_args(&["resolve", "carts", "ann", "--merge", "true"]);
-    assert!(ran.code == 1 && ran.err.contains("printed nothing"), "{ran:?}");
+    assert!(
+        ran.code == 1 && ran.err.contains("printed nothing"),
+        "{ran:?}"
+    );
     assert_eq!(program.run("get carts ann").code, 4);
 }
 
@@ -196,13 +264,20 @@ fn a_deletion_names_what_was_not_there_and_deletes_the_rest() {
 fn options_that_contradict_each_other_are_refused() {
     let program = Program::shared("contradictions");
     program.ok("put pk sk x");
-    for arguments in ["read pk sk -j -o raw", "read-range pk -H -o json", "poll-range pk -j -o table"] {
+    for arguments in [
+        "read pk sk -j -o raw",
+        "read-range pk -H -o json",
+        "poll-range pk -j -o table",
+    ] {
         assert_eq!(program.run(arguments).code, 2, "{arguments}");
     }
     // An alias may have an option before the command.
     assert_eq!(program.ok("-o json read pk sk -r").text(), "x");
     let two_secrets = program.run("profile add two --secret hush-hush --secret-file secret");
-    assert!(two_secrets.code == 2 && two_secrets.err.contains("keep one"), "{two_secrets:?}");
+    assert!(
+        two_secrets.code == 2 && two_secrets.err.contains("keep one"),
+        "{two_secrets:?}"
+    );
 }
 
 #[test]

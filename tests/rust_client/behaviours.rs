@@ -1,5 +1,6 @@
-//! The library has the behaviours of `tests/vectors/behaviours.md`, at three real nodes of which one is killed half way.
-//! Each behaviour is a function of its name, which also names its partition.
+//! The library has the behaviours of `tests/vectors/behaviours.md`, at three real nodes of which
+//! one is killed half way. Each behaviour is a function of its name, which also names its
+//! partition.
 
 use crate::faulty_proxy::{FaultyProxy, fault_cases};
 use bytes::Bytes;
@@ -7,9 +8,9 @@ use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt, TryStreamExt};
 use http_body_util::{BodyExt, Full};
 use k2v_client::{
-    BatchDelete, BatchInsert, BatchRead, Bucket, Call, Delegation, Error, ErrorClass, Event, Events, Expiry,
-    FailureReason, Items, K2vClient, KeyRange, Lock, Op, Partition, Queue, QueueStats, RateLimit,
-    ResetReason, RetryPolicy, Scope, Union, Value, to_json,
+    BatchDelete, BatchInsert, BatchRead, Bucket, Call, Delegation, Error, ErrorClass, Event,
+    Events, Expiry, FailureReason, Items, K2vClient, KeyRange, Lock, Op, Partition, Queue,
+    QueueStats, RateLimit, ResetReason, RetryPolicy, Scope, Union, Value, to_json,
 };
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -27,8 +28,11 @@ const MOMENT: Duration = Duration::from_millis(250);
 #[ignore = "needs python3"]
 async fn the_library_has_the_behaviours_of_every_client() {
     let mut cluster = Cluster::start(3);
-    let endpoints: Vec<_> =
-        cluster.members.iter().map(|member| format!("http://{}", member.k2v_addr)).collect();
+    let endpoints: Vec<_> = cluster
+        .members
+        .iter()
+        .map(|member| format!("http://{}", member.k2v_addr))
+        .collect();
     let bucket = bucket_at(&cluster, &endpoints.join(","));
     macro_rules! check {
         ($($behaviour:ident($($argument:expr),*);)*) => {$(
@@ -135,7 +139,9 @@ async fn kill_the_first_node_under_load(cluster: &mut Cluster, bucket: &Bucket) 
 /// The cluster's bucket, for a new client of these endpoints.
 fn bucket_at(cluster: &Cluster, endpoints: &str) -> Bucket {
     let key = &cluster.credentials;
-    K2vClient::new(&key.region, endpoints, &key.key_id, &key.secret).unwrap().bucket(BUCKET)
+    K2vClient::new(&key.region, endpoints, &key.key_id, &key.secret)
+        .unwrap()
+        .bucket(BUCKET)
 }
 
 /// The first node is killed once both behaviours that span the kill have asked for it.
@@ -148,17 +154,27 @@ struct HalfWay {
 impl HalfWay {
     async fn kill(&mut self) {
         self.kill.send(()).await.unwrap();
-        self.is_killed.wait_for(|is_killed| *is_killed).await.unwrap();
+        self.is_killed
+            .wait_for(|is_killed| *is_killed)
+            .await
+            .unwrap();
     }
 }
 
 async fn text(partition: &Partition, sk: &str) -> Option<String> {
     let item = partition.get(sk).await.unwrap();
-    item.value().unwrap().map(|data| String::from_utf8(data.to_vec()).unwrap())
+    item.value()
+        .unwrap()
+        .map(|data| String::from_utf8(data.to_vec()).unwrap())
 }
 
 async fn sort_keys(items: Items) -> Vec<String> {
-    items.page_size(4).map_ok(|entry| entry.sort_key).try_collect().await.unwrap()
+    items
+        .page_size(4)
+        .map_ok(|entry| entry.sort_key)
+        .try_collect()
+        .await
+        .unwrap()
 }
 
 #[track_caller]
@@ -167,33 +183,70 @@ fn class(result: Result<impl Debug, Error>) -> ErrorClass {
 }
 
 /// The same partition through a proxy in front of a node that stays up.
-fn behind_proxy(partition: &Partition, cluster: &Cluster, script: &str) -> (Partition, FaultyProxy) {
+fn behind_proxy(
+    partition: &Partition,
+    cluster: &Cluster,
+    script: &str,
+) -> (Partition, FaultyProxy) {
     let proxy = FaultyProxy::start(cluster.members[1].k2v_addr, script);
-    (bucket_at(cluster, &proxy.endpoint).partition(partition.key()), proxy)
+    (
+        bucket_at(cluster, &proxy.endpoint).partition(partition.key()),
+        proxy,
+    )
 }
 
 async fn values_round_trip(partition: &Partition) {
     for value in [Bytes::from_iter(0..=255), Bytes::new(), "grüß 🦀".into()] {
         partition.set("s", &value).await.unwrap();
-        assert_eq!(partition.get("s").await.unwrap().value().unwrap(), Some(&value));
+        assert_eq!(
+            partition.get("s").await.unwrap().value().unwrap(),
+            Some(&value)
+        );
     }
-    partition.set("s", to_json(&("ann", 7)).unwrap()).await.unwrap();
-    assert_eq!(partition.get("s").await.unwrap().json().unwrap(), Some(("ann".to_owned(), 7)));
+    partition
+        .set("s", to_json(&("ann", 7)).unwrap())
+        .await
+        .unwrap();
+    assert_eq!(
+        partition.get("s").await.unwrap().json().unwrap(),
+        Some(("ann".to_owned(), 7))
+    );
 }
 
 async fn missing_item_has_no_value(partition: &Partition) {
     let missing = partition.get("s").await.unwrap();
     assert_eq!(missing.value().unwrap(), None);
-    let (awaited, written) = tokio::join!(partition.wait_for("s"), partition.set("s", "v").into_future());
+    let (awaited, written) = tokio::join!(
+        partition.wait_for("s"),
+        partition.set("s", "v").into_future()
+    );
     assert_eq!(awaited.unwrap().etag, Some(written.unwrap().etag));
-    assert!(partition.poll("s", &missing.token, HOUR).await.unwrap().is_some());
+    assert!(
+        partition
+            .poll("s", &missing.token, HOUR)
+            .await
+            .unwrap()
+            .is_some()
+    );
     partition.delete("s").await.unwrap();
     let deleted = partition.get("s").await.unwrap();
-    assert_eq!((deleted.value().unwrap(), &deleted.etag), (None, &missing.etag));
+    assert_eq!(
+        (deleted.value().unwrap(), &deleted.etag),
+        (None, &missing.etag)
+    );
 }
 
 async fn naughty_keys_round_trip(partition: &Partition, bucket: &Bucket) {
-    for key in ["a//b", "a/../b", "..", "%2F", "a+b c", "?#&=", "line\nfeed\0", "مرحبا 🦀"] {
+    for key in [
+        "a//b",
+        "a/../b",
+        "..",
+        "%2F",
+        "a+b c",
+        "?#&=",
+        "line\nfeed\0",
+        "مرحبا 🦀",
+    ] {
         let naughty = bucket.partition(key);
         naughty.create(key, key).expires_in(HOUR).await.unwrap();
         assert_eq!(text(&naughty, key).await.unwrap(), key);
@@ -205,13 +258,19 @@ async fn naughty_keys_round_trip(partition: &Partition, bucket: &Bucket) {
 async fn insert_replaces_what_was_read(partition: &Partition) {
     let one = partition.insert("s", "one").await.unwrap();
     partition.insert("s", "unseen").await.unwrap();
-    partition.insert("s", "two").token(&one.token).await.unwrap();
+    partition
+        .insert("s", "two")
+        .token(&one.token)
+        .await
+        .unwrap();
     let values = BTreeSet::from_iter(partition.get("s").await.unwrap().values);
     assert_eq!(values, BTreeSet::from(["two".into(), "unseen".into()]));
 }
 
 async fn set_leaves_no_siblings(partition: &Partition) {
-    try_join_all(["a", "b"].map(|value| partition.insert("s", value).into_future())).await.unwrap();
+    try_join_all(["a", "b"].map(|value| partition.insert("s", value).into_future()))
+        .await
+        .unwrap();
     join_all((0..8).map(async |racer: u8| {
         partition.set("s", [racer]).await.unwrap();
         assert_eq!(partition.get("s").await.unwrap().values.len(), 1);
@@ -221,23 +280,50 @@ async fn set_leaves_no_siblings(partition: &Partition) {
 
 async fn many_items_are_set_and_read_in_one_step(partition: &Partition) {
     join_all((0..8).map(async |racer: u8| {
-        partition.set_many([("a", [racer]), ("b", [racer])], Expiry::In(HOUR)).await.unwrap();
-        let items = partition.get_many(["b", "a", "missing", "a"]).await.unwrap();
+        partition
+            .set_many([("a", [racer]), ("b", [racer])], Expiry::In(HOUR))
+            .await
+            .unwrap();
+        let items = partition
+            .get_many(["b", "a", "missing", "a"])
+            .await
+            .unwrap();
         assert_eq!(items["a"].values, items["b"].values);
         assert!(items["a"].expires_at().is_some() && items["missing"].is_tombstone());
     }))
     .await;
     let too_many = (0..=1_000).map(|number| (number.to_string(), "v"));
-    assert_eq!(class(partition.set_many(too_many, Expiry::Never).await), ErrorClass::InvalidRequest);
+    assert_eq!(
+        class(partition.set_many(too_many, Expiry::Never).await),
+        ErrorClass::InvalidRequest
+    );
     assert_eq!(sort_keys(partition.items()).await, ["a", "b"]);
     assert!(partition.get_many([""; 0]).await.unwrap().is_empty());
 }
 
 async fn pop_has_one_winner(partition: &Partition) {
-    partition.set_many([("a", ""), ("b", "")], Expiry::Never).await.unwrap();
-    let popped = try_join_all((0..8).map(|_| partition.pop("a").into_future())).await.unwrap();
-    assert_eq!(popped.into_iter().flatten().flat_map(|taken| taken.values).collect::<Vec<_>>(), [""]);
-    assert_eq!([partition.delete("b").await.unwrap(), partition.delete("b").await.unwrap()], [true, false]);
+    partition
+        .set_many([("a", ""), ("b", "")], Expiry::Never)
+        .await
+        .unwrap();
+    let popped = try_join_all((0..8).map(|_| partition.pop("a").into_future()))
+        .await
+        .unwrap();
+    assert_eq!(
+        popped
+            .into_iter()
+            .flatten()
+            .flat_map(|taken| taken.values)
+            .collect::<Vec<_>>(),
+        [""]
+    );
+    assert_eq!(
+        [
+            partition.delete("b").await.unwrap(),
+            partition.delete("b").await.unwrap()
+        ],
+        [true, false]
+    );
 }
 
 #[track_caller]
@@ -248,15 +334,32 @@ fn reason(result: Result<impl Debug, Error>) -> FailureReason {
 async fn incr_counts_within_its_bounds(partition: &Partition) {
     partition.incr("n", 0).expires_in(HOUR).await.unwrap();
     let expiry = partition.get("n").await.unwrap().expires_at().unwrap();
-    let sums = try_join_all((0..10).map(|_| partition.incr("n", 1).expires_in(HOUR * 2).into_future())).await;
-    assert_eq!(BTreeSet::from_iter(sums.unwrap()), BTreeSet::from_iter(1..=10));
+    let sums =
+        try_join_all((0..10).map(|_| partition.incr("n", 1).expires_in(HOUR * 2).into_future()))
+            .await;
+    assert_eq!(
+        BTreeSet::from_iter(sums.unwrap()),
+        BTreeSet::from_iter(1..=10)
+    );
     assert_eq!(partition.get("n").await.unwrap().expires_at(), Some(expiry));
-    assert_eq!(reason(partition.incr("n", 1).max(10).await), FailureReason::AboveMax);
-    assert_eq!(reason(partition.incr("n", -11).min(0).await), FailureReason::BelowMin);
-    assert_eq!(reason(partition.incr("n", i64::MAX).await), FailureReason::Overflow);
+    assert_eq!(
+        reason(partition.incr("n", 1).max(10).await),
+        FailureReason::AboveMax
+    );
+    assert_eq!(
+        reason(partition.incr("n", -11).min(0).await),
+        FailureReason::BelowMin
+    );
+    assert_eq!(
+        reason(partition.incr("n", i64::MAX).await),
+        FailureReason::Overflow
+    );
     assert_eq!(partition.incr("n", i64::MIN).await.unwrap(), i64::MIN + 10);
     partition.set("n", "1.5").await.unwrap();
-    assert_eq!(reason(partition.incr("n", 1).await), FailureReason::NotInteger);
+    assert_eq!(
+        reason(partition.incr("n", 1).await),
+        FailureReason::NotInteger
+    );
 }
 
 async fn touch_changes_only_the_expiry(partition: &Partition) {
@@ -264,20 +367,32 @@ async fn touch_changes_only_the_expiry(partition: &Partition) {
     partition.set("s", "v").expires_in(HOUR).await.unwrap();
     for (expiry, expected) in [(Expiry::At(time), Some(time)), (Expiry::Never, None)] {
         assert!(
-            partition.touch("s", expiry).await.unwrap() && !partition.touch("missing", expiry).await.unwrap()
+            partition.touch("s", expiry).await.unwrap()
+                && !partition.touch("missing", expiry).await.unwrap()
         );
         let item = partition.get("s").await.unwrap();
-        assert_eq!((item.expires_at(), item.values), (expected, vec!["v".into()]));
+        assert_eq!(
+            (item.expires_at(), item.values),
+            (expected, vec!["v".into()])
+        );
     }
     assert_eq!(sort_keys(partition.items()).await, ["s"]);
 }
 
 async fn transact_is_all_or_nothing(partition: &Partition) {
     partition.set("a", "old").await.unwrap();
-    let ops =
-        [Op::set("a", "new").and_get(), Op::incr("n", 5), Op::check("open", &k2v_client::Condition::Exists)];
+    let ops = [
+        Op::set("a", "new").and_get(),
+        Op::incr("n", 5),
+        Op::check("open", &k2v_client::Condition::Exists),
+    ];
     let refused = partition.transact(&ops).await.unwrap_err();
-    let failed = refused.remote().unwrap().failed.iter().map(|item| (item.sort_key.as_str(), item.reason));
+    let failed = refused
+        .remote()
+        .unwrap()
+        .failed
+        .iter()
+        .map(|item| (item.sort_key.as_str(), item.reason));
     assert_eq!(Vec::from_iter(failed), [("open", FailureReason::Condition)]);
     partition.set("open", "").await.unwrap();
     let results = partition.transact(&ops).await.unwrap();
@@ -289,11 +404,15 @@ async fn transact_is_all_or_nothing(partition: &Partition) {
 }
 
 async fn keys_are_listed_without_values(partition: &Partition) {
-    partition.set_many(["a", "b1", "b2", "b3"].map(|sk| (sk, "v")), Expiry::Never).await.unwrap();
+    partition
+        .set_many(["a", "b1", "b2", "b3"].map(|sk| (sk, "v")), Expiry::Never)
+        .await
+        .unwrap();
     partition.delete("b2").await.unwrap();
-    for keys in
-        [partition.keys(KeyRange::all().prefix("b")), partition.items().start("b").page_size(1).keys()]
-    {
+    for keys in [
+        partition.keys(KeyRange::all().prefix("b")),
+        partition.items().start("b").page_size(1).keys(),
+    ] {
         assert_eq!(keys.try_collect::<Vec<_>>().await.unwrap(), ["b1", "b3"]);
     }
 }
@@ -303,9 +422,15 @@ async fn key_that_cannot_read_sets_deletes_and_enqueues(
     bucket: &Bucket,
     endpoint: &str,
 ) {
-    let rights = Delegation { read: false, ..Delegation::read_write(Scope::AllPartitions, HOUR) };
+    let rights = Delegation {
+        read: false,
+        ..Delegation::read_write(Scope::AllPartitions, HOUR)
+    };
     let writer = delegated(bucket, &rights, endpoint).partition(partition.key());
-    writer.set_many([("a", "v"), ("b", "v")], Expiry::Never).await.unwrap();
+    writer
+        .set_many([("a", "v"), ("b", "v")], Expiry::Never)
+        .await
+        .unwrap();
     writer.delete("a").await.unwrap();
     assert_eq!(class(writer.pop("b").await), ErrorClass::Denied);
     assert_eq!(sort_keys(partition.items()).await, ["b"]);
@@ -324,13 +449,23 @@ async fn lock_has_one_holder(partition: &Partition) {
     }))
     .await;
     turns.sort_unstable();
-    assert!(turns.is_sorted_by(|earlier, later| earlier.1 < later.1), "{turns:?}");
-    let holder = lock.acquire().await.unwrap().run(|_| std::future::pending::<()>());
+    assert!(
+        turns.is_sorted_by(|earlier, later| earlier.1 < later.1),
+        "{turns:?}"
+    );
+    let holder = lock
+        .acquire()
+        .await
+        .unwrap()
+        .run(|_| std::future::pending::<()>());
     tokio::select! {
         ended = holder => panic!("{ended:?}"),
         other = lock.try_acquire(MOMENT) => assert!(other.unwrap().is_none()),
     }
-    assert!(lock.acquire().await.unwrap().fence() > turns[4].1, "dropped work releases its lock");
+    assert!(
+        lock.acquire().await.unwrap().fence() > turns[4].1,
+        "dropped work releases its lock"
+    );
 }
 
 async fn lock_is_renewed_or_known_lost(partition: &Partition) {
@@ -338,7 +473,13 @@ async fn lock_is_renewed_or_known_lost(partition: &Partition) {
     for seconds in [2, 8, 32] {
         let lease = Duration::from_secs(seconds);
         let lock = Lock::new(partition, format!("renewed {seconds}")).lease(lease);
-        match lock.acquire().await.unwrap().run(|_| lock.try_acquire(lease + MOMENT)).await {
+        match lock
+            .acquire()
+            .await
+            .unwrap()
+            .run(|_| lock.try_acquire(lease + MOMENT))
+            .await
+        {
             Err(Error::LockLost(_)) if seconds < 32 => {}
             other => {
                 assert!(other.unwrap().unwrap().is_none());
@@ -347,7 +488,12 @@ async fn lock_is_renewed_or_known_lost(partition: &Partition) {
         }
     }
     let lock = Lock::new(partition, "lock").lease(Duration::from_secs(4));
-    let mut old = lock.clone().lease(Duration::from_secs(1)).acquire().await.unwrap();
+    let mut old = lock
+        .clone()
+        .lease(Duration::from_secs(1))
+        .acquire()
+        .await
+        .unwrap();
     let new = lock.acquire().await.unwrap();
     assert!(!old.is_held() && new.fence() > old.fence());
     assert!(!old.renew().await.unwrap() && !old.release().await.unwrap());
@@ -365,81 +511,168 @@ async fn queue_redelivers_until_acknowledged(partition: &Partition) {
     let first = queue.take(HOUR, 1).await.unwrap().remove(0);
     let second = jobs.try_next().await.unwrap().unwrap();
     assert!(!first.extend(HOUR).await.unwrap() && !first.ack().await.unwrap());
-    assert!(second.extend(HOUR).await.unwrap() && queue.take(MOMENT * 2, 1).await.unwrap().is_empty());
+    assert!(
+        second.extend(HOUR).await.unwrap() && queue.take(MOMENT * 2, 1).await.unwrap().is_empty()
+    );
     assert!(second.retry(Duration::ZERO).await.unwrap());
     let third = jobs.try_next().await.unwrap().unwrap();
-    assert_eq!((&third.name, third.attempts, &third.value[..]), (&name, 3, &b"v"[..]));
+    assert_eq!(
+        (&third.name, third.attempts, &third.value[..]),
+        (&name, 3, &b"v"[..])
+    );
     assert!(third.ack().await.unwrap() && sort_keys(partition.items()).await.is_empty());
 }
 
 async fn queue_delays_and_waits(partition: &Partition) {
     let queue = Queue::new(partition).lease(HOUR);
-    let values =
-        async |wait| Vec::from_iter(queue.take(wait, 9).await.unwrap().into_iter().map(|job| job.value));
+    let values = async |wait| {
+        Vec::from_iter(
+            queue
+                .take(wait, 9)
+                .await
+                .unwrap()
+                .into_iter()
+                .map(|job| job.value),
+        )
+    };
     queue.put_delayed("late", HOUR).await.unwrap();
     for value in ["c", "a", "b"] {
         queue.put(value).await.unwrap();
     }
     assert_eq!(values(Duration::ZERO).await, ["c", "a", "b"]);
-    assert_eq!(tokio::join!(values(HOUR), queue.put_delayed("soon", MOMENT)).0, ["soon"]);
+    assert_eq!(
+        tokio::join!(values(HOUR), queue.put_delayed("soon", MOMENT)).0,
+        ["soon"]
+    );
 }
 
 async fn queue_moves_failing_jobs_to_dead_letters(partition: &Partition, bucket: &Bucket) {
     let dead = bucket.partition(format!("dead letters of {}", partition.key()));
     let queue = Queue::new(partition).dead_letter(1, &dead);
     let name = queue.put("bad").await.unwrap();
-    assert!(queue.take(HOUR, 1).await.unwrap().remove(0).retry(HOUR).await.unwrap());
+    assert!(
+        queue
+            .take(HOUR, 1)
+            .await
+            .unwrap()
+            .remove(0)
+            .retry(HOUR)
+            .await
+            .unwrap()
+    );
     assert!(sort_keys(partition.items()).await.is_empty());
     queue.put("abandoned").await.unwrap();
     let late = queue.take(HOUR, 1).await.unwrap().remove(0);
-    partition.transact(&[Op::requeue(late.key().await)]).await.unwrap();
+    partition
+        .transact(&[Op::requeue(late.key().await)])
+        .await
+        .unwrap();
     queue.put("good").await.unwrap();
-    assert_eq!(queue.take(Duration::ZERO, 1).await.unwrap()[0].value, "good");
+    assert_eq!(
+        queue.take(Duration::ZERO, 1).await.unwrap()[0].value,
+        "good"
+    );
     assert!(!late.retry(HOUR).await.unwrap());
     assert_eq!(sort_keys(dead.items()).await.len(), 2);
     assert_eq!(Queue::new(&dead).take(HOUR, 1).await.unwrap()[0].name, name);
     assert_eq!(sort_keys(partition.items()).await.len(), 1);
-    assert_eq!(class(queue.dead_letter(1, partition).take(HOUR, 1).await), ErrorClass::InvalidRequest);
+    assert_eq!(
+        class(queue.dead_letter(1, partition).take(HOUR, 1).await),
+        ErrorClass::InvalidRequest
+    );
 }
 
 async fn rate_limit_admits_exactly_its_limit(partition: &Partition) {
     let limit = RateLimit::new(partition, 5, HOUR);
-    let hits = try_join_all((0..12).map(|_| limit.hit("ann", 1))).await.unwrap();
+    let hits = try_join_all((0..12).map(|_| limit.hit("ann", 1)))
+        .await
+        .unwrap();
     let (allowed, refused): (Vec<_>, Vec<_>) = hits.into_iter().partition(|hit| hit.allowed);
-    assert_eq!(BTreeSet::from_iter(allowed.iter().map(|hit| hit.remaining)), BTreeSet::from_iter(0..5));
-    assert_eq!(refused.iter().filter(|hit| (HOUR / 2..=HOUR).contains(&hit.retry_after)).count(), 7);
+    assert_eq!(
+        BTreeSet::from_iter(allowed.iter().map(|hit| hit.remaining)),
+        BTreeSet::from_iter(0..5)
+    );
+    assert_eq!(
+        refused
+            .iter()
+            .filter(|hit| (HOUR / 2..=HOUR).contains(&hit.retry_after))
+            .count(),
+        7
+    );
     assert!(limit.hit("bob", 5).await.unwrap().allowed);
-    assert!(RateLimit::new(partition, 1, HOUR).hit("ann", 1).await.unwrap().allowed);
+    assert!(
+        RateLimit::new(partition, 1, HOUR)
+            .hit("ann", 1)
+            .await
+            .unwrap()
+            .allowed
+    );
     limit.reset("ann").await.unwrap();
-    assert_eq!(sort_keys(partition.items()).await, ["ann/1/3600000", "bob/5/3600000"]);
+    assert_eq!(
+        sort_keys(partition.items()).await,
+        ["ann/1/3600000", "bob/5/3600000"]
+    );
 }
 
 async fn value_skips_tombstones(partition: &Partition, bucket: &Bucket) {
     let old = partition.set("s", "old").await.unwrap();
     partition.insert("s", "new").await.unwrap();
-    bucket.delete_item(partition.key(), "s", &old.token).await.unwrap();
-    assert!(partition.get("s").await.unwrap().values.contains(&Value::Tombstone));
+    bucket
+        .delete_item(partition.key(), "s", &old.token)
+        .await
+        .unwrap();
+    assert!(
+        partition
+            .get("s")
+            .await
+            .unwrap()
+            .values
+            .contains(&Value::Tombstone)
+    );
     assert_eq!(text(partition, "s").await.unwrap(), "new");
     partition.insert("s", "another").await.unwrap();
-    assert!(matches!(partition.get("s").await.unwrap().value(), Err(Error::Siblings { count: 2 })));
-    assert!(matches!(partition.update("s", |_| "v").await, Err(Error::Siblings { .. })));
+    assert!(matches!(
+        partition.get("s").await.unwrap().value(),
+        Err(Error::Siblings { count: 2 })
+    ));
+    assert!(matches!(
+        partition.update("s", |_| "v").await,
+        Err(Error::Siblings { .. })
+    ));
 }
 
 async fn resolve_merges_siblings(partition: &Partition) {
     partition.insert("s", "a\n").expires_in(HOUR).await.unwrap();
     let never = |_: &[Value]| -> Value { panic!("there is no conflict") };
     assert_eq!(partition.resolve("s", &never).await.unwrap(), "a\n".into());
-    partition.insert("s", "b\n").expires_in(HOUR * 2).await.unwrap();
-    let last_expiry = partition.get("s").await.unwrap().expires.into_iter().max().unwrap();
+    partition
+        .insert("s", "b\n")
+        .expires_in(HOUR * 2)
+        .await
+        .unwrap();
+    let last_expiry = partition
+        .get("s")
+        .await
+        .unwrap()
+        .expires
+        .into_iter()
+        .max()
+        .unwrap();
     partition.resolve("s", &Union::lines()).await.unwrap();
     let merged = partition.get("s").await.unwrap();
-    assert_eq!((merged.values, merged.expires), (vec!["a\nb\n".into()], vec![last_expiry]));
+    assert_eq!(
+        (merged.values, merged.expires),
+        (vec!["a\nb\n".into()], vec![last_expiry])
+    );
 }
 
 async fn create_has_one_winner(partition: &Partition) {
-    let results = join_all((0..8).map(|racer| partition.create("s", racer.to_string()).into_future())).await;
+    let results =
+        join_all((0..8).map(|racer| partition.create("s", racer.to_string()).into_future())).await;
     let winner = results.iter().position(Result::is_ok).unwrap();
-    let losers = results.iter().filter(|result| matches!(result, Err(Error::PreconditionFailed(_))));
+    let losers = results
+        .iter()
+        .filter(|result| matches!(result, Err(Error::PreconditionFailed(_))));
     assert_eq!(losers.count(), 7, "{results:?}");
     assert_eq!(text(partition, "s").await.unwrap(), winner.to_string());
 }
@@ -447,30 +680,54 @@ async fn create_has_one_winner(partition: &Partition) {
 async fn replace_needs_the_current_etag(partition: &Partition) {
     let one = partition.create("s", "one").await.unwrap();
     let two = partition.replace("s", "two", &one.etag).await.unwrap();
-    let refused = partition.replace("s", "three", &one.etag).await.unwrap_err();
+    let refused = partition
+        .replace("s", "three", &one.etag)
+        .await
+        .unwrap_err();
     assert_eq!(refused.class(), ErrorClass::PreconditionFailed);
     assert_eq!(refused.remote().unwrap().failed[0].etag, two.etag);
-    assert_eq!(class(partition.delete("s").if_match(&one.etag).await), ErrorClass::PreconditionFailed);
+    assert_eq!(
+        class(partition.delete("s").if_match(&one.etag).await),
+        ErrorClass::PreconditionFailed
+    );
     let listed = partition.items().try_next().await.unwrap().unwrap().item;
-    assert_eq!((listed.etag().unwrap(), &listed.values[..]), (&two.etag, &["two".into()][..]));
+    assert_eq!(
+        (listed.etag().unwrap(), &listed.values[..]),
+        (&two.etag, &["two".into()][..])
+    );
     partition.delete("s").if_match(&two.etag).await.unwrap();
     assert_eq!(text(partition, "s").await, None);
 }
 
 async fn increment(partition: &Partition) -> Result<u64, Error> {
-    partition.update_json("count", |count| count.unwrap_or(0) + 1).await
+    partition
+        .update_json("count", |count| count.unwrap_or(0) + 1)
+        .await
 }
 
 async fn update_counts_every_increment(partition: &Partition) {
-    let counts = try_join_all((0..10).map(|_| increment(partition))).await.unwrap();
+    let counts = try_join_all((0..10).map(|_| increment(partition)))
+        .await
+        .unwrap();
     assert_eq!(BTreeSet::from_iter(counts), BTreeSet::from_iter(1..=10));
-    assert_eq!(partition.update("count", |_| Value::Tombstone).await.unwrap(), Value::Tombstone);
+    assert_eq!(
+        partition
+            .update("count", |_| Value::Tombstone)
+            .await
+            .unwrap(),
+        Value::Tombstone
+    );
     assert_eq!(text(partition, "count").await, None);
 }
 
 async fn take_hands_out_each_item_once(partition: &Partition) {
     let keys: Vec<String> = (10..30).map(|number| number.to_string()).collect();
-    try_join_all(keys.iter().map(|key| partition.insert(key, key).into_future())).await.unwrap();
+    try_join_all(
+        keys.iter()
+            .map(|key| partition.insert(key, key).into_future()),
+    )
+    .await
+    .unwrap();
     assert_eq!(partition.pop("29").await.unwrap().unwrap().values, ["29"]);
     assert_eq!(partition.pop("29").await.unwrap(), None);
     let taker = async |_| {
@@ -494,19 +751,43 @@ async fn values_expire(partition: &Partition) {
     let expires = partition.get("long").await.unwrap().expires_at().unwrap();
     let second = Duration::from_secs(1);
     assert!((before + HOUR - second..=SystemTime::now() + HOUR + second).contains(&expires));
-    assert_eq!(partition.items().try_next().await.unwrap().unwrap().item.expires, [Some(expires)]);
-    partition.update("short", |_| "v").expires_in(MOMENT).await.unwrap();
+    assert_eq!(
+        partition
+            .items()
+            .try_next()
+            .await
+            .unwrap()
+            .unwrap()
+            .item
+            .expires,
+        [Some(expires)]
+    );
+    partition
+        .update("short", |_| "v")
+        .expires_in(MOMENT)
+        .await
+        .unwrap();
     let mut item = partition.get("short").await.unwrap();
     while item.value().unwrap().is_some() {
-        item = partition.poll("short", &item.token, HOUR).await.unwrap().unwrap();
+        item = partition
+            .poll("short", &item.token, HOUR)
+            .await
+            .unwrap()
+            .unwrap();
     }
     assert_eq!(sort_keys(partition.items()).await, ["long"]);
 }
 
 async fn batches_write_and_read_many_items(partition: &Partition, bucket: &Bucket) {
     let keys = ["a", "b"].map(|name| format!("{}/{name}", partition.key()));
-    let written = bucket.write_batch(&keys.each_ref().map(|pk| BatchInsert::new(pk, "s", pk))).await.unwrap();
-    let pages = bucket.read_batch(&keys.each_ref().map(|pk| BatchRead::item(pk, "s").etags())).await.unwrap();
+    let written = bucket
+        .write_batch(&keys.each_ref().map(|pk| BatchInsert::new(pk, "s", pk)))
+        .await
+        .unwrap();
+    let pages = bucket
+        .read_batch(&keys.each_ref().map(|pk| BatchRead::item(pk, "s").etags()))
+        .await
+        .unwrap();
     for index in 0..2 {
         let item = &pages[index].items[0].item;
         assert_eq!(
@@ -514,33 +795,79 @@ async fn batches_write_and_read_many_items(partition: &Partition, bucket: &Bucke
             (&written[index].etag, &Value::from(&keys[index]))
         );
     }
-    assert_eq!(bucket.partition(&keys[0]).delete_prefix("s").await.unwrap(), 1);
+    assert_eq!(
+        bucket.partition(&keys[0]).delete_prefix("s").await.unwrap(),
+        1
+    );
 }
 
 async fn conditional_batch_is_all_or_nothing(partition: &Partition, bucket: &Bucket) {
     let held = partition.create("held", "old").await.unwrap();
     let write = |sk| BatchInsert::new(partition.key(), sk, "new");
-    let refused = bucket.write_batch(&[write("free").if_absent(), write("held").if_absent()]).await;
-    let Err(Error::PreconditionFailed(refusal)) = refused else { panic!("{refused:?}") };
-    let failed: Vec<_> = refusal.failed.iter().map(|item| (item.sort_key.as_str(), &item.etag)).collect();
+    let refused = bucket
+        .write_batch(&[write("free").if_absent(), write("held").if_absent()])
+        .await;
+    let Err(Error::PreconditionFailed(refusal)) = refused else {
+        panic!("{refused:?}")
+    };
+    let failed: Vec<_> = refusal
+        .failed
+        .iter()
+        .map(|item| (item.sort_key.as_str(), &item.etag))
+        .collect();
     assert_eq!(failed, [("held", &held.etag)]);
     assert_eq!(sort_keys(partition.items()).await, ["held"]);
-    bucket.write_batch(&[write("free").if_absent(), write("held").if_match(&held.etag)]).await.unwrap();
-    assert_eq!([text(partition, "free").await.unwrap(), text(partition, "held").await.unwrap()], ["new"; 2]);
+    bucket
+        .write_batch(&[
+            write("free").if_absent(),
+            write("held").if_match(&held.etag),
+        ])
+        .await
+        .unwrap();
+    assert_eq!(
+        [
+            text(partition, "free").await.unwrap(),
+            text(partition, "held").await.unwrap()
+        ],
+        ["new"; 2]
+    );
 }
 
 async fn listings_stream_across_pages(partition: &Partition, bucket: &Bucket) {
     let keys: Vec<String> = (10..30).map(|number| number.to_string()).collect();
     let prefix = format!("{}/", partition.key());
-    let items = keys.iter().map(|key| BatchInsert::new(partition.key(), key, "v"));
-    let partitions = keys.iter().map(|key| BatchInsert::new(format!("{prefix}{key}"), "s", "v"));
-    bucket.insert_batch(&items.chain(partitions).collect::<Vec<_>>()).await.unwrap();
+    let items = keys
+        .iter()
+        .map(|key| BatchInsert::new(partition.key(), key, "v"));
+    let partitions = keys
+        .iter()
+        .map(|key| BatchInsert::new(format!("{prefix}{key}"), "s", "v"));
+    bucket
+        .insert_batch(&items.chain(partitions).collect::<Vec<_>>())
+        .await
+        .unwrap();
     assert_eq!(sort_keys(partition.items()).await, keys);
-    assert_eq!(sort_keys(partition.items().start("13").end("29").limit(9)).await, keys[3..12]);
-    assert!(sort_keys(partition.items().prefix("1").reverse()).await.iter().eq(keys[..10].iter().rev()));
-    let listed = bucket.partitions().prefix(&prefix).reverse().limit(9).page_size(4);
-    let listed: Vec<_> =
-        listed.map_ok(|counts| counts.partition_key.replace(&prefix, "")).try_collect().await.unwrap();
+    assert_eq!(
+        sort_keys(partition.items().start("13").end("29").limit(9)).await,
+        keys[3..12]
+    );
+    assert!(
+        sort_keys(partition.items().prefix("1").reverse())
+            .await
+            .iter()
+            .eq(keys[..10].iter().rev())
+    );
+    let listed = bucket
+        .partitions()
+        .prefix(&prefix)
+        .reverse()
+        .limit(9)
+        .page_size(4);
+    let listed: Vec<_> = listed
+        .map_ok(|counts| counts.partition_key.replace(&prefix, ""))
+        .try_collect()
+        .await
+        .unwrap();
     assert!(listed.iter().eq(keys.iter().rev().take(9)), "{listed:?}");
 }
 
@@ -560,13 +887,21 @@ async fn watch_says_why_it_resets(partition: &Partition, bucket: &Bucket) {
     let open = || bucket.watch_partitions([partition.key()]);
     let foreign = open().since("of-another-cluster".into());
     for (mut events, reason) in [(open(), ResetReason::New), (foreign, ResetReason::Lost)] {
-        assert_eq!(events.try_next().await.unwrap(), Some(Event::Reset { partition_key: None, reason }));
+        assert_eq!(
+            events.try_next().await.unwrap(),
+            Some(Event::Reset {
+                partition_key: None,
+                reason
+            })
+        );
     }
 }
 
 /// The events before the first that `is_end` accepts, and the cursor after that one.
 async fn events_until(mut events: Events, is_end: impl Fn(&Event) -> bool) -> (Vec<Event>, String) {
-    let before = (&mut events).map(Result::unwrap).take_while(|event| std::future::ready(!is_end(event)));
+    let before = (&mut events)
+        .map(Result::unwrap)
+        .take_while(|event| std::future::ready(!is_end(event)));
     let before = before.collect().await;
     loop {
         if let Some(Event::Cursor(cursor)) = events.try_next().await.unwrap() {
@@ -577,8 +912,9 @@ async fn events_until(mut events: Events, is_end: impl Fn(&Event) -> bool) -> (V
 
 async fn watch_resumes_a_listing(partition: &Partition, bucket: &Bucket) {
     let pk = partition.key();
-    let writes: Vec<_> =
-        ('a'..='l').map(|sk| BatchInsert::new(pk, sk.to_string(), "x".repeat(20_000))).collect();
+    let writes: Vec<_> = ('a'..='l')
+        .map(|sk| BatchInsert::new(pk, sk.to_string(), "x".repeat(20_000)))
+        .collect();
     bucket.insert_batch(&writes).await.unwrap();
     let key_of = |event: &Event| match event {
         Event::Item { entry, .. } => entry.sort_key.clone(),
@@ -586,11 +922,21 @@ async fn watch_resumes_a_listing(partition: &Partition, bucket: &Bucket) {
         Event::Prune(_) | Event::Ready | Event::Cursor(_) => String::new(),
     };
     for is_prefix in [false, true] {
-        let open = || if is_prefix { bucket.watch_prefix(pk) } else { bucket.watch_partitions([pk]) };
+        let open = || {
+            if is_prefix {
+                bucket.watch_prefix(pk)
+            } else {
+                bucket.watch_partitions([pk])
+            }
+        };
         let (_, cursor) = events_until(open(), |event| key_of(event) == "h").await;
-        let (rest, _) = events_until(open().since(cursor.into()), |event| *event == Event::Ready).await;
+        let (rest, _) =
+            events_until(open().since(cursor.into()), |event| *event == Event::Ready).await;
         let keys: String = rest.iter().map(key_of).collect();
-        assert!(keys.starts_with("ijkl") && !keys.contains("reset"), "{keys}");
+        assert!(
+            keys.starts_with("ijkl") && !keys.contains("reset"),
+            "{keys}"
+        );
     }
 }
 
@@ -604,10 +950,16 @@ async fn watch_prunes_deleted_items(partition: &Partition, bucket: &Bucket) {
     // The suffix makes it the cursor of a watch that has found its marker expired.
     let resumed = open().since(format!("{cursor}~p~").into()).prune();
     let mut found = Vec::new();
-    for event in events_until(resumed, |event| *event == Event::Ready).await.0 {
+    for event in events_until(resumed, |event| *event == Event::Ready)
+        .await
+        .0
+    {
         if let Event::Prune(prune) = event {
             found.push(
-                kept.into_iter().chain(deleted).filter(|key| prune.is_deleted(key)).collect::<Vec<_>>(),
+                kept.into_iter()
+                    .chain(deleted)
+                    .filter(|key| prune.is_deleted(key))
+                    .collect::<Vec<_>>(),
             );
         }
     }
@@ -618,7 +970,11 @@ async fn watch_prunes_deleted_items(partition: &Partition, bucket: &Bucket) {
 async fn until_seen(events: &mut Events, wanted: &[&str]) -> BTreeSet<String> {
     let mut seen = BTreeSet::new();
     while !wanted.iter().all(|item| seen.contains(*item)) {
-        if let Event::Item { partition_key, entry } = events.next().await.unwrap().unwrap() {
+        if let Event::Item {
+            partition_key,
+            entry,
+        } = events.next().await.unwrap().unwrap()
+        {
             seen.insert(format!("{partition_key} {}", entry.sort_key));
         }
     }
@@ -630,83 +986,161 @@ async fn watch_follows_several_partitions(_: &Partition, bucket: &Bucket) {
     let mut two = bucket.watch_partitions(["notes", "tags"]);
     let mut all = bucket.watch_all_partitions();
     for events in [&mut two, &mut all] {
-        assert!(matches!(events.try_next().await.unwrap(), Some(Event::Reset { .. })));
+        assert!(matches!(
+            events.try_next().await.unwrap(),
+            Some(Event::Reset { .. })
+        ));
         until_seen(events, &["notes old"]).await;
         while events.try_next().await.unwrap() != Some(Event::Ready) {}
     }
     for pk in ["other", "notes", "tags"] {
         bucket.insert_item(pk, "new", "v", None).await.unwrap();
     }
-    assert!(!until_seen(&mut two, &["notes new", "tags new"]).await.contains("other new"));
+    assert!(
+        !until_seen(&mut two, &["notes new", "tags new"])
+            .await
+            .contains("other new")
+    );
     until_seen(&mut all, &["notes new", "tags new", "other new"]).await;
 }
 
 async fn presigned_urls_need_no_credentials(partition: &Partition, bucket: &Bucket) {
     let send = async |method: &str, url: &str, body: &'static str| {
-        let request = http::Request::builder().method(method).uri(url).header("accept", "*/*");
-        let answer =
-            bucket.client().http_client().send(request.body(Full::from(body)).unwrap()).await.unwrap();
-        (answer.status().as_u16(), answer.into_body().collect().await.unwrap().to_bytes())
+        let request = http::Request::builder()
+            .method(method)
+            .uri(url)
+            .header("accept", "*/*");
+        let answer = bucket
+            .client()
+            .http_client()
+            .send(request.body(Full::from(body)).unwrap())
+            .await
+            .unwrap();
+        (
+            answer.status().as_u16(),
+            answer.into_body().collect().await.unwrap().to_bytes(),
+        )
     };
     let put = partition.presign_put("a b/+", HOUR).unwrap();
     let get = partition.presign_get("a b/+", HOUR).unwrap();
     assert_eq!(send("PUT", &put, "uploaded").await.0, 204);
     assert_eq!(send("GET", &get, "").await, (200, "uploaded".into()));
     assert_eq!(send("PUT", &get, "forged").await.0, 403);
-    assert_eq!(class(partition.presign_get("s", HOUR * 24 * 8)), ErrorClass::InvalidRequest);
+    assert_eq!(
+        class(partition.presign_get("s", HOUR * 24 * 8)),
+        ErrorClass::InvalidRequest
+    );
 }
 
 /// The bucket, for a client with temporary credentials.
 fn delegated(bucket: &Bucket, delegation: &Delegation, endpoint: &str) -> Bucket {
     let key = bucket.delegate(delegation).unwrap();
-    let builder = K2vClient::builder("garage", endpoint, &key.access_key_id, &key.secret_access_key);
-    builder.session_token(&key.session_token).build().unwrap().bucket(BUCKET)
+    let builder = K2vClient::builder(
+        "garage",
+        endpoint,
+        &key.access_key_id,
+        &key.secret_access_key,
+    );
+    builder
+        .session_token(&key.session_token)
+        .build()
+        .unwrap()
+        .bucket(BUCKET)
 }
 
-async fn delegated_credentials_are_confined(partition: &Partition, bucket: &Bucket, endpoint: &str) {
+async fn delegated_credentials_are_confined(
+    partition: &Partition,
+    bucket: &Bucket,
+    endpoint: &str,
+) {
     let scope = || Scope::Prefix(partition.key().into());
     let writer = delegated(bucket, &Delegation::read_write(scope(), HOUR), endpoint);
     let reader = delegated(bucket, &Delegation::read(scope(), HOUR), endpoint);
-    writer.partition(partition.key()).create("s", "v").await.unwrap();
-    assert_eq!(text(&reader.partition(partition.key()), "s").await.unwrap(), "v");
-    assert_eq!(class(reader.partition(partition.key()).set("s", "w").await), ErrorClass::Denied);
-    assert_eq!(class(writer.partition("elsewhere").get("s").await), ErrorClass::Denied);
-    assert_eq!(class(writer.delegate(&Delegation::read(scope(), HOUR))), ErrorClass::InvalidRequest);
+    writer
+        .partition(partition.key())
+        .create("s", "v")
+        .await
+        .unwrap();
+    assert_eq!(
+        text(&reader.partition(partition.key()), "s").await.unwrap(),
+        "v"
+    );
+    assert_eq!(
+        class(reader.partition(partition.key()).set("s", "w").await),
+        ErrorClass::Denied
+    );
+    assert_eq!(
+        class(writer.partition("elsewhere").get("s").await),
+        ErrorClass::Denied
+    );
+    assert_eq!(
+        class(writer.delegate(&Delegation::read(scope(), HOUR))),
+        ErrorClass::InvalidRequest
+    );
     presigned_urls_need_no_credentials(&writer.partition(partition.key()), &writer).await;
 }
 
 async fn stuck_dead_letter_holds_up_no_job(partition: &Partition, bucket: &Bucket, endpoint: &str) {
     let name = format!("{}/dead", partition.key());
     let rights = Delegation::read_write(Scope::Prefix(name.clone()), HOUR);
-    let full = delegated(bucket, &Delegation { stored_bytes: NonZeroU64::new(1), ..rights }, endpoint);
-    let queue = Queue::new(partition).lease(HOUR).dead_letter(1, &full.partition(name));
+    let full = delegated(
+        bucket,
+        &Delegation {
+            stored_bytes: NonZeroU64::new(1),
+            ..rights
+        },
+        endpoint,
+    );
+    let queue = Queue::new(partition)
+        .lease(HOUR)
+        .dead_letter(1, &full.partition(name));
     for limit in [Some(1), Some(9), None] {
         queue.put("abandoned").await.unwrap();
         let abandoned = queue.take(HOUR, 1).await.unwrap().remove(0);
-        partition.transact(&[Op::requeue(abandoned.key().await)]).await.unwrap();
+        partition
+            .transact(&[Op::requeue(abandoned.key().await)])
+            .await
+            .unwrap();
         if let Some(limit) = limit {
             queue.put("sound").await.unwrap();
             assert_eq!(queue.take(HOUR, limit).await.unwrap()[0].value, "sound");
         }
     }
-    assert!(matches!(queue.take(HOUR, 1).await, Err(Error::QuotaExceeded(_))));
+    assert!(matches!(
+        queue.take(HOUR, 1).await,
+        Err(Error::QuotaExceeded(_))
+    ));
     assert_eq!(sort_keys(partition.items()).await.len(), 5);
 }
 
 async fn delegated_limits_apply(partition: &Partition, bucket: &Bucket, endpoint: &str) {
-    let limited =
-        |name: &str, [requests_per_second, bytes_per_second, stored_bytes]: [Option<NonZeroU64>; 3]| {
-            let prefix = format!("{}/{name}", partition.key());
-            let rights = Delegation::read_write(Scope::Prefix(prefix.clone()), HOUR);
-            let limits = Delegation { requests_per_second, bytes_per_second, stored_bytes, ..rights };
-            delegated(bucket, &limits, endpoint).partition(prefix)
+    let limited = |name: &str,
+                   [requests_per_second, bytes_per_second, stored_bytes]: [Option<NonZeroU64>;
+                       3]| {
+        let prefix = format!("{}/{name}", partition.key());
+        let rights = Delegation::read_write(Scope::Prefix(prefix.clone()), HOUR);
+        let limits = Delegation {
+            requests_per_second,
+            bytes_per_second,
+            stored_bytes,
+            ..rights
         };
+        delegated(bucket, &limits, endpoint).partition(prefix)
+    };
     let slow = limited("requests", [NonZeroU64::new(4), None, None]);
-    let sums = try_join_all((0..8).map(|_| slow.incr("n", 1).into_future())).await.unwrap();
+    let sums = try_join_all((0..8).map(|_| slow.incr("n", 1).into_future()))
+        .await
+        .unwrap();
     assert_eq!(sums.into_iter().max(), Some(8));
     for (user, code) in [
-        (limited("bytes", [None, NonZeroU64::new(10), None]), "SlowDown"),
-        (limited("stored", [None, None, NonZeroU64::new(1_000)]), "QuotaExceeded"),
+        (
+            limited("bytes", [None, NonZeroU64::new(10), None]),
+            "SlowDown",
+        ),
+        (
+            limited("stored", [None, None, NonZeroU64::new(1_000)]),
+            "QuotaExceeded",
+        ),
     ] {
         for number in 0..u32::MAX {
             if let Err(error) = user.set(number.to_string(), "v".repeat(10_000)).await {
@@ -721,14 +1155,24 @@ async fn delegated_limits_apply(partition: &Partition, bucket: &Bucket, endpoint
 async fn revoked_credentials_are_denied(partition: &Partition, bucket: &Bucket, endpoint: &str) {
     let rights = Delegation::read(Scope::Prefix(partition.key().into()), HOUR);
     let user = delegated(bucket, &rights, endpoint);
-    assert_eq!(class(user.revoke(partition.key()).await), ErrorClass::Denied);
+    assert_eq!(
+        class(user.revoke(partition.key()).await),
+        ErrorClass::Denied
+    );
     assert_eq!(class(bucket.revoke("").await), ErrorClass::InvalidRequest);
     let mut events = user.watch_partitions([partition.key()]);
     events.try_next().await.unwrap();
     bucket.revoke(partition.key()).await.unwrap();
     let ended = events.try_collect::<Vec<_>>().await.unwrap_err();
-    assert_eq!((ended.class(), ended.remote().unwrap().code.as_str()), (ErrorClass::Denied, "RevokedToken"));
-    delegated(bucket, &rights, endpoint).partition(partition.key()).get("s").await.unwrap();
+    assert_eq!(
+        (ended.class(), ended.remote().unwrap().code.as_str()),
+        (ErrorClass::Denied, "RevokedToken")
+    );
+    delegated(bucket, &rights, endpoint)
+        .partition(partition.key())
+        .get("s")
+        .await
+        .unwrap();
 }
 
 async fn slow_down_is_awaited_at_the_same_node(partition: &Partition, cluster: &Cluster) {
@@ -740,21 +1184,40 @@ async fn slow_down_is_awaited_at_the_same_node(partition: &Partition, cluster: &
     slowed.insert("s", "v").await.unwrap();
     assert_eq!((slowed.incr("n", 1).await.unwrap(), proxy.writes()), (1, 4));
     slowed.incr("n", 1).await.unwrap_err();
-    assert!(slowed.presign_get("s", HOUR).unwrap().starts_with(&proxy.endpoint), "it is still preferred");
+    assert!(
+        slowed
+            .presign_get("s", HOUR)
+            .unwrap()
+            .starts_with(&proxy.endpoint),
+        "it is still preferred"
+    );
 }
 
 async fn slow_down_beyond_the_deadline_is_an_error(partition: &Partition, cluster: &Cluster) {
     let (slowed, proxy) = behind_proxy(partition, cluster, "lose,stop+");
     assert_eq!(class(slowed.incr("n", 1).await), ErrorClass::OutcomeUnknown);
-    for error in [slowed.incr("n", 1).await.unwrap_err(), slowed.insert("s", "v").await.unwrap_err()] {
-        assert_eq!((error.class(), error.retry_after()), (ErrorClass::Unavailable, Some(HOUR)));
+    for error in [
+        slowed.incr("n", 1).await.unwrap_err(),
+        slowed.insert("s", "v").await.unwrap_err(),
+    ] {
+        assert_eq!(
+            (error.class(), error.retry_after()),
+            (ErrorClass::Unavailable, Some(HOUR))
+        );
     }
     assert_eq!(proxy.writes(), 4);
 
     let (slowed, _) = behind_proxy(partition, cluster, "pass,slow+");
-    let held = Lock::new(&slowed, "lock").lease(Duration::from_secs(8)).acquire().await.unwrap();
+    let held = Lock::new(&slowed, "lock")
+        .lease(Duration::from_secs(8))
+        .acquire()
+        .await
+        .unwrap();
     let lost = held.run(|_| std::future::pending::<()>()).await;
-    assert!(matches!(&lost, Err(Error::LockLost(Some(cause))) if cause.retry_after().is_some()), "{lost:?}");
+    assert!(
+        matches!(&lost, Err(Error::LockLost(Some(cause))) if cause.retry_after().is_some()),
+        "{lost:?}"
+    );
 }
 
 async fn garbled_answer_is_applied_once(partition: &Partition, cluster: &Cluster) {
@@ -768,43 +1231,90 @@ async fn request_can_be_followed(partition: &Partition, cluster: &Cluster) {
     let endpoint = format!("http://{}", cluster.members[1].k2v_addr);
     let builder = K2vClient::builder(&key.region, endpoint, &key.key_id, &key.secret);
     let client = builder.traceparent(|| Some(PARENT.into())).build().unwrap();
-    let request = client.signed_request(&Call::read_item(BUCKET, "p", "s").unwrap()).unwrap();
+    let request = client
+        .signed_request(&Call::read_item(BUCKET, "p", "s").unwrap())
+        .unwrap();
     assert_eq!(request.headers()["traceparent"], PARENT);
-    assert!(!request.headers()["authorization"].to_str().unwrap().contains("traceparent"));
-    let error = client.bucket(BUCKET).read_item(partition.key(), "s").await.unwrap_err();
-    assert!(error.to_string().contains(error.request_id().unwrap()), "{error}");
+    assert!(
+        !request.headers()["authorization"]
+            .to_str()
+            .unwrap()
+            .contains("traceparent")
+    );
+    let error = client
+        .bucket(BUCKET)
+        .read_item(partition.key(), "s")
+        .await
+        .unwrap_err();
+    assert!(
+        error.to_string().contains(error.request_id().unwrap()),
+        "{error}"
+    );
 }
 
 async fn errors_have_classes(partition: &Partition, cluster: &Cluster) {
-    assert_eq!(class(partition.insert("k".repeat(2_000), "v").await), ErrorClass::InvalidRequest);
+    assert_eq!(
+        class(partition.insert("k".repeat(2_000), "v").await),
+        ErrorClass::InvalidRequest
+    );
     let endpoint = format!("http://{}", cluster.members[1].k2v_addr);
-    let stranger = K2vClient::new("garage", endpoint, &cluster.credentials.key_id, "wrong").unwrap();
-    assert_eq!(class(stranger.bucket(BUCKET).partition("p").create("s", "v").await), ErrorClass::Denied);
+    let stranger =
+        K2vClient::new("garage", endpoint, &cluster.credentials.key_id, "wrong").unwrap();
+    assert_eq!(
+        class(
+            stranger
+                .bucket(BUCKET)
+                .partition("p")
+                .create("s", "v")
+                .await
+        ),
+        ErrorClass::Denied
+    );
     let unreachable = bucket_at(cluster, &format!("http://{}", free_address()));
-    assert_eq!(class(unreachable.partition("p").create("s", "v").await), ErrorClass::Unavailable);
+    assert_eq!(
+        class(unreachable.partition("p").create("s", "v").await),
+        ErrorClass::Unavailable
+    );
 }
 
 async fn faults_have_the_listed_outcomes(partition: &Partition, cluster: &Cluster) {
     partition.set("s", "v").await.unwrap();
     let key = &cluster.credentials;
-    join_all(fault_cases(cluster.members[1].k2v_addr).iter().map(async |case| {
-        let builder = K2vClient::builder(&key.region, &case.endpoints, &key.key_id, &key.secret);
-        let client =
-            builder.request_timeout(HOUR).retry(RetryPolicy { deadline: HOUR, ..RetryPolicy::default() });
-        let faulty = client.build().unwrap().bucket(BUCKET).partition(partition.key());
-        let result = match case.call {
-            "get" => faulty.get("s").await.map(|item| assert_eq!(item.values, ["v".into()])),
-            "incr" => faulty.incr(&case.name, 1).await.map(drop),
-            _ => faulty.insert(&case.name, "1").await.map(drop),
-        };
-        match (case.outcome.as_str(), result) {
-            ("ok", Ok(())) => {
-                assert!(case.call == "get" || text(partition, &case.name).await.unwrap() == "1", "{case:?}");
-            }
-            ("unknown", Err(Error::OutcomeUnknown(_))) => {}
-            (_, result) => panic!("{case:?}: {result:?}"),
-        }
-    }))
+    join_all(
+        fault_cases(cluster.members[1].k2v_addr)
+            .iter()
+            .map(async |case| {
+                let builder =
+                    K2vClient::builder(&key.region, &case.endpoints, &key.key_id, &key.secret);
+                let client = builder.request_timeout(HOUR).retry(RetryPolicy {
+                    deadline: HOUR,
+                    ..RetryPolicy::default()
+                });
+                let faulty = client
+                    .build()
+                    .unwrap()
+                    .bucket(BUCKET)
+                    .partition(partition.key());
+                let result = match case.call {
+                    "get" => faulty
+                        .get("s")
+                        .await
+                        .map(|item| assert_eq!(item.values, ["v".into()])),
+                    "incr" => faulty.incr(&case.name, 1).await.map(drop),
+                    _ => faulty.insert(&case.name, "1").await.map(drop),
+                };
+                match (case.outcome.as_str(), result) {
+                    ("ok", Ok(())) => {
+                        assert!(
+                            case.call == "get" || text(partition, &case.name).await.unwrap() == "1",
+                            "{case:?}"
+                        );
+                    }
+                    ("unknown", Err(Error::OutcomeUnknown(_))) => {}
+                    (_, result) => panic!("{case:?}: {result:?}"),
+                }
+            }),
+    )
     .await;
 }
 
@@ -831,12 +1341,21 @@ async fn slow_transfer_does_not_time_out(partition: &Partition, cluster: &Cluste
     let key = &cluster.credentials;
     let brief = Duration::from_secs(5);
     let builder = K2vClient::builder(&key.region, &proxy.endpoint, &key.key_id, &key.secret);
-    let client =
-        builder.request_timeout(brief).retry(RetryPolicy { deadline: brief, ..RetryPolicy::default() });
-    let thin = client.build().unwrap().bucket(BUCKET).partition(partition.key());
+    let client = builder.request_timeout(brief).retry(RetryPolicy {
+        deadline: brief,
+        ..RetryPolicy::default()
+    });
+    let thin = client
+        .build()
+        .unwrap()
+        .bucket(BUCKET)
+        .partition(partition.key());
     let queue = Queue::new(&thin);
-    let (written, read, taken) =
-        tokio::join!(async { thin.set("up", &value).await }, thin.get("down"), queue.take(Duration::ZERO, 1));
+    let (written, read, taken) = tokio::join!(
+        async { thin.set("up", &value).await },
+        thin.get("down"),
+        queue.take(Duration::ZERO, 1)
+    );
     assert_eq!(taken.unwrap()[0].value, large);
     assert_eq!((written.is_ok(), proxy.writes()), (true, 2), "{written:?}");
     assert_eq!(read.unwrap().value().unwrap(), Some(&value));
@@ -845,10 +1364,15 @@ async fn slow_transfer_does_not_time_out(partition: &Partition, cluster: &Cluste
 async fn nearest_endpoint_is_preferred(partition: &Partition, cluster: &Cluster) {
     let [far, near] =
         ["all:far+", "pass"].map(|script| FaultyProxy::start(cluster.members[1].k2v_addr, script));
-    let both = bucket_at(cluster, &format!("{},{}", far.endpoint, near.endpoint)).partition(partition.key());
+    let both = bucket_at(cluster, &format!("{},{}", far.endpoint, near.endpoint))
+        .partition(partition.key());
     for (script, preferred) in [("pass", &near), ("all:refuse+", &far), ("pass", &near)] {
         near.set_script(script);
-        while !both.presign_get("s", HOUR).unwrap().starts_with(&format!("{}/", preferred.endpoint)) {
+        while !both
+            .presign_get("s", HOUR)
+            .unwrap()
+            .starts_with(&format!("{}/", preferred.endpoint))
+        {
             both.get("s").await.unwrap();
         }
     }
@@ -860,11 +1384,30 @@ async fn endless_waits_outlast_an_outage(partition: &Partition, cluster: &Cluste
     let report = move |_: &Error| _ = counter.fetch_add(1, Ordering::Relaxed);
     let (away, proxy) = behind_proxy(partition, cluster, "unavailable,full,full,pass,full");
     Queue::new(partition).put("v").await.unwrap();
-    let queue = Queue::new(&away).lease(HOUR).on_interruption(report.clone());
-    assert!(!queue.jobs().try_next().await.unwrap().unwrap().ack().await.unwrap());
+    let queue = Queue::new(&away)
+        .lease(HOUR)
+        .on_interruption(report.clone());
+    assert!(
+        !queue
+            .jobs()
+            .try_next()
+            .await
+            .unwrap()
+            .unwrap()
+            .ack()
+            .await
+            .unwrap()
+    );
     assert_eq!(reports.load(Ordering::Relaxed), 3);
     proxy.set_script("unavailable,full,full");
-    assert!(Lock::new(&away, "lock").on_interruption(report).acquire().await.unwrap().is_held());
+    assert!(
+        Lock::new(&away, "lock")
+            .on_interruption(report)
+            .acquire()
+            .await
+            .unwrap()
+            .is_held()
+    );
     assert_eq!(reports.load(Ordering::Relaxed), 5);
     proxy.set_script("deny+");
     assert_eq!(class(queue.jobs().try_next().await), ErrorClass::Denied);
@@ -890,8 +1433,13 @@ async fn iterated_job_is_renewed(partition: &Partition) {
 async fn crashing_job_spares_its_batch(partition: &Partition, bucket: &Bucket) {
     for max_attempts in [1, 2] {
         let dead = bucket.partition(format!("{}/{max_attempts}", partition.key()));
-        let queue = Queue::new(partition).lease(HOUR).dead_letter(max_attempts, &dead);
-        partition.transact(&["a", "crash", "b"].map(|name| Op::enqueue(name, name))).await.unwrap();
+        let queue = Queue::new(partition)
+            .lease(HOUR)
+            .dead_letter(max_attempts, &dead);
+        partition
+            .transact(&["a", "crash", "b"].map(|name| Op::enqueue(name, name)))
+            .await
+            .unwrap();
         while let jobs = queue.take(Duration::ZERO, 9).await.unwrap()
             && !jobs.is_empty()
         {
@@ -899,13 +1447,20 @@ async fn crashing_job_spares_its_batch(partition: &Partition, bucket: &Bucket) {
             for job in jobs {
                 let key = job.key().await;
                 partition
-                    .transact(&[if crashes { Op::requeue(key) } else { Op::delete(key) }])
+                    .transact(&[if crashes {
+                        Op::requeue(key)
+                    } else {
+                        Op::delete(key)
+                    }])
                     .await
                     .unwrap();
             }
         }
         let letters = Queue::new(&dead).take(Duration::ZERO, 9).await.unwrap();
-        assert_eq!(Vec::from_iter(letters.into_iter().map(|job| job.name)), ["crash"]);
+        assert_eq!(
+            Vec::from_iter(letters.into_iter().map(|job| job.name)),
+            ["crash"]
+        );
     }
 }
 
@@ -913,33 +1468,60 @@ async fn queue_is_counted(partition: &Partition, bucket: &Bucket) {
     let dead = bucket.partition(format!("{}/dead", partition.key()));
     let queue = Queue::new(partition).lease(HOUR).dead_letter(9, &dead);
     assert_eq!(queue.stats().await.unwrap(), QueueStats::default());
-    let no_jobs: Vec<String> = serde_json::from_str(include_str!("../vectors/no-jobs.json")).unwrap();
+    let no_jobs: Vec<String> =
+        serde_json::from_str(include_str!("../vectors/no-jobs.json")).unwrap();
     for key in no_jobs.iter().map(String::as_str).chain(["state"]) {
         for partition in [partition, &dead] {
-            partition.set_many([(key, "")], Expiry::Never).await.unwrap();
+            partition
+                .set_many([(key, "")], Expiry::Never)
+                .await
+                .unwrap();
         }
     }
-    partition.transact(&["j"; 7].map(|name| Op::enqueue(name, ""))).await.unwrap();
+    partition
+        .transact(&["j"; 7].map(|name| Op::enqueue(name, "")))
+        .await
+        .unwrap();
     let mut jobs = queue.take(HOUR, 4).await.unwrap();
     assert!(jobs[0].extend(HOUR).await.unwrap() && jobs.remove(1).retry(HOUR).await.unwrap());
     queue.put_delayed("", HOUR).await.unwrap();
     Queue::new(&dead).put("").await.unwrap();
     let stats = queue.stats().await.unwrap();
-    assert_eq!([stats.due, stats.delayed, stats.leased, stats.dead], [3, 2, 3, 1]);
-    assert!(!stats.oldest_age.is_zero() && stats.oldest_age < HOUR, "{stats:?}");
+    assert_eq!(
+        [stats.due, stats.delayed, stats.leased, stats.dead],
+        [3, 2, 3, 1]
+    );
+    assert!(
+        !stats.oldest_age.is_zero() && stats.oldest_age < HOUR,
+        "{stats:?}"
+    );
 }
 
 async fn url_opens_the_bucket_in_any_region(partition: &Partition, cluster: &Cluster) {
     let key = &cluster.credentials;
     let hosts = format!("{},{}", free_address(), cluster.members[1].k2v_addr);
-    let url = format!("k2v://{}:{}@{hosts}/{BUCKET}?region=eu-west-1", key.key_id, key.secret);
+    let url = format!(
+        "k2v://{}:{}@{hosts}/{BUCKET}?region=eu-west-1",
+        key.key_id, key.secret
+    );
     let bucket = Bucket::from_url(&url).unwrap();
-    assert_eq!(bucket.partition(partition.key()).incr("n", 1).await.unwrap(), 1);
+    assert_eq!(
+        bucket
+            .partition(partition.key())
+            .incr("n", 1)
+            .await
+            .unwrap(),
+        1
+    );
     assert!(!format!("{bucket:?}").contains(&key.secret));
 }
 
 async fn dead_endpoint_is_skipped(partition: &Partition, cluster: &Cluster) {
-    let endpoints = format!("http://{},http://{}", free_address(), cluster.members[1].k2v_addr);
+    let endpoints = format!(
+        "http://{},http://{}",
+        free_address(),
+        cluster.members[1].k2v_addr
+    );
     let fresh = || bucket_at(cluster, &endpoints).partition(partition.key());
     fresh().create("s", "v").await.unwrap();
     assert_eq!(text(&fresh(), "s").await.unwrap(), "v");
@@ -949,13 +1531,23 @@ async fn dead_endpoint_is_skipped(partition: &Partition, cluster: &Cluster) {
 async fn unapplied_write_is_repeated(partition: &Partition, cluster: &Cluster) {
     let (lossy, proxy) = behind_proxy(partition, cluster, "refuse,refuse");
     lossy.create("s", "v").await.unwrap();
-    assert_eq!((proxy.writes(), text(partition, "s").await.unwrap()), (3, "v".to_owned()));
+    assert_eq!(
+        (proxy.writes(), text(partition, "s").await.unwrap()),
+        (3, "v".to_owned())
+    );
 }
 
 async fn lost_answer_is_repeated_only_if_safe(partition: &Partition, cluster: &Cluster) {
     let (lossy, proxy) = behind_proxy(partition, cluster, "lose,pass,lose+");
-    lossy.insert("a", "v").token(&lossy.get("a").await.unwrap().token).await.unwrap();
-    assert_eq!(class(lossy.insert("b", "v").await), ErrorClass::OutcomeUnknown);
+    lossy
+        .insert("a", "v")
+        .token(&lossy.get("a").await.unwrap().token)
+        .await
+        .unwrap();
+    assert_eq!(
+        class(lossy.insert("b", "v").await),
+        ErrorClass::OutcomeUnknown
+    );
     assert_eq!(proxy.writes(), 3);
 }
 
@@ -964,14 +1556,25 @@ async fn lost_answer_is_applied_once(partition: &Partition, cluster: &Cluster) {
     assert_eq!(lossy.incr("a", 1).await.unwrap(), 1);
     lossy.create("b", "v").await.unwrap();
     let batch = [BatchInsert::new(partition.key(), "c", "v").if_absent()];
-    bucket_at(cluster, &proxy.endpoint).write_batch(&batch).await.unwrap();
+    bucket_at(cluster, &proxy.endpoint)
+        .write_batch(&batch)
+        .await
+        .unwrap();
     assert_eq!(lossy.pop("b").await.unwrap().unwrap().values, ["v"]);
     assert_eq!(lossy.take(&KeyRange::all()).await.unwrap()[0].values, ["1"]);
     let queue = Queue::new(&lossy);
     queue.put("job").await.unwrap();
     let job = queue.take(HOUR, 9).await.unwrap().remove(0);
     assert!(job.attempts == 1 && job.ack().await.unwrap());
-    assert!(Lock::new(&lossy, "lock").acquire().await.unwrap().release().await.unwrap());
+    assert!(
+        Lock::new(&lossy, "lock")
+            .acquire()
+            .await
+            .unwrap()
+            .release()
+            .await
+            .unwrap()
+    );
     assert_eq!(sort_keys(partition.items()).await, ["c"]);
 }
 
@@ -985,9 +1588,17 @@ async fn refusal_after_a_lost_answer_is_unknown(partition: &Partition, cluster: 
 async fn update_stops_at_an_unknown_outcome(partition: &Partition, cluster: &Cluster) {
     let key = &cluster.credentials;
     let proxy = FaultyProxy::start(cluster.members[1].k2v_addr, "lose+");
-    let policy = RetryPolicy { deadline: Duration::from_secs(3), ..RetryPolicy::default() };
-    let client = K2vClient::builder(&key.region, &proxy.endpoint, &key.key_id, &key.secret).retry(policy);
-    let lossy = client.build().unwrap().bucket(BUCKET).partition(partition.key());
+    let policy = RetryPolicy {
+        deadline: Duration::from_secs(3),
+        ..RetryPolicy::default()
+    };
+    let client =
+        K2vClient::builder(&key.region, &proxy.endpoint, &key.key_id, &key.secret).retry(policy);
+    let lossy = client
+        .build()
+        .unwrap()
+        .bucket(BUCKET)
+        .partition(partition.key());
     let mut calls = 0;
     let update = lossy.update_json("count", |count| {
         calls += 1;
@@ -995,7 +1606,10 @@ async fn update_stops_at_an_unknown_outcome(partition: &Partition, cluster: &Clu
     });
     assert_eq!(class(update.await), ErrorClass::OutcomeUnknown);
     partition.wait_for("count").await.unwrap();
-    assert_eq!((calls, text(partition, "count").await.unwrap()), (1, "1".to_owned()));
+    assert_eq!(
+        (calls, text(partition, "count").await.unwrap()),
+        (1, "1".to_owned())
+    );
 }
 
 async fn widest_action_must_be_spelt_out(partition: &Partition, bucket: &Bucket, endpoint: &str) {
@@ -1005,35 +1619,70 @@ async fn widest_action_must_be_spelt_out(partition: &Partition, bucket: &Bucket,
     let all = || BatchDelete::all(partition.key());
     for result in [
         partition.delete_prefix("").await.map(drop),
-        bucket.delete_batch(&[all().prefix("a"), all().prefix("")]).await.map(drop),
+        bucket
+            .delete_batch(&[all().prefix("a"), all().prefix("")])
+            .await
+            .map(drop),
         bucket.delete_batch(&[all().start("")]).await.map(drop),
         partition.take(&KeyRange::all().prefix("")).await.map(drop),
         partition.take(&KeyRange::all().start("")).await.map(drop),
-        partition.take(&KeyRange::all().reverse().end("")).await.map(drop),
+        partition
+            .take(&KeyRange::all().reverse().end(""))
+            .await
+            .map(drop),
         partition.pop("").await.map(drop),
         partition.replace("a", "w", &"".into()).await.map(drop),
-        bucket.delegate(&Delegation::read(Scope::Prefix(String::new()), HOUR)).map(drop),
+        bucket
+            .delegate(&Delegation::read(Scope::Prefix(String::new()), HOUR))
+            .map(drop),
         bucket.watch_prefix("").try_next().await.map(drop),
     ] {
-        assert!(matches!(result, Err(Error::InvalidArgument(_))), "{result:?}");
+        assert!(
+            matches!(result, Err(Error::InvalidArgument(_))),
+            "{result:?}"
+        );
     }
-    assert_eq!(class(bucket.watch_partitions([""; 0]).try_next().await), ErrorClass::InvalidRequest);
-    assert!(matches!(partition.update_json("a", |_| f64::NAN).await, Err(Error::Json(_))));
-    let everything = delegated(bucket, &Delegation::read(Scope::AllPartitions, HOUR), endpoint);
-    assert_eq!(text(&everything.partition(partition.key()), "a").await.unwrap(), "1.5");
+    assert_eq!(
+        class(bucket.watch_partitions([""; 0]).try_next().await),
+        ErrorClass::InvalidRequest
+    );
+    assert!(matches!(
+        partition.update_json("a", |_| f64::NAN).await,
+        Err(Error::Json(_))
+    ));
+    let everything = delegated(
+        bucket,
+        &Delegation::read(Scope::AllPartitions, HOUR),
+        endpoint,
+    );
+    assert_eq!(
+        text(&everything.partition(partition.key()), "a")
+            .await
+            .unwrap(),
+        "1.5"
+    );
     assert_eq!(bucket.delete_batch(&[all()]).await.unwrap(), [2]);
 }
 
 async fn update_keeps_the_expiry(partition: &Partition) {
-    let [early, late] =
-        [1, 2].map(|hours| SystemTime::UNIX_EPOCH + HOUR * (1_000_000 + hours) + Duration::from_millis(7));
+    let [early, late] = [1, 2].map(|hours| {
+        SystemTime::UNIX_EPOCH + HOUR * (1_000_000 + hours) + Duration::from_millis(7)
+    });
     let expiry = async |sk| partition.get(sk).await.unwrap().expires_at();
     partition.set("s", "v").expires_at(early).await.unwrap();
     partition.update("s", |_| "kept").await.unwrap();
     assert_eq!(expiry("s").await, Some(early));
-    partition.update("s", |_| "given").expires_at(late).await.unwrap();
+    partition
+        .update("s", |_| "given")
+        .expires_at(late)
+        .await
+        .unwrap();
     assert_eq!(expiry("s").await, Some(late));
-    partition.update("s", |_| "permanent").expiry(Expiry::Never).await.unwrap();
+    partition
+        .update("s", |_| "permanent")
+        .expiry(Expiry::Never)
+        .await
+        .unwrap();
     assert_eq!(expiry("s").await, None);
     partition.set("s", "v").expires_at(early).await.unwrap();
     partition.update("s", |_| Value::Tombstone).await.unwrap();
@@ -1043,8 +1692,16 @@ async fn update_keeps_the_expiry(partition: &Partition) {
     let lines = Union::lines();
     for (sk, merge, expected) in [
         ("kept", partition.resolve("kept", &lines), Some(late)),
-        ("given", partition.resolve("given", &lines).expires_at(early), Some(early)),
-        ("never", partition.resolve("never", &lines).expiry(Expiry::Never), None),
+        (
+            "given",
+            partition.resolve("given", &lines).expires_at(early),
+            Some(early),
+        ),
+        (
+            "never",
+            partition.resolve("never", &lines).expiry(Expiry::Never),
+            None,
+        ),
     ] {
         partition.insert(sk, "a\n").expires_at(late).await.unwrap();
         partition.insert(sk, "b\n").expires_at(early).await.unwrap();
@@ -1058,13 +1715,23 @@ async fn update_keeps_the_expiry(partition: &Partition) {
 
 async fn poll_waits_for_a_change(partition: &Partition) {
     let old = partition.set("s", "old").await.unwrap();
-    assert_eq!(partition.poll("s", &old.token, Duration::from_secs(1)).await.unwrap(), None);
-    let (polled, new) =
-        tokio::join!(partition.poll("s", &old.token, HOUR), partition.set("s", "new").into_future());
+    assert_eq!(
+        partition
+            .poll("s", &old.token, Duration::from_secs(1))
+            .await
+            .unwrap(),
+        None
+    );
+    let (polled, new) = tokio::join!(
+        partition.poll("s", &old.token, HOUR),
+        partition.set("s", "new").into_future()
+    );
     assert_eq!(polled.unwrap().unwrap().values, ["new".into()]);
     let new = new.unwrap();
-    let (polled, _) =
-        tokio::join!(partition.poll("s", &new.token, HOUR), partition.delete("s").into_future());
+    let (polled, _) = tokio::join!(
+        partition.poll("s", &new.token, HOUR),
+        partition.delete("s").into_future()
+    );
     assert!(polled.unwrap().unwrap().is_tombstone());
 }
 
@@ -1073,34 +1740,56 @@ async fn write_repeated_by_a_proxy_is_applied_once(partition: &Partition, cluste
     repeating.create("lock", "mine").await.unwrap();
     assert_eq!(repeating.incr("count", 1).await.unwrap(), 1);
     assert!(repeating.delete("lock").await.unwrap());
-    assert_eq!((proxy.writes(), text(partition, "count").await.unwrap()), (3, "1".to_owned()));
+    assert_eq!(
+        (proxy.writes(), text(partition, "count").await.unwrap()),
+        (3, "1".to_owned())
+    );
 }
 
 async fn etag_survives_a_compressing_proxy(partition: &Partition, cluster: &Cluster) {
     let proxy = FaultyProxy::start(cluster.members[1].k2v_addr, "all:compress+");
     let compressed = bucket_at(cluster, &proxy.endpoint).partition(partition.key());
     let written = compressed.set("count", "1").await.unwrap();
-    assert_eq!(partition.get("count").await.unwrap().etag, Some(written.etag));
+    assert_eq!(
+        partition.get("count").await.unwrap().etag,
+        Some(written.etag)
+    );
     assert_eq!(increment(&compressed).await.unwrap(), 2);
 }
 
-async fn watch_of_many_partitions_resumes(partition: &Partition, cluster: &Cluster, bucket: &Bucket) {
+async fn watch_of_many_partitions_resumes(
+    partition: &Partition,
+    cluster: &Cluster,
+    bucket: &Bucket,
+) {
     // Encoded, these keys are longer than a URL can be.
-    let keys: Vec<_> =
-        (0..64).map(|number| format!("{}{number}{}", partition.key(), "é".repeat(200))).collect();
+    let keys: Vec<_> = (0..64)
+        .map(|number| format!("{}{number}{}", partition.key(), "é".repeat(200)))
+        .collect();
     bucket
-        .insert_batch(&keys.iter().map(|pk| BatchInsert::new(pk, "old", "v")).collect::<Vec<_>>())
+        .insert_batch(
+            &keys
+                .iter()
+                .map(|pk| BatchInsert::new(pk, "old", "v"))
+                .collect::<Vec<_>>(),
+        )
         .await
         .unwrap();
     let proxy = FaultyProxy::start(cluster.members[1].k2v_addr, "all:limit+");
     let mut events = bucket_at(cluster, &proxy.endpoint).watch_partitions(&keys);
     while events.try_next().await.unwrap() != Some(Event::Ready) {}
     proxy.cut();
-    bucket.insert_item(&keys[63], "new", "v", None).await.unwrap();
+    bucket
+        .insert_item(&keys[63], "new", "v", None)
+        .await
+        .unwrap();
     loop {
         match events.try_next().await.unwrap().unwrap() {
             Event::Item { entry, .. } if entry.sort_key == "new" => break,
-            event => assert!(!matches!(event, Event::Reset { .. }), "the watch has started again"),
+            event => assert!(
+                !matches!(event, Event::Reset { .. }),
+                "the watch has started again"
+            ),
         }
     }
 }
@@ -1110,13 +1799,23 @@ async fn wrong_clock_is_corrected(partition: &Partition, cluster: &Cluster) {
     let proxy = FaultyProxy::start(cluster.members[1].k2v_addr, "skew,skew");
     let bucket = bucket_at(cluster, &proxy.endpoint);
     let misled = bucket.partition(partition.key());
-    assert!(matches!(misled.create("s", "v").await, Err(Error::ClockSkew(_))));
+    assert!(matches!(
+        misled.create("s", "v").await,
+        Err(Error::ClockSkew(_))
+    ));
     let derived_are_valid = async || {
         let url = misled.presign_get("s", HOUR / 2).unwrap();
         let request = http::Request::get(url).body(Full::default()).unwrap();
         let answer = bucket.client().http_client().send(request).await.unwrap();
-        let reader = delegated(&bucket, &Delegation::read(Scope::AllPartitions, HOUR / 2), &proxy.endpoint);
-        (answer.status() != 403, reader.partition(partition.key()).get("s").await.is_ok())
+        let reader = delegated(
+            &bucket,
+            &Delegation::read(Scope::AllPartitions, HOUR / 2),
+            &proxy.endpoint,
+        );
+        (
+            answer.status() != 403,
+            reader.partition(partition.key()).get("s").await.is_ok(),
+        )
     };
     assert_eq!(derived_are_valid().await, (false, false));
     misled.create("s", "v").await.unwrap();
@@ -1133,7 +1832,9 @@ async fn wrong_clock_is_corrected(partition: &Partition, cluster: &Cluster) {
 
 /// The library's own tests show the same for HTTP/2.
 async fn watches_do_not_block_other_calls(partition: &Partition, bucket: &Bucket) {
-    let mut watches: Vec<_> = (0..120).map(|_| bucket.watch_partitions([partition.key()])).collect();
+    let mut watches: Vec<_> = (0..120)
+        .map(|_| bucket.watch_partitions([partition.key()]))
+        .collect();
     for events in &mut watches {
         while events.try_next().await.unwrap() != Some(Event::Ready) {}
     }
@@ -1176,11 +1877,21 @@ async fn calls_survive_a_killed_node(partition: &Partition, mut half_way: HalfWa
     let (tallies, ()) = tokio::join!(join_all((0..3).map(writer)), killer);
     let mut sums = tallies.concat();
     sums.sort_unstable();
-    let stored: i64 = partition.get("count").await.unwrap().json().unwrap().unwrap();
+    let stored: i64 = partition
+        .get("count")
+        .await
+        .unwrap()
+        .json()
+        .unwrap()
+        .unwrap();
     assert_eq!(sums, Vec::from_iter(1..=stored));
 }
 
-async fn watch_survives_a_killed_node(partition: &Partition, bucket: &Bucket, mut half_way: HalfWay) {
+async fn watch_survives_a_killed_node(
+    partition: &Partition,
+    bucket: &Bucket,
+    mut half_way: HalfWay,
+) {
     let mut watch = bucket.watch(partition.key(), k2v_client::PollRange::all());
     let mut events = bucket.watch_partitions([partition.key()]);
     watch.try_next().await.unwrap();

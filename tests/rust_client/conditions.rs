@@ -14,19 +14,33 @@ fn a_failed_condition_writes_nothing_and_has_its_own_exit_code() {
     let stale = first["etag"].as_str().unwrap();
     assert_eq!(program.ok("get p s -o json").json()["etag"], stale);
     // A shell may have removed the quotes.
-    program.ok(&format!("set p s two --if-match {}", stale.trim_matches('"')));
+    program.ok(&format!(
+        "set p s two --if-match {}",
+        stale.trim_matches('"')
+    ));
     for refused in [
         "set p s x --if-absent".into(),
         format!("set p s x --if-match {stale}"),
         format!("rm p s --if-match {stale}"),
     ] {
         let ran = program.run(&refused);
-        assert!(ran.code == 8 && ran.err.contains("Another writer was first"), "{refused}: {ran:?}");
+        assert!(
+            ran.code == 8 && ran.err.contains("Another writer was first"),
+            "{refused}: {ran:?}"
+        );
     }
     let item = program.ok("get p s -o json").json();
     assert_eq!(item["v"], json!(["dHdv"]));
-    assert_eq!(program.run_args(&["set", "p", "s", "x", "--if-match", ""]).code, 2);
-    program.ok(&format!("rm p s --if-match {}", item["etag"].as_str().unwrap()));
+    assert_eq!(
+        program
+            .run_args(&["set", "p", "s", "x", "--if-match", ""])
+            .code,
+        2
+    );
+    program.ok(&format!(
+        "rm p s --if-match {}",
+        item["etag"].as_str().unwrap()
+    ));
     program.ok("set p s three --if-absent");
 }
 
@@ -50,18 +64,39 @@ fn items_are_set_counted_touched_and_read_together() {
     for (refused, hint) in [
         ("incr p a --max -7", "would exceed 'max'"),
         ("incr p b", "integer"),
-        (r#"transact p [{"sk":"a","add":1},{"sk":"b","if":"absent"}]"#, "Another writer"),
+        (
+            r#"transact p [{"sk":"a","add":1},{"sk":"b","if":"absent"}]"#,
+            "Another writer",
+        ),
     ] {
         let ran = program.run(refused);
-        assert!(ran.code == 8 && ran.err.contains(hint), "{refused}: {ran:?}");
+        assert!(
+            ran.code == 8 && ran.err.contains(hint),
+            "{refused}: {ran:?}"
+        );
     }
-    assert_eq!(program.run(r#"transact p [{"sk":"a","delete":true,"iff":"absent"}]"#).code, 1);
-    assert_eq!(program.ok(r#"transact p [{"sk":"a","add":7}]"#).json()[0]["sum"], 0);
+    assert_eq!(
+        program
+            .run(r#"transact p [{"sk":"a","delete":true,"iff":"absent"}]"#)
+            .code,
+        1
+    );
+    assert_eq!(
+        program.ok(r#"transact p [{"sk":"a","add":7}]"#).json()[0]["sum"],
+        0
+    );
     program.ok("touch p b --never-expires");
     assert_eq!(program.run("touch p c --ttl 0.5").code, 3);
     let read = program.run("get-many p c b a -o jsonl");
-    let expiries: Vec<_> = read.json_lines().iter().map(|line| line["expires"].to_string()).collect();
-    assert_eq!((read.code, expiries.join(" ").as_str()), (3, "[4102444800.007] null"));
+    let expiries: Vec<_> = read
+        .json_lines()
+        .iter()
+        .map(|line| line["expires"].to_string())
+        .collect();
+    assert_eq!(
+        (read.code, expiries.join(" ").as_str()),
+        (3, "[4102444800.007] null")
+    );
 }
 
 #[test]
@@ -79,18 +114,32 @@ fn expiry_is_shown_and_kept_by_export_import_copy_and_resolve() {
         source.ok(&format!("put p {arguments}"));
     }
     let two = source.ok("get p two -o json").json();
-    assert!(two["expires"][0].is_null() && two["expires"][1].is_number(), "{two}");
-    assert!(source.ok("get p one -o table").text().contains("\nexpires: 20"));
+    assert!(
+        two["expires"][0].is_null() && two["expires"][1].is_number(),
+        "{two}"
+    );
+    assert!(
+        source
+            .ok("get p one -o table")
+            .text()
+            .contains("\nexpires: 20")
+    );
     assert_eq!(source.ok("ls p").text().matches("(expires 20").count(), 3);
 
     let export = source.ok("export").out;
     assert_eq!(imported.run_with_input(&["import"], &export).code, 0);
     source.ok(&format!("copy --to-bucket {}", copied.bucket()));
-    assert_eq!((imported.ok("export").out, copied.ok("export").out), (export.clone(), export));
+    assert_eq!(
+        (imported.ok("export").out, copied.ok("export").out),
+        (export.clone(), export)
+    );
 
     let last = source.ok("get p three -o json").json()["expires"][1].clone();
     source.ok("resolve p three --value c");
-    assert_eq!(source.ok("get p three -o json").json()["expires"], json!([last]));
+    assert_eq!(
+        source.ok("get p three -o json").json()["expires"],
+        json!([last])
+    );
 
     let expired = br#"{"pk":"p","sk":"old","v":["dg=="],"expires":[1]}"#;
     assert_eq!(imported.run_with_input(&["import"], expired).code, 0);
@@ -106,11 +155,20 @@ fn put_and_resolve_take_a_time_of_expiry_and_the_editor_keeps_it() {
     program.ok("put p s v --expires-at 2100-01-01T01:00:00+01:00");
     assert_eq!(expires(), json!([4_102_444_800_u64]));
     for refused in ["3600", "2100-01-01", "4102444800000", "4102444800 --ttl 1h"] {
-        assert_eq!(program.run(&format!("put p s w --expires-at {refused}")).code, 2, "{refused}");
+        assert_eq!(
+            program
+                .run(&format!("put p s w --expires-at {refused}"))
+                .code,
+            2,
+            "{refused}"
+        );
     }
     for (options, expected) in [
         ("--edit", json!([4_102_444_802_u64])),
-        ("--keep 1 --expires-at 4102444803", json!([4_102_444_803_u64])),
+        (
+            "--keep 1 --expires-at 4102444803",
+            json!([4_102_444_803_u64]),
+        ),
         ("--keep 1 --never-expires", json!(null)),
     ] {
         program.ok("put p s a --expires-at 4102444801");
@@ -126,7 +184,9 @@ fn a_lock_that_was_won_behind_a_repeating_proxy_is_not_reported_as_lost() {
     let node = shared_node();
     let program = Program::at(&node, &unique("repeated"));
     let proxy = FaultyProxy::start(node.addr, "repeat+");
-    program.with("K2V_ENDPOINT", &proxy.endpoint).ok("set locks backup mine --if-absent");
+    program
+        .with("K2V_ENDPOINT", &proxy.endpoint)
+        .ok("set locks backup mine --if-absent");
     assert_eq!(program.ok("get locks backup").text(), "mine");
 }
 
@@ -139,8 +199,14 @@ fn an_expiring_value_is_not_moved_to_a_server_that_would_keep_it_for_ever() {
     source.ok("put p s v --ttl 1h");
     let export = source.ok("export").out;
     for ran in [
-        target.with("K2V_ENDPOINT", &proxy.endpoint).run_with_input(&["import"], &export),
-        source.run(&format!("copy --to-endpoint {} --to-bucket {}", proxy.endpoint, target.bucket())),
+        target
+            .with("K2V_ENDPOINT", &proxy.endpoint)
+            .run_with_input(&["import"], &export),
+        source.run(&format!(
+            "copy --to-endpoint {} --to-bucket {}",
+            proxy.endpoint,
+            target.bucket()
+        )),
     ] {
         assert!(ran.code == 1 && ran.err.contains("nor expiry"), "{ran:?}");
     }
@@ -159,8 +225,17 @@ fn take_prints_every_value_that_it_deletes() {
     assert!(["2\n3", "3\n2"].contains(&program.ok("pop q b").text().as_str()));
     let rest = program.ok("take q --limit 10").json_lines();
     assert_eq!(rest[0], json!({"pk": "q", "sk": "c", "v": ["NA=="]}));
-    assert!(rest.len() == 2 && rest[1]["expires"][0].is_number(), "{rest:?}");
-    assert_eq!((program.run("take q --first").code, program.run("pop q b").code), (3, 3));
+    assert!(
+        rest.len() == 2 && rest[1]["expires"][0].is_number(),
+        "{rest:?}"
+    );
+    assert_eq!(
+        (
+            program.run("take q --first").code,
+            program.run("pop q b").code
+        ),
+        (3, 3)
+    );
 }
 
 #[test]
@@ -169,16 +244,26 @@ fn a_session_token_goes_only_with_the_secret_of_the_environment() {
     let program = Program::at(&node, &unique("delegated"));
     let key = &node.credentials;
     let client = K2vClient::new(&key.region, "http://unused", &key.key_id, &key.secret).unwrap();
-    let delegation = Delegation::read_write(Scope::Prefix("ann/".into()), Duration::from_secs(3600));
-    let delegation = Delegation { stored_bytes: std::num::NonZeroU64::new(1000), ..delegation };
-    let ann = client.bucket(program.bucket()).delegate(&delegation).unwrap();
+    let delegation =
+        Delegation::read_write(Scope::Prefix("ann/".into()), Duration::from_secs(3600));
+    let delegation = Delegation {
+        stored_bytes: std::num::NonZeroU64::new(1000),
+        ..delegation
+    };
+    let ann = client
+        .bucket(program.bucket())
+        .delegate(&delegation)
+        .unwrap();
     let ann = program
         .with("AWS_SECRET_ACCESS_KEY", &ann.secret_access_key)
         .with("AWS_SESSION_TOKEN", &ann.session_token);
     ann.ok("put ann/notes s v");
     ann.ok("doctor");
     let full = ann.run(&format!("set ann/notes s {}", "v".repeat(1000)));
-    assert!(full.code == 5 && full.err.contains("quota") && !full.err.contains("disk"), "{full:?}");
+    assert!(
+        full.code == 5 && full.err.contains("quota") && !full.err.contains("disk"),
+        "{full:?}"
+    );
     assert_eq!(ann.run("put bob/notes s v").code, 5);
     ann.ok(&format!("--secret {} put bob/notes s v", key.secret));
     assert_eq!(ann.run("profile add ann").code, 2);

@@ -31,11 +31,17 @@ fn a_hundred_conflicts_among_ten_thousand_items_are_found_and_resolved() {
     let program = Program::shared("conflicts");
     let (lines, planted) = lines();
     assert_eq!(planted.len(), 100);
-    assert_eq!(program.run_with_input(&["import"], lines.as_bytes()).code, 0);
+    assert_eq!(
+        program.run_with_input(&["import"], lines.as_bytes()).code,
+        0
+    );
 
     let found = program.ok("conflicts ls -o jsonl").json_lines();
     let text = |line: &serde_json::Value, field: &str| line[field].as_str().unwrap().to_owned();
-    let found: Vec<_> = found.iter().map(|line| (text(line, "pk"), text(line, "sk"))).collect();
+    let found: Vec<_> = found
+        .iter()
+        .map(|line| (text(line, "pk"), text(line, "sk")))
+        .collect();
     assert_eq!(found.len(), 100);
     assert_eq!(found.iter().cloned().collect::<BTreeSet<_>>(), planted);
     assert_eq!(program.ok("du -o json").json()["total"]["conflicts"], 100);
@@ -43,11 +49,23 @@ fn a_hundred_conflicts_among_ten_thousand_items_are_found_and_resolved() {
     let (pk, sk) = &found[0];
     program.ok_args(&["resolve", pk, sk, "--keep", "1"]);
     let dry = program.ok("resolve --all-partitions --keep 1 --dry-run");
-    assert!(dry.err.contains("99 conflicts would be resolved"), "{}", dry.err);
+    assert!(
+        dry.err.contains("99 conflicts would be resolved"),
+        "{}",
+        dry.err
+    );
     program.ok_args(&["resolve", "--all", pk, "--merge", "printf merged"]);
     program.ok("resolve --all-partitions --keep 2");
     assert_eq!(program.ok("du -o json").json()["total"]["conflicts"], 0);
-    assert_eq!(program.ok("conflicts ls -o json").json(), serde_json::json!([]));
-    let entries = program.ok("du -o json").json()["total"]["entries"].as_u64().unwrap();
-    assert!(entries >= ITEMS as u64 - 1, "at most the one resolved by hand is deleted: {entries}");
+    assert_eq!(
+        program.ok("conflicts ls -o json").json(),
+        serde_json::json!([])
+    );
+    let entries = program.ok("du -o json").json()["total"]["entries"]
+        .as_u64()
+        .unwrap();
+    assert!(
+        entries >= ITEMS as u64 - 1,
+        "at most the one resolved by hand is deleted: {entries}"
+    );
 }

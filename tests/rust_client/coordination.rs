@@ -9,10 +9,18 @@ use troupe_harness::{Home, Process, shared_node, unique};
 
 /// Starts `k2v-cli` with a command whose own child holds the output, and waits until that runs.
 fn start_sleeper(program: &Program, arguments: &str) -> (Process, BufReader<ChildStdout>) {
-    start_script(program, arguments, "(echo started; sleep 180; echo survived) & wait")
+    start_script(
+        program,
+        arguments,
+        "(echo started; sleep 180; echo survived) & wait",
+    )
 }
 
-fn start_script(program: &Program, arguments: &str, script: &str) -> (Process, BufReader<ChildStdout>) {
+fn start_script(
+    program: &Program,
+    arguments: &str,
+    script: &str,
+) -> (Process, BufReader<ChildStdout>) {
     let command = ["--", "sh", "-c", script];
     let mut process = program.start(&arguments.split(' ').chain(command).collect::<Vec<_>>());
     let mut output = BufReader::new(process.child.stdout.take().unwrap());
@@ -24,7 +32,11 @@ fn start_script(program: &Program, arguments: &str, script: &str) -> (Process, B
 
 /// The exit code, once all processes have ended without further output.
 fn end_of((mut process, mut output): (Process, BufReader<ChildStdout>)) -> Option<i32> {
-    assert_eq!(output.read_to_end(&mut Vec::new()).unwrap(), 0, "the command has survived");
+    assert_eq!(
+        output.read_to_end(&mut Vec::new()).unwrap(),
+        0,
+        "the command has survived"
+    );
     process.wait().code()
 }
 
@@ -32,9 +44,21 @@ fn end_of((mut process, mut output): (Process, BufReader<ChildStdout>)) -> Optio
 fn a_lock_is_released_however_its_command_ends() {
     let program = Program::shared("lock");
     let lock = "lock locks a --lease 1h --wait 0";
-    let fence = || program.ok(&format!("{lock} -- printenv K2V_FENCE")).text().trim().parse::<u64>().unwrap();
+    let fence = || {
+        program
+            .ok(&format!("{lock} -- printenv K2V_FENCE"))
+            .text()
+            .trim()
+            .parse::<u64>()
+            .unwrap()
+    };
     let first = fence();
-    assert_eq!(program.shell(&format!("k2v-cli {lock} -- sh -c 'exit 42'")).code, 42);
+    assert_eq!(
+        program
+            .shell(&format!("k2v-cli {lock} -- sh -c 'exit 42'"))
+            .code,
+        42
+    );
     assert_eq!(program.run(&format!("{lock} -- /no/such/program")).code, 1);
     let holder = start_sleeper(&program, lock);
     assert_eq!(program.run(&format!("{lock} -- true")).code, 8);
@@ -61,7 +85,11 @@ fn a_worker_retries_a_failing_job_and_then_moves_it() {
     let worker = r#"k2v-cli work jobs --wait 0.5 --retry-after 0 --max-attempts 2 --dead-letter dead -- \
         sh -c 'job=$(cat); echo $job $K2V_ATTEMPTS; [ $job = good ]'"#;
     let ran = program.shell(worker);
-    assert_eq!(ran.err.matches("moved to the dead letters").count(), 1, "{ran:?}");
+    assert_eq!(
+        ran.err.matches("moved to the dead letters").count(),
+        1,
+        "{ran:?}"
+    );
     assert_eq!(ran.text(), "bad 1\ngood 1\nbad 2\n");
     assert_eq!(program.ok("work dead --wait 0 -- cat").text(), "bad");
     assert_eq!(program.ok("ls jobs -o raw").text().lines().count(), 1);
@@ -73,18 +101,33 @@ fn a_worker_extends_its_lease_and_gives_the_job_back_when_it_is_stopped() {
     let keep = |lease_s: u64| {
         let program = Program::shared("stopped-worker");
         program.ok("enqueue jobs slow");
-        let worker = start_sleeper(&program, &format!("work jobs --lease {lease_s}s --retry-after 0"));
-        if program.ok(&format!("work jobs --wait {}s -- cat", lease_s + 1)).out.is_empty() {
+        let worker = start_sleeper(
+            &program,
+            &format!("work jobs --lease {lease_s}s --retry-after 0"),
+        );
+        if program
+            .ok(&format!("work jobs --wait {}s -- cat", lease_s + 1))
+            .out
+            .is_empty()
+        {
             return Some((program, worker));
         }
         worker.0.signal("HUP");
         end_of(worker);
         None
     };
-    let (program, worker) = [6, 24, 96].into_iter().find_map(keep).expect("the lease is extended");
+    let (program, worker) = [6, 24, 96]
+        .into_iter()
+        .find_map(keep)
+        .expect("the lease is extended");
     worker.0.signal("HUP");
     assert_eq!(end_of(worker), Some(129));
-    assert_eq!(program.ok("work jobs --wait 0.5 -- printenv K2V_ATTEMPTS").text(), "2\n");
+    assert_eq!(
+        program
+            .ok("work jobs --wait 0.5 -- printenv K2V_ATTEMPTS")
+            .text(),
+        "2\n"
+    );
 }
 
 /// A command that goes on until the file `end` is in its folder, and then writes the file `done`.
@@ -94,7 +137,11 @@ const UNTIL_THE_END: &str = "echo started; until [ -e end ]; do sleep 0.05; done
 fn a_lock_is_held_until_the_process_group_of_its_command_is_empty() {
     let home = Home::new();
     let program = Program::shared("group").inside(home.path());
-    let holder = start_script(&program, "lock locks a", &format!("(trap '' TERM; {UNTIL_THE_END}) & wait"));
+    let holder = start_script(
+        &program,
+        "lock locks a",
+        &format!("(trap '' TERM; {UNTIL_THE_END}) & wait"),
+    );
     holder.0.terminate();
     assert_eq!(program.run("lock locks a --wait 1 -- true").code, 8);
     home.write("end", "");
@@ -110,7 +157,11 @@ const DAEMON: &str = "setsid sh -c '(echo started; sleep 180; echo survived) &'"
 #[cfg(target_os = "linux")]
 fn a_descendant_that_leaves_the_process_group_keeps_the_lock_and_gets_its_signals() {
     let program = Program::shared("daemon");
-    let holder = start_script(&program, "lock locks a", &format!("{DAEMON}; exec sleep 180"));
+    let holder = start_script(
+        &program,
+        "lock locks a",
+        &format!("{DAEMON}; exec sleep 180"),
+    );
     holder.0.terminate();
     assert_eq!(end_of(holder), Some(143));
     let holder = start_script(&program, "lock locks a --lease 10s", DAEMON);
@@ -122,7 +173,8 @@ fn a_descendant_that_leaves_the_process_group_keeps_the_lock_and_gets_its_signal
 #[test]
 fn a_lock_does_not_wait_for_a_child_that_it_has_inherited() {
     // `kill` fails if the child has ended.
-    let script = "child=$(sleep 180 >/dev/null & echo $!; exec k2v-cli lock locks a -- true) && kill $child";
+    let script =
+        "child=$(sleep 180 >/dev/null & echo $!; exec k2v-cli lock locks a -- true) && kill $child";
     assert_eq!(Program::shared("inherited").shell(script).code, 0);
 }
 
@@ -136,7 +188,12 @@ fn a_worker_whose_program_cannot_be_started_takes_no_job() {
         let ran = program.run(&format!("work jobs --lease 1h --wait 0 -- {command}"));
         assert!(ran.code == 1 && ran.err.contains("cannot start"), "{ran:?}");
     }
-    assert_eq!(program.ok("work jobs --wait 0.5 -- printenv K2V_ATTEMPTS").text(), "1\n");
+    assert_eq!(
+        program
+            .ok("work jobs --wait 0.5 -- printenv K2V_ATTEMPTS")
+            .text(),
+        "1\n"
+    );
 }
 
 #[test]
@@ -150,11 +207,17 @@ fn sigterm_lets_the_running_job_finish_and_the_worker_takes_no_other() {
     worker.0.terminate();
     let mut stats = program.ok("queue jobs --dead-letter dead -o json").json();
     assert!(stats["oldest_age"].take().as_f64().unwrap() > 0.0);
-    assert_eq!(stats, json!({ "due": 1, "delayed": 1, "leased": 1, "dead": 0, "oldest_age": null }));
+    assert_eq!(
+        stats,
+        json!({ "due": 1, "delayed": 1, "leased": 1, "dead": 0, "oldest_age": null })
+    );
     home.write("end", "");
     assert_eq!(end_of(worker), Some(143));
     let stats = program.ok("queue jobs").text();
-    assert!(stats.starts_with("due: 1\ndelayed: 1\nleased: 0\noldest_age: "), "{stats}");
+    assert!(
+        stats.starts_with("due: 1\ndelayed: 1\nleased: 0\noldest_age: "),
+        "{stats}"
+    );
 }
 
 #[test]
@@ -169,16 +232,26 @@ fn a_worker_and_a_lock_outlast_an_outage_and_report_it() {
         ("lock locks a", "unavailable,full,full", 2, 0),
     ] {
         let proxy = FaultyProxy::start(node.addr, script);
-        let ran = program.with("K2V_ENDPOINT", &proxy.endpoint).run(&format!("{command} -- echo ran"));
+        let ran = program
+            .with("K2V_ENDPOINT", &proxy.endpoint)
+            .run(&format!("{command} -- echo ran"));
         let reported = ran.err.matches("going on after an error").count();
-        assert_eq!((ran.text().as_str(), reported, ran.code), ("ran\n", reports, code), "{ran:?}");
+        assert_eq!(
+            (ran.text().as_str(), reported, ran.code),
+            ("ran\n", reports, code),
+            "{ran:?}"
+        );
     }
 }
 
 #[test]
 fn a_hit_beyond_the_limit_has_the_exit_code_of_a_refusal() {
     let program = Program::shared("rate-limit");
-    let codes = [2, 2, 1, 1, 4].map(|cost| program.run(&format!("rate-limit p ann 3 1h --cost {cost}")).code);
+    let codes = [2, 2, 1, 1, 4].map(|cost| {
+        program
+            .run(&format!("rate-limit p ann 3 1h --cost {cost}"))
+            .code
+    });
     assert_eq!(codes, [0, 8, 0, 8, 2]);
     program.ok("rate-limit p ann 3 1h --reset");
     assert_eq!(program.run("rate-limit p ann 3 1h --cost 3").code, 0);

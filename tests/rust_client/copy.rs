@@ -18,22 +18,33 @@ impl Buckets {
         let node = Node::dev_in(Home::new(), environment);
         let source = Program::at(&node, "source").with("K2V_TO_BUCKET", "target");
         Program::at(&node, "target");
-        let target = source.with("K2V_BUCKET", "target").with("K2V_TO_BUCKET", "source");
+        let target = source
+            .with("K2V_BUCKET", "target")
+            .with("K2V_TO_BUCKET", "source");
         for sk in sort_keys.split_whitespace() {
             source.ok(&format!("put p {sk} old"));
         }
         source.ok("copy");
-        Self { source, target, node }
+        Self {
+            source,
+            target,
+            node,
+        }
     }
 
-    /// As [`copied`](Self::copied). Then the target deletes the item `a`, and collects its tombstone.
+    /// As [`copied`](Self::copied). Then the target deletes the item `a`, and collects its
+    /// tombstone.
     fn with_collected_delete() -> Self {
         let buckets = Self::copied("a b", &[("TROUPE_TOMBSTONE_DELAY_SECONDS", "1")]);
         buckets.target.ok("rm p a");
         let client = buckets.node.client().in_bucket("target");
         wait_until("the tombstone is collected", || {
             let items = client.list(&json!({"partitionKey": "p", "tombstones": true}));
-            if items.len() == 1 { Ok(()) } else { Err(format!("{items:?}")) }
+            if items.len() == 1 {
+                Ok(())
+            } else {
+                Err(format!("{items:?}"))
+            }
         });
         buckets
     }
@@ -43,14 +54,27 @@ impl Buckets {
 fn check_fails(program: &Program, arguments: &str, parts: &[&str]) {
     let ran = program.run(arguments);
     let printed = ran.printed();
-    assert!(ran.code == 1 && !printed.contains("all the same"), "{printed}");
+    assert!(
+        ran.code == 1 && !printed.contains("all the same"),
+        "{printed}"
+    );
     assert!(parts.iter().all(|part| printed.contains(part)), "{printed}");
 }
 
 /// The value of each sort key, or `-`.
 fn values(program: &Program, sort_keys: &str) -> String {
-    let read = sort_keys.split(' ').map(|sk| program.run(&format!("get p {sk}")));
-    read.map(|ran| if ran.code == 3 { "-".into() } else { ran.text() }).collect::<Vec<_>>().join(" ")
+    let read = sort_keys
+        .split(' ')
+        .map(|sk| program.run(&format!("get p {sk}")));
+    read.map(|ran| {
+        if ran.code == 3 {
+            "-".into()
+        } else {
+            ran.text()
+        }
+    })
+    .collect::<Vec<_>>()
+    .join(" ")
 }
 
 #[test]
@@ -62,7 +86,10 @@ fn a_second_copy_keeps_the_writes_of_the_target_and_brings_those_of_the_source()
     for change in ["put p c later", "put p d later", "rm p e"] {
         source.ok(change);
     }
-    let differences = ["3 written only at the target", r#""c": written on both sides"#];
+    let differences = [
+        "3 written only at the target",
+        r#""c": written on both sides"#,
+    ];
     check_fails(source, "copy --dry-run", &differences);
     assert_eq!(values(target, "d e"), "old old");
     check_fails(source, "copy --delete --add-missing", &differences);
@@ -91,7 +118,11 @@ fn a_copy_without_its_records_undoes_nothing() {
     let copy = format!("copy --state {}", elsewhere.path().display());
     check_fails(source, &copy, &["no record of a copy", "--add-missing"]);
     assert_eq!(values(target, "a b"), "- new");
-    check_fails(source, &format!("{copy} --add-missing"), &["1 written on both sides"]);
+    check_fails(
+        source,
+        &format!("{copy} --add-missing"),
+        &["1 written on both sides"],
+    );
     assert_eq!(values(target, "a b"), "old new");
 }
 
@@ -102,7 +133,10 @@ fn a_copy_of_a_prefix_leaves_the_other_partitions_and_their_records() {
         source.ok(change);
     }
     for copy in ["copy -p o --delete", "copy -p q --delete", "copy"] {
-        assert!(source.ok(copy).text().starts_with("1 item copied"), "{copy}");
+        assert!(
+            source.ok(copy).text().starts_with("1 item copied"),
+            "{copy}"
+        );
     }
     assert_eq!(values(target, "a"), "new");
 }
@@ -119,29 +153,46 @@ fn a_refused_item_is_foreseen_and_can_be_skipped() {
     for item in ["a 12345678", "b 123456789", "c 1"] {
         source.ok(&format!("put p {item}"));
     }
-    for (options, expected) in
-        [("--dry-run", "- - -"), ("", "12345678 - -"), ("--skip-errors", "12345678 - 1")]
-    {
-        let refusal = [r#""b": refused by the target"#, "`troupe.value_bytes_max = 9` (now 8)"];
+    for (options, expected) in [
+        ("--dry-run", "- - -"),
+        ("", "12345678 - -"),
+        ("--skip-errors", "12345678 - 1"),
+    ] {
+        let refusal = [
+            r#""b": refused by the target"#,
+            "`troupe.value_bytes_max = 9` (now 8)",
+        ];
         check_fails(&source, &format!("copy {options}"), &refusal);
         assert_eq!(values(&target, "a b c"), expected);
     }
-    for (variable, side) in [("AWS_SECRET_ACCESS_KEY", "source"), ("K2V_TO_SECRET_ACCESS_KEY", "target")] {
+    for (variable, side) in [
+        ("AWS_SECRET_ACCESS_KEY", "source"),
+        ("K2V_TO_SECRET_ACCESS_KEY", "target"),
+    ] {
         let ran = source.with(variable, &"9".repeat(64)).run("copy");
-        assert!(ran.code == 5 && ran.err.contains(&format!("at the {side}: access denied")), "{ran:?}");
+        assert!(
+            ran.code == 5 && ran.err.contains(&format!("at the {side}: access denied")),
+            "{ran:?}"
+        );
     }
 }
 
 #[test]
 #[ignore = "needs python3"]
 fn a_write_whose_answer_is_lost_is_recognised_also_after_a_kill() {
-    let Buckets { source, target, node } = &Buckets::copied("", &[]);
+    let Buckets {
+        source,
+        target,
+        node,
+    } = &Buckets::copied("", &[]);
     let proxy = FaultyProxy::start(node.addr, "lose+");
     let source = source.with("K2V_TO_ENDPOINT", &proxy.endpoint);
     source.ok("put p a old");
     let mut copy = source.start(&["copy"]);
     let client = node.client().in_bucket("target");
-    wait_until("the write is applied", || client.get("p", "a").with_status(200));
+    wait_until("the write is applied", || {
+        client.get("p", "a").with_status(200)
+    });
     copy.kill();
     source.ok("put p a new");
     source.ok("copy");

@@ -27,7 +27,10 @@ fn a_conflict_is_resolved_in_the_editor_with_every_sibling_in_sight() {
         ("exit 3", "the editor failed"),
     ] {
         let ran = editor(script).run_args(&resolve);
-        assert!(ran.code == 1 && ran.err.contains("nothing was done") && ran.err.contains(why), "{ran:?}");
+        assert!(
+            ran.code == 1 && ran.err.contains("nothing was done") && ran.err.contains(why),
+            "{ran:?}"
+        );
     }
     let buffer = fs::read_to_string(&seen).unwrap();
     for text in [
@@ -37,7 +40,11 @@ fn a_conflict_is_resolved_in_the_editor_with_every_sibling_in_sight() {
     ] {
         assert!(buffer.contains(text), "{buffer}");
     }
-    assert_eq!(program.run("get pk sk").code, 4, "nothing was written so far");
+    assert_eq!(
+        program.run("get pk sk").code,
+        4,
+        "nothing was written so far"
+    );
 
     // VISUAL wins over EDITOR, and may have arguments.
     let both = editor("exit 3").with("VISUAL", "sed -i s/pear/plum/");
@@ -48,9 +55,16 @@ fn a_conflict_is_resolved_in_the_editor_with_every_sibling_in_sight() {
     plant(&program, "dry");
     let dry = editor("sed -i /pear/d \"$1\"").ok("resolve pk dry --edit --dry-run");
     assert!(dry.text().contains("would write dry: # apple"), "{dry:?}");
-    assert_eq!(editor("true").run("resolve pk dry").code, 2, "without a terminal it is not opened unasked");
+    assert_eq!(
+        editor("true").run("resolve pk dry").code,
+        2,
+        "without a terminal it is not opened unasked"
+    );
     program.ok_args(&["put", "pk", "bytes", "text"]);
     program.ok("insert pk bytes -b /w==");
     let refused = editor("true").run("resolve pk bytes --edit");
-    assert!(refused.code == 2 && refused.err.contains("is not text"), "{refused:?}");
+    assert!(
+        refused.code == 2 && refused.err.contains("is not text"),
+        "{refused:?}"
+    );
 }

@@ -19,9 +19,15 @@ fn start(home: Home, addr: SocketAddr) -> Node {
 }
 
 fn library(addrs: &[SocketAddr], policy: RetryPolicy) -> Bucket {
-    let Credentials { key_id, secret, region } = Credentials::of(KEY);
+    let Credentials {
+        key_id,
+        secret,
+        region,
+    } = Credentials::of(KEY);
     let builder = K2vClient::builder(region, format!("http://{}", addrs[0]), key_id, secret);
-    let builder = addrs[1..].iter().fold(builder, |builder, addr| builder.also_at(&format!("http://{addr}")));
+    let builder = addrs[1..].iter().fold(builder, |builder, addr| {
+        builder.also_at(&format!("http://{addr}"))
+    });
     builder.retry(policy).build().unwrap().bucket(BUCKET)
 }
 
@@ -31,20 +37,38 @@ async fn the_first_healthy_endpoint_is_asked_and_one_that_failed_again_later() {
     let first = start(Home::new(), addrs[0]);
     let second = start(Home::new(), addrs[1]);
     for (node, name) in [(&first, "first"), (&second, "second")] {
-        library(&[node.addr], RetryPolicy::default()).insert_item("pk", "who", name, None).await.unwrap();
+        library(&[node.addr], RetryPolicy::default())
+            .insert_item("pk", "who", name, None)
+            .await
+            .unwrap();
     }
     let both = library(&addrs, RetryPolicy::default());
     let who = || async {
-        String::from_utf8(both.read_item("pk", "who").await.unwrap().value().unwrap().unwrap().to_vec())
-            .unwrap()
+        String::from_utf8(
+            both.read_item("pk", "who")
+                .await
+                .unwrap()
+                .value()
+                .unwrap()
+                .unwrap()
+                .to_vec(),
+        )
+        .unwrap()
     };
     assert_eq!(who().await, "first");
     let home = first.kill();
-    assert_eq!(who().await, "second", "the call that finds the first away goes on at the second");
+    assert_eq!(
+        who().await,
+        "second",
+        "the call that finds the first away goes on at the second"
+    );
     let _first = start(home, addrs[0]);
     let begun = Instant::now();
     while who().await != "first" {
-        assert!(begun.elapsed() < TIMEOUT, "an endpoint that is back is not asked again");
+        assert!(
+            begun.elapsed() < TIMEOUT,
+            "an endpoint that is back is not asked again"
+        );
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -71,7 +95,9 @@ async fn through_one_endpoint_a_restart_shows_nothing_but_honest_errors() {
                         kept.push(sk);
                         acknowledged.send_replace(());
                     }
-                    Err(Error::Unavailable(_) | Error::Connect { .. } | Error::OutcomeUnknown(_)) => {
+                    Err(
+                        Error::Unavailable(_) | Error::Connect { .. } | Error::OutcomeUnknown(_),
+                    ) => {
                         failed += 1;
                     }
                     Err(other) => panic!("{other}"),
@@ -82,16 +108,26 @@ async fn through_one_endpoint_a_restart_shows_nothing_but_honest_errors() {
     });
     for is_killed in [false, true] {
         acknowledgements.mark_unchanged();
-        tokio::time::timeout(TIMEOUT, acknowledgements.changed()).await.unwrap().unwrap();
+        tokio::time::timeout(TIMEOUT, acknowledgements.changed())
+            .await
+            .unwrap()
+            .unwrap();
         let restart = move || start(if is_killed { node.kill() } else { node.stop() }, addr);
         node = tokio::task::spawn_blocking(restart).await.unwrap();
     }
     is_over.store(true, Ordering::Relaxed);
     let (kept, failed) = writer.await.unwrap();
-    assert!(!kept.is_empty() && failed > 0, "{} kept, {failed} failed", kept.len());
+    assert!(
+        !kept.is_empty() && failed > 0,
+        "{} kept, {failed} failed",
+        kept.len()
+    );
     let bucket = library(&[addr], RetryPolicy::default());
     for sk in kept {
-        assert!(bucket.read_item("pk", &sk).await.is_ok(), "{sk} was acknowledged");
+        assert!(
+            bucket.read_item("pk", &sk).await.is_ok(),
+            "{sk} was acknowledged"
+        );
     }
 }
 
@@ -100,10 +136,20 @@ async fn a_frozen_node_costs_each_writer_one_call_at_most_and_readers_none() {
     const WRITERS: usize = 8;
     let addrs = [free_address(), free_address(), free_address()];
     let nodes = addrs.map(|addr| start(Home::new(), addr));
-    let Credentials { key_id, secret, region } = Credentials::of(KEY);
+    let Credentials {
+        key_id,
+        secret,
+        region,
+    } = Credentials::of(KEY);
     let builder = K2vClient::builder(region, format!("http://{}", addrs[0]), key_id, secret);
-    let builder = builder.also_at(&format!("http://{}", addrs[1])).also_at(&format!("http://{}", addrs[2]));
-    let bucket = builder.request_timeout(Duration::from_secs(5)).build().unwrap().bucket(BUCKET);
+    let builder = builder
+        .also_at(&format!("http://{}", addrs[1]))
+        .also_at(&format!("http://{}", addrs[2]));
+    let bucket = builder
+        .request_timeout(Duration::from_secs(5))
+        .build()
+        .unwrap()
+        .bucket(BUCKET);
     let written = Arc::new(AtomicUsize::new(0));
     let is_over = Arc::new(AtomicBool::new(false));
     let writers: Vec<_> = (0..WRITERS)
@@ -116,9 +162,14 @@ async fn a_frozen_node_costs_each_writer_one_call_at_most_and_readers_none() {
                 let mut number = 0;
                 while !is_over.load(Ordering::Relaxed) {
                     number += 1;
-                    match bucket.insert_item("pk", &format!("{writer} {number}"), "x", None).await {
+                    match bucket
+                        .insert_item("pk", &format!("{writer} {number}"), "x", None)
+                        .await
+                    {
                         Ok(()) => _ = written.fetch_add(1, Ordering::Relaxed),
-                        Err(Error::OutcomeUnknown(cause)) if matches!(*cause, Error::Timeout { .. }) => {
+                        Err(Error::OutcomeUnknown(cause))
+                            if matches!(*cause, Error::Timeout { .. }) =>
+                        {
                             failed += 1;
                         }
                         Err(other) => panic!("{other}"),
@@ -137,13 +188,19 @@ async fn a_frozen_node_costs_each_writer_one_call_at_most_and_readers_none() {
     until_written(100).await;
     nodes[0].signal("STOP");
     for _ in 0..100 {
-        assert!(matches!(bucket.read_item("pk", "none").await, Err(Error::NoSuchKey(_))));
+        assert!(matches!(
+            bucket.read_item("pk", "none").await,
+            Err(Error::NoSuchKey(_))
+        ));
     }
     until_written(100).await;
     is_over.store(true, Ordering::Relaxed);
     for writer in writers {
         let failed = writer.await.unwrap();
-        assert!(failed <= 1, "{failed} calls of one writer waited for a node that does not answer");
+        assert!(
+            failed <= 1,
+            "{failed} calls of one writer waited for a node that does not answer"
+        );
     }
     nodes[0].signal("CONT");
 }
@@ -152,10 +209,17 @@ async fn a_frozen_node_costs_each_writer_one_call_at_most_and_readers_none() {
 fn each_command_finds_the_node_that_answers() {
     let addrs = [free_address(), free_address()];
     let nodes = addrs.map(|addr| start(Home::new(), addr));
-    let Credentials { key_id, secret, region } = Credentials::of(KEY);
+    let Credentials {
+        key_id,
+        secret,
+        region,
+    } = Credentials::of(KEY);
     // A client that waited for the first node would wait for an hour.
     let program = Program::nowhere()
-        .with("K2V_ENDPOINT", &format!("http://{},http://{}", addrs[0], addrs[1]))
+        .with(
+            "K2V_ENDPOINT",
+            &format!("http://{},http://{}", addrs[0], addrs[1]),
+        )
         .with("AWS_REGION", &region)
         .with("AWS_ACCESS_KEY_ID", &key_id)
         .with("AWS_SECRET_ACCESS_KEY", &secret)
@@ -173,7 +237,10 @@ fn each_command_finds_the_node_that_answers() {
     // On a busy machine, the other node may miss a short timeout too.
     let other_node_works = |seconds| {
         let found = program.run(&format!("--request-timeout {seconds} doctor"));
-        assert!(found.code == 7 && found.text().contains("did not respond"), "{found:?}");
+        assert!(
+            found.code == 7 && found.text().contains("did not respond"),
+            "{found:?}"
+        );
         found.text().contains("round trip")
     };
     assert!([1, 4, 16].into_iter().any(other_node_works));
@@ -185,11 +252,20 @@ fn a_list_of_endpoints_is_as_good_as_its_best() {
     let program = Program::at(&node, &unique("endpoints"));
     let list = format!("http://{}, http://{}", free_address(), node.addr);
     program.with("K2V_ENDPOINT", &list).ok("put pk sk value");
-    assert_eq!(program.with("K2V_ENDPOINT", "").ok_args(&["-e", &list, "get", "pk", "sk"]).text(), "value");
+    assert_eq!(
+        program
+            .with("K2V_ENDPOINT", "")
+            .ok_args(&["-e", &list, "get", "pk", "sk"])
+            .text(),
+        "value"
+    );
 
     let home = Home::new();
     std::fs::create_dir(home.path().join("k2v")).unwrap();
-    home.write("k2v/config.toml", &format!("[profile.cluster]\nendpoint = \"{list}\"\n"));
+    home.write(
+        "k2v/config.toml",
+        &format!("[profile.cluster]\nendpoint = \"{list}\"\n"),
+    );
     let profiled = program.with("XDG_CONFIG_HOME", home.path().to_str().unwrap());
     assert_eq!(profiled.ok("--profile cluster get pk sk").text(), "value");
 }
@@ -199,9 +275,28 @@ fn the_doctor_looks_at_each_of_them() {
     let node = shared_node();
     let program = Program::at(&node, &unique("endpoints-doctor"));
     let here = format!("http://{}", node.addr);
-    let twice = program.with("K2V_ENDPOINT", &format!("{here},{here}")).ok("doctor -o json").json();
-    let checks: Vec<_> = twice.as_array().unwrap().iter().map(|finding| &finding["check"]).collect();
-    assert_eq!(checks, ["settings", "endpoint", "clock", "endpoint", "clock", "reading", "round trip"]);
+    let twice = program
+        .with("K2V_ENDPOINT", &format!("{here},{here}"))
+        .ok("doctor -o json")
+        .json();
+    let checks: Vec<_> = twice
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|finding| &finding["check"])
+        .collect();
+    assert_eq!(
+        checks,
+        [
+            "settings",
+            "endpoint",
+            "clock",
+            "endpoint",
+            "clock",
+            "reading",
+            "round trip"
+        ]
+    );
     let dead = program.with("K2V_ENDPOINT", &format!("{here},http://{}", free_address()));
     let found = dead.run("doctor");
     assert_eq!(found.code, 6, "{found:?}");
@@ -226,9 +321,14 @@ fn the_command_line_has_the_listed_outcome_of_each_fault() {
                     .run(&format!("--request-timeout 3600 {command}"));
                 match (case.outcome.as_str(), case.call, ran.code) {
                     ("ok", "get", 0) => assert_eq!(ran.text(), "v"),
-                    ("ok", _, 0) => assert_eq!(program.ok(&format!("get p {}", case.name)).text(), "1"),
+                    ("ok", _, 0) => {
+                        assert_eq!(program.ok(&format!("get p {}", case.name)).text(), "1")
+                    }
                     ("unknown", _, 6) => {
-                        assert!(ran.err.contains("outcome of the write is unknown"), "{ran:?}");
+                        assert!(
+                            ran.err.contains("outcome of the write is unknown"),
+                            "{ran:?}"
+                        );
                     }
                     _ => panic!("{case:?}: {ran:?}"),
                 }
@@ -245,7 +345,8 @@ fn connection_urls_are_those_of_the_vectors() {
             "region": url.region, "sessionToken": url.session_token,
         })
     };
-    for vector in serde_json::from_str::<Vec<Value>>(include_str!("../vectors/urls.json")).unwrap() {
+    for vector in serde_json::from_str::<Vec<Value>>(include_str!("../vectors/urls.json")).unwrap()
+    {
         let text = vector["url"].as_str().unwrap();
         let parsed = text.parse::<ConnectionUrl>();
         assert!(!format!("{parsed:?}").contains("hush"), "{parsed:?}");
@@ -262,13 +363,22 @@ fn connection_urls_are_those_of_the_vectors() {
 #[test]
 fn a_url_in_the_wrong_place_is_refused_without_its_secret() {
     const URL: &str = "k2v://GK1:hush@localhost:1/bucket";
-    let program = Program::nowhere().with("K2V_ENDPOINT", "http://localhost:1").with("K2V_BUCKET", "b");
-    let program = program.with("AWS_ACCESS_KEY_ID", "GK1").with("AWS_SECRET_ACCESS_KEY", "unrelated-secret");
-    let lines =
-        ["", "doctor ", "ls ", "ls --endpoint=", "copy --to-profile "].map(|line| format!("{line}{URL}"));
+    let program = Program::nowhere()
+        .with("K2V_ENDPOINT", "http://localhost:1")
+        .with("K2V_BUCKET", "b");
+    let program = program
+        .with("AWS_ACCESS_KEY_ID", "GK1")
+        .with("AWS_SECRET_ACCESS_KEY", "unrelated-secret");
+    let lines = ["", "doctor ", "ls ", "ls --endpoint=", "copy --to-profile "]
+        .map(|line| format!("{line}{URL}"));
     let mut runs: Vec<_> = lines.iter().map(|line| program.run(line)).collect();
     runs.push(program.run("--debug --endpoint http://GK1:hush@localhost:1 doctor"));
-    for name in ["K2V_ENDPOINT", "K2V_BUCKET", "K2V_PROFILE", "AWS_ACCESS_KEY_ID"] {
+    for name in [
+        "K2V_ENDPOINT",
+        "K2V_BUCKET",
+        "K2V_PROFILE",
+        "AWS_ACCESS_KEY_ID",
+    ] {
         runs.push(program.with(name, URL).run("--debug doctor"));
     }
     for ran in runs {
@@ -280,23 +390,50 @@ fn a_url_in_the_wrong_place_is_refused_without_its_secret() {
 fn the_url_that_troupe_prints_replaces_the_other_variables() {
     let node = Node::dev();
     let url = &node.exports["K2V_URL"];
-    let foreign = Program::nowhere().with("AWS_REGION", "eu-west-1").with("AWS_SESSION_TOKEN", "foreign");
+    let foreign = Program::nowhere()
+        .with("AWS_REGION", "eu-west-1")
+        .with("AWS_SESSION_TOKEN", "foreign");
     let program = foreign
         .with("AWS_ACCESS_KEY_ID", "AKIA")
         .with("K2V_ENDPOINT", &node.exports["K2V_ENDPOINT"])
         .with("K2V_URL", url);
     program.ok("set p s v");
-    assert!(!program.ok("--debug doctor").printed().contains(&node.credentials.secret));
-    let ambiguous = program.with("K2V_BUCKET", "other").run("rm --all-partitions --yes");
-    assert!(ambiguous.code == 2 && ambiguous.err.contains("different buckets"), "{ambiguous:?}");
-    let ambiguous = program.with("K2V_ENDPOINT", "http://elsewhere").run("set p s w");
-    assert!(ambiguous.code == 2 && ambiguous.err.contains("different servers"), "{ambiguous:?}");
+    assert!(
+        !program
+            .ok("--debug doctor")
+            .printed()
+            .contains(&node.credentials.secret)
+    );
+    let ambiguous = program
+        .with("K2V_BUCKET", "other")
+        .run("rm --all-partitions --yes");
+    assert!(
+        ambiguous.code == 2 && ambiguous.err.contains("different buckets"),
+        "{ambiguous:?}"
+    );
+    let ambiguous = program
+        .with("K2V_ENDPOINT", "http://elsewhere")
+        .run("set p s w");
+    assert!(
+        ambiguous.code == 2 && ambiguous.err.contains("different servers"),
+        "{ambiguous:?}"
+    );
 
     let target = Program::at(&node, "target");
     let created = node.cli.run(&["key", "create", "app"]);
-    node.cli.run(&["bucket", "allow", "target", "--read", "--write", "--key", "app"]);
-    let new_url = created.split_once("export K2V_URL='").unwrap().1.trim().trim_end_matches('\'');
+    node.cli.run(&[
+        "bucket", "allow", "target", "--read", "--write", "--key", "app",
+    ]);
+    let new_url = created
+        .split_once("export K2V_URL='")
+        .unwrap()
+        .1
+        .trim()
+        .trim_end_matches('\'');
     let new_url = new_url.replace("HOST:PORT/BUCKET", &format!("{}/target", node.addr));
     program.with("K2V_TO_URL", &new_url).ok("copy");
-    assert_eq!(target.with("AWS_REGION", "eu-west-1").ok("get p s").text(), "v");
+    assert_eq!(
+        target.with("AWS_REGION", "eu-west-1").ok("get p s").text(),
+        "v"
+    );
 }

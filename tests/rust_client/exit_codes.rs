@@ -22,17 +22,42 @@ fn every_kind_of_failure_has_its_code_and_says_what_to_do() {
     check(&program, "get pk sk", 4, "k2v-cli resolve pk sk --keep N");
     check(&program, "-s wrong ls", 5, "k2v-cli doctor");
     check(&program, "-r elsewhere ls", 5, "--region");
-    check(&program, "-e http://127.0.0.1:9 --request-timeout 5 ls", 6, "that the server runs");
-    check(&program, "insert pk sk -c forged -t x", 2, "Read the item again");
-    check(&program, "delete-range pk", 2, "--all for the whole partition");
+    check(
+        &program,
+        "-e http://127.0.0.1:9 --request-timeout 5 ls",
+        6,
+        "that the server runs",
+    );
+    check(
+        &program,
+        "insert pk sk -c forged -t x",
+        2,
+        "Read the item again",
+    );
+    check(
+        &program,
+        "delete-range pk",
+        2,
+        "--all for the whole partition",
+    );
     check(&program, "read-index -c", 2, "unexpected argument '-c'");
     check(&program, "insert pk sk", 2, "--text");
     check(&program, "insert pk sk -b ???", 2, "not base64");
     check(&program, "frobnicate", 2, "unrecognized subcommand");
     check(&Program::nowhere(), "ls", 2, "K2V_ENDPOINT");
     check(&program.with("K2V_BUCKET", ""), "ls", 2, "--bucket NAME");
-    check(&program, "--profile nobody ls", 2, "there is no profile \"nobody\"");
-    check(&program, "import /nonexistent", 1, "cannot open /nonexistent");
+    check(
+        &program,
+        "--profile nobody ls",
+        2,
+        "there is no profile \"nobody\"",
+    );
+    check(
+        &program,
+        "import /nonexistent",
+        1,
+        "cannot open /nonexistent",
+    );
 }
 
 #[test]
@@ -40,8 +65,13 @@ fn with_json_an_error_is_one_object_and_nothing_else() {
     let program = Program::shared("json-errors");
     let check = |arguments: &str, code: i32, name: &str| {
         let ran = program.run(arguments);
-        assert_eq!((ran.code, ran.out.as_slice()), (code, b"".as_slice()), "{arguments}: {ran:?}");
-        let error: serde_json::Value = serde_json::from_str(&ran.err).unwrap_or_else(|_| panic!("{ran:?}"));
+        assert_eq!(
+            (ran.code, ran.out.as_slice()),
+            (code, b"".as_slice()),
+            "{arguments}: {ran:?}"
+        );
+        let error: serde_json::Value =
+            serde_json::from_str(&ran.err).unwrap_or_else(|_| panic!("{ran:?}"));
         assert_eq!(
             (error["code"].as_str(), error["exit_code"].as_i64()),
             (Some(name), Some(i64::from(code)))
@@ -53,14 +83,20 @@ fn with_json_an_error_is_one_object_and_nothing_else() {
         error
     };
     let missing = check("get pk sk -o json", 3, "NoSuchKey");
-    assert!(missing["hint"].as_str().unwrap().contains("k2v-cli ls"), "{missing}");
+    assert!(
+        missing["hint"].as_str().unwrap().contains("k2v-cli ls"),
+        "{missing}"
+    );
     check("ls --bucket no-such-bucket -o jsonl", 3, "NoSuchBucket");
     check("-s wrong ls -o json", 5, "AccessDenied");
     check("-e http://127.0.0.1:9 get pk sk -o json", 6, "Unavailable");
     check("rm pk --output=json", 2, "Usage");
     let refused = check("-o json frobnicate", 2, "Usage");
     assert!(
-        refused["message"].as_str().unwrap().contains("unrecognized subcommand 'frobnicate'"),
+        refused["message"]
+            .as_str()
+            .unwrap()
+            .contains("unrecognized subcommand 'frobnicate'"),
         "{refused}"
     );
     check("-o json get pk", 2, "Usage");
@@ -85,7 +121,10 @@ fn the_error_of_a_read_does_not_mention_writes() {
     let read = program.run("--request-timeout 1 get pk sk");
     assert!(read.code == 7 && !read.err.contains("rit"), "{read:?}");
     let written = program.run("--request-timeout 1 put --blind pk sk x");
-    assert!(written.code == 7 && written.err.contains("may have been applied"), "{written:?}");
+    assert!(
+        written.code == 7 && written.err.contains("may have been applied"),
+        "{written:?}"
+    );
 }
 
 #[test]
@@ -98,7 +137,12 @@ fn a_server_that_accepts_and_says_nothing_is_a_timeout() {
         .with("AWS_ACCESS_KEY_ID", "GK000000000000000000000000")
         .with("AWS_SECRET_ACCESS_KEY", "hush-hush-hush")
         .with("K2V_BUCKET", "b");
-    check(&program, "--request-timeout 1 get pk sk", 7, "--request-timeout");
+    check(
+        &program,
+        "--request-timeout 1 get pk sk",
+        7,
+        "--request-timeout",
+    );
 }
 
 #[test]
@@ -106,7 +150,12 @@ fn debugging_says_where_settings_come_from_and_hides_the_secret() {
     let node = shared_node();
     let program = Program::at(&node, &unique("debug"));
     check(&program, "--debug read pk sk", 3, "the endpoint is http://");
-    check(&program, "--debug read pk sk", 3, "the secret is set, from the environment");
+    check(
+        &program,
+        "--debug read pk sk",
+        3,
+        "the secret is set, from the environment",
+    );
     let ran = program.run("--debug -s another-secret-entirely ls");
     assert_eq!(ran.code, 5);
     assert!(!ran.err.contains("another-secret-entirely"), "{ran:?}");
@@ -131,15 +180,24 @@ fn profiles_say_where_to_go_and_win_over_the_environment_when_named() {
     home.write("k2v/config.toml", &profiles);
     let profiled = Program::nowhere().with("XDG_CONFIG_HOME", home.path().to_str().unwrap());
     assert_eq!(profiled.ok("--profile here get pk sk").text(), "value");
-    assert_eq!(profiled.with("K2V_PROFILE", "here").ok("get pk sk").text(), "value");
+    assert_eq!(
+        profiled.with("K2V_PROFILE", "here").ok("get pk sk").text(),
+        "value"
+    );
     check(&profiled, "get pk sk", 2, "K2V_ENDPOINT");
     let mixed = program.with("XDG_CONFIG_HOME", home.path().to_str().unwrap());
     assert_eq!(mixed.ok("get pk sk").text(), "value");
     check(&mixed, "get --profile broken pk sk", 6, "127.0.0.1:9");
-    home.write("k2v/config.toml", "[profile.here]\nsekret = \"hush-hush\"\n");
+    home.write(
+        "k2v/config.toml",
+        "[profile.here]\nsekret = \"hush-hush\"\n",
+    );
     let refused = profiled.run("--profile here ls");
     assert_eq!(refused.code, 2);
-    assert!(refused.err.contains("config.toml line 2") && !refused.err.contains("hush-hush"), "{refused:?}");
+    assert!(
+        refused.err.contains("config.toml line 2") && !refused.err.contains("hush-hush"),
+        "{refused:?}"
+    );
 }
 
 #[test]
@@ -147,17 +205,53 @@ fn the_doctor_says_what_is_wrong() {
     let node = shared_node();
     let program = Program::at(&node, &unique("doctor"));
     let findings = program.ok("doctor -o json").json();
-    let checks: Vec<_> = findings.as_array().unwrap().iter().map(|finding| &finding["check"]).collect();
-    assert_eq!(checks, ["settings", "endpoint", "clock", "reading", "round trip"]);
-    assert!(findings.as_array().unwrap().iter().all(|finding| finding["verdict"] == "good"), "{findings}");
-    check(&program, "-s wrong doctor", 5, "the credentials check failed");
-    check(&program, "--bucket no-such-bucket doctor", 3, "the bucket check failed");
-    check(&program, "-e http://127.0.0.1:9 doctor", 6, "the endpoint check failed");
-    check(&Program::nowhere(), "doctor", 2, "the settings check failed");
+    let checks: Vec<_> = findings
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|finding| &finding["check"])
+        .collect();
+    assert_eq!(
+        checks,
+        ["settings", "endpoint", "clock", "reading", "round trip"]
+    );
+    assert!(
+        findings
+            .as_array()
+            .unwrap()
+            .iter()
+            .all(|finding| finding["verdict"] == "good"),
+        "{findings}"
+    );
+    check(
+        &program,
+        "-s wrong doctor",
+        5,
+        "the credentials check failed",
+    );
+    check(
+        &program,
+        "--bucket no-such-bucket doctor",
+        3,
+        "the bucket check failed",
+    );
+    check(
+        &program,
+        "-e http://127.0.0.1:9 doctor",
+        6,
+        "the endpoint check failed",
+    );
+    check(
+        &Program::nowhere(),
+        "doctor",
+        2,
+        "the settings check failed",
+    );
 
     let reader = node.admin().create_key("reader", &node.credentials.region);
     let id = node.admin().create_bucket(&unique("doctor-reader"));
-    node.admin().allow(&id, &reader, &[troupe_harness::admin::READ]);
+    node.admin()
+        .allow(&id, &reader, &[troupe_harness::admin::READ]);
     let reader = program
         .with("AWS_ACCESS_KEY_ID", &reader.key_id)
         .with("AWS_SECRET_ACCESS_KEY", &reader.secret)
@@ -171,7 +265,12 @@ fn a_reader_that_has_seen_enough_is_no_error() {
     let node = shared_node();
     let program = Program::at(&node, &unique("pipe"));
     let items: String = (0..5_000)
-        .map(|number| format!("{{\"pk\":\"p\",\"sk\":\"{number:05}\",\"v\":[\"{}\"]}}\n", "A".repeat(64)))
+        .map(|number| {
+            format!(
+                "{{\"pk\":\"p\",\"sk\":\"{number:05}\",\"v\":[\"{}\"]}}\n",
+                "A".repeat(64)
+            )
+        })
         .collect();
     let imported = program.run_with_input(&["import"], items.as_bytes());
     assert_eq!(imported.code, 0, "{imported:?}");

@@ -1,4 +1,5 @@
-//! The endpoints of `tests/python_js/proxy.py`, which describes their scripts, and the faults that every client meets there.
+//! The endpoints of `tests/python_js/proxy.py`, which describes their scripts, and the faults that
+//! every client meets there.
 
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
@@ -10,9 +11,16 @@ use troupe_harness::{Connection, Process, Request};
 /// One process serves all tests. It ends with this program, which holds its input.
 static CONTROL: LazyLock<(Process, SocketAddr)> = LazyLock::new(|| {
     let mut command = Command::new("python3");
-    command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/python_js/proxy.py"));
+    command.arg(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/python_js/proxy.py"
+    ));
     let mut process = Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
-    let port = BufReader::new(process.child.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+    let port = BufReader::new(process.child.stdout.take().unwrap())
+        .lines()
+        .next()
+        .unwrap()
+        .unwrap();
     (process, format!("127.0.0.1:{port}").parse().unwrap())
 });
 
@@ -23,7 +31,9 @@ pub(crate) struct FaultyProxy {
 
 impl FaultyProxy {
     pub(crate) fn start(node: SocketAddr, script: &str) -> Self {
-        Self { endpoint: control(&format!("/endpoint/{script}"), &node.to_string()) }
+        Self {
+            endpoint: control(&format!("/endpoint/{script}"), &node.to_string()),
+        }
     }
 
     pub(crate) fn set_script(&self, script: &str) {
@@ -37,7 +47,9 @@ impl FaultyProxy {
 
     /// How many writes have arrived.
     pub(crate) fn writes(&self) -> usize {
-        control(&format!("/writes/{}", self.port()), "").parse().unwrap()
+        control(&format!("/writes/{}", self.port()), "")
+            .parse()
+            .unwrap()
     }
 
     fn port(&self) -> &str {
@@ -58,20 +70,39 @@ pub(crate) struct FaultCase {
 /// The cases of `tests/vectors/faults.json`.
 pub(crate) fn fault_cases(node: SocketAddr) -> Vec<FaultCase> {
     let mut cases = Vec::new();
-    for fault in serde_json::from_str::<Vec<Value>>(include_str!("../vectors/faults.json")).unwrap() {
-        let scripts: Vec<_> =
-            fault["endpoints"].as_array().unwrap().iter().filter_map(Value::as_str).collect();
+    for fault in serde_json::from_str::<Vec<Value>>(include_str!("../vectors/faults.json")).unwrap()
+    {
+        let scripts: Vec<_> = fault["endpoints"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter_map(Value::as_str)
+            .collect();
         for call in ["get", "incr", "insert"] {
-            let Some(outcome) = fault[call].as_str() else { continue };
-            let endpoints: Vec<_> =
-                scripts.iter().map(|script| FaultyProxy::start(node, script).endpoint).collect();
+            let Some(outcome) = fault[call].as_str() else {
+                continue;
+            };
+            let endpoints: Vec<_> = scripts
+                .iter()
+                .map(|script| FaultyProxy::start(node, script).endpoint)
+                .collect();
             let name = format!("{call}/{}", scripts.join("/"));
-            cases.push(FaultCase { name, endpoints: endpoints.join(","), call, outcome: outcome.to_owned() });
+            cases.push(FaultCase {
+                name,
+                endpoints: endpoints.join(","),
+                call,
+                outcome: outcome.to_owned(),
+            });
         }
     }
     cases
 }
 
 fn control(path: &str, query: &str) -> String {
-    Connection::open(CONTROL.1).unwrap().call(&Request::new("POST", path, query)).unwrap().text().to_owned()
+    Connection::open(CONTROL.1)
+        .unwrap()
+        .call(&Request::new("POST", path, query))
+        .unwrap()
+        .text()
+        .to_owned()
 }

@@ -16,26 +16,46 @@ fn the_five_commands_of_the_page_move_a_bucket_to_troupe_and_back() {
     let page = PAGE
         .replace(
             "troupe garage",
-            &format!("'{}' -c '{}' garage", program().display(), node.cli.file.display()),
+            &format!(
+                "'{}' -c '{}' garage",
+                program().display(),
+                node.cli.file.display()
+            ),
         )
-        .replace("garage.token", garage.home.write("token", Garage::TOKEN).to_str().unwrap())
+        .replace(
+            "garage.token",
+            garage.home.write("token", Garage::TOKEN).to_str().unwrap(),
+        )
         .replace("garage:3900", &garage.s3_addr.to_string())
         .replace("garage:3903", &garage.admin_addr.to_string())
         .replace("garage:3904", &garage.k2v_addr.to_string())
         .replace("troupe:3904", &node.addr.to_string());
-    let blocks: Vec<_> = page.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next()).collect();
-    let [names, plan, first, last, back] = blocks[..] else { panic!("{blocks:?}") };
+    let blocks: Vec<_> = page
+        .split("```sh\n")
+        .skip(1)
+        .filter_map(|rest| rest.split("```").next())
+        .collect();
+    let [names, plan, first, last, back] = blocks[..] else {
+        panic!("{blocks:?}")
+    };
     let user = Program::nowhere()
         .with("AWS_REGION", "garage")
         .with("AWS_ACCESS_KEY_ID", &key.key_id)
         .with("AWS_SECRET_ACCESS_KEY", &key.secret);
-    let [old, new] = [garage.k2v_addr, node.addr]
-        .map(|addr| user.with("K2V_ENDPOINT", &format!("http://{addr}")).with("K2V_BUCKET", "mail"));
+    let [old, new] = [garage.k2v_addr, node.addr].map(|addr| {
+        user.with("K2V_ENDPOINT", &format!("http://{addr}"))
+            .with("K2V_BUCKET", "mail")
+    });
     let check = |block: &str, code, part: &str| {
         let ran = user.shell(&[names, block].concat());
-        assert!(ran.code == code && ran.printed().contains(part), "{block}: {}", ran.printed());
+        assert!(
+            ran.code == code && ran.printed().contains(part),
+            "{block}: {}",
+            ran.printed()
+        );
     };
-    let content = |side: &Program| ["p", "q", "r"].map(|pk| side.ok(&format!("ls {pk} -o table")).text());
+    let content =
+        |side: &Program| ["p", "q", "r"].map(|pk| side.ok(&format!("ls {pk} -o table")).text());
 
     for change in ["put p a 1", "put p b 1", "put p b 2 --blind", "put q a 1"] {
         old.ok(change);
@@ -53,14 +73,25 @@ fn the_five_commands_of_the_page_move_a_bucket_to_troupe_and_back() {
     assert_eq!(content(&old), content(&new));
 
     // Garage takes neither an expiry nor so long a key.
-    for change in ["put s a 1 --ttl 1h", &format!("put s {} 1", "k".repeat(600)), "put s z 1"] {
+    for change in [
+        "put s a 1 --ttl 1h",
+        &format!("put s {} 1", "k".repeat(600)),
+        "put s z 1",
+    ] {
         new.ok(change);
     }
-    check(&format!("{} --skip-errors", back.trim_end()), 1, "2 refused by the target");
+    check(
+        &format!("{} --skip-errors", back.trim_end()),
+        1,
+        "2 refused by the target",
+    );
     assert_eq!(old.ok("get s z").text(), "1");
 
     let refused = old.run("set s z 2");
-    assert!(refused.code == 1 && refused.err.contains("needs a Troupe"), "{refused:?}");
+    assert!(
+        refused.code == 1 && refused.err.contains("needs a Troupe"),
+        "{refused:?}"
+    );
     assert_eq!(old.ok("ls s -o raw").text(), "z\n");
     assert_eq!([old.run("rm s z").code, old.run("rm s z").code], [0, 3]);
 }

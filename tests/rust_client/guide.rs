@@ -31,8 +31,12 @@ fn the_commands_of_the_guide_do_what_it_says() {
     assert_eq!(listed.text(), "", "it is deleted");
 }
 
-/// The guide's program, unchanged. Its server, key and secret are placeholders, which the client here replaces.
-#[expect(clippy::uninlined_format_args, reason = "the guide's words are its own")]
+/// The guide's program, unchanged. Its server, key and secret are placeholders, which the client
+/// here replaces.
+#[expect(
+    clippy::uninlined_format_args,
+    reason = "the guide's words are its own"
+)]
 mod program_of_the_guide {
     mod k2v_client {
         use ::k2v_client::Error;
@@ -44,7 +48,10 @@ mod program_of_the_guide {
         pub(super) struct K2vClient;
 
         impl K2vClient {
-            #[expect(clippy::new_ret_no_self, reason = "what it returns is the client itself")]
+            #[expect(
+                clippy::new_ret_no_self,
+                reason = "what it returns is the client itself"
+            )]
             pub(super) fn new(
                 region: &str,
                 endpoint: &str,
@@ -72,9 +79,14 @@ mod program_of_the_guide {
 fn the_program_of_the_guide_inserts_and_reads() {
     let node = Node::dev();
     let program = Program::at(&node, "my-bucket");
-    let place =
-        [format!("http://{}", node.addr), node.credentials.key_id.clone(), node.credentials.secret.clone()];
-    program_of_the_guide::PLACE.set(place).expect("nobody else sets it");
+    let place = [
+        format!("http://{}", node.addr),
+        node.credentials.key_id.clone(),
+        node.credentials.secret.clone(),
+    ];
+    program_of_the_guide::PLACE
+        .set(place)
+        .expect("nobody else sets it");
     program_of_the_guide::run();
     assert_eq!(program.ok("get partition1 sort-key1").text(), "value data");
 }

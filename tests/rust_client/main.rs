@@ -1,6 +1,10 @@
 //! The promises of `k2v-cli` and the library, checked against real nodes. One topic per file.
 
-#![expect(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on has failed")]
+#![expect(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    reason = "a test that cannot go on has failed"
+)]
 
 mod faulty_proxy;
 mod program;

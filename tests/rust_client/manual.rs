@@ -59,15 +59,23 @@ fn every_command_has_help_a_completion_and_a_man_page() {
     }
     for shell in ["zsh", "fish", "elvish", "powershell"] {
         let script = program.ok_args(&["completions", shell]).text();
-        assert!(script.contains("k2v-cli") && !script.contains("target/"), "{shell}: {script}");
+        assert!(
+            script.contains("k2v-cli") && !script.contains("target/"),
+            "{shell}: {script}"
+        );
     }
 }
 
 /// The examples at the end of a command's help.
 fn examples(program: &Program, command: &str) -> Vec<String> {
     let help = program.ok(&format!("{command} --help")).text();
-    let (_, examples) = help.rsplit_once("Examples:\n").unwrap_or_else(|| panic!("{command}: {help}"));
-    examples.lines().map(|line| line.trim().to_owned()).collect()
+    let (_, examples) = help
+        .rsplit_once("Examples:\n")
+        .unwrap_or_else(|| panic!("{command}: {help}"));
+    examples
+        .lines()
+        .map(|line| line.trim().to_owned())
+        .collect()
 }
 
 #[test]
@@ -102,19 +110,38 @@ fn the_two_examples_of_each_command_work_one_after_the_other() {
         script += &format!("{example} --help | grep -q Usage\n");
     }
     let ran = program.shell(&script);
-    assert_eq!(ran.code, 0, "{}\n{}", String::from_utf8_lossy(&ran.out), ran.err);
+    assert_eq!(
+        ran.code,
+        0,
+        "{}\n{}",
+        String::from_utf8_lossy(&ran.out),
+        ran.err
+    );
 }
 
 #[test]
 fn help_shows_the_commands_in_groups_those_of_people_first() {
     let help = Program::nowhere().ok("--help").text();
-    let at = |words: &str| help.find(words).unwrap_or_else(|| panic!("{words}: {help}"));
-    let order =
-        ["\nItems:\n", "  get ", "\nWhole buckets:\n", "\nScripts", "  insert ", "--profile", "Exit codes:"]
-            .map(at);
+    let at = |words: &str| {
+        help.find(words)
+            .unwrap_or_else(|| panic!("{words}: {help}"))
+    };
+    let order = [
+        "\nItems:\n",
+        "  get ",
+        "\nWhole buckets:\n",
+        "\nScripts",
+        "  insert ",
+        "--profile",
+        "Exit codes:",
+    ]
+    .map(at);
     assert!(order.is_sorted(), "{help}");
     let (commands, _) = help.split_once("\nOptions:\n").unwrap();
-    assert!(commands.lines().all(|line| line.chars().count() <= 80), "{help}");
+    assert!(
+        commands.lines().all(|line| line.chars().count() <= 80),
+        "{help}"
+    );
     assert!(help.contains("-V, --version"), "{help}");
 }
 
@@ -137,10 +164,17 @@ fn completed(program: &Program, words: &[&str]) -> Vec<String> {
         printf '%s\n' "${COMPREPLY[@]}"
     "#;
     let words: Vec<_> = words.iter().map(|word| format!("'{word}'")).collect();
-    let line = format!("exec bash -c '{}' bash {}", script.replace('\'', "'\\''"), words.join(" "));
+    let line = format!(
+        "exec bash -c '{}' bash {}",
+        script.replace('\'', "'\\''"),
+        words.join(" ")
+    );
     let ran = program.shell(&line);
     assert_eq!((ran.code, ran.err.as_str()), (0, ""), "{ran:?}");
-    ran.text().lines().map(|word| word.trim_end().to_owned()).collect()
+    ran.text()
+        .lines()
+        .map(|word| word.trim_end().to_owned())
+        .collect()
 }
 
 #[test]
@@ -149,19 +183,45 @@ fn bash_completes_commands_options_and_values_after_a_command() {
     let check = |words: &[&str], offered: &[&str], not_offered: &[&str]| {
         let found = completed(&program, words);
         for word in offered {
-            assert!(found.iter().any(|found| found == word), "{words:?} offers no {word}: {found:?}");
+            assert!(
+                found.iter().any(|found| found == word),
+                "{words:?} offers no {word}: {found:?}"
+            );
         }
         for word in not_offered {
-            assert!(!found.iter().any(|found| found == word), "{words:?} offers {word}: {found:?}");
+            assert!(
+                !found.iter().any(|found| found == word),
+                "{words:?} offers {word}: {found:?}"
+            );
         }
     };
     check(&["k2v-cli", "ge"], &["get"], &["put"]);
-    check(&["k2v-cli", "put", "--"], &["--blind", "--causality", "--bucket"], &["--dry-run"]);
-    check(&["k2v-cli", "-b", "bucket", "rm", "--d"], &["--dry-run"], &["--blind"]);
-    check(&["k2v-cli", "import", "--existing", ""], &["replace", "keep", "merge"], &["--dry-run"]);
-    check(&["k2v-cli", "get", "pk", "sk", "-o", ""], &["table", "json", "jsonl", "raw"], &[]);
+    check(
+        &["k2v-cli", "put", "--"],
+        &["--blind", "--causality", "--bucket"],
+        &["--dry-run"],
+    );
+    check(
+        &["k2v-cli", "-b", "bucket", "rm", "--d"],
+        &["--dry-run"],
+        &["--blind"],
+    );
+    check(
+        &["k2v-cli", "import", "--existing", ""],
+        &["replace", "keep", "merge"],
+        &["--dry-run"],
+    );
+    check(
+        &["k2v-cli", "get", "pk", "sk", "-o", ""],
+        &["table", "json", "jsonl", "raw"],
+        &[],
+    );
     check(&["k2v-cli", "conflicts", ""], &["ls"], &[]);
-    check(&["k2v-cli", "delete-range", "--"], &["--prefix"], &["--blind"]);
+    check(
+        &["k2v-cli", "delete-range", "--"],
+        &["--prefix"],
+        &["--blind"],
+    );
 }
 
 #[test]
@@ -178,7 +238,9 @@ fn tab_offers_the_profiles() {
     ] {
         let offered = completed(&program, words);
         assert!(
-            ["home", "work"].iter().all(|name| offered.iter().any(|word| word == name)),
+            ["home", "work"]
+                .iter()
+                .all(|name| offered.iter().any(|word| word == name)),
             "{words:?}: {offered:?}"
         );
     }

@@ -41,15 +41,26 @@ impl Program {
     /// For a bucket of its own at the shared node.
     pub(crate) fn shared(what: &str) -> Self {
         let node = shared_node();
-        Self { _node: Some(Arc::clone(&node)), ..Self::at(&node, &unique(what)) }
+        Self {
+            _node: Some(Arc::clone(&node)),
+            ..Self::at(&node, &unique(what))
+        }
     }
 
     /// Without connection settings.
     pub(crate) fn nowhere() -> Self {
         let state = Arc::new(TempDir::new().unwrap());
         let folder = state.path().display().to_string();
-        let environment = vec![("HOME".into(), "/nonexistent".into()), ("XDG_STATE_HOME".into(), folder)];
-        Self { environment, directory: None, _node: None, _state: state }
+        let environment = vec![
+            ("HOME".into(), "/nonexistent".into()),
+            ("XDG_STATE_HOME".into(), folder),
+        ];
+        Self {
+            environment,
+            directory: None,
+            _node: None,
+            _state: state,
+        }
     }
 
     /// With this variable, or without it if it is empty.
@@ -57,17 +68,26 @@ impl Program {
         let mut environment = self.environment.clone();
         environment.retain(|(known, _)| known != name);
         environment.push((name.into(), value.into()));
-        Self { environment, ..self.clone() }
+        Self {
+            environment,
+            ..self.clone()
+        }
     }
 
     /// Started in this directory.
     pub(crate) fn inside(&self, directory: &Path) -> Self {
-        Self { directory: Some(directory.to_owned()), ..self.clone() }
+        Self {
+            directory: Some(directory.to_owned()),
+            ..self.clone()
+        }
     }
 
     /// The bucket that it works with.
     pub(crate) fn bucket(&self) -> &str {
-        let bucket = self.environment.iter().find(|(name, _)| name == "K2V_BUCKET");
+        let bucket = self
+            .environment
+            .iter()
+            .find(|(name, _)| name == "K2V_BUCKET");
         bucket.map_or("", |(_, bucket)| bucket)
     }
 
@@ -115,14 +135,27 @@ impl Program {
     pub(crate) fn start_with_input(&self, arguments: &[&str], input: Stdio) -> Process {
         let mut command = Command::new(binary());
         self.prepare(command.args(arguments));
-        Process::spawn(command.stdin(input).stdout(Stdio::piped()).stderr(Stdio::null()))
+        Process::spawn(
+            command
+                .stdin(input)
+                .stdout(Stdio::piped())
+                .stderr(Stdio::null()),
+        )
     }
 
     /// Gives a command this program's environment and directory.
     pub(crate) fn exports(&self) -> String {
-        let lines = self.environment.iter().map(|(name, value)| format!("export {name}='{value}'\n"));
-        let path = binary().parent().expect("the program is in a directory").display();
-        lines.chain([format!("export PATH='{path}':\"$PATH\"\n")]).collect()
+        let lines = self
+            .environment
+            .iter()
+            .map(|(name, value)| format!("export {name}='{value}'\n"));
+        let path = binary()
+            .parent()
+            .expect("the program is in a directory")
+            .display();
+        lines
+            .chain([format!("export PATH='{path}':\"$PATH\"\n")])
+            .collect()
     }
 
     fn finish(&self, mut command: Command, input: &[u8]) -> Ran {
@@ -133,20 +166,32 @@ impl Program {
     }
 
     fn prepare(&self, command: &mut Command) {
-        let path = binary().parent().expect("the program is in a directory").display();
+        let path = binary()
+            .parent()
+            .expect("the program is in a directory")
+            .display();
         let outer = std::env::var("PATH").unwrap_or_default();
         if let Some(directory) = &self.directory {
             command.current_dir(directory);
         }
-        command.env_clear().envs(self.environment.iter().cloned()).env("PATH", format!("{path}:{outer}"));
+        command
+            .env_clear()
+            .envs(self.environment.iter().cloned())
+            .env("PATH", format!("{path}:{outer}"));
     }
 
     /// Checked after every run: the output holds no secret.
     fn check_that_no_secret_shows(&self, ran: &Ran) {
-        let secrets = self.environment.iter().filter(|(name, _)| name.contains("SECRET"));
+        let secrets = self
+            .environment
+            .iter()
+            .filter(|(name, _)| name.contains("SECRET"));
         for (_, secret) in secrets.filter(|(_, secret)| !secret.is_empty()) {
             assert!(!ran.err.contains(secret), "the secret is printed: {ran:?}");
-            assert!(!String::from_utf8_lossy(&ran.out).contains(secret), "the secret is printed: {ran:?}");
+            assert!(
+                !String::from_utf8_lossy(&ran.out).contains(secret),
+                "the secret is printed: {ran:?}"
+            );
         }
     }
 }
@@ -157,30 +202,58 @@ pub(crate) fn binary() -> &'static Path {
     BINARY.get_or_init(built)
 }
 
-/// `cargo test --workspace` has built the program. If it is missing, or older than its sources, it is built here.
+/// `cargo test --workspace` has built the program. If it is missing, or older than its sources, it
+/// is built here.
 fn built() -> PathBuf {
-    let directory = Path::new(env!("CARGO_BIN_EXE_troupe")).parent().expect("a program is in a folder");
+    let directory = Path::new(env!("CARGO_BIN_EXE_troupe"))
+        .parent()
+        .expect("a program is in a folder");
     let binary = directory.join("k2v-cli");
     let client = Path::new(env!("CARGO_MANIFEST_DIR")).join("client");
-    let newest =
-        ["rust/src", "cli/src", "copy/src"].iter().map(|folder| newest_below(&client.join(folder))).max();
-    if fs::metadata(&binary).and_then(|found| found.modified()).is_ok_and(|built| Some(built) >= newest) {
+    let newest = ["rust/src", "cli/src", "copy/src"]
+        .iter()
+        .map(|folder| newest_below(&client.join(folder)))
+        .max();
+    if fs::metadata(&binary)
+        .and_then(|found| found.modified())
+        .is_ok_and(|built| Some(built) >= newest)
+    {
         return binary;
     }
     let mut build = Command::new(env!("CARGO"));
-    build.current_dir(&client).args(["build", "--workspace", "--bin", "k2v-cli"]);
-    let folder = directory.file_name().expect("the folder has the profile's name");
-    build.arg("--profile").arg(if folder == "debug" { "test".as_ref() } else { folder });
-    build.arg("--target-dir").arg(directory.parent().expect("profiles are in the target directory"));
-    assert!(build.status().expect("cargo runs").success(), "k2v-cli builds");
+    build
+        .current_dir(&client)
+        .args(["build", "--workspace", "--bin", "k2v-cli"]);
+    let folder = directory
+        .file_name()
+        .expect("the folder has the profile's name");
+    build.arg("--profile").arg(if folder == "debug" {
+        "test".as_ref()
+    } else {
+        folder
+    });
+    build.arg("--target-dir").arg(
+        directory
+            .parent()
+            .expect("profiles are in the target directory"),
+    );
+    assert!(
+        build.status().expect("cargo runs").success(),
+        "k2v-cli builds"
+    );
     binary
 }
 
 fn newest_below(directory: &Path) -> SystemTime {
-    let entries = fs::read_dir(directory).expect("the source is there").flatten();
+    let entries = fs::read_dir(directory)
+        .expect("the source is there")
+        .flatten();
     let times = entries.map(|entry| match entry.file_type() {
         Ok(kind) if kind.is_dir() => newest_below(&entry.path()),
-        _ => entry.metadata().and_then(|found| found.modified()).expect("files have times"),
+        _ => entry
+            .metadata()
+            .and_then(|found| found.modified())
+            .expect("files have times"),
     });
     times.max().unwrap_or(SystemTime::UNIX_EPOCH)
 }

@@ -11,11 +11,26 @@ struct Terminal {
 
 impl Terminal {
     fn open(program: &Program, home: &Home, width: usize) -> Self {
-        let script = home.write("environment.sh", &format!("{}PS1='ready> '\n", program.exports()));
-        let terminal = Self { socket: home.path().join("tmux.sock").display().to_string() };
+        let script = home.write(
+            "environment.sh",
+            &format!("{}PS1='ready> '\n", program.exports()),
+        );
+        let terminal = Self {
+            socket: home.path().join("tmux.sock").display().to_string(),
+        };
         let width = width.to_string();
         let shell = format!("ENV={} exec sh -i", script.display());
-        terminal.tmux(&["-f", "/dev/null", "new-session", "-d", "-x", &width, "-y", "50", &shell]);
+        terminal.tmux(&[
+            "-f",
+            "/dev/null",
+            "new-session",
+            "-d",
+            "-x",
+            &width,
+            "-y",
+            "50",
+            &shell,
+        ]);
         terminal.wait_for("ready>");
         terminal
     }
@@ -27,7 +42,11 @@ impl Terminal {
             .args(arguments)
             .output()
             .expect("tmux is installed");
-        assert!(output.status.success(), "tmux {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+        assert!(
+            output.status.success(),
+            "tmux {arguments:?}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
@@ -56,7 +75,9 @@ impl Terminal {
 impl Drop for Terminal {
     fn drop(&mut self) {
         // The shell in it ends with it.
-        let _ = Command::new("tmux").args(["-S", &self.socket, "kill-server"]).output();
+        let _ = Command::new("tmux")
+            .args(["-S", &self.socket, "kill-server"])
+            .output();
     }
 }
 
@@ -70,20 +91,36 @@ fn tables_fit_the_terminal_and_have_colours_unless_they_are_unwanted() {
     let terminal = Terminal::open(&program, &home, 60);
     terminal.enter("clear; k2v-cli ls pk; echo do\"\"ne");
     let screen = terminal.wait_for("done");
-    let row = screen.lines().find(|line| line.starts_with("key-1")).expect("a row");
+    let row = screen
+        .lines()
+        .find(|line| line.starts_with("key-1"))
+        .expect("a row");
     assert!(row.ends_with('…') && row.chars().count() <= 60, "{screen}");
-    assert!(screen.contains("\\u{1b}[31mred"), "a value's escapes are shown, not obeyed: {screen}");
+    assert!(
+        screen.contains("\\u{1b}[31mred"),
+        "a value's escapes are shown, not obeyed: {screen}"
+    );
     terminal.enter("k2v-cli get pk key-2; echo go\"\"t it");
     let screen = terminal.wait_for("got it");
-    assert!(screen.contains("\\u{1b}[31mred\\u{1b}[0m\\u{7}\n(not plain text"), "{screen}");
+    assert!(
+        screen.contains("\\u{1b}[31mred\\u{1b}[0m\\u{7}\n(not plain text"),
+        "{screen}"
+    );
     let coloured = terminal.screen(true);
-    let row = coloured.lines().find(|line| line.contains("key-1")).expect("a row");
+    let row = coloured
+        .lines()
+        .find(|line| line.contains("key-1"))
+        .expect("a row");
     assert!(row.contains("\x1b[36m"), "keys are cyan: {coloured:?}");
 
     terminal.enter("clear; NO_COLOR=1 k2v-cli ls pk; echo do\"\"ne again");
     terminal.wait_for("done again");
     let plain = terminal.screen(true);
-    let row = plain.lines().rev().find(|line| line.contains("key-1")).expect("a row");
+    let row = plain
+        .lines()
+        .rev()
+        .find(|line| line.contains("key-1"))
+        .expect("a row");
     assert!(!row.contains('\x1b'), "{plain:?}");
 }
 
@@ -108,8 +145,14 @@ fn wide_output_is_cut_at_eighty_columns_and_whole_in_a_pipe() {
         ),
         "{screen}"
     );
-    let rows: Vec<_> = screen.lines().filter(|line| line.contains("long-key-")).collect();
-    assert!(rows.len() >= 6 && rows.iter().all(|row| row.contains('…')), "{screen}");
+    let rows: Vec<_> = screen
+        .lines()
+        .filter(|line| line.contains("long-key-"))
+        .collect();
+    assert!(
+        rows.len() >= 6 && rows.iter().all(|row| row.contains('…')),
+        "{screen}"
+    );
     for row in screen.lines() {
         assert!(row.chars().count() <= 80, "{row:?} in {screen}");
     }
@@ -148,7 +191,10 @@ fn a_deletion_is_asked_for_at_a_terminal() {
     terminal.wait_for("finished");
     assert_eq!(program.ok("ls pk -o raw").text(), "");
     program.ok("put pk a x");
-    let question = format!("Delete all 1 item in 1 partition of the bucket {}? [y/N]", program.bucket());
+    let question = format!(
+        "Delete all 1 item in 1 partition of the bucket {}? [y/N]",
+        program.bucket()
+    );
     terminal.enter("clear; k2v-cli rm --all-partitions");
     terminal.wait_for(&question);
     terminal.enter("n");
@@ -187,7 +233,11 @@ fn long_work_shows_its_progress_at_a_terminal_and_nowhere_else() {
     let program = Program::shared("progress");
     let home = Home::new();
     let line = |number: usize| {
-        format!("{{\"pk\":\"p{}\",\"sk\":\"{number:06}\",\"v\":[\"{}\"]}}\n", number % 50, "A".repeat(400))
+        format!(
+            "{{\"pk\":\"p{}\",\"sk\":\"{number:06}\",\"v\":[\"{}\"]}}\n",
+            number % 50,
+            "A".repeat(400)
+        )
     };
     let file = home.write("items.jsonl", &(0..20_000).map(line).collect::<String>());
     let terminal = Terminal::open(&program, &home, 100);
@@ -196,8 +246,19 @@ fn long_work_shows_its_progress_at_a_terminal_and_nowhere_else() {
     let bar = screen.lines().find(|line| line.contains(" left")).unwrap();
     assert!(bar.contains("iB/"), "bytes have units: {bar}");
     let screen = terminal.wait_for("20000 items read: 20000 written");
-    assert!(!screen.contains(" left"), "the bar is gone when the work is done: {screen}");
+    assert!(
+        !screen.contains(" left"),
+        "the bar is gone when the work is done: {screen}"
+    );
     let quiet = program.ok_args(&["import", file.to_str().unwrap()]);
-    assert_eq!(quiet.err, "20000 items read: 0 written, 20000 the same already\n");
-    assert_eq!(program.ok_args(&["--quiet", "import", file.to_str().unwrap()]).err, "");
+    assert_eq!(
+        quiet.err,
+        "20000 items read: 0 written, 20000 the same already\n"
+    );
+    assert_eq!(
+        program
+            .ok_args(&["--quiet", "import", file.to_str().unwrap()])
+            .err,
+        ""
+    );
 }

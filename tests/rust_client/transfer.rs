@@ -11,18 +11,31 @@ use troupe_harness::{Home, Node, shared_node, unique, wait_for_text};
 
 /// Items of every sort: text, bytes, nothing, siblings, tombstones beside values, odd keys.
 fn variety(items: usize) -> String {
-    let values = [r#""b25l""#, r#""/wA=""#, r#""""#, r#""b25l","dHdv""#, r#"null,"dHdv""#];
+    let values = [
+        r#""b25l""#,
+        r#""/wA=""#,
+        r#""""#,
+        r#""b25l","dHdv""#,
+        r#"null,"dHdv""#,
+    ];
     let line = |number: usize| {
         let partition = number % 7;
         let value = values[number % values.len()];
-        format!("{{\"pk\":\"a//b {partition} \\\"🦀\\n\",\"sk\":\"/{number:05}\",\"v\":[{value}]}}\n")
+        format!(
+            "{{\"pk\":\"a//b {partition} \\\"🦀\\n\",\"sk\":\"/{number:05}\",\"v\":[{value}]}}\n"
+        )
     };
     (0..items).map(line).collect()
 }
 
 /// The lines of an export, sorted.
 fn content(program: &Program) -> Vec<String> {
-    let mut lines: Vec<_> = program.ok("export --tombstones").text().lines().map(str::to_owned).collect();
+    let mut lines: Vec<_> = program
+        .ok("export --tombstones")
+        .text()
+        .lines()
+        .map(str::to_owned)
+        .collect();
     lines.sort();
     lines
 }
@@ -34,7 +47,10 @@ fn an_import_restores_the_export_and_is_idempotent() {
     let two = Program::at(&node, &unique("two"));
     let lines = variety(2_000);
     let first = one.run_with_input(&["import"], lines.as_bytes());
-    assert!(first.code == 0 && first.err.contains("2000 written, 0 the same"), "{first:?}");
+    assert!(
+        first.code == 0 && first.err.contains("2000 written, 0 the same"),
+        "{first:?}"
+    );
     let counts = one.ok("du -o json").json();
     let again = one.run_with_input(&["import"], lines.as_bytes());
     assert!(again.err.contains("0 written, 2000 the same"), "{again:?}");
@@ -65,7 +81,10 @@ fn what_differs_is_replaced_kept_or_added_to() {
     let dry = br#"{"pk":"p","sk":"s","v":["b25l"]}"#;
     let ran = program.run_with_input(&["import", "--existing", "replace", "--dry-run"], dry);
     assert!(ran.err.contains("1 would be written"), "{ran:?}");
-    assert_eq!(program.ok("get p s -o json").json()["v"], json!(["dHJlcw=="]));
+    assert_eq!(
+        program.ok("get p s -o json").json()["v"],
+        json!(["dHJlcw=="])
+    );
 }
 
 #[test]
@@ -74,9 +93,14 @@ fn an_import_replaces_no_value_unless_it_is_told_to() {
     for command in ["put p newer kept", "put p deleted x", "rm p deleted"] {
         program.ok(command);
     }
-    let lines = ["newer", "deleted", "absent"].map(|sk| line(sk, "b25l")).concat();
+    let lines = ["newer", "deleted", "absent"]
+        .map(|sk| line(sk, "b25l"))
+        .concat();
     let ran = program.run_with_input(&["import"], lines.as_bytes());
-    assert!(ran.code == 1 && ran.err.contains("--existing replace"), "{ran:?}");
+    assert!(
+        ran.code == 1 && ran.err.contains("--existing replace"),
+        "{ran:?}"
+    );
     let values = ["newer", "deleted", "absent"].map(|sk| program.ok(&format!("get p {sk}")).text());
     assert_eq!(values, ["kept", "one", "one"]);
 }
@@ -106,10 +130,18 @@ fn an_import_that_was_killed_goes_on_when_it_is_started_again() {
     let file = home.write("items.jsonl", &lines);
     // The import cannot end, because half of its input never comes.
     let mut running = program.start_with_input(&["import"], Stdio::piped());
-    running.child.stdin.as_mut().unwrap().write_all(&lines.as_bytes()[..lines.len() / 2]).unwrap();
+    running
+        .child
+        .stdin
+        .as_mut()
+        .unwrap()
+        .write_all(&lines.as_bytes()[..lines.len() / 2])
+        .unwrap();
     wait_for_text("a//b", || program.ok("ls -o raw").text());
     drop(running);
-    let before = program.ok("du -o json").json()["total"]["entries"].as_u64().unwrap();
+    let before = program.ok("du -o json").json()["total"]["entries"]
+        .as_u64()
+        .unwrap();
     assert!(before < 20_000, "it was interrupted");
     let again = program.ok_args(&["import", file.to_str().unwrap()]);
     assert!(!again.err.contains(" 0 the same"), "{again:?}");
@@ -121,9 +153,13 @@ fn an_import_that_was_killed_goes_on_when_it_is_started_again() {
 /// Starts an export into a file and kills it when a part of it is written.
 fn kill_within(program: &Program, file: &Path, more: &[&str]) {
     let partial = file.with_added_extension("partial");
-    let mut running = program.start(&[&["export", "--file", file.to_str().unwrap()], more].concat());
+    let mut running =
+        program.start(&[&["export", "--file", file.to_str().unwrap()], more].concat());
     while !fs::metadata(&partial).is_ok_and(|partial| partial.len() > 0) {
-        assert!(running.child.try_wait().unwrap().is_none(), "it was too fast to be interrupted");
+        assert!(
+            running.child.try_wait().unwrap().is_none(),
+            "it was too fast to be interrupted"
+        );
         std::thread::sleep(Duration::from_millis(1));
     }
     drop(running);
@@ -135,7 +171,12 @@ fn an_export_that_was_interrupted_goes_on_and_never_mixes_with_another() {
     let node = shared_node();
     let program = Program::at(&node, &unique("export"));
     let other = Program::at(&node, &unique("export-other"));
-    assert_eq!(program.run_with_input(&["import"], variety(20_000).as_bytes()).code, 0);
+    assert_eq!(
+        program
+            .run_with_input(&["import"], variety(20_000).as_bytes())
+            .code,
+        0
+    );
     other.ok("put elsewhere sk x");
     let whole = program.ok("export").text();
     let home = Home::new();
@@ -146,19 +187,38 @@ fn an_export_that_was_interrupted_goes_on_and_never_mixes_with_another() {
 
     let arguments = ["export", "--file", file.to_str().unwrap()];
     let refused = other.run_args(&arguments);
-    assert!(refused.code == 2 && refused.err.contains("is an interrupted export of bucket"), "{refused:?}");
-    assert!(refused.err.contains(program.bucket()) && refused.err.contains("--restart"), "{refused:?}");
+    assert!(
+        refused.code == 2 && refused.err.contains("is an interrupted export of bucket"),
+        "{refused:?}"
+    );
+    assert!(
+        refused.err.contains(program.bucket()) && refused.err.contains("--restart"),
+        "{refused:?}"
+    );
     for more in [["--tombstones"].as_slice(), &["--prefix", "a"], &["a"]] {
         let refused = program.run_args(&[arguments.as_slice(), more].concat());
-        assert!(refused.code == 2 && refused.err.contains("interrupted export"), "{more:?}: {refused:?}");
+        assert!(
+            refused.code == 2 && refused.err.contains("interrupted export"),
+            "{more:?}: {refused:?}"
+        );
     }
-    assert_eq!(fs::read(&partial).unwrap(), kept, "what is refused changes nothing");
+    assert_eq!(
+        fs::read(&partial).unwrap(),
+        kept,
+        "what is refused changes nothing"
+    );
 
     let ran = program.ok_args(&arguments);
-    assert!(ran.err.contains("resuming the export that was started "), "{ran:?}");
+    assert!(
+        ran.err.contains("resuming the export that was started "),
+        "{ran:?}"
+    );
     assert!(ran.err.contains("20000 items exported"), "{ran:?}");
     assert_eq!(fs::read_to_string(&file).unwrap(), whole);
-    let names: Vec<_> = fs::read_dir(home.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    let names: Vec<_> = fs::read_dir(home.path())
+        .unwrap()
+        .map(|entry| entry.unwrap().file_name())
+        .collect();
     assert_eq!(names, ["dump.jsonl"], "nothing else is left");
 
     fs::remove_file(&file).unwrap();
@@ -170,7 +230,10 @@ fn an_export_that_was_interrupted_goes_on_and_never_mixes_with_another() {
     // Lines without a record of where they are from.
     home.write("dump.jsonl.partial", &whole[..1_000]);
     let refused = program.run_args(&arguments);
-    assert!(refused.code == 2 && refused.err.contains("does not say which export"), "{refused:?}");
+    assert!(
+        refused.code == 2 && refused.err.contains("does not say which export"),
+        "{refused:?}"
+    );
     assert_eq!(fs::metadata(&partial).unwrap().len(), 1_000);
 }
 
@@ -183,26 +246,38 @@ fn an_export_without_items_replaces_no_earlier_one() {
     program.ok_args(&arguments);
     fs::write(&file, "earlier").unwrap();
     let ran = program.run_args(&arguments);
-    assert!(ran.code == 1 && ran.err.contains("no item was found"), "{ran:?}");
+    assert!(
+        ran.code == 1 && ran.err.contains("no item was found"),
+        "{ran:?}"
+    );
     assert_eq!(fs::read(&file).unwrap(), b"earlier");
 }
 
 #[test]
 fn two_exports_into_one_file_do_not_run_at_once() {
     let program = Program::shared("export-twice");
-    assert_eq!(program.run_with_input(&["import"], variety(20_000).as_bytes()).code, 0);
+    assert_eq!(
+        program
+            .run_with_input(&["import"], variety(20_000).as_bytes())
+            .code,
+        0
+    );
     let home = Home::new();
     let file = home.path().join("dump.jsonl");
     let arguments = ["export", "--file", file.to_str().unwrap()];
     let mut first = program.start(&arguments);
-    while !fs::metadata(file.with_added_extension("partial")).is_ok_and(|partial| partial.len() > 0) {
+    while !fs::metadata(file.with_added_extension("partial")).is_ok_and(|partial| partial.len() > 0)
+    {
         assert!(first.child.try_wait().unwrap().is_none(), "it was too fast");
         std::thread::sleep(Duration::from_millis(1));
     }
     first.signal("STOP");
     let second = program.run_args(&arguments);
     first.signal("CONT");
-    assert!(second.code == 1 && second.err.contains("another export is writing"), "{second:?}");
+    assert!(
+        second.code == 1 && second.err.contains("another export is writing"),
+        "{second:?}"
+    );
     assert!(first.child.wait().unwrap().success());
     assert_eq!(fs::read(&file).unwrap(), program.ok("export").out);
 }
@@ -215,15 +290,26 @@ fn line(sk: &str, value: &str) -> String {
 #[test]
 fn what_the_server_refuses_is_named_and_only_the_rest_is_counted() {
     let long = "x".repeat(5_000);
-    let lines =
-        [line("a", "b25l"), line(&long, "b25l"), line("b", "b25l"), "nonsense\n".into(), line("", "b25l")];
+    let lines = [
+        line("a", "b25l"),
+        line(&long, "b25l"),
+        line("b", "b25l"),
+        "nonsense\n".into(),
+        line("", "b25l"),
+    ];
     let lines = lines.concat() + &line("c", "b25l");
 
     let program = Program::shared("refused");
     let stopped = program.run_with_input(&["import"], lines.as_bytes());
-    assert!(stopped.code == 1 && stopped.err.contains("line 2, item p / xxx"), "{stopped:?}");
+    assert!(
+        stopped.code == 1 && stopped.err.contains("line 2, item p / xxx"),
+        "{stopped:?}"
+    );
     let written = program.ok("ls p -o raw").text().lines().count();
-    assert!(stopped.err.contains(&format!(": {written} written")), "{written}: {stopped:?}");
+    assert!(
+        stopped.err.contains(&format!(": {written} written")),
+        "{written}: {stopped:?}"
+    );
 
     let program = Program::shared("skipped");
     let skipped = program.run_with_input(&["import", "--skip-errors"], lines.as_bytes());
@@ -239,35 +325,62 @@ fn what_the_server_refuses_is_named_and_only_the_rest_is_counted() {
     }
     assert_eq!(program.ok("ls p -o raw").text(), "a\nb\nc\n");
     let again = program.run_with_input(&["import", "--skip-errors"], lines.as_bytes());
-    assert!(again.err.contains("0 written, 3 the same already, 3 skipped"), "{again:?}");
-    let counted =
-        program.run_with_input(&["import", "--skip-errors", "-o", "jsonl"], lines.as_bytes()).json_lines();
-    assert_eq!(counted.last().unwrap(), &json!({"written": 0, "unchanged": 3, "kept": 0, "skipped": 3}));
-    let mut skipped: Vec<_> =
-        counted.iter().filter_map(|line| line.get("message").map(|_| &line["skipped"])).collect();
+    assert!(
+        again
+            .err
+            .contains("0 written, 3 the same already, 3 skipped"),
+        "{again:?}"
+    );
+    let counted = program
+        .run_with_input(
+            &["import", "--skip-errors", "-o", "jsonl"],
+            lines.as_bytes(),
+        )
+        .json_lines();
+    assert_eq!(
+        counted.last().unwrap(),
+        &json!({"written": 0, "unchanged": 3, "kept": 0, "skipped": 3})
+    );
+    let mut skipped: Vec<_> = counted
+        .iter()
+        .filter_map(|line| line.get("message").map(|_| &line["skipped"]))
+        .collect();
     skipped.sort_by_key(|line| line.as_u64());
     assert_eq!(skipped, [2, 4, 5]);
 
     let reader = program.with("AWS_SECRET_ACCESS_KEY", "wrong");
     let denied = reader.run_with_input(&["import", "--skip-errors"], lines.as_bytes());
-    assert!(denied.code == 5 && denied.err.contains(": 0 written"), "no line is to blame: {denied:?}");
+    assert!(
+        denied.code == 5 && denied.err.contains(": 0 written"),
+        "no line is to blame: {denied:?}"
+    );
 }
 
 #[test]
 fn a_key_that_comes_twice_is_treated_alike_however_far_apart() {
     let node = shared_node();
-    let filler: String = (0..1_200).map(|number| line(&format!("filler-{number:04}"), "b25l")).collect();
+    let filler: String = (0..1_200)
+        .map(|number| line(&format!("filler-{number:04}"), "b25l"))
+        .collect();
     let first = line("k", "b25l");
     let second = line("k", "dHdv");
-    for (how, expected) in [("replace", &["dHdv"] as &[_]), ("keep", &["b25l"]), ("merge", &["b25l", "dHdv"])]
-    {
+    for (how, expected) in [
+        ("replace", &["dHdv"] as &[_]),
+        ("keep", &["b25l"]),
+        ("merge", &["b25l", "dHdv"]),
+    ] {
         for between in ["", filler.as_str()] {
             let program = Program::at(&node, &unique("twice"));
             let lines = [first.as_str(), between, &second].concat();
             let ran = program.run_with_input(&["import", "--existing", how], lines.as_bytes());
             assert_eq!(ran.code, 0, "{ran:?}");
             let values = &program.ok("get p k -o json").json()["v"];
-            assert_eq!(*values, json!(expected), "{how}, {} bytes apart", between.len());
+            assert_eq!(
+                *values,
+                json!(expected),
+                "{how}, {} bytes apart",
+                between.len()
+            );
         }
     }
 }
@@ -278,7 +391,12 @@ fn a_copy_to_another_server_keeps_siblings_and_tombstones_and_is_verified() {
     let there = Node::dev();
     let source = Program::at(&here, &unique("source"));
     let target = Program::at(&there, "target");
-    assert_eq!(source.run_with_input(&["import"], variety(3_000).as_bytes()).code, 0);
+    assert_eq!(
+        source
+            .run_with_input(&["import"], variety(3_000).as_bytes())
+            .code,
+        0
+    );
     source.ok("put p gone x");
     source.ok("put p stays x");
     source.ok("rm p gone");
@@ -287,9 +405,17 @@ fn a_copy_to_another_server_keeps_siblings_and_tombstones_and_is_verified() {
         .with("K2V_TO_ACCESS_KEY_ID", &there.credentials.key_id)
         .with("K2V_TO_SECRET_ACCESS_KEY", &there.credentials.secret)
         .with("K2V_TO_BUCKET", "target");
-    assert!(copier.ok("copy --dry-run").text().contains("3002 items would be copied"));
+    assert!(
+        copier
+            .ok("copy --dry-run")
+            .text()
+            .contains("3002 items would be copied")
+    );
     let copied = copier.ok("copy").text();
-    assert_eq!(copied, "3002 items copied; 3002 items compared, all the same\n");
+    assert_eq!(
+        copied,
+        "3002 items copied; 3002 items compared, all the same\n"
+    );
     assert_eq!(target.ok("get p gone -o json").json()["v"], json!([null]));
     assert_eq!(content(&target), content(&source));
 
@@ -299,19 +425,38 @@ fn a_copy_to_another_server_keeps_siblings_and_tombstones_and_is_verified() {
     assert!(copier.ok("copy").text().starts_with("2 items copied; "));
     assert_eq!(target.ok("get p stays -o json").json()["v"], json!([null]));
     assert!(copier.ok("copy").text().starts_with("0 items copied; "));
-    assert_eq!(source.run("copy").code, 2, "a bucket is not copied to itself");
+    assert_eq!(
+        source.run("copy").code,
+        2,
+        "a bucket is not copied to itself"
+    );
 }
 
 #[test]
 fn an_import_into_a_full_store_counts_what_was_acknowledged_and_no_more() {
     let node = Node::dev_in(Home::new(), &[("TROUPE_LMDB_MAP_SIZE", "8MiB")]);
     let program = Program::at(&node, "full");
-    let lines: String = (0..1_000).map(|number| line(&format!("{number:04}"), &"A".repeat(20_000))).collect();
+    let lines: String = (0..1_000)
+        .map(|number| line(&format!("{number:04}"), &"A".repeat(20_000)))
+        .collect();
     let ran = program.run_with_input(&["import", "--skip-errors"], lines.as_bytes());
-    assert!(ran.code == 6 && ran.err.contains("Free space on the server's disk"), "{ran:?}");
-    let items = program.ok("du -o json").json()["total"]["entries"].as_u64().unwrap();
-    assert!(ran.err.contains(&format!("{items} items read: {items} written, 0 the same already")), "{ran:?}");
-    assert!(ran.err.contains(&format!("Lines {} to ", items + 1)), "{ran:?}");
+    assert!(
+        ran.code == 6 && ran.err.contains("Free space on the server's disk"),
+        "{ran:?}"
+    );
+    let items = program.ok("du -o json").json()["total"]["entries"]
+        .as_u64()
+        .unwrap();
+    assert!(
+        ran.err.contains(&format!(
+            "{items} items read: {items} written, 0 the same already"
+        )),
+        "{ran:?}"
+    );
+    assert!(
+        ran.err.contains(&format!("Lines {} to ", items + 1)),
+        "{ran:?}"
+    );
 }
 
 #[test]
@@ -319,11 +464,19 @@ fn an_export_that_another_program_has_saved_is_read_or_named() {
     let program = Program::shared("encodings");
     let lines = line("a", "b25l") + &line("b", "dHdv");
     // A byte order mark, Windows line ends, and a second file appended to the first.
-    let saved = format!("\u{feff}{}\u{feff}{}", lines.replace('\n', "\r\n"), line("c", "dHdv"));
+    let saved = format!(
+        "\u{feff}{}\u{feff}{}",
+        lines.replace('\n', "\r\n"),
+        line("c", "dHdv")
+    );
     let ran = program.run_with_input(&["import"], saved.as_bytes());
     assert!(ran.code == 0 && ran.err.contains("3 written"), "{ran:?}");
     let utf_16 = |mark: &[u16]| -> Vec<u8> {
-        mark.iter().copied().chain(lines.encode_utf16()).flat_map(u16::to_le_bytes).collect()
+        mark.iter()
+            .copied()
+            .chain(lines.encode_utf16())
+            .flat_map(u16::to_le_bytes)
+            .collect()
     };
     for (bytes, words) in [
         (utf_16(&[0xfeff]), "the standard input is UTF-16"),
@@ -332,28 +485,44 @@ fn an_export_that_another_program_has_saved_is_read_or_named() {
     ] {
         let ran = program.run_with_input(&["import", "--skip-errors"], &bytes);
         assert!(ran.code == 1 && ran.err.contains(words), "{ran:?}");
-        assert!(!ran.err.contains("same import again"), "it would end in the same way: {ran:?}");
+        assert!(
+            !ran.err.contains("same import again"),
+            "it would end in the same way: {ran:?}"
+        );
     }
 }
 
 #[test]
 fn a_large_value_goes_by_itself_and_the_advice_fits_what_was_refused() {
-    // A value of this length fits, and does not fit any more once it stands in base64 in the JSON of a batch.
-    let limits = [("TROUPE_VALUE_BYTES_MAX", "900000"), ("TROUPE_BODY_BYTES_MAX", "1000000")];
+    // A value of this length fits, and does not fit any more once it stands in base64 in the JSON
+    // of a batch.
+    let limits = [
+        ("TROUPE_VALUE_BYTES_MAX", "900000"),
+        ("TROUPE_BODY_BYTES_MAX", "1000000"),
+    ];
     let node = Node::dev_in(Home::new(), &limits);
     let program = Program::at(&node, "large");
     let value = |bytes: usize| "AAAA".repeat(bytes / 3);
     let lines = line("a", "b25l") + &line("large", &value(900_000)) + &line("z", "dHdv");
     for counts in ["3 written, 0 the same", "0 written, 3 the same"] {
         let ran = program.run_with_input(&["import"], lines.as_bytes());
-        assert!(ran.code == 0 && ran.err.contains(counts), "{counts}: {ran:?}");
+        assert!(
+            ran.code == 0 && ran.err.contains(counts),
+            "{counts}: {ran:?}"
+        );
     }
     assert_eq!(program.ok("get p large").out.len(), 900_000);
 
     let check = |lines: &str, advice: &str| {
         let ran = program.run_with_input(&["import"], lines.as_bytes());
-        assert!(ran.code == 1 && ran.err.contains(advice) && ran.err.contains("--skip-errors"), "{ran:?}");
-        assert!(!ran.err.contains("same import again"), "it would end in the same way: {ran:?}");
+        assert!(
+            ran.code == 1 && ran.err.contains(advice) && ran.err.contains("--skip-errors"),
+            "{ran:?}"
+        );
+        assert!(
+            !ran.err.contains("same import again"),
+            "it would end in the same way: {ran:?}"
+        );
     };
     check(&line("larger", &value(900_003)), "raise the server's limit");
     check(&line(&"k".repeat(5_000), "b25l"), "Shorten the keys");

@@ -16,7 +16,10 @@ fn lines(rounds: std::ops::Range<usize>) -> String {
     rounds
         .map(|number| {
             let value = base64_of(&format!("{number:05}!"));
-            format!("{{\"pk\":\"pk\",\"sk\":\"w{:03}\",\"v\":[\"{value}\"]}}\n", number % KEYS)
+            format!(
+                "{{\"pk\":\"pk\",\"sk\":\"w{:03}\",\"v\":[\"{value}\"]}}\n",
+                number % KEYS
+            )
         })
         .collect()
 }
@@ -36,13 +39,18 @@ fn every_keys_final_state_is_printed_though_the_node_is_killed_and_restarted() {
     let mut watch = program.start(&["watch", "pk", "--prefix", "w"]);
     let mut events = BufReader::new(watch.child.stdout.take().unwrap()).lines();
     let first: serde_json::Value = serde_json::from_str(&events.next().unwrap().unwrap()).unwrap();
-    assert_eq!((first["event"].as_str(), first["sk"].as_str()), (Some("snapshot"), Some("w-early")));
+    assert_eq!(
+        (first["event"].as_str(), first["sk"].as_str()),
+        (Some("snapshot"), Some("w-early"))
+    );
 
     let write = |rounds| {
         // As many lines as one comparison takes: each write is one of its own.
         for chunk in lines(rounds).lines().collect::<Vec<_>>().chunks(KEYS) {
-            let ran = program
-                .run_with_input(&["import", "--existing", "replace"], (chunk.join("\n") + "\n").as_bytes());
+            let ran = program.run_with_input(
+                &["import", "--existing", "replace"],
+                (chunk.join("\n") + "\n").as_bytes(),
+            );
             assert_eq!(ran.code, 0, "{ran:?}");
         }
     };
@@ -57,10 +65,18 @@ fn every_keys_final_state_is_printed_though_the_node_is_killed_and_restarted() {
 
     // A separate reader, so that a missing state fails the test instead of hanging it.
     let (sender, receiver) = mpsc::channel();
-    let reader =
-        std::thread::spawn(move || events.map_while(Result::ok).try_for_each(|line| sender.send(line)));
+    let reader = std::thread::spawn(move || {
+        events
+            .map_while(Result::ok)
+            .try_for_each(|line| sender.send(line))
+    });
     let expected: BTreeMap<String, String> = (WRITES - KEYS..WRITES)
-        .map(|number| (format!("w{:03}", number % KEYS), base64_of(&format!("{number:05}!"))))
+        .map(|number| {
+            (
+                format!("w{:03}", number % KEYS),
+                base64_of(&format!("{number:05}!")),
+            )
+        })
         .chain([("w-last".to_owned(), base64_of("x"))])
         .collect();
     let mut missing: BTreeSet<&str> = expected.keys().map(String::as_str).collect();
@@ -93,16 +109,28 @@ fn a_watch_goes_on_from_the_marker_of_an_earlier_one() {
     let next_lines = |arguments: &[&str], count: usize| -> Vec<serde_json::Value> {
         let mut watch = program.start(arguments);
         let lines = BufReader::new(watch.child.stdout.take().unwrap()).lines();
-        lines.take(count).map(|line| serde_json::from_str(&line.unwrap()).unwrap()).collect()
+        lines
+            .take(count)
+            .map(|line| serde_json::from_str(&line.unwrap()).unwrap())
+            .collect()
     };
     let seen = next_lines(&["watch", "pk", "--markers"], 2);
-    assert_eq!((seen[0]["sk"].as_str(), seen[1]["event"].as_str()), (Some("a"), Some("seen")));
+    assert_eq!(
+        (seen[0]["sk"].as_str(), seen[1]["event"].as_str()),
+        (Some("a"), Some("seen"))
+    );
     program.ok("put pk b x");
     let marker = seen[1]["marker"].as_str().unwrap();
     let later = next_lines(&["watch", "pk", "--since", marker], 1);
-    assert_eq!((later[0]["event"].as_str(), later[0]["sk"].as_str()), (Some("change"), Some("b")));
+    assert_eq!(
+        (later[0]["event"].as_str(), later[0]["sk"].as_str()),
+        (Some("change"), Some("b"))
+    );
     let foreign = next_lines(&["watch", "pk", "--since", "of-another-cluster"], 2);
-    assert_eq!(foreign[0], serde_json::json!({ "event": "reset", "reason": "lost" }));
+    assert_eq!(
+        foreign[0],
+        serde_json::json!({ "event": "reset", "reason": "lost" })
+    );
     assert_eq!(foreign[1]["event"], "snapshot");
 }
 
@@ -111,28 +139,56 @@ fn a_watch_prints_a_table_and_runs_a_command_for_each_change() {
     let program = Program::shared("watch-people");
     program.ok("put pk a one");
     let mut watch = program.start(&["watch", "pk", "-o", "table"]);
-    let mut lines = BufReader::new(watch.child.stdout.take().unwrap()).lines().map(Result::unwrap);
-    let words = |line: String| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
-    assert_eq!(words(lines.next().unwrap()), ["EVENT", "SORT", "KEY", "SIZE", "VALUE"]);
-    assert_eq!(words(lines.next().unwrap()), ["snapshot", "a", "3", "B", "one"]);
+    let mut lines = BufReader::new(watch.child.stdout.take().unwrap())
+        .lines()
+        .map(Result::unwrap);
+    let words = |line: String| {
+        line.split_whitespace()
+            .map(str::to_owned)
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(
+        words(lines.next().unwrap()),
+        ["EVENT", "SORT", "KEY", "SIZE", "VALUE"]
+    );
+    assert_eq!(
+        words(lines.next().unwrap()),
+        ["snapshot", "a", "3", "B", "one"]
+    );
     program.ok("put pk a two");
-    assert_eq!(words(lines.next().unwrap()), ["change", "a", "3", "B", "two"]);
+    assert_eq!(
+        words(lines.next().unwrap()),
+        ["change", "a", "3", "B", "two"]
+    );
     program.ok("rm pk a");
-    assert_eq!(words(lines.next().unwrap()), ["change", "a", "0", "B", "(deleted)"]);
+    assert_eq!(
+        words(lines.next().unwrap()),
+        ["change", "a", "0", "B", "(deleted)"]
+    );
 
     // The first change makes it fail, which does not end the watch.
-    let command =
-        r#"read -r line; echo "$K2V_EVENT $K2V_PARTITION_KEY $K2V_SORT_KEY $line"; [ "$K2V_SORT_KEY" != b ]"#;
+    let command = r#"read -r line; echo "$K2V_EVENT $K2V_PARTITION_KEY $K2V_SORT_KEY $line"; [ "$K2V_SORT_KEY" != b ]"#;
     program.ok("put pk b x");
     let mut watch = program.start(&["watch", "pk", "--prefix", "b", "--exec", command]);
-    let mut lines = BufReader::new(watch.child.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let mut lines = BufReader::new(watch.child.stdout.take().unwrap())
+        .lines()
+        .map(Result::unwrap);
     let first = lines.next().unwrap();
-    assert!(first.starts_with("snapshot pk b {\"event\":\"snapshot\",\"pk\":\"pk\",\"sk\":\"b\""), "{first}");
+    assert!(
+        first.starts_with("snapshot pk b {\"event\":\"snapshot\",\"pk\":\"pk\",\"sk\":\"b\""),
+        "{first}"
+    );
     program.ok("put pk b2 x");
     let second = lines.next().unwrap();
-    assert!(second.starts_with("change pk b2 {") && second.ends_with("\"v\":[\"eA==\"]}"), "{second}");
+    assert!(
+        second.starts_with("change pk b2 {") && second.ends_with("\"v\":[\"eA==\"]}"),
+        "{second}"
+    );
 
     assert_eq!(program.run("watch pk --markers -o table").code, 2);
     let refused = program.run("watch pk --prefix a --since forged");
-    assert!(refused.code != 0 && refused.err.contains("leave --since out"), "{refused:?}");
+    assert!(
+        refused.code != 0 && refused.err.contains("leave --since out"),
+        "{refused:?}"
+    );
 }

@@ -12,7 +12,12 @@ type Rule = fn(&Source) -> Vec<String>;
 #[test]
 fn the_sources_are_tidy() {
     let sources = source::all();
-    assert!(sources.iter().any(|source| source.path == "actors/engine/lib.rs"), "the scan found no sources");
+    assert!(
+        sources
+            .iter()
+            .any(|source| source.path == "actors/engine/lib.rs"),
+        "the scan found no sources"
+    );
     let complaints = rules::complaints(&sources);
     assert!(complaints.is_empty(), "\n{}\n", complaints.join("\n"));
 }
@@ -21,5 +26,9 @@ fn the_sources_are_tidy() {
 #[cfg(test)]
 fn check(rule: Rule, path: &str, text: &str, expected_complaints: usize) {
     let complaints = rule(&Source::new(path, text));
-    assert_eq!(complaints.len(), expected_complaints, "{path}: {text}\n{complaints:#?}");
+    assert_eq!(
+        complaints.len(),
+        expected_complaints,
+        "{path}: {text}\n{complaints:#?}"
+    );
 }

@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 use troupe_harness::network::{self, Network, PREFIX};
 use troupe_harness::tls::Signed;
 use troupe_harness::{
-    Admin, BUCKET, Cli, Config, Connection, Credentials, Process, RPC_SECRET, Request, Response, faketime,
-    program, unconfigured,
+    Admin, BUCKET, Cli, Config, Connection, Credentials, Process, RPC_SECRET, Request, Response,
+    faketime, program, unconfigured,
 };
 
 pub(crate) const K2V_PORT: u16 = 3904;
@@ -28,7 +28,8 @@ pub(crate) const REPLICAS: usize = 3;
 pub(crate) const PROVISIONED_BUCKET: &str = "provisioned";
 pub(crate) const PROVISIONED_KEY: &str = "GK0123456789abcdef01234567";
 
-/// The timeout for anything that a cluster does by itself, generous for an unoptimised build on a loaded machine.
+/// The timeout for anything that a cluster does by itself, generous for an unoptimised build on a
+/// loaded machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(180);
 
 pub(crate) struct Member {
@@ -119,35 +120,63 @@ impl Arena {
             begun: Instant::now(),
             root,
         };
-        arena.members.iter().for_each(|member| make_folder(&member.dir, plan.has_small_disks));
+        arena
+            .members
+            .iter()
+            .for_each(|member| make_folder(&member.dir, plan.has_small_disks));
         let folders = (0..=plan.nodes).map(|at| arena.meta(at)).collect();
-        arena.volatile_disks =
-            plan.has_volatile_disks.then(|| VolatileDisks::new(&arena.root, folders, 1 << 30));
-        if let Some((disks, time)) = arena.volatile_disks.as_ref().zip(plan.standing.flush_time()) {
+        arena.volatile_disks = plan
+            .has_volatile_disks
+            .then(|| VolatileDisks::new(&arena.root, folders, 1 << 30));
+        if let Some((disks, time)) = arena
+            .volatile_disks
+            .as_ref()
+            .zip(plan.standing.flush_time())
+        {
             disks.slow_down_flushes(time);
         }
         arena.publish_addresses();
         (0..=plan.nodes).for_each(|at| arena.set_clock(at, 0));
         (0..=plan.nodes).for_each(|at| arena.learn_id(at));
-        (0..=plan.nodes).for_each(|at| arena.start_node(at).unwrap_or_else(|error| panic!("{error}")));
-        arena.wait_until_linked().unwrap_or_else(|error| panic!("{error}"));
+        (0..=plan.nodes).for_each(|at| {
+            arena
+                .start_node(at)
+                .unwrap_or_else(|error| panic!("{error}"))
+        });
+        arena
+            .wait_until_linked()
+            .unwrap_or_else(|error| panic!("{error}"));
         for at in 0..plan.nodes {
             let zone = format!("zone{at}");
-            arena.cli(0).run(&["layout", "assign", "-z", &zone, "-c", "1G", &arena.members[at].id]);
+            arena.cli(0).run(&[
+                "layout",
+                "assign",
+                "-z",
+                &zone,
+                "-c",
+                "1G",
+                &arena.members[at].id,
+            ]);
         }
         arena.cli(0).run(&["layout", "apply", "--version", "1"]);
-        arena.wait_until_whole().unwrap_or_else(|error| panic!("{error}"));
+        arena
+            .wait_until_whole()
+            .unwrap_or_else(|error| panic!("{error}"));
         arena.credentials = arena.make_key();
-        arena.wait_until_whole().unwrap_or_else(|error| panic!("{error}"));
+        arena
+            .wait_until_whole()
+            .unwrap_or_else(|error| panic!("{error}"));
         arena
     }
 
-    /// Creates the bucket, and a key with all permissions on it. Right after the first layout, a node may not reach a
-    /// majority of the storage nodes yet. The call is retried then.
+    /// Creates the bucket, and a key with all permissions on it. Right after the first layout, a
+    /// node may not reach a majority of the storage nodes yet. The call is retried then.
     fn make_key(&mut self) -> Credentials {
         let allow = |arena: &Arena, key: &str| {
             let flags = ["--read", "--write", "--owner", "--key", key];
-            arena.command(0, &[&["bucket", "allow", BUCKET][..], &flags].concat()).map(drop)
+            arena
+                .command(0, &[&["bucket", "allow", BUCKET][..], &flags].concat())
+                .map(drop)
         };
         let created = self.wait_until("a bucket can be made", |arena| {
             arena.command(0, &["bucket", "create", BUCKET]).map(drop)
@@ -174,12 +203,16 @@ impl Arena {
 
     /// Nodes that have a role.
     pub(crate) fn replicas(&self) -> Vec<usize> {
-        (0..self.members.len()).filter(|&at| self.members[at].has_role).collect()
+        (0..self.members.len())
+            .filter(|&at| self.members[at].has_role)
+            .collect()
     }
 
     /// Nodes that are part of the cluster, with a role or without.
     pub(crate) fn insiders(&self) -> Vec<usize> {
-        (0..self.members.len()).filter(|&at| !self.members[at].is_cut_off).collect()
+        (0..self.members.len())
+            .filter(|&at| !self.members[at].is_cut_off)
+            .collect()
     }
 
     pub(crate) fn is_running(&self, at: usize) -> bool {
@@ -243,7 +276,9 @@ impl Arena {
                 self.look();
                 let status = process.wait();
                 if !status.success() {
-                    self.findings.add(format!("node {at} was asked to stop, and ended with {status}"));
+                    self.findings.add(format!(
+                        "node {at} was asked to stop, and ended with {status}"
+                    ));
                 }
             }
         }
@@ -255,11 +290,13 @@ impl Arena {
         let member = &self.members[at];
         // A node reads the file at any moment, so it is replaced in one step.
         let next = member.dir.join("next-clock");
-        fs::write(&next, format!("{:+}", member.clock_offset_s + seconds)).expect("a temporary folder");
+        fs::write(&next, format!("{:+}", member.clock_offset_s + seconds))
+            .expect("a temporary folder");
         fs::rename(next, member.dir.join("clock")).expect("a temporary folder");
     }
 
-    /// Points the names of the nodes at their current addresses, as dynamic DNS does. The file is each node's `/etc/hosts`.
+    /// Points the names of the nodes at their current addresses, as dynamic DNS does. The file is
+    /// each node's `/etc/hosts`.
     pub(crate) fn publish_addresses(&self) {
         let line = |at| format!("{} node{at}\n", self.network.peer_address(at));
         let hosts: String = (0..self.members.len()).map(line).collect();
@@ -273,21 +310,28 @@ impl Arena {
     pub(crate) fn signal(&self, at: usize, name: &str) {
         if let Some(pid) = self.pid(at) {
             // The process may have exited by itself, which is checked elsewhere.
-            let _ = Command::new("kill").args([&format!("-{name}"), &pid.to_string()]).status();
+            let _ = Command::new("kill")
+                .args([&format!("-{name}"), &pid.to_string()])
+                .status();
         }
     }
 
-    /// Restarts the nodes that exited by themselves. Each exit is a finding, unless a fault may end processes.
+    /// Restarts the nodes that exited by themselves. Each exit is a finding, unless a fault may end
+    /// processes.
     pub(crate) fn look_after_processes(&mut self) {
         for at in 0..self.members.len() {
-            let ended = self.members[at].process.as_mut().and_then(Process::has_ended);
+            let ended = self.members[at]
+                .process
+                .as_mut()
+                .and_then(Process::has_ended);
             if let Some(status) = ended {
                 self.members[at].process = None;
                 self.look();
                 self.say(&format!("node {at} ended by itself: {status}"));
                 if !self.members[at].may_end {
                     let log = self.log_tail(at);
-                    self.findings.add(format!("node {at} ended by itself with {status}: {log}"));
+                    self.findings
+                        .add(format!("node {at} ended by itself with {status}: {log}"));
                 }
                 if let Err(error) = self.start_node(at) {
                     self.say(&error);
@@ -296,15 +340,17 @@ impl Arena {
         }
     }
 
-    /// Records whether service is expected: it is while two of every three replicas are connected and working.
+    /// Records whether service is expected: it is while two of every three replicas are connected
+    /// and working.
     pub(crate) fn look(&self) {
         let replicas = self.replicas();
         let works = |at: usize| {
             let member = &self.members[at];
             member.process.is_some() && member.hindrances == 0 && !member.is_recovering
         };
-        let linked =
-            |one: usize, other: usize| works(one) && works(other) && self.network.are_linked(one, other);
+        let linked = |one: usize, other: usize| {
+            works(one) && works(other) && self.network.are_linked(one, other)
+        };
         let mut serves = replicas.len() >= REPLICAS;
         for (i, &a) in replicas.iter().enumerate() {
             for (j, &b) in replicas.iter().enumerate().skip(i + 1) {
@@ -337,10 +383,15 @@ impl Arena {
 
     /// Every number among a node's metrics.
     pub(crate) fn gauges(&self, at: usize) -> BTreeMap<String, f64> {
-        let Ok(answer) = self.ask(at, "/metrics") else { return BTreeMap::new() };
+        let Ok(answer) = self.ask(at, "/metrics") else {
+            return BTreeMap::new();
+        };
         let number = |line: &str| {
             let (name, value) = line.split_once(' ')?;
-            Some((name.strip_prefix("troupe_")?.to_owned(), value.trim().parse().ok()?))
+            Some((
+                name.strip_prefix("troupe_")?.to_owned(),
+                value.trim().parse().ok()?,
+            ))
         };
         answer.text().lines().filter_map(number).collect()
     }
@@ -348,7 +399,11 @@ impl Arena {
     /// Runs a `troupe` command at a node and returns its output.
     pub(crate) fn command(&self, at: usize, arguments: &[&str]) -> Result<String, String> {
         let ran = self.cli(at).try_run(arguments);
-        if ran.is_success() { Ok(ran.text()) } else { Err(format!("{arguments:?}: {}", ran.err.trim())) }
+        if ran.is_success() {
+            Ok(ran.text())
+        } else {
+            Err(format!("{arguments:?}: {}", ran.err.trim()))
+        }
     }
 
     pub(crate) fn cli(&self, at: usize) -> Cli {
@@ -376,19 +431,31 @@ impl Arena {
         command.args(["setpriv", "--pdeathsig", "KILL"]);
         if self.fakes_clocks {
             let offset = self.members[at].dir.join("clock");
-            command.arg("env").arg(format!("LD_PRELOAD={}", faketime().expect("it is installed").display()));
+            command.arg("env").arg(format!(
+                "LD_PRELOAD={}",
+                faketime().expect("it is installed").display()
+            ));
             command.arg(format!("FAKETIME_TIMESTAMP_FILE={}", offset.display()));
             command.args(["DONT_FAKE_MONOTONIC=1", "FAKETIME_NO_CACHE=1"]);
         }
         command.arg(&self.members[at].program);
         command.env("TROUPE_DEFAULT_BUCKET", PROVISIONED_BUCKET);
-        command.env("TROUPE_DEFAULT_KEY", format!("{PROVISIONED_KEY}:{}", "5".repeat(64)));
-        command.arg("-c").arg(self.members[at].dir.join("troupe.toml"));
+        command.env(
+            "TROUPE_DEFAULT_KEY",
+            format!("{PROVISIONED_KEY}:{}", "5".repeat(64)),
+        );
+        command
+            .arg("-c")
+            .arg(self.members[at].dir.join("troupe.toml"));
         command
     }
 
     fn write_config(&self, at: usize) {
-        let others = self.members.iter().enumerate().filter(|(number, _)| *number != at);
+        let others = self
+            .members
+            .iter()
+            .enumerate()
+            .filter(|(number, _)| *number != at);
         let peers: Vec<String> = others
             .filter(|(_, other)| !other.id.is_empty())
             .map(|(number, other)| format!("{}@node{number}:{RPC_PORT}", other.id))
@@ -397,7 +464,10 @@ impl Arena {
         let address = |port| self.network.address(at, port);
         let admin = format!("[admin]\napi_bind_addr = \"{}\"", address(ADMIN_PORT));
         Config::at(address(K2V_PORT), ([0, 0, 0, 0], RPC_PORT).into(), REPLICAS)
-            .with(&format!("rpc_public_addr = \"{}:{RPC_PORT}\"", self.network.peer_address(at)))
+            .with(&format!(
+                "rpc_public_addr = \"{}:{RPC_PORT}\"",
+                self.network.peer_address(at)
+            ))
             .with_peers(RPC_SECRET, &peers)
             .with(&self.extra)
             .ending_with(&admin)
@@ -414,7 +484,9 @@ impl Arena {
 
 impl Drop for Arena {
     fn drop(&mut self) {
-        self.members.iter_mut().for_each(|member| drop(member.process.take()));
+        self.members
+            .iter_mut()
+            .for_each(|member| drop(member.process.take()));
         self.volatile_disks = None;
         network::remove_folder(&self.root);
     }
@@ -427,6 +499,9 @@ fn make_folder(dir: &Path, is_small: bool) {
             .args(["-t", "tmpfs", "-o", "size=384m", PREFIX])
             .arg(dir.join("meta"))
             .status();
-        assert!(status.is_ok_and(|status| status.success()), "a small file system can be mounted");
+        assert!(
+            status.is_ok_and(|status| status.success()),
+            "a small file system can be mounted"
+        );
     }
 }

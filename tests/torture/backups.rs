@@ -1,4 +1,5 @@
-//! A cluster ships a continuous backup under faults. Restores to ten random times must agree with the recorded history.
+//! A cluster ships a continuous backup under faults. Restores to ten random times must agree with
+//! the recorded history.
 
 use crate::arena::Arena;
 use crate::caller::{Caller, bucket, entry};
@@ -26,7 +27,8 @@ const PARTITIONS: [&str; 3] = ["a", "b", "c"];
 const BANK: &str = "bank";
 const ACCOUNTS: u32 = 20;
 
-/// After these a backup may be dated by clocks that are ahead, which the history could not be compared with.
+/// After these a backup may be dated by clocks that are ahead, which the history could not be
+/// compared with.
 const LEFT_OUT: [&str; 2] = ["clock", "suspend"];
 
 #[derive(Debug)]
@@ -44,47 +46,91 @@ struct Batch {
 
 pub(crate) fn run() {
     let home = Home::new();
-    let mut options = Options::given(60, Pace { calm_ms: 2000..5000, ..Pace::fast() });
+    let mut options = Options::given(
+        60,
+        Pace {
+            calm_ms: 2000..5000,
+            ..Pace::fast()
+        },
+    );
     let repository = home.path().join("backups").display().to_string();
     if options.faults.is_empty() {
-        let faults = ALL.iter().filter(|fault| !fault.is_on_request && !LEFT_OUT.contains(&fault.name));
+        let faults = ALL
+            .iter()
+            .filter(|fault| !fault.is_on_request && !LEFT_OUT.contains(&fault.name));
         options.faults = faults.map(|fault| fault.name.to_owned()).collect();
     }
     options.extra += &format!("\nbackup = {{ repository = '{repository}', interval = '1s' }}");
     println!("TROUPE_TORTURE_SEED={} draws the same faults", options.seed);
     let mut first = Timestamp::MIN;
     let (mut arena, history) = driver::disturb(&options, |arena| {
-        let plan = || arena.command(0, &["backup", "restore", &repository, "--bucket", BUCKET, "--dry-run"]);
+        let plan = || {
+            arena.command(
+                0,
+                &[
+                    "backup",
+                    "restore",
+                    &repository,
+                    "--bucket",
+                    BUCKET,
+                    "--dry-run",
+                ],
+            )
+        };
         troupe_harness::wait_until("the bucket is backed up", plan);
         first = Timestamp::now();
         let end = Instant::now() + Duration::from_secs(options.seconds);
         let start = |writer| {
-            let caller =
-                Caller::new(arena.addrs(), &arena.credentials, &arena.findings, options.seed + writer);
+            let caller = Caller::new(
+                arena.addrs(),
+                &arena.credentials,
+                &arena.findings,
+                options.seed + writer,
+            );
             std::thread::spawn(move || write(caller, writer, end))
         };
         let writers: Vec<_> = (0..WRITERS).map(start).collect();
         std::thread::spawn(|| {
-            writers.into_iter().flat_map(|writer| writer.join().expect("no panic")).collect()
+            writers
+                .into_iter()
+                .flat_map(|writer| writer.join().expect("no panic"))
+                .collect()
         })
     });
-    arena.wait_until_whole().unwrap_or_else(|error| arena.findings.add(error));
-    let caller = RefCell::new(Caller::new(arena.addrs(), &arena.credentials, &arena.findings, options.seed));
+    arena
+        .wait_until_whole()
+        .unwrap_or_else(|error| arena.findings.add(error));
+    let caller = RefCell::new(Caller::new(
+        arena.addrs(),
+        &arena.credentials,
+        &arena.findings,
+        options.seed,
+    ));
     let recovered = arena.wait_until("the backups go on", |arena| {
         // An idle cluster writes few manifests.
         transfer(&mut caller.borrow_mut());
-        arena.command(0, &["backup", "verify", &repository, "--max-age", "3s"]).map(drop)
+        arena
+            .command(0, &["backup", "verify", &repository, "--max-age", "3s"])
+            .map(drop)
     });
     arena.findings.check("the repository", recovered);
     let mut rng = StdRng::seed_from_u64(options.seed);
     let span = Duration::from_secs(options.seconds);
     let mut times = BTreeSet::new();
-    for at in (0..RESTORES).map(|_| first + span.mul_f64(rng.random())).chain([Timestamp::now()]) {
+    for at in (0..RESTORES)
+        .map(|_| first + span.mul_f64(rng.random()))
+        .chain([Timestamp::now()])
+    {
         let checked = check(&arena, &repository, at, &history);
-        arena.findings.check(&format!("the restore to {at}"), checked.map(|time| _ = times.insert(time)));
+        arena.findings.check(
+            &format!("the restore to {at}"),
+            checked.map(|time| _ = times.insert(time)),
+        );
     }
     if times.len() < 3 {
-        arena.findings.add(format!("hardly any backup was taken under the faults: {times:?}"));
+        arena.findings.add(format!(
+            "hardly any backup was taken under the faults: {times:?}"
+        ));
     }
     if !arena.findings.all().is_empty() {
         driver::keep_logs(&arena);
@@ -103,22 +149,40 @@ fn write(mut caller: Caller, writer: u64, end: Instant) -> Vec<(String, Batch)> 
         Call {
             began,
             ended: Timestamp::now(),
-            outcome: if is_done { Outcome::Done } else { Outcome::Unknown },
+            outcome: if is_done {
+                Outcome::Done
+            } else {
+                Outcome::Unknown
+            },
         }
     };
     let mut batches: Vec<(String, Batch)> = Vec::new();
     while Instant::now() < end {
         let key = format!("{writer}-{}", batches.len());
-        let inserted = call(&mut caller, bucket("POST", &[]), PARTITIONS.map(|pk| entry(pk, &key, &key)));
-        batches.push((key, Batch { inserted, deleted: None }));
+        let inserted = call(
+            &mut caller,
+            bucket("POST", &[]),
+            PARTITIONS.map(|pk| entry(pk, &key, &key)),
+        );
+        batches.push((
+            key,
+            Batch {
+                inserted,
+                deleted: None,
+            },
+        ));
         let old = caller.rng.random_range(0..2 * batches.len());
         if let Some((key, batch)) = batches
             .get_mut(old)
             .filter(|(_, old)| old.inserted.outcome == Outcome::Done && old.deleted.is_none())
         {
-            let queries =
-                PARTITIONS.map(|pk| json!({ "partitionKey": pk, "start": key, "singleItem": true }));
-            batch.deleted = Some(call(&mut caller, bucket("POST", &[("delete", "")]), queries));
+            let queries = PARTITIONS
+                .map(|pk| json!({ "partitionKey": pk, "start": key, "singleItem": true }));
+            batch.deleted = Some(call(
+                &mut caller,
+                bucket("POST", &[("delete", "")]),
+                queries,
+            ));
         }
         transfer(&mut caller);
         std::thread::sleep(Duration::from_millis(20));
@@ -145,30 +209,70 @@ fn check(
 ) -> Result<Timestamp, String> {
     let node = arena.replicas()[0];
     let name = format!("at-{}", at.as_nanosecond());
-    let line = format!("-o json backup restore {repository} --bucket {BUCKET} --into {name} --at {at} --yes");
+    let line = format!(
+        "-o json backup restore {repository} --bucket {BUCKET} --into {name} --at {at} --yes"
+    );
     let report: Value =
-        serde_json::from_str(&arena.command(node, &line.split(' ').collect::<Vec<_>>())?).expect("JSON");
-    let [complete, time] = ["completeUntil", "time"]
-        .map(|field| report[field].as_str().and_then(|time| time.parse::<Timestamp>().ok()).expect("a time"));
-    arena.command(node, &["bucket", "allow", &name, "--read", "--key", &arena.credentials.key_id])?;
-    let client =
-        Client::new(arena.network.address(node, crate::arena::K2V_PORT), arena.credentials.clone(), &name);
-    let accounts = client.search(&json!([{ "partitionKey": BANK }])).expect(200).json();
-    let balances = accounts[0]["items"].as_array().expect("a list").iter().map(|account| {
-        let digits = STANDARD.decode(account["v"][0].as_str().expect("a value")).expect("base64");
-        String::from_utf8_lossy(&digits).parse::<i64>().expect("a counter")
+        serde_json::from_str(&arena.command(node, &line.split(' ').collect::<Vec<_>>())?)
+            .expect("JSON");
+    let [complete, time] = ["completeUntil", "time"].map(|field| {
+        report[field]
+            .as_str()
+            .and_then(|time| time.parse::<Timestamp>().ok())
+            .expect("a time")
     });
+    arena.command(
+        node,
+        &[
+            "bucket",
+            "allow",
+            &name,
+            "--read",
+            "--key",
+            &arena.credentials.key_id,
+        ],
+    )?;
+    let client = Client::new(
+        arena.network.address(node, crate::arena::K2V_PORT),
+        arena.credentials.clone(),
+        &name,
+    );
+    let accounts = client
+        .search(&json!([{ "partitionKey": BANK }]))
+        .expect(200)
+        .json();
+    let balances = accounts[0]["items"]
+        .as_array()
+        .expect("a list")
+        .iter()
+        .map(|account| {
+            let digits = STANDARD
+                .decode(account["v"][0].as_str().expect("a value"))
+                .expect("base64");
+            String::from_utf8_lossy(&digits)
+                .parse::<i64>()
+                .expect("a counter")
+        });
     if balances.sum::<i64>() != 0 {
-        return Err(format!("the backup of {time} has a part of a transaction: {accounts}"));
+        return Err(format!(
+            "the backup of {time} has a part of a transaction: {accounts}"
+        ));
     }
     let mut parts: BTreeMap<String, usize> = BTreeMap::new();
-    for (key, item) in PARTITIONS.iter().flat_map(|pk| client.list(&json!({ "partitionKey": pk }))) {
+    for (key, item) in PARTITIONS
+        .iter()
+        .flat_map(|pk| client.list(&json!({ "partitionKey": pk })))
+    {
         if !history.contains_key(&key) || !item.holds(&[Some(&key)]) {
             return Err(format!("nobody wrote {key} as {item:?}"));
         }
         *parts.entry(key).or_default() += 1;
     }
-    arena.say(&format!("the backup {:#} before {at} has {} batches", at.duration_since(time), parts.len()));
+    arena.say(&format!(
+        "the backup {:#} before {at} has {} batches",
+        at.duration_since(time),
+        parts.len()
+    ));
     let is_certain = |call: &Call| call.outcome == Outcome::Done && call.ended < complete;
     for (key, batch @ Batch { inserted, deleted }) in history {
         let deleted = deleted.as_ref().filter(|call| call.began <= time);

@@ -23,7 +23,10 @@ pub(crate) struct Findings(Arc<Mutex<Vec<String>>>);
 impl Findings {
     pub(crate) fn add(&self, finding: String) {
         eprintln!("BROKEN: {finding}");
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(finding);
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push(finding);
     }
 
     pub(crate) fn check(&self, place: &str, result: Result<(), String>) {
@@ -33,7 +36,10 @@ impl Findings {
     }
 
     pub(crate) fn all(&self) -> Vec<String> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 }
 
@@ -105,7 +111,15 @@ impl Caller {
     /// One attempt. `None` if there was no response.
     pub(crate) fn call(&mut self, node: IpAddr, request: Request) -> Option<Response> {
         // A client that gives up on a slow machine would cause an unknown outcome itself.
-        self.call_within(node, request, if self.allows_unknown { TIMEOUT } else { crate::arena::TIMEOUT })
+        self.call_within(
+            node,
+            request,
+            if self.allows_unknown {
+                TIMEOUT
+            } else {
+                crate::arena::TIMEOUT
+            },
+        )
     }
 
     /// One attempt with its own timeout.
@@ -124,11 +138,22 @@ impl Caller {
     }
 
     /// Sends a request, and returns the connection on which its response will arrive.
-    pub(crate) fn send(&mut self, node: IpAddr, request: Request, timeout: Duration) -> Option<Connection> {
+    pub(crate) fn send(
+        &mut self,
+        node: IpAddr,
+        request: Request,
+        timeout: Duration,
+    ) -> Option<Connection> {
         self.count.operations += 1;
         let addr = SocketAddr::new(node, K2V_PORT);
-        let request = self.credentials.sign(request.with("host", &addr.to_string()));
-        let connection = match self.connections.remove(&node).filter(Connection::is_reusable) {
+        let request = self
+            .credentials
+            .sign(request.with("host", &addr.to_string()));
+        let connection = match self
+            .connections
+            .remove(&node)
+            .filter(Connection::is_reusable)
+        {
             Some(connection) => Some(connection),
             None => open(addr).ok(),
         };
@@ -138,7 +163,10 @@ impl Caller {
             std::thread::sleep(Duration::from_millis(20));
             return None;
         };
-        connection.set_timeout(timeout).and_then(|()| connection.send(&request.to_bytes())).ok()?;
+        connection
+            .set_timeout(timeout)
+            .and_then(|()| connection.send(&request.to_bytes()))
+            .ok()?;
         Some(connection)
     }
 
@@ -149,7 +177,8 @@ impl Caller {
                 self.count.acknowledged += 1;
                 Outcome::Done
             }
-            // Too many values, no free space, a clock that is far off, a revoked key, or a node that stops.
+            // Too many values, no free space, a clock that is far off, a revoked key, or a node
+            // that stops.
             Some(409 | 507 | 403 | 408) => Outcome::Refused,
             None | Some(503) if !self.allows_unknown => {
                 if !self.was_sent
@@ -158,8 +187,10 @@ impl Caller {
                     return Outcome::Refused;
                 }
                 self.count.unknown += 1;
-                self.findings
-                    .add(format!("{place}: an unknown outcome: {:?}", answer.map(ToString::to_string)));
+                self.findings.add(format!(
+                    "{place}: an unknown outcome: {:?}",
+                    answer.map(ToString::to_string)
+                ));
                 Outcome::Unknown
             }
             None | Some(503) => {
@@ -172,7 +203,8 @@ impl Caller {
             }
             Some(_) => {
                 let answer = answer.map_or_else(String::new, ToString::to_string);
-                self.findings.add(format!("{place}: no answer that a write may get: {answer}"));
+                self.findings
+                    .add(format!("{place}: no answer that a write may get: {answer}"));
                 Outcome::Unknown
             }
         }
@@ -183,8 +215,14 @@ impl Caller {
         let request = call("GET", pk, &[("sort_key", sk)]).with("accept", "application/json");
         let answer = self.call(node, request)?;
         match answer.status {
-            200 => Some(ItemContent { token: Some(answer.token()), values: values_of(&answer.json()) }),
-            404 => Some(ItemContent { token: None, values: Values::new() }),
+            200 => Some(ItemContent {
+                token: Some(answer.token()),
+                values: values_of(&answer.json()),
+            }),
+            404 => Some(ItemContent {
+                token: None,
+                values: Values::new(),
+            }),
             _ => self.excuse(&format!("{pk}/{sk} at {node}"), &answer),
         }
     }
@@ -207,7 +245,10 @@ impl Caller {
             }
             let page = &answer.json()[0];
             for item in page["items"].as_array().into_iter().flatten() {
-                found.insert(item["sk"].as_str().unwrap_or_default().to_owned(), sorted(&item["v"]));
+                found.insert(
+                    item["sk"].as_str().unwrap_or_default().to_owned(),
+                    sorted(&item["v"]),
+                );
             }
             if page["more"] != true {
                 return Some(found);
@@ -221,7 +262,8 @@ impl Caller {
         let is_allowed =
             matches!(answer.status, 503 | 403 | 408) || answer.status == 500 && self.allows_damage;
         if !is_allowed {
-            self.findings.add(format!("{place}: no answer that a read may get: {answer}"));
+            self.findings
+                .add(format!("{place}: no answer that a read may get: {answer}"));
         }
         None
     }
@@ -235,7 +277,11 @@ fn open(addr: SocketAddr) -> std::io::Result<Connection> {
 
 /// A call on one partition.
 pub(crate) fn call(method: &str, pk: &str, query: &[(&str, &str)]) -> Request {
-    Request::new(method, &format!("/{BUCKET}/{}", encoded(pk)), &query_of(query))
+    Request::new(
+        method,
+        &format!("/{BUCKET}/{}", encoded(pk)),
+        &query_of(query),
+    )
 }
 
 /// A call on the whole bucket.
@@ -251,11 +297,17 @@ pub(crate) fn entry(pk: &str, sk: &str, value: &str) -> Value {
 /// A list of values as JSON has it, sorted; `None` is a tombstone.
 pub(crate) fn sorted(list: &Value) -> Vec<Option<String>> {
     let decode = |text: &str| {
-        let bytes = base64::engine::general_purpose::STANDARD.decode(text).expect("base64");
+        let bytes = base64::engine::general_purpose::STANDARD
+            .decode(text)
+            .expect("base64");
         String::from_utf8_lossy(&bytes).into_owned()
     };
-    let mut values: Vec<_> =
-        list.as_array().into_iter().flatten().map(|value| value.as_str().map(decode)).collect();
+    let mut values: Vec<_> = list
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|value| value.as_str().map(decode))
+        .collect();
     values.sort();
     values
 }

@@ -5,16 +5,28 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 impl Arena {
-    /// Waits until each running node is linked with every other one, but for those that were removed.
+    /// Waits until each running node is linked with every other one, but for those that were
+    /// removed.
     pub(crate) fn wait_until_linked(&mut self) -> Result<(), String> {
         self.wait_until("all nodes are linked", |arena| {
-            for at in arena.insiders().into_iter().filter(|&at| arena.is_running(at)) {
-                let answer = arena.ask(at, "/v2/GetClusterStatus").map_err(|error| error.to_string())?;
+            for at in arena
+                .insiders()
+                .into_iter()
+                .filter(|&at| arena.is_running(at))
+            {
+                let answer = arena
+                    .ask(at, "/v2/GetClusterStatus")
+                    .map_err(|error| error.to_string())?;
                 let status = answer.json();
                 let nodes = status["nodes"].as_array().cloned().unwrap_or_default();
-                let up = |id: &str| nodes.iter().any(|node| node["id"] == id && node["isUp"] == true);
-                let is_missed =
-                    |other: &&Member| other.process.is_some() && !other.is_cut_off && !up(&other.id);
+                let up = |id: &str| {
+                    nodes
+                        .iter()
+                        .any(|node| node["id"] == id && node["isUp"] == true)
+                };
+                let is_missed = |other: &&Member| {
+                    other.process.is_some() && !other.is_cut_off && !up(&other.id)
+                };
                 if let Some(other) = arena.members.iter().find(is_missed) {
                     return Err(format!("node {at} does not see {}", other.addr));
                 }
@@ -26,14 +38,24 @@ impl Arena {
     /// Waits until every shard is served, every replica is complete, and the layout is settled.
     pub(crate) fn wait_until_whole(&mut self) -> Result<(), String> {
         self.wait_until("everything is served and nothing is missing", |arena| {
-            for at in arena.insiders().into_iter().filter(|&at| arena.is_running(at)) {
+            for at in arena
+                .insiders()
+                .into_iter()
+                .filter(|&at| arena.is_running(at))
+            {
                 let gauges = arena.gauges(at);
-                let left = sum(&gauges, &["shards_receiving", "shards_recovering", "shards_dropping"]);
+                let left = sum(
+                    &gauges,
+                    &["shards_receiving", "shards_recovering", "shards_dropping"],
+                );
                 if left != Some(0.0) {
                     return Err(format!("node {at} is not whole: {left:?} shards"));
                 }
                 if arena.members[at].has_role && gauges.get("shards_ok") != Some(&1024.0) {
-                    return Err(format!("node {at} serves {:?} shards", gauges.get("shards_ok")));
+                    return Err(format!(
+                        "node {at} serves {:?} shards",
+                        gauges.get("shards_ok")
+                    ));
                 }
                 if arena.members[at].is_recovering || arena.members[at].has_role {
                     let status = arena.command(at, &["status"])?;
@@ -45,7 +67,9 @@ impl Arena {
             arena.layout_is_settled()?;
             Ok(())
         })?;
-        self.members.iter_mut().for_each(|member| member.is_recovering = false);
+        self.members
+            .iter_mut()
+            .for_each(|member| member.is_recovering = false);
         self.look();
         Ok(())
     }
@@ -57,12 +81,19 @@ impl Arena {
                 let gauges = arena.gauges(at);
                 let left = sum(
                     &gauges,
-                    &["anti_entropy_never_compared", "anti_entropy_waiting", "anti_entropy_running"],
+                    &[
+                        "anti_entropy_never_compared",
+                        "anti_entropy_waiting",
+                        "anti_entropy_running",
+                    ],
                 );
-                let oldest =
-                    gauges.get("anti_entropy_oldest_seconds").map_or(f64::MAX, |seconds| seconds * 1000.0);
+                let oldest = gauges
+                    .get("anti_entropy_oldest_seconds")
+                    .map_or(f64::MAX, |seconds| seconds * 1000.0);
                 if left != Some(0.0) || oldest > since.elapsed().as_millis() as f64 {
-                    return Err(format!("node {at}: {left:?} comparisons left, the oldest {oldest} ms ago"));
+                    return Err(format!(
+                        "node {at}: {left:?} comparisons left, the oldest {oldest} ms ago"
+                    ));
                 }
             }
             Ok(())
@@ -72,11 +103,19 @@ impl Arena {
 
     /// Whether one layout version is live.
     pub(crate) fn layout_is_settled(&self) -> Result<(), String> {
-        let answer = self.ask(0, "/v2/GetClusterLayoutHistory").map_err(|error| error.to_string())?;
+        let answer = self
+            .ask(0, "/v2/GetClusterLayoutHistory")
+            .map_err(|error| error.to_string())?;
         let history = answer.json();
         let versions = history["versions"].as_array().cloned().unwrap_or_default();
-        let live = versions.iter().filter(|row| row["status"] == "Current" || row["status"] == "Draining");
-        if live.count() == 1 { Ok(()) } else { Err(history.to_string()) }
+        let live = versions
+            .iter()
+            .filter(|row| row["status"] == "Current" || row["status"] == "Draining");
+        if live.count() == 1 {
+            Ok(())
+        } else {
+            Err(history.to_string())
+        }
     }
 
     /// Polls `look` until it succeeds.

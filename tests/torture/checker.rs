@@ -17,7 +17,8 @@ const KIB_MORE_MAX: u64 = 192 << 10;
 /// Items with their values, `None` a tombstone; by sort key.
 type Partition = BTreeMap<String, Vec<Option<String>>>;
 
-/// Runs every check, and records failures as findings. Returns how long the replicas took to become equal.
+/// Runs every check, and records failures as findings. Returns how long the replicas took to become
+/// equal.
 pub(crate) fn check(arena: &mut Arena, mut books: Books, at_rest: &Holdings) -> Option<Duration> {
     let faults_ended = Instant::now();
     let findings = arena.findings.clone();
@@ -34,7 +35,11 @@ pub(crate) fn check(arena: &mut Arena, mut books: Books, at_rest: &Holdings) -> 
         arena.set_clock(at, 0);
     }
     arena.say("the books of the clients are compared with what each node shows");
-    let addrs: Vec<IpAddr> = arena.replicas().iter().map(|&at| arena.members[at].addr).collect();
+    let addrs: Vec<IpAddr> = arena
+        .replicas()
+        .iter()
+        .map(|&at| arena.members[at].addr)
+        .collect();
     books.check(&addrs, arena.lost_data, &findings);
     drop(books);
     arena.say("the index is compared with a full count");
@@ -54,7 +59,11 @@ pub(crate) fn check(arena: &mut Arena, mut books: Books, at_rest: &Holdings) -> 
 /// No node has panicked.
 pub(crate) fn check_logs(arena: &Arena) {
     for at in 0..arena.members.len() {
-        if let Some(line) = arena.log(at).lines().find(|line| line.contains("panicked at")) {
+        if let Some(line) = arena
+            .log(at)
+            .lines()
+            .find(|line| line.contains("panicked at"))
+        {
             arena.findings.add(format!("node {at} panicked: {line}"));
         }
     }
@@ -65,15 +74,17 @@ fn check_index(caller: &mut Caller, nodes: &[IpAddr]) -> BTreeSet<String> {
     let mut partitions = BTreeSet::new();
     for &node in nodes {
         let Some(index) = index(caller, node) else {
-            caller.findings.add(format!("the index cannot be read at {node}"));
+            caller
+                .findings
+                .add(format!("the index cannot be read at {node}"));
             continue;
         };
         for (pk, counters) in &index {
             let counted = caller.list(node, pk, "").map(|items| count(&items));
             if counted != Some(*counters) && !caller.allows_damage {
-                caller
-                    .findings
-                    .add(format!("{pk} at {node}: the index says {counters:?}, and a count {counted:?}"));
+                caller.findings.add(format!(
+                    "{pk} at {node}: the index says {counters:?}, and a count {counted:?}"
+                ));
             }
         }
         partitions.extend(index.into_keys());
@@ -86,15 +97,18 @@ fn index(caller: &mut Caller, node: IpAddr) -> Option<BTreeMap<String, [u64; 4]>
     let mut rows = BTreeMap::new();
     let mut start = None;
     loop {
-        let query: Vec<(&str, &str)> = start.iter().map(|start: &String| ("start", start.as_str())).collect();
+        let query: Vec<(&str, &str)> = start
+            .iter()
+            .map(|start: &String| ("start", start.as_str()))
+            .collect();
         let answer = caller.call(node, bucket("GET", &query))?;
         if answer.status != 200 {
             return caller.excuse(&format!("index at {node}"), &answer);
         }
         let page = answer.json();
         for row in page["partitionKeys"].as_array().into_iter().flatten() {
-            let counters =
-                ["entries", "conflicts", "values", "bytes"].map(|name| row[name].as_u64().unwrap_or(0));
+            let counters = ["entries", "conflicts", "values", "bytes"]
+                .map(|name| row[name].as_u64().unwrap_or(0));
             rows.insert(row["pk"].as_str().unwrap_or_default().to_owned(), counters);
         }
         start = page["nextStart"].as_str().map(str::to_owned);
@@ -108,8 +122,10 @@ fn count(items: &Partition) -> [u64; 4] {
     let mut counters = [0; 4];
     for values in items.values() {
         let distinct: BTreeSet<_> = values.iter().collect();
-        let lengths: Vec<usize> =
-            distinct.iter().filter_map(|value| value.as_deref().map(str::len)).collect();
+        let lengths: Vec<usize> = distinct
+            .iter()
+            .filter_map(|value| value.as_deref().map(str::len))
+            .collect();
         counters[0] += u64::from(!lengths.is_empty());
         counters[1] += u64::from(distinct.len() > 1);
         counters[2] += lengths.len() as u64;
@@ -131,7 +147,9 @@ fn check_layouts(arena: &Arena) {
         })
         .collect();
     if layouts.len() != 1 {
-        arena.findings.add(format!("nodes know different layouts: {layouts:?}"));
+        arena
+            .findings
+            .add(format!("nodes know different layouts: {layouts:?}"));
     }
 }
 
@@ -141,14 +159,22 @@ fn check_leaks(arena: &Arena, at_rest: &Holdings) {
         let now = Holdings::of(arena);
         let is_more = |at: &usize, held: &ResourceUse| {
             let first = at_rest.0.get(at).copied().unwrap_or_default();
-            held.files > first.files + FILES_MORE_MAX || held.memory_kib > first.memory_kib + KIB_MORE_MAX
+            held.files > first.files + FILES_MORE_MAX
+                || held.memory_kib > first.memory_kib + KIB_MORE_MAX
         };
-        let leaking: Vec<_> = now.0.iter().filter(|&(at, held)| is_more(at, held)).collect();
+        let leaking: Vec<_> = now
+            .0
+            .iter()
+            .filter(|&(at, held)| is_more(at, held))
+            .collect();
         if leaking.is_empty() {
             return;
         }
         if Instant::now() > deadline {
-            arena.findings.add(format!("held at rest: {leaking:?}, in the beginning: {:?}", at_rest.0));
+            arena.findings.add(format!(
+                "held at rest: {leaking:?}, in the beginning: {:?}",
+                at_rest.0
+            ));
             return;
         }
         // Released resources can only be polled.
@@ -162,10 +188,15 @@ fn check_replicas(arena: &mut Arena, partitions: &BTreeSet<String>) {
         arena.findings.add(error);
         return;
     }
-    let nodes: Vec<IpAddr> = arena.replicas().iter().map(|&at| arena.members[at].addr).collect();
+    let nodes: Vec<IpAddr> = arena
+        .replicas()
+        .iter()
+        .map(|&at| arena.members[at].addr)
+        .collect();
     let mut caller = Caller::new(nodes.clone(), &arena.credentials, &arena.findings, 0);
     caller.allows_damage = arena.allows_damage;
-    // Each replica collects tombstones by itself, so one may still hold some that another has collected.
+    // Each replica collects tombstones by itself, so one may still hold some that another has
+    // collected.
     let forgets = arena.extra.contains("tombstone_delay_seconds");
     for pk in partitions {
         let list = |node: &IpAddr| {
@@ -176,7 +207,10 @@ fn check_replicas(arena: &mut Arena, partitions: &BTreeSet<String>) {
         let held: Vec<Option<Partition>> = nodes.iter().map(list).collect();
         if let Some(other) = held.iter().position(|items| *items != held[0]) {
             let differing = difference(held[0].as_ref(), held[other].as_ref());
-            arena.findings.add(format!("{pk} differs at {} and {}: {differing}", nodes[0], nodes[other]));
+            arena.findings.add(format!(
+                "{pk} differs at {} and {}: {differing}",
+                nodes[0], nodes[other]
+            ));
         }
     }
 }
@@ -184,16 +218,34 @@ fn check_replicas(arena: &mut Arena, partitions: &BTreeSet<String>) {
 /// Makes a layout version by which reads ask one replica.
 fn read_one_replica(arena: &mut Arena) -> Result<(), String> {
     let by = arena.replicas()[0];
-    let layout = arena.ask(by, "/v2/GetClusterLayout").map_err(|error| error.to_string())?;
-    let version = layout.json()["version"].as_u64().ok_or_else(|| layout.to_string())? + 1;
-    arena.command(by, &["layout", "config", "--consistency-mode", "degraded", "--yes"])?;
+    let layout = arena
+        .ask(by, "/v2/GetClusterLayout")
+        .map_err(|error| error.to_string())?;
+    let version = layout.json()["version"]
+        .as_u64()
+        .ok_or_else(|| layout.to_string())?
+        + 1;
+    arena.command(
+        by,
+        &[
+            "layout",
+            "config",
+            "--consistency-mode",
+            "degraded",
+            "--yes",
+        ],
+    )?;
     arena.command(by, &["layout", "apply", "--version", &version.to_string()])?;
     arena.wait_until_whole()
 }
 
 fn difference(one: Option<&Partition>, other: Option<&Partition>) -> String {
-    let (Some(one), Some(other)) = (one, other) else { return "one of them does not answer".to_owned() };
+    let (Some(one), Some(other)) = (one, other) else {
+        return "one of them does not answer".to_owned();
+    };
     let keys: BTreeSet<&String> = one.keys().chain(other.keys()).collect();
     let differs = keys.into_iter().find(|sk| one.get(*sk) != other.get(*sk));
-    differs.map_or_else(String::new, |sk| format!("{sk}: {:?}, {:?}", one.get(sk), other.get(sk)))
+    differs.map_or_else(String::new, |sk| {
+        format!("{sk}: {:?}, {:?}", one.get(sk), other.get(sk))
+    })
 }

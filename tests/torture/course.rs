@@ -9,8 +9,9 @@ const EVERY: Duration = Duration::from_secs(20);
 
 type Measure = fn(&ResourceUse) -> u64;
 
-/// The sampled resources, and how much more of each the last third may use than the second one. The margin allows for a
-/// checkpoint, a few links or an allocator's caches. In the first third, caches fill.
+/// The sampled resources, and how much more of each the last third may use than the second one. The
+/// margin allows for a checkpoint, a few links or an allocator's caches. In the first third, caches
+/// fill.
 const MEASURES: [(&str, Measure, u64); 3] = [
     ("files", |held| held.files, 8),
     ("KiB of memory", |held| held.memory_kib, 12 << 10),
@@ -26,7 +27,11 @@ pub(crate) struct Course {
 impl Course {
     pub(crate) fn new() -> Course {
         let now = Instant::now();
-        Course { begun: now, due: now, looks: Vec::new() }
+        Course {
+            begun: now,
+            due: now,
+            looks: Vec::new(),
+        }
     }
 
     /// Samples all nodes if a sample is due.
@@ -39,17 +44,32 @@ impl Course {
 
     /// Prints each node's resource use, and returns the resources that grew.
     pub(crate) fn verdict(&self) -> Vec<String> {
-        let nodes = self.looks.iter().flat_map(|(_, held)| held.0.keys()).max().map_or(0, |last| last + 1);
+        let nodes = self
+            .looks
+            .iter()
+            .flat_map(|(_, held)| held.0.keys())
+            .max()
+            .map_or(0, |last| last + 1);
         let mut grown = Vec::new();
         println!("| node | held | second third | last third | most |\n|---|---|---|---|---|");
         for at in 0..nodes {
             for (name, measure, more_max) in MEASURES {
-                let seen: Vec<u64> =
-                    self.looks.iter().filter_map(|(_, held)| held.0.get(&at).map(measure)).collect();
-                let Some((second, last)) = thirds(&seen) else { continue };
-                println!("| {at} | {name} | {second} | {last} | {} |", seen.iter().max().unwrap_or(&0));
+                let seen: Vec<u64> = self
+                    .looks
+                    .iter()
+                    .filter_map(|(_, held)| held.0.get(&at).map(measure))
+                    .collect();
+                let Some((second, last)) = thirds(&seen) else {
+                    continue;
+                };
+                println!(
+                    "| {at} | {name} | {second} | {last} | {} |",
+                    seen.iter().max().unwrap_or(&0)
+                );
                 if last > second + more_max {
-                    grown.push(format!("node {at} held {second} {name}, and {last} in the last third"));
+                    grown.push(format!(
+                        "node {at} held {second} {name}, and {last} in the last third"
+                    ));
                 }
             }
         }
@@ -65,7 +85,10 @@ fn thirds(seen: &[u64]) -> Option<(u64, u64)> {
         part.sort_unstable();
         part.get(part.len() / 2).copied()
     };
-    Some((median(&seen[third..2 * third])?, median(&seen[2 * third..])?))
+    Some((
+        median(&seen[third..2 * third])?,
+        median(&seen[2 * third..])?,
+    ))
 }
 
 #[test]

@@ -5,7 +5,9 @@ use crate::caller::Findings;
 use crate::checker;
 use crate::clients::Clients;
 use crate::course::Course;
-use crate::faults::{ALL, Fault, Kind, named, needs_block_device, needs_fake_clocks, needs_volatile_disks};
+use crate::faults::{
+    ALL, Fault, Kind, named, needs_block_device, needs_fake_clocks, needs_volatile_disks,
+};
 use crate::holdings::Holdings;
 use crate::hostile_user::HostileUser;
 use crate::report::Report;
@@ -70,8 +72,9 @@ impl Options {
             seconds: number("SECONDS", seconds),
             seed: number("SEED", rand::random::<u32>().into()),
             nodes: usize::try_from(number("NODES", 3).clamp(3, 5)).expect("a small number"),
-            faults: set("FAULTS")
-                .map_or_else(Vec::new, |names| names.split(',').map(str::to_owned).collect()),
+            faults: set("FAULTS").map_or_else(Vec::new, |names| {
+                names.split(',').map(str::to_owned).collect()
+            }),
             extra: set("CONFIG").unwrap_or_default(),
             standing: StandingCondition::given(),
             pace,
@@ -99,14 +102,25 @@ pub(crate) fn run_and_judge(options: &Options) {
     if let Some(path) = set("REPORT") {
         report.append_to(&path).expect("the report can be written");
     }
-    assert!(report.violations.is_empty(), "{} promises were broken", report.violations.len());
+    assert!(
+        report.violations.is_empty(),
+        "{} promises were broken",
+        report.violations.len()
+    );
 }
 
 /// Starts a cluster and `work` on it, and injects faults until the work has ended.
-pub(crate) fn disturb<T>(options: &Options, work: impl FnOnce(&Arena) -> JoinHandle<T>) -> (Arena, T) {
+pub(crate) fn disturb<T>(
+    options: &Options,
+    work: impl FnOnce(&Arena) -> JoinHandle<T>,
+) -> (Arena, T) {
     let mut report = Report::default();
     let chosen = choose(options, &mut report.not_done);
-    assert!(!chosen.is_empty(), "no fault can be injected: {:?}", report.not_done);
+    assert!(
+        !chosen.is_empty(),
+        "no fault can be injected: {:?}",
+        report.not_done
+    );
     let mut run = Run::start(options, chosen, report);
     let work = work(&run.arena);
     run.rest(500..1500);
@@ -114,15 +128,29 @@ pub(crate) fn disturb<T>(options: &Options, work: impl FnOnce(&Arena) -> JoinHan
         run.strike();
         run.rest(options.pace.calm_ms.clone());
     }
-    run.report.not_done.iter().for_each(|why| println!("not done: {why}"));
-    println!("{} faults struck", run.report.struck.values().map(|struck| struck.times).sum::<u64>());
+    run.report
+        .not_done
+        .iter()
+        .for_each(|why| println!("not done: {why}"));
+    println!(
+        "{} faults struck",
+        run.report
+            .struck
+            .values()
+            .map(|struck| struck.times)
+            .sum::<u64>()
+    );
     let result = work.join().inspect_err(|_| keep_logs(&run.arena));
     (run.arena, result.expect("the work does not panic"))
 }
 
 fn run(options: &Options) -> Report {
     let mut report = Report {
-        faults: if options.faults.is_empty() { "mixed".to_owned() } else { options.faults.join("+") },
+        faults: if options.faults.is_empty() {
+            "mixed".to_owned()
+        } else {
+            options.faults.join("+")
+        },
         condition: options.standing.name(),
         seed: options.seed,
         nodes: options.nodes,
@@ -137,7 +165,13 @@ fn run(options: &Options) -> Report {
     let service = Arc::clone(&run.arena.service);
     let findings = run.arena.findings.clone();
     let at_rest = Holdings::of(&run.arena);
-    let clients = Clients::start(&run.arena, &service, &findings, options.seed, options.pace.client_rest);
+    let clients = Clients::start(
+        &run.arena,
+        &service,
+        &findings,
+        options.seed,
+        options.pace.client_rest,
+    );
     let hostile = HostileUser::start(&run.arena, options.seed, options.pace.client_rest);
     let end = Instant::now() + Duration::from_secs(options.seconds);
     run.rest(500..1500);
@@ -149,7 +183,12 @@ fn run(options: &Options) -> Report {
     run.arena.say("nothing is done any more");
     let books = clients.finish();
     service.expect(false, Instant::now());
-    let Run { mut arena, mut report, course, .. } = run;
+    let Run {
+        mut arena,
+        mut report,
+        course,
+        ..
+    } = run;
     report.hostile_calls = hostile.finish();
     report.gap = service.longest();
     let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
@@ -159,7 +198,10 @@ fn run(options: &Options) -> Report {
     report.unknown = books.count.unknown;
     report.equal_after = checker::check(&mut arena, books, &at_rest);
     if let Some(course) = course {
-        course.verdict().into_iter().for_each(|grown| findings.add(grown));
+        course
+            .verdict()
+            .into_iter()
+            .for_each(|grown| findings.add(grown));
         report.held = course.looks;
     }
     report.violations = findings.all();
@@ -169,11 +211,18 @@ fn run(options: &Options) -> Report {
     report
 }
 
-/// The faults that are asked for, but for those that this machine, or a run with the others, cannot have.
+/// The faults that are asked for, but for those that this machine, or a run with the others, cannot
+/// have.
 fn choose(options: &Options, not_done: &mut Vec<String>) -> Vec<&'static Fault> {
-    let names = || ALL.iter().map(|fault| fault.name).collect::<Vec<_>>().join(", ");
-    let find =
-        |name: &String| named(name).unwrap_or_else(|| panic!("there is no fault `{name}`: {}", names()));
+    let names = || {
+        ALL.iter()
+            .map(|fault| fault.name)
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
+    let find = |name: &String| {
+        named(name).unwrap_or_else(|| panic!("there is no fault `{name}`: {}", names()))
+    };
     let mut chosen: Vec<&'static Fault> = options.faults.iter().map(find).collect();
     if chosen.is_empty() {
         chosen = ALL.iter().filter(|fault| !fault.is_on_request).collect();
@@ -192,7 +241,8 @@ fn choose(options: &Options, not_done: &mut Vec<String>) -> Vec<&'static Fault> 
     if options.standing.flush_time().is_some() {
         chosen.retain(|fault| fault.name != "full-disk");
     }
-    if is_chosen(&chosen, "full-disk") && chosen.iter().any(|fault| needs_block_device(fault.name)) {
+    if is_chosen(&chosen, "full-disk") && chosen.iter().any(|fault| needs_block_device(fault.name))
+    {
         match options.seed.is_multiple_of(2) {
             true => chosen.retain(|fault| fault.name != "full-disk"),
             false => chosen.retain(|fault| !needs_block_device(fault.name)),
@@ -231,7 +281,10 @@ impl Run {
     /// Whether a fault that was asked for by name has not struck yet.
     fn owes(&self, options: &Options) -> bool {
         !options.faults.is_empty()
-            && self.chosen.iter().any(|fault| !self.report.struck.contains_key(fault.name))
+            && self
+                .chosen
+                .iter()
+                .any(|fault| !self.report.struck.contains_key(fault.name))
     }
 
     /// What strikes now: often one fault, at times two or three that go together.
@@ -244,7 +297,12 @@ impl Run {
                 self.coming.extend(&self.chosen);
             }
             let fits = |fault: &&Fault| drawn.iter().all(|other| may_go_together(fault, other));
-            let Some(fault) = self.coming.iter().position(fits).and_then(|at| self.coming.remove(at)) else {
+            let Some(fault) = self
+                .coming
+                .iter()
+                .position(fits)
+                .and_then(|at| self.coming.remove(at))
+            else {
                 break;
             };
             drawn.push(fault);
@@ -258,7 +316,11 @@ impl Run {
     fn strike(&mut self) -> Vec<&'static Fault> {
         let faults = self.draw();
         let replicas = self.arena.replicas();
-        let targets = if self.spares_first { &replicas[1..] } else { &replicas[..] };
+        let targets = if self.spares_first {
+            &replicas[1..]
+        } else {
+            &replicas[..]
+        };
         let first = self.rng.random_range(0..targets.len());
         let mut begun = Vec::new();
         for (number, &fault) in faults.iter().enumerate() {
@@ -271,7 +333,8 @@ impl Run {
         }
         self.rest(500..4000);
         while let Some((fault, at)) = begun.pop() {
-            self.arena.say(&format!("the end of {} of node {at}", fault.name));
+            self.arena
+                .say(&format!("the end of {} of node {at}", fault.name));
             let result = (fault.end)(&mut self.arena, at, &mut self.rng);
             self.note(fault, result);
         }
@@ -316,18 +379,22 @@ impl Run {
     }
 }
 
-/// Whether the cluster must still keep its promises under both faults at once, and both faults can end.
+/// Whether the cluster must still keep its promises under both faults at once, and both faults can
+/// end.
 fn may_go_together(one: &Fault, other: &Fault) -> bool {
     let is_alone = |fault: &Fault| {
-        matches!(fault.name, "restart" | "restart-all" | "power-cut-all" | "revoke" | "no-clock" | "suspend")
+        matches!(
+            fault.name,
+            "restart" | "restart-all" | "power-cut-all" | "revoke" | "no-clock" | "suspend"
+        )
     };
     one.kind != other.kind && !is_alone(one) && !is_alone(other)
 }
 
 /// Keeps the evidence of a broken promise after the cluster is gone.
 pub(crate) fn keep_logs(arena: &Arena) {
-    let folder =
-        std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("torture-{}", std::process::id()));
+    let folder = std::path::Path::new(env!("CARGO_TARGET_TMPDIR"))
+        .join(format!("torture-{}", std::process::id()));
     for at in 0..arena.members.len() {
         let kept = std::fs::create_dir_all(&folder)
             .and_then(|()| std::fs::write(folder.join(format!("node-{at}.log")), arena.log(at)));

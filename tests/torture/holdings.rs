@@ -27,14 +27,22 @@ impl Holdings {
             let pid = arena.pid(at)?;
             let files = fs::read_dir(format!("/proc/{pid}/fd")).map_or(0, Iterator::count) as u64;
             let disk_kib = disk_bytes(&arena.meta(at)) >> 10;
-            Some((at, ResourceUse { files, memory_kib: anonymous_kib(pid), disk_kib }))
+            Some((
+                at,
+                ResourceUse {
+                    files,
+                    memory_kib: anonymous_kib(pid),
+                    disk_kib,
+                },
+            ))
         };
         Holdings((0..arena.members.len()).filter_map(held).collect())
     }
 
     pub(crate) fn to_json(&self) -> Value {
-        let held =
-            |(at, held): (&usize, &ResourceUse)| json!([at, held.files, held.memory_kib, held.disk_kib]);
+        let held = |(at, held): (&usize, &ResourceUse)| {
+            json!([at, held.files, held.memory_kib, held.disk_kib])
+        };
         self.0.iter().map(held).collect()
     }
 }
@@ -46,5 +54,10 @@ fn disk_bytes(folder: &Path) -> u64 {
         Ok(metadata) => metadata.blocks() * 512,
         Err(_) => 0,
     };
-    fs::read_dir(folder).into_iter().flatten().flatten().map(size).sum()
+    fs::read_dir(folder)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(size)
+        .sum()
 }

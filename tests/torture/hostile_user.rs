@@ -1,7 +1,8 @@
-//! A user who makes random hostile calls throughout a run, with temporary credentials of the key that the checked clients use.
+//! A user who makes random hostile calls throughout a run, with temporary credentials of the key
+//! that the checked clients use.
 //!
-//! It writes to a fixed set of items and holds a bounded number of connections, so a run may have any length. Its partitions
-//! take part in the final comparisons like any others.
+//! It writes to a fixed set of items and holds a bounded number of connections, so a run may have
+//! any length. Its partitions take part in the final comparisons like any others.
 
 use crate::arena::{Arena, K2V_PORT};
 use crate::caller::{Findings, bucket, call, entry};
@@ -36,7 +37,14 @@ const LIFE_MAX: Duration = Duration::from_secs(3);
 const ANSWERS_TO_JUDGE: u64 = 30;
 
 /// Partitions of the checked clients, and ones that nearly have a hostile prefix.
-const FOREIGN: [&str; 6] = ["items-0", "sets", "batches", "hostile/", "hostile/free", "hostile/free2/x"];
+const FOREIGN: [&str; 6] = [
+    "items-0",
+    "sets",
+    "batches",
+    "hostile/",
+    "hostile/free",
+    "hostile/free2/x",
+];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 enum Attack {
@@ -91,7 +99,10 @@ pub(crate) struct HostileCalls(BTreeMap<Attack, BTreeMap<u16, u64>>);
 impl HostileCalls {
     pub(crate) fn print(&self) {
         let total: u64 = self.0.values().flat_map(BTreeMap::values).sum();
-        println!("{total} hostile calls, by status (0 is no answer): {:?}", self.0);
+        println!(
+            "{total} hostile calls, by status (0 is no answer): {:?}",
+            self.0
+        );
     }
 
     fn ineffective(&self) -> impl Iterator<Item = Attack> {
@@ -112,7 +123,13 @@ pub(crate) struct HostileUser {
 impl HostileUser {
     /// The seed alone determines the calls and their nodes: no draw depends on an answer.
     pub(crate) fn start(arena: &Arena, seed: u64, client_rest: Duration) -> HostileUser {
-        let client = |ip| Client::new(SocketAddr::new(ip, K2V_PORT), arena.credentials.clone(), BUCKET);
+        let client = |ip| {
+            Client::new(
+                SocketAddr::new(ip, K2V_PORT),
+                arena.credentials.clone(),
+                BUCKET,
+            )
+        };
         let mut attacker = Attacker {
             rng: StdRng::seed_from_u64(!seed),
             nodes: arena.addrs().into_iter().map(client).collect(),
@@ -122,18 +139,22 @@ impl HostileUser {
         };
         let (running, stopped) = mpsc::channel();
         let thread = std::thread::spawn(move || {
-            while stopped.recv_timeout(client_rest * REST_FACTOR) == Err(RecvTimeoutError::Timeout) {
+            while stopped.recv_timeout(client_rest * REST_FACTOR) == Err(RecvTimeoutError::Timeout)
+            {
                 attacker.turn();
             }
             for attack in attacker.calls.ineffective() {
-                attacker.findings.add(format!("the hostile user's {attack:?} never had its intended answer"));
+                attacker.findings.add(format!(
+                    "the hostile user's {attack:?} never had its intended answer"
+                ));
             }
             attacker.calls
         });
         HostileUser { running, thread }
     }
 
-    /// Returns when its connections are closed and its values have expired, so that no item changes under the checker.
+    /// Returns when its connections are closed and its values have expired, so that no item changes
+    /// under the checker.
     pub(crate) fn finish(self) -> HostileCalls {
         drop(self.running);
         let calls = self.thread.join().expect("the hostile user does not panic");
@@ -154,18 +175,32 @@ struct Attacker {
 impl Attacker {
     fn turn(&mut self) {
         let (user, prefix) = self.identity();
-        let attack = Attack::WEIGHTS.choose_weighted(&mut self.rng, |pair| pair.1).expect("weights").0;
+        let attack = Attack::WEIGHTS
+            .choose_weighted(&mut self.rng, |pair| pair.1)
+            .expect("weights")
+            .0;
         for request in requests(attack, &prefix, &mut self.rng) {
             let target = format!("{} at {}", request.target(), user.addr);
             let status = self.send(attack, &user, request).ok();
-            *self.calls.0.entry(attack).or_default().entry(status.unwrap_or(0)).or_default() += 1;
+            *self
+                .calls
+                .0
+                .entry(attack)
+                .or_default()
+                .entry(status.unwrap_or(0))
+                .or_default() += 1;
             if let Some(status) = status
                 && !attack.allows(status)
             {
-                self.findings.add(format!("{attack:?} of {prefix} got {status}: {target}"));
+                self.findings
+                    .add(format!("{attack:?} of {prefix} got {status}: {target}"));
             }
         }
-        for (_, answer) in self.held.iter_mut().filter(|(attack, _)| *attack == Attack::TrickledAnswer) {
+        for (_, answer) in self
+            .held
+            .iter_mut()
+            .filter(|(attack, _)| *attack == Attack::TrickledAnswer)
+        {
             // The node may have nothing to send yet, or may have ended the answer for its pace.
             drop(answer.read(&mut [0; 256]));
         }
@@ -182,20 +217,34 @@ impl Attacker {
         ];
         let (name, field, value) = identities[self.rng.random_range(0..identities.len())];
         let prefix = format!("hostile/{name}/");
-        let mut policy =
-            json!({ "expires": now + 3600, "bucket": BUCKET, "prefix": prefix, "read": true, "write": true });
+        let mut policy = json!({ "expires": now + 3600, "bucket": BUCKET, "prefix": prefix, "read": true, "write": true });
         policy[field] = value.into();
-        (self.nodes.choose(&mut self.rng).expect("nodes").delegated(&policy), prefix)
+        (
+            self.nodes
+                .choose(&mut self.rng)
+                .expect("nodes")
+                .delegated(&policy),
+            prefix,
+        )
     }
 
     /// Reads only the head of the answer, and returns its status.
     fn send(&mut self, attack: Attack, user: &Client, request: Request) -> io::Result<u16> {
         let mut connection = Connection::open_narrow(user.addr)?;
         connection.set_timeout(TIMEOUT)?;
-        connection.send(&user.sign(request.with("host", &user.addr.to_string())).to_bytes())?;
+        connection.send(
+            &user
+                .sign(request.with("host", &user.addr.to_string()))
+                .to_bytes(),
+        )?;
         let mut answer = connection.into_reader();
         let status = Response::read(&mut answer, true)?.status;
-        if status == 200 && matches!(attack, Attack::UnreadAnswer | Attack::TrickledAnswer | Attack::Watch) {
+        if status == 200
+            && matches!(
+                attack,
+                Attack::UnreadAnswer | Attack::TrickledAnswer | Attack::Watch
+            )
+        {
             answer.get_ref().set_nonblocking(true)?;
             self.held.truncate(HELD_MAX - 1);
             self.held.push_front((attack, answer));
@@ -207,11 +256,16 @@ impl Attacker {
 fn requests(attack: Attack, prefix: &str, rng: &mut StdRng) -> Vec<Request> {
     let pk = format!("{prefix}{attack:?}");
     let entries = |count: usize, value: &str| -> Vec<Value> {
-        (0..count).map(|number| entry(&pk, &number.to_string(), value)).collect()
+        (0..count)
+            .map(|number| entry(&pk, &number.to_string(), value))
+            .collect()
     };
     // The deletion keeps siblings from adding up.
     let refill = |entries: Vec<Value>| {
-        vec![post("delete", &json!([{ "partitionKey": pk }])), post("tokens", &entries.into())]
+        vec![
+            post("delete", &json!([{ "partitionKey": pk }])),
+            post("tokens", &entries.into()),
+        ]
     };
     match attack {
         Attack::LargeValues => refill(entries(8, &"v".repeat(32 << 10))),
@@ -219,11 +273,15 @@ fn requests(attack: Attack, prefix: &str, rng: &mut StdRng) -> Vec<Request> {
         Attack::PhantomDeletes => {
             let first = rng.random_range(0..BATCH_ITEMS * 4);
             let deletion = |number: usize| json!({ "pk": pk, "sk": number.to_string(), "v": null });
-            vec![post("tokens", &(first..first + BATCH_ITEMS / 4).map(deletion).collect())]
+            vec![post(
+                "tokens",
+                &(first..first + BATCH_ITEMS / 4).map(deletion).collect(),
+            )]
         }
         Attack::Expiries => {
             let mut expiring = entries(100, "");
-            // The first value stays, so that the index lists the partition. A `ttl` would count from a wrong clock.
+            // The first value stays, so that the index lists the partition. A `ttl` would count
+            // from a wrong clock.
             for value in &mut expiring[1..] {
                 let end = unix_time() + LIFE_MAX.mul_f64(rng.random());
                 value["expires"] = (end.as_millis() as f64 / 1000.0).into();
@@ -235,7 +293,9 @@ fn requests(attack: Attack, prefix: &str, rng: &mut StdRng) -> Vec<Request> {
             // Any partition, to meet the shards of the other clients.
             let pk = format!("{pk}{}", rng.random::<u8>());
             let ops: Value = (0..rng.random_range(1..200)).map(op).collect();
-            vec![call("POST", &pk, &[("transact", "")]).with_body(json!({ "ops": ops }).to_string())]
+            vec![
+                call("POST", &pk, &[("transact", "")]).with_body(json!({ "ops": ops }).to_string()),
+            ]
         }
         Attack::UnreadAnswer | Attack::TrickledAnswer => {
             let search = json!({ "partitionKey": format!("{prefix}{:?}", Attack::LargeValues) });
@@ -264,7 +324,11 @@ fn malformed(pk: &str, rng: &mut StdRng) -> Request {
         call("POST", pk, &[("transact", "")]),
         call("POST", pk, &[("take", "")]),
     ];
-    requests.choose(rng).expect("requests").clone().with_body(body)
+    requests
+        .choose(rng)
+        .expect("requests")
+        .clone()
+        .with_body(body)
 }
 
 /// A call outside the prefix. A list names a partition of the user first.
@@ -276,8 +340,12 @@ fn trespass(own: &str, rng: &mut StdRng) -> Request {
         call("PUT", foreign, &[("sort_key", "s")]).with_body("forged"),
         call("POST", foreign, &[("take", "")]).with_body("{}"),
         call("POST", foreign, &[("poll_range", "")]).with_body("{}"),
-        call("POST", foreign, &[("transact", "")]).with_body(r#"{"ops":[{"sk":"s","delete":true}]}"#),
-        post("tokens", &json!([entry(own, "s", "v"), entry(foreign, "s", "forged")])),
+        call("POST", foreign, &[("transact", "")])
+            .with_body(r#"{"ops":[{"sk":"s","delete":true}]}"#),
+        post(
+            "tokens",
+            &json!([entry(own, "s", "v"), entry(foreign, "s", "forged")]),
+        ),
         post("search", &ranges),
         post("delete", &ranges),
         post("watch", &json!({ "partitions": [own, foreign] })),

@@ -41,7 +41,14 @@ pub(crate) fn run() {
     };
     let findings = Findings::default();
     let mut arena = Arena::start(&plan, Arc::new(Service::new()), &findings);
-    arena.cli(0).run(&["layout", "assign", "-z", "edge", "-g", &arena.members[NODES].id]);
+    arena.cli(0).run(&[
+        "layout",
+        "assign",
+        "-z",
+        "edge",
+        "-g",
+        &arena.members[NODES].id,
+    ]);
     arena.cli(0).run(&["layout", "apply", "--version", "2"]);
     arena.members[NODES].has_role = true;
     arena.wait_until_whole().expect("the gateway serves");
@@ -72,16 +79,27 @@ fn measure(
     let mut caller = Caller::new(arena.addrs(), &arena.credentials, findings, 0);
     let mut took: Vec<f64> = (0..CALLS)
         .map(|n| {
-            let mut request = call(method, &format!("{through} {}", n % 50), &[("sort_key", &n.to_string())]);
+            let mut request = call(
+                method,
+                &format!("{through} {}", n % 50),
+                &[("sort_key", &n.to_string())],
+            );
             if method == "PUT" {
                 request = request.with_body("x".repeat(256));
             }
             let begun = Instant::now();
             let answer = caller.call(arena.members[at].addr, request);
-            assert_eq!(answer.map(|answer| answer.status), Some(status), "{name} through {through}");
+            assert_eq!(
+                answer.map(|answer| answer.status),
+                Some(status),
+                "{name} through {through}"
+            );
             begun.elapsed().as_secs_f64() * 1e3
         })
         .collect();
     took.sort_by(f64::total_cmp);
-    Took { median: took[CALLS / 2], slow: took[CALLS * 99 / 100] }
+    Took {
+        median: took[CALLS / 2],
+        slow: took[CALLS * 99 / 100],
+    }
 }

@@ -1,12 +1,15 @@
-//! A cluster of real processes in network namespaces, and everything that networks, disks, machines and operators do to it.
+//! A cluster of real processes in network namespaces, and everything that networks, disks, machines
+//! and operators do to it.
 //!
-//! `cargo test --test torture` takes a minute and draws all faults from a seed. More, by the environment:
-//! `TROUPE_TORTURE_SECONDS`, `TROUPE_TORTURE_FAULTS` (names with commas between them), `TROUPE_TORTURE_SEED`,
-//! `TROUPE_TORTURE_CONDITION` (a standing condition), `TROUPE_TORTURE_NODES` (3 to 5), `TROUPE_TORTURE_REPORT` (a file that gets a line of JSON per run),
-//! `TROUPE_TORTURE_REST_MS` (between two calls of a client), and `TROUPE_TORTURE_CONFIG` (a line for the nodes'
-//! configuration). `TROUPE_TORTURE_MODE` asks for something longer: `backups`, `many` runs, a `soak`, what distance costs (`latency`), the
-//! `table` of a report, `power` cuts at each flush, an `upgrade`, the time of a `takeover`, or a `race` of conditional writes, transactions and takes.
-//! See `docs/design/reliability.md`.
+//! `cargo test --test torture` takes a minute and draws all faults from a seed. More, by the
+//! environment: `TROUPE_TORTURE_SECONDS`, `TROUPE_TORTURE_FAULTS` (names with commas between them),
+//! `TROUPE_TORTURE_SEED`, `TROUPE_TORTURE_CONDITION` (a standing condition), `TROUPE_TORTURE_NODES`
+//! (3 to 5), `TROUPE_TORTURE_REPORT` (a file that gets a line of JSON per run),
+//! `TROUPE_TORTURE_REST_MS` (between two calls of a client), and `TROUPE_TORTURE_CONFIG` (a line
+//! for the nodes' configuration). `TROUPE_TORTURE_MODE` asks for something longer: `backups`,
+//! `many` runs, a `soak`, what distance costs (`latency`), the `table` of a report, `power` cuts at
+//! each flush, an `upgrade`, the time of a `takeover`, or a `race` of conditional writes,
+//! transactions and takes. See `docs/design/reliability.md`.
 
 #![cfg(target_os = "linux")]
 #![expect(clippy::expect_used, reason = "a run that cannot go on has failed")]
@@ -41,7 +44,9 @@ use standing::StandingCondition;
 use troupe_harness::network;
 
 fn set(name: &str) -> Option<String> {
-    std::env::var(format!("TROUPE_TORTURE_{name}")).ok().filter(|text| !text.is_empty())
+    std::env::var(format!("TROUPE_TORTURE_{name}"))
+        .ok()
+        .filter(|text| !text.is_empty())
 }
 
 fn number(name: &str, default: u64) -> u64 {
@@ -55,7 +60,10 @@ const TEST_NAME: &str = "whatever_is_done_to_a_cluster_it_keeps_its_promises";
 fn whatever_is_done_to_a_cluster_it_keeps_its_promises() {
     let mode = set("MODE").unwrap_or_default();
     if mode == "table" {
-        println!("{}", table::of(&set("REPORT").expect("TROUPE_TORTURE_REPORT names a report")));
+        println!(
+            "{}",
+            table::of(&set("REPORT").expect("TROUPE_TORTURE_REPORT names a report"))
+        );
         return;
     }
     if mode == "racer" {

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::time::Duration;
 
-/// How often a fault struck, and the longest time without service from its beginning to the next one's.
+/// How often a fault struck, and the longest time without service from its beginning to the next
+/// one's.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Struck {
     pub(crate) times: u64,
@@ -32,7 +33,8 @@ pub(crate) struct Report {
     pub(crate) gap: Duration,
     /// From the end of the last fault until every pair of replicas was compared and found equal.
     pub(crate) equal_after: Option<Duration>,
-    /// How many processes wanted the machine's cores in the last minute: with many more than cores, gaps are the machine's.
+    /// How many processes wanted the machine's cores in the last minute: with many more than cores,
+    /// gaps are the machine's.
     pub(crate) load: String,
     pub(crate) violations: Vec<String>,
     /// Why faults could not be done, if so.
@@ -59,21 +61,34 @@ impl Report {
             self.unknown,
             self.violations.len(),
             self.gap.as_secs_f64(),
-            self.equal_after.map_or("never".to_owned(), |after| format!("{:.1} s", after.as_secs_f64())),
+            self.equal_after.map_or("never".to_owned(), |after| format!(
+                "{:.1} s",
+                after.as_secs_f64()
+            )),
             self.load,
         );
         self.hostile_calls.print();
-        self.not_done.iter().for_each(|why| println!("not done: {why}"));
-        self.violations.iter().for_each(|violation| println!("BROKEN: {violation}"));
+        self.not_done
+            .iter()
+            .for_each(|why| println!("not done: {why}"));
+        self.violations
+            .iter()
+            .for_each(|violation| println!("BROKEN: {violation}"));
     }
 
     /// Adds a line to a file.
     pub(crate) fn append_to(&self, path: &str) -> std::io::Result<()> {
         let struck = self.struck.iter().map(|(name, struck)| {
-            ((*name).to_owned(), json!({ "times": struck.times, "gap_ms": struck.gap.as_millis() as u64 }))
+            (
+                (*name).to_owned(),
+                json!({ "times": struck.times, "gap_ms": struck.gap.as_millis() as u64 }),
+            )
         });
         // Seconds, then of each node its number, descriptors, KiB of memory, and KiB of disk.
-        let held = self.held.iter().map(|(at, held)| json!([at.as_secs(), held.to_json()]));
+        let held = self
+            .held
+            .iter()
+            .map(|(at, held)| json!([at.as_secs(), held.to_json()]));
         let line = json!({
             "faults": self.faults,
             "condition": self.condition,
@@ -92,7 +107,10 @@ impl Report {
             "not_done": self.not_done,
             "held": held.collect::<Vec<_>>(),
         });
-        let mut file = std::fs::File::options().create(true).append(true).open(path)?;
+        let mut file = std::fs::File::options()
+            .create(true)
+            .append(true)
+            .open(path)?;
         // In one piece: runs beside each other write to the same file.
         file.write_all(format!("{line}\n").as_bytes())
     }

@@ -1,4 +1,5 @@
-//! Measures how long the cluster served no request although a majority of each shard's replicas was connected.
+//! Measures how long the cluster served no request although a majority of each shard's replicas was
+//! connected.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -52,7 +53,10 @@ impl Service {
 
     /// The longest time without service so far.
     pub(crate) fn longest(&self) -> Duration {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).longest
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .longest
     }
 }
 
@@ -85,8 +89,16 @@ mod tests {
         service.succeeded(at(64));
         assert_eq!(service.longest(), Duration::from_secs(4));
         assert_eq!(service.take_lately(at(64)), Duration::from_secs(4));
-        assert_eq!(service.take_lately(at(65)), Duration::from_secs(1), "a gap is reported once");
+        assert_eq!(
+            service.take_lately(at(65)),
+            Duration::from_secs(1),
+            "a gap is reported once"
+        );
         service.expect(true, at(90));
-        assert_eq!(service.longest(), Duration::from_secs(26), "a majority, and nobody was served");
+        assert_eq!(
+            service.longest(),
+            Duration::from_secs(26),
+            "a majority, and nobody was served"
+        );
     }
 }

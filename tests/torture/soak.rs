@@ -3,7 +3,8 @@
 use crate::driver::{self, Options, Pace};
 use std::time::Duration;
 
-/// A node that ends, one that is restarted, one that is cut off; never the first one, whose process lives as long as the run.
+/// A node that ends, one that is restarted, one that is cut off; never the first one, whose process
+/// lives as long as the run.
 const FAULTS: [&str; 3] = ["kill", "stop", "cut-node"];
 
 /// Two hours, unless `TROUPE_TORTURE_SECONDS` says otherwise.

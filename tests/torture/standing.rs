@@ -1,4 +1,5 @@
-//! Standing conditions. Unlike a fault, such a condition holds from the first start of the nodes to the checks.
+//! Standing conditions. Unlike a fault, such a condition holds from the first start of the nodes to
+//! the checks.
 
 use std::time::Duration;
 use troupe_harness::network::Sites;
@@ -28,14 +29,21 @@ const NAMED: [(&str, StandingCondition); 5] = [
 impl StandingCondition {
     /// The one that `TROUPE_TORTURE_CONDITION` names.
     pub(crate) fn given() -> StandingCondition {
-        let Some(given) = crate::set("CONDITION") else { return Self::None };
+        let Some(given) = crate::set("CONDITION") else {
+            return Self::None;
+        };
         let names = NAMED.map(|(name, _)| name).join(", ");
         let found = NAMED.into_iter().find(|(name, _)| *name == given);
-        found.unwrap_or_else(|| panic!("there is no condition `{given}`: {names}")).1
+        found
+            .unwrap_or_else(|| panic!("there is no condition `{given}`: {names}"))
+            .1
     }
 
     pub(crate) fn name(self) -> &'static str {
-        NAMED.into_iter().find(|(_, condition)| *condition == self).map_or("none", |(name, _)| name)
+        NAMED
+            .into_iter()
+            .find(|(_, condition)| *condition == self)
+            .map_or("none", |(name, _)| name)
     }
 
     /// Why this machine cannot have the condition, if it cannot.
@@ -52,10 +60,14 @@ impl StandingCondition {
     pub(crate) fn sites(self) -> Sites {
         match self {
             Self::Distant => Sites::evenly_apart(Duration::from_millis(100)),
-            Self::Triangle => {
-                Sites { round_trips: [10, 100, 110].map(Duration::from_millis), ..Sites::default() }
-            }
-            Self::ThinUplink => Sites { uplink_bits_per_s: Some(2_000_000), ..Sites::default() },
+            Self::Triangle => Sites {
+                round_trips: [10, 100, 110].map(Duration::from_millis),
+                ..Sites::default()
+            },
+            Self::ThinUplink => Sites {
+                uplink_bits_per_s: Some(2_000_000),
+                ..Sites::default()
+            },
             Self::None | Self::SlowFlush | Self::WrongClock => Sites::default(),
         }
     }

@@ -1,4 +1,5 @@
-//! The table of the mode `table` (`docs/design/reliability.md`), made from the lines that runs left in a report.
+//! The table of the mode `table` (`docs/design/reliability.md`), made from the lines that runs left
+//! in a report.
 
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -27,7 +28,11 @@ impl Row {
         self.operations += number("operations");
         self.acknowledged += number("acknowledged");
         self.unknown += number("unknown");
-        self.broken += u64::from(run["violations"].as_array().is_some_and(|found| !found.is_empty()));
+        self.broken += u64::from(
+            run["violations"]
+                .as_array()
+                .is_some_and(|found| !found.is_empty()),
+        );
         self.gap_ms = self.gap_ms.max(gap_ms);
         self.never_equal += u64::from(run["equal_after_ms"].is_null());
         self.equal_after_ms = self.equal_after_ms.max(number("equal_after_ms"));
@@ -55,7 +60,10 @@ impl Row {
 /// The table of a report.
 pub(crate) fn of(path: &str) -> String {
     let text = std::fs::read_to_string(path).expect("the report can be read");
-    rows(text.lines().map(|line| serde_json::from_str(line).expect("a line of JSON for each run")))
+    rows(
+        text.lines()
+            .map(|line| serde_json::from_str(line).expect("a line of JSON for each run")),
+    )
 }
 
 fn rows(runs: impl Iterator<Item = Value>) -> String {
@@ -64,7 +72,11 @@ fn rows(runs: impl Iterator<Item = Value>) -> String {
     for run in runs {
         let struck = run["struck"].as_object().cloned().unwrap_or_default();
         let number = |value: &Value, name: &str| value[name].as_u64().unwrap_or(0);
-        all.add(&run, struck.values().map(|fault| number(fault, "times")).sum(), number(&run, "gap_ms"));
+        all.add(
+            &run,
+            struck.values().map(|fault| number(fault, "times")).sum(),
+            number(&run, "gap_ms"),
+        );
         for (name, fault) in &struck {
             let row = faults.entry(name.clone()).or_default();
             row.add(&run, number(fault, "times"), number(fault, "gap_ms"));
@@ -75,7 +87,11 @@ fn rows(runs: impl Iterator<Item = Value>) -> String {
             .to_owned(),
         "|---|---|---|---|---|---|---|---|---|".to_owned(),
     ];
-    lines.extend(faults.iter().map(|(name, row)| row.line(&format!("`{name}`"))));
+    lines.extend(
+        faults
+            .iter()
+            .map(|(name, row)| row.line(&format!("`{name}`"))),
+    );
     lines.push(all.line(&format!("all, {} s", all.seconds)));
     lines.join("\n")
 }

@@ -1,4 +1,5 @@
-//! How long one fault stops the transactions of the nodes that still reach a majority, under a standing condition.
+//! How long one fault stops the transactions of the nodes that still reach a majority, under a
+//! standing condition.
 
 use crate::arena::{Arena, Plan};
 use crate::caller::{Caller, Findings, call};
@@ -48,38 +49,64 @@ pub(crate) fn run() {
     gaps_during(&mut arena, None, None, |_| sleep(CALM));
     let gaps = gaps_during(&mut arena, None, None, |_| sleep(CALM));
     // A fault can leave no majority without the farthest site, so the slowest client counts.
-    let calm = gaps.into_iter().map(median).max().expect("there are clients");
+    let calm = gaps
+        .into_iter()
+        .map(median)
+        .max()
+        .expect("there are clients");
     let bound = GAP_MAX + 5 * calm;
-    // A node that has kept failing leads last for long, so the half-broken ones come after the others.
+    // A node that has kept failing leads last for long, so the half-broken ones come after the
+    // others.
     let mut names = vec!["stop", "kill", "hang", "cut-node"];
     names.extend(plan.has_volatile_disks.then_some("slow-flushes"));
     names.push("small-mtu");
-    for (name, at) in names.into_iter().zip((0..NODES).cycle().skip(seed as usize % NODES)) {
+    for (name, at) in names
+        .into_iter()
+        .zip((0..NODES).cycle().skip(seed as usize % NODES))
+    {
         let fault = named(name).expect("there is such a fault");
         if name == "slow-flushes" {
-            // Links on probation are a second fault: without them, no majority is quicker than the slow disk.
+            // Links on probation are a second fault: without them, no majority is quicker than the
+            // slow disk.
             sleep(2 * Duration::from_secs(PROBATION_S[0]));
         }
         let gaps = gaps_during(&mut arena, Some(at), Some(name), |arena| {
             (fault.begin)(arena, at, &mut rng).expect("the fault strikes");
-            sleep(if name == "small-mtu" { 3 * bound } else { bound + CALM / 2 });
+            sleep(if name == "small-mtu" {
+                3 * bound
+            } else {
+                bound + CALM / 2
+            });
             (fault.end)(arena, at, &mut rng).expect("the fault ends");
             arena.wait_until_whole().expect("the node returns");
             sleep(CALM);
         });
         let gap = gaps.into_iter().flatten().max().expect("there are clients");
-        arena.say(&format!("{name} of node {at}: no success for {gap:.1?}, and {calm:.1?} when calm"));
-        // Each of the two links fails at its own first large packet, and so the second may begin to when the first is lost.
-        let bound = if name == "small-mtu" { bound + GAP_MAX } else { bound };
+        arena.say(&format!(
+            "{name} of node {at}: no success for {gap:.1?}, and {calm:.1?} when calm"
+        ));
+        // Each of the two links fails at its own first large packet, and so the second may begin to
+        // when the first is lost.
+        let bound = if name == "small-mtu" {
+            bound + GAP_MAX
+        } else {
+            bound
+        };
         if gap > promised(bound) {
-            arena.findings.add(format!("{name} of node {at} stopped transactions for more than {bound:.1?}"));
+            arena.findings.add(format!(
+                "{name} of node {at} stopped transactions for more than {bound:.1?}"
+            ));
         }
     }
     let violations = arena.findings.all();
     if !violations.is_empty() {
         keep_logs(&arena);
     }
-    assert!(violations.is_empty(), "{} promises were broken", violations.len());
+    assert!(
+        violations.is_empty(),
+        "{} promises were broken",
+        violations.len()
+    );
 }
 
 fn median(mut gaps: Vec<Duration>) -> Duration {
@@ -87,7 +114,8 @@ fn median(mut gaps: Vec<Duration>) -> Duration {
     gaps[gaps.len() / 2]
 }
 
-/// Counts in each partition through each node but the `struck` one. Returns each client's waits for its next success.
+/// Counts in each partition through each node but the `struck` one. Returns each client's waits for
+/// its next success.
 fn gaps_during(
     arena: &mut Arena,
     struck: Option<usize>,
@@ -103,16 +131,19 @@ fn gaps_during(
                 caller.allows_unknown = !matches!(fault, None | Some("stop" | "slow-flushes"));
                 // One large value for each node blocks its link, and fits into a thin uplink.
                 let is_large = fault == Some("small-mtu") && partition == 0;
-                clients.push(
-                    scope.spawn(move || count(&mut caller, at, &format!("p{partition}"), is_large, is_over)),
-                );
+                clients.push(scope.spawn(move || {
+                    count(&mut caller, at, &format!("p{partition}"), is_large, is_over)
+                }));
             }
         }
         // A panic must end the clients too.
         let acted = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| act(arena)));
         is_over.store(true, Ordering::Relaxed);
         acted.expect("the fault is carried out");
-        clients.into_iter().map(|client| client.join().expect("a client does not panic")).collect()
+        clients
+            .into_iter()
+            .map(|client| client.join().expect("a client does not panic"))
+            .collect()
     })
 }
 
@@ -124,8 +155,11 @@ fn count(
     is_large: bool,
     is_over: &AtomicBool,
 ) -> Vec<Duration> {
-    let large =
-        if is_large { format!(r#",{{"sk":"v","set":"{}"}}"#, "A".repeat(4000)) } else { String::new() };
+    let large = if is_large {
+        format!(r#",{{"sk":"v","set":"{}"}}"#, "A".repeat(4000))
+    } else {
+        String::new()
+    };
     let body = format!(r#"{{"ops":[{{"sk":"n","add":1}}{large}]}}"#);
     let request = call("POST", partition, &[("transact", "")]).with_body(body);
     let mut gaps = Vec::new();

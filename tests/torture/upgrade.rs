@@ -1,4 +1,5 @@
-//! Upgrades a cluster under load, goes back, upgrades again and finalises. No write may have an unknown outcome.
+//! Upgrades a cluster under load, goes back, upgrades again and finalises. No write may have an
+//! unknown outcome.
 //!
 //! `TROUPE_TEST_PROGRAM` names the old program, and `TROUPE_TORTURE_NEW_PROGRAM` the new one.
 
@@ -32,8 +33,12 @@ struct Upgrade {
 }
 
 pub(crate) fn run() {
-    let new = set("NEW_PROGRAM").expect("TROUPE_TORTURE_NEW_PROGRAM names the program to upgrade to").into();
-    let Options { seed, extra, pace, .. } = Options::given(0, Pace::fast());
+    let new = set("NEW_PROGRAM")
+        .expect("TROUPE_TORTURE_NEW_PROGRAM names the program to upgrade to")
+        .into();
+    let Options {
+        seed, extra, pace, ..
+    } = Options::given(0, Pace::fast());
     let service = Arc::new(Service::new());
     let findings = Findings::default();
     let plan = Plan {
@@ -52,12 +57,23 @@ pub(crate) fn run() {
     let at_rest = Holdings::of(&arena);
     let clients = Clients::start(&arena, &service, &findings, seed, pace.client_rest);
     service.take_lately(Instant::now());
-    let mut upgrade = Upgrade { arena, old: program(), new };
+    let mut upgrade = Upgrade {
+        arena,
+        old: program(),
+        new,
+    };
     let played = upgrade.under_load();
     let books = clients.finish();
     service.expect(false, Instant::now());
-    println!("{:?}, longest time without service {:?}", books.count, service.take_lately(Instant::now()));
-    findings.check("the upgrade", played.and_then(|is_raised| upgrade.check(is_raised, books, &at_rest)));
+    println!(
+        "{:?}, longest time without service {:?}",
+        books.count,
+        service.take_lately(Instant::now())
+    );
+    findings.check(
+        "the upgrade",
+        played.and_then(|is_raised| upgrade.check(is_raised, books, &at_rest)),
+    );
     if !findings.all().is_empty() {
         driver::keep_logs(&upgrade.arena);
     }
@@ -79,10 +95,15 @@ impl Upgrade {
         (0..2).try_for_each(|at| self.install(at, &new))?;
         if self.status(0)?["state"] == "finalized" {
             self.arena.say("both programs have the same format version");
-            return (2..=SPARE).try_for_each(|at| self.install(at, &new)).map(|()| false);
+            return (2..=SPARE)
+                .try_for_each(|at| self.install(at, &new))
+                .map(|()| false);
         }
         let last = self.arena.members[2].id.clone();
-        refused(self.arena.command(0, FINALIZE), &format!("{last} is too old"))?;
+        refused(
+            self.arena.command(0, FINALIZE),
+            &format!("{last} is too old"),
+        )?;
         self.arena.stop(&[2]);
         self.wait_for_finding(0, &format!("layout replace {last}"))?;
         refused(self.arena.command(0, FINALIZE), &format!("{last} is down"))?;
@@ -95,29 +116,46 @@ impl Upgrade {
         let new = self.new.clone();
         self.wait_for_finding(0, "is not finalised")?;
         self.arena.command(1, &["meta", "snapshot"])?;
-        refused(self.arena.command(0, &FINALIZE[..2]), "has no role and is too old")?;
+        refused(
+            self.arena.command(0, &FINALIZE[..2]),
+            "has no role and is too old",
+        )?;
         let target = self.status(0)?["targetFormatVersion"].clone();
         // The clients' own decrees compete with these, so a slow machine may need another attempt.
         self.arena.wait_until("the upgrade ends", |arena| {
             arena.command(0, FINALIZE).map(|shown| arena.say(&shown))
         })?;
-        self.wait_for_finding(SPARE, &format!("the cluster uses {target}, so this node is too old"))?;
-        self.wait_for_finding(0, &format!("the cluster uses {target}, so the peer is too old"))?;
+        self.wait_for_finding(
+            SPARE,
+            &format!("the cluster uses {target}, so this node is too old"),
+        )?;
+        self.wait_for_finding(
+            0,
+            &format!("the cluster uses {target}, so the peer is too old"),
+        )?;
         self.install(SPARE, &new)?;
 
         // A snapshot from before takes the cluster's version.
         self.arena.stop(&[1]);
         let meta = self.arena.meta(1);
-        let snapshot =
-            fs::read_dir(meta.join("snapshots")).expect("a folder").flatten().next().expect("a snapshot");
+        let snapshot = fs::read_dir(meta.join("snapshots"))
+            .expect("a folder")
+            .flatten()
+            .next()
+            .expect("a snapshot");
         fs::remove_dir_all(meta.join("store")).expect("it has a store");
-        fs::rename(snapshot.path().join("store"), meta.join("store")).expect("the same file system");
+        fs::rename(snapshot.path().join("store"), meta.join("store"))
+            .expect("the same file system");
         self.install(1, &new)?;
-        self.arena.wait_until("all nodes use the new version", |arena| {
-            (0..=SPARE).try_for_each(|at| {
-                says(&arena.command(at, &["upgrade", "status"])?, &format!("uses format version {target}."))
+        self.arena
+            .wait_until("all nodes use the new version", |arena| {
+                (0..=SPARE).try_for_each(|at| {
+                    says(
+                        &arena.command(at, &["upgrade", "status"])?,
+                        &format!("uses format version {target}."),
+                    )
+                })
             })
-        })
     }
 
     /// Kills all nodes, so that the checker reads what their journals held.
@@ -133,8 +171,10 @@ impl Upgrade {
 
     fn check_no_way_back(&mut self, at: usize) -> Result<(), String> {
         let store = self.arena.meta(at).join("store/lane-0-of-1");
-        let files =
-            || ["data.mdb", "journal"].map(|name| fs::read(store.join(name)).expect("a file of the store"));
+        let files = || {
+            ["data.mdb", "journal"]
+                .map(|name| fs::read(store.join(name)).expect("a file of the store"))
+        };
         let before = files();
         self.arena.members[at].program.clone_from(&self.old);
         refused(self.arena.start_node(at), "cannot go back")?;
@@ -148,14 +188,17 @@ impl Upgrade {
 
     /// The steps of the guide on one machine.
     fn install(&mut self, at: usize, program: &Path) -> Result<(), String> {
-        self.arena.say(&format!("node {at} gets {}", program.display()));
+        self.arena
+            .say(&format!("node {at} gets {}", program.display()));
         self.arena.stop(&[at]);
         self.arena.members[at].program = program.to_owned();
         self.arena.start_node(at)?;
         match at {
             SPARE => self.wait_for_finding(at, "this node has no role")?,
             _ => self.arena.wait_until("all replicas are up", |arena| {
-                arena.command(at, &["healthcheck", "--wait", "10s"]).map(drop)
+                arena
+                    .command(at, &["healthcheck", "--wait", "10s"])
+                    .map(drop)
             })?,
         }
         std::thread::sleep(WORK);
@@ -163,8 +206,12 @@ impl Upgrade {
     }
 
     fn status(&self, at: usize) -> Result<Value, String> {
-        Ok(serde_json::from_str(&self.arena.command(at, &["-o", "json", "upgrade", "status"])?)
-            .expect("JSON"))
+        Ok(serde_json::from_str(
+            &self
+                .arena
+                .command(at, &["-o", "json", "upgrade", "status"])?,
+        )
+        .expect("JSON"))
     }
 
     fn wait_for_finding(&mut self, at: usize, text: &str) -> Result<(), String> {
@@ -175,9 +222,18 @@ impl Upgrade {
 }
 
 fn says(output: &str, text: &str) -> Result<(), String> {
-    if output.contains(text) { Ok(()) } else { Err(format!("`{text}` is not in: {output}")) }
+    if output.contains(text) {
+        Ok(())
+    } else {
+        Err(format!("`{text}` is not in: {output}"))
+    }
 }
 
 fn refused<T>(outcome: Result<T, String>, reason: &str) -> Result<(), String> {
-    says(&outcome.err().ok_or_else(|| format!("it succeeded instead of saying `{reason}`"))?, reason)
+    says(
+        &outcome
+            .err()
+            .ok_or_else(|| format!("it succeeded instead of saying `{reason}`"))?,
+        reason,
+    )
 }

@@ -1,4 +1,5 @@
-//! `TroupeStore` against the cluster of the environment: the tests that tower-sessions has for its stores, and ours.
+//! `TroupeStore` against the cluster of the environment: the tests that tower-sessions has for its
+//! stores, and ours.
 
 /// `.ci/run` copies this file from the crate tower-sessions.
 #[macro_use]

@@ -19,16 +19,22 @@ const SLOTS: usize = 4;
 /// Small enough that frames arrive in parts and writes have to wait.
 const PIPE_BYTES: usize = 32;
 
-/// Serves a client that sends the preface and `frames`, and hangs up. Returns what the client received.
+/// Serves a client that sends the preface and `frames`, and hangs up. Returns what the client
+/// received.
 ///
 /// # Panics
 /// If the connection or one of its slots outlives the client.
 pub(crate) fn serve_frames(frames: &[u8]) -> Vec<u8> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build()
+        .expect("a runtime");
     tokio::task::LocalSet::new().block_on(&runtime, async {
         let capacity = Capacity::new(SLOTS);
         let registry = Registry::start(Arc::clone(&capacity), None);
-        let link = registry.admit(Instant::now(), None, HeadProgress::Nothing).expect("all slots are free");
+        let link = registry
+            .admit(Instant::now(), None, HeadProgress::Nothing)
+            .expect("all slots are free");
         let app = requests(App::new().default_service(web::to(answer)))
             .new_service(())
             .await
@@ -43,12 +49,17 @@ pub(crate) fn serve_frames(frames: &[u8]) -> Vec<u8> {
         let (client, server) = tokio::io::duplex(PIPE_BYTES);
         let (mut reader, mut writer) = tokio::io::split(client);
         let send = async {
-            writer.write_all(&[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", frames].concat()).await?;
+            writer
+                .write_all(&[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", frames].concat())
+                .await?;
             writer.shutdown().await
         };
         let served = tokio::time::timeout(
             CLIENT_SILENCE,
-            serve(Stream::new(server, link, services.stopping.clone()), Rc::new(services)),
+            serve(
+                Stream::new(server, link, services.stopping.clone()),
+                Rc::new(services),
+            ),
         );
         let mut received = Vec::new();
         let (served, ..) = tokio::join!(served, send, reader.read_to_end(&mut received));

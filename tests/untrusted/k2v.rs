@@ -18,8 +18,15 @@ use troupe_gateway::http::{ApiError, Grant, Query, Requester, Target, check_head
 /// Reads one body as each call would. Refusals are made into the text that a client would see.
 pub(crate) fn parse_bodies(body: &[u8], tokens: &TokenKey) {
     let grant = &grant();
-    let _ = parse_insert_batch(body, None, grant, tokens, VALUE_BYTES_MAX_DEFAULT, ClusterTime::default())
-        .map_err(|e| e.to_string());
+    let _ = parse_insert_batch(
+        body,
+        None,
+        grant,
+        tokens,
+        VALUE_BYTES_MAX_DEFAULT,
+        ClusterTime::default(),
+    )
+    .map_err(|e| e.to_string());
     let _ = parse_read_batch(body, grant).map_err(|e| e.to_string());
     let _ = parse_delete_batch(body, grant).map_err(|e| e.to_string());
     let _ = parse_revoke(body, Default::default()).map_err(|e| e.to_string());
@@ -27,19 +34,30 @@ pub(crate) fn parse_bodies(body: &[u8], tokens: &TokenKey) {
     if let Ok(partition) = grant.partition("pk") {
         let _ = parse_poll_range(body, &partition, tokens).map_err(|e| e.to_string());
         let _ = parse_take(body, grant, partition.clone()).map_err(|e| e.to_string());
-        let _ = parse_transact(body, grant, partition, VALUE_BYTES_MAX_DEFAULT, ClusterTime::default())
-            .map_err(|e| e.to_string());
+        let _ = parse_transact(
+            body,
+            grant,
+            partition,
+            VALUE_BYTES_MAX_DEFAULT,
+            ClusterTime::default(),
+        )
+        .map_err(|e| e.to_string());
     }
 }
 
 /// Reads path and query as the routing would, then the parameters of a listing.
 pub(crate) fn parse_request_line(raw_path: &str, raw_query: &str, accept: &str) {
     let _ = Accept::parse(std::iter::once(accept));
-    let (Ok(target), Ok(query)) = (Target::parse(raw_path), Query::parse(raw_query)) else { return };
+    let (Ok(target), Ok(query)) = (Target::parse(raw_path), Query::parse(raw_query)) else {
+        return;
+    };
     for method in ["GET", "PUT", "POST", "SEARCH", "DELETE", "HEAD", accept] {
-        let check =
-            |call| check_head(call, method, &query, &HeaderMap::new()).map_err(|error| error.to_string());
-        let _ = route(method, &target, &query).map_err(|error| error.to_string()).and_then(check);
+        let check = |call| {
+            check_head(call, method, &query, &HeaderMap::new()).map_err(|error| error.to_string())
+        };
+        let _ = route(method, &target, &query)
+            .map_err(|error| error.to_string())
+            .and_then(check);
     }
     check_watch(WatchQuery::from_url(&query));
     if let Ok(listing) = parse_read_index(&query) {
@@ -48,9 +66,15 @@ pub(crate) fn parse_request_line(raw_path: &str, raw_query: &str, accept: &str) 
 }
 
 fn check_watch(watch: Result<WatchQuery, ApiError>) {
-    let Ok(watch) = watch.map_err(|error| error.to_string()) else { return };
+    let Ok(watch) = watch.map_err(|error| error.to_string()) else {
+        return;
+    };
     let _ = watch.keys().map_err(|error| error.to_string());
-    let ids = BucketEventIds::new(TokenKey::new(&[0; 32]), troupe_base::ids::BucketId([0; 32]), "");
+    let ids = BucketEventIds::new(
+        TokenKey::new(&[0; 32]),
+        troupe_base::ids::BucketId([0; 32]),
+        "",
+    );
     let _ = watch.last_event_id.map(|id| ids.open(&id));
 }
 
@@ -58,8 +82,12 @@ fn check_watch(watch: Result<WatchQuery, ApiError>) {
 fn grant() -> Grant {
     static CONTROL: LazyLock<Arc<ControlSnapshot>> = LazyLock::new(|| founded_cluster().1);
     let key = ACCESS_KEY.parse().expect("a key id");
-    let signed =
-        Authenticated { key, session_token: None, url_expires_s: None, payload: PayloadCheck::Unsigned };
+    let signed = Authenticated {
+        key,
+        session_token: None,
+        url_expires_s: None,
+        payload: PayloadCheck::Unsigned,
+    };
     let requester = Requester::new(&signed, &CONTROL).expect("there is no session token");
     Grant::new(&CONTROL, &requester, BUCKET_NAME, Access::Write).expect("the key owns the bucket")
 }

@@ -1,5 +1,5 @@
-//! Entry points for the fuzz targets and property tests: one function for each parser of untrusted bytes. None may
-//! panic, loop forever or accept forged input.
+//! Entry points for the fuzz targets and property tests: one function for each parser of untrusted
+//! bytes. None may panic, loop forever or accept forged input.
 //!
 //! If a parser takes several parts, each line of the input is one part.
 
@@ -15,8 +15,8 @@ use troupe_config::Config;
 use troupe_control::{ControlState, Envelope};
 use troupe_gateway::http::delegation::Policy;
 use troupe_gateway::http::sigv4::{
-    Authentication, BodyHash, HeaderSource, RequestHead, SESSION_TOKEN_BYTES_MAX, SignerKey, VerifierConfig,
-    authenticate, claimed_key_id, diagnose,
+    Authentication, BodyHash, HeaderSource, RequestHead, SESSION_TOKEN_BYTES_MAX, SignerKey,
+    VerifierConfig, authenticate, claimed_key_id, diagnose,
 };
 use troupe_membership as membership;
 use troupe_shard::message::MergeRequest;
@@ -59,23 +59,37 @@ impl HeaderSource for Lines<'_> {
 pub fn signature(input: &[u8]) {
     let mut lines = input.split(|byte| *byte == b'\n');
     let mut line = || lines.next().unwrap_or_default();
-    let [method, raw_path, raw_query] = [line(), line(), line()].map(|line| String::from_utf8_lossy(line));
+    let [method, raw_path, raw_query] =
+        [line(), line(), line()].map(|line| String::from_utf8_lossy(line));
     let headers = lines
         .filter_map(|line| {
             let at = line.iter().position(|byte| *byte == b':')?;
-            Some((String::from_utf8_lossy(&line[..at]).to_ascii_lowercase(), line[at + 1..].trim_ascii()))
+            Some((
+                String::from_utf8_lossy(&line[..at]).to_ascii_lowercase(),
+                line[at + 1..].trim_ascii(),
+            ))
         })
         .collect();
     let headers = Lines(headers);
-    let head = RequestHead { method: &method, raw_path: &raw_path, raw_query: &raw_query, headers: &headers };
-    let config =
-        VerifierConfig { region: "garage".to_owned(), clock_window: std::time::Duration::from_secs(900) };
+    let head = RequestHead {
+        method: &method,
+        raw_path: &raw_path,
+        raw_query: &raw_query,
+        headers: &headers,
+    };
+    let config = VerifierConfig {
+        region: "garage".to_owned(),
+        clock_window: std::time::Duration::from_secs(900),
+    };
     let is_accepted = match authenticate(&head, 1_763_596_800, &config, |_| Some(Key)) {
         Ok(Authentication::Proven(_)) => true,
         Ok(Authentication::Unproven(unproven)) => unproven.prove(BodyHash::of(input)).is_ok(),
         Err(_) => false,
     };
-    let _ = (claimed_key_id(&head), diagnose(&head, BodyHash::of(input), &config, |_| Some(Key)));
+    let _ = (
+        claimed_key_id(&head),
+        diagnose(&head, BodyHash::of(input), &config, |_| Some(Key)),
+    );
     assert!(!is_accepted, "a forged signature was accepted");
 }
 
@@ -84,9 +98,15 @@ pub fn signature(input: &[u8]) {
 /// # Panics
 /// If an item does not survive a round trip.
 pub fn item(input: &[u8]) {
-    let Some(item) = Item::decode(input) else { return };
+    let Some(item) = Item::decode(input) else {
+        return;
+    };
     let again = item.encode();
-    assert_eq!(Item::decode(&again).as_ref(), Some(&item), "the value survives a round trip");
+    assert_eq!(
+        Item::decode(&again).as_ref(),
+        Some(&item),
+        "the value survives a round trip"
+    );
     let context = item.token_context();
     assert!(item.is_covered_by(&context));
     let mut merged = item.clone();
@@ -101,8 +121,14 @@ pub fn item(input: &[u8]) {
 /// If a token or marker that was never sealed is accepted.
 pub fn sealed(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
-    assert!(token_key().open_token(PARTITION, "sk", &text).is_err(), "a forged token was opened");
-    assert!(token_key().open_marker(PARTITION, &text).is_err(), "a forged marker was opened");
+    assert!(
+        token_key().open_token(PARTITION, "sk", &text).is_err(),
+        "a forged token was opened"
+    );
+    assert!(
+        token_key().open_marker(PARTITION, &text).is_err(),
+        "a forged marker was opened"
+    );
 }
 
 /// The session token of temporary credentials: as it is, and as the JSON within a token.
@@ -110,12 +136,17 @@ pub fn sealed(input: &[u8]) {
 /// # Panics
 /// If a policy does not survive a round trip.
 pub fn session_token(input: &[u8]) {
-    for token in [String::from_utf8_lossy(input).into_owned(), URL_SAFE_NO_PAD.encode(input)] {
-        let Ok(policy) = Policy::parse(&token).map_err(|error| error.to_string()) else { continue };
+    for token in [
+        String::from_utf8_lossy(input).into_owned(),
+        URL_SAFE_NO_PAD.encode(input),
+    ] {
+        let Ok(policy) = Policy::parse(&token).map_err(|error| error.to_string()) else {
+            continue;
+        };
         // Written in full, a policy may outgrow the limit that its shortest form kept.
         let again = policy.session_token();
-        let is_kept =
-            again.len() > SESSION_TOKEN_BYTES_MAX || Policy::parse(&again).is_ok_and(|again| again == policy);
+        let is_kept = again.len() > SESSION_TOKEN_BYTES_MAX
+            || Policy::parse(&again).is_ok_and(|again| again == policy);
         assert!(is_kept, "the value survives a round trip");
     }
 }
@@ -146,7 +177,9 @@ pub fn config(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     // Both a configuration and a printable error are valid outcomes.
     let outcome = Config::parse(Path::new("troupe.toml"), &text, &BTreeMap::new());
-    let _ = outcome.map(|config| format!("{config:?}")).map_err(|error| error.to_string());
+    let _ = outcome
+        .map(|config| format!("{config:?}"))
+        .map_err(|error| error.to_string());
 }
 
 /// The bytes that another node sends over a link before and after its proof of `rpc_secret`.
@@ -158,21 +191,30 @@ pub fn frames(input: &[u8]) {
     feed_peer_bytes(input);
 }
 
-/// The body of a peer's message to any subsystem: a merge, a repair, a read, gossip, a change of the control plane.
+/// The body of a peer's message to any subsystem: a merge, a repair, a read, gossip, a change of
+/// the control plane.
 ///
 /// # Panics
 /// If a node without a role changes the control plane, or learns more than the layout.
 pub fn peer_message(input: &[u8]) {
     let merges = MergeRequest::decode(&input.to_vec().into()).unwrap_or_default();
-    let mut states: Vec<_> = merges.into_iter().flat_map(|merge| merge.states.items).collect();
+    let mut states: Vec<_> = merges
+        .into_iter()
+        .flat_map(|merge| merge.states.items)
+        .collect();
     if let Ok(anti_entropy::AntiEntropyRequest::Push(_, pushed)) =
         anti_entropy::AntiEntropyRequest::decode(input)
     {
         states.extend(pushed.items);
     }
     states.iter().for_each(|state| item(state.encoded()));
-    let _ = (troupe_quorum::message::Message::decode(input), membership::Message::decode(input));
-    Envelope::decode(input).into_iter().for_each(control::send_without_role);
+    let _ = (
+        troupe_quorum::message::Message::decode(input),
+        membership::Message::decode(input),
+    );
+    Envelope::decode(input)
+        .into_iter()
+        .for_each(control::send_without_role);
 }
 
 /// Rows of the control tables: alternating keys and values, a line each.
@@ -180,10 +222,22 @@ pub fn peer_message(input: &[u8]) {
 /// # Panics
 /// If rows do not survive a round trip.
 pub fn control_rows(input: &[u8]) {
-    let lines: Vec<_> = input.split(|byte| *byte == b'\n').map(<[u8]>::to_vec).collect();
-    let rows: Vec<_> =
-        lines.as_chunks::<2>().0.iter().map(|[key, value]| (key.clone(), value.clone())).collect();
-    let Ok(state) = ControlState::from_rows(&rows) else { return };
+    let lines: Vec<_> = input
+        .split(|byte| *byte == b'\n')
+        .map(<[u8]>::to_vec)
+        .collect();
+    let rows: Vec<_> = lines
+        .as_chunks::<2>()
+        .0
+        .iter()
+        .map(|[key, value]| (key.clone(), value.clone()))
+        .collect();
+    let Ok(state) = ControlState::from_rows(&rows) else {
+        return;
+    };
     let again = ControlState::from_rows(&state.to_rows());
-    assert!(again.is_ok_and(|again| again == state), "the value survives a round trip");
+    assert!(
+        again.is_ok_and(|again| again == state),
+        "the value survives a round trip"
+    );
 }

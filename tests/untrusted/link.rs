@@ -15,7 +15,11 @@ pub(crate) fn feed_peer_bytes(mut bytes: &[u8]) {
     let now = clock::monotonic_now();
     let mut connection = LinkProtocol::new(now, 1, LinkTimeouts::default(), Link::Request, false);
     // Pending requests for answers to refer to.
-    (0..3).for_each(|recipient| _ = connection.pending().ask(now, now + Duration::from_secs(1), recipient));
+    (0..3).for_each(|recipient| {
+        _ = connection
+            .pending()
+            .ask(now, now + Duration::from_secs(1), recipient)
+    });
     while let Ok(read) = frame::read(bytes) {
         let taken_bytes = match read {
             Read::Incomplete => return,
@@ -34,7 +38,13 @@ pub(crate) fn feed_peer_bytes(mut bytes: &[u8]) {
 
 /// Whether a peer that sends `bytes` right after TLS is admitted.
 pub(crate) fn admits_first_bytes(bytes: &[u8]) -> bool {
-    let Ok(Read::Frame(Frame { head: Head::Hello(hello), .. })) = frame::read(bytes) else { return false };
+    let Ok(Read::Frame(Frame {
+        head: Head::Hello(hello),
+        ..
+    })) = frame::read(bytes)
+    else {
+        return false;
+    };
     let secret = RpcSecret::new([1; 32]).with_previous(Some([2; 32]));
     let hello_check = HelloCheck {
         own: NodeId([3; 32]),
@@ -44,5 +54,7 @@ pub(crate) fn admits_first_bytes(bytes: &[u8]) -> bool {
         format: None,
         session: [4; 32],
     };
-    hello_check.admit(NodeId([5; 32]), ConnectionSide::Dialer, &hello).is_ok()
+    hello_check
+        .admit(NodeId([5; 32]), ConnectionSide::Dialer, &hello)
+        .is_ok()
 }

@@ -3,7 +3,8 @@
 use super::*;
 use proptest::prelude::*;
 
-/// Valid or nearly valid inputs, whose mutations reach deeper than random bytes. They also seed the fuzz targets.
+/// Valid or nearly valid inputs, whose mutations reach deeper than random bytes. They also seed the
+/// fuzz targets.
 macro_rules! seed {
     ($path:literal) => {
         include_bytes!(concat!("../../fuzz/seeds/", $path))
@@ -14,17 +15,19 @@ macro_rules! seed {
 fn mutated(seed: &'static [u8]) -> impl Strategy<Value = Vec<u8>> {
     let change = (any::<prop::sample::Index>(), any::<u8>(), 0..5_u8);
     prop::collection::vec(change, 0..4).prop_map(move |changes| {
-        changes.into_iter().fold(seed.to_vec(), |mut bytes, (at, byte, how)| {
-            let at = at.index(bytes.len() + 1);
-            match how {
-                0 => bytes.truncate(at),
-                1 => bytes.insert(at, byte),
-                2 if at < bytes.len() => bytes[at] = byte,
-                3 if at < bytes.len() => drop(bytes.remove(at)),
-                _ => bytes.extend_from_within(at..),
-            }
-            bytes
-        })
+        changes
+            .into_iter()
+            .fold(seed.to_vec(), |mut bytes, (at, byte, how)| {
+                let at = at.index(bytes.len() + 1);
+                match how {
+                    0 => bytes.truncate(at),
+                    1 => bytes.insert(at, byte),
+                    2 if at < bytes.len() => bytes[at] = byte,
+                    3 if at < bytes.len() => drop(bytes.remove(at)),
+                    _ => bytes.extend_from_within(at..),
+                }
+                bytes
+            })
     })
 }
 
@@ -34,7 +37,10 @@ fn anything() -> impl Strategy<Value = Vec<u8>> {
 
 /// Any bytes, or one of these with some changes.
 fn near(seeds: &'static [&'static [u8]]) -> impl Strategy<Value = Vec<u8>> {
-    prop_oneof![anything(), prop::sample::select(seeds).prop_flat_map(mutated)]
+    prop_oneof![
+        anything(),
+        prop::sample::select(seeds).prop_flat_map(mutated)
+    ]
 }
 
 proptest! {
@@ -108,7 +114,11 @@ proptest! {
 #[test]
 fn the_seeds_are_valid_inputs() {
     assert!(Item::decode(seed!("item/siblings")).is_some_and(|item| item.sibling_count() == 3));
-    assert_eq!(seed!("frames/each")[..4], [0, 0, 0, 11], "frames begin with their length");
+    assert_eq!(
+        seed!("frames/each")[..4],
+        [0, 0, 0, 11],
+        "frames begin with their length"
+    );
     assert!(MergeRequest::decode(&seed!("peer_message/merge").to_vec().into()).is_ok());
     assert!(anti_entropy::AntiEntropyRequest::decode(seed!("peer_message/repair")).is_ok());
     assert!(
@@ -117,7 +127,11 @@ fn the_seeds_are_valid_inputs() {
             .is_some()
     );
     let answers = http2::serve_frames(seed!("http2/calls"));
-    assert!(["echo", "refused"].iter().all(|body| String::from_utf8_lossy(&answers).contains(body)));
+    assert!(
+        ["echo", "refused"]
+            .iter()
+            .all(|body| String::from_utf8_lossy(&answers).contains(body))
+    );
     let text = std::str::from_utf8(seed!("config/garage")).unwrap();
     assert!(Config::parse(Path::new("troupe.toml"), text, &BTreeMap::new()).is_ok());
 }

@@ -1,6 +1,7 @@
 //! Tracks which comparisons a replica still needs after a layout change or data loss.
 //!
-//! This is progress only. The shard decides whether its replica is complete ([`troupe_shard::ReplicaStatus`]).
+//! This is progress only. The shard decides whether its replica is complete
+//! ([`troupe_shard::ReplicaStatus`]).
 
 #[cfg(test)]
 mod tests;
@@ -20,14 +21,17 @@ use troupe_store::ShardState;
 //     └── rows are gone ── Remove ◀── no live version includes the node ─┘
 // ```
 //
-// A replica catches up *to* a layout version. Suppose version 1 includes a node, version 2 does not, and version 3
-// does again. The node keeps its vote for version 1 while it catches up to version 3. So each replica waits only for
-// replicas that have caught up to an older version, and no two wait for each other.
+// A replica catches up *to* a layout version. Suppose version 1 includes a node, version 2 does
+// not, and version 3 does again. The node keeps its vote for version 1 while it catches up to
+// version 3. So each replica waits only for replicas that have caught up to an older version, and
+// no two wait for each other.
 //
-// A complete replica may lack acknowledged writes, as long as every read quorum includes another that has them. If a
-// version shrinks the read quorum, the existing replicas must therefore catch up to it, too.
+// A complete replica may lack acknowledged writes, as long as every read quorum includes another
+// that has them. If a version shrinks the read quorum, the existing replicas must therefore catch
+// up to it, too.
 
-/// What anti-entropy is doing for a shard. It is not stored: after a restart it follows from the shard and the layout.
+/// What anti-entropy is doing for a shard. It is not stored: after a restart it follows from the
+/// shard and the layout.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ShardTask {
     /// Nothing: the shard was never held here, or was removed.
@@ -52,7 +56,8 @@ pub(crate) struct Counterpart {
     pub(crate) began: u64,
 }
 
-/// The progress of one shard. Methods that return a [`Transition`] need it delivered to the shard, in order.
+/// The progress of one shard. Methods that return a [`Transition`] need it delivered to the shard,
+/// in order.
 #[derive(Clone, Debug)]
 pub(crate) struct CatchUp {
     task: ShardTask,
@@ -69,8 +74,8 @@ pub(crate) struct CatchUp {
 }
 
 impl CatchUp {
-    /// Resumes from the shard's status; `None` if the shard has no row. The version that it had caught up to is not
-    /// stored, so the oldest live one is assumed.
+    /// Resumes from the shard's status; `None` if the shard has no row. The version that it had
+    /// caught up to is not stored, so the oldest live one is assumed.
     pub(crate) fn new(status: Option<ReplicaStatus>) -> CatchUp {
         let task = status.map_or(ShardTask::NotHeld, |status| match status.state {
             ShardState::Live => ShardTask::Maintain(0),
@@ -79,7 +84,14 @@ impl CatchUp {
             ShardState::Dropping => ShardTask::Remove,
         });
         let losses = status.map(|status| status.losses).unwrap_or_default();
-        CatchUp { task, target: None, compared: BTreeSet::new(), losses, since: 0, has_row: status.is_some() }
+        CatchUp {
+            task,
+            target: None,
+            compared: BTreeSet::new(),
+            losses,
+            since: 0,
+            has_row: status.is_some(),
+        }
     }
 
     pub(crate) fn task(&self) -> ShardTask {
@@ -108,7 +120,11 @@ impl CatchUp {
     pub(crate) fn layout_changed(&mut self, me: NodeId, view: &ShardView) -> Option<Transition> {
         let before = self.task;
         let drops_early = is_on(Mutation::ShardDroppedBeforeTheVersionRetired);
-        let is_out = if drops_early { view.last_run(me).is_none() } else { view.first_with(me).is_none() };
+        let is_out = if drops_early {
+            view.last_run(me).is_none()
+        } else {
+            view.first_with(me).is_none()
+        };
         let caught_up = |version| view.caught_up_to(me, version);
         self.task = match before {
             ShardTask::NotHeld if is_out => ShardTask::NotHeld,
@@ -117,13 +133,16 @@ impl CatchUp {
             ShardTask::Receive | ShardTask::Maintain(_) | ShardTask::Recover(_) if is_out => {
                 ShardTask::Remove
             }
-            // If the oldest version includes this node, it has held the shard since before the first write.
+            // If the oldest version includes this node, it has held the shard since before the
+            // first write.
             ShardTask::NotHeld => caught_up(0).map_or(ShardTask::Receive, ShardTask::Maintain),
             ShardTask::Receive => ShardTask::Receive,
             ShardTask::Maintain(version) => {
                 caught_up(version).map_or(ShardTask::Receive, ShardTask::Maintain)
             }
-            ShardTask::Recover(version) => caught_up(version).map_or(ShardTask::Receive, ShardTask::Recover),
+            ShardTask::Recover(version) => {
+                caught_up(version).map_or(ShardTask::Receive, ShardTask::Recover)
+            }
         };
         let mut transition = None;
         if std::mem::discriminant(&self.task) != std::mem::discriminant(&before) {
@@ -140,7 +159,8 @@ impl CatchUp {
         self.finish_if_done(me, view).or(transition)
     }
 
-    /// Starts over if the shard has lost data since the comparisons began. Returns whether that starts a recovery.
+    /// Starts over if the shard has lost data since the comparisons began. Returns whether that
+    /// starts a recovery.
     pub(crate) fn restart_after_loss(&mut self, status: ReplicaStatus, moment: u64) -> bool {
         if status.losses == self.losses || !self.is_served() {
             return false;
@@ -148,13 +168,16 @@ impl CatchUp {
         self.losses = status.losses;
         self.since = moment;
         self.compared = BTreeSet::new();
-        let (ShardTask::Maintain(version) | ShardTask::Recover(version)) = self.task else { return false };
+        let (ShardTask::Maintain(version) | ShardTask::Recover(version)) = self.task else {
+            return false;
+        };
         self.task = ShardTask::Recover(version);
         self.target = None;
         true
     }
 
-    /// Ends the recovery if the shard is live again, which means that an operator has accepted the loss.
+    /// Ends the recovery if the shard is live again, which means that an operator has accepted the
+    /// loss.
     pub(crate) fn end_if_accepted(
         &mut self,
         status: ReplicaStatus,
@@ -162,7 +185,8 @@ impl CatchUp {
         view: &ShardView,
     ) -> Option<Transition> {
         match self.task {
-            // The shard may have refused an earlier `CaughtUp` because of this loss, so it gets a new one.
+            // The shard may have refused an earlier `CaughtUp` because of this loss, so it gets a
+            // new one.
             ShardTask::Recover(version) if status.state == ShardState::Live => {
                 Some(self.finish(version, me, view))
             }
@@ -180,8 +204,9 @@ impl CatchUp {
         self.losses = status.losses;
     }
 
-    /// Records a comparison whose merges are durable. It counts if it began at `since` or later: when all nodes wrote
-    /// by the target version, or when the peer had voided the acknowledgements from before the loss.
+    /// Records a comparison whose merges are durable. It counts if it began at `since` or later:
+    /// when all nodes wrote by the target version, or when the peer had voided the acknowledgements
+    /// from before the loss.
     pub(crate) fn compared(
         &mut self,
         with: Counterpart,
@@ -189,10 +214,19 @@ impl CatchUp {
         view: &ShardView,
         since: Option<u64>,
     ) -> Option<Transition> {
-        let Counterpart { peer, is_complete, began } = with;
+        let Counterpart {
+            peer,
+            is_complete,
+            began,
+        } = with;
         let is_recent = since.is_some_and(|since| began >= since.max(self.since));
-        // If no older version is left, an operator has decided that the layout does not wait for this replica.
-        let is_oldest = |target| view.sets.first().is_none_or(|(oldest, _)| *oldest >= target);
+        // If no older version is left, an operator has decided that the layout does not wait for
+        // this replica.
+        let is_oldest = |target| {
+            view.sets
+                .first()
+                .is_none_or(|(oldest, _)| *oldest >= target)
+        };
         let counts = match self.task {
             ShardTask::Recover(_) if is_recent && is_complete => true,
             ShardTask::NotHeld | ShardTask::Recover(_) | ShardTask::Remove => return None,
@@ -210,7 +244,10 @@ impl CatchUp {
         let target = match self.task {
             ShardTask::Receive => view.first_with(me).map(|(version, _)| *version),
             ShardTask::Maintain(version) if version < view.newest() => view.last_run(me),
-            ShardTask::NotHeld | ShardTask::Maintain(_) | ShardTask::Recover(_) | ShardTask::Remove => None,
+            ShardTask::NotHeld
+            | ShardTask::Maintain(_)
+            | ShardTask::Recover(_)
+            | ShardTask::Remove => None,
         };
         if target != self.target {
             self.target = target;
@@ -222,10 +259,12 @@ impl CatchUp {
     fn awaited(&self, me: NodeId, view: &ShardView) -> Option<(BTreeSet<NodeId>, u64)> {
         match self.task {
             ShardTask::Recover(version) => Some((view.witnesses(me), version)),
-            ShardTask::Receive => self.target.map(|target| (view.sources(me, target, None), target)),
-            ShardTask::Maintain(version) => {
-                self.target.map(|target| (view.sources(me, target, Some(version)), target))
-            }
+            ShardTask::Receive => self
+                .target
+                .map(|target| (view.sources(me, target, None), target)),
+            ShardTask::Maintain(version) => self
+                .target
+                .map(|target| (view.sources(me, target, Some(version)), target)),
             ShardTask::NotHeld | ShardTask::Remove => None,
         }
     }
@@ -233,7 +272,9 @@ impl CatchUp {
     fn finish_if_done(&mut self, me: NodeId, view: &ShardView) -> Option<Transition> {
         let (awaited, version) = self.awaited(me, view)?;
         let version = view.caught_up_to(me, version).unwrap_or(version);
-        awaited.is_subset(&self.compared).then(|| self.finish(version, me, view))
+        awaited
+            .is_subset(&self.compared)
+            .then(|| self.finish(version, me, view))
     }
 
     fn finish(&mut self, version: u64, me: NodeId, view: &ShardView) -> Transition {
@@ -249,9 +290,11 @@ impl CatchUp {
 pub struct ShardView {
     /// Each version's number and replicas, the oldest first.
     pub sets: Vec<(u64, BTreeSet<NodeId>)>,
-    /// The versions to which existing replicas must catch up, too: [`troupe_control::layout::Layout::comparing_all`].
+    /// The versions to which existing replicas must catch up, too:
+    /// [`troupe_control::layout::Layout::comparing_all`].
     pub comparing_all: BTreeSet<u64>,
-    /// The versions that are never the only holders of an acknowledged write: [`troupe_control::layout::Layout::never_read`].
+    /// The versions that are never the only holders of an acknowledged write:
+    /// [`troupe_control::layout::Layout::never_read`].
     pub never_read: BTreeSet<u64>,
     /// The dead nodes that an operator has skipped.
     pub skipped: BTreeMap<NodeId, Skipped>,
@@ -260,7 +303,12 @@ pub struct ShardView {
 impl ShardView {
     /// Every other replica in any live version.
     pub fn peers(&self, me: NodeId) -> BTreeSet<NodeId> {
-        self.sets.iter().flat_map(|(_, nodes)| nodes).copied().filter(|node| *node != me).collect()
+        self.sets
+            .iter()
+            .flat_map(|(_, nodes)| nodes)
+            .copied()
+            .filter(|node| *node != me)
+            .collect()
     }
 
     pub(super) fn newest(&self) -> u64 {
@@ -272,10 +320,15 @@ impl ShardView {
         self.sets.iter().find(|(_, nodes)| nodes.contains(&me))
     }
 
-    /// The first version of the unbroken run that includes the node and ends at the newest version. A version in
-    /// `comparing_all` starts a new run. `None` if the newest version excludes the node.
+    /// The first version of the unbroken run that includes the node and ends at the newest version.
+    /// A version in `comparing_all` starts a new run. `None` if the newest version excludes the
+    /// node.
     fn last_run(&self, me: NodeId) -> Option<u64> {
-        let named = self.sets.iter().rev().take_while(|(_, nodes)| nodes.contains(&me));
+        let named = self
+            .sets
+            .iter()
+            .rev()
+            .take_while(|(_, nodes)| nodes.contains(&me));
         let mut run = None;
         for (version, _) in named {
             run = Some(*version);
@@ -286,45 +339,65 @@ impl ShardView {
         run
     }
 
-    /// The newest version that a replica has caught up to, given that it had caught up to `since`. This carries over to
-    /// each next version that includes the node and is not in `comparing_all`. `None` if `since` has retired and the
-    /// oldest live version excludes the node.
+    /// The newest version that a replica has caught up to, given that it had caught up to `since`.
+    /// This carries over to each next version that includes the node and is not in `comparing_all`.
+    /// `None` if `since` has retired and the oldest live version excludes the node.
     fn caught_up_to(&self, me: NodeId, since: u64) -> Option<u64> {
         let (oldest, nodes) = self.sets.first()?;
         if since < *oldest && !nodes.contains(&me) {
             return None;
         }
         let since = since.max(*oldest);
-        let newer = self.sets.iter().skip_while(|(version, _)| *version <= since);
+        let newer = self
+            .sets
+            .iter()
+            .skip_while(|(version, _)| *version <= since);
         let stays = |(version, nodes): &&(u64, BTreeSet<NodeId>)| {
             nodes.contains(&me) && !self.comparing_all.contains(version)
         };
-        Some(newer.take_while(stays).last().map_or(since, |(version, _)| *version))
+        Some(
+            newer
+                .take_while(stays)
+                .last()
+                .map_or(since, |(version, _)| *version),
+        )
     }
 
-    /// The replicas to compare with for `version`: those of the older versions, or all peers if there are none. A
-    /// skipped node is left out if the others hold every acknowledged write, or if the operator accepted data loss.
-    /// This node counts as a holder in the versions up to `caught_up_to`.
+    /// The replicas to compare with for `version`: those of the older versions, or all peers if
+    /// there are none. A skipped node is left out if the others hold every acknowledged write, or
+    /// if the operator accepted data loss. This node counts as a holder in the versions up to
+    /// `caught_up_to`.
     fn sources(&self, me: NodeId, version: u64, caught_up_to: Option<u64>) -> BTreeSet<NodeId> {
         let mut sources = BTreeSet::new();
         let mut has_older = false;
         for (older, nodes) in self.sets.iter().filter(|(older, _)| *older < version) {
             let others = nodes.iter().copied().filter(|node| *node != me);
-            let (dead, alive): (Vec<NodeId>, Vec<NodeId>) =
-                others.partition(|node| self.skipped.get(node).is_some_and(|skip| skip.acked > *older));
+            let (dead, alive): (Vec<NodeId>, Vec<NodeId>) = others.partition(|node| {
+                self.skipped
+                    .get(node)
+                    .is_some_and(|skip| skip.acked > *older)
+            });
             has_older |= !(dead.is_empty() && alive.is_empty());
             let is_mine = nodes.contains(&me) && caught_up_to.is_some_and(|since| *older <= since);
             // This many replicas intersect every write quorum.
             let are_enough = alive.len() + usize::from(is_mine) >= nodes.len().div_ceil(2);
             let are_needed = !are_enough && !self.never_read.contains(older);
-            let may_miss = |node: &NodeId| self.skipped.get(node).is_some_and(|skip| skip.synced > *older);
+            let may_miss = |node: &NodeId| {
+                self.skipped
+                    .get(node)
+                    .is_some_and(|skip| skip.synced > *older)
+            };
             sources.extend(alive);
-            sources.extend(dead.into_iter().filter(|node| are_needed && !may_miss(node)));
+            sources.extend(
+                dead.into_iter()
+                    .filter(|node| are_needed && !may_miss(node)),
+            );
         }
         if has_older { sources } else { self.peers(me) }
     }
 
-    /// The replicas to compare with after data loss: this node and any one of them may have acknowledged a write.
+    /// The replicas to compare with after data loss: this node and any one of them may have
+    /// acknowledged a write.
     fn witnesses(&self, me: NodeId) -> BTreeSet<NodeId> {
         let others = self.first_with(me).into_iter().flat_map(|(_, nodes)| nodes);
         others.copied().filter(|node| *node != me).collect()

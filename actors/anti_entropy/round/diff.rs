@@ -18,7 +18,8 @@ pub(super) struct Differences {
     pub(super) spans: Vec<Span>,
 }
 
-/// Compares the peer's listings with the local items. Returns `None` if a listing lies outside its requested span.
+/// Compares the peer's listings with the local items. Returns `None` if a listing lies outside its
+/// requested span.
 pub(super) fn differing(
     replica: &dyn LocalReplica,
     shard: ShardIndex,
@@ -29,15 +30,26 @@ pub(super) fn differing(
     let mut found = Differences::default();
     let mut asked: VecDeque<Span> = asked.into();
     for part in parts {
-        let Some(span) = asked.pop_front() else { return Ok(None) };
+        let Some(span) = asked.pop_front() else {
+            return Ok(None);
+        };
         let is_inside = |key: &ItemKey| span.contains(shard, key);
-        if !part.rows.keys().iter().all(|(key, _)| is_inside(key)) || !part.through.iter().all(is_inside) {
+        if !part.rows.keys().iter().all(|(key, _)| is_inside(key))
+            || !part.through.iter().all(is_inside)
+        {
             return Ok(None);
         }
-        let covered = Span { last: part.through.clone().or_else(|| span.last.clone()), ..span.clone() };
+        let covered = Span {
+            last: part.through.clone().or_else(|| span.last.clone()),
+            ..span.clone()
+        };
         match part.rows {
-            ListedRows::Items(rows) => compare_items(replica, shard, &covered, &rows, limits, &mut found)?,
-            ListedRows::Runs(runs) => compare_runs(replica, shard, &covered, &runs, limits, &mut found)?,
+            ListedRows::Items(rows) => {
+                compare_items(replica, shard, &covered, &rows, limits, &mut found)?
+            }
+            ListedRows::Runs(runs) => {
+                compare_runs(replica, shard, &covered, &runs, limits, &mut found)?
+            }
         }
         if let Some(through) = part.through {
             found.spans.push(span.after_key(through));
@@ -65,9 +77,13 @@ fn compare_items(
         }
         own_rows += 1;
         while let Some((lacking, digest)) = theirs.next_if(|(their_key, _)| *their_key < key) {
-            found.suspects.push(Suspect::new(lacking.clone(), Some(*digest)));
+            found
+                .suspects
+                .push(Suspect::new(lacking.clone(), Some(*digest)));
         }
-        let digest = theirs.next_if(|(their_key, _)| *their_key == key).map(|(_, digest)| *digest);
+        let digest = theirs
+            .next_if(|(their_key, _)| *their_key == key)
+            .map(|(_, digest)| *digest);
         if digest != Some(own) {
             found.suspects.push(Suspect::new(key.clone(), digest));
         }
@@ -95,7 +111,9 @@ fn compare_runs(
     found: &mut Differences,
 ) -> Result<(), StoreError> {
     // The peer has no items between its last run and the end of the span.
-    let ends = runs.iter().map(|(last, digest)| (Some(last.clone()), *digest));
+    let ends = runs
+        .iter()
+        .map(|(last, digest)| (Some(last.clone()), *digest));
     let mut after = span.after.clone();
     for (last, digest) in ends.chain([(None, 0)]) {
         let run = Span {
@@ -126,7 +144,11 @@ fn own_digest(
     replica.scan(shard, span, &mut |_, digest| {
         rows += 1;
         sum ^= digest;
-        if rows > limits.scan_rows { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        if rows > limits.scan_rows {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
     })?;
     Ok((rows <= limits.scan_rows).then_some(sum))
 }
@@ -144,12 +166,17 @@ pub(super) struct Suspect {
 impl Suspect {
     /// An item whose digest at the peer is `theirs`.
     pub(super) fn new(key: ItemKey, theirs: Option<u64>) -> Suspect {
-        Suspect { key, theirs, partition: None }
+        Suspect {
+            key,
+            theirs,
+            partition: None,
+        }
     }
 }
 
-/// Builds the local merge from the peer's states. An item that the peer lacks is merged as an empty state, which the
-/// peer's clock fills. Returns `None` if a state does not belong to the requested key.
+/// Builds the local merge from the peer's states. An item that the peer lacks is merged as an empty
+/// state, which the peer's clock fills. Returns `None` if a state does not belong to the requested
+/// key.
 pub(super) fn local_merge(
     replica: &dyn LocalReplica,
     shard: ShardIndex,
@@ -172,17 +199,21 @@ pub(super) fn local_merge(
     }
     let mut lacking = lacking.as_slice();
     while !lacking.is_empty() {
-        // The peer cannot name the items that it lacks, so the names come from here. An item that both lack is equal.
+        // The peer cannot name the items that it lacks, so the names come from here. An item that
+        // both lack is equal.
         let own = replica.states(shard, lacking, bytes_max)?.states;
         lacking = lacking.get(own.len().max(1)..).unwrap_or_default();
-        let empty = own.into_iter().flatten().map(|own| ItemState::lacking(own.partition, own.sort_key));
+        let empty = own
+            .into_iter()
+            .flatten()
+            .map(|own| ItemState::lacking(own.partition, own.sort_key));
         to_merge.extend(empty);
     }
     Ok(Some(States::new(clock, to_merge)))
 }
 
-/// Builds a push from the front of `merged`: at most `page` items, and no more than fit in one message. Returns `None`
-/// if the peer needs none of the items taken.
+/// Builds a push from the front of `merged`: at most `page` items, and no more than fit in one
+/// message. Returns `None` if the peer needs none of the items taken.
 pub(super) fn next_push(
     replica: &dyn LocalReplica,
     shard: ShardIndex,
@@ -194,14 +225,21 @@ pub(super) fn next_push(
     let keys: Vec<ItemKey> = page.iter().map(|suspect| suspect.key.clone()).collect();
     let own = replica.digests(shard, &keys)?;
     // Skip items that are equal now: the peer was ahead.
-    let behind = page.into_iter().zip(own).filter(|(suspect, own)| suspect.theirs != *own);
+    let behind = page
+        .into_iter()
+        .zip(own)
+        .filter(|(suspect, own)| suspect.theirs != *own);
     let mut behind: Vec<Suspect> = behind.map(|(suspect, _)| suspect).collect();
     if behind.is_empty() {
         return Ok(None);
     }
     let keys: Vec<ItemKey> = behind.iter().map(|suspect| suspect.key.clone()).collect();
     let FetchedStates { clock, states: own } = states(replica, shard, &keys, limits)?;
-    for suspect in behind.split_off(own.len().clamp(1, keys.len())).into_iter().rev() {
+    for suspect in behind
+        .split_off(own.len().clamp(1, keys.len()))
+        .into_iter()
+        .rev()
+    {
         merged.push_front(suspect);
     }
     let state = |(suspect, own): (Suspect, Option<ItemState>)| {

@@ -1,6 +1,8 @@
-//! A round: finds the items in which two replicas of one shard differ, and merges them on both sides.
+//! A round: finds the items in which two replicas of one shard differ, and merges them on both
+//! sides.
 //!
-//! [`Round`] is the initiator's state machine, and `responder` the other side. The anti-entropy actor is the shell of both.
+//! [`Round`] is the initiator's state machine, and `responder` the other side. The anti-entropy
+//! actor is the shell of both.
 
 mod diff;
 mod responder;
@@ -30,10 +32,11 @@ use troupe_store::segments::Segment;
 //  Copy, page by page
 // ```
 //
-// A replica that is catching up first copies the peer's outcomes of requests, which no digest covers.
+// A replica that is catching up first copies the peer's outcomes of requests, which no digest
+// covers.
 //
-// The initiator keeps all state; the responder keeps none. If the responder's writer id changes, it may have lost data
-// that it reported earlier, so the round is aborted.
+// The initiator keeps all state; the responder keeps none. If the responder's writer id changes, it
+// may have lost data that it reported earlier, so the round is aborted.
 
 #[derive(Debug)]
 pub(crate) enum RoundInput {
@@ -53,9 +56,12 @@ pub(crate) enum RoundOutput {
     Pause,
     /// Merge into the local shard, then report [`RoundInput::Merged`].
     Merge(States),
-    /// Merge a page of a copy into the local shard, and send `next`. A request for another page need not wait for this
-    /// merge. Any other request waits until all pages are durable.
-    Store { page: States, next: AntiEntropyRequest },
+    /// Merge a page of a copy into the local shard, and send `next`. A request for another page
+    /// need not wait for this merge. Any other request waits until all pages are durable.
+    Store {
+        page: States,
+        next: AntiEntropyRequest,
+    },
     /// No differences are left.
     Equal,
     /// Abort: the peer's writer id changed, or it broke the protocol.
@@ -113,13 +119,19 @@ impl Round {
             shard,
             theirs: theirs.writer,
             limits,
-            // An incomplete replica lacks more than writes in flight, so a recheck would only waste time.
+            // An incomplete replica lacks more than writes in flight, so a recheck would only waste
+            // time.
             rechecks: own.is_complete && theirs.is_complete,
             copying: Copying::between(own, theirs),
             copied: Vec::new(),
-            phase: theirs.outcomes_upto_ms.map_or(RoundPhase::Segments, |upto_ms| {
-                RoundPhase::Outcomes(OutcomeSpan { after: None, upto_ms })
-            }),
+            phase: theirs
+                .outcomes_upto_ms
+                .map_or(RoundPhase::Segments, |upto_ms| {
+                    RoundPhase::Outcomes(OutcomeSpan {
+                        after: None,
+                        upto_ms,
+                    })
+                }),
             spans: VecDeque::new(),
             suspects: Vec::new(),
             differing: VecDeque::new(),
@@ -141,7 +153,8 @@ impl Round {
         self.copying = Copying::Nothing;
     }
 
-    /// Whether the peer may still lack items when the round ends. This replica has all of the peer's.
+    /// Whether the peer may still lack items when the round ends. This replica has all of the
+    /// peer's.
     pub(crate) fn is_one_sided(&self) -> bool {
         self.is_one_sided
     }
@@ -193,7 +206,8 @@ impl Round {
     ) -> Result<RoundOutput, StoreError> {
         match (answer, phase) {
             (AntiEntropyResponse::Segments(_, digests), RoundPhase::Segments) => {
-                if let Some(copy) = self.compare_segments(&replica.segments(self.shard)?, &digests) {
+                if let Some(copy) = self.compare_segments(&replica.segments(self.shard)?, &digests)
+                {
                     return Ok(RoundOutput::Ask(copy));
                 }
             }
@@ -235,12 +249,17 @@ impl Round {
         self.next(replica)
     }
 
-    /// Returns the first request of a copy, if there is anything to copy. Otherwise queues the segments that differ.
+    /// Returns the first request of a copy, if there is anything to copy. Otherwise queues the
+    /// segments that differ.
     fn compare_segments(&mut self, own: &[u64], theirs: &[u64]) -> Option<AntiEntropyRequest> {
         let pairs = own.iter().zip(theirs).take(SHARD_SEGMENTS);
-        let differing = (0..=u8::MAX).zip(pairs).filter(|(_, (own, theirs))| own != theirs);
+        let differing = (0..=u8::MAX)
+            .zip(pairs)
+            .filter(|(_, (own, theirs))| own != theirs);
         let copying = std::mem::replace(&mut self.copying, Copying::Nothing);
-        let to_copy = differing.clone().filter(|(_, (own, theirs))| copying.includes(**own, **theirs));
+        let to_copy = differing
+            .clone()
+            .filter(|(_, (own, theirs))| copying.includes(**own, **theirs));
         let to_copy: Vec<u8> = to_copy.map(|(segment, _)| segment).collect();
         if !to_copy.is_empty() {
             let spans = to_copy.iter().copied().map(Span::segment).collect();
@@ -263,7 +282,9 @@ impl Round {
     }
 
     fn copied(&mut self, asked: Vec<Span>, page: CopiedPage) -> RoundOutput {
-        let Some(rest) = rest(self.shard, asked, &page) else { return RoundOutput::Abort };
+        let Some(rest) = rest(self.shard, asked, &page) else {
+            return RoundOutput::Abort;
+        };
         self.items += page.states.items.len() as u64;
         let next = if rest.is_empty() {
             self.phase = RoundPhase::Segments;
@@ -272,7 +293,10 @@ impl Round {
             coverage::reach(Situation::CopyContinues);
             self.copy(rest)
         };
-        RoundOutput::Store { page: page.states, next }
+        RoundOutput::Store {
+            page: page.states,
+            next,
+        }
     }
 
     fn outcomes_copied(&mut self, asked: OutcomeSpan, page: CopiedPage) -> RoundOutput {
@@ -285,7 +309,10 @@ impl Round {
         } else {
             RoundPhase::Segments
         };
-        RoundOutput::Store { page: page.states, next: self.opening_request() }
+        RoundOutput::Store {
+            page: page.states,
+            next: self.opening_request(),
+        }
     }
 
     fn found(&mut self, found: Differences) {
@@ -323,7 +350,8 @@ impl Round {
             self.differing.push_front(suspect);
         }
         let bytes_max = self.limits.states_bytes;
-        let Some(merge) = local_merge(replica, self.shard, theirs, &mut suspects, bytes_max)? else {
+        let Some(merge) = local_merge(replica, self.shard, theirs, &mut suspects, bytes_max)?
+        else {
             return Ok(RoundOutput::Abort);
         };
         self.phase = RoundPhase::Merge(suspects);
@@ -335,7 +363,9 @@ impl Round {
     }
 
     fn recheck(&mut self) -> RoundOutput {
-        let suspects = self.suspects.split_off(self.suspects.len().saturating_sub(ANTI_ENTROPY_KEYS_MAX));
+        let suspects = self
+            .suspects
+            .split_off(self.suspects.len().saturating_sub(ANTI_ENTROPY_KEYS_MAX));
         let keys = suspects.iter().map(|suspect| suspect.key.clone()).collect();
         self.phase = RoundPhase::Digests(suspects);
         RoundOutput::Ask(AntiEntropyRequest::Digests(self.shard, keys))
@@ -347,9 +377,17 @@ impl Round {
             self.to_push.clear();
         }
         while !self.to_push.is_empty() {
-            if let Some(states) = next_push(replica, self.shard, &mut self.to_push, self.page, self.limits)? {
+            if let Some(states) = next_push(
+                replica,
+                self.shard,
+                &mut self.to_push,
+                self.page,
+                self.limits,
+            )? {
                 self.phase = RoundPhase::Push;
-                return Ok(RoundOutput::Ask(AntiEntropyRequest::Push(self.shard, states)));
+                return Ok(RoundOutput::Ask(AntiEntropyRequest::Push(
+                    self.shard, states,
+                )));
             }
         }
         if !self.differing.is_empty() {
@@ -357,7 +395,9 @@ impl Round {
             let suspects: Vec<Suspect> = self.differing.drain(..page).collect();
             let keys = suspects.iter().map(|suspect| suspect.key.clone()).collect();
             self.phase = RoundPhase::Fetch(suspects);
-            return Ok(RoundOutput::Ask(AntiEntropyRequest::Fetch(self.shard, keys)));
+            return Ok(RoundOutput::Ask(AntiEntropyRequest::Fetch(
+                self.shard, keys,
+            )));
         }
         let is_full = self.suspects.len() >= self.limits.response_rows;
         if !self.suspects.is_empty() && (is_full || self.spans.is_empty()) {
@@ -369,20 +409,28 @@ impl Round {
             return Ok(RoundOutput::Pause);
         }
         if self.spans.is_empty() {
-            debug_assert!(self.suspects.is_empty() && self.differing.is_empty() && self.to_push.is_empty());
+            debug_assert!(
+                self.suspects.is_empty() && self.differing.is_empty() && self.to_push.is_empty()
+            );
             return Ok(RoundOutput::Equal);
         }
-        let asked: Vec<Span> = self.spans.drain(..self.spans.len().min(ANTI_ENTROPY_SPANS_MAX)).collect();
+        let asked: Vec<Span> = self
+            .spans
+            .drain(..self.spans.len().min(ANTI_ENTROPY_SPANS_MAX))
+            .collect();
         self.phase = RoundPhase::List(asked.clone());
-        Ok(RoundOutput::Ask(AntiEntropyRequest::List(self.shard, asked)))
+        Ok(RoundOutput::Ask(AntiEntropyRequest::List(
+            self.shard, asked,
+        )))
     }
 }
 
-// The shortcut at the start of a round: segments that are (almost) empty here are copied instead of narrowed down.
+// The shortcut at the start of a round: segments that are (almost) empty here are copied instead of
+// narrowed down.
 //
-// A copy only merges states, which is safe at any time, and proves nothing. The round compares the segments again
-// afterwards, and repairs what still differs: writes that arrived meanwhile, and items that this replica knows to be
-// dead.
+// A copy only merges states, which is safe at any time, and proves nothing. The round compares the
+// segments again afterwards, and repairs what still differs: writes that arrived meanwhile, and
+// items that this replica knows to be dead.
 
 /// Which of the differing segments a round copies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -394,8 +442,9 @@ enum Copying {
 }
 
 impl Copying {
-    /// A replica that is being filled receives clients' writes too, so few of its segments stay empty until their turn.
-    /// While it lacks most of the shard's items, a copy sends fewer that it has than that it lacks.
+    /// A replica that is being filled receives clients' writes too, so few of its segments stay
+    /// empty until their turn. While it lacks most of the shard's items, a copy sends fewer that it
+    /// has than that it lacks.
     fn between(own: &ComparisonSide, theirs: &ComparisonSide) -> Copying {
         if !own.is_complete && own.items.saturating_mul(2) < theirs.items {
             Copying::All
@@ -404,7 +453,8 @@ impl Copying {
         }
     }
 
-    /// Whether a segment with these two different digests is copied. An empty segment has the digest zero.
+    /// Whether a segment with these two different digests is copied. An empty segment has the
+    /// digest zero.
     fn includes(self, own: u64, theirs: u64) -> bool {
         match self {
             Copying::Nothing => false,
@@ -414,15 +464,24 @@ impl Copying {
     }
 }
 
-/// What is left of `asked` after `page`. Returns `None` if the page is not an ascending part of these spans, or does not
-/// advance.
-pub(super) fn rest(shard: ShardIndex, mut asked: Vec<Span>, page: &CopiedPage) -> Option<Vec<Span>> {
+/// What is left of `asked` after `page`. Returns `None` if the page is not an ascending part of
+/// these spans, or does not advance.
+pub(super) fn rest(
+    shard: ShardIndex,
+    mut asked: Vec<Span>,
+    page: &CopiedPage,
+) -> Option<Vec<Span>> {
     let mut at = 0;
     for state in &page.states.items {
         let key = state.key();
         let segment = Segment::of(key.partition).index;
-        at += asked.iter().skip(at).position(|span| span.segment == segment)?;
-        let span = asked.get_mut(at).filter(|span| span.contains(shard, &key))?;
+        at += asked
+            .iter()
+            .skip(at)
+            .position(|span| span.segment == segment)?;
+        let span = asked
+            .get_mut(at)
+            .filter(|span| span.contains(shard, &key))?;
         span.after = Some(key);
     }
     match page.is_cut {

@@ -1,6 +1,8 @@
 //! Responses that only read the local store.
 
-use crate::message::{AntiEntropyRequest, AntiEntropyResponse, CopiedPage, ListedRows, SpanListing};
+use crate::message::{
+    AntiEntropyRequest, AntiEntropyResponse, CopiedPage, ListedRows, SpanListing,
+};
 use crate::replica::{FetchedStates, LocalReplica, Span};
 use std::ops::ControlFlow;
 use troupe_base::ids::{ItemKey, ShardIndex};
@@ -15,7 +17,8 @@ use troupe_store::{ShardState, StoreError};
 /// Size limits of one response. The simulator lowers them so that every run reaches them.
 #[derive(Clone, Copy, Debug)]
 pub struct ResponseLimits {
-    /// The most items that are listed individually. A larger span is summarised in runs of this length.
+    /// The most items that are listed individually. A larger span is summarised in runs of this
+    /// length.
     pub list_rows: usize,
     /// Items that are scanned for one listing response.
     pub scan_rows: usize,
@@ -51,10 +54,14 @@ fn read(
     question: &AntiEntropyRequest,
     limits: ResponseLimits,
 ) -> Result<AntiEntropyResponse, StoreError> {
-    let Some(shard) = question.shard() else { return Ok(AntiEntropyResponse::Declined) };
+    let Some(shard) = question.shard() else {
+        return Ok(AntiEntropyResponse::Declined);
+    };
     let writer = replica.summary(shard)?.writer;
     let answer = match question {
-        AntiEntropyRequest::Segments(_) => AntiEntropyResponse::Segments(writer, replica.segments(shard)?),
+        AntiEntropyRequest::Segments(_) => {
+            AntiEntropyResponse::Segments(writer, replica.segments(shard)?)
+        }
         AntiEntropyRequest::List(_, spans) => {
             AntiEntropyResponse::Listed(writer, list(replica, shard, spans, limits)?)
         }
@@ -63,7 +70,11 @@ fn read(
         }
         AntiEntropyRequest::Fetch(_, keys) => {
             let FetchedStates { clock, states } = states(replica, shard, keys, limits)?;
-            AntiEntropyResponse::Fetched { writer, clock, states }
+            AntiEntropyResponse::Fetched {
+                writer,
+                clock,
+                states,
+            }
         }
         AntiEntropyRequest::Copy(_, spans) => {
             AntiEntropyResponse::Copied(writer, page(replica, shard, spans, limits)?)
@@ -73,18 +84,29 @@ fn read(
                 replica.outcomes(shard, *span, limits.response_rows, limits.states_bytes)?;
             AntiEntropyResponse::Copied(
                 writer,
-                CopiedPage { states: States { outcomes, ..States::default() }, is_cut },
+                CopiedPage {
+                    states: States {
+                        outcomes,
+                        ..States::default()
+                    },
+                    is_cut,
+                },
             )
         }
         AntiEntropyRequest::Compare(..)
         | AntiEntropyRequest::Push(..)
         | AntiEntropyRequest::Finish { .. } => AntiEntropyResponse::Declined,
     };
-    // The layout may have taken the shard away meanwhile, and the clock covers the rows that its removal has deleted.
-    // A shard is `Dropping` before the first row goes, and has another writer id after the last.
-    let is_intact =
-        replica.status(shard).state != ShardState::Dropping && replica.summary(shard)?.writer == writer;
-    Ok(if is_intact { answer } else { AntiEntropyResponse::Declined })
+    // The layout may have taken the shard away meanwhile, and the clock covers the rows that its
+    // removal has deleted. A shard is `Dropping` before the first row goes, and has another writer
+    // id after the last.
+    let is_intact = replica.status(shard).state != ShardState::Dropping
+        && replica.summary(shard)?.writer == writer;
+    Ok(if is_intact {
+        answer
+    } else {
+        AntiEntropyResponse::Declined
+    })
 }
 
 /// As many states of the spans as the limits allow, and at least one if there is any.
@@ -99,15 +121,23 @@ fn page(
     let mut is_cut = false;
     let clock = replica.scan_states(shard, spans, &mut |state| {
         bytes += state.bytes();
-        is_cut = items.len() >= limits.response_rows || (bytes > limits.states_bytes && !items.is_empty());
+        is_cut = items.len() >= limits.response_rows
+            || (bytes > limits.states_bytes && !items.is_empty());
         if is_cut {
             return ControlFlow::Break(());
         }
         items.push(state);
         ControlFlow::Continue(())
     })?;
-    let clock = if is_on(Mutation::StateSentStripped) { troupe_causality::Context::empty() } else { clock };
-    Ok(CopiedPage { states: States::new(clock, items), is_cut })
+    let clock = if is_on(Mutation::StateSentStripped) {
+        troupe_causality::Context::empty()
+    } else {
+        clock
+    };
+    Ok(CopiedPage {
+        states: States::new(clock, items),
+        is_cut,
+    })
 }
 
 /// Lists as many of the spans as the limits allow, in order, and at least a part of the first.
@@ -162,11 +192,17 @@ fn list_span(
         ControlFlow::Continue(())
     })?;
     if runs.is_empty() && !is_cut {
-        return Ok(SpanListing { rows: ListedRows::Items(rows), through: None });
+        return Ok(SpanListing {
+            rows: ListedRows::Items(rows),
+            through: None,
+        });
     }
     runs.extend(run_of(&mut rows));
     let through = runs.last().filter(|_| is_cut).map(|(last, _)| last.clone());
-    Ok(SpanListing { rows: ListedRows::Runs(runs), through })
+    Ok(SpanListing {
+        rows: ListedRows::Runs(runs),
+        through,
+    })
 }
 
 /// Drains `rows` into a run: the last key and the XOR of the digests.

@@ -52,7 +52,13 @@ impl Clients {
         let partitions = partitions(count.div_ceil(2));
         let item = |number: usize| (partitions[number / 2].clone(), format!("item {number}"));
         let items = (0..count).map(item).collect();
-        Clients { items, writes: BTreeMap::new(), of_dot: BTreeMap::new(), reads: Vec::new(), tick: 0 }
+        Clients {
+            items,
+            writes: BTreeMap::new(),
+            of_dot: BTreeMap::new(),
+            reads: Vec::new(),
+            tick: 0,
+        }
     }
 
     fn key(&self, item: usize) -> ItemKey {
@@ -62,7 +68,11 @@ impl Clients {
 
     fn coordinators(world: &World) -> Vec<usize> {
         let newest = &world.versions.last().unwrap().1;
-        newest.iter().copied().filter(|node| world.accepts(*node)).collect()
+        newest
+            .iter()
+            .copied()
+            .filter(|node| world.accepts(*node))
+            .collect()
     }
 
     /// A write without a token, or one with the token of a read that just ended.
@@ -74,7 +84,11 @@ impl Clients {
         let node = coordinators[world.rng.random_range(0..coordinators.len())];
         if self.reads.is_empty() || world.chance(30) {
             let item = world.rng.random_range(0..self.items.len());
-            let seen = ReadResult { item, token: Context::empty(), writes: BTreeSet::new() };
+            let seen = ReadResult {
+                item,
+                token: Context::empty(),
+                writes: BTreeSet::new(),
+            };
             self.write_at(world, node, &seen, true);
         } else if let Some(seen) = self.end_read(world)?
             && !seen.writes.is_empty()
@@ -90,13 +104,26 @@ impl Clients {
         let nodes = world.nodes.len();
         let number = self.writes.len() * nodes + node;
         let (partition, sort_key) = self.items[seen.item].clone();
-        let value = if is_value { Value::Bytes(b"v".as_slice().into()) } else { Value::Tombstone };
-        let (batch, dot, state) = world.nodes[node].replica.write(&partition, &sort_key, &seen.token, value);
+        let value = if is_value {
+            Value::Bytes(b"v".as_slice().into())
+        } else {
+            Value::Tombstone
+        };
+        let (batch, dot, state) =
+            world.nodes[node]
+                .replica
+                .write(&partition, &sort_key, &seen.token, value);
         let what = if is_value { "value" } else { "tombstone" };
         let covers = &seen.writes;
-        world.log(&format!("write {number} at node {node}: {what} {dot:?} of {sort_key} covers {covers:?}"));
+        world.log(&format!(
+            "write {number} at node {node}: {what} {dot:?} of {sort_key} covers {covers:?}"
+        ));
         for covered in &seen.writes {
-            self.writes.get_mut(covered).unwrap().covered_by.push(number);
+            self.writes
+                .get_mut(covered)
+                .unwrap()
+                .covered_by
+                .push(number);
         }
         self.of_dot.insert(dot, number);
         self.writes.insert(
@@ -121,14 +148,19 @@ impl Clients {
     pub(super) fn process_acks(&mut self, world: &mut World) {
         for (number, node, incarnation) in std::mem::take(&mut world.arrived) {
             self.tick += 1;
-            let Some(write) = self.writes.get_mut(&number) else { continue };
+            let Some(write) = self.writes.get_mut(&number) else {
+                continue;
+            };
             if world.nodes[node].incarnation != incarnation {
                 continue;
             }
             write.acks.insert(node);
             let is_same = world.nodes[write.node].replica.writer() == write.writer;
             let is_durable = write.acks.contains(&write.node)
-                && write.plan.iter().all(|(_, set)| write.acks.intersection(set).count() * 2 > set.len());
+                && write
+                    .plan
+                    .iter()
+                    .all(|(_, set)| write.acks.intersection(set).count() * 2 > set.len());
             if write.acked.is_none() && !write.is_given_up && is_same && is_durable {
                 write.acked = Some(self.tick);
                 world.log(&format!("write {number} acknowledged"));
@@ -138,7 +170,11 @@ impl Clients {
 
     /// Voids the acks of a node that lost data.
     pub(super) fn void_acks(&mut self, node: usize) {
-        for write in self.writes.values_mut().filter(|write| write.acked.is_none()) {
+        for write in self
+            .writes
+            .values_mut()
+            .filter(|write| write.acked.is_none())
+        {
             write.acks.remove(&node);
         }
     }
@@ -150,13 +186,25 @@ impl Clients {
                 || write.is_given_up
                 || world.nodes[write.node].replica.writer() != write.writer
         };
-        let newest = |plan: &[(u64, BTreeSet<usize>)]| plan.last().map_or(0, |(version, _)| *version);
-        let under_way = self.writes.values().filter(|write| !is_over(write)).map(|write| newest(&write.plan));
-        under_way.chain([newest(&world.versions)]).min().unwrap_or(0)
+        let newest =
+            |plan: &[(u64, BTreeSet<usize>)]| plan.last().map_or(0, |(version, _)| *version);
+        let under_way = self
+            .writes
+            .values()
+            .filter(|write| !is_over(write))
+            .map(|write| newest(&write.plan));
+        under_way
+            .chain([newest(&world.versions)])
+            .min()
+            .unwrap_or(0)
     }
 
     pub(super) fn give_up(&mut self, world: &mut World, share: u32, node: Option<usize>) {
-        for write in self.writes.values_mut().filter(|write| write.acked.is_none()) {
+        for write in self
+            .writes
+            .values_mut()
+            .filter(|write| write.acked.is_none())
+        {
             if node.is_none_or(|node| node == write.node) && world.chance(share) {
                 write.is_given_up = true;
             }
@@ -166,7 +214,11 @@ impl Clients {
     /// Reads the first of two replicas.
     pub(super) fn begin_read(&mut self, world: &mut World) {
         let oldest = &world.versions[0].1;
-        let mut voters: Vec<usize> = oldest.iter().copied().filter(|node| world.counts(*node)).collect();
+        let mut voters: Vec<usize> = oldest
+            .iter()
+            .copied()
+            .filter(|node| world.counts(*node))
+            .collect();
         if voters.len() < 2 {
             return;
         }
@@ -175,7 +227,12 @@ impl Clients {
         let second = voters[world.rng.random_range(0..voters.len())];
         let item = world.rng.random_range(0..self.items.len());
         let first = (first, self.filled(world, first, item));
-        self.reads.push(OpenRead { began: self.tick, item, first, second });
+        self.reads.push(OpenRead {
+            began: self.tick,
+            item,
+            first,
+            second,
+        });
     }
 
     fn filled(&self, world: &World, node: usize, item: usize) -> Item<'static> {
@@ -188,8 +245,14 @@ impl Clients {
 
     /// Reads the second replica, and checks the result against the promises.
     fn end_read(&mut self, world: &mut World) -> Result<Option<ReadResult>, String> {
-        let OpenRead { began, item, first, second } =
-            self.reads.swap_remove(world.rng.random_range(0..self.reads.len()));
+        let OpenRead {
+            began,
+            item,
+            first,
+            second,
+        } = self
+            .reads
+            .swap_remove(world.rng.random_range(0..self.reads.len()));
         if !world.counts(second) || !world.members().contains(&second) {
             return Ok(None);
         }
@@ -199,7 +262,11 @@ impl Clients {
         let writes: BTreeSet<usize> = state.siblings().map(|(dot, _)| self.of_dot[&dot]).collect();
         self.check(item, began, &writes)
             .map_err(|broken| format!("a read of item {item} at {node} and {second}: {broken}"))?;
-        Ok(Some(ReadResult { item, token: state.token_context(), writes }))
+        Ok(Some(ReadResult {
+            item,
+            token: state.token_context(),
+            writes,
+        }))
     }
 
     fn check(&self, item: usize, began: u64, seen: &BTreeSet<usize>) -> Result<(), String> {
@@ -211,9 +278,14 @@ impl Clients {
                     "write {number} was acknowledged, nobody covered it, and it is not there"
                 ));
             }
-            let is_dead = write.covered_by.iter().any(|by| is_before(self.writes[by].acked));
+            let is_dead = write
+                .covered_by
+                .iter()
+                .any(|by| is_before(self.writes[by].acked));
             if is_seen && is_dead {
-                return Err(format!("write {number} was covered by an acknowledged write, and it is there"));
+                return Err(format!(
+                    "write {number} was covered by an acknowledged write, and it is there"
+                ));
             }
         }
         Ok(())

@@ -27,7 +27,12 @@ impl<'s> StoredShards for TestShards<'s> {
         let clock = Context::empty();
         let writer = WriterId(1);
         let committed = 0;
-        Ok(View { snapshot: Store::snapshot(self.store)?, clock, writer, committed })
+        Ok(View {
+            snapshot: Store::snapshot(self.store)?,
+            clock,
+            writer,
+            committed,
+        })
     }
 
     fn moment(&self, _: ShardIndex) -> Moment {
@@ -39,8 +44,15 @@ impl<'s> StoredShards for TestShards<'s> {
     }
 
     fn status(&self, _: ShardIndex) -> ReplicaStatus {
-        let state = if self.is_clockless { ShardState::Clockless } else { ShardState::Live };
-        ReplicaStatus { state, losses: LossCount(0) }
+        let state = if self.is_clockless {
+            ShardState::Clockless
+        } else {
+            ShardState::Live
+        };
+        ReplicaStatus {
+            state,
+            losses: LossCount(0),
+        }
     }
 
     fn register(&self, _: ShardIndex) -> troupe_shard::Register {
@@ -69,11 +81,22 @@ fn digests(replica: &dyn LocalReplica, shard: ShardIndex) -> Digests {
             scanned.push(digest);
             ControlFlow::Continue(())
         };
-        replica.scan(shard, &Span::segment(segment.index), visit).unwrap();
+        replica
+            .scan(shard, &Span::segment(segment.index), visit)
+            .unwrap();
     }
-    let asked: Vec<u64> = replica.digests(shard, &keys).unwrap().into_iter().flatten().collect();
+    let asked: Vec<u64> = replica
+        .digests(shard, &keys)
+        .unwrap()
+        .into_iter()
+        .flatten()
+        .collect();
     assert_eq!(asked, scanned);
-    Digests(replica.summary(shard).unwrap().digest, replica.segments(shard).unwrap(), scanned)
+    Digests(
+        replica.summary(shard).unwrap().digest,
+        replica.segments(shard).unwrap(),
+        scanned,
+    )
 }
 
 #[test]
@@ -83,17 +106,35 @@ fn rows_that_lost_their_clock_equal_nothing_and_add_up() {
     let writes = ["a", "b", "c"].map(|name| {
         let mut item = Item::empty();
         item.write(
-            Dot { writer: WriterId(9), time: 1 },
+            Dot {
+                writer: WriterId(9),
+                time: 1,
+            },
             &Context::empty(),
             Value::Bytes(b"v".to_vec().into()),
         );
         let sort_key = SortKey::new(name).unwrap();
-        Write::put_item(partition.clone(), sort_key, Position(1), &Item::empty(), &item)
+        Write::put_item(
+            partition.clone(),
+            sort_key,
+            Position(1),
+            &Item::empty(),
+            &item,
+        )
     });
     let store = memory_store(Epoch(1));
     store.commit(&mut writes.iter()).unwrap();
-    let reported =
-        |is_clockless| digests(&StoredReplica { shards: TestShards { store: &store, is_clockless } }, shard);
+    let reported = |is_clockless| {
+        digests(
+            &StoredReplica {
+                shards: TestShards {
+                    store: &store,
+                    is_clockless,
+                },
+            },
+            shard,
+        )
+    };
     let intact = reported(false);
     let clockless = reported(true);
     assert_eq!((intact.2.len(), clockless.2.len()), (3, 3));

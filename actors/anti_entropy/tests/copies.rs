@@ -3,8 +3,8 @@
 use super::replica::{Disk, key, partitions, put, shard};
 use super::world::{World, limits};
 use crate::{
-    AntiEntropyLimits, AntiEntropyRequest, AntiEntropyResponse, Event, LocalReplica, Rate, ResponseLimits,
-    Span, respond,
+    AntiEntropyLimits, AntiEntropyRequest, AntiEntropyResponse, Event, LocalReplica, Rate,
+    ResponseLimits, Span, respond,
 };
 use std::sync::LazyLock;
 use troupe_base::ids::Partition;
@@ -20,12 +20,32 @@ static PARTITIONS: LazyLock<Vec<Partition>> = LazyLock::new(|| partitions(20));
 
 /// Three equal replicas, of which the last has just lost its disk.
 fn emptied(seed: u64) -> World {
-    let answers = ResponseLimits { response_rows: PAGE, ..ResponseLimits::default() };
-    let mut world = World::new(seed, 3, AntiEntropyLimits { answers, ask_ms: 5_000, ..limits() });
+    let answers = ResponseLimits {
+        response_rows: PAGE,
+        ..ResponseLimits::default()
+    };
+    let mut world = World::new(
+        seed,
+        3,
+        AntiEntropyLimits {
+            answers,
+            ask_ms: 5_000,
+            ..limits()
+        },
+    );
     for item in 0..ITEMS {
-        put(&mut world.nodes[0].replica, &PARTITIONS[item % PARTITIONS.len()], &format!("item {item}"));
+        put(
+            &mut world.nodes[0].replica,
+            &PARTITIONS[item % PARTITIONS.len()],
+            &format!("item {item}"),
+        );
     }
-    until(&mut world, |world| world.nodes.iter().all(|node| node.replica.disk.rows.len() == ITEMS));
+    until(&mut world, |world| {
+        world
+            .nodes
+            .iter()
+            .all(|node| node.replica.disk.rows.len() == ITEMS)
+    });
     world.pass(3_000);
     for node in &mut world.nodes {
         node.copied = 0;
@@ -51,7 +71,9 @@ fn until_complete(world: &mut World) {
 }
 
 fn until_it_has(world: &mut World, items: usize) {
-    until(world, |world| world.nodes[2].replica.disk.rows.len() >= items);
+    until(world, |world| {
+        world.nodes[2].replica.disk.rows.len() >= items
+    });
 }
 
 #[test]
@@ -83,7 +105,10 @@ fn segments_that_clients_have_written_to_are_still_copied() {
     }
     until_complete(&mut world);
     assert_eq!(world.nodes[0].copied + world.nodes[1].copied, ITEMS);
-    assert_eq!(world.nodes[0].replica.live().len(), ITEMS + PARTITIONS.len());
+    assert_eq!(
+        world.nodes[0].replica.live().len(),
+        ITEMS + PARTITIONS.len()
+    );
 }
 
 /// Elsewhere, a rebuild that begins anew after each restart never ends.
@@ -111,37 +136,60 @@ fn a_source_that_loses_its_disk_during_a_fill_does_not_make_the_replica_complete
     world.crash(source, Some(Disk::default()), 0);
     world.pass(4_000);
     assert!(world.status(2).is_recovering());
-    until(&mut world, |world| world.nodes.iter().all(|node| node.replica.live().len() == ITEMS));
+    until(&mut world, |world| {
+        world
+            .nodes
+            .iter()
+            .all(|node| node.replica.live().len() == ITEMS)
+    });
 }
 
 #[test]
 fn progress_counts_the_items_that_have_arrived_of_those_that_the_peers_hold() {
     let mut world = emptied(1);
-    let fill = |world: &World| world.nodes[2].core.progress(world.now_ms, &world.nodes[2].replica).fill;
+    let fill = |world: &World| {
+        world.nodes[2]
+            .core
+            .progress(world.now_ms, &world.nodes[2].replica)
+            .fill
+    };
     until_it_has(&mut world, 50);
-    assert_eq!((fill(&world).stored, fill(&world).items), (50, ITEMS as u64));
+    assert_eq!(
+        (fill(&world).stored, fill(&world).items),
+        (50, ITEMS as u64)
+    );
     until_complete(&mut world);
     world.pass(100);
     assert_eq!(fill(&world).items, 0);
 }
 
-/// One replica has deleted an item and collected the tombstone, so its segment is empty. The other missed all of that.
-/// Returns whether the value is gone there after the first round that this replica finishes.
+/// One replica has deleted an item and collected the tombstone, so its segment is empty. The other
+/// missed all of that. Returns whether the value is gone there after the first round that this
+/// replica finishes.
 fn a_round_spreads_a_collected_deletion_with(mutation: Option<Mutation>) -> bool {
     let mut world = World::new(1, 2, limits());
     let partition = &PARTITIONS[0];
     put(&mut world.nodes[0].replica, partition, "a");
     world.pass(3_000);
     world.crash(1, None, 20_000);
-    let token = world.nodes[0].replica.disk.rows[&key(partition, "a")].item.token_context();
-    world.nodes[0].replica.write(partition, "a", &token, Value::Tombstone);
+    let token = world.nodes[0].replica.disk.rows[&key(partition, "a")]
+        .item
+        .token_context();
+    world.nodes[0]
+        .replica
+        .write(partition, "a", &token, Value::Tombstone);
     world.pass(10_000);
     world.collect_tombstones(0);
     world.pass(100);
     assert!(world.nodes[0].replica.disk.rows.is_empty());
     // The rounds of the other replica must not come first.
     world.step(1, Event::Rate(Rate { bytes_per_s: 1 }));
-    let rounds = |world: &World| world.nodes[0].core.progress(0, &world.nodes[0].replica).rounds;
+    let rounds = |world: &World| {
+        world.nodes[0]
+            .core
+            .progress(0, &world.nodes[0].replica)
+            .rounds
+    };
     let before = rounds(&world);
     turn_on(mutation);
     until(&mut world, |world| rounds(world) > before);
@@ -152,7 +200,9 @@ fn a_round_spreads_a_collected_deletion_with(mutation: Option<Mutation>) -> bool
 #[test]
 fn a_copy_does_not_prove_that_the_source_has_what_the_empty_replica_knows() {
     assert!(a_round_spreads_a_collected_deletion_with(None));
-    assert!(!a_round_spreads_a_collected_deletion_with(Some(Mutation::CopyTakenForEqual)));
+    assert!(!a_round_spreads_a_collected_deletion_with(Some(
+        Mutation::CopyTakenForEqual
+    )));
 }
 
 /// A read waits for its turn on another thread, and the layout does not wait for it.
@@ -166,9 +216,9 @@ fn a_read_that_runs_after_the_removal_of_its_shard_began_is_declined() {
         AntiEntropyRequest::List(shard(), vec![Span::segment(0)]),
     ];
     let declined = |replica: &dyn LocalReplica| {
-        questions
-            .each_ref()
-            .map(|question| respond(replica, question, limits().answers) == AntiEntropyResponse::Declined)
+        questions.each_ref().map(|question| {
+            respond(replica, question, limits().answers) == AntiEntropyResponse::Declined
+        })
     };
     assert_eq!(declined(replica), [false; 2]);
     replica.completeness.apply(Transition::Dropped);

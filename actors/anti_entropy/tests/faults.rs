@@ -27,11 +27,18 @@ impl World {
         let status = own.replica.completeness.status();
         let stored = (own.core.task(shard()) != ShardTask::NotHeld).then_some((shard(), status));
         own.core = AntiEntropyCore::new(id(node), own.boot, self.limits, stored);
-        own.down_until_ms = if down_ms == 0 { 0 } else { self.now_ms + down_ms };
+        own.down_until_ms = if down_ms == 0 {
+            0
+        } else {
+            self.now_ms + down_ms
+        };
         let view = self.view(node);
         self.step(node, Event::Layout(view));
         if is_rollback || status.is_recovering() {
-            self.nodes[node].replica.completeness.apply(Transition::DataLost);
+            self.nodes[node]
+                .replica
+                .completeness
+                .apply(Transition::DataLost);
             self.step(node, Event::StatusChanged);
             for peer in self.members() {
                 self.step(node, Event::Voided { peer: id(peer) });
@@ -67,8 +74,9 @@ impl World {
             return;
         }
         let upto = Position(self.now_ms.saturating_sub(DELAY_MS));
-        let may_go =
-            |row: &Row, clock: &Context| may_collect(&row.item, Position(row.changed_ms), upto, clock);
+        let may_go = |row: &Row, clock: &Context| {
+            may_collect(&row.item, Position(row.changed_ms), upto, clock)
+        };
         self.nodes[node].replica.collect_tombstones(may_go);
     }
 

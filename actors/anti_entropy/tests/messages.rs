@@ -1,8 +1,8 @@
 //! The bytes of anti-entropy's messages.
 
 use crate::{
-    AntiEntropyRequest, AntiEntropyResponse, ClockDigest, ComparisonSide, CopiedPage, ExpectedSides,
-    ListedRows, MalformedAntiEntropyMessage, RoundStart, Span, SpanListing,
+    AntiEntropyRequest, AntiEntropyResponse, ClockDigest, ComparisonSide, CopiedPage,
+    ExpectedSides, ListedRows, MalformedAntiEntropyMessage, RoundStart, Span, SpanListing,
 };
 use proptest::prelude::*;
 use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey, WriterId};
@@ -18,9 +18,10 @@ fn side(seed: u64) -> ComparisonSide {
         digest: 5,
         learned: Moment(6),
         under_way: [WriterId(4)].into(),
-        clock_digest: seed
-            .is_multiple_of(3)
-            .then(|| ClockDigest { reached: [WriterId(3)].into(), hash: [8; 8] }),
+        clock_digest: seed.is_multiple_of(3).then(|| ClockDigest {
+            reached: [WriterId(3)].into(),
+            hash: [8; 8],
+        }),
         clock: None,
         finished: 0,
         wants_register: false,
@@ -36,12 +37,22 @@ fn partition() -> Partition {
 }
 
 fn key(sort_key: &str) -> ItemKey {
-    ItemKey { partition: partition().hash, sort_key: SortKey::new(sort_key).unwrap() }
+    ItemKey {
+        partition: partition().hash,
+        sort_key: SortKey::new(sort_key).unwrap(),
+    }
 }
 
 fn state(sort_key: &str) -> ItemState {
     let mut item = Item::empty();
-    item.write(Dot { writer: WriterId(1), time: 2 }, &Context::empty(), Value::Bytes(b"v".as_slice().into()));
+    item.write(
+        Dot {
+            writer: WriterId(1),
+            time: 2,
+        },
+        &Context::empty(),
+        Value::Bytes(b"v".as_slice().into()),
+    );
     let sort_key = SortKey::new(sort_key).unwrap();
     ItemState::new(partition(), sort_key, item.encode().into()).unwrap()
 }
@@ -51,9 +62,15 @@ fn shard() -> ShardIndex {
 }
 
 fn questions(name: &str, number: u64) -> Vec<AntiEntropyRequest> {
-    let began = RoundStart { boot: number, moment: 2 };
+    let began = RoundStart {
+        boot: number,
+        moment: 2,
+    };
     let clock = Context::from_ascending(vec![(WriterId(number), 9)]).unwrap();
-    let span = Span { after: Some(key(name)), ..Span::segment(Segment::of(partition().hash).index) };
+    let span = Span {
+        after: Some(key(name)),
+        ..Span::segment(Segment::of(partition().hash).index)
+    };
     vec![
         AntiEntropyRequest::Compare(vec![(shard(), side(number))], None),
         AntiEntropyRequest::Segments(shard()),
@@ -61,33 +78,60 @@ fn questions(name: &str, number: u64) -> Vec<AntiEntropyRequest> {
         AntiEntropyRequest::Digests(shard(), vec![key(name)]),
         AntiEntropyRequest::Fetch(shard(), vec![key(name)]),
         AntiEntropyRequest::Push(shard(), States::new(clock, vec![state(name)])),
-        AntiEntropyRequest::Finish { shard: shard(), began, asker: side(number), asked: side(3) },
+        AntiEntropyRequest::Finish {
+            shard: shard(),
+            began,
+            asker: side(number),
+            asked: side(3),
+        },
         AntiEntropyRequest::Copy(shard(), vec![span]),
         AntiEntropyRequest::Outcomes(
             shard(),
-            troupe_store::outcomes::OutcomeSpan { after: None, upto_ms: number },
+            troupe_store::outcomes::OutcomeSpan {
+                after: None,
+                upto_ms: number,
+            },
         ),
     ]
 }
 
 fn answers(name: &str, number: u64) -> Vec<AntiEntropyResponse> {
     let writer = WriterId(number);
-    let began = RoundStart { boot: 1, moment: number };
+    let began = RoundStart {
+        boot: 1,
+        moment: number,
+    };
     let clock = Context::from_ascending(vec![(writer, 9)]).unwrap();
-    let items = SpanListing { rows: ListedRows::Items(vec![(key(name), number)]), through: None };
+    let items = SpanListing {
+        rows: ListedRows::Items(vec![(key(name), number)]),
+        through: None,
+    };
     let states = States::new(clock.clone(), vec![state(name)]);
-    let runs = SpanListing { rows: ListedRows::Runs(vec![(key(name), number)]), through: Some(key(name)) };
+    let runs = SpanListing {
+        rows: ListedRows::Runs(vec![(key(name), number)]),
+        through: Some(key(name)),
+    };
     vec![
         AntiEntropyResponse::Compared(began, vec![Some(side(number)), None]),
         AntiEntropyResponse::Segments(writer, vec![number; 256]),
         AntiEntropyResponse::Listed(writer, vec![items, runs]),
         AntiEntropyResponse::Digests(writer, vec![Some(number), None]),
-        AntiEntropyResponse::Fetched { writer, clock, states: vec![Some(state(name)), None] },
+        AntiEntropyResponse::Fetched {
+            writer,
+            clock,
+            states: vec![Some(state(name)), None],
+        },
         AntiEntropyResponse::Pushed(writer),
         AntiEntropyResponse::Finished,
         AntiEntropyResponse::Declined,
         AntiEntropyResponse::DiskFull(writer),
-        AntiEntropyResponse::Copied(writer, CopiedPage { states, is_cut: true }),
+        AntiEntropyResponse::Copied(
+            writer,
+            CopiedPage {
+                states,
+                is_cut: true,
+            },
+        ),
     ]
 }
 
@@ -118,7 +162,8 @@ const ANSWERS: [&str; 9] = [
 #[test]
 fn the_bytes_of_entropy_requests_never_change() {
     let hash_of = hex::encode(partition().hash.0);
-    let bytes = |question: &AntiEntropyRequest| hex::encode(question.encode()).replace(&hash_of, "PLACE");
+    let bytes =
+        |question: &AntiEntropyRequest| hex::encode(question.encode()).replace(&hash_of, "PLACE");
     let encoded: Vec<String> = questions("s", 7).iter().map(bytes).collect();
     assert_eq!(encoded, QUESTIONS);
 }
@@ -127,9 +172,12 @@ fn the_bytes_of_entropy_requests_never_change() {
 fn the_bytes_of_entropy_responses_never_change() {
     let hash_of = hex::encode(partition().hash.0);
     let answers = answers("s", 7);
-    let bytes = answers.iter().filter(|answer| !matches!(answer, AntiEntropyResponse::Segments(..)));
-    let encoded: Vec<String> =
-        bytes.map(|answer| hex::encode(answer.encode()).replace(&hash_of, "PLACE")).collect();
+    let bytes = answers
+        .iter()
+        .filter(|answer| !matches!(answer, AntiEntropyResponse::Segments(..)));
+    let encoded: Vec<String> = bytes
+        .map(|answer| hex::encode(answer.encode()).replace(&hash_of, "PLACE"))
+        .collect();
     assert_eq!(encoded, ANSWERS);
 }
 
@@ -139,7 +187,10 @@ fn what_lies_outside_of_its_bounds_is_refused() {
     let outside = [
         AntiEntropyRequest::Compare(
             vec![(shard(), side(1))],
-            Some(Box::new(ExpectedSides { shards: ShardIndex::all().collect(), hash: [0; 16] })),
+            Some(Box::new(ExpectedSides {
+                shards: ShardIndex::all().collect(),
+                hash: [0; 16],
+            })),
         ),
         AntiEntropyRequest::Fetch(elsewhere, vec![key("s")]),
         AntiEntropyRequest::Fetch(shard(), Vec::new()),
@@ -155,11 +206,21 @@ fn what_lies_outside_of_its_bounds_is_refused() {
         );
     }
     let descending = ListedRows::Items(vec![(key("b"), 1), (key("a"), 1)]);
-    let answer =
-        AntiEntropyResponse::Listed(WriterId(1), vec![SpanListing { rows: descending, through: None }]);
-    assert_eq!(AntiEntropyResponse::decode(&answer.encode()), Err(MalformedAntiEntropyMessage));
+    let answer = AntiEntropyResponse::Listed(
+        WriterId(1),
+        vec![SpanListing {
+            rows: descending,
+            through: None,
+        }],
+    );
     assert_eq!(
-        AntiEntropyResponse::decode(&AntiEntropyResponse::Segments(WriterId(1), vec![1; 255]).encode()),
+        AntiEntropyResponse::decode(&answer.encode()),
+        Err(MalformedAntiEntropyMessage)
+    );
+    assert_eq!(
+        AntiEntropyResponse::decode(
+            &AntiEntropyResponse::Segments(WriterId(1), vec![1; 255]).encode()
+        ),
         Err(MalformedAntiEntropyMessage)
     );
 }

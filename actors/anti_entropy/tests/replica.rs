@@ -6,7 +6,9 @@ use std::ops::ControlFlow;
 use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey, WriterId};
 use troupe_base::limits::SHARD_SEGMENTS;
 use troupe_causality::{Context, Dot, Item, Value};
-use troupe_shard::{Completeness, ItemState, Register, ReplicaStatus, RoundEnd, ShardClock, States};
+use troupe_shard::{
+    Completeness, ItemState, Register, ReplicaStatus, RoundEnd, ShardClock, States,
+};
 use troupe_store::outcomes::{OutcomeSpan, Outcomes};
 use troupe_store::partition::item_digest;
 use troupe_store::segments::Segment;
@@ -30,7 +32,12 @@ pub(super) struct Row {
 
 /// One transaction.
 pub(super) enum Change {
-    Item { key: ItemKey, partition: Partition, item: Item<'static>, own: u64 },
+    Item {
+        key: ItemKey,
+        partition: Partition,
+        item: Item<'static>,
+        own: u64,
+    },
     Clock(Context),
     Drop(ItemKey),
 }
@@ -56,7 +63,10 @@ pub(super) fn shard() -> ShardIndex {
 /// Partitions of one shard, found by trying names.
 pub(super) fn partitions(count: usize) -> Vec<Partition> {
     let names = (0..).map(|number| partition(&format!("p{number}")));
-    names.filter(|partition| partition.shard() == shard()).take(count).collect()
+    names
+        .filter(|partition| partition.shard() == shard())
+        .take(count)
+        .collect()
 }
 
 fn partition(name: &str) -> Partition {
@@ -64,7 +74,10 @@ fn partition(name: &str) -> Partition {
 }
 
 pub(super) fn key(partition: &Partition, sort_key: &str) -> ItemKey {
-    ItemKey { partition: partition.hash, sort_key: SortKey::new(sort_key).unwrap() }
+    ItemKey {
+        partition: partition.hash,
+        sort_key: SortKey::new(sort_key).unwrap(),
+    }
 }
 
 impl TestReplica {
@@ -97,7 +110,11 @@ impl TestReplica {
     /// The newest state, committed or not.
     fn head(&self, key: &ItemKey) -> Item<'static> {
         let row = || self.disk.rows.get(key).map(|row| row.item.clone());
-        self.overlay.get(key).cloned().or_else(row).unwrap_or_default()
+        self.overlay
+            .get(key)
+            .cloned()
+            .or_else(row)
+            .unwrap_or_default()
     }
 
     /// Writes a value with a token; returns the batch, the dot and the state that goes to peers.
@@ -111,22 +128,36 @@ impl TestReplica {
         let key = key(partition, sort_key);
         let mut item = self.head(&key);
         self.minted += 1;
-        let dot = Dot { writer: self.writer(), time: self.minted };
+        let dot = Dot {
+            writer: self.writer(),
+            time: self.minted,
+        };
         item.write(dot, token, value);
         let state = encoded(partition, &key, &item);
-        (self.push(key, partition.clone(), item, self.minted), dot, state)
+        (
+            self.push(key, partition.clone(), item, self.minted),
+            dot,
+            state,
+        )
     }
 
     /// Merges states of a peer; returns the last batch.
     pub(super) fn merge(&mut self, states: &States) -> u64 {
-        states.clock.pairs().iter().for_each(|pair| self.clock.observe(pair.0));
+        states
+            .clock
+            .pairs()
+            .iter()
+            .for_each(|pair| self.clock.observe(pair.0));
         for state in &states.items {
             let key = state.key();
             let mut item = self.head(&key);
             // What was minted is in the head, committed or not.
             item.fill(&self.clock.known(self.minted));
             let mut theirs = state.item().into_owned();
-            theirs.branches().iter().for_each(|branch| self.clock.observe(branch.writer));
+            theirs
+                .branches()
+                .iter()
+                .for_each(|branch| self.clock.observe(branch.writer));
             theirs.fill(&states.clock);
             item.merge(&theirs);
             self.push(key, state.partition.clone(), item, 0);
@@ -143,7 +174,8 @@ impl TestReplica {
         if self.clock.is_dirty() {
             self.next_batch += 1;
             let clock = self.clock.for_row();
-            self.pending.push_back((self.next_batch, Change::Clock(clock)));
+            self.pending
+                .push_back((self.next_batch, Change::Clock(clock)));
         }
     }
 
@@ -151,7 +183,9 @@ impl TestReplica {
     pub(super) fn collect_tombstones(&mut self, may_go: impl Fn(&Row, &Context) -> bool) {
         let named = self.disk.rows.values().flat_map(|row| row.item.branches());
         let named: Vec<WriterId> = named.map(|branch| branch.writer).collect();
-        named.into_iter().for_each(|writer| self.clock.observe(writer));
+        named
+            .into_iter()
+            .for_each(|writer| self.clock.observe(writer));
         let clock = self.clock.advertised();
         let rows = self
             .disk
@@ -165,12 +199,26 @@ impl TestReplica {
         }
     }
 
-    fn push(&mut self, key: ItemKey, partition: Partition, mut item: Item<'static>, own: u64) -> u64 {
+    fn push(
+        &mut self,
+        key: ItemKey,
+        partition: Partition,
+        mut item: Item<'static>,
+        own: u64,
+    ) -> u64 {
         self.store_clock();
         item.strip(self.clock.strips_by());
         self.next_batch += 1;
         self.overlay.insert(key.clone(), item.clone());
-        self.pending.push_back((self.next_batch, Change::Item { key, partition, item, own }));
+        self.pending.push_back((
+            self.next_batch,
+            Change::Item {
+                key,
+                partition,
+                item,
+                own,
+            },
+        ));
         self.next_batch
     }
 
@@ -178,24 +226,37 @@ impl TestReplica {
     pub(super) fn commit(&mut self, now_ms: u64) -> Option<u64> {
         let (batch, change) = self.pending.pop_front()?;
         match change {
-            Change::Item { key, partition, item, own } => {
+            Change::Item {
+                key,
+                partition,
+                item,
+                own,
+            } => {
                 self.clock.committed_up_to(own);
-                let is_of =
-                    |change: &Change| matches!(change, Change::Item { key: other, .. } if *other == key);
+                let is_of = |change: &Change| matches!(change, Change::Item { key: other, .. } if *other == key);
                 if !self.pending.iter().any(|(_, change)| is_of(change)) {
                     self.overlay.remove(&key);
                 }
                 if item.is_empty() {
                     self.disk.rows.remove(&key);
                 } else {
-                    self.disk.rows.insert(key, Row { partition, item, changed_ms: now_ms });
+                    self.disk.rows.insert(
+                        key,
+                        Row {
+                            partition,
+                            item,
+                            changed_ms: now_ms,
+                        },
+                    );
                 }
             }
             Change::Clock(clock) => self.disk.clock = clock,
             Change::Drop(key) => {
                 // A write or a merge that came in between builds on the tombstone.
                 let is_tombstone = |row: &Row| row.item.is_tombstone();
-                if !self.overlay.contains_key(&key) && self.disk.rows.get(&key).is_some_and(is_tombstone) {
+                if !self.overlay.contains_key(&key)
+                    && self.disk.rows.get(&key).is_some_and(is_tombstone)
+                {
                     self.disk.rows.remove(&key);
                 }
             }
@@ -205,7 +266,11 @@ impl TestReplica {
 
     pub(super) fn live(&self) -> BTreeMap<ItemKey, Vec<Dot>> {
         let live = |row: &Row| row.item.siblings().map(|(dot, _)| dot).collect::<Vec<_>>();
-        let rows = self.disk.rows.iter().map(|(key, row)| (key.clone(), live(row)));
+        let rows = self
+            .disk
+            .rows
+            .iter()
+            .map(|(key, row)| (key.clone(), live(row)));
         rows.filter(|(_, live)| !live.is_empty()).collect()
     }
 }
@@ -215,7 +280,11 @@ fn digest(key: &ItemKey, item: &Item<'_>) -> u64 {
 }
 
 fn encoded(partition: &Partition, key: &ItemKey, item: &Item<'_>) -> ItemState {
-    ItemState::own(partition.clone(), key.sort_key.clone(), item.encode().into())
+    ItemState::own(
+        partition.clone(),
+        key.sort_key.clone(),
+        item.encode().into(),
+    )
 }
 
 impl LocalReplica for TestReplica {
@@ -242,12 +311,17 @@ impl LocalReplica for TestReplica {
     }
 
     fn summary(&self, _: ShardIndex) -> Result<ShardSummary, StoreError> {
-        let digest = self.disk.rows.iter().fold(0, |sum, (key, row)| sum ^ digest(key, &row.item));
+        let digest = self
+            .disk
+            .rows
+            .iter()
+            .fold(0, |sum, (key, row)| sum ^ digest(key, &row.item));
         let empty = Item::empty();
         let under_way = self.pending.iter().flat_map(|(_, change)| match change {
             Change::Item { key, item, .. } => {
                 let stored = self.disk.rows.get(key).map_or(&empty, |row| &row.item);
-                item.writers_of_other_values(stored).collect::<Vec<WriterId>>()
+                item.writers_of_other_values(stored)
+                    .collect::<Vec<WriterId>>()
             }
             Change::Clock(_) | Change::Drop(_) => Vec::new(),
         });
@@ -274,8 +348,11 @@ impl LocalReplica for TestReplica {
         visit: &mut dyn FnMut(ItemState) -> ControlFlow<()>,
     ) -> Result<Context, StoreError> {
         let is_asked = |key| spans.iter().any(|span| span.contains(shard, key));
-        let mut rows =
-            self.disk.rows.iter().filter(|(key, row)| is_asked(key) && digest(key, &row.item) != 0);
+        let mut rows = self
+            .disk
+            .rows
+            .iter()
+            .filter(|(key, row)| is_asked(key) && digest(key, &row.item) != 0);
         let _ = rows.try_for_each(|(key, row)| visit(encoded(&row.partition, key, &row.item)));
         Ok(self.clock.advertised())
     }
@@ -305,12 +382,21 @@ impl LocalReplica for TestReplica {
 
     fn digests(&self, _: ShardIndex, keys: &[ItemKey]) -> Result<Vec<Option<u64>>, StoreError> {
         let of = |key: &ItemKey| {
-            self.disk.rows.get(key).map(|row| digest(key, &row.item)).filter(|digest| *digest != 0)
+            self.disk
+                .rows
+                .get(key)
+                .map(|row| digest(key, &row.item))
+                .filter(|digest| *digest != 0)
         };
         Ok(keys.iter().map(of).collect())
     }
 
-    fn states(&self, _: ShardIndex, keys: &[ItemKey], bytes_max: usize) -> Result<FetchedStates, StoreError> {
+    fn states(
+        &self,
+        _: ShardIndex,
+        keys: &[ItemKey],
+        bytes_max: usize,
+    ) -> Result<FetchedStates, StoreError> {
         let mut bytes = 0;
         let mut states = Vec::new();
         for key in keys {
@@ -322,13 +408,21 @@ impl LocalReplica for TestReplica {
             }
             states.push(state);
         }
-        Ok(FetchedStates { clock: self.clock.advertised(), states })
+        Ok(FetchedStates {
+            clock: self.clock.advertised(),
+            states,
+        })
     }
 }
 
 /// Puts an item straight onto the disk.
 pub(super) fn put(replica: &mut TestReplica, partition: &Partition, sort_key: &str) -> ItemKey {
-    replica.write(partition, sort_key, &Context::empty(), Value::Bytes(b"value".as_slice().into()));
+    replica.write(
+        partition,
+        sort_key,
+        &Context::empty(),
+        Value::Bytes(b"value".as_slice().into()),
+    );
     while replica.commit(0).is_some() {}
     key(partition, sort_key)
 }

@@ -11,12 +11,23 @@ use troupe_test_kit::effort::tried;
 
 /// Two nodes with production limits, except for the comparison interval.
 fn two_nodes() -> World {
-    World::new(1, 2, AntiEntropyLimits { interval_ms: 1_000, ..AntiEntropyLimits::default() })
+    World::new(
+        1,
+        2,
+        AntiEntropyLimits {
+            interval_ms: 1_000,
+            ..AntiEntropyLimits::default()
+        },
+    )
 }
 
 fn check_equal(world: &World) {
     let first = world.nodes[0].replica.live();
-    assert!(world.nodes.iter().all(|node| node.replica.live() == first), "{}", world.history());
+    assert!(
+        world.nodes.iter().all(|node| node.replica.live() == first),
+        "{}",
+        world.history()
+    );
 }
 
 #[test]
@@ -45,7 +56,9 @@ fn a_large_partition_is_narrowed_down_to_the_item_that_differs() {
             Value::Bytes(vec![7; 100].into()),
         );
         let clock = world.nodes[0].replica.clock.advertised();
-        world.nodes[1].replica.merge(&States::new(clock, vec![state]));
+        world.nodes[1]
+            .replica
+            .merge(&States::new(clock, vec![state]));
     }
     for node in &mut world.nodes {
         while node.replica.commit(0).is_some() {}
@@ -68,26 +81,38 @@ fn an_item_that_one_replica_knows_to_be_dead_dies_at_the_other() {
     let key = key(partition, "a");
     assert!(world.nodes[1].replica.live().contains_key(&key));
     let token = world.nodes[1].replica.disk.rows[&key].item.token_context();
-    world.nodes[1].replica.write(partition, "a", &token, Value::Tombstone);
+    world.nodes[1]
+        .replica
+        .write(partition, "a", &token, Value::Tombstone);
     world.pass(10_000);
     for node in 0..2 {
         world.collect_tombstones(node);
     }
     world.pass(10_000);
     for node in &world.nodes {
-        assert!(node.replica.disk.rows.is_empty(), "{:?}\n{}", node.replica.live(), world.history());
+        assert!(
+            node.replica.disk.rows.is_empty(),
+            "{:?}\n{}",
+            node.replica.live(),
+            world.history()
+        );
     }
 }
 
-/// One replica knows more about the absent third than the other does, and passes that on with the deletion. The first
-/// can confirm it in place of the third. A tombstone that neither clock covers has to wait.
+/// One replica knows more about the absent third than the other does, and passes that on with the
+/// deletion. The first can confirm it in place of the third. A tombstone that neither clock covers
+/// has to wait.
 #[test]
 fn tombstones_are_collected_while_a_replica_is_away() {
     for seed in 0..tried(30, 4) {
         let mut world = World::new(seed, 3, limits());
         let partition = &partitions(1)[0];
         for item in 0..20 {
-            put(&mut world.nodes[item % 3].replica, partition, &format!("item {item}"));
+            put(
+                &mut world.nodes[item % 3].replica,
+                partition,
+                &format!("item {item}"),
+            );
             world.pass(200);
         }
         world.crash(2, None, u64::MAX / 2);
@@ -110,12 +135,17 @@ fn tombstones_are_collected_while_a_replica_is_away() {
         for node in &world.nodes[..2] {
             let is_left = |row: &&Row| row.item.is_known_to(&known);
             let left: Vec<_> = node.replica.disk.rows.values().filter(is_left).collect();
-            assert!(left.is_empty(), "seed {seed}: {left:?}\n{}", world.history());
+            assert!(
+                left.is_empty(),
+                "seed {seed}: {left:?}\n{}",
+                world.history()
+            );
         }
     }
 }
 
-/// One replica holds two values of a writer id, the other knows that the first of them is dead: their contexts are equal.
+/// One replica holds two values of a writer id, the other knows that the first of them is dead:
+/// their contexts are equal.
 fn ends_equal_with(mutation: Option<Mutation>) -> bool {
     turn_on(mutation);
     let mut world = two_nodes();
@@ -124,7 +154,14 @@ fn ends_equal_with(mutation: Option<Mutation>) -> bool {
     let value = || Value::Bytes(b"v".as_slice().into());
     let mut item = Item::empty();
     for time in [2, 3] {
-        item.write(Dot { writer: ended, time }, &Context::empty(), value());
+        item.write(
+            Dot {
+                writer: ended,
+                time,
+            },
+            &Context::empty(),
+            value(),
+        );
     }
     let state = |item: &Item<'_>| {
         let partition = partition.clone();
@@ -132,12 +169,21 @@ fn ends_equal_with(mutation: Option<Mutation>) -> bool {
         States {
             outcomes: Default::default(),
             clock: Context::empty(),
-            items: ItemState::new(partition, sort_key, item.encode().into()).into_iter().collect(),
+            items: ItemState::new(partition, sort_key, item.encode().into())
+                .into_iter()
+                .collect(),
         }
     };
     world.nodes[0].replica.merge(&state(&item));
     let mut later = Item::empty();
-    later.write(Dot { writer: ended, time: 3 }, &Context::from_ascending(vec![(ended, 2)]).unwrap(), value());
+    later.write(
+        Dot {
+            writer: ended,
+            time: 3,
+        },
+        &Context::from_ascending(vec![(ended, 2)]).unwrap(),
+        value(),
+    );
     world.nodes[1].replica.merge(&state(&later));
     world.pass(5_000);
     turn_on(None);
@@ -170,11 +216,20 @@ fn small_limits_lead_to_the_same_end() {
         let mut world = World::new(seed, 3, limits());
         for (number, partition) in partitions(6).iter().enumerate() {
             for item in 0..number * 2 {
-                put(&mut world.nodes[item % 3].replica, partition, &format!("item {item}"));
+                put(
+                    &mut world.nodes[item % 3].replica,
+                    partition,
+                    &format!("item {item}"),
+                );
             }
         }
         world.pass(20_000);
-        assert_eq!(world.nodes[0].replica.live().len(), 30, "{}", world.history());
+        assert_eq!(
+            world.nodes[0].replica.live().len(),
+            30,
+            "{}",
+            world.history()
+        );
         check_equal(&world);
     }
 }
@@ -207,7 +262,9 @@ fn a_full_replica_is_sent_little_until_it_has_space() {
     let mut world = two_nodes();
     for partition in &partitions(200) {
         let value = Value::Bytes(vec![7; 1_000].into());
-        world.nodes[0].replica.write(partition, "large", &Context::empty(), value);
+        world.nodes[0]
+            .replica
+            .write(partition, "large", &Context::empty(), value);
     }
     world.nodes[1].is_full = true;
     let before = world.bytes;
@@ -224,22 +281,46 @@ fn a_full_replica_is_sent_little_until_it_has_space() {
 /// Moving shards to another node is how an operator relieves a full disk.
 #[test]
 fn shards_leave_a_full_replica_although_it_lacks_items() {
-    let mut world =
-        World::new(1, 3, AntiEntropyLimits { interval_ms: 1_000, ..AntiEntropyLimits::default() });
+    let mut world = World::new(
+        1,
+        3,
+        AntiEntropyLimits {
+            interval_ms: 1_000,
+            ..AntiEntropyLimits::default()
+        },
+    );
     world.versions = vec![(1, [0, 1].into())];
     world.lay_out();
     let partitions = partitions(3);
-    put(&mut world.nodes[1].replica, &partitions[0], "only the full one has it");
+    put(
+        &mut world.nodes[1].replica,
+        &partitions[0],
+        "only the full one has it",
+    );
     world.nodes[1].is_full = true;
-    put(&mut world.nodes[0].replica, &partitions[1], "the full one lacks it");
+    put(
+        &mut world.nodes[0].replica,
+        &partitions[1],
+        "the full one lacks it",
+    );
     while world.nodes[1].replica.commit(0).is_some() {}
     world.versions.push((2, [0, 2].into()));
     world.acked = 2;
     world.lay_out();
     world.pass(60_000);
-    assert_eq!(world.nodes[2].core.task(shard()), ShardTask::Maintain(2), "{}", world.history());
+    assert_eq!(
+        world.nodes[2].core.task(shard()),
+        ShardTask::Maintain(2),
+        "{}",
+        world.history()
+    );
     for node in [0, 2] {
-        assert_eq!(world.nodes[node].replica.live().len(), 2, "node {node}\n{}", world.history());
+        assert_eq!(
+            world.nodes[node].replica.live().len(),
+            2,
+            "node {node}\n{}",
+            world.history()
+        );
     }
 }
 
@@ -253,11 +334,16 @@ fn outlives_a_full_disk_with(mutation: Option<Mutation>) -> bool {
     world.nodes[1].is_full = false;
     world.pass(60_000);
     turn_on(None);
-    world.nodes.iter().all(|node| node.replica.live().len() == 1)
+    world
+        .nodes
+        .iter()
+        .all(|node| node.replica.live().len() == 1)
 }
 
 #[test]
 fn a_full_replica_does_not_claim_items_that_it_refused() {
     assert!(outlives_a_full_disk_with(None));
-    assert!(!outlives_a_full_disk_with(Some(Mutation::FullReplicaTakenForEqual)));
+    assert!(!outlives_a_full_disk_with(Some(
+        Mutation::FullReplicaTakenForEqual
+    )));
 }

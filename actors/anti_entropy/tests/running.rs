@@ -13,7 +13,9 @@ use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, ShardIndex, SortKey};
 use troupe_base::limits::{ANTI_ENTROPY_INTERVAL_MS, SHARD_COUNT};
 use troupe_causality::{Context, Value};
-use troupe_control::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole, ZoneRedundancy};
+use troupe_control::layout::{
+    Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole, ZoneRedundancy,
+};
 use troupe_shard::{ItemWrite, MergeServer, ShardLimits, ShardParts, Shards, WritePlan};
 use troupe_store::lane::LaneHandle;
 use troupe_store::lane::actor::LaneActor;
@@ -45,10 +47,17 @@ type Shared = Arc<RwLock<Layout>>;
 /// `nodes` hold every shard.
 fn version(nodes: &[usize], before: &LayoutVersion) -> LayoutVersion {
     let role = || {
-        StagedRole::Assign(NodeRole { zone: "a".to_owned(), capacity_bytes: Some(1 << 40), tags: Vec::new() })
+        StagedRole::Assign(NodeRole {
+            zone: "a".to_owned(),
+            capacity_bytes: Some(1 << 40),
+            tags: Vec::new(),
+        })
     };
-    let mut roles: BTreeMap<NodeId, StagedRole> =
-        before.roles.keys().map(|node| (*node, StagedRole::Remove)).collect();
+    let mut roles: BTreeMap<NodeId, StagedRole> = before
+        .roles
+        .keys()
+        .map(|node| (*node, StagedRole::Remove))
+        .collect();
     roles.extend(nodes.iter().map(|node| (id(*node), role())));
     let copies = u8::try_from(nodes.len()).unwrap();
     let parameters = LayoutParameters {
@@ -103,10 +112,17 @@ fn start_with_shards_on(
     };
     let (entropy, service) = AntiEntropy::start(parts, &here).unwrap();
     let services = Services::default()
-        .with(Subsystem::Merge, Arc::new(MergeServer::new(shards.clone(), holds)))
+        .with(
+            Subsystem::Merge,
+            Arc::new(MergeServer::new(shards.clone(), holds)),
+        )
         .with(Subsystem::AntiEntropy, Arc::new(service));
     network.start(id(node), 1, services);
-    RunningNode { shards, store, entropy }
+    RunningNode {
+        shards,
+        store,
+        entropy,
+    }
 }
 
 fn write(number: usize) -> ItemWrite {
@@ -123,7 +139,10 @@ async fn write_all(node: &RunningNode, plan: &WritePlan) {
     for number in 0..ITEMS {
         let write = write(number);
         let shard = write.partition.shard();
-        node.shards.write(shard, Arc::new(vec![write]), plan.clone()).await.unwrap();
+        node.shards
+            .write(shard, Arc::new(vec![write]), plan.clone())
+            .await
+            .unwrap();
     }
 }
 
@@ -134,15 +153,23 @@ async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    assert!(tokio::time::timeout(TIMEOUT, looking).await.is_ok(), "{what}");
+    assert!(
+        tokio::time::timeout(TIMEOUT, looking).await.is_ok(),
+        "{what}"
+    );
 }
 
-/// Anti-entropy reads the layout on a timer. It never learns of a version that is replaced before its first tick.
+/// Anti-entropy reads the layout on a timer. It never learns of a version that is replaced before
+/// its first tick.
 async fn until_layout_is_seen(nodes: &[RunningNode]) {
-    until("the layout is not seen", || nodes.iter().all(|node| node.entropy.progress().held > 0)).await;
+    until("the layout is not seen", || {
+        nodes.iter().all(|node| node.entropy.progress().held > 0)
+    })
+    .await;
 }
 
-/// Runs a test whose actors share one thread. Time jumps ahead when all of them wait, as for a request that was lost.
+/// Runs a test whose actors share one thread. Time jumps ahead when all of them wait, as for a
+/// request that was lost.
 fn with_paused_time(test: impl Future<Output = ()>) {
     System::new().block_on(async {
         tokio::time::pause();
@@ -166,48 +193,77 @@ fn a_node_that_was_cut_off_while_others_wrote_catches_up() {
         let network = MemoryNetwork::new();
         let version = Arc::new(version(&[0, 1, 2], &LayoutVersion::empty()));
         let layout: Shared = Arc::new(RwLock::new(Layout::new(version)));
-        let nodes: Vec<RunningNode> = (0..NODES).map(|node| start(&network, node, &layout)).collect();
+        let nodes: Vec<RunningNode> = (0..NODES)
+            .map(|node| start(&network, node, &layout))
+            .collect();
         network.cut(id(0), id(2));
         network.cut(id(1), id(2));
         until_layout_is_seen(&nodes).await;
         let plan = WritePlan::new(held_by(&[id(0), id(1), id(2)]));
         write_all(&nodes[0], &plan).await;
         assert!(!holds(&nodes[2], &write(0)));
-        let served = || nodes.iter().map(|node| node.shards.client_requests() > 0).collect::<Vec<_>>();
+        let served = || {
+            nodes
+                .iter()
+                .map(|node| node.shards.client_requests() > 0)
+                .collect::<Vec<_>>()
+        };
         assert_eq!(served(), [true, true, false]);
         let slow = Rate { bytes_per_s: 1 };
         nodes.iter().for_each(|node| node.entropy.set_rate(slow));
         network.reconnect(id(0), id(2));
         network.reconnect(id(1), id(2));
         until("the rate is not kept", || {
-            nodes.iter().any(|node| node.entropy.progress().throttled_ms > 1000)
+            nodes
+                .iter()
+                .any(|node| node.entropy.progress().throttled_ms > 1000)
         })
         .await;
         assert!(!are_equal(&nodes[0], &nodes[2]));
-        nodes.iter().for_each(|node| node.entropy.set_rate(Rate::UNLIMITED));
-        until("the node does not catch up", || are_equal(&nodes[0], &nodes[2])).await;
-        until("the progress does not show that everything is compared", || {
-            let progress = nodes[2].entropy.progress();
-            let is_done =
-                |peer: &PeerProgress| peer.is_up && peer.equal == SHARD_COUNT && peer.differing == 0;
-            progress.peers.len() == 2 && progress.peers.values().all(is_done)
+        nodes
+            .iter()
+            .for_each(|node| node.entropy.set_rate(Rate::UNLIMITED));
+        until("the node does not catch up", || {
+            are_equal(&nodes[0], &nodes[2])
         })
         .await;
+        until(
+            "the progress does not show that everything is compared",
+            || {
+                let progress = nodes[2].entropy.progress();
+                let is_done = |peer: &PeerProgress| {
+                    peer.is_up && peer.equal == SHARD_COUNT && peer.differing == 0
+                };
+                progress.peers.len() == 2 && progress.peers.values().all(is_done)
+            },
+        )
+        .await;
         assert!((0..ITEMS).all(|number| holds(&nodes[2], &write(number))));
-        assert_eq!(served(), [true, true, false], "anti-entropy would yield to itself");
+        assert_eq!(
+            served(),
+            [true, true, false],
+            "anti-entropy would yield to itself"
+        );
         until("nobody repaired anything", || {
-            nodes.iter().map(|node| node.entropy.progress().items).sum::<u64>() >= ITEMS as u64
+            nodes
+                .iter()
+                .map(|node| node.entropy.progress().items)
+                .sum::<u64>()
+                >= ITEMS as u64
         })
         .await;
     });
 }
 
-/// Three nodes that hold every shard, 50 ms apart, once they have compared the items of [`write_all`].
+/// Three nodes that hold every shard, 50 ms apart, once they have compared the items of
+/// [`write_all`].
 async fn three_sites() -> (Vec<RunningNode>, MemoryNetwork, WritePlan) {
     let network = MemoryNetwork::new();
     let layout = held_by(&[id(0), id(1), id(2)]);
     let shared: Shared = Arc::new(RwLock::new(layout.clone()));
-    let nodes: Vec<RunningNode> = (0..NODES).map(|node| start(&network, node, &shared)).collect();
+    let nodes: Vec<RunningNode> = (0..NODES)
+        .map(|node| start(&network, node, &shared))
+        .collect();
     let plan = WritePlan::new(layout);
     until_layout_is_seen(&nodes).await;
     write_all(&nodes[0], &plan).await;
@@ -232,11 +288,18 @@ fn idle_replicas_compare_all_shards_with_one_hash_and_still_find_a_lost_write_in
         let messages = network.traffic().messages - before.messages;
         let bytes = network.traffic().bytes - before.bytes;
         println!("{messages} messages of {bytes} bytes in three intervals");
-        assert!(messages <= 3 * 12 && bytes <= 3 * 6 * 200, "{messages} messages of {bytes} bytes");
+        assert!(
+            messages <= 3 * 12 && bytes <= 3 * 6 * 200,
+            "{messages} messages of {bytes} bytes"
+        );
 
         let lost = write(ITEMS);
         let alone = WritePlan::new(held_by(&[id(1)]));
-        nodes[1].shards.write(lost.partition.shard(), Arc::new(vec![lost.clone()]), alone).await.unwrap();
+        nodes[1]
+            .shards
+            .write(lost.partition.shard(), Arc::new(vec![lost.clone()]), alone)
+            .await
+            .unwrap();
         tokio::time::sleep(INTERVAL + Duration::from_secs(2)).await;
         assert!(nodes.iter().all(|node| holds(node, &lost)));
     });
@@ -250,7 +313,15 @@ fn no_state_is_sent_to_a_peer_for_which_writes_queue_up() {
         network.set_backlogged(true);
         let queued = write(ITEMS);
         let alone = WritePlan::new(held_by(&[id(1)]));
-        nodes[1].shards.write(queued.partition.shard(), Arc::new(vec![queued.clone()]), alone).await.unwrap();
+        nodes[1]
+            .shards
+            .write(
+                queued.partition.shard(),
+                Arc::new(vec![queued.clone()]),
+                alone,
+            )
+            .await
+            .unwrap();
         tokio::time::sleep(2 * INTERVAL).await;
         assert!(!holds(&nodes[0], &queued) && !holds(&nodes[2], &queued));
         network.set_backlogged(false);
@@ -268,20 +339,33 @@ fn a_node_that_was_away_receives_what_it_missed_once() {
         (0..2).for_each(|other| network.sever(id(other), id(2)));
         // Half of the items exist already, and the other half is new.
         let missed = (ITEMS / 2..ITEMS * 3 / 2).map(|number| {
-            let write = ItemWrite { value: Value::Bytes(vec![1; VALUE_BYTES].into()), ..write(number) };
-            nodes[number % 2].shards.write(write.partition.shard(), Arc::new(vec![write]), plan.clone())
+            let write = ItemWrite {
+                value: Value::Bytes(vec![1; VALUE_BYTES].into()),
+                ..write(number)
+            };
+            nodes[number % 2].shards.write(
+                write.partition.shard(),
+                Arc::new(vec![write]),
+                plan.clone(),
+            )
         });
         futures_util::future::try_join_all(missed).await.unwrap();
         tokio::time::sleep(Duration::from_secs(1)).await;
         let before = network.traffic().bytes;
         (0..2).for_each(|other| network.reconnect(id(other), id(2)));
         delay_all(&network);
-        until("the node does not catch up", || are_equal(&nodes[0], &nodes[2])).await;
+        until("the node does not catch up", || {
+            are_equal(&nodes[0], &nodes[2])
+        })
+        .await;
         tokio::time::sleep(INTERVAL).await;
         let bytes = network.traffic().bytes - before;
         let missed_bytes = (ITEMS * VALUE_BYTES) as u64;
         println!("{bytes} bytes for {missed_bytes}");
-        assert!(bytes <= missed_bytes * 13 / 10, "all nodes sent {bytes} bytes for {missed_bytes}");
+        assert!(
+            bytes <= missed_bytes * 13 / 10,
+            "all nodes sent {bytes} bytes for {missed_bytes}"
+        );
     });
 }
 
@@ -292,25 +376,48 @@ fn a_shard_that_the_layout_takes_away_is_removed_whole_and_begins_anew() {
         let first = version(&[0, 1], &LayoutVersion::empty());
         let second = Arc::new(version(&[1, 2], &first));
         let layout: Shared = Arc::new(RwLock::new(Layout::new(Arc::new(first))));
-        let nodes: Vec<RunningNode> = (0..NODES).map(|node| start(&network, node, &layout)).collect();
+        let nodes: Vec<RunningNode> = (0..NODES)
+            .map(|node| start(&network, node, &layout))
+            .collect();
         until_layout_is_seen(&nodes[..2]).await;
         write_all(&nodes[0], &WritePlan::new(held_by(&[id(0), id(1)]))).await;
         let shard = write(0).partition.shard();
-        let minting = nodes[0].shards.view(shard, SegmentSet::NONE).unwrap().writer;
+        let minting = nodes[0]
+            .shards
+            .view(shard, SegmentSet::NONE)
+            .unwrap()
+            .writer;
         *layout.write().unwrap() = Layout::new(second);
         until("the shard's row is left", || !holds(&nodes[0], &write(0))).await;
         until("the shard does not begin anew", || {
-            let meta = nodes[0].store.snapshot().unwrap().shard_meta(shard).unwrap();
-            meta.is_some_and(|meta| meta.clock == Context::empty() && meta.state == ShardState::Receiving)
+            let meta = nodes[0]
+                .store
+                .snapshot()
+                .unwrap()
+                .shard_meta(shard)
+                .unwrap();
+            meta.is_some_and(|meta| {
+                meta.clock == Context::empty() && meta.state == ShardState::Receiving
+            })
         })
         .await;
-        assert_ne!(nodes[0].shards.view(shard, SegmentSet::NONE).unwrap().writer, minting);
-        assert!((0..ITEMS).all(|number| holds(&nodes[1], &write(number))), "the other replica keeps it");
+        assert_ne!(
+            nodes[0]
+                .shards
+                .view(shard, SegmentSet::NONE)
+                .unwrap()
+                .writer,
+            minting
+        );
+        assert!(
+            (0..ITEMS).all(|number| holds(&nodes[1], &write(number))),
+            "the other replica keeps it"
+        );
     });
 }
 
-/// Regression: every comparison queued a message for the shard. On a busy node they arrived faster than it handled
-/// them.
+/// Regression: every comparison queued a message for the shard. On a busy node they arrived faster
+/// than it handled them.
 #[test]
 fn a_busy_shard_receives_only_the_last_comparison() {
     System::new().block_on(async {
@@ -330,8 +437,14 @@ fn a_busy_shard_receives_only_the_last_comparison() {
             .await;
         }
         let (waiting, _) = busy.shards.waiting();
-        assert!((1..=SHARD_COUNT).contains(&waiting), "{waiting} messages wait for {SHARD_COUNT} shards");
+        assert!(
+            (1..=SHARD_COUNT).contains(&waiting),
+            "{waiting} messages wait for {SHARD_COUNT} shards"
+        );
         drop(go_on);
-        until("the shards do not receive their updates", || busy.shards.waiting().0 == 0).await;
+        until("the shards do not receive their updates", || {
+            busy.shards.waiting().0 == 0
+        })
+        .await;
     });
 }

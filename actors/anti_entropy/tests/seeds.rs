@@ -1,5 +1,5 @@
-//! Three of four nodes hold a shard. Messages are delayed, lost and duplicated; nodes crash; disks are wiped or rolled
-//! back; the layout changes. The same seed gives the same run.
+//! Three of four nodes hold a shard. Messages are delayed, lost and duplicated; nodes crash; disks
+//! are wiped or rolled back; the layout changes. The same seed gives the same run.
 
 use super::clients::Clients;
 use super::replica::shard;
@@ -34,7 +34,13 @@ impl Run {
         let changes = of(&[0, 10, 40]);
         world.lost = lost;
         let items = 1 + world.rng.random_range(0..6);
-        Run { clients: Clients::new(items), world, faults, losses, changes }
+        Run {
+            clients: Clients::new(items),
+            world,
+            faults,
+            losses,
+            changes,
+        }
     }
 
     fn step(&mut self) -> Result<(), String> {
@@ -58,8 +64,13 @@ impl Run {
         let roll = self.world.rng.random_range(0..1_000);
         if roll < self.faults {
             let node = self.any_node();
-            let down_ms = if self.world.chance(40) { self.world.rng.random_range(0..4_000) } else { 0 };
-            self.world.log(&format!("node {node} crashes for {down_ms} ms"));
+            let down_ms = if self.world.chance(40) {
+                self.world.rng.random_range(0..4_000)
+            } else {
+                0
+            };
+            self.world
+                .log(&format!("node {node} crashes for {down_ms} ms"));
             self.world.crash(node, None, down_ms);
         } else if roll < self.faults + self.losses {
             self.lose_data();
@@ -81,13 +92,22 @@ impl Run {
     /// Only one disk at a time may lose data: a second one could take the last copy.
     fn lose_data(&mut self) {
         let node = self.any_member();
-        if self.world.is_receiving(node) || self.world.is_any_recovering() || !self.world.accepts(node) {
+        if self.world.is_receiving(node)
+            || self.world.is_any_recovering()
+            || !self.world.accepts(node)
+        {
             return;
         }
         let image = self.world.nodes[node].image.take();
         let is_wiped = image.is_none() || self.world.chance(50);
-        self.world
-            .log(&format!("node {node} {}", if is_wiped { "has an empty disk" } else { "has an old disk" }));
+        self.world.log(&format!(
+            "node {node} {}",
+            if is_wiped {
+                "has an empty disk"
+            } else {
+                "has an old disk"
+            }
+        ));
         self.clients.void_acks(node);
         let disk = image.filter(|_| !is_wiped).unwrap_or_default();
         self.world.crash(node, Some(disk), 0);
@@ -98,11 +118,20 @@ impl Run {
             return;
         }
         let (number, nodes) = self.world.versions.last().unwrap().clone();
-        let leaver = *nodes.iter().nth(self.world.rng.random_range(0..nodes.len())).unwrap();
-        let newcomer = (0..self.world.nodes.len()).find(|node| !nodes.contains(node)).unwrap();
-        let next: BTreeSet<usize> =
-            nodes.into_iter().filter(|node| *node != leaver).chain([newcomer]).collect();
-        self.world.log(&format!("layout version {}: {next:?}", number + 1));
+        let leaver = *nodes
+            .iter()
+            .nth(self.world.rng.random_range(0..nodes.len()))
+            .unwrap();
+        let newcomer = (0..self.world.nodes.len())
+            .find(|node| !nodes.contains(node))
+            .unwrap();
+        let next: BTreeSet<usize> = nodes
+            .into_iter()
+            .filter(|node| *node != leaver)
+            .chain([newcomer])
+            .collect();
+        self.world
+            .log(&format!("layout version {}: {next:?}", number + 1));
         self.world.versions.push((number + 1, next));
         self.world.lay_out();
     }
@@ -115,7 +144,8 @@ impl Run {
             let acked = self.clients.all_write_by(&self.world);
             if acked > self.world.acked {
                 self.world.acked = acked;
-                self.world.log(&format!("everybody writes by version {acked}"));
+                self.world
+                    .log(&format!("everybody writes by version {acked}"));
                 self.world.lay_out();
             }
         }
@@ -170,16 +200,25 @@ impl Run {
                 return Err(format!("node {node} does not become complete"));
             }
             if replica.live() != first {
-                return Err(format!("replicas differ at rest: {first:?}, node {node}: {:?}", replica.live()));
+                return Err(format!(
+                    "replicas differ at rest: {first:?}, node {node}: {:?}",
+                    replica.live()
+                ));
             }
             for (key, row) in &replica.disk.rows {
                 let mut item = row.item.clone();
                 item.strip(&replica.clock.advertised());
-                let is_short = item.branches().iter().all(|branch| branch.newest_time() == Some(branch.seen));
+                let is_short = item
+                    .branches()
+                    .iter()
+                    .all(|branch| branch.newest_time() == Some(branch.seen));
                 if row.item.is_tombstone() || !is_short {
                     let name = key.sort_key.as_str();
                     let clock = replica.clock.advertised();
-                    return Err(format!("node {node} still holds {name}: {:?}, clock {clock:?}", row.item));
+                    return Err(format!(
+                        "node {node} still holds {name}: {:?}, clock {clock:?}",
+                        row.item
+                    ));
                 }
             }
         }
@@ -190,7 +229,9 @@ impl Run {
 /// Returns the promise that a run broke, with the end of its log.
 fn run(seed: u64, steps: usize) -> Result<(), String> {
     let mut run = Run::new(seed);
-    let outcome = (0..steps).try_for_each(|_| run.step()).and_then(|()| run.rest());
+    let outcome = (0..steps)
+        .try_for_each(|_| run.step())
+        .and_then(|()| run.rest());
     outcome.map_err(|broken| format!("seed {seed}: {broken}\n{}", run.world.history()))
 }
 
@@ -199,12 +240,19 @@ fn trace(seed: u64) -> Vec<Vec<Dot>> {
     for _ in 0..80 {
         run.step().unwrap();
     }
-    run.world.nodes.iter().map(|node| node.replica.live().into_values().flatten().collect()).collect()
+    run.world
+        .nodes
+        .iter()
+        .map(|node| node.replica.live().into_values().flatten().collect())
+        .collect()
 }
 
 /// How many seeds a test tries.
 fn seeds(usually: u64) -> u64 {
-    std::env::var("ANTI_ENTROPY_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(usually)
+    std::env::var("ANTI_ENTROPY_SEEDS")
+        .ok()
+        .and_then(|seeds| seeds.parse().ok())
+        .unwrap_or(usually)
 }
 
 #[test]
@@ -230,12 +278,18 @@ const RARE: [(Mutation, u64); 3] = [
 fn every_mutation_of_anti_entropy_is_caught() {
     // Runs rarely reach the states that it needs; `rounds.rs` covers it.
     let is_rare = |mutation: &&Mutation| **mutation == Mutation::ContextTakenForState;
-    for mutation in Mutation::OF_ANTI_ENTROPY.iter().filter(|mutation| !is_rare(mutation)) {
+    for mutation in Mutation::OF_ANTI_ENTROPY
+        .iter()
+        .filter(|mutation| !is_rare(mutation))
+    {
         turn_on(Some(*mutation));
         let rare = RARE.iter().find(|(rare, _)| rare == mutation);
         let first = rare.map_or(0, |(_, seed)| *seed);
         let caught = (first..first + seeds(2_000)).find(|seed| run(*seed, 120).is_err());
         turn_on(None);
-        println!("{mutation:?}: seed {}", caught.unwrap_or_else(|| panic!("{mutation:?} is not caught")));
+        println!(
+            "{mutation:?}: seed {}",
+            caught.unwrap_or_else(|| panic!("{mutation:?} is not caught"))
+        );
     }
 }

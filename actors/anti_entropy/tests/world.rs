@@ -2,8 +2,9 @@
 
 use super::replica::{Disk, TestReplica, shard};
 use crate::{
-    AntiEntropyCore, AntiEntropyLimits, AntiEntropyRequest, AntiEntropyResponse, AntiEntropyView, AskId,
-    Effect, Event, IncomingId, MergeId, MergeOutcome, Rate, ResponseLimits, ShardView, respond,
+    AntiEntropyCore, AntiEntropyLimits, AntiEntropyRequest, AntiEntropyResponse, AntiEntropyView,
+    AskId, Effect, Event, IncomingId, MergeId, MergeOutcome, Rate, ResponseLimits, ShardView,
+    respond,
 };
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -26,8 +27,15 @@ pub(super) fn limits() -> AntiEntropyLimits {
         ask_ms: 500,
         rounds_max: 2,
         running_max: 2,
-        answers: ResponseLimits { list_rows: 2, scan_rows: 4, response_rows: 3, states_bytes: 120 },
-        rate: Rate { bytes_per_s: 1 << 20 },
+        answers: ResponseLimits {
+            list_rows: 2,
+            scan_rows: 4,
+            response_rows: 3,
+            states_bytes: 120,
+        },
+        rate: Rate {
+            bytes_per_s: 1 << 20,
+        },
     }
 }
 
@@ -57,10 +65,23 @@ pub(super) struct Node {
 }
 
 enum Payload {
-    Request { ask: AskId, question: Vec<u8> },
-    Response { ask: AskId, answer: Option<(Vec<u8>, u64)> },
-    Write { write: usize, clock: Context, state: ItemState },
-    Ack { write: usize, incarnation: u64 },
+    Request {
+        ask: AskId,
+        question: Vec<u8>,
+    },
+    Response {
+        ask: AskId,
+        answer: Option<(Vec<u8>, u64)>,
+    },
+    Write {
+        write: usize,
+        clock: Context,
+        state: ItemState,
+    },
+    Ack {
+        write: usize,
+        incarnation: u64,
+    },
 }
 
 struct Envelope {
@@ -147,7 +168,11 @@ impl World {
     }
 
     pub(super) fn members(&self) -> BTreeSet<usize> {
-        self.versions.iter().flat_map(|(_, nodes)| nodes).copied().collect()
+        self.versions
+            .iter()
+            .flat_map(|(_, nodes)| nodes)
+            .copied()
+            .collect()
     }
 
     pub(super) fn chance(&mut self, percent: u32) -> bool {
@@ -176,7 +201,9 @@ impl World {
     }
 
     pub(super) fn accepts(&self, node: usize) -> bool {
-        self.is_up(node) && self.status(node).state != ShardState::Dropping && self.members().contains(&node)
+        self.is_up(node)
+            && self.status(node).state != ShardState::Dropping
+            && self.members().contains(&node)
     }
 
     /// Sends the live versions to every node.
@@ -193,16 +220,39 @@ impl World {
         };
         let sets = self.versions.iter().map(set).collect();
         let is_member = self.members().contains(&node);
-        let shards =
-            is_member.then_some((shard(), ShardView { sets, ..ShardView::default() })).into_iter().collect();
-        AntiEntropyView { shards, acked: self.acked }
+        let shards = is_member
+            .then_some((
+                shard(),
+                ShardView {
+                    sets,
+                    ..ShardView::default()
+                },
+            ))
+            .into_iter()
+            .collect();
+        AntiEntropyView {
+            shards,
+            acked: self.acked,
+        }
     }
 
     pub(super) fn links_of(&mut self, node: usize, is_up: bool) {
         for other in 0..self.nodes.len() {
             if other != node && self.is_up(other) {
-                self.step(node, Event::Link { peer: id(other), is_up });
-                self.step(other, Event::Link { peer: id(node), is_up });
+                self.step(
+                    node,
+                    Event::Link {
+                        peer: id(other),
+                        is_up,
+                    },
+                );
+                self.step(
+                    other,
+                    Event::Link {
+                        peer: id(node),
+                        is_up,
+                    },
+                );
             }
         }
     }
@@ -216,15 +266,33 @@ impl World {
 
     fn run(&mut self, node: usize, effect: Effect) {
         match effect {
-            Effect::Ask { ask, peer, question } => {
+            Effect::Ask {
+                ask,
+                peer,
+                question,
+            } => {
                 let to = self.node_of(peer);
-                self.send(node, to, Payload::Request { ask, question: question.encode() });
+                self.send(
+                    node,
+                    to,
+                    Payload::Request {
+                        ask,
+                        question: question.encode(),
+                    },
+                );
             }
             Effect::Reply { request, answer } => {
                 if let Some((asker, ask, asked)) = self.requests.remove(&request) {
                     let answer = answer.encode();
                     let bytes = answer.len() as u64;
-                    self.send(asked, asker, Payload::Response { ask, answer: Some((answer, bytes)) });
+                    self.send(
+                        asked,
+                        asker,
+                        Payload::Response {
+                            ask,
+                            answer: Some((answer, bytes)),
+                        },
+                    );
                 }
             }
             Effect::Read { request, question } => {
@@ -235,18 +303,32 @@ impl World {
                 self.run(node, Effect::Reply { request, answer });
             }
             Effect::Merge { merge, .. } if self.nodes[node].is_full => {
-                self.step(node, Event::Merged { merge, outcome: MergeOutcome::DiskFull });
+                self.step(
+                    node,
+                    Event::Merged {
+                        merge,
+                        outcome: MergeOutcome::DiskFull,
+                    },
+                );
             }
             Effect::Merge { merge, states, .. } => {
-                let names: Vec<_> = states.items.iter().map(|state| state.sort_key.as_str()).collect();
-                self.history.push(format!("{} node {node} merges {names:?} in a round", self.now_ms));
+                let names: Vec<_> = states
+                    .items
+                    .iter()
+                    .map(|state| state.sort_key.as_str())
+                    .collect();
+                self.history.push(format!(
+                    "{} node {node} merges {names:?} in a round",
+                    self.now_ms
+                ));
                 self.nodes[node].merged += states.items.len();
                 let batch = self.nodes[node].replica.merge(&states);
                 self.nodes[node].merges.push((batch, merge));
             }
             Effect::RoundStored { end, .. } => self.nodes[node].replica.round_is_stored(&end),
             Effect::Transition { transition, .. } => {
-                self.history.push(format!("{} node {node}: {transition:?}", self.now_ms));
+                self.history
+                    .push(format!("{} node {node}: {transition:?}", self.now_ms));
                 self.nodes[node].replica.completeness.apply(transition);
             }
             Effect::Remove { .. } => self.nodes[node].is_being_removed = true,
@@ -254,7 +336,9 @@ impl World {
     }
 
     fn node_of(&self, peer: NodeId) -> usize {
-        (0..self.nodes.len()).find(|node| id(*node) == peer).unwrap()
+        (0..self.nodes.len())
+            .find(|node| id(*node) == peer)
+            .unwrap()
     }
 
     fn send(&mut self, from: usize, to: usize, payload: Payload) {
@@ -265,7 +349,13 @@ impl World {
         };
         let due_ms = self.now_ms + self.rng.random_range(1..40);
         let boots = (self.nodes[from].boot, self.nodes[to].boot);
-        self.in_flight.push(Envelope { from, to, boots, due_ms, payload });
+        self.in_flight.push(Envelope {
+            from,
+            to,
+            boots,
+            due_ms,
+            payload,
+        });
     }
 
     /// Sends a write's state to the other replicas.
@@ -273,7 +363,15 @@ impl World {
         let clock = self.nodes[from].replica.clock.advertised();
         for to in self.members() {
             if to != from {
-                self.send(from, to, Payload::Write { write, clock: clock.clone(), state: state.clone() });
+                self.send(
+                    from,
+                    to,
+                    Payload::Write {
+                        write,
+                        clock: clock.clone(),
+                        state: state.clone(),
+                    },
+                );
             }
         }
     }
@@ -307,7 +405,13 @@ impl World {
     }
 
     fn deliver(&mut self, envelope: Envelope) {
-        let Envelope { from, to, boots, payload, .. } = envelope;
+        let Envelope {
+            from,
+            to,
+            boots,
+            payload,
+            ..
+        } = envelope;
         let is_linked = boots == (self.nodes[from].boot, self.nodes[to].boot);
         let is_lost = self.lost > 0 && self.chance(self.lost);
         let arrives = is_linked && self.is_up(to) && !is_lost;
@@ -316,8 +420,16 @@ impl World {
                 let request = IncomingId(self.next_request);
                 self.next_request += 1;
                 self.requests.insert(request, (from, ask, to));
-                let question = AntiEntropyRequest::decode(&question).expect("what a core asks can be read");
-                self.step(to, Event::Asked { request, from: id(from), question });
+                let question =
+                    AntiEntropyRequest::decode(&question).expect("what a core asks can be read");
+                self.step(
+                    to,
+                    Event::Asked {
+                        request,
+                        from: id(from),
+                        question,
+                    },
+                );
             }
             // The link fails, or the request times out.
             Payload::Request { ask, .. } => {
@@ -326,13 +438,18 @@ impl World {
             Payload::Response { ask, answer } => {
                 let answer = answer.filter(|_| arrives);
                 let bytes = answer.as_ref().map_or(0, |(_, bytes)| *bytes);
-                let answer = answer
-                    .map(|(answer, _)| AntiEntropyResponse::decode(&answer).expect("an answer can be read"));
+                let answer = answer.map(|(answer, _)| {
+                    AntiEntropyResponse::decode(&answer).expect("an answer can be read")
+                });
                 if self.nodes[to].boot == boots.1 {
                     self.step(to, Event::Answered { ask, answer, bytes });
                 }
             }
-            Payload::Write { write, clock, state } => {
+            Payload::Write {
+                write,
+                clock,
+                state,
+            } => {
                 // Late and duplicated messages from older links are the worst case for a merge.
                 if self.accepts(to) && !is_lost && !self.nodes[to].is_full {
                     let states = States::new(clock.clone(), vec![state.clone()]);
@@ -341,8 +458,18 @@ impl World {
                 }
                 if self.chance(15) {
                     let due_ms = self.now_ms + self.rng.random_range(1..1_500);
-                    let payload = Payload::Write { write, clock, state };
-                    self.in_flight.push(Envelope { from, to, boots, due_ms, payload });
+                    let payload = Payload::Write {
+                        write,
+                        clock,
+                        state,
+                    };
+                    self.in_flight.push(Envelope {
+                        from,
+                        to,
+                        boots,
+                        due_ms,
+                        payload,
+                    });
                 }
             }
             Payload::Ack { write, incarnation } => {
@@ -365,7 +492,9 @@ impl World {
 
     fn commit(&mut self, node: usize) {
         let now_ms = self.now_ms;
-        let Some(batch) = self.nodes[node].replica.commit(now_ms) else { return };
+        let Some(batch) = self.nodes[node].replica.commit(now_ms) else {
+            return;
+        };
         let own = &mut self.nodes[node];
         let incarnation = own.incarnation;
         let (stored, waiting) = own.merges.drain(..).partition(|(last, _)| *last <= batch);
@@ -374,7 +503,13 @@ impl World {
         own.acks = waiting;
         let stored: Vec<(u64, MergeId)> = stored;
         for (_, merge) in stored {
-            self.step(node, Event::Merged { merge, outcome: MergeOutcome::Stored });
+            self.step(
+                node,
+                Event::Merged {
+                    merge,
+                    outcome: MergeOutcome::Stored,
+                },
+            );
         }
         let acked: Vec<(u64, usize)> = acked;
         for (_, write) in acked {

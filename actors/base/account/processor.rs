@@ -1,8 +1,9 @@
 //! Divides the time of a thread among accounts.
 //!
-//! Work that can be long runs [`in_turns`]. Each poll of it is a *slice*, whose time is measured. When the slices of a
-//! round have had [`PROCESSOR_ROUND_US`], further ones wait in a [`FairQueue`]. The thread then looks at its sockets and
-//! serves the short requests, which never queue, before it begins the next round.
+//! Work that can be long runs [`in_turns`]. Each poll of it is a *slice*, whose time is measured.
+//! When the slices of a round have had [`PROCESSOR_ROUND_US`], further ones wait in a
+//! [`FairQueue`]. The thread then looks at its sockets and serves the short requests, which never
+//! queue, before it begins the next round.
 
 use super::{Account, FairQueue};
 use crate::clock::monotonic_now;
@@ -43,18 +44,26 @@ struct Scheduler {
 /// Puts this into [`SCHEDULER`] when it is dropped, also by a panic.
 struct Restore(Option<Box<Scheduler>>);
 
-/// Runs `work` on the current account's share of this thread. Long work must yield now and then, which ends a slice.
+/// Runs `work` on the current account's share of this thread. Long work must yield now and then,
+/// which ends a slice.
 pub fn in_turns<F: Future + Unpin>(work: F) -> InTurns<F> {
-    InTurns { work, turn: None, last_slice_us: 0, spent_us: 0 }
+    InTurns {
+        work,
+        turn: None,
+        last_slice_us: 0,
+        spent_us: 0,
+    }
 }
 
-/// Runs the rounds of this thread until it is dropped. Spawn it on a single-threaded runtime, in the same way as the tasks
-/// that serve requests. Without it, no slice waits.
+/// Runs the rounds of this thread until it is dropped. Spawn it on a single-threaded runtime, in
+/// the same way as the tasks that serve requests. Without it, no slice waits.
 pub async fn take_turns() {
     let _restore = Restore(SCHEDULER.replace(Some(Box::default())));
     loop {
-        let spent_us =
-            poll_fn(|context| with_scheduler(|it| it.poll_waiting(context)).unwrap_or(Poll::Pending)).await;
+        let spent_us = poll_fn(|context| {
+            with_scheduler(|it| it.poll_waiting(context)).unwrap_or(Poll::Pending)
+        })
+        .await;
         let began = monotonic_now();
         tokio::task::yield_now().await;
         with_scheduler(|it| {
@@ -74,9 +83,15 @@ impl<F: Future + Unpin> Future for InTurns<F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
-        let InTurns { work, turn, last_slice_us, spent_us } = self.get_mut();
+        let InTurns {
+            work,
+            turn,
+            last_slice_us,
+            spent_us,
+        } = self.get_mut();
         if turn.is_none() {
-            *turn = with_scheduler(|it| it.queue_if_busy(current_account(), *last_slice_us)).flatten();
+            *turn =
+                with_scheduler(|it| it.queue_if_busy(current_account(), *last_slice_us)).flatten();
         }
         if let Some(turn) = turn {
             // It fails if the thread no longer takes turns.
@@ -85,7 +100,9 @@ impl<F: Future + Unpin> Future for InTurns<F> {
         // Work within this slice finds no scheduler, so it does not queue again.
         let has_waited = turn.take().is_some();
         let mut scheduler = Restore(SCHEDULER.take());
-        let Some(scheduler) = &mut scheduler.0 else { return Pin::new(work).poll(context) };
+        let Some(scheduler) = &mut scheduler.0 else {
+            return Pin::new(work).poll(context);
+        };
         let began = monotonic_now();
         let polled = Pin::new(work).poll(context);
         *last_slice_us = us_since(began);
@@ -124,8 +141,9 @@ impl Scheduler {
         Poll::Ready(self.spent_us)
     }
 
-    /// Wakes as many slices as are likely to fill a round. Other work has had `others_us` since the last one. A round gets
-    /// at least half as much, so that a flood of short requests cannot starve the long ones.
+    /// Wakes as many slices as are likely to fill a round. Other work has had `others_us` since the
+    /// last one. A round gets at least half as much, so that a flood of short requests cannot
+    /// starve the long ones.
     fn begin_round(&mut self, others_us: u64) {
         let usual_us = (self.spent_us / self.slices.max(1)).max(*PROCESSOR_SLICE_US.start());
         self.slices = 0;
@@ -166,13 +184,19 @@ mod tests {
     use std::sync::mpsc;
 
     /// One slice, which takes a whole round on the paused clock.
-    fn slice(user: &'static str, note: &mpsc::Sender<&'static str>) -> impl Future<Output = ()> + use<> {
+    fn slice(
+        user: &'static str,
+        note: &mpsc::Sender<&'static str>,
+    ) -> impl Future<Output = ()> + use<> {
         let note = note.clone();
         let work = Box::pin(async move {
             tokio::time::advance(Duration::from_micros(PROCESSOR_ROUND_US)).now_or_never();
             note.send(user).unwrap();
         });
-        on_account(Some(Account::of_key([1; 12]).user("app", user)), in_turns(in_turns(work)))
+        on_account(
+            Some(Account::of_key([1; 12]).user("app", user)),
+            in_turns(in_turns(work)),
+        )
     }
 
     #[tokio::test(start_paused = true)]
@@ -181,14 +205,23 @@ mod tests {
         tokio::spawn(take_turns());
         tokio::spawn(async {}).await.unwrap();
         let (note, order) = mpsc::channel();
-        assert!(slice("first", &note).now_or_never().is_some(), "an idle thread lets nothing wait");
+        assert!(
+            slice("first", &note).now_or_never().is_some(),
+            "an idle thread lets nothing wait"
+        );
         let mut stalled = Box::pin(slice("stalled", &note));
         assert!(stalled.as_mut().now_or_never().is_none());
         let users = std::iter::repeat_n("eve", 40).chain(["ann"]);
-        for task in users.map(|user| tokio::spawn(slice(user, &note))).collect::<Vec<_>>() {
+        for task in users
+            .map(|user| tokio::spawn(slice(user, &note)))
+            .collect::<Vec<_>>()
+        {
             task.await.unwrap();
         }
-        assert_eq!(order.try_iter().take(4).collect::<Vec<_>>(), ["first", "eve", "ann", "eve"]);
+        assert_eq!(
+            order.try_iter().take(4).collect::<Vec<_>>(),
+            ["first", "eve", "ann", "eve"]
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -209,8 +242,14 @@ mod tests {
 
     #[test]
     fn a_round_grows_with_the_time_of_the_short_requests() {
-        let mut scheduler = Scheduler { spent_us: PROCESSOR_ROUND_US, slices: 1, ..Scheduler::default() };
-        let _turns: Vec<_> = (0..20).map(|_| scheduler.queue_if_busy(None, PROCESSOR_ROUND_US)).collect();
+        let mut scheduler = Scheduler {
+            spent_us: PROCESSOR_ROUND_US,
+            slices: 1,
+            ..Scheduler::default()
+        };
+        let _turns: Vec<_> = (0..20)
+            .map(|_| scheduler.queue_if_busy(None, PROCESSOR_ROUND_US))
+            .collect();
         scheduler.begin_round(0);
         assert_eq!(scheduler.waiting.len(), 19);
         scheduler.begin_round(20 * PROCESSOR_ROUND_US);

@@ -1,6 +1,7 @@
 //! The order in which accounts get what they wait for: the one that has used the least goes first.
 //!
-//! This is hierarchical start-time fair queueing (Goyal, Vin, Cheng, 1996). The branches of each fork get equal shares:
+//! This is hierarchical start-time fair queueing (Goyal, Vin, Cheng, 1996). The branches of each
+//! fork get equal shares:
 //!
 //! ```text
 //! ─┬─ work without an account
@@ -9,7 +10,8 @@
 //!  └─ key B                └─ eve
 //! ```
 //!
-//! The order depends only on work that is done already, so a cost may be charged after it has been measured.
+//! The order depends only on work that is done already, so a cost may be charged after it has been
+//! measured.
 
 use super::Account;
 use crate::limits::IDLE_DEBTORS_MAX;
@@ -17,7 +19,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::oneshot;
 
-/// A queue that is first in, first out for each account, and fair between accounts. Its owner bounds its length.
+/// A queue that is first in, first out for each account, and fair between accounts. Its owner
+/// bounds its length.
 #[derive(Debug)]
 pub struct FairQueue<T>(Branch<T>);
 
@@ -27,7 +30,8 @@ type Label = Option<Account>;
 /// A leaf has items, and a fork has branches.
 #[derive(Debug)]
 struct Branch<T> {
-    /// The virtual time of its next turn in its parent, and a serial number that orders equal times.
+    /// The virtual time of its next turn in its parent, and a serial number that orders equal
+    /// times.
     turn: (u64, u64),
     was_charged: bool,
     /// The items in it and below it.
@@ -61,18 +65,21 @@ impl<T> FairQueue<T> {
 
     /// The number of items of one account.
     pub fn len_of(&self, account: Option<Account>) -> usize {
-        let leaf = path(account).try_fold(&self.0, |fork, label| Some(&**fork.branches.get(&label)?));
+        let leaf =
+            path(account).try_fold(&self.0, |fork, label| Some(&**fork.branches.get(&label)?));
         leaf.map_or(0, |leaf| leaf.len)
     }
 
     /// Adds an item behind the others of its account.
     pub fn push(&mut self, account: Option<Account>, item: T) {
-        self.0.edit(path(account), 0, |items| items.push_back((account, item)));
+        self.0
+            .edit(path(account), 0, |items| items.push_back((account, item)));
     }
 
     /// Puts an item back, before the others of its account.
     pub fn push_front(&mut self, account: Option<Account>, item: T) {
-        self.0.edit(path(account), 0, |items| items.push_front((account, item)));
+        self.0
+            .edit(path(account), 0, |items| items.push_front((account, item)));
     }
 
     /// What [`FairQueue::pop`] would return.
@@ -89,16 +96,21 @@ impl<T> FairQueue<T> {
         self.0.pop()
     }
 
-    /// Delays the account's next turn until the others have used as much. `cost` is that of an item that was popped, in
-    /// any unit that the queue's owner uses throughout.
+    /// Delays the account's next turn until the others have used as much. `cost` is that of an item
+    /// that was popped, in any unit that the queue's owner uses throughout.
     pub fn charge(&mut self, account: Option<Account>, cost: u64) {
         self.0.edit(path(account), cost, |_| {});
     }
 
-    /// Makes room in a full queue: takes the newest item of the account with the most, in the key with the most.
+    /// Makes room in a full queue: takes the newest item of the account with the most, in the key
+    /// with the most.
     pub fn pop_heaviest(&mut self) -> Option<(Option<Account>, T)> {
         let mut branch = &self.0;
-        while let Some(longest) = branch.branches.values().max_by_key(|branch| (branch.len, branch.turn)) {
+        while let Some(longest) = branch
+            .branches
+            .values()
+            .max_by_key(|branch| (branch.len, branch.turn))
+        {
             branch = longest;
         }
         let account = branch.items.back()?.0;
@@ -115,7 +127,9 @@ impl<T> FairQueue<T> {
 
 fn path(account: Option<Account>) -> impl Iterator<Item = Label> {
     let users = account.is_some_and(Account::is_user).then_some(None);
-    [Some(account.map(Account::key)), users, account.map(Some)].into_iter().flatten()
+    [Some(account.map(Account::key)), users, account.map(Some)]
+        .into_iter()
+        .flatten()
 }
 
 impl<T> Branch<T> {
@@ -147,11 +161,17 @@ impl<T> Branch<T> {
         };
         let (is_first_charge, result) = self.update(label, |branch| {
             branch.turn.0 = branch.turn.0.saturating_add(cost);
-            (cost > 0 && !std::mem::replace(&mut branch.was_charged, true), branch.edit(path, cost, change))
+            (
+                cost > 0 && !std::mem::replace(&mut branch.was_charged, true),
+                branch.edit(path, cost, change),
+            )
         });
-        // Otherwise a stream of new accounts would stop the virtual time, and starve every account with a debt.
+        // Otherwise a stream of new accounts would stop the virtual time, and starve every account
+        // with a debt.
         if is_first_charge {
-            self.now = self.now.saturating_add(cost.div_ceil(self.ready.len().max(2) as u64));
+            self.now = self
+                .now
+                .saturating_add(cost.div_ceil(self.ready.len().max(2) as u64));
         }
         result
     }
@@ -185,7 +205,10 @@ impl<T> Branch<T> {
 
     /// Changes one branch, and keeps the length and the two orders of this fork true.
     fn update<R>(&mut self, label: Label, change: impl FnOnce(&mut Branch<T>) -> R) -> R {
-        let branch = self.branches.entry(label).or_insert_with(|| Box::new(Branch::new()));
+        let branch = self
+            .branches
+            .entry(label)
+            .or_insert_with(|| Box::new(Branch::new()));
         if !self.ready.remove(&(branch.turn, label)) {
             self.idle.remove(&(branch.turn, label));
             self.serial += 1;
@@ -206,8 +229,16 @@ impl<T> Branch<T> {
             self.idle.pop_first();
             self.branches.remove(&oldest);
         }
-        debug_assert_eq!(self.ready.len() + self.idle.len(), self.branches.len(), "each branch has one turn");
-        debug_assert_eq!(self.ready.is_empty(), self.len == 0, "each waiting item gets a turn");
+        debug_assert_eq!(
+            self.ready.len() + self.idle.len(),
+            self.branches.len(),
+            "each branch has one turn"
+        );
+        debug_assert_eq!(
+            self.ready.is_empty(),
+            self.len == 0,
+            "each waiting item gets a turn"
+        );
         result
     }
 }
@@ -238,16 +269,24 @@ struct Waiter {
 impl FairSemaphore {
     /// A semaphore with all of `capacity` free.
     pub fn new(capacity: usize) -> FairSemaphore {
-        FairSemaphore(Arc::new(Mutex::new(State { capacity, taken: 0, waiters: FairQueue::default() })))
+        FairSemaphore(Arc::new(Mutex::new(State {
+            capacity,
+            taken: 0,
+            waiters: FairQueue::default(),
+        })))
     }
 
-    /// Waits for `size` of the capacity, or for all of it if that is less. An account that has to wait is charged `cost`.
+    /// Waits for `size` of the capacity, or for all of it if that is less. An account that has to
+    /// wait is charged `cost`.
     pub async fn acquire(&self, account: Option<Account>, size: usize, cost: u64) -> FairPermit {
         let answered = {
             let mut state = self.state();
             if state.waiters.is_empty() && state.has_room(size) {
                 state.taken += size;
-                return FairPermit { semaphore: self.clone(), size };
+                return FairPermit {
+                    semaphore: self.clone(),
+                    size,
+                };
             }
             let (answer, answered) = oneshot::channel();
             state.waiters.push(account, Waiter { size, cost, answer });
@@ -255,7 +294,9 @@ impl FairSemaphore {
         };
         // The newcomer may be first in the queue, and fit.
         self.release(0);
-        answered.await.expect("only a waiter that has gone gets no permit")
+        answered
+            .await
+            .expect("only a waiter that has gone gets no permit")
     }
 
     fn release(&self, size: usize) {
@@ -267,7 +308,10 @@ impl FairSemaphore {
             .peek()
             .is_some_and(|(_, next)| next.answer.is_closed() || state.has_room(next.size))
         {
-            if let Some((account, waiter)) = state.waiters.pop().filter(|(_, next)| !next.answer.is_closed())
+            if let Some((account, waiter)) = state
+                .waiters
+                .pop()
+                .filter(|(_, next)| !next.answer.is_closed())
             {
                 state.taken += waiter.size;
                 state.waiters.charge(account, waiter.cost);
@@ -277,7 +321,10 @@ impl FairSemaphore {
         drop(state);
         for Waiter { size, answer, .. } in admitted {
             // If the waiter has gone meanwhile, the permit is dropped and goes to the next one.
-            let _ = answer.send(FairPermit { semaphore: self.clone(), size });
+            let _ = answer.send(FairPermit {
+                semaphore: self.clone(),
+                size,
+            });
         }
     }
 
@@ -330,12 +377,16 @@ mod tests {
     }
 
     #[test]
-    fn a_thousand_users_get_as_much_as_their_keys_own_credentials_and_half_as_much_as_another_key() {
+    fn a_thousand_users_get_as_much_as_their_keys_own_credentials_and_half_as_much_as_another_key()
+    {
         let mut queue = FairQueue::default();
         (0..1000).for_each(|number| queue.push(user(number), 'u'));
         (0..9).for_each(|_| queue.push(Some(KEY), 'k'));
         (0..9).for_each(|_| queue.push(Some(OTHER_KEY), 'o'));
-        assert_eq!((0..8).map(|_| queue.pop().unwrap().1).collect::<String>(), "uokouoko");
+        assert_eq!(
+            (0..8).map(|_| queue.pop().unwrap().1).collect::<String>(),
+            "uokouoko"
+        );
     }
 
     #[test]
@@ -359,8 +410,9 @@ mod tests {
         }
         assert_eq!(queue.len_of(user(0)), 0, "{served:?}");
         let mut queue = FairQueue::<()>::default();
-        (0..=u8::MAX)
-            .for_each(|key| (0..2).for_each(|n| queue.charge(Some(Account::of_key([key; 12])), 1 + n * 999)));
+        (0..=u8::MAX).for_each(|key| {
+            (0..2).for_each(|n| queue.charge(Some(Account::of_key([key; 12])), 1 + n * 999))
+        });
         assert!(queue.0.branches.len() <= IDLE_DEBTORS_MAX);
     }
 
@@ -414,10 +466,15 @@ mod tests {
     #[test]
     fn a_newcomer_passes_a_backlog_and_a_waiter_that_has_gone_keeps_nothing() {
         let semaphore = FairSemaphore::new(4);
-        let acquire = |key, size| Box::pin(semaphore.acquire(Some(Account::of_key([key; 12])), size, 1));
+        let acquire =
+            |key, size| Box::pin(semaphore.acquire(Some(Account::of_key([key; 12])), size, 1));
         let oversized = acquire(1, 9).now_or_never().unwrap();
         let mut waiters = [1, 1, 1, 2].map(|key| acquire(key, 3));
-        assert!(waiters.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
+        assert!(
+            waiters
+                .iter_mut()
+                .all(|waiter| waiter.now_or_never().is_none())
+        );
         let [admitted_and_gone, gone, mut last, newcomer] = waiters;
         drop((gone, oversized, admitted_and_gone));
         let permit = newcomer.now_or_never().unwrap();

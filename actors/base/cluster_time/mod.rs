@@ -1,14 +1,15 @@
 //! The cluster's time, by which values and credentials expire. One wrong clock ends nothing early.
 //!
-//! [`ClusterTime`] tells it, [`ClockCore`] keeps the clocks, and [`ClusterClock`] is the handle that reads this machine's clocks for it.
+//! [`ClusterTime`] tells it, [`ClockCore`] keeps the clocks, and [`ClusterClock`] is the handle
+//! that reads this machine's clocks for it.
 
 mod core;
 #[cfg(test)]
 mod tests;
 
 pub use self::core::{
-    ClockCore, ClockDoubt, ClockEstimate, ClockReading, ClockReport, ClusterTime, SavedTime, TimeUnknown,
-    majority_time,
+    ClockCore, ClockDoubt, ClockEstimate, ClockReading, ClockReport, ClusterTime, SavedTime,
+    TimeUnknown, majority_time,
 };
 
 use super::clock::{WallMs, monotonic_now, wall_now};
@@ -17,12 +18,15 @@ use arc_swap::ArcSwap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Instant;
 
-/// The clock of the node that this process runs. Like the wall clock that it corrects, it is one for the process.
+/// The clock of the node that this process runs. Like the wall clock that it corrects, it is one
+/// for the process.
 static OF_PROCESS: OnceLock<ClusterClock> = OnceLock::new();
 
 /// The cluster's time. In a process that runs no node, it is the wall clock.
 pub fn cluster_time() -> ClusterTime {
-    OF_PROCESS.get().map_or_else(|| wall_now().into(), ClusterClock::now)
+    OF_PROCESS
+        .get()
+        .map_or_else(|| wall_now().into(), ClusterClock::now)
 }
 
 /// [`ClusterTime::estimate`]. It may be far too early: see [`ClusterTime::current`].
@@ -49,7 +53,13 @@ impl ClusterClock {
         let started = monotonic_now();
         let core = ClockCore::new(read(started));
         let estimate = ArcSwap::from_pointee(core.estimate());
-        ClusterClock { shared: Arc::new(Shared { started, core: Mutex::new(core), estimate }) }
+        ClusterClock {
+            shared: Arc::new(Shared {
+                started,
+                core: Mutex::new(core),
+                estimate,
+            }),
+        }
     }
 
     /// Makes this the clock behind [`cluster_time`], unless the process has one.
@@ -68,7 +78,10 @@ impl ClusterClock {
 
     /// See [`ClockEstimate::own_report`].
     pub fn own_report(&self) -> ClockReport {
-        self.shared.estimate.load().own_report(read(self.shared.started))
+        self.shared
+            .estimate
+            .load()
+            .own_report(read(self.shared.started))
     }
 
     /// See [`ClockCore::resume`].
@@ -78,7 +91,11 @@ impl ClusterClock {
 
     /// See [`ClockCore::to_save`].
     pub fn to_save(&self) -> SavedTime {
-        self.shared.core.lock().unwrap_or_else(PoisonError::into_inner).to_save(read(self.shared.started))
+        self.shared
+            .core
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .to_save(read(self.shared.started))
     }
 
     /// See [`ClockCore::set_peers`].
@@ -102,7 +119,11 @@ impl ClusterClock {
     }
 
     fn change(&self, change: impl FnOnce(&mut ClockCore, ClockReading)) {
-        let mut core = self.shared.core.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut core = self
+            .shared
+            .core
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         change(&mut core, read(self.shared.started));
         self.shared.estimate.store(Arc::new(core.estimate()));
     }
@@ -110,5 +131,8 @@ impl ClusterClock {
 
 fn read(started: Instant) -> ClockReading {
     let elapsed = monotonic_now().saturating_duration_since(started);
-    ClockReading { wall: wall_now(), monotonic_ms: u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX) }
+    ClockReading {
+        wall: wall_now(),
+        monotonic_ms: u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX),
+    }
 }

@@ -13,17 +13,25 @@ const DAY: i64 = 24 * 60 * 60 * 1000;
 
 /// The reading of a node whose wall clock is `wrong_ms` ahead of the true time.
 fn reading(monotonic_ms: u64, wrong_ms: i64) -> ClockReading {
-    ClockReading { wall: WallMs((START + monotonic_ms).saturating_add_signed(wrong_ms)), monotonic_ms }
+    ClockReading {
+        wall: WallMs((START + monotonic_ms).saturating_add_signed(wrong_ms)),
+        monotonic_ms,
+    }
 }
 
 /// The report of a peer that trusts its clock.
 fn trusted(monotonic_ms: u64, wrong_ms: i64) -> ClockReport {
-    ClockReport { wall: reading(monotonic_ms, wrong_ms).wall, distrusted_ms: 0 }
+    ClockReport {
+        wall: reading(monotonic_ms, wrong_ms).wall,
+        distrusted_ms: 0,
+    }
 }
 
 /// The report of a peer whose clock was right, and has just jumped.
 fn jumped(monotonic_ms: u64, wrong_ms: i64) -> ClockReport {
-    ClockCore::new(reading(0, 0)).estimate().own_report(reading(monotonic_ms, wrong_ms))
+    ClockCore::new(reading(0, 0))
+        .estimate()
+        .own_report(reading(monotonic_ms, wrong_ms))
 }
 
 fn peer(number: u8) -> NodeId {
@@ -51,31 +59,63 @@ const UNKNOWN: i64 = i64::MAX;
 fn errors(core: &ClockCore, now: ClockReading) -> [i64; 3] {
     let time = core.estimate().at(now);
     let error = |time: WallMs| time.0.cast_signed() - (START + now.monotonic_ms).cast_signed();
-    [error(time.earliest), time.latest.map_or(UNKNOWN, error), error(time.deletes_upto)]
+    [
+        error(time.earliest),
+        time.latest.map_or(UNKNOWN, error),
+        error(time.deletes_upto),
+    ]
 }
 
 #[test]
-fn a_single_node_that_starts_far_ahead_deletes_by_its_last_time_for_an_hour_or_until_it_is_confirmed() {
+fn a_single_node_that_starts_far_ahead_deletes_by_its_last_time_for_an_hour_or_until_it_is_confirmed()
+ {
     let started = |ahead: i64, peers: &[Option<i64>]| {
         let mut core = node(ahead, peers);
-        core.resume(reading(0, ahead), SavedTime { trusted: WallMs(START), doubted_ms: 0, jump_ms: 0 });
+        core.resume(
+            reading(0, ahead),
+            SavedTime {
+                trusted: WallMs(START),
+                doubted_ms: 0,
+                jump_ms: 0,
+            },
+        );
         core
     };
     let reboot = CLOCK_START_GAP_MS_MAX.cast_signed();
-    assert_eq!(errors(&started(reboot, &[]), reading(500, reboot)), [reboot; 3]);
+    assert_eq!(
+        errors(&started(reboot, &[]), reading(500, reboot)),
+        [reboot; 3]
+    );
 
     let mut core = started(DAY, &[]);
     let almost = reading(CLOCK_DISTRUST_MS - 1, DAY);
     core.tick(almost);
     assert_eq!(errors(&core, almost), [DAY, DAY, 0]);
-    assert_eq!(core.estimate().doubt(almost).start_gap_ms, Some(DAY.cast_unsigned()));
-    assert_eq!(errors(&core, reading(500, -DAY)), [0, UNKNOWN, -DAY], "never later than its clock");
+    assert_eq!(
+        core.estimate().doubt(almost).start_gap_ms,
+        Some(DAY.cast_unsigned())
+    );
+    assert_eq!(
+        errors(&core, reading(500, -DAY)),
+        [0, UNKNOWN, -DAY],
+        "never later than its clock"
+    );
 
     let mut restarted = node(DAY, &[]);
     restarted.resume(reading(0, DAY), core.to_save(almost));
-    assert!(restarted.estimate().doubt(reading(0, DAY)).start_gap_ms.is_some());
+    assert!(
+        restarted
+            .estimate()
+            .doubt(reading(0, DAY))
+            .start_gap_ms
+            .is_some()
+    );
     restarted.tick(reading(1, DAY));
-    assert_eq!(errors(&restarted, reading(1, DAY)), [DAY; 3], "the hour does not begin anew");
+    assert_eq!(
+        errors(&restarted, reading(1, DAY)),
+        [DAY; 3],
+        "the hour does not begin anew"
+    );
 
     let mut confirmed = core.clone();
     confirmed.trust(almost);
@@ -84,7 +124,8 @@ fn a_single_node_that_starts_far_ahead_deletes_by_its_last_time_for_an_hour_or_u
     assert_eq!(errors(&core, reading(CLOCK_DISTRUST_MS, DAY)), [DAY; 3]);
 }
 
-/// The same node after a stop of `stopped_ms`, with a clock that is then wrong by `wrong_ms`. The monotonic clock goes on.
+/// The same node after a stop of `stopped_ms`, with a clock that is then wrong by `wrong_ms`. The
+/// monotonic clock goes on.
 fn restarted(saved: SavedTime, stopped_ms: u64, wrong_ms: i64) -> ClockCore {
     let mut core = ClockCore::new(reading(stopped_ms, wrong_ms));
     core.resume(reading(stopped_ms, wrong_ms), saved);
@@ -100,15 +141,31 @@ fn a_restart_keeps_a_jump_distrusted_for_the_rest_of_its_hour() {
         assert!(saved.has_jumped_since(&core.to_save(reading(0, 0))));
         let mut core = restarted(saved, 9500, jump);
         assert_eq!(errors(&core, reading(9500, jump)), [0, jump, 0]);
-        assert_eq!(core.estimate().own_report(reading(9500, jump)), jumped(9500, jump));
+        assert_eq!(
+            core.estimate().own_report(reading(9500, jump)),
+            jumped(9500, jump)
+        );
         core.tick(reading(CLOCK_DISTRUST_MS + 499, jump));
-        assert_eq!(errors(&core, reading(CLOCK_DISTRUST_MS + 499, jump)), [0, jump, 0]);
+        assert_eq!(
+            errors(&core, reading(CLOCK_DISTRUST_MS + 499, jump)),
+            [0, jump, 0]
+        );
         core.tick(reading(CLOCK_DISTRUST_MS + 500, jump));
-        assert_eq!(errors(&core, reading(CLOCK_DISTRUST_MS + 500, jump)), [jump; 3]);
+        assert_eq!(
+            errors(&core, reading(CLOCK_DISTRUST_MS + 500, jump)),
+            [jump; 3]
+        );
 
-        assert_eq!(errors(&restarted(saved, 9500, 0), reading(9500, 0)), [0; 3], "the clock was corrected");
+        assert_eq!(
+            errors(&restarted(saved, 9500, 0), reading(9500, 0)),
+            [0; 3],
+            "the clock was corrected"
+        );
         let further = jump + 60_000;
-        assert_eq!(errors(&restarted(saved, 9000, further), reading(9000, further))[2], 0);
+        assert_eq!(
+            errors(&restarted(saved, 9000, further), reading(9000, further))[2],
+            0
+        );
     }
 }
 
@@ -127,10 +184,18 @@ fn a_node_that_was_off_for_long_trusts_its_clock_once_its_peers_confirm_it() {
     let mut core = restarted(node(0, &[]).to_save(reading(0, 0)), later, 0);
     core.set_peers([peer(0), peer(1)]);
     for (number, deletes, distrusted_ms) in [(0, -DAY, DAY), (1, 0, 0)] {
-        report(&mut core, reading(later, 0), peer(number), trusted(later, 0));
+        report(
+            &mut core,
+            reading(later, 0),
+            peer(number),
+            trusted(later, 0),
+        );
         core.tick(reading(later, 0));
         assert_eq!(errors(&core, reading(later, 0)), [0, 0, deletes]);
-        assert_eq!(core.estimate().own_report(reading(later, 0)).distrusted_ms, distrusted_ms);
+        assert_eq!(
+            core.estimate().own_report(reading(later, 0)).distrusted_ms,
+            distrusted_ms
+        );
     }
 }
 
@@ -149,7 +214,11 @@ fn a_time_to_live_records_how_much_of_its_start_is_distrusted() {
     let distrusted = |core: &ClockCore, own| core.estimate().at(reading(5, own)).distrusted_ms;
     assert_eq!(distrusted(&node(0, &[]), DAY), DAY.cast_unsigned());
     assert_eq!(distrusted(&node(0, &[]), -DAY), 0);
-    assert_eq!(distrusted(&node(0, &[Some(0), Some(0)]), DAY), 0, "the jump is outvoted");
+    assert_eq!(
+        distrusted(&node(0, &[Some(0), Some(0)]), DAY),
+        0,
+        "the jump is outvoted"
+    );
     let mut of_two = node(0, &[None]);
     report(&mut of_two, reading(5, 0), peer(0), jumped(5, DAY));
     assert_eq!(distrusted(&of_two, 0), DAY.cast_unsigned());
@@ -159,15 +228,25 @@ fn a_time_to_live_records_how_much_of_its_start_is_distrusted() {
 fn two_right_clocks_outvote_a_wrong_one() {
     let check = |own, peers: [i64; 2]| errors(&node(own, &peers.map(Some)), reading(500, own));
     assert_eq!(check(DAY, [0, 0]), [0, 0, 0]);
-    assert_eq!(check(-DAY, [0, 0]), [0, 0, -DAY], "a node does not delete before its own clock agrees");
+    assert_eq!(
+        check(-DAY, [0, 0]),
+        [0, 0, -DAY],
+        "a node does not delete before its own clock agrees"
+    );
     assert_eq!(check(0, [DAY, 0]), [0, 0, 0]);
     assert_eq!(check(0, [0, -DAY]), [0, 0, 0]);
 }
 
 #[test]
 fn where_two_clocks_disagree_values_last_longer() {
-    assert_eq!(errors(&node(0, &[Some(DAY), None]), reading(0, 0)), [0, DAY, 0]);
-    assert_eq!(errors(&node(-DAY, &[Some(0)]), reading(0, -DAY)), [-DAY, 0, -DAY]);
+    assert_eq!(
+        errors(&node(0, &[Some(DAY), None]), reading(0, 0)),
+        [0, DAY, 0]
+    );
+    assert_eq!(
+        errors(&node(-DAY, &[Some(0)]), reading(0, -DAY)),
+        [-DAY, 0, -DAY]
+    );
 }
 
 #[test]
@@ -183,7 +262,11 @@ fn a_leap_of_the_clock_is_taken_for_a_suspension_until_a_peer_is_heard() {
     assert_eq!(errors(&core, reading(1, 5000)), [0, 5000, 0]);
     core.tick(reading(1, DAY));
     report(&mut core, reading(2, DAY), peer(0), trusted(2, 0));
-    assert_eq!(errors(&core, reading(2, DAY)), [0, UNKNOWN, 0], "the report may have waited");
+    assert_eq!(
+        errors(&core, reading(2, DAY)),
+        [0, UNKNOWN, 0],
+        "the report may have waited"
+    );
 
     let mut slept = core.clone();
     report(&mut slept, reading(3, DAY), peer(0), trusted(3, DAY));
@@ -192,15 +275,33 @@ fn a_leap_of_the_clock_is_taken_for_a_suspension_until_a_peer_is_heard() {
     let later_ms = 2 * CLOCK_DISTRUST_MS;
     core.tick(reading(later_ms, DAY));
     assert_eq!(errors(&core, reading(later_ms, DAY)), [0, UNKNOWN, 0]);
-    report(&mut core, reading(later_ms, DAY), peer(0), trusted(later_ms, 0));
+    report(
+        &mut core,
+        reading(later_ms, DAY),
+        peer(0),
+        trusted(later_ms, 0),
+    );
     assert_eq!(errors(&core, reading(later_ms, DAY)), [0, 0, 0]);
-    report(&mut core, reading(later_ms, 2 * DAY), peer(0), trusted(later_ms, 0));
-    assert_eq!(errors(&core, reading(later_ms, 2 * DAY))[1], UNKNOWN, "another leap starts another wait");
+    report(
+        &mut core,
+        reading(later_ms, 2 * DAY),
+        peer(0),
+        trusted(later_ms, 0),
+    );
+    assert_eq!(
+        errors(&core, reading(later_ms, 2 * DAY))[1],
+        UNKNOWN,
+        "another leap starts another wait"
+    );
 }
 
 /// A node that was off for a day, and whose clock is then a month behind.
 fn without_a_clock() -> ClockCore {
-    restarted(node(0, &[]).to_save(reading(0, 0)), DAY.cast_unsigned(), -30 * DAY)
+    restarted(
+        node(0, &[]).to_save(reading(0, 0)),
+        DAY.cast_unsigned(),
+        -30 * DAY,
+    )
 }
 
 #[test]
@@ -211,13 +312,23 @@ fn a_node_that_starts_behind_its_saved_time_knows_no_latest_time_until_its_clock
     core.tick(old);
     assert_eq!(errors(&core, old), [-DAY, UNKNOWN, -30 * DAY]);
     let time = core.estimate().at(old);
-    assert_eq!([START, START + 9 * later_ms].map(|ms| time.has_passed(ms)), [Ok(true), Err(TimeUnknown)]);
+    assert_eq!(
+        [START, START + 9 * later_ms].map(|ms| time.has_passed(ms)),
+        [Ok(true), Err(TimeUnknown)]
+    );
     assert_eq!(time.current(), Err(TimeUnknown));
-    assert_eq!(errors(&restarted(core.to_save(old), later_ms, -30 * DAY), old)[..2], [-DAY, UNKNOWN]);
+    assert_eq!(
+        errors(&restarted(core.to_save(old), later_ms, -30 * DAY), old)[..2],
+        [-DAY, UNKNOWN]
+    );
 
     let right = reading(later_ms, 0);
     core.tick(right);
-    assert_eq!(errors(&core, right), [0, 0, -DAY], "it goes on as after a long stop");
+    assert_eq!(
+        errors(&core, right),
+        [0, 0, -DAY],
+        "it goes on as after a long stop"
+    );
     assert_eq!(core.estimate().at(right).current(), Ok(right.wall));
 }
 
@@ -233,7 +344,10 @@ fn most_clocks_must_be_set_before_a_cluster_knows_the_time() {
     assert_eq!(errors(&core, old)[..2], [-DAY, UNKNOWN]);
     report(&mut core, old, peer(0), trusted(at_ms, 0));
     assert_eq!(errors(&core, old)[..2], [0, 0]);
-    assert_eq!(core.estimate().at(old).current(), Ok(reading(at_ms, 0).wall));
+    assert_eq!(
+        core.estimate().at(old).current(),
+        Ok(reading(at_ms, 0).wall)
+    );
 }
 
 #[test]
@@ -252,19 +366,27 @@ fn a_node_that_starts_years_ahead_neither_mints_by_its_clock_nor_saves_it() {
     let ahead = 3650 * DAY;
     let mut core = restarted(node(0, &[]).to_save(reading(0, 0)), 0, ahead);
     core.set_peers([peer(0), peer(1)]);
-    assert_eq!(core.estimate().at(reading(0, ahead)).for_dots, WallMs(START));
+    assert_eq!(
+        core.estimate().at(reading(0, ahead)).for_dots,
+        WallMs(START)
+    );
     let now = reading(2 * CLOCK_DISTRUST_MS, ahead);
     report(&mut core, now, peer(0), trusted(now.monotonic_ms, 0));
     core.tick(now);
     let right = reading(now.monotonic_ms, 0).wall;
-    assert_eq!([core.estimate().at(now).for_dots, core.to_save(now).trusted], [right; 2]);
+    assert_eq!(
+        [core.estimate().at(now).for_dots, core.to_save(now).trusted],
+        [right; 2]
+    );
 }
 
 #[test]
 fn the_transit_of_reports_shortens_no_time_to_live() {
     for (own, transit_ms, latest) in [(0, 0, 0), (0, 300, 150), (-DAY, 300, 150)] {
         let mut core = node(own, &[None, None]);
-        (0..2).for_each(|number| core.report(reading(150, own), peer(number), trusted(0, 0), transit_ms));
+        (0..2).for_each(|number| {
+            core.report(reading(150, own), peer(number), trusted(0, 0), transit_ms)
+        });
         assert_eq!(errors(&core, reading(150, own))[..2], [-150, latest]);
     }
 }
@@ -272,12 +394,24 @@ fn the_transit_of_reports_shortens_no_time_to_live() {
 #[test]
 fn a_single_node_distrusts_a_jump_for_an_hour() {
     let mut core = node(0, &[]);
-    assert_eq!(errors(&core, reading(5, DAY)), [0, DAY, 0], "also before it has ticked");
+    assert_eq!(
+        errors(&core, reading(5, DAY)),
+        [0, DAY, 0],
+        "also before it has ticked"
+    );
     core.tick(reading(10, DAY));
     core.tick(reading(9 + CLOCK_DISTRUST_MS, DAY));
-    assert_eq!(core.estimate().doubt(reading(9 + CLOCK_DISTRUST_MS, DAY)).jump_ms, Some(DAY));
+    assert_eq!(
+        core.estimate()
+            .doubt(reading(9 + CLOCK_DISTRUST_MS, DAY))
+            .jump_ms,
+        Some(DAY)
+    );
     core.tick(reading(10 + CLOCK_DISTRUST_MS, DAY));
-    assert_eq!(errors(&core, reading(10 + CLOCK_DISTRUST_MS, DAY)), [DAY; 3]);
+    assert_eq!(
+        errors(&core, reading(10 + CLOCK_DISTRUST_MS, DAY)),
+        [DAY; 3]
+    );
 }
 
 #[test]
@@ -285,8 +419,14 @@ fn another_jump_starts_the_hour_again_and_a_jump_back_ends_it() {
     let mut core = node(0, &[]);
     core.tick(reading(0, DAY));
     core.tick(reading(CLOCK_DISTRUST_MS, 2 * DAY));
-    assert_eq!(errors(&core, reading(CLOCK_DISTRUST_MS, 2 * DAY)), [0, 2 * DAY, 0]);
-    assert_eq!(core.estimate().doubt(reading(CLOCK_DISTRUST_MS, 0)).jump_ms, None);
+    assert_eq!(
+        errors(&core, reading(CLOCK_DISTRUST_MS, 2 * DAY)),
+        [0, 2 * DAY, 0]
+    );
+    assert_eq!(
+        core.estimate().doubt(reading(CLOCK_DISTRUST_MS, 0)).jump_ms,
+        None
+    );
 }
 
 #[test]
@@ -333,7 +473,13 @@ fn a_peer_that_has_just_come_back_from_a_jump_does_not_confirm_a_wrong_clock() {
 #[test]
 fn a_clock_that_was_set_back_is_reported_as_it_is() {
     assert_eq!(jumped(5, -5000), trusted(5, -5000));
-    assert_eq!(jumped(5, -DAY), ClockReport { distrusted_ms: -DAY, ..trusted(5, -DAY) });
+    assert_eq!(
+        jumped(5, -DAY),
+        ClockReport {
+            distrusted_ms: -DAY,
+            ..trusted(5, -DAY)
+        }
+    );
 }
 
 #[test]
@@ -344,8 +490,17 @@ fn messages_that_waited_during_a_pause_do_not_set_the_time_back() {
         assert_eq!(errors(&core, reading(60_000, 0)), [0, 0, 0]);
     }
     let later_ms = 60_000 + PEER_CLOCK_SETBACK_MS;
-    report(&mut core, reading(later_ms, 0), peer(0), trusted(later_ms, -DAY));
-    assert_eq!(errors(&core, reading(later_ms, 0)), [-DAY, 0, -DAY], "a lasting setback is believed");
+    report(
+        &mut core,
+        reading(later_ms, 0),
+        peer(0),
+        trusted(later_ms, -DAY),
+    );
+    assert_eq!(
+        errors(&core, reading(later_ms, 0)),
+        [-DAY, 0, -DAY],
+        "a lasting setback is believed"
+    );
 }
 
 proptest! {
@@ -366,21 +521,38 @@ proptest! {
 fn one_of_two_clocks_that_is_far_ahead_leaves_only_the_times_between_them_in_doubt() {
     let time = node(0, &[Some(DAY)]).estimate().at(reading(0, 0));
     let ends = [START, START + 1, START + 2 * DAY.cast_unsigned()];
-    assert_eq!(ends.map(|ms| time.has_passed(ms)), [Ok(true), Err(TimeUnknown), Ok(false)]);
+    assert_eq!(
+        ends.map(|ms| time.has_passed(ms)),
+        [Ok(true), Err(TimeUnknown), Ok(false)]
+    );
 }
 
 #[test]
 fn clocks_jump_or_are_ahead_only_by_more_than_right_clocks_differ() {
     for (ms, is_far) in [(CLOCK_JUMP_MS_MIN, false), (CLOCK_JUMP_MS_MIN + 1, true)] {
-        let saved = |jump_ms| SavedTime { trusted: WallMs(START), doubted_ms: 0, jump_ms };
+        let saved = |jump_ms| SavedTime {
+            trusted: WallMs(START),
+            doubted_ms: 0,
+            jump_ms,
+        };
         assert_eq!(saved(ms).has_jumped_since(&saved(0)), is_far);
-        assert_eq!(node(0, &[]).estimate().doubt(reading(0, ms.cast_signed())).jump_ms.is_some(), is_far);
+        assert_eq!(
+            node(0, &[])
+                .estimate()
+                .doubt(reading(0, ms.cast_signed()))
+                .jump_ms
+                .is_some(),
+            is_far
+        );
         let mut core = node(0, &[None]);
         report(
             &mut core,
             reading(0, 0),
             peer(0),
-            ClockReport { distrusted_ms: ms.cast_signed(), ..trusted(0, ms.cast_signed()) },
+            ClockReport {
+                distrusted_ms: ms.cast_signed(),
+                ..trusted(0, ms.cast_signed())
+            },
         );
         assert_eq!(core.estimate().at(reading(0, 0)).distrusted_ms > 0, is_far);
     }
@@ -391,7 +563,12 @@ fn a_report_that_is_hardly_behind_counts_at_once() {
     let delay_ms = PEER_CLOCK_DELAY_MS_MAX.cast_signed();
     for (behind_ms, ahead_ms) in [(delay_ms, DAY - delay_ms), (delay_ms + 1, DAY)] {
         let mut core = node(0, &[Some(DAY)]);
-        report(&mut core, reading(0, 0), peer(0), trusted(0, DAY - behind_ms));
+        report(
+            &mut core,
+            reading(0, 0),
+            peer(0),
+            trusted(0, DAY - behind_ms),
+        );
         assert_eq!(errors(&core, reading(0, 0))[1], ahead_ms);
     }
 }
@@ -412,9 +589,19 @@ fn the_clock_of_a_member_without_a_role_is_kept_until_it_has_been_silent_for_lon
 fn the_doubt_after_a_long_stop_ends_when_a_majority_confirms_the_time_or_the_clock_is_back() {
     let doubts = |peers: &[Option<i64>], ahead_ms| {
         let mut core = node(DAY, peers);
-        core.resume(reading(0, DAY), SavedTime { trusted: WallMs(START), doubted_ms: 0, jump_ms: 0 });
+        core.resume(
+            reading(0, DAY),
+            SavedTime {
+                trusted: WallMs(START),
+                doubted_ms: 0,
+                jump_ms: 0,
+            },
+        );
         core.tick(reading(0, DAY));
-        core.estimate().doubt(reading(0, ahead_ms)).start_gap_ms.is_some()
+        core.estimate()
+            .doubt(reading(0, ahead_ms))
+            .start_gap_ms
+            .is_some()
     };
     assert!(doubts(&[Some(DAY), Some(DAY), None], DAY));
     assert!(!doubts(&[Some(DAY); 3], DAY));

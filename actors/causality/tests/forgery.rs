@@ -23,18 +23,28 @@ fn token() -> String {
 }
 
 fn marker() -> SeenMarker {
-    SeenMarker { seen: vec![(WriterId(3), 5)] }
+    SeenMarker {
+        seen: vec![(WriterId(3), 5)],
+    }
 }
 
 fn wide_context(writer_count: u64) -> Context {
-    Context::from_ascending((0..writer_count).map(|writer| (WriterId(writer), u64::MAX)).collect()).unwrap()
+    Context::from_ascending(
+        (0..writer_count)
+            .map(|writer| (WriterId(writer), u64::MAX))
+            .collect(),
+    )
+    .unwrap()
 }
 
 #[test]
 fn a_token_with_any_one_character_changed_is_refused() {
     let token = token();
     for at in 0..token.len() {
-        for other in ALPHABET.chars().filter(|other| !token[at..].starts_with(*other)) {
+        for other in ALPHABET
+            .chars()
+            .filter(|other| !token[at..].starts_with(*other))
+        {
             let changed = format!("{}{other}{}", &token[..at], &token[at + 1..]);
             assert!(open(&changed).is_err(), "{changed}");
         }
@@ -57,17 +67,29 @@ fn a_token_that_is_cut_or_stretched_is_refused() {
 #[test]
 fn a_token_serves_its_item_alone() {
     assert_eq!(open(&token()), Ok(context(&[(3, 5), (8, 13)])));
-    for (partition, sort_key) in [(ELSEWHERE, "sk"), (HERE, "sl"), (HERE, "s"), (HERE, "skk"), (HERE, "")] {
-        assert_eq!(key().open_token(partition, sort_key, &token()), Err(TokenError::Forged), "{sort_key}");
+    for (partition, sort_key) in [
+        (ELSEWHERE, "sk"),
+        (HERE, "sl"),
+        (HERE, "s"),
+        (HERE, "skk"),
+        (HERE, ""),
+    ] {
+        assert_eq!(
+            key().open_token(partition, sort_key, &token()),
+            Err(TokenError::Forged),
+            "{sort_key}"
+        );
     }
 }
 
-/// Clients influence both the sort key and the first pair, so 16 bytes of one must not be accepted as the other.
+/// Clients influence both the sort key and the first pair, so 16 bytes of one must not be accepted
+/// as the other.
 #[test]
 fn the_end_of_a_sort_key_is_no_pair() {
     let pair = "writeridtimetime";
     let long = key().seal_token(HERE, &format!("sk{pair}"), &Context::empty());
-    let mac = base64::Engine::decode(&base64::engine::general_purpose::URL_SAFE_NO_PAD, long).unwrap();
+    let mac =
+        base64::Engine::decode(&base64::engine::general_purpose::URL_SAFE_NO_PAD, long).unwrap();
     let moved = [&mac[..], pair.as_bytes()].concat();
     let text = base64::Engine::encode(&base64::engine::general_purpose::URL_SAFE_NO_PAD, moved);
     assert_eq!(open(&text), Err(TokenError::Forged));
@@ -108,21 +130,32 @@ fn a_marker_serves_its_partition_alone() {
     assert_eq!(key().open_marker(HERE, &text), Ok(marker()));
     let with_other_key = TokenKey::new(&[8; 32]).opening([[7; 32]].iter());
     assert_eq!(with_other_key.open_marker(HERE, &text), Ok(marker()));
-    assert_eq!(key().open_marker(ELSEWHERE, &text), Err(MarkerError::Forged));
+    assert_eq!(
+        key().open_marker(ELSEWHERE, &text),
+        Err(MarkerError::Forged)
+    );
 }
 
 #[test]
 fn a_token_is_no_marker_and_a_marker_is_no_token() {
     let marker_text = key().seal_marker(HERE, &marker());
     assert_eq!(open(&marker_text), Err(TokenError::Forged));
-    assert_eq!(key().open_token(HERE, "", &marker_text), Err(TokenError::Forged));
+    assert_eq!(
+        key().open_token(HERE, "", &marker_text),
+        Err(TokenError::Forged)
+    );
     let token_text = seal(&context(&[(3, 5)]));
-    assert_eq!(key().open_marker(HERE, &token_text), Err(MarkerError::Forged));
+    assert_eq!(
+        key().open_marker(HERE, &token_text),
+        Err(MarkerError::Forged)
+    );
 }
 
 #[test]
 fn an_overlong_marker_is_refused_unread() {
-    let seen = (0..MARKER_BYTES_MAX as u64 / 16 + 1).map(|writer| (WriterId(writer), 1)).collect();
+    let seen = (0..MARKER_BYTES_MAX as u64 / 16 + 1)
+        .map(|writer| (WriterId(writer), 1))
+        .collect();
     let text = key().seal_marker(HERE, &SeenMarker { seen });
     assert_eq!(key().open_marker(HERE, &text), Err(MarkerError::TooLong));
 }
@@ -158,10 +191,26 @@ fn an_item_whose_order_is_broken_is_not_an_item() {
     };
     let item = |branches: &[Vec<u8>]| [vec![branches.len() as u8], branches.concat()].concat();
     assert!(Item::decode(&item(&[branch(1, 0, &[1, 2]), branch(2, 7, &[6])])).is_some());
-    assert_eq!(Item::decode(&item(&[branch(2, 0, &[1]), branch(1, 0, &[1])])), None, "writers descend");
-    assert_eq!(Item::decode(&item(&[branch(1, 0, &[1]), branch(1, 0, &[2])])), None, "a writer twice");
-    assert_eq!(Item::decode(&item(&[branch(1, 0, &[2, 1])])), None, "times descend");
-    assert_eq!(Item::decode(&item(&[branch(1, 0, &[1, 1])])), None, "a dot twice");
+    assert_eq!(
+        Item::decode(&item(&[branch(2, 0, &[1]), branch(1, 0, &[1])])),
+        None,
+        "writers descend"
+    );
+    assert_eq!(
+        Item::decode(&item(&[branch(1, 0, &[1]), branch(1, 0, &[2])])),
+        None,
+        "a writer twice"
+    );
+    assert_eq!(
+        Item::decode(&item(&[branch(1, 0, &[2, 1])])),
+        None,
+        "times descend"
+    );
+    assert_eq!(
+        Item::decode(&item(&[branch(1, 0, &[1, 1])])),
+        None,
+        "a dot twice"
+    );
     let endless = [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01];
     assert_eq!(Item::decode(&endless), None, "a count that no memory holds");
 }

@@ -39,7 +39,8 @@ fn the_bytes_of_an_item_never_change() {
 fn an_explicit_seen_time_must_be_above_the_newest_sibling() {
     // One writer id with the value `hi` at 301.
     let is_item = |seen: &str| {
-        Item::decode(&hex::decode(format!("010807060504030201{seen}01ad0201026869")).unwrap()).is_some()
+        Item::decode(&hex::decode(format!("010807060504030201{seen}01ad0201026869")).unwrap())
+            .is_some()
     };
     let [implicit, at_300, at_301, at_302] = ["00", "ac02", "ad02", "ae02"].map(is_item);
     assert!(implicit && at_302 && !at_300 && !at_301);
@@ -59,13 +60,21 @@ fn the_hash_of_a_state_never_changes() {
 fn the_text_of_a_token_never_changes() {
     let context = context(&[(1, 2), (0x0102_0304_0506_0708, 0x1112_1314_1516_1718)]);
     let text = "Hw52TxQO4kYAAAAAAAAAAQAAAAAAAAACAQIDBAUGBwgREhMUFRYXGA";
-    assert_eq!(key().seal_token(PartitionHash([5; 16]), "sk", &context), text);
-    assert_eq!(key().open_token(PartitionHash([5; 16]), "sk", text), Ok(context));
+    assert_eq!(
+        key().seal_token(PartitionHash([5; 16]), "sk", &context),
+        text
+    );
+    assert_eq!(
+        key().open_token(PartitionHash([5; 16]), "sk", text),
+        Ok(context)
+    );
 }
 
 #[test]
 fn the_text_of_a_marker_never_changes() {
-    let marker = SeenMarker { seen: vec![(WriterId(9), 4), (WriterId(1), 2)] };
+    let marker = SeenMarker {
+        seen: vec![(WriterId(9), 4), (WriterId(1), 2)],
+    };
     let text = "l5XX9pIfSlTyzVLRx71EedqulmJOQiy6gH0wD1psR6W3KonreIce8Q";
     assert_eq!(key().seal_marker(PartitionHash([5; 16]), &marker), text);
     assert_eq!(key().open_marker(PartitionHash([5; 16]), text), Ok(marker));
@@ -77,8 +86,13 @@ fn a_dot_that_was_overwritten_before_it_arrived_follows_the_branches() {
     item.write(dot(1, 2), &Context::only(dot(3, 300)), Value::Tombstone);
     let branches = "01010000000000000000010200";
     assert_eq!(hex::encode(item.encode()), format!("{branches}03ac02"));
-    let decode =
-        |dots: &str| Item::decode(&hex::decode(format!("{branches}{dots}")).unwrap()).map(Item::into_owned);
+    let decode = |dots: &str| {
+        Item::decode(&hex::decode(format!("{branches}{dots}")).unwrap()).map(Item::into_owned)
+    };
     assert_eq!(decode("03ac02"), Some(item));
-    assert_eq!(["0102", "03020302", "03020301"].map(decode), [None, None, None], "covered, or out of order");
+    assert_eq!(
+        ["0102", "03020302", "03020301"].map(decode),
+        [None, None, None],
+        "covered, or out of order"
+    );
 }

@@ -1,7 +1,8 @@
 //! The oracle: a replica's knowledge as plain sets, without vectors or clocks.
 //!
-//! An event is one write. A replica that receives a write also learns which events it overwrites. Both sets only grow,
-//! and an event that is known and not overwritten is live. Version vectors and shard clocks compress these sets.
+//! An event is one write. A replica that receives a write also learns which events it overwrites.
+//! Both sets only grow, and an event that is known and not overwritten is live. Version vectors and
+//! shard clocks compress these sets.
 
 use crate::Dot;
 use std::collections::BTreeSet;
@@ -22,12 +23,13 @@ impl Knowledge {
         self.known.difference(&self.dead).copied().collect()
     }
 
-    /// The events that a read's token covers: for each writer id with a live value, all known events up to the newest live
-    /// one.
+    /// The events that a read's token covers: for each writer id with a live value, all known
+    /// events up to the newest live one.
     pub(super) fn covered_by_token(&self) -> Events {
         let live = self.live();
         let is_covered = |event: &Dot| {
-            live.iter().any(|newest| newest.writer == event.writer && newest.time >= event.time)
+            live.iter()
+                .any(|newest| newest.writer == event.writer && newest.time >= event.time)
         };
         self.known.iter().copied().filter(is_covered).collect()
     }

@@ -17,21 +17,41 @@ fn live(item: &Item<'_>) -> Events {
 fn arbitrary_item() -> impl Strategy<Value = Item<'static>> {
     let branch = (1..9u64, prop::collection::btree_set(1..9u64, 0..4));
     let overwritten = prop::collection::btree_set((0..5u64, 1..12u64), 0..3);
-    (prop::collection::btree_map(0..5u64, branch, 0..4), overwritten).prop_map(|(branches, overwritten)| {
-        let branches = branches.into_iter().map(|(writer, (seen, times))| Branch {
-            writer: WriterId(writer),
-            seen: times.last().map_or(seen, |newest| seen.max(*newest)),
-            siblings: times.into_iter().map(|time| Sibling { time, value: value_of(writer, time) }).collect(),
-        });
-        let item = Item { branches: branches.collect(), ..Item::empty() };
-        let overwritten = overwritten.into_iter().map(|(writer, time)| dot(writer, time));
-        Item { overwritten: overwritten.filter(|dot| !item.covers(*dot)).collect(), ..item }
-    })
+    (
+        prop::collection::btree_map(0..5u64, branch, 0..4),
+        overwritten,
+    )
+        .prop_map(|(branches, overwritten)| {
+            let branches = branches.into_iter().map(|(writer, (seen, times))| Branch {
+                writer: WriterId(writer),
+                seen: times.last().map_or(seen, |newest| seen.max(*newest)),
+                siblings: times
+                    .into_iter()
+                    .map(|time| Sibling {
+                        time,
+                        value: value_of(writer, time),
+                    })
+                    .collect(),
+            });
+            let item = Item {
+                branches: branches.collect(),
+                ..Item::empty()
+            };
+            let overwritten = overwritten
+                .into_iter()
+                .map(|(writer, time)| dot(writer, time));
+            Item {
+                overwritten: overwritten.filter(|dot| !item.covers(*dot)).collect(),
+                ..item
+            }
+        })
 }
 
 fn arbitrary_clock() -> impl Strategy<Value = Context> {
     prop::collection::btree_map(0..5u64, 1..12u64, 0..5).prop_map(|pairs| {
-        let pairs = pairs.into_iter().map(|(writer, time)| (WriterId(writer), time));
+        let pairs = pairs
+            .into_iter()
+            .map(|(writer, time)| (WriterId(writer), time));
         Context::from_ascending(pairs.collect()).expect("a map ascends")
     })
 }
@@ -63,11 +83,21 @@ fn the_bound_of_an_item_holds_for_the_longest_numbers_too() {
     let seen: Vec<_> = writers.rev().map(|writer| (writer, u64::MAX - 4)).collect();
     let context = Context::from_ascending(seen.clone()).unwrap();
     let at = WallMs(EXPIRY_UNIX_MS_MAX - 1);
-    let expiry = Expiry::after(ClusterTime { distrusted_ms: at.0, ..at.into() }, 1).unwrap();
+    let expiry = Expiry::after(
+        ClusterTime {
+            distrusted_ms: at.0,
+            ..at.into()
+        },
+        1,
+    )
+    .unwrap();
     for &(writer, time) in &seen {
         for later in 1..=4 {
             item.write(
-                Dot { writer, time: time + later },
+                Dot {
+                    writer,
+                    time: time + later,
+                },
                 &context,
                 Value::Expiring(vec![7; 3].into(), expiry),
             );
@@ -254,18 +284,24 @@ fn a_value_and_a_tombstone_under_one_dot_hash_differently() {
     assert_ne!(state(bytes("")), state(Value::Tombstone));
 }
 
-/// Without the sender's clock, a late message would revive a value that was overwritten and collected.
+/// Without the sender's clock, a late message would revive a value that was overwritten and
+/// collected.
 #[test]
 fn a_value_that_a_replica_has_dropped_dies_where_its_filled_state_arrives() {
     let mut late = Item::empty();
     late.write(dot(1, 3), &Context::empty(), bytes("old"));
     let clock = context(&[(1, 5)]);
     assert!(live(&merged(&late, &filled(&Item::empty(), &clock))).is_empty());
-    assert_eq!(live(&merged(&late, &Item::empty())).len(), 1, "a stripped state does not discard the value");
+    assert_eq!(
+        live(&merged(&late, &Item::empty())).len(),
+        1,
+        "a stripped state does not discard the value"
+    );
 }
 
-/// Riak's bug kv679, the reason for epochs. A node accepts two writes and loses the second with its disk. It continues
-/// under the same writer id with a clock that was set back, so its contexts cover a write that no reader saw.
+/// Riak's bug kv679, the reason for epochs. A node accepts two writes and loses the second with its
+/// disk. It continues under the same writer id with a clock that was set back, so its contexts
+/// cover a write that no reader saw.
 #[test]
 fn a_writer_that_forgets_its_dots_and_keeps_its_name_loses_acknowledged_writes() {
     let replicated = {
@@ -287,5 +323,8 @@ fn a_writer_that_forgets_its_dots_and_keeps_its_name_loses_acknowledged_writes()
         !live(&overwritten_after_data_loss(1)).contains(&dot(1, 15)),
         "a reused writer id covers an unseen write"
     );
-    assert!(live(&overwritten_after_data_loss(2)).contains(&dot(2, 15)), "a new name does not");
+    assert!(
+        live(&overwritten_after_data_loss(2)).contains(&dot(2, 15)),
+        "a new name does not"
+    );
 }

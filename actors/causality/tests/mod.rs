@@ -11,11 +11,17 @@ use super::{Context, Dot, Item, TokenKey, Value};
 use troupe_base::ids::WriterId;
 
 fn dot(writer: u64, time: u64) -> Dot {
-    Dot { writer: WriterId(writer), time }
+    Dot {
+        writer: WriterId(writer),
+        time,
+    }
 }
 
 fn context(pairs: &[(u64, u64)]) -> Context {
-    let pairs = pairs.iter().map(|&(writer, time)| (WriterId(writer), time)).collect();
+    let pairs = pairs
+        .iter()
+        .map(|&(writer, time)| (WriterId(writer), time))
+        .collect();
     Context::from_ascending(pairs).expect("a test writes its pairs in order")
 }
 

@@ -24,13 +24,21 @@ pub(super) enum Token {
 #[derive(Clone, Debug)]
 pub(super) enum Step {
     /// A client writes at a replica whose clock has advanced.
-    Write { replica: usize, token: Token, time_passed: u64, is_delete: bool },
+    Write {
+        replica: usize,
+        token: Token,
+        time_passed: u64,
+        is_delete: bool,
+    },
     /// A client reads, and keeps the token.
     Read { replica: usize },
     /// A replica sends its state.
     Send { replica: usize },
     /// A sent state arrives, possibly late, reordered or repeated.
-    Arrive { message: prop::sample::Index, at: usize },
+    Arrive {
+        message: prop::sample::Index,
+        at: usize,
+    },
     /// Two replicas merge each other's state and then raise their clocks.
     Round { a: usize, b: usize },
     /// A replica collects an item that has only tombstones covered by its clock.
@@ -127,7 +135,11 @@ impl World {
         let mut world = World::default();
         for _ in 0..REPLICA_COUNT {
             let writer = world.draw_writer();
-            world.replicas.push(Replica { disk: Disk::default(), writer, image: Disk::default() });
+            world.replicas.push(Replica {
+                disk: Disk::default(),
+                writer,
+                image: Disk::default(),
+            });
         }
         for step in steps {
             world.take(step);
@@ -137,7 +149,11 @@ impl World {
 
     /// Every event that some replica knows.
     pub(super) fn all(&self) -> Events {
-        self.replicas.iter().flat_map(|replica| &replica.disk.knowledge.known).copied().collect()
+        self.replicas
+            .iter()
+            .flat_map(|replica| &replica.disk.knowledge.known)
+            .copied()
+            .collect()
     }
 
     fn draw_writer(&mut self) -> WriterId {
@@ -148,7 +164,12 @@ impl World {
 
     fn take(&mut self, step: &Step) {
         match step {
-            Step::Write { replica, token, time_passed, is_delete } => {
+            Step::Write {
+                replica,
+                token,
+                time_passed,
+                is_delete,
+            } => {
                 self.time += 1 + time_passed;
                 self.write(*replica, token, *is_delete);
             }
@@ -167,7 +188,9 @@ impl World {
             Step::Round { a, b } => {
                 let of_a = self.message_of(*a);
                 let of_b = self.message_of(*b);
-                let own = |replica: &Replica| (replica.writer, replica.disk.clock.time_of(replica.writer));
+                let own = |replica: &Replica| {
+                    (replica.writer, replica.disk.clock.time_of(replica.writer))
+                };
                 let own_a = own(&self.replicas[*a]);
                 let own_b = own(&self.replicas[*b]);
                 for (at, state, (writer, committed)) in [(*a, of_b, own_b), (*b, of_a, own_a)] {
@@ -214,8 +237,15 @@ impl World {
             }
         };
         let Replica { disk, writer, .. } = &mut self.replicas[replica];
-        let dot = Dot { writer: *writer, time: self.time };
-        let value = if is_delete { Value::Tombstone } else { Value::Bytes(vec![self.time as u8].into()) };
+        let dot = Dot {
+            writer: *writer,
+            time: self.time,
+        };
+        let value = if is_delete {
+            Value::Tombstone
+        } else {
+            Value::Bytes(vec![self.time as u8].into())
+        };
         disk.row.write(dot, &context, value);
         disk.clock.raise(dot.writer, dot.time);
         disk.row.strip(&disk.clock);
@@ -230,6 +260,10 @@ impl World {
 
     fn fresh_token(&self, replica: usize) -> (Context, Knowledge, Events) {
         let Disk { row, knowledge, .. } = &self.replicas[replica].disk;
-        (row.token_context(), knowledge.clone(), knowledge.covered_by_token())
+        (
+            row.token_context(),
+            knowledge.clone(),
+            knowledge.covered_by_token(),
+        )
     }
 }

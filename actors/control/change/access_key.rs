@@ -65,19 +65,27 @@ pub(super) fn with_limits(
     mut delta: ControlState,
 ) -> ControlState {
     if limits != state.limits_of(id) {
-        delta.key_limits.insert(id, Latest::after(state.key_limits.get(&id), stamp, limits));
+        delta
+            .key_limits
+            .insert(id, Latest::after(state.key_limits.get(&id), stamp, limits));
     }
     delta
 }
 
 /// Deletes a key and its local aliases, so that they no longer count as names of a bucket.
-pub(super) fn delete(state: &ControlState, stamp: Stamp, id: KeyId) -> Result<ControlState, ControlError> {
+pub(super) fn delete(
+    state: &ControlState,
+    stamp: Stamp,
+    id: KeyId,
+) -> Result<ControlState, ControlError> {
     state.live_key(id)?;
     let mut delta = ControlState::default();
     delta.keys.insert(id, Lifetime::Deleted);
     for (name, target) in &state.local_aliases {
         if name.0 == id && target.get().is_some() {
-            delta.local_aliases.insert(name.clone(), Latest::after(Some(target), stamp, None));
+            delta
+                .local_aliases
+                .insert(name.clone(), Latest::after(Some(target), stamp, None));
         }
     }
     Ok(delta)
@@ -104,7 +112,11 @@ pub(super) fn set_permissions(
     allowed: bool,
 ) -> ControlState {
     set_registers(state, stamp, who, change, allowed, |own, other| {
-        let inherited = if allowed && !own.is_allowed() { other.prefix() } else { None };
+        let inherited = if allowed && !own.is_allowed() {
+            other.prefix()
+        } else {
+            None
+        };
         own.prefix().or(inherited).cloned()
     })
 }
@@ -121,10 +133,13 @@ pub(super) fn allow_within(
     if change.owner && prefix.is_some() {
         return Err(ControlError::OwnerWithPrefix);
     }
-    Ok(set_registers(state, stamp, who, change, true, |_, _| prefix.cloned()))
+    Ok(set_registers(state, stamp, who, change, true, |_, _| {
+        prefix.cloned()
+    }))
 }
 
-/// `prefix` chooses the new prefix of reading or writing, from that permission and the other one as they were.
+/// `prefix` chooses the new prefix of reading or writing, from that permission and the other one as
+/// they were.
 fn set_registers(
     state: &ControlState,
     stamp: Stamp,
@@ -135,17 +150,25 @@ fn set_registers(
 ) -> ControlState {
     let nothing = || {
         let denied = || Latest::unset(ItemPermission::Denied);
-        PermissionState { read: denied(), write: denied(), owner: Latest::unset(false) }
+        PermissionState {
+            read: denied(),
+            write: denied(),
+            owner: Latest::unset(false),
+        }
     };
     let before = state.permissions.get(&who).cloned().unwrap_or_else(nothing);
     let read = before.read.get();
     let write = before.write.get();
     let mut after = before.clone();
     if change.read {
-        after.read.set(stamp, ItemPermission::new(allowed, prefix(read, write)));
+        after
+            .read
+            .set(stamp, ItemPermission::new(allowed, prefix(read, write)));
     }
     if change.write {
-        after.write.set(stamp, ItemPermission::new(allowed, prefix(write, read)));
+        after
+            .write
+            .set(stamp, ItemPermission::new(allowed, prefix(write, read)));
     }
     if change.owner {
         after.owner.set(stamp, allowed);
@@ -161,23 +184,40 @@ impl PermissionState {
     pub fn get(&self) -> Permissions {
         let read = self.read.get().is_allowed();
         let write = self.write.get().is_allowed();
-        Permissions { read, write, owner: *self.owner.get() }
+        Permissions {
+            read,
+            write,
+            owner: *self.owner.get(),
+        }
     }
 
     /// The prefixes of the current permissions.
     pub fn prefixes(&self) -> Prefixes {
-        let of =
-            |permission: &ItemPermission| permission.prefix().filter(|_| permission.is_allowed()).cloned();
-        Prefixes { read: of(self.read.get()), write: of(self.write.get()) }
+        let of = |permission: &ItemPermission| {
+            permission
+                .prefix()
+                .filter(|_| permission.is_allowed())
+                .cloned()
+        };
+        Prefixes {
+            read: of(self.read.get()),
+            write: of(self.write.get()),
+        }
     }
 }
 
 impl ControlState {
     pub(crate) fn limits_of(&self, key: KeyId) -> Limits {
-        self.key_limits.get(&key).map(|limits| *limits.get()).unwrap_or_default()
+        self.key_limits
+            .get(&key)
+            .map(|limits| *limits.get())
+            .unwrap_or_default()
     }
 
     pub(super) fn live_key(&self, id: KeyId) -> Result<&KeyState, ControlError> {
-        self.keys.get(&id).and_then(Lifetime::live).ok_or_else(|| ControlError::NoSuchKey(id.into()))
+        self.keys
+            .get(&id)
+            .and_then(Lifetime::live)
+            .ok_or_else(|| ControlError::NoSuchKey(id.into()))
     }
 }

@@ -68,7 +68,9 @@ pub(super) fn delete(
     let mut delta = ControlState::default();
     delta.admin_tokens.insert(id, Lifetime::Deleted);
     if with_descendants {
-        delta.admin_tokens.extend(descendants(state, id).map(|id| (id, Lifetime::Deleted)));
+        delta
+            .admin_tokens
+            .extend(descendants(state, id).map(|id| (id, Lifetime::Deleted)));
     }
     Ok(delta)
 }
@@ -84,7 +86,11 @@ pub(super) fn with_creator(
         if let Lifetime::Live(token) = token
             && !state.admin_tokens.contains_key(id)
         {
-            let earlier = caller.creators.iter().copied().filter(|id| live(state, *id).is_ok());
+            let earlier = caller
+                .creators
+                .iter()
+                .copied()
+                .filter(|id| live(state, *id).is_ok());
             token.creators = std::iter::once(caller_id).chain(earlier).collect();
             if token.creators.len() > TOKEN_CREATORS_MAX {
                 return Err(ControlError::TooManyCreators);
@@ -102,33 +108,60 @@ pub(super) fn authorise<'s>(
     endpoint: &str,
 ) -> Result<&'s AdminTokenState, ControlError> {
     let token = live(state, id).map_err(|_| ControlError::TokenRevoked)?;
-    let is_in_time = token.expires_ms.get().is_none_or(|expires| stamp.time_ms < expires);
-    if is_in_time && allows(token, endpoint) { Ok(token) } else { Err(ControlError::TokenRevoked) }
+    let is_in_time = token
+        .expires_ms
+        .get()
+        .is_none_or(|expires| stamp.time_ms < expires);
+    if is_in_time && allows(token, endpoint) {
+        Ok(token)
+    } else {
+        Err(ControlError::TokenRevoked)
+    }
 }
 
-/// Refuses a command about a token that has, before or after the command, a wider scope or a later expiration than
-/// `caller`.
+/// Refuses a command about a token that has, before or after the command, a wider scope or a later
+/// expiration than `caller`.
 pub(super) fn check_within(
     state: &ControlState,
     caller: &AdminTokenState,
     command: &Command,
 ) -> Result<(), ControlError> {
     let covers = |scope: &[String]| scope.iter().all(|name| allows(caller, name));
-    let outlives =
-        |end: Option<u64>| caller.expires_ms.get().is_none_or(|own| end.is_some_and(|end| end <= own));
-    let manages =
-        |id| live(state, id).map(|token| covers(token.scope.get()) && outlives(*token.expires_ms.get()));
+    let outlives = |end: Option<u64>| {
+        caller
+            .expires_ms
+            .get()
+            .is_none_or(|own| end.is_some_and(|end| end <= own))
+    };
+    let manages = |id| {
+        live(state, id).map(|token| covers(token.scope.get()) && outlives(*token.expires_ms.get()))
+    };
     let is_within = match command {
-        Command::CreateAdminToken { scope, expires_ms, .. } => covers(scope) && outlives(*expires_ms),
-        Command::UpdateAdminToken { id, scope, expires_ms, .. } => {
+        Command::CreateAdminToken {
+            scope, expires_ms, ..
+        } => covers(scope) && outlives(*expires_ms),
+        Command::UpdateAdminToken {
+            id,
+            scope,
+            expires_ms,
+            ..
+        } => {
             manages(*id)? && scope.as_deref().is_none_or(covers) && expires_ms.is_none_or(outlives)
         }
-        Command::DeleteAdminToken { id, with_descendants } => {
-            manages(*id)? && (!with_descendants || descendants(state, *id).all(|id| manages(id) == Ok(true)))
+        Command::DeleteAdminToken {
+            id,
+            with_descendants,
+        } => {
+            manages(*id)?
+                && (!with_descendants || descendants(state, *id).all(|id| manages(id) == Ok(true)))
         }
         _ => true,
     };
-    if is_within { Ok(()) } else { Err(ControlError::StrongerToken) }
+    if is_within {
+        Ok(())
+    } else {
+        Err(ControlError::StrongerToken)
+    }
 }
 
 fn descendants(state: &ControlState, of: AdminTokenId) -> impl Iterator<Item = AdminTokenId> {
@@ -139,15 +172,27 @@ fn descendants(state: &ControlState, of: AdminTokenId) -> impl Iterator<Item = A
 }
 
 fn allows(token: &AdminTokenState, endpoint: &str) -> bool {
-    token.scope.get().iter().any(|allowed| allowed == "*" || allowed == endpoint)
+    token
+        .scope
+        .get()
+        .iter()
+        .any(|allowed| allowed == "*" || allowed == endpoint)
 }
 
 fn live(state: &ControlState, id: AdminTokenId) -> Result<&AdminTokenState, ControlError> {
-    state.admin_tokens.get(&id).and_then(Lifetime::live).ok_or(ControlError::NoSuchAdminToken(id))
+    state
+        .admin_tokens
+        .get(&id)
+        .and_then(Lifetime::live)
+        .ok_or(ControlError::NoSuchAdminToken(id))
 }
 
 fn check_scope(scope: &[String]) -> Result<(), ControlError> {
     let is_name = |name: &String| (1..=CONTROL_TEXT_BYTES_MAX).contains(&name.len());
     let fits = (1..=ADMIN_SCOPE_MAX).contains(&scope.len()) && scope.iter().all(is_name);
-    if fits { Ok(()) } else { Err(ControlError::Scope) }
+    if fits {
+        Ok(())
+    } else {
+        Err(ControlError::Scope)
+    }
 }

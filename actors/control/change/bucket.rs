@@ -20,11 +20,22 @@ pub(super) fn create(
     local_alias: Option<(KeyId, Alias, Permissions)>,
 ) -> Result<ControlState, ControlError> {
     // The rows of a bucket's index hold only the beginning of its id, and a restore chooses ids.
-    let tag = |fill| BucketId(std::array::from_fn(|at| if at < BUCKET_TAG_BYTES { id.0[at] } else { fill }));
+    let tag = |fill| {
+        BucketId(std::array::from_fn(|at| {
+            if at < BUCKET_TAG_BYTES {
+                id.0[at]
+            } else {
+                fill
+            }
+        }))
+    };
     if state.buckets.range(tag(0)..=tag(u8::MAX)).next().is_some() {
         return Err(ControlError::BucketIdTaken(id));
     }
-    let bucket = BucketState { created_ms: stamp.time_ms, cors_rules: Latest::unset(Vec::new()) };
+    let bucket = BucketState {
+        created_ms: stamp.time_ms,
+        cors_rules: Latest::unset(Vec::new()),
+    };
     let mut delta = ControlState::default();
     delta.buckets.insert(id, Lifetime::Live(bucket));
     if let Some(alias) = global_alias {
@@ -32,7 +43,13 @@ pub(super) fn create(
     }
     if let Some((key, alias, permissions)) = local_alias {
         delta.merge_with(&link_local(state, stamp, id, key, alias)?);
-        delta.merge_with(&access_key::set_permissions(state, stamp, (key, id), permissions, true));
+        delta.merge_with(&access_key::set_permissions(
+            state,
+            stamp,
+            (key, id),
+            permissions,
+            true,
+        ));
     }
     Ok(delta)
 }
@@ -53,18 +70,25 @@ pub(super) fn delete(
     for (alias, target) in &state.global_aliases {
         if *target.get() == Some(id) {
             names.global.push(alias.clone());
-            delta.global_aliases.insert(alias.clone(), Latest::after(Some(target), stamp, None));
+            delta
+                .global_aliases
+                .insert(alias.clone(), Latest::after(Some(target), stamp, None));
         }
     }
     for (name, target) in &state.local_aliases {
         if *target.get() == Some(id) {
             names.local.push(name.clone());
-            delta.local_aliases.insert(name.clone(), Latest::after(Some(target), stamp, None));
+            delta
+                .local_aliases
+                .insert(name.clone(), Latest::after(Some(target), stamp, None));
         }
     }
     delta.merge_with(&set_closing(state, stamp, id, Closing::Deleted(names)));
     // Each deletion makes a few old ones final, so their settings do not pile up.
-    for old in state.deleted_buckets().filter(|old| !old.can_return(stamp.time_ms)).take(FINAL_DELETIONS_MAX)
+    for old in state
+        .deleted_buckets()
+        .filter(|old| !old.can_return(stamp.time_ms))
+        .take(FINAL_DELETIONS_MAX)
     {
         delta.buckets.insert(old.id, Lifetime::Deleted);
         delta.merge_with(&set_closing(state, stamp, old.id, Closing::Closed));
@@ -78,14 +102,21 @@ pub(super) fn undelete(
     id: BucketId,
     alias: Option<Alias>,
 ) -> Result<ControlState, ControlError> {
-    let deleted =
-        state.deleted_buckets().find(|deleted| deleted.id == id && deleted.can_return(stamp.time_ms));
+    let deleted = state
+        .deleted_buckets()
+        .find(|deleted| deleted.id == id && deleted.can_return(stamp.time_ms));
     let DeletedBucket { names, .. } = deleted.ok_or(ControlError::NoSuchBucket(id))?;
     let mut delta = set_closing(state, stamp, id, Closing::Open);
-    let global = names.global.into_iter().map(|name| link_global(state, stamp, id, name));
-    for linked in
-        global.chain(names.local.into_iter().map(|(key, name)| link_local(state, stamp, id, key, name)))
-    {
+    let global = names
+        .global
+        .into_iter()
+        .map(|name| link_global(state, stamp, id, name));
+    for linked in global.chain(
+        names
+            .local
+            .into_iter()
+            .map(|(key, name)| link_local(state, stamp, id, key, name)),
+    ) {
         match linked {
             Err(ControlError::NoSuchKey(_)) => {}
             Err(ControlError::AliasTaken(_)) if alias.is_some() => {}
@@ -98,8 +129,13 @@ pub(super) fn undelete(
     Ok(delta)
 }
 
-/// Closes a bucket. A closed bucket gets a new stamp, so that a deletion that began earlier can no longer finish.
-pub(super) fn close(state: &ControlState, stamp: Stamp, id: BucketId) -> Result<ControlState, ControlError> {
+/// Closes a bucket. A closed bucket gets a new stamp, so that a deletion that began earlier can no
+/// longer finish.
+pub(super) fn close(
+    state: &ControlState,
+    stamp: Stamp,
+    id: BucketId,
+) -> Result<ControlState, ControlError> {
     state.live_bucket(id)?;
     Ok(set_closing(state, stamp, id, Closing::Closed))
 }
@@ -119,7 +155,9 @@ pub(super) fn reopen(
 
 fn set_closing(state: &ControlState, stamp: Stamp, id: BucketId, closing: Closing) -> ControlState {
     let mut delta = ControlState::default();
-    delta.closing.insert(id, Latest::after(state.closing.get(&id), stamp, closing));
+    delta
+        .closing
+        .insert(id, Latest::after(state.closing.get(&id), stamp, closing));
     delta
 }
 
@@ -131,7 +169,9 @@ pub(super) fn set_quotas(
 ) -> Result<ControlState, ControlError> {
     state.live_bucket(id)?;
     let mut delta = ControlState::default();
-    delta.quotas.insert(id, Latest::after(state.quotas.get(&id), stamp, quotas));
+    delta
+        .quotas
+        .insert(id, Latest::after(state.quotas.get(&id), stamp, quotas));
     Ok(delta)
 }
 
@@ -155,22 +195,31 @@ pub(super) fn set_cors_rules(
 impl ControlState {
     /// When a bucket was closed, if it is.
     pub(crate) fn closed_at(&self, id: BucketId) -> Option<Stamp> {
-        self.closing.get(&id).filter(|closing| *closing.get() == Closing::Closed).map(Latest::stamp)
+        self.closing
+            .get(&id)
+            .filter(|closing| *closing.get() == Closing::Closed)
+            .map(Latest::stamp)
     }
 
     /// The buckets whose deletion is not final.
     pub(crate) fn deleted_buckets(&self) -> impl Iterator<Item = DeletedBucket> {
-        self.closing.iter().filter_map(|(id, closing)| match (closing.get(), self.buckets.get(id)?) {
-            (Closing::Deleted(names), Lifetime::Live(_)) => {
-                Some(DeletedBucket { id: *id, deleted_ms: closing.stamp().time_ms, names: names.clone() })
+        self.closing.iter().filter_map(|(id, closing)| {
+            match (closing.get(), self.buckets.get(id)?) {
+                (Closing::Deleted(names), Lifetime::Live(_)) => Some(DeletedBucket {
+                    id: *id,
+                    deleted_ms: closing.stamp().time_ms,
+                    names: names.clone(),
+                }),
+                _ => None,
             }
-            _ => None,
         })
     }
 
     pub(crate) fn live_bucket(&self, id: BucketId) -> Result<&BucketState, ControlError> {
-        let is_deleted =
-            self.closing.get(&id).is_some_and(|closing| matches!(closing.get(), Closing::Deleted(_)));
+        let is_deleted = self
+            .closing
+            .get(&id)
+            .is_some_and(|closing| matches!(closing.get(), Closing::Deleted(_)));
         self.buckets
             .get(&id)
             .and_then(Lifetime::live)
@@ -286,22 +335,35 @@ pub(super) fn remove_local(
 impl ControlState {
     /// The existing bucket with this global alias.
     pub(super) fn global_target(&self, alias: &Alias) -> Option<BucketId> {
-        let target = self.global_aliases.get(alias).and_then(|target| *target.get());
+        let target = self
+            .global_aliases
+            .get(alias)
+            .and_then(|target| *target.get());
         target.filter(|id| self.live_bucket(*id).is_ok())
     }
 
     /// The existing bucket that has this local alias of `key`.
     pub(super) fn local_target(&self, key: KeyId, alias: &Alias) -> Option<BucketId> {
-        let target = self.local_aliases.get(&(key, alias.clone())).and_then(|target| *target.get());
+        let target = self
+            .local_aliases
+            .get(&(key, alias.clone()))
+            .and_then(|target| *target.get());
         target.filter(|id| self.live_bucket(*id).is_ok())
     }
 
     /// The number of aliases of a bucket. Aliases of deleted keys do not count.
     fn name_count(&self, id: BucketId) -> usize {
-        let global = self.global_aliases.values().filter(|target| *target.get() == Some(id)).count();
+        let global = self
+            .global_aliases
+            .values()
+            .filter(|target| *target.get() == Some(id))
+            .count();
         let has_owner = |key: &KeyId| self.keys.get(key).and_then(Lifetime::live).is_some();
         let local = self.local_aliases.iter();
-        global + local.filter(|((key, _), target)| *target.get() == Some(id) && has_owner(key)).count()
+        global
+            + local
+                .filter(|((key, _), target)| *target.get() == Some(id) && has_owner(key))
+                .count()
     }
 }
 
@@ -315,7 +377,10 @@ mod tests {
         let mut state = ControlState::default();
         state.merge_with(&create(&state, Stamp::ZERO, id, None, None).unwrap());
         id.0[BUCKET_TAG_BYTES] = 2;
-        assert_eq!(create(&state, Stamp::ZERO, id, None, None), Err(ControlError::BucketIdTaken(id)));
+        assert_eq!(
+            create(&state, Stamp::ZERO, id, None, None),
+            Err(ControlError::BucketIdTaken(id))
+        );
         id.0[BUCKET_TAG_BYTES - 1] = 2;
         assert!(create(&state, Stamp::ZERO, id, None, None).is_ok());
     }
@@ -325,18 +390,33 @@ mod tests {
         let old = BucketId([1; 32]);
         let new = BucketId([2; 32]);
         let mut state = ControlState::default();
-        let at = |hours: u64| Stamp { time_ms: hours * 3_600_000, ..Stamp::ZERO };
+        let at = |hours: u64| Stamp {
+            time_ms: hours * 3_600_000,
+            ..Stamp::ZERO
+        };
         let name = |text: &str| text.parse::<Alias>().unwrap();
         state.merge_with(&create(&state, at(1), old, Some(name("mail")), None).unwrap());
-        assert_eq!(undelete(&state, at(1), old, None), Err(ControlError::NoSuchBucket(old)));
+        assert_eq!(
+            undelete(&state, at(1), old, None),
+            Err(ControlError::NoSuchBucket(old))
+        );
         state.merge_with(&delete(&state, at(2), old, None).unwrap());
         state.merge_with(&create(&state, at(3), new, Some(name("mail")), None).unwrap());
-        assert_eq!(undelete(&state, at(4), old, None), Err(ControlError::AliasTaken(name("mail"))));
-        assert_eq!(undelete(&state, at(27), old, Some(name("old"))), Err(ControlError::NoSuchBucket(old)));
+        assert_eq!(
+            undelete(&state, at(4), old, None),
+            Err(ControlError::AliasTaken(name("mail")))
+        );
+        assert_eq!(
+            undelete(&state, at(27), old, Some(name("old"))),
+            Err(ControlError::NoSuchBucket(old))
+        );
 
         let mut undeleted = state.clone();
         undeleted.merge_with(&undelete(&state, at(25), old, Some(name("old"))).unwrap());
-        assert_eq!(["old", "mail"].map(|text| undeleted.global_target(&name(text))), [Some(old), Some(new)]);
+        assert_eq!(
+            ["old", "mail"].map(|text| undeleted.global_target(&name(text))),
+            [Some(old), Some(new)]
+        );
         state.merge_with(&delete(&state, at(27), new, None).unwrap());
         assert_eq!(state.buckets[&old], Lifetime::Deleted);
     }

@@ -1,5 +1,5 @@
-//! Keys and buckets that no operator creates: those of the first start, and those that another server manages. An import
-//! changes only those that are marked as imported.
+//! Keys and buckets that no operator creates: those of the first start, and those that another
+//! server manages. An import changes only those that are marked as imported.
 
 use super::{access_key, bucket};
 use crate::command::{ControlError, ImportChange};
@@ -19,10 +19,16 @@ pub(super) fn import(
     if revision != state.import_revision {
         return Err(ControlError::ImportOutdated);
     }
-    let mut delta = ControlState { import_revision: revision.saturating_add(1), ..ControlState::default() };
+    let mut delta = ControlState {
+        import_revision: revision.saturating_add(1),
+        ..ControlState::default()
+    };
     let mut state = state.clone();
     for change in changes {
-        if !touched(&state, &change).iter().all(|entity| state.imported.contains(entity)) {
+        if !touched(&state, &change)
+            .iter()
+            .all(|entity| state.imported.contains(entity))
+        {
             return Err(ControlError::ImportOutdated);
         }
         let step = delta_of(&state, stamp, change)?;
@@ -42,39 +48,73 @@ fn touched(state: &ControlState, change: &ImportChange) -> Vec<Imported> {
             vec![Imported::Key(*key), Imported::Bucket(*id)]
         }
         ImportChange::Alias(key, alias, target) => {
-            let holder = key.map_or_else(|| state.global_target(alias), |key| state.local_target(key, alias));
-            holder.into_iter().chain(*target).map(Imported::Bucket).chain(key.map(Imported::Key)).collect()
+            let holder = key.map_or_else(
+                || state.global_target(alias),
+                |key| state.local_target(key, alias),
+            );
+            holder
+                .into_iter()
+                .chain(*target)
+                .map(Imported::Bucket)
+                .chain(key.map(Imported::Key))
+                .collect()
         }
     }
 }
 
-fn delta_of(state: &ControlState, stamp: Stamp, change: ImportChange) -> Result<ControlState, ControlError> {
+fn delta_of(
+    state: &ControlState,
+    stamp: Stamp,
+    change: ImportChange,
+) -> Result<ControlState, ControlError> {
     match change {
-        ImportChange::Key { id, secret, name, expires_ms, may_create_buckets: may } => {
+        ImportChange::Key {
+            id,
+            secret,
+            name,
+            expires_ms,
+            may_create_buckets: may,
+        } => {
             let delta = match state.live_key(id) {
                 Ok(key) if *key.secret.get() != secret => Err(ControlError::OtherSecret(id.into())),
-                Ok(_) => access_key::update(state, stamp, id, Some(name), Some(expires_ms), Some(may)),
+                Ok(_) => {
+                    access_key::update(state, stamp, id, Some(name), Some(expires_ms), Some(may))
+                }
                 Err(_) => access_key::create(state, stamp, id, secret, name, expires_ms, may),
             };
-            Ok(ControlState { imported: [Imported::Key(id)].into(), ..delta? })
+            Ok(ControlState {
+                imported: [Imported::Key(id)].into(),
+                ..delta?
+            })
         }
-        ImportChange::Expire(id, ms) => access_key::update(state, stamp, id, None, Some(Some(ms)), None),
+        ImportChange::Expire(id, ms) => {
+            access_key::update(state, stamp, id, None, Some(Some(ms)), None)
+        }
         ImportChange::Bucket(id) => {
             let delta = match state.live_bucket(id) {
                 Ok(_) => ControlState::default(),
                 Err(_) => bucket::create(state, stamp, id, None, None)?,
             };
-            Ok(ControlState { imported: [Imported::Bucket(id)].into(), ..delta })
+            Ok(ControlState {
+                imported: [Imported::Bucket(id)].into(),
+                ..delta
+            })
         }
         ImportChange::Cors(id, rules) => bucket::set_cors_rules(state, stamp, id, rules),
         ImportChange::Alias(None, alias, target) => {
             let target = Latest::after(state.global_aliases.get(&alias), stamp, target);
-            Ok(ControlState { global_aliases: [(alias, target)].into(), ..ControlState::default() })
+            Ok(ControlState {
+                global_aliases: [(alias, target)].into(),
+                ..ControlState::default()
+            })
         }
         ImportChange::Alias(Some(key), alias, target) => {
             let name = (key, alias);
             let target = Latest::after(state.local_aliases.get(&name), stamp, target);
-            Ok(ControlState { local_aliases: [(name, target)].into(), ..ControlState::default() })
+            Ok(ControlState {
+                local_aliases: [(name, target)].into(),
+                ..ControlState::default()
+            })
         }
         ImportChange::Allow(key, id, which) => {
             access_key::change_permissions(state, stamp, (key, id), which, true)
@@ -85,7 +125,8 @@ fn delta_of(state: &ControlState, stamp: Stamp, change: ImportChange) -> Result<
     }
 }
 
-// The initial bucket and key of a cluster. Every node requests them at every start, and they are created once.
+// The initial bucket and key of a cluster. Every node requests them at every start, and they are
+// created once.
 
 pub(super) fn provision(
     state: &ControlState,
@@ -98,7 +139,9 @@ pub(super) fn provision(
     if let Some((name, id)) = bucket {
         delta.merge_with(&provision_bucket(state, stamp, name, id)?);
     }
-    let Some((id, secret, text)) = key else { return Ok(delta) };
+    let Some((id, secret, text)) = key else {
+        return Ok(delta);
+    };
     delta.merge_with(&provision_key(state, stamp, id, secret, text)?);
     let Some(name) = name else { return Ok(delta) };
     let mut after = state.clone();
@@ -113,7 +156,9 @@ fn provision_bucket(
     name: Alias,
     id: BucketId,
 ) -> Result<ControlState, ControlError> {
-    let Some(mut delta) = mark(state, format!("bucket {name}")) else { return Ok(ControlState::default()) };
+    let Some(mut delta) = mark(state, format!("bucket {name}")) else {
+        return Ok(ControlState::default());
+    };
     if state.global_target(&name).is_none() {
         delta.merge_with(&bucket::create(state, stamp, id, Some(name), None)?);
     }
@@ -128,28 +173,46 @@ fn provision_key(
     text: FreeText,
 ) -> Result<ControlState, ControlError> {
     match state.keys.get(&id).map(Lifetime::live) {
-        Some(Some(key)) if *key.secret.get() != secret => return Err(ControlError::OtherSecret(id.into())),
+        Some(Some(key)) if *key.secret.get() != secret => {
+            return Err(ControlError::OtherSecret(id.into()));
+        }
         Some(_) | None => {}
     }
-    let Some(mut delta) = mark(state, format!("key {id}")) else { return Ok(ControlState::default()) };
+    let Some(mut delta) = mark(state, format!("key {id}")) else {
+        return Ok(ControlState::default());
+    };
     if !state.keys.contains_key(&id) {
-        delta.merge_with(&access_key::create(state, stamp, id, secret, text, None, false)?);
+        delta.merge_with(&access_key::create(
+            state, stamp, id, secret, text, None, false,
+        )?);
     }
     Ok(delta)
 }
 
 /// Grants the key all permissions on the bucket, if both exist.
 fn grant(state: &ControlState, stamp: Stamp, key: KeyId, name: &Alias) -> ControlState {
-    let bucket = state.global_target(name).filter(|_| state.live_key(key).is_ok());
-    let (Some(bucket), Some(mut delta)) = (bucket, mark(state, format!("grant {key} {name}"))) else {
+    let bucket = state
+        .global_target(name)
+        .filter(|_| state.live_key(key).is_ok());
+    let (Some(bucket), Some(mut delta)) = (bucket, mark(state, format!("grant {key} {name}")))
+    else {
         return ControlState::default();
     };
-    delta.merge_with(&access_key::set_permissions(state, stamp, (key, bucket), Permissions::ALL, true));
+    delta.merge_with(&access_key::set_permissions(
+        state,
+        stamp,
+        (key, bucket),
+        Permissions::ALL,
+        true,
+    ));
     delta
 }
 
 /// A delta that records `what` as provisioned. `None` if it already was.
 fn mark(state: &ControlState, what: String) -> Option<ControlState> {
     let is_new = !state.provisioned.contains(&what);
-    is_new.then(|| ControlState { provisioned: [what].into(), ..ControlState::default() })
+    is_new.then(|| ControlState {
+        provisioned: [what].into(),
+        ..ControlState::default()
+    })
 }

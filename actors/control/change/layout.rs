@@ -23,15 +23,27 @@ pub(super) fn stage(
         stage_role(state, &mut delta, stamp, node, change);
     }
     if let Some(parameters) = parameters {
-        if parameters.replication_factor.is_some_and(|factor| !is_factor(factor)) {
+        if parameters
+            .replication_factor
+            .is_some_and(|factor| !is_factor(factor))
+        {
             return Err(ControlError::ReplicationFactor);
         }
-        if parameters.leader_zones.as_ref().is_some_and(|zones| !are_leader_zones(zones)) {
+        if parameters
+            .leader_zones
+            .as_ref()
+            .is_some_and(|zones| !are_leader_zones(zones))
+        {
             return Err(ControlError::LeaderZones);
         }
         let staged = state.staged_parameters().then(parameters);
-        // The first version's defaults depend on the node that applies it, so nothing can be dropped as unchanged.
-        let change = if current.number == 0 { staged } else { staged.beyond(&current.parameters) };
+        // The first version's defaults depend on the node that applies it, so nothing can be
+        // dropped as unchanged.
+        let change = if current.number == 0 {
+            staged
+        } else {
+            staged.beyond(&current.parameters)
+        };
         stage_parameters(state, &mut delta, stamp, change);
     }
     Ok(delta)
@@ -54,17 +66,22 @@ fn simplify(
 ) -> Result<StagedRole, ControlError> {
     match change {
         StagedRole::Assign(role) => {
-            role.check().map_err(|reason| ControlError::Role { node, reason })?;
+            role.check()
+                .map_err(|reason| ControlError::Role { node, reason })?;
             let is_current = roles.get(&node) == Some(&role);
-            Ok(if is_current { StagedRole::Unchanged } else { StagedRole::Assign(role) })
+            Ok(if is_current {
+                StagedRole::Unchanged
+            } else {
+                StagedRole::Assign(role)
+            })
         }
         StagedRole::Remove if roles.contains_key(&node) => Ok(StagedRole::Remove),
         StagedRole::Remove | StagedRole::Unchanged => Ok(StagedRole::Unchanged),
     }
 }
 
-/// Applies the staged changes as the next version and clears them. Parameters without a staged change are inherited
-/// from the previous version, or from `first` for the first version.
+/// Applies the staged changes as the next version and clears them. Parameters without a staged
+/// change are inherited from the previous version, or from `first` for the first version.
 pub(super) fn apply(
     state: &ControlState,
     stamp: Stamp,
@@ -73,7 +90,10 @@ pub(super) fn apply(
 ) -> Result<ControlState, ControlError> {
     let current = state.current_layout();
     if current.number.checked_add(1) != Some(version) {
-        return Err(ControlError::WrongLayoutVersion { given: version, current: current.number });
+        return Err(ControlError::WrongLayoutVersion {
+            given: version,
+            current: current.number,
+        });
     }
     let mut delta = revert(state, stamp);
     if delta.staged_roles.is_empty() && delta.staged_parameters.is_none() {
@@ -96,11 +116,22 @@ pub(super) fn withdraw(
     back_to: u64,
     dead: &[NodeId],
 ) -> Result<ControlState, ControlError> {
-    let next = state.layout().withdrawal(version).filter(|(read, _)| *read == back_to);
+    let next = state
+        .layout()
+        .withdrawal(version)
+        .filter(|(read, _)| *read == back_to);
     let (_, next) = next.ok_or(ControlError::NotUnderWay(version))?;
     let mut delta = ControlState::default();
     let leaving = dead.iter().filter(|node| !next.roles.contains_key(node));
-    delta.skipped.extend(leaving.map(|node| (*node, Skipped { acked: next.number, synced: 0 })));
+    delta.skipped.extend(leaving.map(|node| {
+        (
+            *node,
+            Skipped {
+                acked: next.number,
+                synced: 0,
+            },
+        )
+    }));
     delta.layouts.insert(next.number, Arc::new(next));
     Ok(delta)
 }
@@ -112,14 +143,31 @@ pub(super) fn withdraw_stalled(
     version: u64,
     back_to: u64,
 ) -> Result<ControlState, ControlError> {
-    let withdrawn = Some(Latest::after(state.withdrawn.as_ref(), stamp, Some(version)));
-    Ok(ControlState { withdrawn, ..withdraw(state, version, back_to, &[])? })
+    let withdrawn = Some(Latest::after(
+        state.withdrawn.as_ref(),
+        stamp,
+        Some(version),
+    ));
+    Ok(ControlState {
+        withdrawn,
+        ..withdraw(state, version, back_to, &[])?
+    })
 }
 
 pub(super) fn move_electorate(state: &ControlState, version: u64) -> ControlState {
-    let can_vote = state.layouts.get(&version).is_some_and(|version| !version.storage_nodes().is_empty());
-    let electorate = if can_vote && version > state.electorate { version } else { 0 };
-    ControlState { electorate, ..ControlState::default() }
+    let can_vote = state
+        .layouts
+        .get(&version)
+        .is_some_and(|version| !version.storage_nodes().is_empty());
+    let electorate = if can_vote && version > state.electorate {
+        version
+    } else {
+        0
+    };
+    ControlState {
+        electorate,
+        ..ControlState::default()
+    }
 }
 
 /// Stops layout changes from waiting for dead nodes.
@@ -132,12 +180,22 @@ pub(super) fn skip_dead_nodes(
 ) -> Result<ControlState, ControlError> {
     let current = state.current_layout();
     if version == 0 || version > current.number {
-        return Err(ControlError::NoSuchLayoutVersion { given: version, current: current.number });
+        return Err(ControlError::NoSuchLayoutVersion {
+            given: version,
+            current: current.number,
+        });
     }
     let mut delta = ControlState::default();
-    let skipped = Skipped { acked: version, synced: if may_miss_data { version } else { 0 } };
-    delta.skipped.extend(nodes.iter().map(|node| (*node, skipped)));
-    delta.revoked_up_to_ms.extend(may_miss_data.then_some((None, stamp.time_ms)));
+    let skipped = Skipped {
+        acked: version,
+        synced: if may_miss_data { version } else { 0 },
+    };
+    delta
+        .skipped
+        .extend(nodes.iter().map(|node| (*node, skipped)));
+    delta
+        .revoked_up_to_ms
+        .extend(may_miss_data.then_some((None, stamp.time_ms)));
     Ok(delta)
 }
 
@@ -161,39 +219,68 @@ fn stage_role(
     change: StagedRole,
 ) {
     let unchanged = StagedRole::Unchanged;
-    let before = delta.staged_roles.get(&node).or_else(|| state.staged_roles.get(&node)).cloned();
+    let before = delta
+        .staged_roles
+        .get(&node)
+        .or_else(|| state.staged_roles.get(&node))
+        .cloned();
     let before = before.as_ref();
     if *before.map_or(&unchanged, Latest::get) != change {
-        delta.staged_roles.insert(node, Latest::after(before, stamp, change));
+        delta
+            .staged_roles
+            .insert(node, Latest::after(before, stamp, change));
     }
 }
 
-fn stage_parameters(state: &ControlState, delta: &mut ControlState, stamp: Stamp, change: ParameterChanges) {
+fn stage_parameters(
+    state: &ControlState,
+    delta: &mut ControlState,
+    stamp: Stamp,
+    change: ParameterChanges,
+) {
     if state.staged_parameters() != change {
-        delta.staged_parameters = Some(Latest::after(state.staged_parameters.as_ref(), stamp, change));
+        delta.staged_parameters = Some(Latest::after(
+            state.staged_parameters.as_ref(),
+            stamp,
+            change,
+        ));
     }
 }
 
 impl ControlState {
     /// The newest layout version.
     pub(crate) fn current_layout(&self) -> Arc<LayoutVersion> {
-        self.layouts.values().next_back().cloned().unwrap_or_else(|| Arc::new(LayoutVersion::empty()))
+        self.layouts
+            .values()
+            .next_back()
+            .cloned()
+            .unwrap_or_else(|| Arc::new(LayoutVersion::empty()))
     }
 
-    /// The version that the nodes withdrew by themselves, until an operator applies or reverts a change.
+    /// The version that the nodes withdrew by themselves, until an operator applies or reverts a
+    /// change.
     pub(crate) fn withdrawn_version(&self) -> Option<u64> {
         *self.withdrawn.as_ref()?.get()
     }
 
     /// What the next version will change about its parameters.
     pub(crate) fn staged_parameters(&self) -> ParameterChanges {
-        self.staged_parameters.as_ref().map(|staged| staged.get().clone()).unwrap_or_default()
+        self.staged_parameters
+            .as_ref()
+            .map(|staged| staged.get().clone())
+            .unwrap_or_default()
     }
 
     /// The version that the staged changes would make.
     fn next_layout(&self, first: &LayoutParameters) -> Result<LayoutVersion, ControlError> {
-        let staged_roles = self.staged_roles.iter().map(|(node, change)| (node, change.get()));
+        let staged_roles = self
+            .staged_roles
+            .iter()
+            .map(|(node, change)| (node, change.get()));
         let current = self.current_layout();
-        Ok(current.next(staged_roles, current.next_parameters(self.staged_parameters(), first))?)
+        Ok(current.next(
+            staged_roles,
+            current.next_parameters(self.staged_parameters(), first),
+        )?)
     }
 }

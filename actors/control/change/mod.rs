@@ -1,4 +1,5 @@
-//! Turns each command into a delta or an error. These are pure functions of state, stamp and command.
+//! Turns each command into a delta or an error. These are pure functions of state, stamp and
+//! command.
 
 mod access_key;
 mod admin_token;
@@ -12,8 +13,8 @@ use super::state::ControlState;
 use super::upgrade;
 use crate::layout::LayoutParameters;
 
-/// The delta that applies `command` to `state`, empty if nothing changes. `first` are the parameters of a first layout
-/// version.
+/// The delta that applies `command` to `state`, empty if nothing changes. `first` are the
+/// parameters of a first layout version.
 pub(super) fn delta_of(
     state: &ControlState,
     stamp: Stamp,
@@ -21,14 +22,25 @@ pub(super) fn delta_of(
     command: Command,
 ) -> Result<ControlState, ControlError> {
     match command {
-        Command::ByToken { token, endpoint, command } => {
+        Command::ByToken {
+            token,
+            endpoint,
+            command,
+        } => {
             let caller = admin_token::authorise(state, stamp, token, endpoint)?;
             admin_token::check_within(state, caller, &command)?;
-            admin_token::with_creator(state, token, caller, delta_of(state, stamp, first, *command)?)
+            admin_token::with_creator(
+                state,
+                token,
+                caller,
+                delta_of(state, stamp, first, *command)?,
+            )
         }
-        Command::CreateBucket { id, global_alias, local_alias } => {
-            bucket::create(state, stamp, id, global_alias, local_alias)
-        }
+        Command::CreateBucket {
+            id,
+            global_alias,
+            local_alias,
+        } => bucket::create(state, stamp, id, global_alias, local_alias),
         Command::DeleteBucket { id, closed } => bucket::delete(state, stamp, id, closed),
         Command::UndeleteBucket { id, alias } => bucket::undelete(state, stamp, id, alias),
         Command::CloseBucket { id } => bucket::close(state, stamp, id),
@@ -39,49 +51,103 @@ pub(super) fn delta_of(
         Command::SetQuotas { id, quotas } => bucket::set_quotas(state, stamp, id, quotas),
         Command::AddGlobalAlias { id, alias } => bucket::add_global(state, stamp, id, alias),
         Command::RemoveGlobalAlias { id, alias } => bucket::remove_global(state, stamp, id, alias),
-        Command::AddLocalAlias { id, key, alias } => bucket::add_local(state, stamp, id, key, alias),
-        Command::RemoveLocalAlias { id, key, alias } => bucket::remove_local(state, stamp, id, key, alias),
-        Command::Allow { key, id, permissions } => {
-            access_key::change_permissions(state, stamp, (key, id), permissions, true)
+        Command::AddLocalAlias { id, key, alias } => {
+            bucket::add_local(state, stamp, id, key, alias)
         }
-        Command::AllowWithin { key, id, permissions, prefix } => {
-            access_key::allow_within(state, stamp, (key, id), permissions, prefix.as_ref())
+        Command::RemoveLocalAlias { id, key, alias } => {
+            bucket::remove_local(state, stamp, id, key, alias)
         }
-        Command::Deny { key, id, permissions } => {
-            access_key::change_permissions(state, stamp, (key, id), permissions, false)
-        }
-        Command::CreateKey { id, secret, name, expires_ms, may_create_buckets, limits } => {
-            let delta = access_key::create(state, stamp, id, secret, name, expires_ms, may_create_buckets)?;
+        Command::Allow {
+            key,
+            id,
+            permissions,
+        } => access_key::change_permissions(state, stamp, (key, id), permissions, true),
+        Command::AllowWithin {
+            key,
+            id,
+            permissions,
+            prefix,
+        } => access_key::allow_within(state, stamp, (key, id), permissions, prefix.as_ref()),
+        Command::Deny {
+            key,
+            id,
+            permissions,
+        } => access_key::change_permissions(state, stamp, (key, id), permissions, false),
+        Command::CreateKey {
+            id,
+            secret,
+            name,
+            expires_ms,
+            may_create_buckets,
+            limits,
+        } => {
+            let delta = access_key::create(
+                state,
+                stamp,
+                id,
+                secret,
+                name,
+                expires_ms,
+                may_create_buckets,
+            )?;
             Ok(access_key::with_limits(state, stamp, id, limits, delta))
         }
-        Command::UpdateKey { id, name, expires_ms, may_create_buckets, limits } => {
+        Command::UpdateKey {
+            id,
+            name,
+            expires_ms,
+            may_create_buckets,
+            limits,
+        } => {
             let delta = access_key::update(state, stamp, id, name, expires_ms, may_create_buckets)?;
-            Ok(access_key::with_limits(state, stamp, id, state.limits_of(id).with(limits), delta))
+            Ok(access_key::with_limits(
+                state,
+                stamp,
+                id,
+                state.limits_of(id).with(limits),
+                delta,
+            ))
         }
         Command::RevokeAll { key, up_to_ms } => Ok(ControlState::revoking(key, up_to_ms)),
         Command::DeleteKey { id } => access_key::delete(state, stamp, id),
-        Command::CreateAdminToken { id, secret_sha256, name, expires_ms, scope } => {
-            admin_token::create(state, stamp, id, secret_sha256, name, expires_ms, scope)
+        Command::CreateAdminToken {
+            id,
+            secret_sha256,
+            name,
+            expires_ms,
+            scope,
+        } => admin_token::create(state, stamp, id, secret_sha256, name, expires_ms, scope),
+        Command::UpdateAdminToken {
+            id,
+            name,
+            expires_ms,
+            scope,
+        } => admin_token::update(state, stamp, id, name, expires_ms, scope),
+        Command::DeleteAdminToken {
+            id,
+            with_descendants,
+        } => admin_token::delete(state, id, with_descendants),
+        Command::StageLayout { roles, parameters } => {
+            layout::stage(state, stamp, roles, parameters)
         }
-        Command::UpdateAdminToken { id, name, expires_ms, scope } => {
-            admin_token::update(state, stamp, id, name, expires_ms, scope)
-        }
-        Command::DeleteAdminToken { id, with_descendants } => {
-            admin_token::delete(state, id, with_descendants)
-        }
-        Command::StageLayout { roles, parameters } => layout::stage(state, stamp, roles, parameters),
-        Command::SkipDeadNodes { nodes, version, may_miss_data } => {
-            layout::skip_dead_nodes(state, stamp, &nodes, version, may_miss_data)
-        }
+        Command::SkipDeadNodes {
+            nodes,
+            version,
+            may_miss_data,
+        } => layout::skip_dead_nodes(state, stamp, &nodes, version, may_miss_data),
         Command::ApplyLayout { version } => layout::apply(state, stamp, first, version),
-        Command::WithdrawLayout { version, back_to, dead } => {
-            layout::withdraw(state, version, back_to, &dead)
-        }
+        Command::WithdrawLayout {
+            version,
+            back_to,
+            dead,
+        } => layout::withdraw(state, version, back_to, &dead),
         Command::WithdrawStalledLayout { version, back_to } => {
             layout::withdraw_stalled(state, stamp, version, back_to)
         }
         Command::FinalizeUpgrade { version } => upgrade::finalize(state, version),
-        Command::ActivateFormat { version, raised } => Ok(upgrade::activate(state, version, &raised)),
+        Command::ActivateFormat { version, raised } => {
+            Ok(upgrade::activate(state, version, &raised))
+        }
         Command::RevertLayout => Ok(layout::revert(state, stamp)),
         Command::MoveElectorate { version } => Ok(layout::move_electorate(state, version)),
     }

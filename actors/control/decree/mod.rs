@@ -1,9 +1,9 @@
 //! Consensus on operators' changes: the storage nodes choose one decree per number.
 //!
-//! Gossip alone would let two operators, each in one half of a cluster, give the same name to two buckets or apply two
-//! different layouts. Every change by an operator is therefore a *decree*: the rows that it writes, under the next
-//! number. Each decree is chosen by single-decree Paxos (Lamport: "Paxos made simple", 2001) among the *voters*, the
-//! nodes that hold shards.
+//! Gossip alone would let two operators, each in one half of a cluster, give the same name to two
+//! buckets or apply two different layouts. Every change by an operator is therefore a *decree*: the
+//! rows that it writes, under the next number. Each decree is chosen by single-decree Paxos
+//! (Lamport: "Paxos made simple", 2001) among the *voters*, the nodes that hold shards.
 //!
 //! ```text
 //! Proposer ── Prepare(ballot) ──▶ Acceptors   promise, durable before it is sent: no smaller ballot any more
@@ -12,32 +12,36 @@
 //!          ◀─ Accepted ──────────────         by a majority: chosen
 //! ```
 //!
-//! **An acceptor answers for one number only**: the one after the last decree that its node holds. A majority that
-//! answers for number `n + 1` therefore holds every decree up to `n`. A proposer computes its change after it has these
-//! promises, so it knows every earlier change.
+//! **An acceptor answers for one number only**: the one after the last decree that its node holds.
+//! A majority that answers for number `n + 1` therefore holds every decree up to `n`. A proposer
+//! computes its change after it has these promises, so it knows every earlier change.
 //!
-//! **The first decree** is the first layout version, so there are no voters yet. Instead, every storage node of that
-//! version (its *founders*) must accept it. Two first decrees with a common founder cannot both be chosen. Two without
-//! one create two clusters, which refuse each other's connections. Founders differ between proposals, so a proposer
-//! asks every founder of the decree that it will propose. It adopts an accepted decree only if that may have been
-//! chosen, that is, if no founder that replied lacks it.
+//! **The first decree** is the first layout version, so there are no voters yet. Instead, every
+//! storage node of that version (its *founders*) must accept it. Two first decrees with a common
+//! founder cannot both be chosen. Two without one create two clusters, which refuse each other's
+//! connections. Founders differ between proposals, so a proposer asks every founder of the decree
+//! that it will propose. It adopts an accepted decree only if that may have been chosen, that is,
+//! if no founder that replied lacks it.
 //!
-//! **An acceptor that lost its state** answers no proposer, because two majorities that share only this node could
-//! choose two decrees. It *recovers* by getting a promise from `⌈n / 2⌉` of the *other* voters, which intersect every
-//! majority in a node other than this one. It then adopts that ballot, and the decree with the greatest ballot that
-//! those voters accepted (after the recovery of replicas in Liskov, Cowling: "Viewstamped Replication revisited", 2012,
-//! section 4.3).
+//! **An acceptor that lost its state** answers no proposer, because two majorities that share only
+//! this node could choose two decrees. It *recovers* by getting a promise from `⌈n / 2⌉` of the
+//! *other* voters, which intersect every majority in a node other than this one. It then adopts
+//! that ballot, and the decree with the greatest ballot that those voters accepted (after the
+//! recovery of replicas in Liskov, Cowling: "Viewstamped Replication revisited", 2012, section
+//! 4.3).
 //!
-//! * *A lost promise may still be in flight* to a proposer that no other node knows of. The recovery ballot is
-//!   therefore in a new *era*, above every ballot that the acceptor can have promised: proposers increment the turn by
-//!   one, and only a recovery begins an era. Any majority that includes the old promise also includes a voter that now
-//!   refuses its ballot.
-//! * If the other voters accepted a decree, it may have been chosen, and the acceptor may have made a promise for the
-//!   next number. It then recovers that number too.
-//! * The first decree has no voters to ask. A node that is wiped before the first decree counts as a new node.
+//! * *A lost promise may still be in flight* to a proposer that no other node knows of. The
+//!   recovery ballot is therefore in a new *era*, above every ballot that the acceptor can have
+//!   promised: proposers increment the turn by one, and only a recovery begins an era. Any majority
+//!   that includes the old promise also includes a voter that now refuses its ballot.
+//! * If the other voters accepted a decree, it may have been chosen, and the acceptor may have made
+//!   a promise for the next number. It then recovers that number too.
+//! * The first decree has no voters to ask. A node that is wiped before the first decree counts as
+//!   a new node.
 //!
-//! This is safe as long as fewer than half of the voters lack their state at a time, and no voter loses its state while
-//! another one recovers. With up to five voters the second condition is not needed.
+//! This is safe as long as fewer than half of the voters lack their state at a time, and no voter
+//! loses its state while another one recovers. With up to five voters the second condition is not
+//! needed.
 
 mod proposer;
 #[cfg(test)]
@@ -61,7 +65,8 @@ use troupe_store::ControlRows;
 pub struct Decree {
     /// Counted from 1, without gaps.
     pub number: u64,
-    /// The nodes that must accept the first decree. Empty in all later decrees, which the current voters choose.
+    /// The nodes that must accept the first decree. Empty in all later decrees, which the current
+    /// voters choose.
     pub founders: BTreeSet<NodeId>,
     /// The rows that it writes, to be merged with the existing ones.
     pub rows: ControlRows,
@@ -70,19 +75,25 @@ pub struct Decree {
 impl Decree {
     /// The ticks to skip before a message with this decree is sent again.
     pub(crate) fn resend_pause_ticks(&self) -> u32 {
-        let bytes: usize = self.rows.iter().map(|(key, value)| key.len() + value.len()).sum();
+        let bytes: usize = self
+            .rows
+            .iter()
+            .map(|(key, value)| key.len() + value.len())
+            .sum();
         u32::try_from(bytes / RESENT_BYTES_PER_TICK).unwrap_or(u32::MAX)
     }
 }
 
-/// The turns of an era, a power of two. Proposers take at most four a second, and seldom more than two for one decree.
+/// The turns of an era, a power of two. Proposers take at most four a second, and seldom more than
+/// two for one decree.
 const ERA_TURNS: u32 = 1 << 16;
 
 /// Orders proposals. No two proposers use the same one, nor one proposer for two proposals.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Ballot {
-    /// The upper half is the turn, which is above that of every round that the proposer has seen. The lower half is the
-    /// proposer's attempt, because each new proposal, also after a restart, begins with turn 1.
+    /// The upper half is the turn, which is above that of every round that the proposer has seen.
+    /// The lower half is the proposer's attempt, because each new proposal, also after a restart,
+    /// begins with turn 1.
     pub round: u64,
     /// The proposer.
     pub node: NodeId,
@@ -90,13 +101,20 @@ pub struct Ballot {
 
 impl Ballot {
     /// Below every ballot of a proposer.
-    pub const ZERO: Ballot = Ballot { round: 0, node: NodeId([0; 32]) };
+    pub const ZERO: Ballot = Ballot {
+        round: 0,
+        node: NodeId([0; 32]),
+    };
 
     fn of_attempt(turn: u32, attempt: u32, node: NodeId) -> Ballot {
-        Ballot { round: u64::from(turn) << 32 | u64::from(attempt), node }
+        Ballot {
+            round: u64::from(turn) << 32 | u64::from(attempt),
+            node,
+        }
     }
 
-    /// The first ballot of the era after that of `greatest`. Proposers that increment the turn never reach it.
+    /// The first ballot of the era after that of `greatest`. Proposers that increment the turn
+    /// never reach it.
     fn of_next_era(greatest: Ballot, node: NodeId) -> Ballot {
         let end_of_era = Ballot::turn(greatest.round) | (ERA_TURNS - 1);
         Ballot::of_attempt(end_of_era.saturating_add(1), 0, node)
@@ -168,8 +186,8 @@ pub struct Accepted {
 
 /// A node's promise and accepted decree. The state is durable before a reply is sent.
 ///
-/// Only the newest number is kept: a request for it implies that all earlier numbers are decided, and they are refused
-/// from then on. Persisted as postcard, fields in this order.
+/// Only the newest number is kept: a request for it implies that all earlier numbers are decided,
+/// and they are refused from then on. Persisted as postcard, fields in this order.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct Acceptor {
     number: u64,
@@ -181,27 +199,35 @@ pub struct Acceptor {
 
 impl Default for Acceptor {
     fn default() -> Acceptor {
-        Acceptor { number: 0, promised: Ballot::ZERO, accepted: None, forgotten_from: None }
+        Acceptor {
+            number: 0,
+            promised: Ballot::ZERO,
+            accepted: None,
+            forgotten_from: None,
+        }
     }
 }
 
 impl Acceptor {
-    /// The reply to a proposer's request, to be sent once this state is durable. `None` if the message is not a
-    /// request, or if promises for its number may have been lost.
+    /// The reply to a proposer's request, to be sent once this state is durable. `None` if the
+    /// message is not a request, or if promises for its number may have been lost.
     pub fn answer(&mut self, message: DecreeMessage) -> Option<DecreeMessage> {
         let before = (self.number, self.promised);
         let answer = match message {
-            DecreeMessage::Prepare { number, ballot } => {
-                self.knows_promises(number).then(|| self.prepare(number, ballot))
-            }
-            DecreeMessage::Accept { ballot, decree } => {
-                self.knows_promises(decree.number).then(|| self.accept(ballot, decree))
-            }
+            DecreeMessage::Prepare { number, ballot } => self
+                .knows_promises(number)
+                .then(|| self.prepare(number, ballot)),
+            DecreeMessage::Accept { ballot, decree } => self
+                .knows_promises(decree.number)
+                .then(|| self.accept(ballot, decree)),
             DecreeMessage::Promise { .. }
             | DecreeMessage::Accepted { .. }
             | DecreeMessage::Refused { .. } => None,
         };
-        debug_assert!((self.number, self.promised) >= before, "a promise is never taken back");
+        debug_assert!(
+            (self.number, self.promised) >= before,
+            "a promise is never taken back"
+        );
         answer
     }
 
@@ -215,48 +241,73 @@ impl Acceptor {
         (self.number == number).then_some(self.promised.node)
     }
 
-    /// Records that this state may be older than the node's promises, because its disk was lost or restored from a
-    /// copy.
+    /// Records that this state may be older than the node's promises, because its disk was lost or
+    /// restored from a copy.
     pub fn mark_lost(&mut self) {
         self.forgotten_from = Some(0);
     }
 
     /// Whether all promises and accepted decrees for this number are known.
     pub fn knows_promises(&self, number: u64) -> bool {
-        self.forgotten_from.is_none_or(|from| number < from) || is_on(Mutation::RecoveringAcceptorPromises)
+        self.forgotten_from.is_none_or(|from| number < from)
+            || is_on(Mutation::RecoveringAcceptorPromises)
     }
 
     /// Restores the state for one decree number from a finished recovery.
     pub fn restore(&mut self, recovered: RecoveredPromise) {
         coverage::reach(Situation::AcceptorRecallsPromises);
-        let RecoveredPromise { number, ballot, accepted } = recovered;
+        let RecoveredPromise {
+            number,
+            ballot,
+            accepted,
+        } = recovered;
         self.advance_to(number);
         if number < self.number {
             return;
         }
-        // If nothing was accepted, nothing was chosen, so no proposer can have asked for a promise about the next
-        // number.
+        // If nothing was accepted, nothing was chosen, so no proposer can have asked for a promise
+        // about the next number.
         self.forgotten_from = accepted.is_some().then(|| number + 1);
         self.promised = self.promised.max(ballot);
-        self.accepted =
-            self.accepted.take().into_iter().chain(accepted).max_by_key(|accepted| accepted.ballot);
+        self.accepted = self
+            .accepted
+            .take()
+            .into_iter()
+            .chain(accepted)
+            .max_by_key(|accepted| accepted.ballot);
     }
 
     fn prepare(&mut self, number: u64, ballot: Ballot) -> DecreeMessage {
         self.advance_to(number);
         if number < self.number || ballot < self.promised {
-            return DecreeMessage::Refused { number, ballot, promised: self.promised };
+            return DecreeMessage::Refused {
+                number,
+                ballot,
+                promised: self.promised,
+            };
         }
         self.promised = ballot;
-        let accepted = if is_on(Mutation::AcceptedDecreeNotReported) { None } else { self.accepted.clone() };
-        DecreeMessage::Promise { number, ballot, accepted }
+        let accepted = if is_on(Mutation::AcceptedDecreeNotReported) {
+            None
+        } else {
+            self.accepted.clone()
+        };
+        DecreeMessage::Promise {
+            number,
+            ballot,
+            accepted,
+        }
     }
 
     fn accept(&mut self, ballot: Ballot, decree: Box<Decree>) -> DecreeMessage {
         let number = decree.number;
         self.advance_to(number);
         if number < self.number || ballot < self.promised {
-            return DecreeMessage::Refused { number, ballot, promised: self.promised };
+            return DecreeMessage::Refused {
+                number,
+                ballot,
+                promised: self.promised,
+            };
         }
         self.promised = ballot;
         self.accepted = Some(Accepted { ballot, decree });
@@ -265,21 +316,26 @@ impl Acceptor {
 
     fn advance_to(&mut self, number: u64) {
         if number > self.number {
-            *self = Acceptor { number, forgotten_from: self.forgotten_from, ..Acceptor::default() };
+            *self = Acceptor {
+                number,
+                forgotten_from: self.forgotten_from,
+                ..Acceptor::default()
+            };
         }
     }
 }
 
 /// Recovers an acceptor that lost its state, for the decree of one number.
 ///
-/// It first asks for the greatest promised ballot, then for promises under a ballot of a new era. The parent module
-/// explains why that is safe.
+/// It first asks for the greatest promised ballot, then for promises under a ballot of a new era.
+/// The parent module explains why that is safe.
 #[derive(Clone, Hash, Debug)]
 pub struct AcceptorRecovery {
     node: NodeId,
     number: u64,
     others: BTreeSet<NodeId>,
-    /// The number of other voters that must reply: enough to intersect every majority without this node.
+    /// The number of other voters that must reply: enough to intersect every majority without this
+    /// node.
     needed: usize,
     /// The greatest ballot that another voter has promised.
     greatest: Ballot,
@@ -301,7 +357,11 @@ pub struct RecoveredPromise {
 impl AcceptorRecovery {
     /// Starts asking the other voters about the decree with this number.
     pub fn new(node: NodeId, voters: &BTreeSet<NodeId>, number: u64) -> AcceptorRecovery {
-        let others: BTreeSet<NodeId> = voters.iter().copied().filter(|other| *other != node).collect();
+        let others: BTreeSet<NodeId> = voters
+            .iter()
+            .copied()
+            .filter(|other| *other != node)
+            .collect();
         let mut recovery = AcceptorRecovery {
             node,
             number,
@@ -322,25 +382,35 @@ impl AcceptorRecovery {
 
     /// The requests to send now, and to resend periodically.
     pub fn requests(&self) -> Vec<(NodeId, DecreeMessage)> {
-        let request = DecreeMessage::Prepare { number: self.number, ballot: self.ballot };
-        let silent = self.others.iter().filter(|other| !self.answers.contains_key(other));
+        let request = DecreeMessage::Prepare {
+            number: self.number,
+            ballot: self.ballot,
+        };
+        let silent = self
+            .others
+            .iter()
+            .filter(|other| !self.answers.contains_key(other));
         silent.map(|other| (*other, request.clone())).collect()
     }
 
-    /// Handles another acceptor's reply. Returns `true` if there are new [`AcceptorRecovery::requests`], or
-    /// [`AcceptorRecovery::recovered`] has a result.
+    /// Handles another acceptor's reply. Returns `true` if there are new
+    /// [`AcceptorRecovery::requests`], or [`AcceptorRecovery::recovered`] has a result.
     pub fn on_reply(&mut self, from: NodeId, answer: &DecreeMessage) -> bool {
         match answer {
-            DecreeMessage::Promise { number, ballot, accepted }
-                if self.is_current(from, *number, *ballot) =>
-            {
+            DecreeMessage::Promise {
+                number,
+                ballot,
+                accepted,
+            } if self.is_current(from, *number, *ballot) => {
                 self.answers.insert(from, accepted.clone());
             }
-            // An acceptor that knows the number to be decided refuses without a greater promise. That reply does not
-            // count.
-            DecreeMessage::Refused { number, ballot, promised }
-                if self.is_current(from, *number, *ballot) && promised > ballot =>
-            {
+            // An acceptor that knows the number to be decided refuses without a greater promise.
+            // That reply does not count.
+            DecreeMessage::Refused {
+                number,
+                ballot,
+                promised,
+            } if self.is_current(from, *number, *ballot) && promised > ballot => {
                 self.greatest = self.greatest.max(*promised);
                 if self.ballot == Ballot::ZERO {
                     self.answers.insert(from, None);
@@ -358,7 +428,8 @@ impl AcceptorRecovery {
         self.advance()
     }
 
-    /// Stops waiting, because an operator declared that the voters which have not replied lost their state too.
+    /// Stops waiting, because an operator declared that the voters which have not replied lost
+    /// their state too.
     pub fn accept_losses(&mut self) {
         if self.ballot == Ballot::ZERO {
             self.ballot = Ballot::of_next_era(self.greatest, self.node);
@@ -370,8 +441,17 @@ impl AcceptorRecovery {
     pub fn recovered(&self) -> Option<RecoveredPromise> {
         let is_known = self.ballot != Ballot::ZERO && self.answers.len() >= self.needed;
         is_known.then(|| {
-            let accepted = self.answers.values().flatten().max_by_key(|accepted| accepted.ballot).cloned();
-            RecoveredPromise { number: self.number, ballot: self.ballot, accepted }
+            let accepted = self
+                .answers
+                .values()
+                .flatten()
+                .max_by_key(|accepted| accepted.ballot)
+                .cloned();
+            RecoveredPromise {
+                number: self.number,
+                ballot: self.ballot,
+                accepted,
+            }
         })
     }
 

@@ -1,5 +1,7 @@
 use super::{Accepted, Ballot, Decree, DecreeMessage};
-use crate::limits::{OUTBID_PAUSE_FACTOR, OUTBID_PAUSE_TICKS_MAX, RIVAL_QUIET_TICKS, RIVAL_WORK_TICKS_MAX};
+use crate::limits::{
+    OUTBID_PAUSE_FACTOR, OUTBID_PAUSE_TICKS_MAX, RIVAL_QUIET_TICKS, RIVAL_WORK_TICKS_MAX,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::coverage::{self, Situation};
 use troupe_base::ids::NodeId;
@@ -44,10 +46,14 @@ pub struct Proposer {
 }
 
 impl Proposer {
-    /// Starts asking the voters for promises about a number. Each proposer of a node needs a different `attempt`, or a
-    /// late reply to an earlier proposer would count for this one.
+    /// Starts asking the voters for promises about a number. Each proposer of a node needs a
+    /// different `attempt`, or a late reply to an earlier proposer would count for this one.
     pub fn new(node: NodeId, voters: BTreeSet<NodeId>, number: u64, attempt: u32) -> Proposer {
-        let attempt = if is_on(Mutation::BallotUsedAgain) { 0 } else { attempt };
+        let attempt = if is_on(Mutation::BallotUsedAgain) {
+            0
+        } else {
+            attempt
+        };
         Proposer {
             node,
             number,
@@ -84,7 +90,8 @@ impl Proposer {
         }
     }
 
-    /// Whether a decree was proposed under any ballot. It may then be chosen even if this proposer gives up.
+    /// Whether a decree was proposed under any ballot. It may then be chosen even if this proposer
+    /// gives up.
     pub fn has_proposed(&self) -> bool {
         self.has_proposed
     }
@@ -96,8 +103,17 @@ impl Proposer {
     /// The nodes that have not answered the current request.
     pub fn waits_for(&self) -> BTreeSet<NodeId> {
         match &self.proposed {
-            None => self.asked.iter().filter(|node| !self.promises.contains_key(node)).copied().collect(),
-            Some(decree) => self.voters(decree).difference(&self.accepted_by).copied().collect(),
+            None => self
+                .asked
+                .iter()
+                .filter(|node| !self.promises.contains_key(node))
+                .copied()
+                .collect(),
+            Some(decree) => self
+                .voters(decree)
+                .difference(&self.accepted_by)
+                .copied()
+                .collect(),
         }
     }
 
@@ -109,7 +125,10 @@ impl Proposer {
             return false;
         }
         self.yields_until_ticks = 0;
-        self.pause_ticks = self.proposed.as_deref().map_or(0, Decree::resend_pause_ticks);
+        self.pause_ticks = self
+            .proposed
+            .as_deref()
+            .map_or(0, Decree::resend_pause_ticks);
         true
     }
 
@@ -118,7 +137,8 @@ impl Proposer {
         self.yields_until_ticks = self.age_ticks.saturating_add(RIVAL_WORK_TICKS_MAX);
     }
 
-    /// Records that the next tick finds the node's disk busy, probably with the requests of a rival.
+    /// Records that the next tick finds the node's disk busy, probably with the requests of a
+    /// rival.
     pub(crate) fn record_busy_disk(&mut self) {
         if self.age_ticks < self.yields_until_ticks {
             self.pause_ticks = self.pause_ticks.max(RIVAL_QUIET_TICKS);
@@ -129,10 +149,19 @@ impl Proposer {
     pub fn requests(&self) -> Vec<(NodeId, DecreeMessage)> {
         let request = match (&self.proposed, self.stage()) {
             (_, ProposerPhase::Chosen | ProposerPhase::Promised) => return Vec::new(),
-            (None, _) => DecreeMessage::Prepare { number: self.number, ballot: self.ballot },
-            (Some(decree), _) => DecreeMessage::Accept { ballot: self.ballot, decree: decree.clone() },
+            (None, _) => DecreeMessage::Prepare {
+                number: self.number,
+                ballot: self.ballot,
+            },
+            (Some(decree), _) => DecreeMessage::Accept {
+                ballot: self.ballot,
+                decree: decree.clone(),
+            },
         };
-        self.waits_for().into_iter().map(|node| (node, request.clone())).collect()
+        self.waits_for()
+            .into_iter()
+            .map(|node| (node, request.clone()))
+            .collect()
     }
 
     /// Proposes `mine`. Only in [`ProposerPhase::Promised`]; nothing happens in any other.
@@ -143,26 +172,36 @@ impl Proposer {
         }
     }
 
-    /// Handles an acceptor's reply. Returns `true` if the [`Proposer::stage`] changed or there are new
-    /// [`Proposer::requests`].
+    /// Handles an acceptor's reply. Returns `true` if the [`Proposer::stage`] changed or there are
+    /// new [`Proposer::requests`].
     pub fn on_reply(&mut self, from: NodeId, answer: DecreeMessage) -> bool {
         match answer {
-            DecreeMessage::Promise { number, ballot, accepted } if self.is_current(number, ballot) => {
+            DecreeMessage::Promise {
+                number,
+                ballot,
+                accepted,
+            } if self.is_current(number, ballot) => {
                 let was_promised = self.is_promised();
                 self.promises.insert(from, accepted);
-                self.propose_if_ready() || (self.proposed.is_none() && !was_promised && self.is_promised())
+                self.propose_if_ready()
+                    || (self.proposed.is_none() && !was_promised && self.is_promised())
             }
             DecreeMessage::Accepted { number, ballot } if self.is_current(number, ballot) => {
                 self.accepted_by.insert(from);
                 self.choose_if_enough()
             }
-            DecreeMessage::Refused { number, ballot, promised } if self.is_current(number, ballot) => {
+            DecreeMessage::Refused {
+                number,
+                ballot,
+                promised,
+            } if self.is_current(number, ballot) => {
                 coverage::reach(Situation::ProposerOutbid);
                 self.yield_to_rival();
                 // The first tick may have come at once.
                 let whole_ticks = self.age_ticks.saturating_sub(1);
-                self.pause_ticks =
-                    whole_ticks.saturating_mul(OUTBID_PAUSE_FACTOR).min(OUTBID_PAUSE_TICKS_MAX);
+                self.pause_ticks = whole_ticks
+                    .saturating_mul(OUTBID_PAUSE_FACTOR)
+                    .min(OUTBID_PAUSE_TICKS_MAX);
                 self.try_above(promised.round)
             }
             DecreeMessage::Promise { .. }
@@ -183,7 +222,9 @@ impl Proposer {
 
     fn try_above(&mut self, round: u64) -> bool {
         // No proposer reaches the highest turn by incrementing, so such a round is ignored.
-        let Some(turn) = Ballot::turn(round.max(self.ballot.round)).checked_add(1) else { return false };
+        let Some(turn) = Ballot::turn(round.max(self.ballot.round)).checked_add(1) else {
+            return false;
+        };
         debug_assert!(self.chosen.is_none(), "no ballot follows a choice");
         self.ballot = Ballot::of_attempt(turn, self.attempt, self.node);
         self.promises.clear();
@@ -196,15 +237,26 @@ impl Proposer {
         if self.proposed.is_some() || !self.is_promised() {
             return false;
         }
-        let Some(decree) = self.may_be_chosen().or(self.mine.as_deref()).cloned() else { return false };
-        let unasked: Vec<_> = self.voters(&decree).difference(&self.asked).copied().collect();
+        let Some(decree) = self.may_be_chosen().or(self.mine.as_deref()).cloned() else {
+            return false;
+        };
+        let unasked: Vec<_> = self
+            .voters(&decree)
+            .difference(&self.asked)
+            .copied()
+            .collect();
         if !unasked.is_empty() {
             self.asked.extend(unasked);
             return self.try_above(0);
         }
-        coverage::reach_if(Situation::ProposerAdoptsEarlierDecree, || self.mine.as_deref() != Some(&decree));
+        coverage::reach_if(Situation::ProposerAdoptsEarlierDecree, || {
+            self.mine.as_deref() != Some(&decree)
+        });
         self.pause_ticks = decree.resend_pause_ticks();
-        debug_assert!(self.voters(&decree).is_subset(&self.asked), "those who vote were asked for promises");
+        debug_assert!(
+            self.voters(&decree).is_subset(&self.asked),
+            "those who vote were asked for promises"
+        );
         self.proposed = Some(Box::new(decree));
         self.has_proposed = true;
         true
@@ -214,18 +266,23 @@ impl Proposer {
     fn may_be_chosen(&self) -> Option<&Decree> {
         let mut accepted: Vec<&Accepted> = self.promises.values().flatten().collect();
         accepted.sort_by_key(|accepted| std::cmp::Reverse(accepted.ballot));
-        accepted.into_iter().map(|accepted| accepted.decree.as_ref()).find(|decree| {
-            let lacks_it = |node: &NodeId| match self.promises.get(node) {
-                Some(Some(accepted)) => *accepted.decree != **decree,
-                Some(None) => true,
-                None => false,
-            };
-            !self.voters.is_empty() || !decree.founders.iter().any(lacks_it)
-        })
+        accepted
+            .into_iter()
+            .map(|accepted| accepted.decree.as_ref())
+            .find(|decree| {
+                let lacks_it = |node: &NodeId| match self.promises.get(node) {
+                    Some(Some(accepted)) => *accepted.decree != **decree,
+                    Some(None) => true,
+                    None => false,
+                };
+                !self.voters.is_empty() || !decree.founders.iter().any(lacks_it)
+            })
     }
 
     fn choose_if_enough(&mut self) -> bool {
-        let Some(decree) = self.proposed.clone() else { return false };
+        let Some(decree) = self.proposed.clone() else {
+            return false;
+        };
         let voters = self.voters(&decree);
         let count = voters.intersection(&self.accepted_by).count();
         if !self.is_quorum(&voters, count) && !is_on(Mutation::DecreeWithoutMajority) {
@@ -236,10 +293,18 @@ impl Proposer {
     }
 
     fn voters(&self, decree: &Decree) -> BTreeSet<NodeId> {
-        if self.voters.is_empty() { decree.founders.clone() } else { self.voters.clone() }
+        if self.voters.is_empty() {
+            decree.founders.clone()
+        } else {
+            self.voters.clone()
+        }
     }
 
     fn is_quorum(&self, voters: &BTreeSet<NodeId>, count: usize) -> bool {
-        if self.voters.is_empty() { count == voters.len() } else { count > voters.len() / 2 }
+        if self.voters.is_empty() {
+            count == voters.len()
+        } else {
+            count > voters.len() / 2
+        }
     }
 }

@@ -1,5 +1,5 @@
-//! Concurrent proposers, lost, duplicated and late messages, and crashes between persisting and replying: no number
-//! ever has two decrees.
+//! Concurrent proposers, lost, duplicated and late messages, and crashes between persisting and
+//! replying: no number ever has two decrees.
 
 use super::*;
 use rand::rngs::StdRng;
@@ -14,7 +14,11 @@ fn node(number: u8) -> NodeId {
 /// A decree that differs from those of others by its text.
 fn decree(number: u64, text: &str, founders: &[u8]) -> Decree {
     let founders = founders.iter().map(|number| node(*number)).collect();
-    Decree { number, founders, rows: vec![(text.into(), Vec::new())] }
+    Decree {
+        number,
+        founders,
+        rows: vec![(text.into(), Vec::new())],
+    }
 }
 
 fn voters(nodes: u8) -> BTreeSet<NodeId> {
@@ -35,14 +39,23 @@ struct Cluster {
 
 impl Cluster {
     fn new(seed: u64, nodes: u8, proposers: Vec<(Proposer, Decree)>) -> Cluster {
-        let acceptors = (1..=nodes).map(|number| (node(number), Acceptor::default())).collect();
+        let acceptors = (1..=nodes)
+            .map(|number| (node(number), Acceptor::default()))
+            .collect();
         let (proposers, mine): (Vec<_>, Vec<_>) = proposers.into_iter().unzip();
         let proposers = (1..).map(node).zip(proposers).collect();
         let mine = (1..).map(node).zip(mine).collect();
         let random = StdRng::seed_from_u64(seed);
         let messages = Vec::new();
         let chosen = Vec::new();
-        let mut cluster = Cluster { random, acceptors, proposers, messages, chosen, mine };
+        let mut cluster = Cluster {
+            random,
+            acceptors,
+            proposers,
+            messages,
+            chosen,
+            mine,
+        };
         for number in 1..=nodes {
             cluster.ask(node(number));
         }
@@ -50,13 +63,20 @@ impl Cluster {
     }
 
     fn ask(&mut self, from: NodeId) {
-        let Some(proposer) = self.proposers.get(&from) else { return };
-        let requests = proposer.requests().into_iter().map(|(to, message)| (from, to, message));
+        let Some(proposer) = self.proposers.get(&from) else {
+            return;
+        };
+        let requests = proposer
+            .requests()
+            .into_iter()
+            .map(|(to, message)| (from, to, message));
         self.messages.extend(requests);
     }
 
     fn deliver(&mut self, (from, to, message): (NodeId, NodeId, DecreeMessage)) {
-        let Some(acceptor) = self.acceptors.get_mut(&to) else { return };
+        let Some(acceptor) = self.acceptors.get_mut(&to) else {
+            return;
+        };
         let mut after = acceptor.clone();
         if let Some(answer) = after.answer(message.clone()) {
             match self.random.random_range(0..20) {
@@ -65,8 +85,9 @@ impl Cluster {
                 // A crash after the state is durable: the reply is lost.
                 1 => *acceptor = after,
                 _ => {
-                    let is_stored = !troupe_base::mutation::is_on(Mutation::AcceptorAnswersBeforePersist)
-                        || self.random.random_bool(0.7);
+                    let is_stored =
+                        !troupe_base::mutation::is_on(Mutation::AcceptorAnswersBeforePersist)
+                            || self.random.random_bool(0.7);
                     if is_stored {
                         *acceptor = after;
                     }
@@ -75,7 +96,9 @@ impl Cluster {
             }
             return;
         }
-        let Some(proposer) = self.proposers.get_mut(&to) else { return };
+        let Some(proposer) = self.proposers.get_mut(&to) else {
+            return;
+        };
         if proposer.on_reply(from, message) {
             proposer.propose(self.mine[&to].clone());
             self.chosen.extend(proposer.chosen().cloned());
@@ -136,7 +159,11 @@ fn operators_who_change_something_at_once_get_one_decree() {
     let mut decided = 0;
     for seed in 0..500 {
         let cluster = run(seed, 5, at_once(5, 3));
-        assert!(cluster.decided().len() <= 1, "seed {seed}: {} decrees", cluster.decided().len());
+        assert!(
+            cluster.decided().len() <= 1,
+            "seed {seed}: {} decrees",
+            cluster.decided().len()
+        );
         decided += cluster.decided().len();
     }
     assert!(decided > 230, "{decided} of 500 runs came to a decision");
@@ -145,7 +172,14 @@ fn operators_who_change_something_at_once_get_one_decree() {
 /// Founders overlap in some runs and not in others.
 #[test]
 fn two_first_decrees_that_share_a_founder_are_never_both_chosen() {
-    let groups: [&[u8]; 6] = [&[1, 2, 3], &[3, 4, 5], &[1], &[2, 4], &[1, 2, 3, 4, 5], &[5, 1]];
+    let groups: [&[u8]; 6] = [
+        &[1, 2, 3],
+        &[3, 4, 5],
+        &[1],
+        &[2, 4],
+        &[1, 2, 3, 4, 5],
+        &[5, 1],
+    ];
     let mut decided = 0;
     let mut apart = 0;
     for seed in 0..500_u64 {
@@ -188,8 +222,9 @@ fn every_decree_mutation_is_detected() {
 fn a_later_proposer_completes_the_accepted_decree_instead_of_its_own() {
     let first = decree(2, "first", &[]);
     let second = decree(2, "second", &[]);
-    let mut acceptors: BTreeMap<NodeId, Acceptor> =
-        (1..=3).map(|number| (node(number), Acceptor::default())).collect();
+    let mut acceptors: BTreeMap<NodeId, Acceptor> = (1..=3)
+        .map(|number| (node(number), Acceptor::default()))
+        .collect();
     let mut early = Proposer::new(node(1), voters(3), 2, 0);
     let mut late = Proposer::new(node(2), voters(3), 2, 0);
     let mut talk = |proposer: &mut Proposer, with: &[u8]| {
@@ -201,33 +236,57 @@ fn a_later_proposer_completes_the_accepted_decree_instead_of_its_own() {
         }
     };
     talk(&mut early, &[1, 2]);
-    assert_eq!((early.stage(), early.has_proposed()), (ProposerPhase::Promised, false));
+    assert_eq!(
+        (early.stage(), early.has_proposed()),
+        (ProposerPhase::Promised, false)
+    );
     early.propose(first.clone());
-    assert_eq!((early.stage(), early.has_proposed()), (ProposerPhase::Proposed, true));
+    assert_eq!(
+        (early.stage(), early.has_proposed()),
+        (ProposerPhase::Proposed, true)
+    );
     talk(&mut early, &[1]);
-    assert_eq!(early.stage(), ProposerPhase::Proposed, "one of three is no majority");
+    assert_eq!(
+        early.stage(),
+        ProposerPhase::Proposed,
+        "one of three is no majority"
+    );
     for _ in 0..3 {
         talk(&mut late, &[1, 3]);
         late.propose(second.clone());
     }
-    assert_eq!((late.stage(), late.chosen()), (ProposerPhase::Chosen, Some(&first)));
+    assert_eq!(
+        (late.stage(), late.chosen()),
+        (ProposerPhase::Chosen, Some(&first))
+    );
 }
 
 fn ballot(round: u64) -> Ballot {
-    Ballot { round, node: node(1) }
+    Ballot {
+        round,
+        node: node(1),
+    }
 }
 
 fn prepare(number: u64, round: u64) -> DecreeMessage {
-    DecreeMessage::Prepare { number, ballot: ballot(round) }
+    DecreeMessage::Prepare {
+        number,
+        ballot: ballot(round),
+    }
 }
 
 fn accepted(round: u64, decree: Decree) -> Option<Accepted> {
-    Some(Accepted { ballot: ballot(round), decree: Box::new(decree) })
+    Some(Accepted {
+        ballot: ballot(round),
+        decree: Box::new(decree),
+    })
 }
 
 /// The ballot of the first of these requests, which asks for a promise.
 fn asked_under(requests: &[(NodeId, DecreeMessage)]) -> Ballot {
-    let [(_, DecreeMessage::Prepare { ballot, .. }), ..] = requests else { panic!("{requests:?}") };
+    let [(_, DecreeMessage::Prepare { ballot, .. }), ..] = requests else {
+        panic!("{requests:?}")
+    };
     *ballot
 }
 
@@ -236,9 +295,15 @@ fn an_acceptor_refuses_lower_ballots_and_earlier_numbers() {
     let mut acceptor = Acceptor::default();
     acceptor.answer(prepare(5, 7));
     for (number, round) in [(5, 6), (4, 8)] {
-        let accept =
-            DecreeMessage::Accept { ballot: ballot(round), decree: Box::new(decree(number, "a", &[])) };
-        let refusal = Some(DecreeMessage::Refused { number, ballot: ballot(round), promised: ballot(7) });
+        let accept = DecreeMessage::Accept {
+            ballot: ballot(round),
+            decree: Box::new(decree(number, "a", &[])),
+        };
+        let refusal = Some(DecreeMessage::Refused {
+            number,
+            ballot: ballot(round),
+            promised: ballot(7),
+        });
         assert_eq!(
             [prepare(number, round), accept].map(|request| acceptor.answer(request)),
             [refusal.clone(), refusal]
@@ -258,8 +323,16 @@ fn a_restored_acceptor_votes_on_its_number_and_on_the_next_only_if_nothing_was_a
         acceptor.answer(prepare(5, 1));
         acceptor.mark_lost();
         assert_eq!(acceptor.answer(prepare(5, 9)), None);
-        acceptor.restore(RecoveredPromise { number, ballot: ballot(7), accepted: found.clone() });
-        assert_eq!([5, 6, 7].map(|number| acceptor.knows_promises(number)), votes, "{number}");
+        acceptor.restore(RecoveredPromise {
+            number,
+            ballot: ballot(7),
+            accepted: found.clone(),
+        });
+        assert_eq!(
+            [5, 6, 7].map(|number| acceptor.knows_promises(number)),
+            votes,
+            "{number}"
+        );
         assert_eq!(acceptor.accepted(number), found.as_ref());
     }
 }
@@ -268,23 +341,34 @@ fn a_restored_acceptor_votes_on_its_number_and_on_the_next_only_if_nothing_was_a
 fn a_proposer_counts_only_replies_to_its_ballot_and_number_and_needs_more_than_half() {
     let mut proposer = Proposer::new(node(1), voters(4), 5, 0);
     let first = asked_under(&proposer.requests());
-    assert!(
-        proposer.on_reply(
-            node(2),
-            DecreeMessage::Refused { number: 5, ballot: first, promised: ballot(9 << 32) }
-        )
-    );
+    assert!(proposer.on_reply(
+        node(2),
+        DecreeMessage::Refused {
+            number: 5,
+            ballot: first,
+            promised: ballot(9 << 32)
+        }
+    ));
     let current = asked_under(&proposer.requests());
     assert!(current > ballot(9 << 32));
     let replies: [fn(u64, Ballot) -> DecreeMessage; 2] = [
-        |number, ballot| DecreeMessage::Promise { number, ballot, accepted: None },
+        |number, ballot| DecreeMessage::Promise {
+            number,
+            ballot,
+            accepted: None,
+        },
         |number, ballot| DecreeMessage::Accepted { number, ballot },
     ];
     for reply in replies {
         for (number, ballot) in [(5, first), (4, current)] {
-            assert!(
-                !proposer.on_reply(node(2), DecreeMessage::Refused { number, ballot, promised: current })
-            );
+            assert!(!proposer.on_reply(
+                node(2),
+                DecreeMessage::Refused {
+                    number,
+                    ballot,
+                    promised: current
+                }
+            ));
             assert!((1..=4).all(|from| !proposer.on_reply(node(from), reply(number, ballot))));
         }
         assert_eq!(
@@ -314,13 +398,23 @@ fn an_accepted_decree_is_adopted_unless_it_is_a_first_one_that_a_founder_lacks()
         let ballot = asked_under(&proposer.requests());
         for (from, accepted) in [(2, accepted(2, theirs.clone())), (1, of_first)] {
             assert_eq!(
-                proposer.on_reply(node(from), DecreeMessage::Promise { number: 1, ballot, accepted }),
+                proposer.on_reply(
+                    node(from),
+                    DecreeMessage::Promise {
+                        number: 1,
+                        ballot,
+                        accepted
+                    }
+                ),
                 from == 1
             );
         }
         assert_eq!(
             proposer.requests()[0].1,
-            DecreeMessage::Accept { ballot, decree: Box::new(expected.clone()) }
+            DecreeMessage::Accept {
+                ballot,
+                decree: Box::new(expected.clone())
+            }
         );
     }
 }
@@ -333,21 +427,51 @@ fn of_era(era: u64) -> Ballot {
 #[test]
 fn a_recovery_finds_the_highest_promise_and_then_has_the_others_promise_the_next_era() {
     let mut recovery = AcceptorRecovery::new(node(1), &voters(3), 5);
-    let promise = |number, ballot, accepted| DecreeMessage::Promise { number, ballot, accepted };
-    let refusal = |ballot, promised| DecreeMessage::Refused { number: 5, ballot, promised };
+    let promise = |number, ballot, accepted| DecreeMessage::Promise {
+        number,
+        ballot,
+        accepted,
+    };
+    let refusal = |ballot, promised| DecreeMessage::Refused {
+        number: 5,
+        ballot,
+        promised,
+    };
     for (from, reply, has_progressed, next, silent) in [
         (4, promise(5, Ballot::ZERO, None), false, Ballot::ZERO, 2),
         (2, promise(4, Ballot::ZERO, None), false, Ballot::ZERO, 2),
-        (2, refusal(Ballot::ZERO, Ballot::ZERO), false, Ballot::ZERO, 2),
-        (2, refusal(Ballot::ZERO, ballot(7 << 32)), false, Ballot::ZERO, 1),
+        (
+            2,
+            refusal(Ballot::ZERO, Ballot::ZERO),
+            false,
+            Ballot::ZERO,
+            2,
+        ),
+        (
+            2,
+            refusal(Ballot::ZERO, ballot(7 << 32)),
+            false,
+            Ballot::ZERO,
+            1,
+        ),
         (3, promise(5, Ballot::ZERO, None), true, of_era(1), 2),
         (3, promise(5, Ballot::ZERO, None), false, of_era(1), 2),
         (3, refusal(Ballot::ZERO, of_era(9)), false, of_era(1), 2),
         (2, promise(5, of_era(1), None), false, of_era(1), 1),
         (3, refusal(of_era(1), of_era(3)), true, of_era(4), 2),
-        (2, promise(5, of_era(4), accepted(2, decree(5, "newer", &[]))), false, of_era(4), 1),
+        (
+            2,
+            promise(5, of_era(4), accepted(2, decree(5, "newer", &[]))),
+            false,
+            of_era(4),
+            1,
+        ),
     ] {
-        assert_eq!(recovery.on_reply(node(from), &reply), has_progressed, "{reply:?}");
+        assert_eq!(
+            recovery.on_reply(node(from), &reply),
+            has_progressed,
+            "{reply:?}"
+        );
         let requests = recovery.requests();
         assert_eq!(
             (asked_under(&requests), requests.len(), recovery.recovered()),
@@ -355,11 +479,18 @@ fn a_recovery_finds_the_highest_promise_and_then_has_the_others_promise_the_next
             "{reply:?}"
         );
     }
-    assert!(recovery.on_reply(node(3), &promise(5, of_era(4), accepted(1, decree(5, "older", &[])))));
+    assert!(recovery.on_reply(
+        node(3),
+        &promise(5, of_era(4), accepted(1, decree(5, "older", &[])))
+    ));
     let accepted = accepted(2, decree(5, "newer", &[]));
     assert_eq!(
         recovery.recovered(),
-        Some(RecoveredPromise { number: recovery.number(), ballot: of_era(4), accepted })
+        Some(RecoveredPromise {
+            number: recovery.number(),
+            ballot: of_era(4),
+            accepted
+        })
     );
 }
 
@@ -367,7 +498,14 @@ fn a_recovery_finds_the_highest_promise_and_then_has_the_others_promise_the_next
 fn accepting_the_losses_ends_a_recovery_in_the_next_era() {
     let mut recovery = AcceptorRecovery::new(node(1), &voters(3), 5);
     recovery.accept_losses();
-    assert_eq!(recovery.recovered(), Some(RecoveredPromise { number: 5, ballot: of_era(1), accepted: None }));
+    assert_eq!(
+        recovery.recovered(),
+        Some(RecoveredPromise {
+            number: 5,
+            ballot: of_era(1),
+            accepted: None
+        })
+    );
 }
 
 #[test]
@@ -385,7 +523,12 @@ fn a_busy_disk_prolongs_the_pause_for_a_rival_but_not_for_ever() {
             proposer.tick()
         })
     };
-    let pauses = [first_due(false, 99), first_due(true, 0), first_due(true, 1), first_due(true, 99)];
+    let pauses = [
+        first_due(false, 99),
+        first_due(true, 0),
+        first_due(true, 1),
+        first_due(true, 99),
+    ];
     assert_eq!(pauses, [1, 1, 3, 18].map(Some));
 }
 
@@ -397,8 +540,19 @@ fn a_large_decree_is_sent_again_less_often() {
         let Some((_, DecreeMessage::Prepare { number, ballot })) = proposer.requests().pop() else {
             panic!()
         };
-        proposer.on_reply(voter, DecreeMessage::Promise { number, ballot, accepted: None });
-        proposer.propose(Decree { number, rows: vec![(vec![1], vec![0; bytes])], ..Decree::default() });
+        proposer.on_reply(
+            voter,
+            DecreeMessage::Promise {
+                number,
+                ballot,
+                accepted: None,
+            },
+        );
+        proposer.propose(Decree {
+            number,
+            rows: vec![(vec![1], vec![0; bytes])],
+            ..Decree::default()
+        });
         (1..=10).filter(|_| proposer.tick()).collect::<Vec<_>>()
     };
     assert_eq!(due_ticks(100).len(), 10);

@@ -1,4 +1,5 @@
-//! The parameters that apply to all shards of a layout version: replication factor, zones and quorum sizes.
+//! The parameters that apply to all shards of a layout version: replication factor, zones and
+//! quorum sizes.
 //!
 //! Of `N` replicas reads need `R = ⌈N / 2⌉` and writes `W = N + 1 − R`:
 //!
@@ -8,8 +9,8 @@
 //! W   1  2  2  3  3  4  4      W + W > N: any two write quorums intersect
 //! ```
 //!
-//! Two read quorums need not intersect if `N` is even. Read repair must therefore reach a write quorum, not only as
-//! many replicas as the read needed.
+//! Two read quorums need not intersect if `N` is even. Read repair must therefore reach a write
+//! quorum, not only as many replicas as the read needed.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -26,7 +27,9 @@ pub enum ZoneRedundancy {
 }
 
 /// How many replicas reads and writes need, the strictest first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
+)]
 pub enum Consistency {
     /// Quorums intersect, so every read returns every acknowledged write.
     #[default]
@@ -64,11 +67,14 @@ impl Consistency {
         }
     }
 
-    /// How many of `replicas` should hold the result of a read, if they are reachable. This is a write quorum, so that
-    /// every later read returns it too. It is one in modes where reads may miss acknowledged writes.
+    /// How many of `replicas` should hold the result of a read, if they are reachable. This is a
+    /// write quorum, so that every later read returns it too. It is one in modes where reads may
+    /// miss acknowledged writes.
     pub fn repair_quorum(self, replicas: usize) -> usize {
         match self {
-            Consistency::Consistent if is_on(Mutation::RepairedOnAReadQuorum) => self.read_quorum(replicas),
+            Consistency::Consistent if is_on(Mutation::RepairedOnAReadQuorum) => {
+                self.read_quorum(replicas)
+            }
             Consistency::Consistent => self.write_quorum(replicas),
             Consistency::Degraded | Consistency::Dangerous => 1,
         }
@@ -84,12 +90,14 @@ pub struct LayoutParameters {
     pub replication_factor: u8,
     /// How many of them reads and writes need.
     pub consistency: Consistency,
-    /// The zones whose replicas lead transactions while they can be reached. If it is empty, all do.
+    /// The zones whose replicas lead transactions while they can be reached. If it is empty, all
+    /// do.
     pub leader_zones: BTreeSet<String>,
 }
 
 impl LayoutParameters {
-    /// Parameters with this replication factor, the maximum zone redundancy and the consistent mode.
+    /// Parameters with this replication factor, the maximum zone redundancy and the consistent
+    /// mode.
     pub fn replicated(replication_factor: u8) -> LayoutParameters {
         LayoutParameters {
             zone_redundancy: ZoneRedundancy::Maximum,
@@ -104,7 +112,9 @@ impl LayoutParameters {
     pub fn changed(self, changes: ParameterChanges) -> LayoutParameters {
         LayoutParameters {
             zone_redundancy: changes.zone_redundancy.unwrap_or(self.zone_redundancy),
-            replication_factor: changes.replication_factor.unwrap_or(self.replication_factor),
+            replication_factor: changes
+                .replication_factor
+                .unwrap_or(self.replication_factor),
             consistency: changes.consistency.unwrap_or(self.consistency),
             leader_zones: changes.leader_zones.unwrap_or(self.leader_zones),
         }
@@ -116,11 +126,11 @@ impl LayoutParameters {
         replicas + 1 - self.consistency.write_quorum(replicas).min(replicas)
     }
 
-    /// Whether the replicas that stay may be too few to return every write acknowledged under `before`. They must then
-    /// be compared with all the others before reads use these parameters.
+    /// Whether the replicas that stay may be too few to return every write acknowledged under
+    /// `before`. They must then be compared with all the others before reads use these parameters.
     ///
-    /// Example: two of three replicas hold a write. When the factor becomes 2, one of the two remaining replicas may
-    /// lack the write, and a read asks only one.
+    /// Example: two of three replicas hold a write. When the factor becomes 2, one of the two
+    /// remaining replicas may lack the write, and a read asks only one.
     pub fn needs_more_of_each_replica(&self, before: &LayoutParameters) -> bool {
         // Transactions go by majorities in every consistency mode.
         self.readers_of_a_write() < before.readers_of_a_write()
@@ -161,8 +171,12 @@ impl ParameterChanges {
     #[must_use]
     pub fn beyond(self, current: &LayoutParameters) -> ParameterChanges {
         ParameterChanges {
-            zone_redundancy: self.zone_redundancy.filter(|new| *new != current.zone_redundancy),
-            replication_factor: self.replication_factor.filter(|new| *new != current.replication_factor),
+            zone_redundancy: self
+                .zone_redundancy
+                .filter(|new| *new != current.zone_redundancy),
+            replication_factor: self
+                .replication_factor
+                .filter(|new| *new != current.replication_factor),
             consistency: self.consistency.filter(|new| *new != current.consistency),
             leader_zones: self.leader_zones.filter(|new| *new != current.leader_zones),
         }
@@ -205,7 +219,10 @@ impl NodeRole {
         if !is_text(&self.zone) {
             return Err(RoleError::Zone);
         }
-        if self.capacity_bytes.is_some_and(|bytes| bytes < CAPACITY_BYTES_MIN) {
+        if self
+            .capacity_bytes
+            .is_some_and(|bytes| bytes < CAPACITY_BYTES_MIN)
+        {
             return Err(RoleError::Capacity);
         }
         if self.tags.len() > NODE_TAGS_MAX || !self.tags.iter().all(|tag| is_text(tag)) {
@@ -233,20 +250,41 @@ mod tests {
     fn quorums_intersect_for_every_factor() {
         let quorums = |replicas| {
             let mode = Consistency::Consistent;
-            (mode.read_quorum(replicas), mode.write_quorum(replicas), mode.repair_quorum(replicas))
+            (
+                mode.read_quorum(replicas),
+                mode.write_quorum(replicas),
+                mode.repair_quorum(replicas),
+            )
         };
-        let expected = [(1, 1, 1), (1, 2, 2), (2, 2, 2), (2, 3, 3), (3, 3, 3), (3, 4, 4), (4, 4, 4)];
+        let expected = [
+            (1, 1, 1),
+            (1, 2, 2),
+            (2, 2, 2),
+            (2, 3, 3),
+            (3, 3, 3),
+            (3, 4, 4),
+            (4, 4, 4),
+        ];
         for (replicas, expected) in (1..).zip(expected) {
             let (read, write, _) = quorums(replicas);
             assert_eq!(quorums(replicas), expected, "{replicas} replicas");
-            assert!(read + write > replicas && write + write > replicas, "{replicas} replicas");
+            assert!(
+                read + write > replicas && write + write > replicas,
+                "{replicas} replicas"
+            );
             assert_eq!(write, replicas + 1 - read, "{replicas} replicas");
         }
     }
 
     #[test]
     fn weaker_modes_need_fewer_replicas() {
-        let quorums = |mode: Consistency| (mode.read_quorum(3), mode.write_quorum(3), mode.repair_quorum(3));
+        let quorums = |mode: Consistency| {
+            (
+                mode.read_quorum(3),
+                mode.write_quorum(3),
+                mode.repair_quorum(3),
+            )
+        };
         assert_eq!(quorums(Consistency::Degraded), (1, 2, 1));
         assert_eq!(quorums(Consistency::Dangerous), (1, 1, 1));
     }
@@ -263,10 +301,19 @@ mod tests {
             of(after.0, after.1).needs_more_of_each_replica(&of(before.0, before.1))
         };
         use Consistency::{Consistent, Dangerous, Degraded};
-        for (before, after, expected) in
-            [(3, 3, false), (3, 2, true), (4, 3, false), (5, 4, true), (1, 3, false), (3, 1, true)]
-        {
-            assert_eq!(needs((before, Consistent), (after, Consistent)), expected, "{before} to {after}");
+        for (before, after, expected) in [
+            (3, 3, false),
+            (3, 2, true),
+            (4, 3, false),
+            (5, 4, true),
+            (1, 3, false),
+            (3, 1, true),
+        ] {
+            assert_eq!(
+                needs((before, Consistent), (after, Consistent)),
+                expected,
+                "{before} to {after}"
+            );
         }
         // A read of two may miss what one of three acknowledged alone.
         assert!(needs((3, Dangerous), (3, Consistent)));
@@ -277,14 +324,18 @@ mod tests {
 
     #[test]
     fn changes_keep_what_they_do_not_name() {
-        let factor =
-            |factor| ParameterChanges { replication_factor: Some(factor), ..ParameterChanges::default() };
+        let factor = |factor| ParameterChanges {
+            replication_factor: Some(factor),
+            ..ParameterChanges::default()
+        };
         let zones = ParameterChanges {
             zone_redundancy: Some(ZoneRedundancy::AtLeast(2)),
             ..ParameterChanges::default()
         };
         let current = LayoutParameters::replicated(3);
-        let changed = current.clone().changed(factor(5).then(zones.clone()).then(factor(2)));
+        let changed = current
+            .clone()
+            .changed(factor(5).then(zones.clone()).then(factor(2)));
         assert_eq!(
             changed,
             LayoutParameters {

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::SHARD_COUNT;
 
-/// Identifies the content of a node's disks between two data losses. A node whose disk was lost or replaced by an older
-/// image continues under a new incarnation, because its earlier reports no longer describe its data.
+/// Identifies the content of a node's disks between two data losses. A node whose disk was lost or
+/// replaced by an older image continues under a new incarnation, because its earlier reports no
+/// longer describe its data.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Incarnation(pub u64);
 
@@ -19,15 +20,18 @@ pub struct Tracker {
     pub released: u64,
     /// It knows that all versions below this one have retired.
     pub retired: u64,
-    /// By version: the shards for which the node holds all data of the replicas in older live versions. Versions up to
-    /// `retired` are no longer needed and are omitted.
+    /// By version: the shards for which the node holds all data of the replicas in older live
+    /// versions. Versions up to `retired` are no longer needed and are omitted.
     pub synced: BTreeMap<u64, ShardSet>,
 }
 
 impl Tracker {
-    /// Whether the node holds all data of `shard` for `version`. A comparison for a later version also counts.
+    /// Whether the node holds all data of `shard` for `version`. A comparison for a later version
+    /// also counts.
     pub fn has_synced(&self, shard: ShardIndex, version: u64) -> bool {
-        self.synced.range(version..).any(|(_, shards)| shards.contains(shard))
+        self.synced
+            .range(version..)
+            .any(|(_, shards)| shards.contains(shard))
     }
 
     /// Merges `other` into this tracker.
@@ -97,10 +101,16 @@ pub struct LayoutsInUse {
 
 impl LayoutsInUse {
     /// No request holds an older layout.
-    pub const NONE: LayoutsInUse = LayoutsInUse { newest: u64::MAX, reads_by: u64::MAX };
+    pub const NONE: LayoutsInUse = LayoutsInUse {
+        newest: u64::MAX,
+        reads_by: u64::MAX,
+    };
 
     pub fn with(self, newest: u64, reads_by: u64) -> LayoutsInUse {
-        LayoutsInUse { newest: self.newest.min(newest), reads_by: self.reads_by.min(reads_by) }
+        LayoutsInUse {
+            newest: self.newest.min(newest),
+            reads_by: self.reads_by.min(reads_by),
+        }
     }
 }
 
@@ -124,7 +134,10 @@ impl ShardSet {
 
     /// Adds all shards of `other`.
     pub fn extend_with(&mut self, other: &ShardSet) {
-        self.0.iter_mut().zip(other.0).for_each(|(word, more)| *word |= more);
+        self.0
+            .iter_mut()
+            .zip(other.0)
+            .for_each(|(word, more)| *word |= more);
     }
 
     pub fn len(&self) -> usize {
@@ -164,11 +177,18 @@ mod tests {
     /// Trackers as they arise: by joining.
     fn tracker() -> impl Strategy<Value = Tracker> {
         let numbers = (0..4_u64, 0..4_u64, 0..4_u64);
-        (numbers, btree_map(0..4_u64, shards(), 0..3)).prop_map(|((acked, released, retired), synced)| {
-            let mut tracker = Tracker::default();
-            tracker.join(&Tracker { acked, released, retired, synced });
-            tracker
-        })
+        (numbers, btree_map(0..4_u64, shards(), 0..3)).prop_map(
+            |((acked, released, retired), synced)| {
+                let mut tracker = Tracker::default();
+                tracker.join(&Tracker {
+                    acked,
+                    released,
+                    retired,
+                    synced,
+                });
+                tracker
+            },
+        )
     }
 
     fn joined(a: &Tracker, b: &Tracker) -> Tracker {
@@ -192,22 +212,37 @@ mod tests {
     fn an_equal_comparison_for_a_later_version_counts_for_the_earlier_one() {
         let shard = ShardIndex::new(3).unwrap();
         let synced = BTreeMap::from([(5, ShardSet::from_iter([shard]))]);
-        let node =
-            NodeProgress { tracker: Tracker { synced, ..Tracker::default() }, ..NodeProgress::default() };
-        assert!(node.has_synced(shard, 4) && node.has_synced(shard, 5) && !node.has_synced(shard, 6));
+        let node = NodeProgress {
+            tracker: Tracker {
+                synced,
+                ..Tracker::default()
+            },
+            ..NodeProgress::default()
+        };
+        assert!(
+            node.has_synced(shard, 4) && node.has_synced(shard, 5) && !node.has_synced(shard, 6)
+        );
         assert!(!node.has_synced(ShardIndex::new(2).unwrap(), 4));
     }
 
     fn set(shards: &[usize]) -> ShardSet {
-        shards.iter().filter_map(|index| ShardIndex::new(*index)).collect()
+        shards
+            .iter()
+            .filter_map(|index| ShardIndex::new(*index))
+            .collect()
     }
 
     #[test]
     fn a_set_holds_what_was_put_in_and_nothing_else() {
         let some = set(&[0, 63, 64, 1023]);
-        let found: Vec<usize> =
-            ShardIndex::all().filter(|shard| some.contains(*shard)).map(ShardIndex::index).collect();
-        assert_eq!((found, some.len(), some.is_empty()), (vec![0, 63, 64, 1023], 4, false));
+        let found: Vec<usize> = ShardIndex::all()
+            .filter(|shard| some.contains(*shard))
+            .map(ShardIndex::index)
+            .collect();
+        assert_eq!(
+            (found, some.len(), some.is_empty()),
+            (vec![0, 63, 64, 1023], 4, false)
+        );
         let mut both = set(&[5]);
         both.extend_with(&some);
         assert_eq!(both, set(&[0, 5, 63, 64, 1023]));
@@ -216,7 +251,10 @@ mod tests {
     #[test]
     fn the_persisted_form_never_changes() {
         let bytes = postcard::to_allocvec(&set(&[0, 7, 1023])).unwrap();
-        assert_eq!(hex::encode(&bytes), format!("8101{}80808080808080808001", "00".repeat(14)));
+        assert_eq!(
+            hex::encode(&bytes),
+            format!("8101{}80808080808080808001", "00".repeat(14))
+        );
         assert_eq!(postcard::from_bytes(&bytes), Ok(set(&[0, 7, 1023])));
     }
 }

@@ -25,7 +25,8 @@ pub struct LayoutVersion {
     pub number: u64,
     /// The version it was made from.
     pub parent: LayoutId,
-    /// How many replicas each shard has, where they lie, and how many of them reads and writes need.
+    /// How many replicas each shard has, where they lie, and how many of them reads and writes
+    /// need.
     pub parameters: LayoutParameters,
     /// Every node that has a role.
     pub roles: BTreeMap<NodeId, NodeRole>,
@@ -45,10 +46,18 @@ impl LayoutVersion {
         }
     }
 
-    /// The parameters of the next version: this version's (or `first`, before the first version) with the staged
-    /// changes.
-    pub fn next_parameters(&self, staged: ParameterChanges, first: &LayoutParameters) -> LayoutParameters {
-        let before = if self.number == 0 { first } else { &self.parameters };
+    /// The parameters of the next version: this version's (or `first`, before the first version)
+    /// with the staged changes.
+    pub fn next_parameters(
+        &self,
+        staged: ParameterChanges,
+        first: &LayoutParameters,
+    ) -> LayoutParameters {
+        let before = if self.number == 0 {
+            first
+        } else {
+            &self.parameters
+        };
         before.clone().changed(staged)
     }
 
@@ -70,25 +79,42 @@ impl LayoutVersion {
             }
         }
         let assignment = Assignment::compute(&roles, &parameters, &self.assignment)?;
-        // A zone that leads already may lose its last node: that must not block the removal of a dead site.
-        let has_storage =
-            |zone: &String| roles.values().any(|role| role.zone == *zone && role.capacity_bytes.is_some());
-        let mut named = parameters.leader_zones.difference(&self.parameters.leader_zones);
+        // A zone that leads already may lose its last node: that must not block the removal of a
+        // dead site.
+        let has_storage = |zone: &String| {
+            roles
+                .values()
+                .any(|role| role.zone == *zone && role.capacity_bytes.is_some())
+        };
+        let mut named = parameters
+            .leader_zones
+            .difference(&self.parameters.leader_zones);
         if let Some(zone) = named.find(|zone| !has_storage(zone)) {
             return Err(AssignmentError::NoSuchLeaderZone(zone.clone()));
         }
         let number = self.number + 1;
-        Ok(LayoutVersion { number, parent: self.id(), parameters, roles, assignment })
+        Ok(LayoutVersion {
+            number,
+            parent: self.id(),
+            parameters,
+            roles,
+            assignment,
+        })
     }
 
     /// The nodes that hold shards: those with a capacity.
     pub fn storage_nodes(&self) -> BTreeSet<NodeId> {
-        let storage = self.roles.iter().filter(|(_, role)| role.capacity_bytes.is_some());
+        let storage = self
+            .roles
+            .iter()
+            .filter(|(_, role)| role.capacity_bytes.is_some());
         storage.map(|(node, _)| *node).collect()
     }
 
     pub(super) fn is_in_leader_zone(&self, node: NodeId) -> bool {
-        self.roles.get(&node).is_some_and(|role| self.parameters.leader_zones.contains(&role.zone))
+        self.roles
+            .get(&node)
+            .is_some_and(|role| self.parameters.leader_zones.contains(&role.zone))
     }
 
     /// SHA-256 of the persisted form.
@@ -98,7 +124,8 @@ impl LayoutVersion {
 
     /// The bytes that are persisted and hashed.
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).expect("maps and sequences know their lengths, and a vector grows")
+        postcard::to_allocvec(self)
+            .expect("maps and sequences know their lengths, and a vector grows")
     }
 }
 
@@ -121,11 +148,16 @@ mod tests {
 
     #[test]
     fn the_same_changes_to_the_same_version_make_the_same_one() {
-        let next =
-            |zone| LayoutVersion::empty().next(&one_node(zone), LayoutParameters::replicated(1)).unwrap();
+        let next = |zone| {
+            LayoutVersion::empty()
+                .next(&one_node(zone), LayoutParameters::replicated(1))
+                .unwrap()
+        };
         assert_eq!(next("a").id(), next("a").id());
         assert_ne!(next("a").id(), next("b").id());
-        let second = next("a").next(&one_node("a"), LayoutParameters::replicated(1)).unwrap();
+        let second = next("a")
+            .next(&one_node("a"), LayoutParameters::replicated(1))
+            .unwrap();
         assert_eq!(second.parent, next("a").id());
         assert_ne!(second.id(), next("a").id());
     }
@@ -135,7 +167,9 @@ mod tests {
         let empty = Layout::new(Arc::new(LayoutVersion::empty()));
         assert!(!empty.is_assigned());
         assert!(ShardIndex::all().all(|shard| empty.replicas(shard).is_empty()));
-        let first = LayoutVersion::empty().next(&one_node("a"), LayoutParameters::replicated(1)).unwrap();
+        let first = LayoutVersion::empty()
+            .next(&one_node("a"), LayoutParameters::replicated(1))
+            .unwrap();
         let layout = Layout::new(Arc::new(first));
         assert!(layout.is_assigned());
         assert!(ShardIndex::all().all(|shard| layout.replicas(shard) == [NodeId([7; 32])]));
@@ -143,8 +177,9 @@ mod tests {
 
     #[test]
     fn the_persisted_form_never_changes() {
-        let version =
-            LayoutVersion::empty().next(&one_node("par1"), LayoutParameters::replicated(1)).unwrap();
+        let version = LayoutVersion::empty()
+            .next(&one_node("par1"), LayoutParameters::replicated(1))
+            .unwrap();
         let bytes = version.encode();
         let (head, table) = bytes.split_at(bytes.len() - SHARD_COUNT);
         let parent = hex::encode(LayoutVersion::empty().id().0);
@@ -154,6 +189,9 @@ mod tests {
             format!("01{parent}0001000001{node}0470617231018094ebdc030105666972737401{node}8008")
         );
         assert!(table.iter().all(|byte| *byte == 0));
-        assert_eq!(parent, "2c34ce1df23b838c5abf2a7f6437cca3d3067ed509ff25f11df6b11b582b51eb");
+        assert_eq!(
+            parent,
+            "2c34ce1df23b838c5abf2a7f6437cca3d3067ed509ff25f11df6b11b582b51eb"
+        );
     }
 }

@@ -27,7 +27,10 @@ fn disk() -> Arc<MemoryStore> {
 /// A control plane over a lane of its own, and what the lane reports when its store breaks.
 async fn start(
     disk: &Arc<MemoryStore>,
-) -> (Result<Control, StartError>, mpsc::UnboundedReceiver<CommitError>) {
+) -> (
+    Result<Control, StartError>,
+    mpsc::UnboundedReceiver<CommitError>,
+) {
     let (report, reported) = mpsc::unbounded_channel();
     let on_broken = Box::new(move |failure: &CommitError| report.send(failure.clone()).unwrap());
     let lane = LaneActor::start_on(&Arbiter::current(), Arc::clone(disk) as _, on_broken);
@@ -53,7 +56,10 @@ async fn started(disk: &Arc<MemoryStore>) -> Control {
 async fn founded(control: Control) -> Control {
     if !control.snapshot().layout.is_assigned() {
         control.change(stage(NODE, "here")).await.unwrap();
-        control.change(Command::ApplyLayout { version: 1 }).await.unwrap();
+        control
+            .change(Command::ApplyLayout { version: 1 })
+            .await
+            .unwrap();
     }
     control
 }
@@ -62,11 +68,20 @@ async fn founded(control: Control) -> Control {
 async fn a_change_is_in_the_snapshot_once_it_is_answered_and_survives_a_restart() {
     let disk = disk();
     let control = started(&disk).await;
-    control.change(create_bucket(BUCKET, "photos")).await.unwrap();
-    assert_eq!(control.snapshot().resolve_global("photos").unwrap().id, BUCKET);
+    control
+        .change(create_bucket(BUCKET, "photos"))
+        .await
+        .unwrap();
+    assert_eq!(
+        control.snapshot().resolve_global("photos").unwrap().id,
+        BUCKET
+    );
 
     let again = started(&disk).await;
-    assert_eq!(again.snapshot().resolve_global("photos").unwrap().id, BUCKET);
+    assert_eq!(
+        again.snapshot().resolve_global("photos").unwrap().id,
+        BUCKET
+    );
 }
 
 #[actix::test]
@@ -85,21 +100,28 @@ async fn a_full_disk_at_the_first_start_is_reported() {
     let disk = disk();
     disk.tree().fail(Some(CommitError::DiskFull));
     let error = start(&disk).await.0.unwrap_err();
-    assert!(matches!(error, StartError::Persist(PersistError::Full(CommitError::DiskFull))), "{error}");
+    assert!(
+        matches!(
+            error,
+            StartError::Persist(PersistError::Full(CommitError::DiskFull))
+        ),
+        "{error}"
+    );
 }
 
 #[actix::test]
 async fn changes_asked_for_at_once_are_all_made() {
     let control = started(&disk()).await;
-    let changes =
-        (0..20_u8).map(|n| control.change(create_bucket(BucketId([n; 32]), &format!("bucket-{n}"))));
+    let changes = (0..20_u8)
+        .map(|n| control.change(create_bucket(BucketId([n; 32]), &format!("bucket-{n}"))));
     for result in futures_util::future::join_all(changes).await {
         result.unwrap();
     }
     assert_eq!(control.snapshot().buckets().len(), 20);
 }
 
-/// Regression: a change was committed outside the lane, so the node kept serving from a failed environment.
+/// Regression: a change was committed outside the lane, so the node kept serving from a failed
+/// environment.
 #[actix::test]
 async fn a_store_that_breaks_under_a_change_is_reported_as_under_an_item() {
     let disk = disk();
@@ -108,7 +130,10 @@ async fn a_store_that_breaks_under_a_change_is_reported_as_under_an_item() {
     let eio = Failure::from(FailureCause::Io(std::io::Error::other("EIO")));
     disk.tree().fail(Some(CommitError::Broken(eio.clone())));
     let unknown = control.change(create_bucket(BUCKET, "photos")).await;
-    assert_eq!(unknown, Err(ControlError::Unknown(PersistError::Broken(eio.clone()))));
+    assert_eq!(
+        unknown,
+        Err(ControlError::Unknown(PersistError::Broken(eio.clone())))
+    );
     assert_eq!(reported.recv().await, Some(CommitError::Broken(eio)));
 
     disk.tree().fail(None);
@@ -130,7 +155,9 @@ impl Handler<PersistAll> for SlowLane {
     type Result = ();
 
     fn handle(&mut self, PersistAll(batches): PersistAll, _: &mut Context<SlowLane>) {
-        batches.into_iter().for_each(|batch| self.0.send(batch).unwrap());
+        batches
+            .into_iter()
+            .for_each(|batch| self.0.send(batch).unwrap());
     }
 }
 
@@ -140,7 +167,9 @@ async fn nothing_is_published_before_the_lane_has_stored_it() {
     let lane = LaneHandle::new(SlowLane(sender).start().recipient());
     let answer = |batch: Batch| batch.payload.send(Ok(()));
     let start = actix_rt::spawn(async move {
-        Control::start(&[], lane, NoPeers::peers(), Box::new(|_, _| ()), options(1)).await.unwrap()
+        Control::start(&[], lane, NoPeers::peers(), Box::new(|_, _| ()), options(1))
+            .await
+            .unwrap()
     });
     let secret = batches.recv().await.unwrap();
     assert!(!start.is_finished());
@@ -154,7 +183,10 @@ async fn nothing_is_published_before_the_lane_has_stored_it() {
     };
     let batch = batches.recv().await.unwrap();
     assert_eq!(batch.owner, Owner::Control);
-    assert!(batch.fence > first_fence, "a refusal of the first would not fence off the second");
+    assert!(
+        batch.fence > first_fence,
+        "a refusal of the first would not fence off the second"
+    );
     assert!(control.snapshot().staged_roles.is_empty() && !change.is_finished());
     answer(batch);
     change.await.unwrap().unwrap();

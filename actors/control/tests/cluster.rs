@@ -1,5 +1,5 @@
-//! A seeded simulation of several control planes: lost, duplicated and late messages, crashes before and after a write,
-//! clock jumps, operators at every node, and peers that forge messages.
+//! A seeded simulation of several control planes: lost, duplicated and late messages, crashes
+//! before and after a write, clock jumps, operators at every node, and peers that forge messages.
 
 use super::*;
 use crate::decree::{Ballot, Decree, DecreeMessage};
@@ -20,15 +20,18 @@ use troupe_test_kit::effort::tried;
 pub(super) enum Promise {
     Bucket(BucketId),
     KeyGone(KeyId),
-    /// A bucket was created under this name. No other bucket gets the name, as the test never removes aliases.
+    /// A bucket was created under this name. No other bucket gets the name, as the test never
+    /// removes aliases.
     Name(Alias, BucketId),
     /// The first key lost write access to this bucket. The test never grants it again.
     Denied(BucketId),
 }
 
 /// The program that nodes run unless a test installs another.
-pub(super) const OLD: FormatRange =
-    FormatRange { oldest: FormatVersion::FIRST, newest: FormatVersion::FIRST };
+pub(super) const OLD: FormatRange = FormatRange {
+    oldest: FormatVersion::FIRST,
+    newest: FormatVersion::FIRST,
+};
 
 pub(super) struct Member {
     core: ControlCore,
@@ -48,7 +51,8 @@ pub(super) struct Member {
 }
 
 impl Member {
-    /// Whether another node may lose its disk. Two nodes that lack their promises at once would wait for an operator.
+    /// Whether another node may lose its disk. Two nodes that lack their promises at once would
+    /// wait for an operator.
     fn is_fully_recovered(&self) -> bool {
         let rows = listed(&self.disk);
         !self.has_lost_data && read_acceptor(&rows).unwrap().knows_promises(u64::MAX)
@@ -118,7 +122,8 @@ impl Cluster {
     }
 
     fn start(&mut self, node: NodeId, disk: StoredRows, clock_ms: i64, has_lost_data: bool) {
-        let mut core = ControlCore::load(node, LayoutParameters::replicated(1), &listed(&disk)).unwrap();
+        let mut core =
+            ControlCore::load(node, LayoutParameters::replicated(1), &listed(&disk)).unwrap();
         core = core.of_program(self.programs.get(&node).copied().unwrap_or(OLD));
         if let Some(key) = self.node_keys.get(&node) {
             core = core.signing_with(key);
@@ -141,7 +146,14 @@ impl Cluster {
         self.members.insert(node, member);
         let token_key = [number(node); 32];
         let incarnation = Incarnation(u64::from(number(node)));
-        self.step(node, Event::Start { token_key, incarnation, has_peers: true });
+        self.step(
+            node,
+            Event::Start {
+                token_key,
+                incarnation,
+                has_peers: true,
+            },
+        );
         self.step(node, Event::DataIntact(!has_lost_data));
         self.link(node, true);
         self.provision(node);
@@ -149,7 +161,11 @@ impl Cluster {
 
     /// Starts a node that signs layout versions, with its clock `clock_ms` ahead.
     pub(super) fn add(&mut self, key: [u8; 32], clock_ms: i64) -> NodeId {
-        let node = NodeId(ed25519_dalek::SigningKey::from_bytes(&key).verifying_key().to_bytes());
+        let node = NodeId(
+            ed25519_dalek::SigningKey::from_bytes(&key)
+                .verifying_key()
+                .to_bytes(),
+        );
         self.node_keys.insert(node, key);
         self.start(node, StoredRows::default(), clock_ms, false);
         node
@@ -158,41 +174,99 @@ impl Cluster {
     /// Submits a command to a node and runs the cluster long enough to apply it.
     pub(super) fn command(&mut self, node: NodeId, command: Command) {
         self.next += 1;
-        self.step(node, Event::Command { request: RequestId(self.next), command });
+        self.step(
+            node,
+            Event::Command {
+                request: RequestId(self.next),
+                command,
+            },
+        );
         self.rest(3);
     }
 
     /// Sends a message in the name of `from`, without its core.
     pub(super) fn forge(&mut self, from: NodeId, to: NodeId, message: ControlMessage) {
-        let cluster = read_position(&listed(&self.members[&to].disk)).unwrap().cluster;
-        self.messages.push((from, to, Envelope { cluster, decided: 0, decreed: 0, wall_ms: 0, message }));
+        let cluster = read_position(&listed(&self.members[&to].disk))
+            .unwrap()
+            .cluster;
+        self.messages.push((
+            from,
+            to,
+            Envelope {
+                cluster,
+                decided: 0,
+                decreed: 0,
+                wall_ms: 0,
+                message,
+            },
+        ));
     }
 
-    /// The three messages that can carry a change of `from` to `to`: gossip, a chosen decree, a proposal.
-    pub(super) fn carriers(&self, from: NodeId, to: NodeId, change: &ControlState) -> [ControlMessage; 3] {
-        let number = read_position(&listed(&self.members[&to].disk)).unwrap().decided + 1;
-        let decree = Decree { number, founders: BTreeSet::new(), rows: change.to_rows() };
-        let ballot = Ballot { round: 1 << 40, node: from };
+    /// The three messages that can carry a change of `from` to `to`: gossip, a chosen decree, a
+    /// proposal.
+    pub(super) fn carriers(
+        &self,
+        from: NodeId,
+        to: NodeId,
+        change: &ControlState,
+    ) -> [ControlMessage; 3] {
+        let number = read_position(&listed(&self.members[&to].disk))
+            .unwrap()
+            .decided
+            + 1;
+        let decree = Decree {
+            number,
+            founders: BTreeSet::new(),
+            rows: change.to_rows(),
+        };
+        let ballot = Ballot {
+            round: 1 << 40,
+            node: from,
+        };
         [
-            ControlMessage::Rows { is_broadcast: true, rows: change.to_rows(), whole: None },
-            ControlMessage::Decided { change: None, decree: decree.clone() },
-            ControlMessage::Decree(DecreeMessage::Accept { ballot, decree: Box::new(decree) }),
+            ControlMessage::Rows {
+                is_broadcast: true,
+                rows: change.to_rows(),
+                whole: None,
+            },
+            ControlMessage::Decided {
+                change: None,
+                decree: decree.clone(),
+            },
+            ControlMessage::Decree(DecreeMessage::Accept {
+                ballot,
+                decree: Box::new(decree),
+            }),
         ]
     }
 
-    /// A node without a role forges an admin token, and a node with a role sets an alias with the highest possible
-    /// stamp.
+    /// A node without a role forges an admin token, and a node with a role sets an alias with the
+    /// highest possible stamp.
     fn attack(&mut self, from: NodeId) {
         let to = self.any_member();
         let mut change = ControlState::default();
         if self.strangers.contains(&from) {
             change.admin_tokens.insert(FORGED_TOKEN, Lifetime::Deleted);
-            self.forge(from, to, ControlMessage::Wanted { buckets: (0..=u8::MAX).collect(), asked_ms: None });
+            self.forge(
+                from,
+                to,
+                ControlMessage::Wanted {
+                    buckets: (0..=u8::MAX).collect(),
+                    asked_ms: None,
+                },
+            );
         } else {
             let name = alias(&format!("name-{}", self.random.random_range(0..4)));
-            change
-                .global_aliases
-                .insert(name, Latest::new(Stamp { time_ms: u64::MAX, node: from }, Some(BUCKET)));
+            change.global_aliases.insert(
+                name,
+                Latest::new(
+                    Stamp {
+                        time_ms: u64::MAX,
+                        node: from,
+                    },
+                    Some(BUCKET),
+                ),
+            );
         }
         let message = self.carriers(from, to, &change)[self.random.random_range(0..3)].clone();
         self.forge(from, to, message);
@@ -202,9 +276,19 @@ impl Cluster {
     fn provision(&mut self, node: NodeId) {
         self.next += 1;
         let bucket = Some((alias(DEFAULT_BUCKET), self.fresh_bucket()));
-        let key = Some((DEFAULT_KEY, SecretKey::from_random([9; 32]), "default".parse().unwrap()));
+        let key = Some((
+            DEFAULT_KEY,
+            SecretKey::from_random([9; 32]),
+            "default".parse().unwrap(),
+        ));
         let command = Command::Provision { bucket, key };
-        self.step(node, Event::Command { request: RequestId(self.next), command });
+        self.step(
+            node,
+            Event::Command {
+                request: RequestId(self.next),
+                command,
+            },
+        );
     }
 
     fn fresh_bucket(&self) -> BucketId {
@@ -223,7 +307,8 @@ impl Cluster {
     }
 
     fn is_cut(&self, one: NodeId, other: NodeId) -> bool {
-        self.cut_off.is_some_and(|node| node == one || node == other)
+        self.cut_off
+            .is_some_and(|node| node == one || node == other)
     }
 
     /// Partitions one node from the others, and reconnects the previous one.
@@ -232,11 +317,18 @@ impl Cluster {
         before.into_iter().for_each(|node| self.link(node, true));
         node.into_iter().for_each(|node| self.link(node, false));
         let messages = std::mem::take(&mut self.messages);
-        self.messages = messages.into_iter().filter(|(from, to, _)| !self.is_cut(*from, *to)).collect();
+        self.messages = messages
+            .into_iter()
+            .filter(|(from, to, _)| !self.is_cut(*from, *to))
+            .collect();
     }
 
     pub(super) fn others(&self, node: NodeId) -> Vec<NodeId> {
-        self.members.keys().filter(|other| **other != node).copied().collect()
+        self.members
+            .keys()
+            .filter(|other| **other != node)
+            .copied()
+            .collect()
     }
 
     fn any_member(&mut self) -> NodeId {
@@ -245,7 +337,9 @@ impl Cluster {
     }
 
     pub(super) fn step(&mut self, node: NodeId, event: Event) {
-        let Some(member) = self.members.get_mut(&node) else { return };
+        let Some(member) = self.members.get_mut(&node) else {
+            return;
+        };
         let mut has_changed = matches!(event, Event::Persisted);
         let now_ms = 1_700_000_000_000 + member.clock_ms + i64::try_from(member.uptime_ms).unwrap();
         for effect in member.core.step(WallMs(now_ms.unsigned_abs()), event) {
@@ -255,17 +349,24 @@ impl Cluster {
                     member.raising = raise_to;
                 }
                 Effect::Publish(snapshot) => {
-                    let durable =
-                        member.stored.get_or_init(|| ControlState::from_rows(&listed(&member.disk)).unwrap());
+                    let durable = member
+                        .stored
+                        .get_or_init(|| ControlState::from_rows(&listed(&member.disk)).unwrap());
                     let known: BTreeSet<BucketId> = durable.buckets.keys().copied().collect();
                     let layout = durable.layouts.keys().next_back().copied().unwrap_or(0);
-                    let is_durable = snapshot.buckets().iter().all(|bucket| known.contains(&bucket.id))
+                    let is_durable = snapshot
+                        .buckets()
+                        .iter()
+                        .all(|bucket| known.contains(&bucket.id))
                         && snapshot.layout.version().number <= layout;
                     if !is_durable {
                         self.broken = Some("published, not durable".to_owned());
                     }
                 }
-                Effect::Answer { request, result: Ok(()) } => {
+                Effect::Answer {
+                    request,
+                    result: Ok(()),
+                } => {
                     self.promises.extend(member.asked.remove(&request));
                     has_changed = true;
                 }
@@ -273,12 +374,20 @@ impl Cluster {
                 Effect::Report(status) => member.readiness = status.readiness,
                 Effect::Send { to, envelope } => {
                     if let ControlMessage::Decided { decree, .. } = &envelope.message
-                        && self.chosen.entry(decree.number).or_insert_with(|| decree.clone()) != decree
+                        && self
+                            .chosen
+                            .entry(decree.number)
+                            .or_insert_with(|| decree.clone())
+                            != decree
                     {
-                        self.broken = Some(format!("two decrees with the number {}", decree.number));
+                        self.broken =
+                            Some(format!("two decrees with the number {}", decree.number));
                     }
-                    let is_cut = self.cut_off.is_some_and(|cut_off| cut_off == node || cut_off == to);
-                    self.messages.extend((!is_cut).then_some((node, to, envelope)));
+                    let is_cut = self
+                        .cut_off
+                        .is_some_and(|cut_off| cut_off == node || cut_off == to);
+                    self.messages
+                        .extend((!is_cut).then_some((node, to, envelope)));
                 }
             }
         }
@@ -297,24 +406,37 @@ impl Cluster {
         self.broken = self.broken.take().or(found);
     }
 
-    /// No number has two versions, no name two owners, and what was promised is durable at a majority.
+    /// No number has two versions, no name two owners, and what was promised is durable at a
+    /// majority.
     fn violation(&self) -> Option<String> {
         let mut versions = BTreeMap::new();
-        let states: BTreeMap<NodeId, &ControlState> =
-            self.members.keys().map(|node| (*node, self.state(*node))).collect();
+        let states: BTreeMap<NodeId, &ControlState> = self
+            .members
+            .keys()
+            .map(|node| (*node, self.state(*node)))
+            .collect();
         for (number, version) in states.values().flat_map(|state| &state.layouts) {
-            if versions.insert(*number, version).is_some_and(|other| other != version) {
+            if versions
+                .insert(*number, version)
+                .is_some_and(|other| other != version)
+            {
                 return Some(format!("two versions with the number {number}"));
             }
         }
-        if states.values().any(|state| state.admin_tokens.contains_key(&FORGED_TOKEN)) {
+        if states
+            .values()
+            .any(|state| state.admin_tokens.contains_key(&FORGED_TOKEN))
+        {
             return Some("a node without a role made a change".to_owned());
         }
         let mut of_strangers = self.strangers.iter().filter_map(|node| states.get(node));
         if of_strangers.any(|state| !state.keys.is_empty() || !state.buckets.is_empty()) {
             return Some("a node without a role holds keys or buckets".to_owned());
         }
-        let voters = states.values().max_by_key(|state| state.electorate).map(|state| state.voters());
+        let voters = states
+            .values()
+            .max_by_key(|state| state.electorate)
+            .map(|state| state.voters());
         let voters = voters.unwrap_or_default();
         let forgets = |node: &NodeId| self.members[node].has_lost_data;
         self.promises.iter().find_map(|promise| {
@@ -367,17 +489,26 @@ impl Cluster {
     /// Kills a node and starts it with `program`, unless that refuses the store.
     pub(super) fn install(&mut self, node: NodeId, program: FormatRange) {
         let Some(member) = self.end(node) else { return };
-        if self.raised.get(&node).is_none_or(|store| program.contains(*store)) {
+        if self
+            .raised
+            .get(&node)
+            .is_none_or(|store| program.contains(*store))
+        {
             self.programs.insert(node, program);
         }
         self.start(node, member.disk, member.clock_ms, member.has_lost_data);
     }
 
     fn crash(&mut self, node: NodeId) {
-        let Some(mut member) = self.end(node) else { return };
+        let Some(mut member) = self.end(node) else {
+            return;
+        };
         if self.random.random_bool(0.5) {
-            self.raised.extend(member.raising.map(|version| (node, version)));
-            member.disk.extend(member.writing.take().into_iter().flatten());
+            self.raised
+                .extend(member.raising.map(|version| (node, version)));
+            member
+                .disk
+                .extend(member.writing.take().into_iter().flatten());
         }
         self.start(node, member.disk, member.clock_ms, member.has_lost_data);
     }
@@ -386,15 +517,29 @@ impl Cluster {
     pub(super) fn lose_disk(&mut self, node: NodeId) {
         let Some(member) = self.end(node) else { return };
         self.raised.remove(&node);
-        self.start(node, StoredRows::default(), member.clock_ms, !self.strangers.contains(&node));
+        self.start(
+            node,
+            StoredRows::default(),
+            member.clock_ms,
+            !self.strangers.contains(&node),
+        );
     }
 
     /// Kills a process and drops its messages in flight.
     pub(super) fn end(&mut self, node: NodeId) -> Option<Member> {
         let member = self.members.remove(&node)?;
         let others: Vec<NodeId> = self.members.keys().copied().collect();
-        others.into_iter().for_each(|peer| self.step(peer, Event::Link { peer: node, is_up: false }));
-        self.messages.retain(|(from, to, _)| *from != node && *to != node);
+        others.into_iter().for_each(|peer| {
+            self.step(
+                peer,
+                Event::Link {
+                    peer: node,
+                    is_up: false,
+                },
+            )
+        });
+        self.messages
+            .retain(|(from, to, _)| *from != node && *to != node);
         Some(member)
     }
 
@@ -416,9 +561,12 @@ impl Cluster {
     fn disk(&mut self, node: NodeId, may_fail: bool) {
         let fails = may_fail && self.random.random_bool(0.1);
         let member = self.members.get_mut(&node).unwrap();
-        let Some(rows) = member.writing.take_if(|_| self.stalled != Some(node)) else { return };
+        let Some(rows) = member.writing.take_if(|_| self.stalled != Some(node)) else {
+            return;
+        };
         // The raise is a transaction of its own, and stays if the rows are refused.
-        self.raised.extend(member.raising.take().map(|version| (node, version)));
+        self.raised
+            .extend(member.raising.take().map(|version| (node, version)));
         if fails {
             let full = PersistError::Full(CommitError::DiskFull);
             return self.step(node, Event::PersistFailed(full));
@@ -449,44 +597,89 @@ impl Cluster {
         self.next += 1;
         let request = RequestId(self.next);
         let key = KeyId::from_random([self.random.random_range(0..4); 12]);
-        let next = self.state(node).layouts.keys().next_back().copied().unwrap_or(0) + 1;
+        let next = self
+            .state(node)
+            .layouts
+            .keys()
+            .next_back()
+            .copied()
+            .unwrap_or(0)
+            + 1;
         let zone = self.next.to_string();
         let id = self.fresh_bucket();
         let (command, promise) = match self.random.random_range(0..10) {
             0 => {
-                let create = Command::CreateBucket { id, global_alias: None, local_alias: None };
+                let create = Command::CreateBucket {
+                    id,
+                    global_alias: None,
+                    local_alias: None,
+                };
                 (create, Some(Promise::Bucket(id)))
             }
             1..3 => {
                 let name = alias(&format!("name-{}", self.random.random_range(0..4)));
-                (create_bucket(id, name.as_str()), Some(Promise::Name(name, id)))
+                (
+                    create_bucket(id, name.as_str()),
+                    Some(Promise::Name(name, id)),
+                )
             }
             3 => (create_key(key, "key"), None),
             4 => (Command::DeleteKey { id: key }, Some(Promise::KeyGone(key))),
             5 => {
-                let target =
-                    self.state(node).global_aliases.get(&alias(DEFAULT_BUCKET)).and_then(|t| *t.get());
+                let target = self
+                    .state(node)
+                    .global_aliases
+                    .get(&alias(DEFAULT_BUCKET))
+                    .and_then(|t| *t.get());
                 let Some(id) = target else { return };
-                let permissions = Permissions { write: true, ..Permissions::default() };
-                (Command::Deny { key: DEFAULT_KEY, id, permissions }, Some(Promise::Denied(id)))
+                let permissions = Permissions {
+                    write: true,
+                    ..Permissions::default()
+                };
+                (
+                    Command::Deny {
+                        key: DEFAULT_KEY,
+                        id,
+                        permissions,
+                    },
+                    Some(Promise::Denied(id)),
+                )
             }
             6 => {
-                let role = NodeRole { zone, capacity_bytes: Some(1_000_000), tags: Vec::new() };
+                let role = NodeRole {
+                    zone,
+                    capacity_bytes: Some(1_000_000),
+                    tags: Vec::new(),
+                };
                 let founders = self.members.keys().filter(|node| number(**node) < 100);
-                let roles = founders.map(|node| (*node, StagedRole::Assign(role.clone()))).collect();
-                (Command::StageLayout { roles, parameters: None }, None)
+                let roles = founders
+                    .map(|node| (*node, StagedRole::Assign(role.clone())))
+                    .collect();
+                (
+                    Command::StageLayout {
+                        roles,
+                        parameters: None,
+                    },
+                    None,
+                )
             }
             _ => (Command::ApplyLayout { version: next }, None),
         };
         let member = self.members.get_mut(&node).unwrap();
-        member.asked.extend(promise.map(|promise| (request, promise)));
+        member
+            .asked
+            .extend(promise.map(|promise| (request, promise)));
         self.step(node, Event::Command { request, command });
     }
 
     /// Founds the cluster without faults.
     pub(super) fn found(&mut self) {
         let loss = self.loss;
-        while self.members.keys().any(|node| self.state(*node).layouts.is_empty()) {
+        while self
+            .members
+            .keys()
+            .any(|node| self.state(*node).layouts.is_empty())
+        {
             self.operate(NodeId([1; 32]));
             self.rest(1);
         }
@@ -495,7 +688,9 @@ impl Cluster {
 
     /// Advances the time without running any node.
     pub(super) fn sleep(&mut self, time_ms: u64) {
-        self.members.values_mut().for_each(|member| member.uptime_ms += time_ms);
+        self.members
+            .values_mut()
+            .for_each(|member| member.uptime_ms += time_ms);
     }
 
     /// Runs for `seconds` without faults.
@@ -508,7 +703,9 @@ impl Cluster {
                 self.tick(node);
             }
             for _ in 0..5_000 {
-                if self.messages.is_empty() && self.members.values().all(|member| member.writing.is_none()) {
+                if self.messages.is_empty()
+                    && self.members.values().all(|member| member.writing.is_none())
+                {
                     break;
                 }
                 let nodes: Vec<NodeId> = self.members.keys().copied().collect();
@@ -522,10 +719,13 @@ impl Cluster {
     pub(super) fn serving(&self) -> BTreeMap<NodeId, ControlState> {
         let serves = |member: &Member| member.readiness.serves(member.uptime_ms);
         let serving = self.members.iter().filter(|(_, member)| serves(member));
-        serving.map(|(node, _)| (*node, self.state(*node).clone())).collect()
+        serving
+            .map(|(node, _)| (*node, self.state(*node).clone()))
+            .collect()
     }
 
-    /// Ends all faults. After a while all nodes hold the same state, including every acknowledged change.
+    /// Ends all faults. After a while all nodes hold the same state, including every acknowledged
+    /// change.
     pub(super) fn calm(&mut self) {
         self.rest(15);
         let asked = self.promises.len() + self.members.len() - self.strangers.len();
@@ -533,10 +733,14 @@ impl Cluster {
             self.create_bucket_at(node);
         }
         self.rest(8);
-        if self.members.keys().all(|node| !self.state(*node).layouts.is_empty())
+        if self
+            .members
+            .keys()
+            .all(|node| !self.state(*node).layouts.is_empty())
             && self.promises.len() < asked
         {
-            self.broken.get_or_insert("a change is not made although everything works".to_owned());
+            self.broken
+                .get_or_insert("a change is not made although everything works".to_owned());
         }
         let found = self.difference();
         self.broken = self.broken.take().or(found);
@@ -548,24 +752,40 @@ impl Cluster {
         let id = self.fresh_bucket();
         let member = self.members.get_mut(&node).unwrap();
         member.asked.insert(request, Promise::Bucket(id));
-        let command = Command::CreateBucket { id, global_alias: None, local_alias: None };
+        let command = Command::CreateBucket {
+            id,
+            global_alias: None,
+            local_alias: None,
+        };
         self.step(node, Event::Command { request, command });
     }
 
     fn difference(&self) -> Option<String> {
-        let with_role = self.members.keys().filter(|node| !self.strangers.contains(node));
+        let with_role = self
+            .members
+            .keys()
+            .filter(|node| !self.strangers.contains(node));
         let states: Vec<&ControlState> = with_role.map(|node| self.state(*node)).collect();
         let rows: BTreeSet<Row> = states.iter().flat_map(|state| state.to_rows()).collect();
-        let is_everywhere =
-            |(key, value): &Row| states.iter().all(|state| state.to_row(key).as_ref() == Some(value));
+        let is_everywhere = |(key, value): &Row| {
+            states
+                .iter()
+                .all(|state| state.to_row(key).as_ref() == Some(value))
+        };
         if let Some((key, _)) = rows.iter().find(|row| !is_everywhere(row)) {
             return Some(format!("the nodes differ in {}", hex::encode(key)));
         }
-        if self.strangers.iter().any(|node| self.state(*node).current_layout() != states[0].current_layout())
+        if self
+            .strangers
+            .iter()
+            .any(|node| self.state(*node).current_layout() != states[0].current_layout())
         {
             return Some("a node without a role lacks the layout".to_owned());
         }
-        let lost = self.promises.iter().find(|promise| !is_kept(states[0], promise));
+        let lost = self
+            .promises
+            .iter()
+            .find(|promise| !is_kept(states[0], promise));
         lost.map(|lost| format!("{lost:?} is lost"))
     }
 }
@@ -574,7 +794,9 @@ pub(super) fn is_kept(state: &ControlState, promise: &Promise) -> bool {
     match promise {
         Promise::Bucket(id) => state.buckets.contains_key(id),
         Promise::KeyGone(id) => state.keys.get(id) == Some(&Lifetime::Deleted),
-        Promise::Name(name, id) => state.global_aliases.get(name).map(Latest::get) == Some(&Some(*id)),
+        Promise::Name(name, id) => {
+            state.global_aliases.get(name).map(Latest::get) == Some(&Some(*id))
+        }
         Promise::Denied(id) => {
             let permissions = state.permissions.get(&(DEFAULT_KEY, *id));
             permissions.is_some_and(|permissions| !permissions.get().write)
@@ -604,10 +826,16 @@ fn run(seed: u64, steps: usize, is_calmed: bool) -> RunSummary {
     if cluster.broken.is_none() && is_calmed {
         cluster.calm();
     }
-    let version =
-        cluster.members.keys().filter_map(|node| cluster.state(*node).layouts.keys().next_back().copied());
+    let version = cluster
+        .members
+        .keys()
+        .filter_map(|node| cluster.state(*node).layouts.keys().next_back().copied());
     let version = version.max().unwrap_or(0);
-    RunSummary { broken: cluster.broken, promises: cluster.promises.len(), version }
+    RunSummary {
+        broken: cluster.broken,
+        promises: cluster.promises.len(),
+        version,
+    }
 }
 
 #[test]
@@ -620,11 +848,14 @@ fn nodes_agree_in_the_end_and_keep_what_they_promised() {
         promises += summary.promises;
         versions += summary.version;
     }
-    assert!(promises > tried(40, 4) && versions > tried(9, 0), "{promises} promises, {versions} versions");
+    assert!(
+        promises > tried(40, 4) && versions > tried(9, 0),
+        "{promises} promises, {versions} versions"
+    );
 }
 
-/// Three nodes get a command each, `apart` steps of 50 ms after one another. A message takes one step, and a write
-/// `flush` steps. Returns how many commands succeed.
+/// Three nodes get a command each, `apart` steps of 50 ms after one another. A message takes one
+/// step, and a write `flush` steps. Returns how many commands succeed.
 fn compete(seed: u64, apart: u64, flush: u64) -> usize {
     const TICK: u64 = CONTROL_TICK_MS / 50;
     let mut cluster = Cluster::new(seed, 3);
@@ -663,7 +894,11 @@ fn compete(seed: u64, apart: u64, flush: u64) -> usize {
 fn commands_at_distant_nodes_with_slow_disks_do_not_starve_each_other() {
     for flush in [2, 5] {
         for apart in (0..20).step_by(tried(1, 7)) {
-            assert_eq!(compete(apart, apart, flush), 3, "{apart} apart, a flush of {flush}");
+            assert_eq!(
+                compete(apart, apart, flush),
+                3,
+                "{apart} apart, a flush of {flush}"
+            );
         }
     }
 }
@@ -684,6 +919,9 @@ fn every_control_plane_mutation_is_detected() {
         turn_on(Some(mutation));
         let found = (0..400).find(|seed| run(*seed, 3_000, false).broken.is_some());
         turn_on(None);
-        println!("{mutation:?}: seed {}", found.unwrap_or_else(|| panic!("{mutation:?} is not detected")));
+        println!(
+            "{mutation:?}: seed {}",
+            found.unwrap_or_else(|| panic!("{mutation:?} is not detected"))
+        );
     }
 }

@@ -12,13 +12,24 @@ use troupe_base::ids::ShardIndex;
 fn check(delta: ControlState, key: &str, value: &str) {
     let stamp = format!("e807{}", "aa".repeat(32));
     let bucket = "22".repeat(32);
-    let expand = |text: &str| text.replace('S', &stamp).replace('B', &bucket).replace([' ', '\n'], "");
-    let rows: Vec<_> = delta.to_rows().iter().map(|(k, v)| (hex::encode(k), hex::encode(v))).collect();
+    let expand = |text: &str| {
+        text.replace('S', &stamp)
+            .replace('B', &bucket)
+            .replace([' ', '\n'], "")
+    };
+    let rows: Vec<_> = delta
+        .to_rows()
+        .iter()
+        .map(|(k, v)| (hex::encode(k), hex::encode(v)))
+        .collect();
     assert_eq!(rows, [(expand(key), expand(value))]);
     assert_eq!(ControlState::from_rows(&delta.to_rows()), Ok(delta));
 }
 
-const AT: Stamp = Stamp { time_ms: 1_000, node: NODE };
+const AT: Stamp = Stamp {
+    time_ms: 1_000,
+    node: NODE,
+};
 
 fn with(change: impl FnOnce(&mut ControlState)) -> ControlState {
     let mut delta = ControlState::default();
@@ -28,7 +39,10 @@ fn with(change: impl FnOnce(&mut ControlState)) -> ControlState {
 
 #[test]
 fn the_clusters_secret() {
-    let secrets = Secrets::from_iter([ClusterSecret { drawn: AT, token_key: [9; 32] }]);
+    let secrets = Secrets::from_iter([ClusterSecret {
+        drawn: AT,
+        token_key: [9; 32],
+    }]);
     let value = format!("01 S {}", "09".repeat(32));
     check(with(|d| d.secrets = secrets), "0e e3d9121c416d5f39", &value);
 }
@@ -43,35 +57,65 @@ fn a_bucket_alive_and_deleted() {
         expose_headers: Vec::new(),
         max_age_seconds: Some(60),
     };
-    let bucket = BucketState { created_ms: 1_000, cors_rules: Latest::new(AT, vec![rule]) };
+    let bucket = BucketState {
+        created_ms: 1_000,
+        cors_rules: Latest::new(AT, vec![rule]),
+    };
     check(
         with(|d| _ = d.buckets.insert(BUCKET, Lifetime::Live(bucket))),
         "02 B",
         "01 00 e807 S 01 00 01 01 2a 01 03 474554 00 00 01 3c",
     );
-    check(with(|d| _ = d.buckets.insert(BUCKET, Lifetime::Deleted)), "02 B", "01 01");
+    check(
+        with(|d| _ = d.buckets.insert(BUCKET, Lifetime::Deleted)),
+        "02 B",
+        "01 01",
+    );
 }
 
 #[test]
 fn a_bucket_that_is_about_to_be_deleted() {
-    check(with(|d| _ = d.closing.insert(BUCKET, Latest::new(AT, crate::Closing::Closed))), "0f B", "01 S 01");
+    check(
+        with(|d| {
+            _ = d
+                .closing
+                .insert(BUCKET, Latest::new(AT, crate::Closing::Closed))
+        }),
+        "0f B",
+        "01 S 01",
+    );
     let deleted = crate::Closing::Deleted(crate::BucketNames {
         global: vec!["abc".parse().unwrap()],
         local: Vec::new(),
     });
-    check(with(|d| _ = d.closing.insert(BUCKET, Latest::new(AT, deleted))), "0f B", "01 S 02 01 03616263 00");
+    check(
+        with(|d| _ = d.closing.insert(BUCKET, Latest::new(AT, deleted))),
+        "0f B",
+        "01 S 02 01 03616263 00",
+    );
 }
 
 #[test]
 fn the_quotas_of_a_bucket() {
-    let quotas = crate::Quotas { bytes_max: Some(1_000), items_max: None };
-    check(with(|d| _ = d.quotas.insert(BUCKET, Latest::new(AT, quotas))), "10 B", "01 S 01 e807 00");
+    let quotas = crate::Quotas {
+        bytes_max: Some(1_000),
+        items_max: None,
+    };
+    check(
+        with(|d| _ = d.quotas.insert(BUCKET, Latest::new(AT, quotas))),
+        "10 B",
+        "01 S 01 e807 00",
+    );
 }
 
 #[test]
 fn aliases_global_and_local() {
     let target = Latest::new(AT, Some(BUCKET));
-    check(with(|d| _ = d.global_aliases.insert(alias("abc"), target.clone())), "03 03616263", "01 S 01 B");
+    check(
+        with(|d| _ = d.global_aliases.insert(alias("abc"), target.clone())),
+        "03 03616263",
+        "01 S 01 B",
+    );
     check(
         with(|d| _ = d.global_aliases.insert(alias("abc"), Latest::new(AT, None))),
         "03 03616263",
@@ -103,13 +147,20 @@ fn an_access_key() {
 #[test]
 fn the_limits_and_a_revocation_of_a_key() {
     let key = "11".repeat(12);
-    let limits = Limits { bytes_per_second: std::num::NonZeroU64::new(1_000), ..Limits::default() };
+    let limits = Limits {
+        bytes_per_second: std::num::NonZeroU64::new(1_000),
+        ..Limits::default()
+    };
     check(
         with(|d| _ = d.key_limits.insert(KEY, Latest::new(AT, limits))),
         &format!("17 {key}"),
         "01 S 00 01 e807 00",
     );
-    check(ControlState::revoking(Some(KEY), 300), &format!("18 01 {key}"), "01 ac02");
+    check(
+        ControlState::revoking(Some(KEY), 300),
+        &format!("18 01 {key}"),
+        "01 ac02",
+    );
     check(ControlState::revoking(None, 300), "18 00", "01 ac02");
 }
 
@@ -119,11 +170,18 @@ fn a_permission() {
         let read = Latest::new(AT, read);
         let write = Latest::new(AT, write);
         let owner = Latest::new(AT, true);
-        with(|d| _ = d.permissions.insert((KEY, BUCKET), PermissionState { read, write, owner }))
+        with(|d| {
+            _ = d
+                .permissions
+                .insert((KEY, BUCKET), PermissionState { read, write, owner })
+        })
     };
     let prefix = || troupe_base::ids::PartitionKey::new("u/").unwrap();
     check(
-        permission(ItemPermission::AllowedWithin(prefix()), ItemPermission::DeniedWithin(prefix())),
+        permission(
+            ItemPermission::AllowedWithin(prefix()),
+            ItemPermission::DeniedWithin(prefix()),
+        ),
         &format!("06 {} B", "11".repeat(12)),
         "01 S 02 02 752f S 03 02 752f S 01",
     );
@@ -145,19 +203,35 @@ fn an_admin_token() {
         creators: vec![AdminTokenId([4; 12])],
     };
     check(
-        with(|d| _ = d.admin_tokens.insert(AdminTokenId([5; 12]), Lifetime::Live(token))),
+        with(|d| {
+            _ = d
+                .admin_tokens
+                .insert(AdminTokenId([5; 12]), Lifetime::Live(token))
+        }),
         &format!("07 {}", "05".repeat(12)),
-        &format!("01 00 {} e807 S 01 74 S 00 S 01 01 2a 01 {}", "06".repeat(32), "04".repeat(12)),
+        &format!(
+            "01 00 {} e807 S 01 74 S 00 S 01 01 2a 01 {}",
+            "06".repeat(32),
+            "04".repeat(12)
+        ),
     );
 }
 
 #[test]
 fn staged_layout_changes() {
-    let role = NodeRole { zone: "z".to_owned(), capacity_bytes: None, tags: vec!["t".to_owned()] };
+    let role = NodeRole {
+        zone: "z".to_owned(),
+        capacity_bytes: None,
+        tags: vec!["t".to_owned()],
+    };
     let stage = |change| with(|d| _ = d.staged_roles.insert(NODE, Latest::new(AT, change)));
     let key = format!("09 {}", "aa".repeat(32));
     check(stage(StagedRole::Unchanged), &key, "01 S 00");
-    check(stage(StagedRole::Assign(role)), &key, "01 S 01 01 7a 00 01 01 74");
+    check(
+        stage(StagedRole::Assign(role)),
+        &key,
+        "01 S 01 01 7a 00 01 01 74",
+    );
     check(stage(StagedRole::Remove), &key, "01 S 02");
     let parameters = ParameterChanges {
         zone_redundancy: Some(ZoneRedundancy::AtLeast(2)),
@@ -166,8 +240,16 @@ fn staged_layout_changes() {
         leader_zones: Some(["z".to_owned()].into()),
     };
     let stage = |changes| with(|d| d.staged_parameters = Some(Latest::new(AT, changes)));
-    check(stage(parameters), "0a", "01 01 S 01 01 02 01 03 01 01 01 01 01 7a");
-    check(stage(ParameterChanges::default()), "0a", "01 01 S 00 00 00 00");
+    check(
+        stage(parameters),
+        "0a",
+        "01 01 S 01 01 02 01 03 01 01 01 01 01 7a",
+    );
+    check(
+        stage(ParameterChanges::default()),
+        "0a",
+        "01 01 S 00 00 00 00",
+    );
 }
 
 #[test]
@@ -180,47 +262,88 @@ fn how_far_nodes_are_with_a_layout() {
         "01 S 07",
     );
     let shards = ShardSet::from_iter(ShardIndex::new(0));
-    let tracker = Tracker { acked: 4, released: 3, retired: 2, synced: [(4, shards)].into() };
+    let tracker = Tracker {
+        acked: 4,
+        released: 3,
+        retired: 2,
+        synced: [(4, shards)].into(),
+    };
     check(
         with(|d| _ = d.trackers.insert((NODE, incarnation), tracker)),
         &format!("0c {node} 07"),
         &format!("01 04 03 02 01 04 01 {}", "00".repeat(15)),
     );
-    let skipped = Skipped { acked: 4, synced: 3 };
-    check(with(|d| _ = d.skipped.insert(NODE, skipped)), &format!("0d {node}"), "01 04 03");
-    check(with(|d| d.withdrawn = Some(Latest::new(AT, Some(2)))), "14", "01 01 S 01 02");
+    let skipped = Skipped {
+        acked: 4,
+        synced: 3,
+    };
+    check(
+        with(|d| _ = d.skipped.insert(NODE, skipped)),
+        &format!("0d {node}"),
+        "01 04 03",
+    );
+    check(
+        with(|d| d.withdrawn = Some(Latest::new(AT, Some(2)))),
+        "14",
+        "01 01 S 01 02",
+    );
 }
 
 #[test]
 fn a_row_of_a_newer_version_is_refused_rather_than_misread() {
     let refusal = |key: &[u8], value: &[u8]| {
-        ControlState::from_rows(&[(key.to_vec(), value.to_vec())]).unwrap_err().to_string()
+        ControlState::from_rows(&[(key.to_vec(), value.to_vec())])
+            .unwrap_err()
+            .to_string()
     };
-    assert_eq!(refusal(&[127], &[1]), "row 7f of the control plane was written by a newer version of Troupe");
-    assert_eq!(refusal(&[10], &[2]), "row 0a of the control plane was written by a newer version of Troupe");
+    assert_eq!(
+        refusal(&[127], &[1]),
+        "row 7f of the control plane was written by a newer version of Troupe"
+    );
+    assert_eq!(
+        refusal(&[10], &[2]),
+        "row 0a of the control plane was written by a newer version of Troupe"
+    );
     assert!(refusal(&[10], &[1]).starts_with("row 0a of the control plane is corrupt: "));
     assert!(refusal(&[2, 7], &[1, 1]).starts_with("row 0207 of the control plane is corrupt: "));
 }
 
 #[test]
 fn what_was_provisioned_and_who_votes() {
-    check(with(|d| _ = d.provisioned.insert("key x".to_owned())), "11 056b65792078", "01");
+    check(
+        with(|d| _ = d.provisioned.insert("key x".to_owned())),
+        "11 056b65792078",
+        "01",
+    );
     check(with(|d| d.electorate = 300), "12", "01 ac02");
 }
 
 #[test]
 fn what_was_imported() {
-    check(with(|d| _ = d.imported.insert(crate::Imported::Bucket(BUCKET))), "15 00 B", "01");
+    check(
+        with(|d| _ = d.imported.insert(crate::Imported::Bucket(BUCKET))),
+        "15 00 B",
+        "01",
+    );
     check(with(|d| d.import_revision = 300), "16", "01 ac02");
     check(with(|d| d.format.target.0 = 12), "19", "01 0b 0c");
 }
 
 #[test]
 fn what_a_node_keeps_for_itself() {
-    let position = DecreePosition { cluster: Some(troupe_base::ids::ClusterId([0xcc; 32])), decided: 258 };
+    let position = DecreePosition {
+        cluster: Some(troupe_base::ids::ClusterId([0xcc; 32])),
+        decided: 258,
+    };
     let row = position_row(position);
-    assert_eq!(hex::encode(&row.1), format!("01{}0000000000000102", "cc".repeat(32)));
-    assert_eq!((row.0.as_slice(), read_position(std::slice::from_ref(&row))), (&[0x81][..], Ok(position)));
+    assert_eq!(
+        hex::encode(&row.1),
+        format!("01{}0000000000000102", "cc".repeat(32))
+    );
+    assert_eq!(
+        (row.0.as_slice(), read_position(std::slice::from_ref(&row))),
+        (&[0x81][..], Ok(position))
+    );
     let acceptor = crate::decree::Acceptor::default();
     assert_eq!(read_acceptor(&[acceptor_row(&acceptor)]), Ok(acceptor));
     assert_eq!(read_position(&[]), Ok(DecreePosition::default()));
@@ -228,5 +351,8 @@ fn what_a_node_keeps_for_itself() {
 
 #[test]
 fn a_dropped_row_counts_as_missing() {
-    assert_eq!(ControlState::from_rows(&[(vec![10], Vec::new())]), Ok(ControlState::default()));
+    assert_eq!(
+        ControlState::from_rows(&[(vec![10], Vec::new())]),
+        Ok(ControlState::default())
+    );
 }

@@ -1,5 +1,5 @@
-//! Random command histories: the published state equals what a restart would load, and nodes that changed independently
-//! converge after an exchange.
+//! Random command histories: the published state equals what a restart would load, and nodes that
+//! changed independently converge after an exchange.
 
 use super::*;
 use crate::layout::{LayoutParameters, NodeRole, StagedRole};
@@ -31,18 +31,37 @@ fn permissions() -> impl Strategy<Value = Permissions> {
 
 fn command() -> impl Strategy<Value = Command> {
     let local = (key(), name(), permissions());
-    let role = NodeRole { zone: "z".to_owned(), capacity_bytes: Some(1_000_000), tags: Vec::new() };
+    let role = NodeRole {
+        zone: "z".to_owned(),
+        capacity_bytes: Some(1_000_000),
+        tags: Vec::new(),
+    };
     prop_oneof![
-        (bucket(), proptest::option::of(name()), proptest::option::of(local)).prop_map(
-            |(id, global_alias, local_alias)| Command::CreateBucket { id, global_alias, local_alias }
-        ),
+        (
+            bucket(),
+            proptest::option::of(name()),
+            proptest::option::of(local)
+        )
+            .prop_map(|(id, global_alias, local_alias)| Command::CreateBucket {
+                id,
+                global_alias,
+                local_alias
+            }),
         (bucket(), proptest::option::of(name()))
             .prop_map(|(id, alias)| Command::UndeleteBucket { id, alias }),
         bucket().prop_map(|id| Command::DeleteBucket { id, closed: None }),
         (bucket(), name()).prop_map(|(id, alias)| Command::AddGlobalAlias { id, alias }),
         (bucket(), name()).prop_map(|(id, alias)| Command::RemoveGlobalAlias { id, alias }),
-        (bucket(), key(), name()).prop_map(|(id, key, alias)| Command::AddLocalAlias { id, key, alias }),
-        (bucket(), key(), name()).prop_map(|(id, key, alias)| Command::RemoveLocalAlias { id, key, alias }),
+        (bucket(), key(), name()).prop_map(|(id, key, alias)| Command::AddLocalAlias {
+            id,
+            key,
+            alias
+        }),
+        (bucket(), key(), name()).prop_map(|(id, key, alias)| Command::RemoveLocalAlias {
+            id,
+            key,
+            alias
+        }),
         (key(), bucket(), permissions()).prop_map(|(key, id, permissions)| Command::Allow {
             key,
             id,
@@ -55,7 +74,10 @@ fn command() -> impl Strategy<Value = Command> {
         }),
         key().prop_map(|id| create_key(id, "app")),
         key().prop_map(|id| Command::DeleteKey { id }),
-        Just(Command::StageLayout { roles: vec![(NODE, StagedRole::Assign(role))], parameters: None }),
+        Just(Command::StageLayout {
+            roles: vec![(NODE, StagedRole::Assign(role))],
+            parameters: None
+        }),
         (1..3_u64).prop_map(|version| Command::ApplyLayout { version }),
         Just(Command::RevertLayout),
     ]
@@ -65,15 +87,25 @@ fn command() -> impl Strategy<Value = Command> {
 fn view(snapshot: &ControlSnapshot) -> Vec<String> {
     let mut lines = Vec::new();
     for bucket in snapshot.buckets() {
-        lines.push(format!("{} {:?} {:?}", bucket.id, bucket.global_aliases, bucket.local_aliases));
+        lines.push(format!(
+            "{} {:?} {:?}",
+            bucket.id, bucket.global_aliases, bucket.local_aliases
+        ));
         for key in snapshot.keys() {
             let names: BTreeSet<_> = key.local_aliases().collect();
             let permissions = key.permissions(bucket.id);
             let buckets = key.buckets().collect::<BTreeSet<_>>();
-            lines.push(format!("{} {} {permissions:?} {names:?} {buckets:?}", key.id, key.name));
+            lines.push(format!(
+                "{} {} {permissions:?} {names:?} {buckets:?}",
+                key.id, key.name
+            ));
         }
     }
-    lines.push(format!("{:?} {:?}", snapshot.layout.version().id(), snapshot.staged_roles));
+    lines.push(format!(
+        "{:?} {:?}",
+        snapshot.layout.version().id(),
+        snapshot.staged_roles
+    ));
     lines
 }
 
@@ -83,23 +115,48 @@ fn check_links(snapshot: &ControlSnapshot) {
     for bucket in snapshot.buckets() {
         for name in &bucket.global_aliases {
             assert!(names.insert(name.clone()), "{name} leads to two buckets");
-            assert_eq!(snapshot.resolve_global(name.as_str()).map(|found| found.id), Some(bucket.id));
+            assert_eq!(
+                snapshot.resolve_global(name.as_str()).map(|found| found.id),
+                Some(bucket.id)
+            );
         }
-        assert!(bucket.keys.iter().all(|key| snapshot.key_by_id(*key).is_some()));
+        assert!(
+            bucket
+                .keys
+                .iter()
+                .all(|key| snapshot.key_by_id(*key).is_some())
+        );
         for (owner, name) in &bucket.local_aliases {
             let key = snapshot.key_by_id(*owner).unwrap();
-            assert_eq!(snapshot.resolve_bucket(name.as_str(), key).map(|found| found.id), Some(bucket.id));
+            assert_eq!(
+                snapshot
+                    .resolve_bucket(name.as_str(), key)
+                    .map(|found| found.id),
+                Some(bucket.id)
+            );
         }
     }
     for key in snapshot.keys() {
-        assert!(key.buckets().all(|bucket| snapshot.bucket(bucket).is_some()));
-        assert!(key.local_aliases().all(|(_, bucket)| snapshot.bucket(bucket).is_some()));
+        assert!(
+            key.buckets()
+                .all(|bucket| snapshot.bucket(bucket).is_some())
+        );
+        assert!(
+            key.local_aliases()
+                .all(|(_, bucket)| snapshot.bucket(bucket).is_some())
+        );
     }
 }
 
 fn snapshot_of(rows: &StoredRows) -> ControlSnapshot {
     let state = ControlState::from_rows(&listed(rows)).unwrap();
-    ControlSnapshot::of(&state, state.cluster_id(), &[0; 32], &state.layout(), Trusted::Anyone)
+    ControlSnapshot::of(
+        &state,
+        state.cluster_id(),
+        &[0; 32],
+        &state.layout(),
+        Trusted::Anyone,
+    )
 }
 
 proptest! {

@@ -1,10 +1,10 @@
-//! Merging is commutative, associative and idempotent, for every entity and for whole states; what is persisted reads
-//! back as it was.
+//! Merging is commutative, associative and idempotent, for every entity and for whole states; what
+//! is persisted reads back as it was.
 
 use super::*;
 use crate::layout::{
-    Incarnation, LayoutParameters, LayoutVersion, NodeRole, ParameterChanges, ShardSet, Skipped, StagedRole,
-    Tracker, ZoneRedundancy,
+    Incarnation, LayoutParameters, LayoutVersion, NodeRole, ParameterChanges, ShardSet, Skipped,
+    StagedRole, Tracker, ZoneRedundancy,
 };
 use proptest::collection::{btree_map, vec};
 use proptest::option;
@@ -17,7 +17,10 @@ use troupe_base::ids::ShardIndex;
 // Few values each, so that two states often contain the same entity.
 
 fn stamp() -> impl Strategy<Value = Stamp> {
-    (0..4_u64, 0..3_u8).prop_map(|(time_ms, node)| Stamp { time_ms, node: NodeId([node; 32]) })
+    (0..4_u64, 0..3_u8).prop_map(|(time_ms, node)| Stamp {
+        time_ms,
+        node: NodeId([node; 32]),
+    })
 }
 
 fn latest<T: Clone + Ord + std::fmt::Debug>(
@@ -50,33 +53,48 @@ fn free_text() -> impl Strategy<Value = FreeText> {
 }
 
 fn cors_rules() -> impl Strategy<Value = Vec<CorsRule>> {
-    let rule = |number: u8| CorsRule { id: Some(number.to_string()), ..CorsRule::default() };
+    let rule = |number: u8| CorsRule {
+        id: Some(number.to_string()),
+        ..CorsRule::default()
+    };
     vec((0..3_u8).prop_map(rule), 0..2)
 }
 
 fn bucket() -> impl Strategy<Value = BucketState> {
-    (0..3_u64, latest(cors_rules()))
-        .prop_map(|(created_ms, cors_rules)| BucketState { created_ms, cors_rules })
+    (0..3_u64, latest(cors_rules())).prop_map(|(created_ms, cors_rules)| BucketState {
+        created_ms,
+        cors_rules,
+    })
 }
 
 fn key() -> impl Strategy<Value = KeyState> {
     let secret = (0..3_u8).prop_map(|byte| SecretKey::from_random([byte; 32]));
-    (latest(secret), 0..3_u64, latest(free_text()), latest(option::of(0..3_u64)), latest(any::<bool>()))
-        .prop_map(|(secret, created_ms, name, expires_ms, may_create_buckets)| KeyState {
-            secret,
-            created_ms,
-            name,
-            expires_ms,
-            may_create_buckets,
-        })
+    (
+        latest(secret),
+        0..3_u64,
+        latest(free_text()),
+        latest(option::of(0..3_u64)),
+        latest(any::<bool>()),
+    )
+        .prop_map(
+            |(secret, created_ms, name, expires_ms, may_create_buckets)| KeyState {
+                secret,
+                created_ms,
+                name,
+                expires_ms,
+                may_create_buckets,
+            },
+        )
 }
 
 fn permission() -> impl Strategy<Value = PermissionState> {
     let items = || {
-        let prefix =
-            option::of("[ab]".prop_map(|prefix| troupe_base::ids::PartitionKey::new(&prefix).unwrap()));
+        let prefix = option::of(
+            "[ab]".prop_map(|prefix| troupe_base::ids::PartitionKey::new(&prefix).unwrap()),
+        );
         latest(
-            (any::<bool>(), prefix).prop_map(|(is_allowed, prefix)| ItemPermission::new(is_allowed, prefix)),
+            (any::<bool>(), prefix)
+                .prop_map(|(is_allowed, prefix)| ItemPermission::new(is_allowed, prefix)),
         )
     };
     (items(), items(), latest(any::<bool>())).prop_map(|(read, write, owner)| PermissionState {
@@ -88,16 +106,23 @@ fn permission() -> impl Strategy<Value = PermissionState> {
 
 fn admin_token() -> impl Strategy<Value = AdminTokenState> {
     let scope = vec((0..3_u8).prop_map(|number| number.to_string()), 0..2);
-    (0..3_u8, 0..3_u64, latest(free_text()), latest(option::of(0..3_u64)), latest(scope)).prop_map(
-        |(secret, created_ms, name, expires_ms, scope)| AdminTokenState {
-            secret_sha256: [secret; 32],
-            creators: vec![AdminTokenId([secret; 12]); created_ms as usize],
-            created_ms,
-            name,
-            expires_ms,
-            scope,
-        },
+    (
+        0..3_u8,
+        0..3_u64,
+        latest(free_text()),
+        latest(option::of(0..3_u64)),
+        latest(scope),
     )
+        .prop_map(
+            |(secret, created_ms, name, expires_ms, scope)| AdminTokenState {
+                secret_sha256: [secret; 32],
+                creators: vec![AdminTokenId([secret; 12]); created_ms as usize],
+                created_ms,
+                name,
+                expires_ms,
+                scope,
+            },
+        )
 }
 
 fn role() -> impl Strategy<Value = NodeRole> {
@@ -109,18 +134,32 @@ fn role() -> impl Strategy<Value = NodeRole> {
 }
 
 fn parameters() -> impl Strategy<Value = ParameterChanges> {
-    let redundancy = prop_oneof![Just(ZoneRedundancy::Maximum), (0..3_u8).prop_map(ZoneRedundancy::AtLeast)];
-    (option::of(redundancy), option::of(1..4_u8)).prop_map(|(zone_redundancy, replication_factor)| {
-        ParameterChanges { zone_redundancy, replication_factor, ..ParameterChanges::default() }
-    })
+    let redundancy = prop_oneof![
+        Just(ZoneRedundancy::Maximum),
+        (0..3_u8).prop_map(ZoneRedundancy::AtLeast)
+    ];
+    (option::of(redundancy), option::of(1..4_u8)).prop_map(
+        |(zone_redundancy, replication_factor)| ParameterChanges {
+            zone_redundancy,
+            replication_factor,
+            ..ParameterChanges::default()
+        },
+    )
 }
 
 fn layouts() -> impl Strategy<Value = BTreeMap<u64, Arc<LayoutVersion>>> {
     btree_map(1..4_u64, 0..3_u8, 0..3).prop_map(|versions| {
         let version = |(number, zone): (u64, u8)| {
-            let role = NodeRole { zone: zone.to_string(), capacity_bytes: Some(1_000), tags: Vec::new() };
+            let role = NodeRole {
+                zone: zone.to_string(),
+                capacity_bytes: Some(1_000),
+                tags: Vec::new(),
+            };
             let made = LayoutVersion::empty()
-                .next([(&NODE, &StagedRole::Assign(role))], LayoutParameters::replicated(1))
+                .next(
+                    [(&NODE, &StagedRole::Assign(role))],
+                    LayoutParameters::replicated(1),
+                )
                 .unwrap();
             (number, Arc::new(LayoutVersion { number, ..made }))
         };
@@ -129,7 +168,11 @@ fn layouts() -> impl Strategy<Value = BTreeMap<u64, Arc<LayoutVersion>>> {
 }
 
 fn staged_role() -> impl Strategy<Value = StagedRole> {
-    prop_oneof![Just(StagedRole::Unchanged), role().prop_map(StagedRole::Assign), Just(StagedRole::Remove)]
+    prop_oneof![
+        Just(StagedRole::Unchanged),
+        role().prop_map(StagedRole::Assign),
+        Just(StagedRole::Remove)
+    ]
 }
 
 fn node() -> impl Strategy<Value = NodeId> {
@@ -142,42 +185,66 @@ fn incarnation() -> impl Strategy<Value = Incarnation> {
 
 /// Trackers as they arise: by joining.
 fn tracker() -> impl Strategy<Value = Tracker> {
-    let shards = vec((0..3_usize).prop_map(|index| ShardIndex::new(index).unwrap()), 0..3);
+    let shards = vec(
+        (0..3_usize).prop_map(|index| ShardIndex::new(index).unwrap()),
+        0..3,
+    );
     let synced = btree_map(0..4_u64, shards.prop_map(ShardSet::from_iter), 0..3);
     (0..4_u64, 0..4_u64, 0..4_u64, synced).prop_map(|(acked, released, retired, synced)| {
         let mut tracker = Tracker::default();
-        tracker.merge_with(&Tracker { acked, released, retired, synced });
+        tracker.merge_with(&Tracker {
+            acked,
+            released,
+            retired,
+            synced,
+        });
         tracker
     })
 }
 
 fn progress() -> impl Strategy<Value = ControlState> {
     let skipped = (0..4_u64, 0..4_u64).prop_map(|(acked, synced)| Skipped { acked, synced });
-    let quotas = (option::of(0..3_u64), option::of(0..3_u64))
-        .prop_map(|(bytes_max, items_max)| crate::Quotas { bytes_max, items_max });
-    let closings =
-        vec![crate::Closing::Open, crate::Closing::Closed, crate::Closing::Deleted(Default::default())];
+    let quotas = (option::of(0..3_u64), option::of(0..3_u64)).prop_map(|(bytes_max, items_max)| {
+        crate::Quotas {
+            bytes_max,
+            items_max,
+        }
+    });
+    let closings = vec![
+        crate::Closing::Open,
+        crate::Closing::Closed,
+        crate::Closing::Deleted(Default::default()),
+    ];
     let parts = (
         btree_map(node(), latest(incarnation()), 0..3),
         btree_map((node(), incarnation()), tracker(), 0..3),
         btree_map(node(), skipped, 0..3),
-        btree_map(bucket_id(), latest(proptest::sample::select(closings)), 0..3),
+        btree_map(
+            bucket_id(),
+            latest(proptest::sample::select(closings)),
+            0..3,
+        ),
         btree_map(bucket_id(), latest(quotas), 0..3),
         option::of(latest(option::of(0..3_u64))),
     );
-    parts.prop_map(|(incarnations, trackers, skipped, closing, quotas, withdrawn)| ControlState {
-        withdrawn,
-        closing,
-        quotas,
-        incarnations,
-        trackers,
-        skipped,
-        ..ControlState::default()
-    })
+    parts.prop_map(
+        |(incarnations, trackers, skipped, closing, quotas, withdrawn)| ControlState {
+            withdrawn,
+            closing,
+            quotas,
+            incarnations,
+            trackers,
+            skipped,
+            ..ControlState::default()
+        },
+    )
 }
 
 fn state() -> impl Strategy<Value = ControlState> {
-    let secret = (stamp(), 0..3_u8).prop_map(|(drawn, byte)| ClusterSecret { drawn, token_key: [byte; 32] });
+    let secret = (stamp(), 0..3_u8).prop_map(|(drawn, byte)| ClusterSecret {
+        drawn,
+        token_key: [byte; 32],
+    });
     let token_id = (0..3_u8).prop_map(|byte| AdminTokenId([byte; 12]));
     let names = (
         vec(secret, 0..3),
@@ -195,15 +262,23 @@ fn state() -> impl Strategy<Value = ControlState> {
         proptest::collection::btree_set("key [a-c]", 0..3),
         0..4_u64,
     );
-    let mark =
-        prop_oneof![key_id().prop_map(crate::Imported::Key), bucket_id().prop_map(crate::Imported::Bucket)];
+    let mark = prop_oneof![
+        key_id().prop_map(crate::Imported::Key),
+        bucket_id().prop_map(crate::Imported::Bucket)
+    ];
     let imports = (proptest::collection::btree_set(mark, 0..3), 0..3_u64);
-    let limits = (0..3_u64)
-        .prop_map(|bytes| crate::Limits { stored_bytes: bytes.try_into().ok(), ..Default::default() });
-    let users = (btree_map(key_id(), latest(limits), 0..3), btree_map(option::of(key_id()), 0..3_u64, 0..3));
+    let limits = (0..3_u64).prop_map(|bytes| crate::Limits {
+        stored_bytes: bytes.try_into().ok(),
+        ..Default::default()
+    });
+    let users = (
+        btree_map(key_id(), latest(limits), 0..3),
+        btree_map(option::of(key_id()), 0..3_u64, 0..3),
+    );
     (names, layout, progress(), imports, users).prop_map(
         |(names, layout, progress, imports, (key_limits, revoked_up_to_ms))| {
-            let (secrets, buckets, global_aliases, keys, local_aliases, permissions, admin_tokens) = names;
+            let (secrets, buckets, global_aliases, keys, local_aliases, permissions, admin_tokens) =
+                names;
             let (layouts, staged_roles, staged_parameters, provisioned, electorate) = layout;
             ControlState {
                 secrets: Secrets::from_iter(secrets),

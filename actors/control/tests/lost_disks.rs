@@ -1,5 +1,6 @@
-//! One node misses a confirmed change. Then one holder of the change is partitioned, and another loses its disk. A node
-//! that kept serving without them would use the old state and accept a deleted key.
+//! One node misses a confirmed change. Then one holder of the change is partitioned, and another
+//! loses its disk. A node that kept serving without them would use the old state and accept a
+//! deleted key.
 
 use super::cluster::{Cluster, is_kept};
 use super::*;
@@ -15,7 +16,11 @@ fn serving_and_wrong(seed: u64, nodes: u8) -> (usize, usize) {
     let node = |at: u64| NodeId([1 + u8::try_from((seed + at) % u64::from(nodes)).unwrap(); 32]);
     let [late, away, lost] = [node(0), node(1), node(2)];
     cluster.rest(3);
-    while cluster.serving().values().any(|state| state.layouts.is_empty()) {
+    while cluster
+        .serving()
+        .values()
+        .any(|state| state.layouts.is_empty())
+    {
         cluster.operate(away);
         cluster.rest(1);
     }
@@ -31,15 +36,27 @@ fn serving_and_wrong(seed: u64, nodes: u8) -> (usize, usize) {
     cluster.sleep(CUT_OFF_AFTER_MS);
     cluster.rest(5);
     let serving = cluster.serving();
-    let knows_all = |state: &ControlState| cluster.promises.iter().all(|promise| is_kept(state, promise));
+    let knows_all = |state: &ControlState| {
+        cluster
+            .promises
+            .iter()
+            .all(|promise| is_kept(state, promise))
+    };
     let wrong = serving.values().filter(|state| !knows_all(state)).count();
 
     cluster.cut_off(None);
     cluster.rest(10);
     let rejoined = cluster.serving();
-    assert_eq!(rejoined.len(), usize::from(nodes), "seed {seed}: all serve once all are there");
+    assert_eq!(
+        rejoined.len(),
+        usize::from(nodes),
+        "seed {seed}: all serve once all are there"
+    );
     assert!(
-        rejoined.values().all(|state| cluster.promises.iter().all(|promise| is_kept(state, promise))),
+        rejoined.values().all(|state| cluster
+            .promises
+            .iter()
+            .all(|promise| is_kept(state, promise))),
         "seed {seed}"
     );
     (serving.len(), wrong)
@@ -48,8 +65,16 @@ fn serving_and_wrong(seed: u64, nodes: u8) -> (usize, usize) {
 #[test]
 fn a_serving_node_has_every_confirmed_change_despite_a_partition_and_a_lost_disk() {
     for seed in 0..tried(3, 1) {
-        assert_eq!(serving_and_wrong(seed, 3), (0, 0), "seed {seed}: the only intact node is behind");
-        assert_eq!(serving_and_wrong(seed, 5), (4, 0), "seed {seed}: two others know it");
+        assert_eq!(
+            serving_and_wrong(seed, 3),
+            (0, 0),
+            "seed {seed}: the only intact node is behind"
+        );
+        assert_eq!(
+            serving_and_wrong(seed, 5),
+            (4, 0),
+            "seed {seed}: two others know it"
+        );
     }
 }
 

@@ -1,5 +1,5 @@
-//! A node with a lost or restored disk no longer knows its promises for the next decree. It votes again only after a
-//! majority of the other nodes has reported their state to it.
+//! A node with a lost or restored disk no longer knows its promises for the next decree. It votes
+//! again only after a majority of the other nodes has reported their state to it.
 
 use crate::layout::{Incarnation, LayoutParameters, NodeRole, StagedRole};
 use crate::{Command, ControlCore, ControlError, Effect, Envelope, Event, RequestId};
@@ -25,31 +25,72 @@ struct Cluster {
 
 impl Cluster {
     fn start(&mut self, node: NodeId, incarnation: u64) {
-        let rows: Vec<_> = self.disks.entry(node).or_default().clone().into_iter().collect();
+        let rows: Vec<_> = self
+            .disks
+            .entry(node)
+            .or_default()
+            .clone()
+            .into_iter()
+            .collect();
         self.running.insert(
             node,
-            ControlCore::load(node, LayoutParameters::replicated(1), &rows).expect("rows of its own"),
+            ControlCore::load(node, LayoutParameters::replicated(1), &rows)
+                .expect("rows of its own"),
         );
         let incarnation = Incarnation(incarnation);
-        self.step(node, Event::Start { token_key: node.0, incarnation, has_peers: true });
-        let others: Vec<NodeId> = self.running.keys().copied().filter(|other| *other != node).collect();
+        self.step(
+            node,
+            Event::Start {
+                token_key: node.0,
+                incarnation,
+                has_peers: true,
+            },
+        );
+        let others: Vec<NodeId> = self
+            .running
+            .keys()
+            .copied()
+            .filter(|other| *other != node)
+            .collect();
         for other in others {
-            self.step(node, Event::Link { peer: other, is_up: true });
-            self.step(other, Event::Link { peer: node, is_up: true });
+            self.step(
+                node,
+                Event::Link {
+                    peer: other,
+                    is_up: true,
+                },
+            );
+            self.step(
+                other,
+                Event::Link {
+                    peer: node,
+                    is_up: true,
+                },
+            );
         }
     }
 
     fn stop(&mut self, node: NodeId) {
         self.running.remove(&node);
         let others: Vec<NodeId> = self.running.keys().copied().collect();
-        others.into_iter().for_each(|other| self.step(other, Event::Link { peer: node, is_up: false }));
+        others.into_iter().for_each(|other| {
+            self.step(
+                other,
+                Event::Link {
+                    peer: node,
+                    is_up: false,
+                },
+            )
+        });
     }
 
     fn step(&mut self, node: NodeId, event: Event) {
         let now = WallMs(1_700_000_000_000 + self.ticks * CONTROL_TICK_MS);
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
-            let Some(core) = self.running.get_mut(&node) else { return };
+            let Some(core) = self.running.get_mut(&node) else {
+                return;
+            };
             for effect in core.step(now, event) {
                 match effect {
                     Effect::Persist { rows, .. } => {
@@ -68,25 +109,49 @@ impl Cluster {
         for _ in 0..ticks {
             self.ticks += 1;
             let uptime_ms = self.ticks * CONTROL_TICK_MS;
-            NODES.into_iter().for_each(|node| self.step(node, Event::Tick { uptime_ms }));
+            NODES
+                .into_iter()
+                .for_each(|node| self.step(node, Event::Tick { uptime_ms }));
             while let Some((from, to, envelope)) = self.messages.pop_front() {
                 self.step(to, Event::Received { from, envelope });
             }
         }
     }
 
-    /// An operator at `node` gives every node a role in a version of its own, and waits for the answer.
+    /// An operator at `node` gives every node a role in a version of its own, and waits for the
+    /// answer.
     fn apply(&mut self, node: NodeId, version: u64) -> Result<(), ControlError> {
         let zone = format!("zone {version}");
-        let role = StagedRole::Assign(NodeRole { zone, capacity_bytes: Some(1_000_000), tags: Vec::new() });
+        let role = StagedRole::Assign(NodeRole {
+            zone,
+            capacity_bytes: Some(1_000_000),
+            tags: Vec::new(),
+        });
         let roles = NODES.into_iter().map(|node| (node, role.clone())).collect();
         let staged = RequestId(2 * self.ticks);
         let applied = RequestId(2 * self.ticks + 1);
-        let stage = Command::StageLayout { roles, parameters: None };
-        self.step(node, Event::Command { request: staged, command: stage });
-        self.step(node, Event::Command { request: applied, command: Command::ApplyLayout { version } });
+        let stage = Command::StageLayout {
+            roles,
+            parameters: None,
+        };
+        self.step(
+            node,
+            Event::Command {
+                request: staged,
+                command: stage,
+            },
+        );
+        self.step(
+            node,
+            Event::Command {
+                request: applied,
+                command: Command::ApplyLayout { version },
+            },
+        );
         self.run(TICKS_TO_CONFIRM);
-        self.answers.remove(&applied).expect("an operator is answered in time")
+        self.answers
+            .remove(&applied)
+            .expect("an operator is answered in time")
     }
 }
 
@@ -112,7 +177,11 @@ fn check(lose: impl FnOnce(&mut Cluster) -> (Disk, u64)) {
     cluster.start(first, 1);
     cluster.run(20);
     cluster.stop(first);
-    assert_eq!(cluster.apply(second, 3), Ok(()), "it has recovered from its peers");
+    assert_eq!(
+        cluster.apply(second, 3),
+        Ok(()),
+        "it has recovered from its peers"
+    );
 }
 
 #[test]
@@ -132,8 +201,8 @@ fn a_node_with_an_older_disk_votes_after_it_recovers_from_its_peers() {
     });
 }
 
-/// Each of the two needs a report from both other nodes, one of which also lost its disk. Only an operator can decide
-/// that nothing more can be recovered.
+/// Each of the two needs a report from both other nodes, one of which also lost its disk. Only an
+/// operator can decide that nothing more can be recovered.
 #[test]
 fn two_of_three_nodes_with_empty_disks_vote_again_on_an_operators_command() {
     let mut cluster = Cluster::default();
@@ -148,7 +217,10 @@ fn two_of_three_nodes_with_empty_disks_vote_again_on_an_operators_command() {
     cluster.start(NODES[2], 2);
     cluster.run(20);
     let refused = cluster.apply(NODES[0], 2);
-    assert!(matches!(refused, Err(ControlError::NoMajority { .. })), "{refused:?}");
+    assert!(
+        matches!(refused, Err(ControlError::NoMajority { .. })),
+        "{refused:?}"
+    );
     cluster.step(NODES[1], Event::PromisesLost);
     cluster.step(NODES[2], Event::PromisesLost);
     cluster.run(10);

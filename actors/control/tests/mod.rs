@@ -28,15 +28,22 @@ pub(super) const KEY: KeyId = KeyId::from_random([0x11; 12]);
 pub(super) const BUCKET: BucketId = BucketId([0x22; 32]);
 
 /// The first start of a node without peers.
-pub(super) const START: Event =
-    Event::Start { token_key: [9; 32], incarnation: crate::layout::Incarnation(1), has_peers: false };
+pub(super) const START: Event = Event::Start {
+    token_key: [9; 32],
+    incarnation: crate::layout::Incarnation(1),
+    has_peers: false,
+};
 
 pub(super) fn alias(text: &str) -> Alias {
     text.parse().unwrap()
 }
 
 pub(super) fn create_bucket(id: BucketId, name: &str) -> Command {
-    Command::CreateBucket { id, global_alias: Some(alias(name)), local_alias: None }
+    Command::CreateBucket {
+        id,
+        global_alias: Some(alias(name)),
+        local_alias: None,
+    }
 }
 
 pub(super) fn create_key(id: KeyId, name: &str) -> Command {
@@ -54,15 +61,24 @@ pub(super) fn create_key(id: KeyId, name: &str) -> Command {
 pub(super) fn stage(node: NodeId, zone: &str) -> Command {
     let zone = zone.to_owned();
     let capacity_bytes = Some(1_000_000);
-    let role = StagedRole::Assign(NodeRole { zone, capacity_bytes, tags: Vec::new() });
-    Command::StageLayout { roles: vec![(node, role)], parameters: None }
+    let role = StagedRole::Assign(NodeRole {
+        zone,
+        capacity_bytes,
+        tags: Vec::new(),
+    });
+    Command::StageLayout {
+        roles: vec![(node, role)],
+        parameters: None,
+    }
 }
 
 /// What a store holds, by key.
 pub(super) type StoredRows = std::collections::BTreeMap<Vec<u8>, Vec<u8>>;
 
 pub(super) fn listed(rows: &StoredRows) -> Vec<Row> {
-    rows.iter().map(|(key, value)| (key.clone(), value.clone())).collect()
+    rows.iter()
+        .map(|(key, value)| (key.clone(), value.clone()))
+        .collect()
 }
 
 /// A core whose disk never fails: each command is carried out at once.
@@ -90,9 +106,17 @@ impl Plane {
     /// The same, with a gateway that is not connected.
     fn with_gateway(node: NodeId, gateway: NodeId) -> Plane {
         let mut plane = Plane::without_layout(node, 1);
-        let role =
-            StagedRole::Assign(NodeRole { zone: "here".to_owned(), capacity_bytes: None, tags: Vec::new() });
-        plane.run(Command::StageLayout { roles: vec![(gateway, role)], parameters: None }).unwrap();
+        let role = StagedRole::Assign(NodeRole {
+            zone: "here".to_owned(),
+            capacity_bytes: None,
+            tags: Vec::new(),
+        });
+        plane
+            .run(Command::StageLayout {
+                roles: vec![(gateway, role)],
+                parameters: None,
+            })
+            .unwrap();
         plane.run(stage(node, "here")).unwrap();
         plane.run(Command::ApplyLayout { version: 1 }).unwrap();
         plane
@@ -108,9 +132,12 @@ impl Plane {
     }
 
     fn load(node: NodeId, replication_factor: u8, mut rows: StoredRows) -> Plane {
-        let mut core =
-            ControlCore::load(node, LayoutParameters::replicated(replication_factor), &listed(&rows))
-                .unwrap();
+        let mut core = ControlCore::load(
+            node,
+            LayoutParameters::replicated(replication_factor),
+            &listed(&rows),
+        )
+        .unwrap();
         let now = WallMs(1_000);
         let mut effects = core.step(now, START);
         let snapshot = loop {
@@ -124,19 +151,32 @@ impl Plane {
                 Effect::Send { .. } | Effect::Report(_) => {}
             }
         };
-        let mut plane = Plane { core, rows, now, uptime_ms: 0, snapshot };
+        let mut plane = Plane {
+            core,
+            rows,
+            now,
+            uptime_ms: 0,
+            snapshot,
+        };
         plane.drain(effects);
         plane
     }
 
     pub(super) fn run(&mut self, command: Command) -> Result<(), ControlError> {
         let request = RequestId(0);
-        let mut effects = self.core.step(self.now, Event::Command { request, command });
+        let mut effects = self
+            .core
+            .step(self.now, Event::Command { request, command });
         loop {
             if effects.is_empty() {
                 // Other nodes are waited for, and there are none.
                 self.uptime_ms += CONTROL_CONFIRM_S * 1000;
-                effects = self.core.step(self.now, Event::Tick { uptime_ms: self.uptime_ms });
+                effects = self.core.step(
+                    self.now,
+                    Event::Tick {
+                        uptime_ms: self.uptime_ms,
+                    },
+                );
             }
             match effects.remove(0) {
                 Effect::Persist { rows, .. } => {
@@ -169,6 +209,9 @@ impl Plane {
 
     /// Runs a command and compares the refusal's text.
     pub(super) fn refuses(&mut self, command: Command, expect: &str) {
-        assert_eq!(self.run(command).map_err(|e| e.to_string()), Err(expect.to_owned()));
+        assert_eq!(
+            self.run(command).map_err(|e| e.to_string()),
+            Err(expect.to_owned())
+        );
     }
 }

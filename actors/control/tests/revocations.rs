@@ -28,10 +28,17 @@ fn a_revocation_covers_its_bucket_and_the_heir_to_its_name_also_after_a_later_on
         up_to_ms,
     };
     let mut all = Vec::new();
-    for revocation in [of(BUCKET, "old", 7), of(BUCKET, "new", 5), of(heir, "other", 2)] {
+    for revocation in [
+        of(BUCKET, "old", 7),
+        of(BUCKET, "new", 5),
+        of(heir, "other", 2),
+    ] {
         revocation.add_to(&mut all);
     }
-    let covers = |name, bucket, issued_ms| all.iter().any(|one| one.covers(name, Some(bucket), issued_ms));
+    let covers = |name, bucket, issued_ms| {
+        all.iter()
+            .any(|one| one.covers(name, Some(bucket), issued_ms))
+    };
     assert!(covers("any", BUCKET, 7) && covers("old", heir, 7) && covers("any", heir, 2));
     assert!(!covers("old", BUCKET, 8) && !covers("any", heir, 3));
 }
@@ -57,9 +64,16 @@ fn skipping_dead_nodes_revokes_all_credentials_only_if_it_may_miss_data() {
     let mut plane = with_two_keys();
     for may_miss_data in [false, true] {
         plane
-            .run(Command::SkipDeadNodes { nodes: vec![NodeId([1; 32])], version: 1, may_miss_data })
+            .run(Command::SkipDeadNodes {
+                nodes: vec![NodeId([1; 32])],
+                version: 1,
+                may_miss_data,
+            })
             .unwrap();
-        assert_eq!(revoked(&plane).map(|up_to_ms| up_to_ms >= Some(plane.now.0)), [may_miss_data; 2]);
+        assert_eq!(
+            revoked(&plane).map(|up_to_ms| up_to_ms >= Some(plane.now.0)),
+            [may_miss_data; 2]
+        );
     }
 }
 
@@ -67,8 +81,13 @@ fn skipping_dead_nodes_revokes_all_credentials_only_if_it_may_miss_data() {
 fn a_new_store_of_a_sole_replica_revokes_all_credentials() {
     let mut plane = with_two_keys().restarted();
     assert_eq!(revoked(&plane), [None; 2]);
-    plane.core = ControlCore::load(NODE, LayoutParameters::replicated(1), &listed(&plane.rows)).unwrap();
-    let start = Event::Start { token_key: [9; 32], incarnation: Incarnation(2), has_peers: false };
+    plane.core =
+        ControlCore::load(NODE, LayoutParameters::replicated(1), &listed(&plane.rows)).unwrap();
+    let start = Event::Start {
+        token_key: [9; 32],
+        incarnation: Incarnation(2),
+        has_peers: false,
+    };
     let effects = plane.core.step(plane.now, start);
     plane.drain(effects);
     assert!(revoked(&plane)[0] >= Some(plane.now.0));
@@ -78,7 +97,8 @@ fn a_new_store_of_a_sole_replica_revokes_all_credentials() {
 fn a_new_cluster_of_one_survivor_revokes_all_credentials() {
     let rows = listed(&with_two_keys().rows);
     let state =
-        ControlState::from_rows(&NewCluster::of(&rows, NODE, NODE, WallMs(77)).unwrap().rows).unwrap();
+        ControlState::from_rows(&NewCluster::of(&rows, NODE, NODE, WallMs(77)).unwrap().rows)
+            .unwrap();
     assert_eq!(state.revoked_up_to_ms, [(None, 77)].into());
 }
 
@@ -96,16 +116,31 @@ fn an_import_keeps_the_limits_and_the_revocation_of_a_key() {
         }],
     };
     let rate = NonZeroU64::new(5);
-    let limits = LimitChanges { requests_per_second: Some(rate), ..LimitChanges::default() };
+    let limits = LimitChanges {
+        requests_per_second: Some(rate),
+        ..LimitChanges::default()
+    };
     for command in [
         import(0, "old"),
-        Command::UpdateKey { id: KEY, name: None, expires_ms: None, may_create_buckets: None, limits },
-        Command::RevokeAll { key: Some(KEY), up_to_ms: 3 },
+        Command::UpdateKey {
+            id: KEY,
+            name: None,
+            expires_ms: None,
+            may_create_buckets: None,
+            limits,
+        },
+        Command::RevokeAll {
+            key: Some(KEY),
+            up_to_ms: 3,
+        },
         import(1, "new"),
     ] {
         plane.run(command).unwrap();
     }
     let plane = plane.restarted();
     let key = plane.snapshot.key_by_id(KEY).unwrap();
-    assert_eq!((key.limits.requests_per_second, key.revoked_up_to_ms), (rate, Some(3)));
+    assert_eq!(
+        (key.limits.requests_per_second, key.revoked_up_to_ms),
+        (rate, Some(3))
+    );
 }

@@ -11,12 +11,15 @@ use troupe_base::limits::{STAMP_AHEAD_MS_MAX, STAMP_CEILING_MS};
 /// When the simulated clusters begin.
 const BEGIN_MS: u64 = 1_700_000_000_000;
 
-/// Nodes with the keys `[1; 32]`, `[2; 32]`, … and the given clock offsets. The first three have a role.
+/// Nodes with the keys `[1; 32]`, `[2; 32]`, … and the given clock offsets. The first three have a
+/// role.
 fn founded<const N: usize>(clocks_ms: [i64; N]) -> (Cluster, [NodeId; N]) {
     let mut cluster = Cluster::new(0, 0);
     let mut numbers = 1..;
     let nodes = clocks_ms.map(|clock_ms| cluster.add([numbers.next().unwrap(); 32], clock_ms));
-    nodes[..3].iter().for_each(|node| cluster.command(nodes[0], stage(*node, "here")));
+    nodes[..3]
+        .iter()
+        .for_each(|node| cluster.command(nodes[0], stage(*node, "here")));
     cluster.command(nodes[0], Command::ApplyLayout { version: 1 });
     (cluster, nodes)
 }
@@ -37,12 +40,27 @@ fn a_node_gets_keys_and_makes_changes_only_while_it_has_a_role() {
     assert_eq!(rights(&mut cluster), [false; 3], "a staged role is none");
     cluster.command(first, Command::ApplyLayout { version: 2 });
     assert_eq!(rights(&mut cluster), [true; 3]);
-    cluster.command(first, Command::StageLayout { roles: vec![(new, StagedRole::Remove)], parameters: None });
+    cluster.command(
+        first,
+        Command::StageLayout {
+            roles: vec![(new, StagedRole::Remove)],
+            parameters: None,
+        },
+    );
     cluster.command(first, Command::ApplyLayout { version: 3 });
     assert_eq!(rights(&mut cluster), [true; 3], "it hands over its shards");
-    let synced = Event::Synced { version: 3, shards: ShardIndex::all().collect() };
-    for event in [Event::LayoutsInUse(LayoutsInUse::NONE), synced, Event::LayoutsInUse(LayoutsInUse::NONE)] {
-        nodes.iter().for_each(|node| cluster.step(*node, event.clone()));
+    let synced = Event::Synced {
+        version: 3,
+        shards: ShardIndex::all().collect(),
+    };
+    for event in [
+        Event::LayoutsInUse(LayoutsInUse::NONE),
+        synced,
+        Event::LayoutsInUse(LayoutsInUse::NONE),
+    ] {
+        nodes
+            .iter()
+            .for_each(|node| cluster.step(*node, event.clone()));
         cluster.rest(2);
     }
     assert_eq!(rights(&mut cluster), [false; 3]);
@@ -52,7 +70,11 @@ fn a_node_gets_keys_and_makes_changes_only_while_it_has_a_role() {
 fn a_node_that_is_behind_or_wiped_catches_up_from_a_peer_that_joined_since() {
     let (mut cluster, [first, second, late, new]) = founded([0; 4]);
     cluster.cut_off(Some(late));
-    for command in [stage(new, "here"), Command::ApplyLayout { version: 2 }, create_key(KEY, "key")] {
+    for command in [
+        stage(new, "here"),
+        Command::ApplyLayout { version: 2 },
+        create_key(KEY, "key"),
+    ] {
         cluster.command(first, command);
     }
     cluster.end(first);
@@ -70,17 +92,34 @@ fn a_node_cannot_give_itself_a_role() {
     let (mut cluster, [first, _, _, forger]) = founded([0; 4]);
     let current = cluster.state(first).current_layout();
     let role = StagedRole::Assign(current.roles[&first].clone());
-    let next = Arc::new(current.next([(&forger, &role)], current.parameters.clone()).unwrap());
-    let sign = |key, version| Some(LayoutSignature::new(&SigningKey::from_bytes(&[key; 32]), version));
+    let next = Arc::new(
+        current
+            .next([(&forger, &role)], current.parameters.clone())
+            .unwrap(),
+    );
+    let sign = |key, version| {
+        Some(LayoutSignature::new(
+            &SigningKey::from_bytes(&[key; 32]),
+            version,
+        ))
+    };
     // No signature, its own, one of another version, and a true one.
     let versions = [None, sign(4, &next), sign(2, &current), sign(2, &next)].map(|signature| {
-        let mut offered =
-            ControlState { layouts: [(2, Arc::clone(&next))].into(), ..ControlState::default() };
-        offered.layout_signatures.extend(signature.map(|signature| (2, signature)));
+        let mut offered = ControlState {
+            layouts: [(2, Arc::clone(&next))].into(),
+            ..ControlState::default()
+        };
+        offered
+            .layout_signatures
+            .extend(signature.map(|signature| (2, signature)));
         cluster.forge(
             forger,
             first,
-            ControlMessage::Rows { is_broadcast: true, rows: offered.to_rows(), whole: None },
+            ControlMessage::Rows {
+                is_broadcast: true,
+                rows: offered.to_rows(),
+                whole: None,
+            },
         );
         cluster.rest(1);
         cluster.state(first).current_layout().number
@@ -94,24 +133,34 @@ fn a_node_with_a_wrong_clock_stamps_by_the_clusters_time() {
         let (mut cluster, [first, _, wrong]) = founded([0, 0, clock_ms]);
         cluster.command(wrong, create_bucket(BUCKET, "photos"));
         let stamp = cluster.state(first).global_aliases[&alias("photos")].stamp();
-        assert!(stamp.time_ms.abs_diff(BEGIN_MS) < STAMP_AHEAD_MS_MAX, "{clock_ms}: {stamp:?}");
+        assert!(
+            stamp.time_ms.abs_diff(BEGIN_MS) < STAMP_AHEAD_MS_MAX,
+            "{clock_ms}: {stamp:?}"
+        );
     }
 }
 
 /// The name `photos`, set to no bucket.
 fn stamped(time_ms: u64, node: NodeId) -> ControlState {
     let name = (alias("photos"), Latest::new(Stamp { time_ms, node }, None));
-    ControlState { global_aliases: [name].into(), ..ControlState::default() }
+    ControlState {
+        global_aliases: [name].into(),
+        ..ControlState::default()
+    }
 }
 
 #[test]
 fn voters_refuse_a_proposal_that_is_stamped_far_ahead() {
     let (mut cluster, [first, _, proposer]) = founded([0; 3]);
     let are_chosen = [2 * STAMP_AHEAD_MS_MAX, STAMP_AHEAD_MS_MAX].map(|ahead_ms| {
-        let [_, _, proposal] = cluster.carriers(proposer, first, &stamped(BEGIN_MS + ahead_ms, proposer));
+        let [_, _, proposal] =
+            cluster.carriers(proposer, first, &stamped(BEGIN_MS + ahead_ms, proposer));
         cluster.forge(proposer, first, proposal);
         cluster.rest(10);
-        cluster.state(first).global_aliases.contains_key(&alias("photos"))
+        cluster
+            .state(first)
+            .global_aliases
+            .contains_key(&alias("photos"))
     });
     assert_eq!(are_chosen, [false, true]);
 }
@@ -125,8 +174,17 @@ fn the_highest_stamp_that_is_taken_can_be_overwritten() {
     }
     cluster.rest(5);
     cluster.command(first, create_bucket(BUCKET, "photos"));
-    let expected = Latest::new(Stamp { time_ms: STAMP_CEILING_MS + BEGIN_MS + 1, node: first }, Some(BUCKET));
+    let expected = Latest::new(
+        Stamp {
+            time_ms: STAMP_CEILING_MS + BEGIN_MS + 1,
+            node: first,
+        },
+        Some(BUCKET),
+    );
     for node in nodes {
-        assert_eq!(cluster.state(node).global_aliases[&alias("photos")], expected);
+        assert_eq!(
+            cluster.state(node).global_aliases[&alias("photos")],
+            expected
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Nodes change their programs at any moment, while an operator finalises the upgrade without any check.
+//! Nodes change their programs at any moment, while an operator finalises the upgrade without any
+//! check.
 
 use super::cluster::{Cluster, OLD};
 use super::*;
@@ -9,14 +10,18 @@ use troupe_base::mutation::{Mutation, turn_on};
 use troupe_test_kit::effort::tried;
 
 const NEW: FormatRange = OLD.next();
-const FINALIZE: Command = Command::FinalizeUpgrade { version: NEW.newest };
+const FINALIZE: Command = Command::FinalizeUpgrade {
+    version: NEW.newest,
+};
 const NODES: [NodeId; 3] = [NodeId([1; 32]), NodeId([2; 32]), NodeId([3; 32])];
 
 /// A cluster that the old program founded, and whose nodes all run the new one.
 fn upgraded(seed: u64) -> Cluster {
     let mut cluster = Cluster::new(seed, 3);
     cluster.found();
-    NODES.into_iter().for_each(|node| cluster.install(node, NEW));
+    NODES
+        .into_iter()
+        .for_each(|node| cluster.install(node, NEW));
     cluster
 }
 
@@ -24,9 +29,12 @@ fn active(cluster: &Cluster) -> [FormatVersion; 3] {
     NODES.map(|node| cluster.state(node).format.active)
 }
 
-/// The promise: every node can go back until the upgrade is finalised, and none can once the new version is in use.
+/// The promise: every node can go back until the upgrade is finalised, and none can once the new
+/// version is in use.
 fn check(cluster: &Cluster) -> Result<(), String> {
-    let is_finalized = NODES.iter().any(|node| cluster.state(*node).format.target == NEW.newest);
+    let is_finalized = NODES
+        .iter()
+        .any(|node| cluster.state(*node).format.target == NEW.newest);
     if !is_finalized && !cluster.raised.is_empty() {
         return Err("a node cannot go back".to_owned());
     }
@@ -46,7 +54,13 @@ fn run(seed: u64) -> Result<bool, String> {
             0..2 => cluster.install(node, OLD),
             2..5 => cluster.install(node, NEW),
             5..15 => {
-                cluster.step(node, Event::Command { request: RequestId(u64::MAX - step), command: FINALIZE });
+                cluster.step(
+                    node,
+                    Event::Command {
+                        request: RequestId(u64::MAX - step),
+                        command: FINALIZE,
+                    },
+                );
             }
             _ => cluster.disturb_keeping_disks(node),
         }
@@ -56,28 +70,44 @@ fn run(seed: u64) -> Result<bool, String> {
     // Changes are decided whichever programs run, and the upgrade ends by itself once all are new.
     cluster.calm();
     check(&cluster)?;
-    NODES.into_iter().for_each(|node| cluster.install(node, NEW));
+    NODES
+        .into_iter()
+        .for_each(|node| cluster.install(node, NEW));
     cluster.rest(5);
-    assert_eq!(active(&cluster), [cluster.state(NODES[0]).format.target; 3], "seed {seed}");
+    assert_eq!(
+        active(&cluster),
+        [cluster.state(NODES[0]).format.target; 3],
+        "seed {seed}"
+    );
     check(&cluster).map(|()| was_activated)
 }
 
 #[test]
 fn a_node_can_go_back_until_the_upgrade_is_finalised_and_never_meets_a_newer_format() {
     let seeds = tried(12, 2);
-    let activated =
-        (0..seeds).filter(|seed| run(*seed).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"))).count();
-    assert!((1..seeds).contains(&(activated as u64)), "{activated} upgrades ended amid the faults");
+    let activated = (0..seeds)
+        .filter(|seed| run(*seed).unwrap_or_else(|broken| panic!("seed {seed}: {broken}")))
+        .count();
+    assert!(
+        (1..seeds).contains(&(activated as u64)),
+        "{activated} upgrades ended amid the faults"
+    );
 }
 
 #[test]
 fn a_version_that_rises_too_early_is_detected() {
-    let mutations = [Mutation::StoreRaisedByTheProgram, Mutation::FormatActivatedWithoutAllNodes];
+    let mutations = [
+        Mutation::StoreRaisedByTheProgram,
+        Mutation::FormatActivatedWithoutAllNodes,
+    ];
     for mutation in mutations.into_iter().take(tried(mutations.len(), 1)) {
         turn_on(Some(mutation));
         let found = (0..200).find(|seed| run(*seed).is_err());
         turn_on(None);
-        println!("{mutation:?}: seed {}", found.unwrap_or_else(|| panic!("{mutation:?} is not detected")));
+        println!(
+            "{mutation:?}: seed {}",
+            found.unwrap_or_else(|| panic!("{mutation:?} is not detected"))
+        );
     }
 }
 
@@ -87,7 +117,10 @@ fn a_node_that_goes_back_just_before_the_decree_keeps_serving_and_is_waited_for(
     cluster.install(NODES[2], OLD);
     cluster.command(NODES[1], FINALIZE);
     cluster.rest(70);
-    assert_eq!((active(&cluster), cluster.serving().len()), ([OLD.newest; 3], 3));
+    assert_eq!(
+        (active(&cluster), cluster.serving().len()),
+        ([OLD.newest; 3], 3)
+    );
     cluster.install(NODES[2], NEW);
     cluster.rest(3);
     assert_eq!(active(&cluster), [NEW.newest; 3]);
@@ -118,7 +151,11 @@ fn an_empty_store_takes_the_version_of_its_cluster_and_not_of_its_program() {
     cluster.lose_disk(NODES[2]);
     cluster.install(NODES[2], OLD);
     cluster.rest(5);
-    assert_eq!((cluster.raised.len(), cluster.serving().len()), (2, 2), "the old program stays out");
+    assert_eq!(
+        (cluster.raised.len(), cluster.serving().len()),
+        (2, 2),
+        "the old program stays out"
+    );
     cluster.install(NODES[2], NEW);
     cluster.rest(5);
     assert_eq!((cluster.raised.len(), cluster.serving().len()), (3, 3));
@@ -130,13 +167,18 @@ fn a_node_without_a_role_does_not_hold_up_an_upgrade() {
     let spare = cluster.add([7; 32], 0);
     cluster.rest(3);
     cluster.command(NODES[0], FINALIZE);
-    assert_eq!((active(&cluster), cluster.state(spare).format.active), ([NEW.newest; 3], OLD.newest));
+    assert_eq!(
+        (active(&cluster), cluster.state(spare).format.active),
+        ([NEW.newest; 3], OLD.newest)
+    );
 }
 
 #[test]
 fn a_new_cluster_runs_the_newest_version_of_its_program() {
     let mut cluster = Cluster::new(0, 3);
-    NODES.into_iter().for_each(|node| cluster.install(node, NEW));
+    NODES
+        .into_iter()
+        .for_each(|node| cluster.install(node, NEW));
     cluster.found();
     cluster.rest(3);
     assert_eq!(active(&cluster), [NEW.newest; 3]);
@@ -148,6 +190,9 @@ fn the_version_neither_falls_nor_skips_one() {
     let active = plane.snapshot.format.active;
     for given in [active.0 - 1, active.0 + 2].map(FormatVersion) {
         let refusal = ControlError::WrongFormatVersion { given, active };
-        assert_eq!(plane.run(Command::FinalizeUpgrade { version: given }), Err(refusal));
+        assert_eq!(
+            plane.run(Command::FinalizeUpgrade { version: given }),
+            Err(refusal)
+        );
     }
 }

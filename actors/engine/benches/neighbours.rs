@@ -1,12 +1,13 @@
-//! Noisy neighbours: the latency of small writes, alone and next to 32 writers that fill items of 4 MiB. It runs an
-//! engine over a lane and a node's store with its checkpoints.
+//! Noisy neighbours: the latency of small writes, alone and next to 32 writers that fill items of 4
+//! MiB. It runs an engine over a lane and a node's store with its checkpoints.
 //!
 //! ```text
 //! cargo bench -p troupe-engine --bench neighbours [-- [--writes COUNT] [FOLDER]]
 //! ```
 //!
 //! COUNT is the number of small writes in each measurement (default: 1000).
-//! FOLDER (default: the system's folder for temporary files) should be on the disk that is to be measured.
+//! FOLDER (default: the system's folder for temporary files) should be on the disk that is to be
+//! measured.
 
 #![expect(clippy::unwrap_used, reason = "a measurement that cannot go on stops")]
 
@@ -55,7 +56,10 @@ async fn put(shards: &Shards, partition: &str, key: &str, bytes: usize) -> Resul
         context: Context::empty(),
         value: Value::Bytes(vec![7; bytes].into()),
     };
-    shards.write(write.partition.shard(), Arc::new(vec![write]), PLAN.clone()).await.map(drop)
+    shards
+        .write(write.partition.shard(), Arc::new(vec![write]), PLAN.clone())
+        .await
+        .map(drop)
 }
 
 /// Adds siblings of 1 MiB until the item is full, then continues with the next item.
@@ -65,7 +69,14 @@ async fn hammer(shards: Shards, partition: usize, writer: usize, is_over: Rc<Cel
         if is_over.get() {
             return;
         }
-        match put(&shards, &partition, &format!("{writer}/{}", number / 4), 1 << 20).await {
+        match put(
+            &shards,
+            &partition,
+            &format!("{writer}/{}", number / 4),
+            1 << 20,
+        )
+        .await
+        {
             Ok(()) => {}
             Err(WriteError::Overloaded) => tokio::time::sleep(Duration::from_millis(1)).await,
             Err(error) => panic!("{error}"),
@@ -78,7 +89,9 @@ async fn small_writes(shards: &Shards, partition: &str, count: usize) -> Vec<u12
     let mut waits = Vec::with_capacity(count);
     for number in 0..count {
         let begun = now();
-        put(shards, partition, &format!("{number:06}"), 256).await.unwrap();
+        put(shards, partition, &format!("{number:06}"), 256)
+            .await
+            .unwrap();
         waits.push(begun.elapsed().as_micros());
     }
     waits.sort_unstable();
@@ -87,12 +100,23 @@ async fn small_writes(shards: &Shards, partition: &str, count: usize) -> Vec<u12
 
 fn print_row(what: &str, waits: &[u128]) {
     let at = |share: f64| waits[((waits.len() - 1) as f64 * share) as usize] as f64 / 1000.0;
-    println!("{what:>16} {:>10.1} {:>10.1} {:>10.1}", at(0.5), at(0.99), at(1.0));
+    println!(
+        "{what:>16} {:>10.1} {:>10.1} {:>10.1}",
+        at(0.5),
+        at(0.99),
+        at(1.0)
+    );
 }
 
 fn open(dir: &Path) -> Arc<NodeStore> {
-    let options = LmdbOptions { map_size: 64 << 30, fresh_epoch: Epoch(1) };
-    let journal = JournalOptions { bytes_max: JOURNAL_BYTES_MAX, durability: Durability::Commit };
+    let options = LmdbOptions {
+        map_size: 64 << 30,
+        fresh_epoch: Epoch(1),
+    };
+    let journal = JournalOptions {
+        bytes_max: JOURNAL_BYTES_MAX,
+        durability: Durability::Commit,
+    };
     Arc::new(NodeStore::open(dir, &options, journal).unwrap())
 }
 
@@ -107,7 +131,11 @@ async fn start(store: Arc<NodeStore>, lane: &Arbiter, shards: &Arbiter) -> Shard
         incarnation: OpenedIncarnation::in_memory(position(), 1, 1),
     };
     let own = MemberId::new(NODE, 1, None);
-    let transport = EngineTransport { peers: NoPeers::peers(), own, on_cluster: Box::new(|_, _| ()) };
+    let transport = EngineTransport {
+        peers: NoPeers::peers(),
+        own,
+        on_cluster: Box::new(|_, _| ()),
+    };
     let settings = EngineSettings {
         node_key: NODE.0,
         seed: NODE.0,
@@ -118,19 +146,31 @@ async fn start(store: Arc<NodeStore>, lane: &Arbiter, shards: &Arbiter) -> Shard
         shard_threads: vec![shards.handle()],
         background_thread: Arbiter::new().handle(),
     };
-    Engine::start(stores, transport, ClusterClock::start(), settings).await.unwrap().0.shards
+    Engine::start(stores, transport, ClusterClock::start(), settings)
+        .await
+        .unwrap()
+        .0
+        .shards
 }
 
 fn main() {
     // Cargo passes `--bench` itself.
-    let arguments: Vec<String> = std::env::args().skip(1).filter(|argument| argument != "--bench").collect();
+    let arguments: Vec<String> = std::env::args()
+        .skip(1)
+        .filter(|argument| argument != "--bench")
+        .collect();
     let (count, folder) = match arguments.as_slice() {
-        [option, count, rest @ ..] if option == "--writes" => (count.parse().unwrap(), rest.first()),
+        [option, count, rest @ ..] if option == "--writes" => {
+            (count.parse().unwrap(), rest.first())
+        }
         rest => (SMALL_WRITES_DEFAULT, rest.first()),
     };
     let dir = tempfile::tempdir_in(folder.map_or_else(std::env::temp_dir, Into::into)).unwrap();
     let heads = ["small writes", "p50 ms", "p99 ms", "max ms"];
-    println!("{:>16} {:>10} {:>10} {:>10}", heads[0], heads[1], heads[2], heads[3]);
+    println!(
+        "{:>16} {:>10} {:>10} {:>10}",
+        heads[0], heads[1], heads[2], heads[3]
+    );
     let store = open(dir.path());
     std::thread::scope(|scope| {
         scope.spawn(|| store.run_checkpoints().unwrap());
@@ -147,11 +187,19 @@ async fn measure(store: &Arc<NodeStore>, count: usize) {
     let is_over = Rc::new(Cell::new(false));
     for partition in 0..HAMMERED_PARTITIONS {
         for writer in 0..WRITERS_PER_PARTITION {
-            actix_rt::spawn(hammer(shards.clone(), partition, writer, Rc::clone(&is_over)));
+            actix_rt::spawn(hammer(
+                shards.clone(),
+                partition,
+                writer,
+                Rc::clone(&is_over),
+            ));
         }
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
-    print_row("beside a hammer", &small_writes(&shards, "beside", count).await);
+    print_row(
+        "beside a hammer",
+        &small_writes(&shards, "beside", count).await,
+    );
     is_over.set(true);
     lane.stop();
     shard.stop();

@@ -23,7 +23,8 @@ pub struct DuePage {
 }
 
 impl DuePage {
-    /// Splits the rows into commits of [`EXPIRY_COMMIT_ROWS`], unless they have been due for [`EXPIRY_LATE_MS`].
+    /// Splits the rows into commits of [`EXPIRY_COMMIT_ROWS`], unless they have been due for
+    /// [`EXPIRY_LATE_MS`].
     pub(super) fn into_commits(self, now: WallMs) -> Vec<BTreeMap<ShardIndex, Vec<ScheduleKey>>> {
         if now.0.saturating_sub(self.oldest.unix_ms()) >= EXPIRY_LATE_MS {
             return vec![self.rows];
@@ -31,13 +32,17 @@ impl DuePage {
         let mut commits: Vec<BTreeMap<ShardIndex, Vec<ScheduleKey>>> = Vec::new();
         for (at, row) in self.rows.into_values().flatten().enumerate() {
             commits.resize_with(at / EXPIRY_COMMIT_ROWS + 1, BTreeMap::new);
-            commits[at / EXPIRY_COMMIT_ROWS].entry(row.item.partition.shard()).or_default().push(row);
+            commits[at / EXPIRY_COMMIT_ROWS]
+                .entry(row.item.partition.shard())
+                .or_default()
+                .push(row);
         }
         commits
     }
 }
 
-/// A pass over the schedule of one store. A row that cannot be handled now is left to the next pass, and holds up no other.
+/// A pass over the schedule of one store. A row that cannot be handled now is left to the next
+/// pass, and holds up no other.
 #[derive(Clone, Debug)]
 pub struct ExpiryPass {
     upto: WallMs,
@@ -55,20 +60,28 @@ impl ExpiryPass {
         self.upto = self.upto.max(upto);
     }
 
-    /// The next [`EXPIRY_STEP_ROWS`] rows, or fewer if their values have [`EXPIRY_STEP_BYTES`]. `None` at the end.
+    /// The next [`EXPIRY_STEP_ROWS`] rows, or fewer if their values have [`EXPIRY_STEP_BYTES`].
+    /// `None` at the end.
     pub fn next_page(&mut self, snapshot: &impl Snapshot) -> Result<Option<DuePage>, StoreError> {
         self.step(snapshot, |_| {})
     }
 
-    /// Like [`ExpiryPass::next_page`], but a full page loses the rows under the prefixes of partition keys that fill it. The
-    /// store knows no users, but the partitions of one user have a common prefix.
-    pub fn next_overtaking(&mut self, snapshot: &impl Snapshot) -> Result<Option<DuePage>, StoreError> {
-        // The shard reports a partition's row that is damaged, and other partitions must not wait for it.
+    /// Like [`ExpiryPass::next_page`], but a full page loses the rows under the prefixes of
+    /// partition keys that fill it. The store knows no users, but the partitions of one user have a
+    /// common prefix.
+    pub fn next_overtaking(
+        &mut self,
+        snapshot: &impl Snapshot,
+    ) -> Result<Option<DuePage>, StoreError> {
+        // The shard reports a partition's row that is damaged, and other partitions must not wait
+        // for it.
         let name = |key: &ScheduleKey| {
             let partition = snapshot.partition(key.item.partition).ok()??.partition;
             Some([&partition.bucket.0, partition.key.as_str().as_bytes()].concat())
         };
-        self.step(snapshot, |rows| keep_outliers(rows, |key| name(key).unwrap_or_default()))
+        self.step(snapshot, |rows| {
+            keep_outliers(rows, |key| name(key).unwrap_or_default())
+        })
     }
 
     fn step(
@@ -80,44 +93,74 @@ impl ExpiryPass {
         let mut bytes = 0_u64;
         let mut is_full = false;
         snapshot.scan_due(self.after.as_ref(), self.upto, &mut |row| {
-            let item =
-                SortKey::new(row.sort_key).map(|sort_key| ItemKey { partition: row.partition, sort_key });
+            let item = SortKey::new(row.sort_key).map(|sort_key| ItemKey {
+                partition: row.partition,
+                sort_key,
+            });
             rows.extend(item.map(|item| ScheduleKey { at: row.at, item }));
             bytes = bytes.saturating_add(row.delta.bytes.unsigned_abs());
             is_full = rows.len() >= EXPIRY_STEP_ROWS || bytes >= EXPIRY_STEP_BYTES;
-            if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            if is_full {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
         })?;
-        let Some(oldest) = rows.first().map(|row| row.at) else { return Ok(None) };
+        let Some(oldest) = rows.first().map(|row| row.at) else {
+            return Ok(None);
+        };
         self.after = rows.last().cloned();
         if is_full {
             if_full(&mut rows);
         }
-        let mut page = DuePage { oldest, rows: BTreeMap::new(), is_full };
+        let mut page = DuePage {
+            oldest,
+            rows: BTreeMap::new(),
+            is_full,
+        };
         for row in rows {
-            page.rows.entry(row.item.partition.shard()).or_default().push(row);
+            page.rows
+                .entry(row.item.partition.shard())
+                .or_default()
+                .push(row);
         }
         Ok(Some(page))
     }
 }
 
-/// Keeps the rows that belong to no backlog. Each row joins the group of the longest prefix that it shares with many others, and
-/// a group of many is a backlog. Of the other groups the smallest are kept, up to a limit.
+/// Keeps the rows that belong to no backlog. Each row joins the group of the longest prefix that it
+/// shares with many others, and a group of many is a backlog. Of the other groups the smallest are
+/// kept, up to a limit.
 fn keep_outliers<T>(rows: &mut Vec<T>, name: impl Fn(&T) -> Vec<u8>) {
     let many = rows.len().div_ceil(EXPIRY_BACKLOG_DIVISOR).max(2);
     let mut names: Vec<_> = rows.iter().map(name).zip(0_usize..).collect();
     names.sort_unstable();
     let mut shared = vec![0; names.len()];
     for (first, run) in names.windows(many).enumerate() {
-        let common = run[0].0.iter().zip(&run[many - 1].0).take_while(|(low, high)| low == high).count();
-        shared[first..first + many].iter_mut().for_each(|bytes| *bytes = common.max(*bytes));
+        let common = run[0]
+            .0
+            .iter()
+            .zip(&run[many - 1].0)
+            .take_while(|(low, high)| low == high)
+            .count();
+        shared[first..first + many]
+            .iter_mut()
+            .for_each(|bytes| *bytes = common.max(*bytes));
     }
     let mut groups: BTreeMap<&[u8], Vec<usize>> = BTreeMap::new();
     for ((name, row), bytes) in names.iter().zip(shared) {
         groups.entry(&name[..bytes]).or_default().push(*row);
     }
-    let mut small: Vec<_> = groups.into_values().filter(|group| group.len() < many).collect();
+    let mut small: Vec<_> = groups
+        .into_values()
+        .filter(|group| group.len() < many)
+        .collect();
     small.sort_by_key(Vec::len);
-    let kept: BTreeSet<_> = small.into_iter().flatten().take(EXPIRY_OVERTAKING_ROWS_MAX).collect();
+    let kept: BTreeSet<_> = small
+        .into_iter()
+        .flatten()
+        .take(EXPIRY_OVERTAKING_ROWS_MAX)
+        .collect();
     let numbered = std::mem::take(rows).into_iter().enumerate();
     rows.extend(numbered.filter_map(|(at, row)| kept.contains(&at).then_some(row)));
 }
@@ -130,11 +173,25 @@ mod tests {
     fn a_step_is_split_into_short_commits_until_it_is_late() {
         let at = Expiry::at_ms(0).unwrap();
         let partition = troupe_base::ids::PartitionHash::of_bytes(b"p");
-        let row = ScheduleKey { at, item: ItemKey { partition, sort_key: SortKey::new("s").unwrap() } };
+        let row = ScheduleKey {
+            at,
+            item: ItemKey {
+                partition,
+                sort_key: SortKey::new("s").unwrap(),
+            },
+        };
         let rows = BTreeMap::from([(partition.shard(), vec![row; EXPIRY_COMMIT_ROWS + 1])]);
-        let page = DuePage { oldest: at, rows, is_full: false };
+        let page = DuePage {
+            oldest: at,
+            rows,
+            is_full: false,
+        };
         let sizes = |now| -> Vec<usize> {
-            page.clone().into_commits(WallMs(now)).iter().map(|rows| rows[&partition.shard()].len()).collect()
+            page.clone()
+                .into_commits(WallMs(now))
+                .iter()
+                .map(|rows| rows[&partition.shard()].len())
+                .collect()
         };
         assert_eq!(sizes(EXPIRY_LATE_MS - 1), [EXPIRY_COMMIT_ROWS, 1]);
         assert_eq!(sizes(EXPIRY_LATE_MS), [EXPIRY_COMMIT_ROWS + 1]);
@@ -150,7 +207,10 @@ mod tests {
                 let mut rows: Vec<_> = (0..500).map(name).collect();
                 rows.splice(250..250, others.map(String::from));
                 keep_outliers(&mut rows, |row| row.clone().into_bytes());
-                assert_eq!(rows, others, "{backlogs} backlogs in {partitions} partitions each");
+                assert_eq!(
+                    rows, others,
+                    "{backlogs} backlogs in {partitions} partitions each"
+                );
             }
         }
     }
@@ -160,6 +220,9 @@ mod tests {
         let name = |n: usize| format!("u/eve/{}-{n}", "/".repeat(n / 8));
         let mut rows: Vec<_> = (0..500).map(name).chain(["u/zoe/x".to_owned()]).collect();
         keep_outliers(&mut rows, |row| row.clone().into_bytes());
-        assert_eq!((rows.len(), rows.last().unwrap().as_str()), (EXPIRY_OVERTAKING_ROWS_MAX, "u/zoe/x"));
+        assert_eq!(
+            (rows.len(), rows.last().unwrap().as_str()),
+            (EXPIRY_OVERTAKING_ROWS_MAX, "u/zoe/x")
+        );
     }
 }

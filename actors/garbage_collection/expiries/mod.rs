@@ -1,6 +1,8 @@
-//! Deletes expired values: turns the rows that the schedule names into tombstones, at a pace that leaves clients alone.
+//! Deletes expired values: turns the rows that the schedule names into tombstones, at a pace that
+//! leaves clients alone.
 //!
-//! Each replica does this for itself, and sends nothing. Reads do not depend on it, but polls are woken by it.
+//! Each replica does this for itself, and sends nothing. Reads do not depend on it, but polls are
+//! woken by it.
 
 mod core;
 
@@ -16,7 +18,8 @@ use troupe_base::ids::NodeId;
 use troupe_base::job;
 use troupe_base::job::Progress;
 use troupe_base::limits::{
-    CLOCK_JUMP_MS_MIN, EXPIRY_IDLE_INTERVAL_MS, EXPIRY_PASS_INTERVAL_MS, EXPIRY_PAUSE_FACTOR, EXPIRY_RETRY_MS,
+    CLOCK_JUMP_MS_MIN, EXPIRY_IDLE_INTERVAL_MS, EXPIRY_PASS_INTERVAL_MS, EXPIRY_PAUSE_FACTOR,
+    EXPIRY_RETRY_MS,
 };
 use troupe_control::layout::CurrentLayout;
 use troupe_shard::Shards;
@@ -25,18 +28,20 @@ use troupe_store::{Snapshot, Store, StoreError, StoreSnapshot};
 /// Counters of the deletion of expired values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ExpiryProgress {
-    /// Rows of the schedule that were handled since the start: one for each item and time of expiry.
+    /// Rows of the schedule that were handled since the start: one for each item and time of
+    /// expiry.
     pub expired: u64,
     /// Rows that a shard or the store refused since the start. The next pass tries them again.
     pub failures: u64,
-    /// How long the values that are being deleted have been due, in milliseconds; zero if none is due.
+    /// How long the values that are being deleted have been due, in milliseconds; zero if none is
+    /// due.
     pub lag_ms: u64,
     /// Whether values are hidden that the clocks do not allow to delete yet.
     pub is_held_back: bool,
 }
 
-/// Starts the deletion on `arbiter`, which it blocks with store reads. The clocks of the layout's storage nodes count
-/// towards the cluster's time when this returns.
+/// Starts the deletion on `arbiter`, which it blocks with store reads. The clocks of the layout's
+/// storage nodes count towards the cluster's time when this returns.
 pub fn start(
     node: NodeId,
     shards: Shards,
@@ -45,11 +50,19 @@ pub fn start(
 ) -> Progress<ExpiryProgress> {
     let time = shards.time().clone();
     let follow_clocks = move || {
-        time.set_peers(layout().version().storage_nodes().into_iter().filter(|peer| *peer != node));
+        time.set_peers(
+            layout()
+                .version()
+                .storage_nodes()
+                .into_iter()
+                .filter(|peer| *peer != node),
+        );
         time.tick();
     };
     follow_clocks();
-    arbiter.spawn(job::every(Duration::from_secs(1), async move || follow_clocks()));
+    arbiter.spawn(job::every(Duration::from_secs(1), async move || {
+        follow_clocks()
+    }));
     let progress = Progress::default();
     arbiter.spawn(run(shards, progress.clone()));
     progress
@@ -59,7 +72,11 @@ async fn run(shards: Shards, progress: Progress<ExpiryProgress>) {
     let mut is_failing = false;
     let mut announcer = None;
     job::repeat(async move || {
-        let ClusterTime { earliest: now, deletes_upto: upto, .. } = shards.time().now();
+        let ClusterTime {
+            earliest: now,
+            deletes_upto: upto,
+            ..
+        } = shards.time().now();
         let began = monotonic_now();
         let is_held_back = now.0.saturating_sub(upto.0) > CLOCK_JUMP_MS_MIN
             && is_any_due(&**shards.store(), now) == Ok(true);
@@ -74,9 +91,16 @@ async fn run(shards: Shards, progress: Progress<ExpiryProgress>) {
             return Some(Duration::from_millis(EXPIRY_RETRY_MS));
         }
         progress.lock().lag_ms = 0;
-        let soon = WallMs(now.0.saturating_add(EXPIRY_IDLE_INTERVAL_MS + EXPIRY_PASS_INTERVAL_MS));
+        let soon = WallMs(
+            now.0
+                .saturating_add(EXPIRY_IDLE_INTERVAL_MS + EXPIRY_PASS_INTERVAL_MS),
+        );
         let is_idle = announcer.is_none() && is_any_due(&**shards.store(), soon) == Ok(false);
-        let pause_ms = if is_idle { EXPIRY_IDLE_INTERVAL_MS } else { EXPIRY_PASS_INTERVAL_MS };
+        let pause_ms = if is_idle {
+            EXPIRY_IDLE_INTERVAL_MS
+        } else {
+            EXPIRY_PASS_INTERVAL_MS
+        };
         Some((began + Duration::from_millis(pause_ms)).saturating_duration_since(monotonic_now()))
     })
     .await;
@@ -94,14 +118,20 @@ fn is_any_due(store: &dyn Store, at: WallMs) -> Result<bool, String> {
 }
 
 /// One pass over the store. Returns the last error, if there was any.
-async fn pass(shards: &Shards, upto: WallMs, progress: &Progress<ExpiryProgress>) -> Result<(), String> {
+async fn pass(
+    shards: &Shards,
+    upto: WallMs,
+    progress: &Progress<ExpiryProgress>,
+) -> Result<(), String> {
     let mut pass = ExpiryPass::new(upto);
     let mut ahead = None;
     let mut outcome = Ok(());
     let store = &**shards.store();
     loop {
         let latest = shards.time().now().deletes_upto;
-        let Some(page) = read(store, |snapshot| pass.next_page(snapshot))? else { return outcome };
+        let Some(page) = read(store, |snapshot| pass.next_page(snapshot))? else {
+            return outcome;
+        };
         progress.lock().lag_ms = latest.0.saturating_sub(page.oldest.moment().0);
         let has_backlog = page.is_full;
         outcome = delete(shards, upto, page, progress).await.and(outcome);
@@ -110,7 +140,8 @@ async fn pass(shards: &Shards, upto: WallMs, progress: &Progress<ExpiryProgress>
             ahead.extend_to(latest);
             while let Some(mut page) = read(store, |snapshot| ahead.next_overtaking(snapshot))? {
                 // The time may have gone back since the cursor was extended.
-                page.rows.retain(|_, rows| rows.iter().all(|row| row.at.is_due(latest)));
+                page.rows
+                    .retain(|_, rows| rows.iter().all(|row| row.at.is_due(latest)));
                 outcome = delete(shards, latest, page, progress).await.and(outcome);
             }
         }
@@ -120,20 +151,32 @@ async fn pass(shards: &Shards, upto: WallMs, progress: &Progress<ExpiryProgress>
 /// The search for the values that end by a clock which has jumped ahead.
 struct Announcer {
     jump_ms: u64,
-    /// The time after the jump at which it was noticed. No time to live that began after the jump ends earlier.
+    /// The time after the jump at which it was noticed. No time to live that began after the jump
+    /// ends earlier.
     since: WallMs,
     pass: ExpiryPass,
 }
 
-/// Wakes the followers of the values whose time to live has begun and ended during a distrusted jump. Such a value is hidden
-/// but not deleted yet, and followers learn only of commits.
+/// Wakes the followers of the values whose time to live has begun and ended during a distrusted
+/// jump. Such a value is hidden but not deleted yet, and followers learn only of commits.
 async fn announce(shards: &Shards, announcer: &mut Option<Announcer>) -> Result<(), String> {
-    let ClusterTime { latest, distrusted_ms: jump_ms, deletes_upto, .. } = shards.time().now();
+    let ClusterTime {
+        latest,
+        distrusted_ms: jump_ms,
+        deletes_upto,
+        ..
+    } = shards.time().now();
     announcer.take_if(|known| known.jump_ms.abs_diff(jump_ms) > CLOCK_JUMP_MS_MIN);
-    let Some(latest) = latest.ok().filter(|_| jump_ms > 0) else { return Ok(()) };
+    let Some(latest) = latest.ok().filter(|_| jump_ms > 0) else {
+        return Ok(());
+    };
     // A little later than the value is hidden, because each reading of the jump differs.
     let ended = WallMs(latest.0.saturating_sub(EXPIRY_PASS_INTERVAL_MS));
-    let new = || Announcer { jump_ms, since: ended, pass: ExpiryPass::new(ended) };
+    let new = || Announcer {
+        jump_ms,
+        since: ended,
+        pass: ExpiryPass::new(ended),
+    };
     let Announcer { since, pass, .. } = announcer.get_or_insert_with(new);
     pass.extend_to(ended);
     while let Some(page) = read(&**shards.store(), |snapshot| pass.next_page(snapshot))? {
@@ -163,9 +206,9 @@ async fn delete(
     let mut outcome = Ok(());
     for commit in page.into_commits(shards.time().now().deletes_upto) {
         let began = monotonic_now();
-        let batches = commit
-            .into_iter()
-            .map(|(shard, rows)| async move { (rows.len() as u64, shards.expire(shard, upto, rows).await) });
+        let batches = commit.into_iter().map(|(shard, rows)| async move {
+            (rows.len() as u64, shards.expire(shard, upto, rows).await)
+        });
         for (rows, stored) in join_all(batches).await {
             match stored {
                 Ok(()) => progress.lock().expired += rows,
@@ -184,5 +227,8 @@ fn read<T>(
     store: &dyn Store,
     step: impl FnOnce(&StoreSnapshot<'_>) -> Result<T, StoreError>,
 ) -> Result<T, String> {
-    store.snapshot().and_then(|snapshot| step(&snapshot)).map_err(|error| error.to_string())
+    store
+        .snapshot()
+        .and_then(|snapshot| step(&snapshot))
+        .map_err(|error| error.to_string())
 }

@@ -17,17 +17,20 @@ pub struct SweepPage {
     pub newest: Position,
     /// Rows to remove now.
     pub rows: Vec<(Partition, SortKey)>,
-    /// The newest position among the tombstones that the next pass may collect; zero if there are none.
+    /// The newest position among the tombstones that the next pass may collect; zero if there are
+    /// none.
     pub next: Position,
     /// The number of tombstone rows that may not be collected yet.
     pub kept: u64,
-    /// The newest time of a conditional write in the old tombstones among those; zero if this replica is incomplete.
+    /// The newest time of a conditional write in the old tombstones among those; zero if this
+    /// replica is incomplete.
     pub overdue: u64,
     /// Whether the sweep has finished.
     pub is_last: bool,
 }
 
-/// Tells which of a shard's tombstones are old without trusting their positions, which stay ahead after a wrong clock.
+/// Tells which of a shard's tombstones are old without trusting their positions, which stay ahead
+/// after a wrong clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TombstoneAges {
     old_upto: Position,
@@ -56,7 +59,8 @@ impl TombstoneAges {
 #[derive(Clone, Debug)]
 pub struct Sweep {
     shard: ShardIndex,
-    /// Rows that changed up to this position are collected now; those up to `upto` in the next pass.
+    /// Rows that changed up to this position are collected now; those up to `upto` in the next
+    /// pass.
     collectable_upto: Position,
     upto: Position,
     /// The last partition that was visited.
@@ -67,18 +71,37 @@ pub struct Sweep {
 
 impl Sweep {
     /// A pass over `shard` for tombstones that changed up to `upto`.
-    pub fn new(shards: &impl StoredShards, shard: ShardIndex, upto: Position) -> Result<Sweep, StoreError> {
+    pub fn new(
+        shards: &impl StoredShards,
+        shard: ShardIndex,
+        upto: Position,
+    ) -> Result<Sweep, StoreError> {
         let meta = shards.store().snapshot()?.shard_meta(shard)?;
         let announced = meta.map_or(Position(0), |meta| meta.collected_upto);
-        Ok(Sweep { shard, collectable_upto: announced.min(upto), upto, after: None, current: None })
+        Ok(Sweep {
+            shard,
+            collectable_upto: announced.min(upto),
+            upto,
+            after: None,
+            current: None,
+        })
     }
 
     /// Scans the next [`TOMBSTONE_STEP_ROWS`] partition or item rows.
     pub fn next_page(&mut self, shards: &impl StoredShards) -> Result<SweepPage, StoreError> {
-        if !shards.store().digests().buckets().has_tombstones(self.shard) {
-            return Ok(SweepPage { is_last: true, ..SweepPage::default() });
+        if !shards
+            .store()
+            .digests()
+            .buckets()
+            .has_tombstones(self.shard)
+        {
+            return Ok(SweepPage {
+                is_last: true,
+                ..SweepPage::default()
+            });
         }
-        // A sweep relies only on rows that it finds. The shard verifies their segments before it removes them.
+        // A sweep relies only on rows that it finds. The shard verifies their segments before it
+        // removes them.
         let view = shards.view_of(self.shard, SegmentSet::NONE)?;
         let mut page = SweepPage::default();
         let mut rows_left = TOMBSTONE_STEP_ROWS;
@@ -92,33 +115,35 @@ impl Sweep {
                 continue;
             };
             let mut last = None;
-            view.snapshot.scan_items(partition.hash, rest, &mut |name, scanned| {
-                rows_left -= 1;
-                // A damaged row stays until it is replaced.
-                if let (Ok(stored), Ok(sort_key)) = (scanned, SortKey::new(name))
-                    && stored.item.is_tombstone()
-                {
-                    page.newest = page.newest.max(stored.changed);
-                    match may_collect(&stored.item, stored.changed, self.upto, &view.clock) {
-                        true if stored.changed <= self.collectable_upto => {
-                            page.rows.push((partition.clone(), sort_key));
-                        }
-                        true => page.next = page.next.max(stored.changed),
-                        false => {
-                            page.kept += 1;
-                            if stored.changed <= self.upto && shards.may_vote(self.shard) {
-                                page.overdue =
-                                    page.overdue.max(stored.item.newest_time_of(WriterId::REGISTER));
+            view.snapshot
+                .scan_items(partition.hash, rest, &mut |name, scanned| {
+                    rows_left -= 1;
+                    // A damaged row stays until it is replaced.
+                    if let (Ok(stored), Ok(sort_key)) = (scanned, SortKey::new(name))
+                        && stored.item.is_tombstone()
+                    {
+                        page.newest = page.newest.max(stored.changed);
+                        match may_collect(&stored.item, stored.changed, self.upto, &view.clock) {
+                            true if stored.changed <= self.collectable_upto => {
+                                page.rows.push((partition.clone(), sort_key));
+                            }
+                            true => page.next = page.next.max(stored.changed),
+                            false => {
+                                page.kept += 1;
+                                if stored.changed <= self.upto && shards.may_vote(self.shard) {
+                                    page.overdue = page
+                                        .overdue
+                                        .max(stored.item.newest_time_of(WriterId::REGISTER));
+                                }
                             }
                         }
                     }
-                }
-                if rows_left > 0 && page.rows.len() < ANTI_ENTROPY_REMOVED_ROWS {
-                    return ControlFlow::Continue(());
-                }
-                last = Some(name.to_owned());
-                ControlFlow::Break(())
-            })?;
+                    if rows_left > 0 && page.rows.len() < ANTI_ENTROPY_REMOVED_ROWS {
+                        return ControlFlow::Continue(());
+                    }
+                    last = Some(name.to_owned());
+                    ControlFlow::Break(())
+                })?;
             match last {
                 Some(last) => rest.pass(&last),
                 None => self.current = None,
@@ -128,7 +153,11 @@ impl Sweep {
     }
 
     /// Advances to the next partition that has rows without a value.
-    fn next_partition(&mut self, snapshot: &impl Snapshot, rows_left: &mut usize) -> Result<(), StoreError> {
+    fn next_partition(
+        &mut self,
+        snapshot: &impl Snapshot,
+        rows_left: &mut usize,
+    ) -> Result<(), StoreError> {
         snapshot.scan_shard_partitions(self.shard, self.after, &mut |stored| {
             *rows_left -= 1;
             self.after = Some(stored.partition.hash);
@@ -136,7 +165,11 @@ impl Sweep {
                 self.current = Some((stored.partition, KeyRange::all()));
             }
             let continues = self.current.is_none() && *rows_left > 0;
-            if continues { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            if continues {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
         })
     }
 }

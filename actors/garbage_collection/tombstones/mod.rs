@@ -1,7 +1,8 @@
 //! Garbage collection of tombstones.
 //!
-//! A pass scans the partitions of a shard that hold tombstones. Collection takes two passes. The first has the shard record
-//! durably up to which position tombstones may be collected, so that it refuses older seen markers. The next removes the rows.
+//! A pass scans the partitions of a shard that hold tombstones. Collection takes two passes. The
+//! first has the shard record durably up to which position tombstones may be collected, so that it
+//! refuses older seen markers. The next removes the rows.
 
 mod core;
 
@@ -13,7 +14,9 @@ use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::job;
 use troupe_base::job::Progress;
-use troupe_base::limits::{TOMBSTONE_PASS_INTERVAL_MS, TOMBSTONE_PASSES_PER_DELAY, TOMBSTONE_PAUSE_FACTOR};
+use troupe_base::limits::{
+    TOMBSTONE_PASS_INTERVAL_MS, TOMBSTONE_PASSES_PER_DELAY, TOMBSTONE_PAUSE_FACTOR,
+};
 use troupe_control::layout::CurrentLayout;
 use troupe_shard::{Removal, Shards};
 use troupe_store::Position;
@@ -33,7 +36,8 @@ pub struct CollectorParts {
 pub struct CollectionProgress {
     /// Tombstones collected since the start.
     pub forgotten: u64,
-    /// Tombstones that the last pass kept: they are too young, or not known to have reached all replicas.
+    /// Tombstones that the last pass kept: they are too young, or not known to have reached all
+    /// replicas.
     pub kept: u64,
     /// Passes over all shards since the start.
     pub passes: u64,
@@ -47,15 +51,27 @@ pub fn start(parts: CollectorParts, arbiter: &ArbiterHandle) -> Progress<Collect
     let reported = progress.clone();
     let [shortest, longest] = TOMBSTONE_PASS_INTERVAL_MS.map(Duration::from_millis);
     let interval = (parts.delay / TOMBSTONE_PASSES_PER_DELAY).clamp(shortest, longest);
-    let mut ages: Vec<_> = ShardIndex::all().map(|_| TombstoneAges::default()).collect();
-    arbiter.spawn(job::every(interval, async move || pass(&parts, &mut ages, &reported).await));
+    let mut ages: Vec<_> = ShardIndex::all()
+        .map(|_| TombstoneAges::default())
+        .collect();
+    arbiter.spawn(job::every(interval, async move || {
+        pass(&parts, &mut ages, &reported).await
+    }));
     progress
 }
 
 /// One pass over all shards that this node holds.
-async fn pass(parts: &CollectorParts, ages: &mut [TombstoneAges], reported: &Progress<CollectionProgress>) {
+async fn pass(
+    parts: &CollectorParts,
+    ages: &mut [TombstoneAges],
+    reported: &Progress<CollectionProgress>,
+) {
     let before = reported.get();
-    let mut progress = CollectionProgress { kept: 0, passes: before.passes + 1, ..before };
+    let mut progress = CollectionProgress {
+        kept: 0,
+        passes: before.passes + 1,
+        ..before
+    };
     for shard in ShardIndex::all() {
         progress.shards = Some(shard.index());
         *reported.lock() = progress;
@@ -65,8 +81,14 @@ async fn pass(parts: &CollectorParts, ages: &mut [TombstoneAges], reported: &Pro
         }
         let is_sole_replica = layout.is_sole_holder(parts.node, shard);
         drop(layout);
-        if let Err(error) =
-            sweep(parts, shard, is_sole_replica, &mut ages[shard.index()], &mut progress).await
+        if let Err(error) = sweep(
+            parts,
+            shard,
+            is_sole_replica,
+            &mut ages[shard.index()],
+            &mut progress,
+        )
+        .await
         {
             log::warn!("shard {shard}: cannot collect its tombstones in this pass: {error}");
         }
@@ -83,14 +105,24 @@ async fn sweep(
     progress: &mut CollectionProgress,
 ) -> Result<(), String> {
     let delay_ms = u64::try_from(parts.delay.as_millis()).unwrap_or(u64::MAX);
-    let by_time = Position(parts.shards.time().now().deletes_upto.0.saturating_sub(delay_ms));
+    let by_time = Position(
+        parts
+            .shards
+            .time()
+            .now()
+            .deletes_upto
+            .0
+            .saturating_sub(delay_ms),
+    );
     let upto = by_time.max(ages.old_upto(monotonic_now()));
     let mut newest = Position(0);
     let mut next = Position(0);
     let mut sweep = Sweep::new(&parts.shards, shard, upto).map_err(|error| error.to_string())?;
     loop {
         let began = monotonic_now();
-        let page = sweep.next_page(&parts.shards).map_err(|error| error.to_string())?;
+        let page = sweep
+            .next_page(&parts.shards)
+            .map_err(|error| error.to_string())?;
         progress.kept += page.kept;
         newest = newest.max(page.newest);
         next = next.max(page.next);
@@ -103,7 +135,10 @@ async fn sweep(
         if page.overdue > 0 {
             let read_set = (parts.layout)().read_set(shard).clone();
             // An error only means that the shard has stopped.
-            let _ = parts.shards.report_overdue(shard, page.overdue, read_set).await;
+            let _ = parts
+                .shards
+                .report_overdue(shard, page.overdue, read_set)
+                .await;
         }
         if page.is_last {
             break;
@@ -115,7 +150,10 @@ async fn sweep(
     }
     if next > Position(0) || is_sole_replica {
         // An error only means that the shard has stopped.
-        let _ = parts.shards.allow_collection(shard, next, is_sole_replica).await;
+        let _ = parts
+            .shards
+            .allow_collection(shard, next, is_sole_replica)
+            .await;
     }
     Ok(())
 }

@@ -6,7 +6,8 @@ use troupe_store::partition::{PartitionState, StoredPartition};
 use troupe_store::range::KeyRange;
 use troupe_store::{Snapshot, StoreError, Write};
 
-/// The minimum number of bytes charged for an item, which bounds the number of small items in a step.
+/// The minimum number of bytes charged for an item, which bounds the number of small items in a
+/// step.
 const ITEM_BYTES_MIN: usize = 256;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -19,7 +20,8 @@ pub struct AuditReport {
     pub damaged: Vec<SortKey>,
 }
 
-/// An audit in progress. Each step reads from a new snapshot, so that a slow audit does not pin old pages.
+/// An audit in progress. Each step reads from a new snapshot, so that a slow audit does not pin old
+/// pages.
 #[derive(Debug)]
 pub struct PartitionAudit {
     partition: PartitionHash,
@@ -41,17 +43,29 @@ pub struct AuditStep {
 
 impl PartitionAudit {
     pub fn new(partition: PartitionHash) -> PartitionAudit {
-        PartitionAudit { partition, range: KeyRange::all(), audit: None, has_changed: false }
+        PartitionAudit {
+            partition,
+            range: KeyRange::all(),
+            audit: None,
+            has_changed: false,
+        }
     }
 
     /// Continues the audit for about `bytes_max` bytes.
     ///
     /// # Errors
     /// [`StoreError`] for any failure other than a damaged item row.
-    pub fn step(&mut self, snapshot: &impl Snapshot, bytes_max: usize) -> Result<AuditStep, StoreError> {
+    pub fn step(
+        &mut self,
+        snapshot: &impl Snapshot,
+        bytes_max: usize,
+    ) -> Result<AuditStep, StoreError> {
         let Some(stored) = snapshot.partition(self.partition)? else {
             self.audit = None;
-            return Ok(AuditStep { bytes: 0, is_done: true });
+            return Ok(AuditStep {
+                bytes: 0,
+                is_done: true,
+            });
         };
         let state = stored.state;
         let audit = self.audit.get_or_insert_with(|| AuditReport {
@@ -92,7 +106,10 @@ impl PartitionAudit {
         if let Some(last) = last {
             self.range.pass(&last);
         }
-        Ok(AuditStep { bytes, is_done: bytes < bytes_max })
+        Ok(AuditStep {
+            bytes,
+            is_done: bytes < bytes_max,
+        })
     }
 
     /// Whether the partition stayed unchanged during the audit. Only then is the result meaningful.
@@ -107,17 +124,29 @@ impl PartitionAudit {
 }
 
 impl AuditReport {
-    /// Whether the disk silently lost rows of the partition. The stored state counts each item in `replaced` twice: with
-    /// its damaged row, and with the new one. If the digest proves that this is the whole difference, nothing is lost.
+    /// Whether the disk silently lost rows of the partition. The stored state counts each item in
+    /// `replaced` twice: with its damaged row, and with the new one. If the digest proves that this
+    /// is the whole difference, nothing is lost.
     ///
     /// # Errors
     /// [`StoreError`] if one of these items cannot be read.
-    pub fn lacks_rows(&self, snapshot: &impl Snapshot, replaced: &[SortKey]) -> Result<bool, StoreError> {
+    pub fn lacks_rows(
+        &self,
+        snapshot: &impl Snapshot,
+        replaced: &[SortKey],
+    ) -> Result<bool, StoreError> {
         let partition = self.stored.partition.hash;
         let mut explained = self.counted;
         for sort_key in replaced {
-            if let Some(stored) = snapshot.stored_item(&ItemKey { partition, sort_key: sort_key.clone() })? {
-                explained = explained.and(PartitionState::of(partition, sort_key.as_str(), &stored.item));
+            if let Some(stored) = snapshot.stored_item(&ItemKey {
+                partition,
+                sort_key: sort_key.clone(),
+            })? {
+                explained = explained.and(PartitionState::of(
+                    partition,
+                    sort_key.as_str(),
+                    &stored.item,
+                ));
             }
         }
         let stored = self.stored.state;
@@ -132,7 +161,8 @@ impl AuditReport {
         Write::Recount { partition, delta }
     }
 
-    /// The write that corrects a wrong stored state. `None` while rows are damaged, because the right state is unknown.
+    /// The write that corrects a wrong stored state. `None` while rows are damaged, because the
+    /// right state is unknown.
     pub fn correction(&self) -> Option<Write> {
         let is_right = self.stored.state == self.counted;
         (!is_right && self.damaged.is_empty()).then(|| self.recount())

@@ -14,7 +14,10 @@ fn an_audit_in_small_steps_matches_the_stored_state() {
     let store = memory_store(Epoch(1));
     let mut model = Model::default();
     let names = ["a", "b", "c", "d", "e"];
-    commit(&store, &names.map(|name| model.put("p", name, Some(&[1; 100]))));
+    commit(
+        &store,
+        &names.map(|name| model.put("p", name, Some(&[1; 100]))),
+    );
     let mut audit = PartitionAudit::new(partition("p").hash);
     let mut steps = 1;
     while !step(&store, &mut audit, 1).is_done {
@@ -31,7 +34,10 @@ fn an_audit_in_small_steps_matches_the_stored_state() {
 fn a_write_between_two_steps_is_noticed() {
     let store = memory_store(Epoch(1));
     let mut model = Model::default();
-    commit(&store, &["a", "b"].map(|name| model.put("p", name, Some(b"1"))));
+    commit(
+        &store,
+        &["a", "b"].map(|name| model.put("p", name, Some(b"1"))),
+    );
     let mut audit = PartitionAudit::new(partition("p").hash);
     step(&store, &mut audit, 1);
     // The counters stay the same; only the digest changes.

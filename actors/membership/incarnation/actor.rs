@@ -52,7 +52,8 @@ pub enum IncarnationError {
     Record { path: PathBuf, source: RecordError },
 }
 
-/// A core whose file durably records that the node is verifying its data. Must be created before any commit.
+/// A core whose file durably records that the node is verifying its data. Must be created before
+/// any commit.
 #[derive(Debug)]
 pub struct OpenedIncarnation {
     core: IncarnationCore,
@@ -62,8 +63,8 @@ pub struct OpenedIncarnation {
 }
 
 impl OpenedIncarnation {
-    /// Reads the file in `home` and records that the node is verifying. `boot` numbers this start; `fresh_id` is
-    /// random.
+    /// Reads the file in `home` and records that the node is verifying. `boot` numbers this start;
+    /// `fresh_id` is random.
     ///
     /// # Errors
     /// [`IncarnationError`]; the node must not start then.
@@ -75,16 +76,19 @@ impl OpenedIncarnation {
     ) -> Result<OpenedIncarnation, IncarnationError> {
         let path = home.join(FILE);
         let kept = match std::fs::read(&path) {
-            Ok(bytes) => Some(
-                IncarnationRecord::decode(&bytes)
-                    .map_err(|source| IncarnationError::Record { path: path.clone(), source })?,
-            ),
+            Ok(bytes) => Some(IncarnationRecord::decode(&bytes).map_err(|source| {
+                IncarnationError::Record {
+                    path: path.clone(),
+                    source,
+                }
+            })?),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(source) => return Err(IncarnationError::Io { path, source }),
         };
         let core = IncarnationCore::new(kept, store, boot, fresh_id);
         let file = WholeFile::new(home, FILE);
-        file.save(core.state().encode()).map_err(|source| IncarnationError::Io { path, source })?;
+        file.save(core.state().encode())
+            .map_err(|source| IncarnationError::Io { path, source })?;
         Ok(OpenedIncarnation::new(core, Some(file)))
     }
 
@@ -96,8 +100,17 @@ impl OpenedIncarnation {
     fn new(core: IncarnationCore, file: Option<WholeFile>) -> OpenedIncarnation {
         let (sender, events) = mpsc::channel(MEMBERSHIP_INBOX_MAX);
         let status = Arc::new(ArcSwap::from_pointee(status(&core)));
-        let handle = IncarnationHandle { status, status_changed: watch::Sender::default(), events: sender };
-        OpenedIncarnation { core, file, handle, events }
+        let handle = IncarnationHandle {
+            status,
+            status_changed: watch::Sender::default(),
+            events: sender,
+        };
+        OpenedIncarnation {
+            core,
+            file,
+            handle,
+            events,
+        }
     }
 
     /// The handle of the actor. What is sent to it waits for [`OpenedIncarnation::start`].
@@ -107,12 +120,28 @@ impl OpenedIncarnation {
 
     /// Starts the actor on the current arbiter.
     pub fn start(self, parts: IncarnationParts) {
-        let OpenedIncarnation { core, file, handle, mut events } = self;
-        let IncarnationHandle { status, status_changed, .. } = handle;
+        let OpenedIncarnation {
+            core,
+            file,
+            handle,
+            mut events,
+        } = self;
+        let IncarnationHandle {
+            status,
+            status_changed,
+            ..
+        } = handle;
         IncarnationActor::create(|context| {
             context.add_stream(poll_fn(move |waker| events.poll_recv(waker)));
             context.run_interval(TICK, IncarnationActor::tick);
-            IncarnationActor { core, file, parts, status, status_changed, recovery: None }
+            IncarnationActor {
+                core,
+                file,
+                parts,
+                status,
+                status_changed,
+                recovery: None,
+            }
         });
     }
 }
@@ -153,7 +182,14 @@ impl IncarnationActor {
     fn check_links(&mut self, context: &mut Context<Self>) {
         for (peer, link) in self.parts.peers.links().iter() {
             if link.is_up != self.core.is_linked(*peer) {
-                self.run(if link.is_up { Event::LinkUp(*peer) } else { Event::LinkDown(*peer) }, context);
+                self.run(
+                    if link.is_up {
+                        Event::LinkUp(*peer)
+                    } else {
+                        Event::LinkDown(*peer)
+                    },
+                    context,
+                );
             }
         }
     }
@@ -165,16 +201,26 @@ impl IncarnationActor {
                 Effect::Send { to, message } => {
                     // Lost messages are resent at the next tick.
                     let body = (self.parts.wrap)(message);
-                    let _ = self.parts.peers.tell(to, troupe_transport::Subsystem::Membership, body);
+                    let _ =
+                        self.parts
+                            .peers
+                            .tell(to, troupe_transport::Subsystem::Membership, body);
                 }
                 Effect::Save(state) => self.save(state, context),
                 Effect::VoidAcks(peer) => {
-                    _ = self.report_when(self.parts.shards.void_acks(peer), Event::AcksVoided(peer), context);
+                    _ = self.report_when(
+                        self.parts.shards.void_acks(peer),
+                        Event::AcksVoided(peer),
+                        context,
+                    );
                 }
                 Effect::Recover => {
                     self.cancel_recovery(context);
-                    self.recovery =
-                        Some(self.report_when(self.parts.shards.recover(), Event::Recovered, context));
+                    self.recovery = Some(self.report_when(
+                        self.parts.shards.recover(),
+                        Event::Recovered,
+                        context,
+                    ));
                 }
                 Effect::AcceptLoss => {
                     self.cancel_recovery(context);
@@ -197,7 +243,10 @@ impl IncarnationActor {
         event: Event,
         context: &mut Context<Self>,
     ) -> SpawnHandle {
-        context.spawn(work.into_actor(self).map(move |(), actor, context| actor.run(event, context)))
+        context.spawn(
+            work.into_actor(self)
+                .map(move |(), actor, context| actor.run(event, context)),
+        )
     }
 
     /// The end of an earlier recovery must not count for a later loss.
@@ -214,27 +263,37 @@ impl IncarnationActor {
         };
         let written = blocking::run(move || file.save(state.encode()))
             .map(|written| written.unwrap_or_else(|error| Err(io::Error::other(error))));
-        context.spawn(written.into_actor(self).map(|outcome, actor, context| match outcome {
-            Ok(()) => actor.run(Event::Saved, context),
-            Err(error) => {
-                log::error!("cannot save the incarnation file, retrying: {error}");
-                let state = actor.core.state().clone();
-                context.run_later(TICK, move |actor, context| actor.save(state, context));
-            }
-        }));
+        context.spawn(
+            written
+                .into_actor(self)
+                .map(|outcome, actor, context| match outcome {
+                    Ok(()) => actor.run(Event::Saved, context),
+                    Err(error) => {
+                        log::error!("cannot save the incarnation file, retrying: {error}");
+                        let state = actor.core.state().clone();
+                        context.run_later(TICK, move |actor, context| actor.save(state, context));
+                    }
+                }),
+        );
     }
 }
 
 fn status(core: &IncarnationCore) -> IncarnationStatus {
     let incarnation = core.state().incarnation.id;
-    IncarnationStatus { data: core.data_state(), incarnation, answered: core.answered().collect() }
+    IncarnationStatus {
+        data: core.data_state(),
+        incarnation,
+        answered: core.answered().collect(),
+    }
 }
 
 fn log_change(before: DataState, now: DataState) {
     match (before, now) {
         (_, DataState::Lost(_)) => log::warn!("this node {now}; until then it votes in no read"),
         (DataState::Lost(_), DataState::Intact) => {
-            log::info!("this node has recovered its lost data from its peers: it votes in reads again");
+            log::info!(
+                "this node has recovered its lost data from its peers: it votes in reads again"
+            );
         }
         // Every start passes through these.
         (_, DataState::Verifying | DataState::Intact) => log::debug!("this node's data: {now}"),
@@ -248,8 +307,8 @@ pub struct IncarnationStatus {
     pub data: DataState,
     /// The id of the incarnation. Anything bound to it becomes invalid when the node loses data.
     pub incarnation: u64,
-    /// The peers that replied since this start, and so have voided the acknowledgements of earlier incarnations. A
-    /// comparison counts towards recovery only if it began after that.
+    /// The peers that replied since this start, and so have voided the acknowledgements of earlier
+    /// incarnations. A comparison counts towards recovery only if it began after that.
     pub answered: BTreeSet<NodeId>,
 }
 
@@ -286,23 +345,30 @@ impl IncarnationHandle {
         let _ = self.events.send(Event::LossAccepted).await;
     }
 
-    /// Delivers a peer's message. If the queue is full the message is dropped, and the peer resends it.
+    /// Delivers a peer's message. If the queue is full the message is dropped, and the peer resends
+    /// it.
     pub fn deliver(&self, from: NodeId, message: Message) {
         let _ = self.events.try_send(Event::Received { from, message });
     }
 
     /// Reports a link change. If the queue is full, the next tick finds the change.
     pub fn link(&self, peer: NodeId, is_up: bool) {
-        let _ = self.events.try_send(if is_up { Event::LinkUp(peer) } else { Event::LinkDown(peer) });
+        let _ = self.events.try_send(if is_up {
+            Event::LinkUp(peer)
+        } else {
+            Event::LinkDown(peer)
+        });
     }
 }
 
 /// The local shards, as the incarnation actor uses them.
 pub trait LocalShards: Send + Sync + 'static {
-    /// `peer` has restarted and may have lost data. Resolves once its acknowledgements of unanswered writes are void.
+    /// `peer` has restarted and may have lost data. Resolves once its acknowledgements of
+    /// unanswered writes are void.
     fn void_acks(&self, peer: NodeId) -> BoxFuture<'static, ()>;
 
-    /// Reports data loss to every shard that has other replicas, and resolves once none is recovering any more.
+    /// Reports data loss to every shard that has other replicas, and resolves once none is
+    /// recovering any more.
     fn recover(&self) -> BoxFuture<'static, ()>;
 
     /// Ends the recovery of every shard, because an operator accepted the loss.

@@ -15,8 +15,8 @@ use troupe_transport::Environment;
 /// The inputs of [`IncarnationCore`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// This node's shards or their replicas changed. Holds each distinct set of other replicas: an empty set for a
-    /// shard that this node holds alone, and no sets if it holds no shards.
+    /// This node's shards or their replicas changed. Holds each distinct set of other replicas: an
+    /// empty set for a shard that this node holds alone, and no sets if it holds no shards.
     Replicas(BTreeSet<BTreeSet<NodeId>>),
     /// A link to a peer came up.
     LinkUp(NodeId),
@@ -45,17 +45,20 @@ pub enum Event {
 pub enum Effect {
     /// Send a message, which may be lost.
     Send { to: NodeId, message: Message },
-    /// Durably replace the saved record, then report [`Event::Saved`]. At most one save is in flight.
+    /// Durably replace the saved record, then report [`Event::Saved`]. At most one save is in
+    /// flight.
     Save(IncarnationRecord),
-    /// Make every shard void `peer`'s acknowledgements of unanswered writes, then report [`Event::AcksVoided`]. The
-    /// peer's query is answered only after that.
+    /// Make every shard void `peer`'s acknowledgements of unanswered writes, then report
+    /// [`Event::AcksVoided`]. The peer's query is answered only after that.
     VoidAcks(NodeId),
-    /// Make every shard recover from its other replicas, then report [`Event::Recovered`]. A comparison counts if it
-    /// began after its peer appeared in [`IncarnationCore::answered`]. Only emitted once the loss is durably recorded.
+    /// Make every shard recover from its other replicas, then report [`Event::Recovered`]. A
+    /// comparison counts if it began after its peer appeared in [`IncarnationCore::answered`]. Only
+    /// emitted once the loss is durably recorded.
     Recover,
     /// End the recovery of all shards, because an operator accepted the loss.
     AcceptLoss,
-    /// Publish the new state, which decides whether the node votes. If it ends voting, it precedes the other effects.
+    /// Publish the new state, which decides whether the node votes. If it ends voting, it precedes
+    /// the other effects.
     Publish(DataState),
 }
 
@@ -69,8 +72,8 @@ pub struct IncarnationCore {
     store: Environment,
     replicas: BTreeSet<BTreeSet<NodeId>>,
     linked: BTreeSet<NodeId>,
-    /// Peers whose link went down or was replaced since this start. Their acknowledgements may come from an earlier
-    /// boot.
+    /// Peers whose link went down or was replaced since this start. Their acknowledgements may come
+    /// from an earlier boot.
     reconnected: BTreeSet<NodeId>,
     /// The peers that replied since this start, and whether each reply counts.
     answered: BTreeMap<NodeId, bool>,
@@ -81,13 +84,14 @@ pub struct IncarnationCore {
     is_saving: bool,
     /// The state changed during a save.
     has_more_to_save: bool,
-    /// Heartbeats wait for this. Otherwise a restart would resume verifying from an old position, and take the commits
-    /// reported since for lost.
+    /// Heartbeats wait for this. Otherwise a restart would resume verifying from an old position,
+    /// and take the commits reported since for lost.
     is_state_durable: bool,
     /// Peers' reports changed. Saving them is not urgent.
     has_unsaved_reports: bool,
     ticks: u32,
-    /// The report of the last heartbeats, and for how many ticks the peers have known it. `None` if one may lack it.
+    /// The report of the last heartbeats, and for how many ticks the peers have known it. `None` if
+    /// one may lack it.
     reported: Option<(CommitReport, u32)>,
     /// Ticks left before a majority suffices. The peer that knows of a later commit may reply last.
     grace_ticks: u32,
@@ -107,8 +111,14 @@ impl IncarnationCore {
     ) -> IncarnationCore {
         let mut state = kept.map_or_else(
             || IncarnationRecord {
-                incarnation: IncarnationId { number: 0, id: fresh_id },
-                saved: SavedState::Verifying { since: store, is_new: store.sequence == 0 },
+                incarnation: IncarnationId {
+                    number: 0,
+                    id: fresh_id,
+                },
+                saved: SavedState::Verifying {
+                    since: store,
+                    is_new: store.sequence == 0,
+                },
                 heard: BTreeMap::new(),
                 starts: Vec::new(),
             },
@@ -152,8 +162,8 @@ impl IncarnationCore {
         }
     }
 
-    /// The peers that replied since this start. They have voided the acknowledgements of this node's earlier
-    /// incarnations.
+    /// The peers that replied since this start. They have voided the acknowledgements of this
+    /// node's earlier incarnations.
     pub fn answered(&self) -> impl Iterator<Item = NodeId> {
         self.answered.keys().copied()
     }
@@ -178,7 +188,10 @@ impl IncarnationCore {
             Event::LinkUp(peer) => {
                 self.reconnected.extend(self.linked.replace(peer));
                 self.reported = None;
-                effects.push(Effect::Send { to: peer, message: self.query() });
+                effects.push(Effect::Send {
+                    to: peer,
+                    message: self.query(),
+                });
             }
             Event::LinkDown(peer) => {
                 self.linked.remove(&peer);
@@ -209,7 +222,10 @@ impl IncarnationCore {
             Event::LossAccepted => self.accept_loss(&mut effects),
         }
         let is_lost = matches!(self.state.saved, SavedState::Lost(_));
-        debug_assert!(is_lost || !self.is_recovery_pending, "only a loss is recovered from");
+        debug_assert!(
+            is_lost || !self.is_recovery_pending,
+            "only a loss is recovered from"
+        );
         debug_assert!(
             self.is_saving || (self.is_state_durable && !self.has_more_to_save),
             "each finding is saved"
@@ -217,27 +233,41 @@ impl IncarnationCore {
         effects
     }
 
-    /// This node's report. While verifying, it reports the commits that it had when verification began.
+    /// This node's report. While verifying, it reports the commits that it had when verification
+    /// began.
     fn report(&self) -> CommitReport {
         let store = match &self.state.saved {
             SavedState::Verifying { since, .. } => *since,
             SavedState::Lost(_) | SavedState::Intact { .. } => self.store,
         };
-        CommitReport { incarnation: self.state.incarnation, boot: self.boot, store }
+        CommitReport {
+            incarnation: self.state.incarnation,
+            boot: self.boot,
+            store,
+        }
     }
 
     fn query(&self) -> Message {
-        let starts = if self.is_state_durable { self.state.starts.clone() } else { Vec::new() };
-        Message::Query { report: self.report(), starts }
+        let starts = if self.is_state_durable {
+            self.state.starts.clone()
+        } else {
+            Vec::new()
+        };
+        Message::Query {
+            report: self.report(),
+            starts,
+        }
     }
 
-    /// Records a peer's start before the reply lets it vote, because the run may end before its first heartbeat. A
-    /// record that proves a loss stays: the reply that carries it may not arrive.
+    /// Records a peer's start before the reply lets it vote, because the run may end before its
+    /// first heartbeat. A record that proves a loss stays: the reply that carries it may not
+    /// arrive.
     fn record_start(&mut self, from: NodeId, report: &CommitReport, starts: &[u64]) {
         if let Some(heard) = self.state.heard.get_mut(&from)
             && heard.boot != report.boot
             && !starts.is_empty()
-            && (heard.is_continued_by(report, starts) || is_on(Mutation::StartReplacesTheProofOfLoss))
+            && (heard.is_continued_by(report, starts)
+                || is_on(Mutation::StartReplacesTheProofOfLoss))
         {
             heard.clone_from(report);
             self.has_unsaved_reports = true;
@@ -247,13 +277,13 @@ impl IncarnationCore {
     fn query_received(&mut self, from: NodeId, report: &CommitReport, effects: &mut Vec<Effect>) {
         self.reported = None;
         let shares_shards = self.replicas.iter().any(|others| others.contains(&from));
-        // The peer's acknowledgements all came over this link, so they are of this boot. Voiding them would fail writes
-        // in flight.
+        // The peer's acknowledgements all came over this link, so they are of this boot. Voiding
+        // them would fail writes in flight.
         if !self.reconnected.contains(&from) {
             self.boots.entry(from).or_insert(report.boot);
         }
-        let is_known =
-            self.boots.get(&from) == Some(&report.boot) || is_on(Mutation::NewIncarnationNotAnnounced);
+        let is_known = self.boots.get(&from) == Some(&report.boot)
+            || is_on(Mutation::NewIncarnationNotAnnounced);
         if is_known || !shares_shards {
             self.answer(from, effects);
         } else if self.voiding.insert(from, report.boot).is_none() {
@@ -265,12 +295,19 @@ impl IncarnationCore {
         let heard = self.state.heard.get(&to).cloned();
         // Reports received since the loss are reliable, so two replicas can verify each other.
         let is_lost = matches!(self.state.saved, SavedState::Lost(_)) && heard.is_none();
-        effects.push(Effect::Send { to, message: Message::Reply(QueryReply { heard, is_lost }) });
+        effects.push(Effect::Send {
+            to,
+            message: Message::Reply(QueryReply { heard, is_lost }),
+        });
     }
 
     fn reply_received(&mut self, from: NodeId, answer: &QueryReply, effects: &mut Vec<Effect>) {
         self.answered.insert(from, !answer.is_lost);
-        if answer.heard.as_ref().is_none_or(|heard| self.compare(heard, effects)) {
+        if answer
+            .heard
+            .as_ref()
+            .is_none_or(|heard| self.compare(heard, effects))
+        {
             self.decide(effects);
         }
     }
@@ -284,7 +321,12 @@ impl IncarnationCore {
         agrees
     }
 
-    fn heartbeat_received(&mut self, from: NodeId, report: CommitReport, effects: &mut Vec<Effect>) {
+    fn heartbeat_received(
+        &mut self,
+        from: NodeId,
+        report: CommitReport,
+        effects: &mut Vec<Effect>,
+    ) {
         let known = self.state.heard.len();
         match self.state.heard.entry(from) {
             Entry::Occupied(heard) if *heard.get() == report => {}
@@ -299,7 +341,8 @@ impl IncarnationCore {
                 if is_new_incarnation {
                     // It has dropped the reports of its peers.
                     self.reported = None;
-                    // It may be a clone, and then only this record tells the original that it lacks writes.
+                    // It may be a clone, and then only this record tells the original that it lacks
+                    // writes.
                     self.save(effects);
                 }
             }
@@ -312,18 +355,27 @@ impl IncarnationCore {
         }
     }
 
-    /// Declares the data intact if a majority has replied, and either all peers have or the wait is over.
+    /// Declares the data intact if a majority has replied, and either all peers have or the wait is
+    /// over.
     fn decide(&mut self, effects: &mut Vec<Effect>) {
-        let have_all = self.replicas.iter().flatten().all(|peer| self.answered.contains_key(peer));
+        let have_all = self
+            .replicas
+            .iter()
+            .flatten()
+            .all(|peer| self.answered.contains_key(peer));
         if self.has_majority() && (have_all || self.grace_ticks == 0) {
             self.become_intact(effects);
         }
     }
 
-    /// Whether this node is verifying and, for every shard, forms a majority with the peers that replied.
+    /// Whether this node is verifying and, for every shard, forms a majority with the peers that
+    /// replied.
     fn has_majority(&self) -> bool {
         let is_enough = |others: &BTreeSet<NodeId>| {
-            let answered = others.iter().filter(|peer| self.answered.get(peer) == Some(&true)).count();
+            let answered = others
+                .iter()
+                .filter(|peer| self.answered.get(peer) == Some(&true))
+                .count();
             answered >= others.len().div_ceil(2)
         };
         let is_verifying = matches!(self.state.saved, SavedState::Verifying { .. });
@@ -343,12 +395,21 @@ impl IncarnationCore {
         let loss = match heard.contradicts(report.incarnation, report.store) {
             _ if is_new => DataLoss::Wiped,
             true => {
-                let mine = if heard.store.id == report.store.id { report.store.sequence } else { 0 };
-                DataLoss::RolledBack { heard: heard.store.sequence, mine }
+                let mine = if heard.store.id == report.store.id {
+                    report.store.sequence
+                } else {
+                    0
+                };
+                DataLoss::RolledBack {
+                    heard: heard.store.sequence,
+                    mine,
+                }
             }
             false => DataLoss::Copied,
         };
-        coverage::reach_if(Situation::PeerRevealsRollback, || matches!(loss, DataLoss::RolledBack { .. }));
+        coverage::reach_if(Situation::PeerRevealsRollback, || {
+            matches!(loss, DataLoss::RolledBack { .. })
+        });
         self.next_incarnation(heard.incarnation.number);
         // The peers' reports may be as old as the disk.
         self.state.heard.clear();
@@ -372,7 +433,10 @@ impl IncarnationCore {
 
     fn next_incarnation(&mut self, heard: u64) {
         let number = self.state.incarnation.number.max(heard).saturating_add(1);
-        self.state.incarnation = IncarnationId { number, id: self.fresh_id ^ number };
+        self.state.incarnation = IncarnationId {
+            number,
+            id: self.fresh_id ^ number,
+        };
     }
 
     fn save(&mut self, effects: &mut Vec<Effect>) {
@@ -391,9 +455,11 @@ impl IncarnationCore {
             return;
         }
         self.is_state_durable = true;
-        // An empty disk has no layout. Until the node receives one it has no shards, and recovery would end at once.
+        // An empty disk has no layout. Until the node receives one it has no shards, and recovery
+        // would end at once.
         if !self.replicas.is_empty() && std::mem::take(&mut self.is_recovery_pending) {
-            // A recovery can end before the next tick, and the peers must know the new incarnation before it votes.
+            // A recovery can end before the next tick, and the peers must know the new incarnation
+            // before it votes.
             self.send_heartbeats(effects);
             effects.push(Effect::Recover);
         }
@@ -408,13 +474,19 @@ impl IncarnationCore {
         if self.is_recovery_pending && !self.is_saving {
             self.saved(effects);
         }
-        if self.has_unsaved_reports && !self.is_saving && self.ticks.is_multiple_of(PEER_COMMITS_SAVE_TICKS) {
+        if self.has_unsaved_reports
+            && !self.is_saving
+            && self.ticks.is_multiple_of(PEER_COMMITS_SAVE_TICKS)
+        {
             self.save(effects);
         }
         // Repeat the query until each peer's reply counts: recovery needs all of them.
         let is_open = |peer: &&NodeId| self.answered.get(peer) != Some(&true);
         for peer in self.linked.iter().filter(is_open) {
-            effects.push(Effect::Send { to: *peer, message: self.query() });
+            effects.push(Effect::Send {
+                to: *peer,
+                message: self.query(),
+            });
         }
         if self.is_state_durable && !matches!(self.state.saved, SavedState::Verifying { .. }) {
             self.send_heartbeats(effects);
@@ -425,10 +497,14 @@ impl IncarnationCore {
         let report = self.report();
         let same = self.reported.take().filter(|(last, _)| *last == report);
         let age_ticks = same.map_or(0, |(_, ticks)| ticks.wrapping_add(1));
-        if age_ticks < COMMIT_REPORT_REPEATS || age_ticks.is_multiple_of(COMMIT_REPORT_QUIET_TICKS) {
+        if age_ticks < COMMIT_REPORT_REPEATS || age_ticks.is_multiple_of(COMMIT_REPORT_QUIET_TICKS)
+        {
             let peers: BTreeSet<NodeId> = self.replicas.iter().flatten().copied().collect();
             for peer in peers.intersection(&self.linked) {
-                effects.push(Effect::Send { to: *peer, message: Message::Heartbeat(report.clone()) });
+                effects.push(Effect::Send {
+                    to: *peer,
+                    message: Message::Heartbeat(report.clone()),
+                });
             }
         }
         self.reported = Some((report, age_ticks));
@@ -438,21 +514,33 @@ impl IncarnationCore {
 /// The record at the next start. A node that was intact must verify its data again.
 fn resumed(kept: IncarnationRecord, store: Environment) -> IncarnationRecord {
     let saved = match kept.saved {
-        SavedState::Lost(_) if is_on(Mutation::LossForgottenByRestart) => {
-            SavedState::Verifying { since: store, is_new: false }
-        }
+        SavedState::Lost(_) if is_on(Mutation::LossForgottenByRestart) => SavedState::Verifying {
+            since: store,
+            is_new: false,
+        },
         SavedState::Lost(loss) => SavedState::Lost(loss),
         SavedState::Verifying { since, is_new } if !is_on(Mutation::AskingSinceTheLastStart) => {
             coverage::reach(Situation::RestartBeforeLossIsDecided);
             // The store may have been rolled back or replaced since.
             let is_same = since.id == store.id;
-            let sequence = if is_same { store.sequence.min(since.sequence) } else { 0 };
-            SavedState::Verifying { since: Environment { sequence, ..store }, is_new: is_new || !is_same }
+            let sequence = if is_same {
+                store.sequence.min(since.sequence)
+            } else {
+                0
+            };
+            SavedState::Verifying {
+                since: Environment { sequence, ..store },
+                is_new: is_new || !is_same,
+            }
         }
-        SavedState::Verifying { .. } => SavedState::Verifying { since: store, is_new: false },
-        SavedState::Intact { store: had } => {
-            SavedState::Verifying { since: store, is_new: had.id != store.id }
-        }
+        SavedState::Verifying { .. } => SavedState::Verifying {
+            since: store,
+            is_new: false,
+        },
+        SavedState::Intact { store: had } => SavedState::Verifying {
+            since: store,
+            is_new: had.id != store.id,
+        },
     };
     IncarnationRecord { saved, ..kept }
 }

@@ -22,7 +22,8 @@ pub enum Message {
     /// Requests the peer's record of the node.
     Query {
         report: CommitReport,
-        /// The latest boots of its disk. Empty while a crash could take the report back, so that it is not recorded.
+        /// The latest boots of its disk. Empty while a crash could take the report back, so that it
+        /// is not recorded.
         starts: Vec<u64>,
     },
     Reply(QueryReply),
@@ -37,7 +38,8 @@ pub enum Message {
 pub struct QueryReply {
     /// The newest report that the peer has of the node, if any.
     pub heard: Option<CommitReport>,
-    /// The peer lost data and has had no report from the node since, so this reply does not count towards a majority.
+    /// The peer lost data and has had no report from the node since, so this reply does not count
+    /// towards a majority.
     pub is_lost: bool,
 }
 
@@ -48,7 +50,8 @@ impl Message {
     }
 }
 
-/// Identifies an incarnation: a period in which a node keeps everything that it stores. Data loss starts a new one.
+/// Identifies an incarnation: a period in which a node keeps everything that it stores. Data loss
+/// starts a new one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct IncarnationId {
     /// Higher than that of any earlier incarnation that peers may know.
@@ -67,19 +70,22 @@ pub struct CommitReport {
 }
 
 impl CommitReport {
-    /// Whether the node that sent this report can still have all of it, given its `later` report and the `starts` that
-    /// its disk records.
+    /// Whether the node that sent this report can still have all of it, given its `later` report
+    /// and the `starts` that its disk records.
     pub(super) fn is_continued_by(&self, later: &CommitReport, starts: &[u64]) -> bool {
         let has_commits = !self.contradicts(later.incarnation, later.store);
-        // A run that the disk does not know may have acknowledged writes, whatever the commit numbers are.
+        // A run that the disk does not know may have acknowledged writes, whatever the commit
+        // numbers are.
         let is_forgotten =
             starts.len() == STARTS_REMEMBERED_MAX && starts.iter().all(|start| self.boot < *start);
-        let has_run = self.incarnation != later.incarnation || is_forgotten || starts.contains(&self.boot);
+        let has_run =
+            self.incarnation != later.incarnation || is_forgotten || starts.contains(&self.boot);
         (has_commits || is_on(Mutation::LaterCommitIgnored))
             && (has_run || is_on(Mutation::RunOfACopyIgnored))
     }
 
-    /// Whether a node that sent this report has lost data, given that it has `incarnation` and `store` now.
+    /// Whether a node that sent this report has lost data, given that it has `incarnation` and
+    /// `store` now.
     pub(super) fn contradicts(&self, incarnation: IncarnationId, store: Environment) -> bool {
         if self.incarnation != incarnation {
             return self.incarnation.number >= incarnation.number;

@@ -1,5 +1,5 @@
-//! The file `incarnation`: a node's own state and its peers' reports. What changes with each report comes first, so
-//! that a save [overwrites one sector](troupe_base::whole_file::WholeFile::save).
+//! The file `incarnation`: a node's own state and its peers' reports. What changes with each report
+//! comes first, so that a save [overwrites one sector](troupe_base::whole_file::WholeFile::save).
 //!
 //! ```text
 //! CRC32C of the rest, u32 BE ‖ "TRPI" ‖ format u8 ‖ incarnation ‖ saved ‖ count varint ‖ count × (node [32] ‖ report) ‖ starts
@@ -72,15 +72,19 @@ impl IncarnationRecord {
     /// The bytes of the file.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = [MAGIC.as_slice(), &[FORMAT]].concat();
-        bytes.extend(postcard::to_allocvec(self).expect("maps know their lengths, and a vector grows"));
+        bytes.extend(
+            postcard::to_allocvec(self).expect("maps know their lengths, and a vector grows"),
+        );
         [crc32c::crc32c(&bytes).to_be_bytes().as_slice(), &bytes].concat()
     }
 
     /// Reads the file.
     pub fn decode(bytes: &[u8]) -> Result<IncarnationRecord, RecordError> {
         let (sum, body) = bytes.split_first_chunk::<4>().ok_or(RecordError::Damaged)?;
-        let (format, state) =
-            body.strip_prefix(MAGIC).and_then(<[u8]>::split_first).ok_or(RecordError::Damaged)?;
+        let (format, state) = body
+            .strip_prefix(MAGIC)
+            .and_then(<[u8]>::split_first)
+            .ok_or(RecordError::Damaged)?;
         if u32::from_be_bytes(*sum) != crc32c::crc32c(body) {
             return Err(RecordError::Damaged);
         }
@@ -144,7 +148,9 @@ impl DataState {
         match self {
             DataState::Intact => true,
             DataState::Verifying => is_on(Mutation::UndecidedNodeVotes),
-            DataState::Lost(_) => is_on(Mutation::LostNodeVotes) || is_on(Mutation::RecoveringReplicaVotes),
+            DataState::Lost(_) => {
+                is_on(Mutation::LostNodeVotes) || is_on(Mutation::RecoveringReplicaVotes)
+            }
         }
     }
 }

@@ -5,10 +5,18 @@ use troupe_base::limits::PEER_ADDR_BYTES_MAX;
 use troupe_test_kit::gossip::{self, World, node_id, received};
 
 fn message() -> impl Strategy<Value = Message> {
-    let gossip = (any::<u64>(), any::<i64>(), prop::collection::vec(any::<u8>(), 0..200))
-        .prop_map(|(wall_ms, distrusted_ms, packet)| Message::Gossip { wall_ms, distrusted_ms, packet });
-    let about =
-        (".{0,40}", ".{0,40}").prop_map(|(version, hostname)| Message::About(About { version, hostname }));
+    let gossip = (
+        any::<u64>(),
+        any::<i64>(),
+        prop::collection::vec(any::<u8>(), 0..200),
+    )
+        .prop_map(|(wall_ms, distrusted_ms, packet)| Message::Gossip {
+            wall_ms,
+            distrusted_ms,
+            packet,
+        });
+    let about = (".{0,40}", ".{0,40}")
+        .prop_map(|(version, hostname)| Message::About(About { version, hostname }));
     prop_oneof![gossip, about]
 }
 
@@ -40,9 +48,16 @@ proptest! {
 
 #[test]
 fn the_bytes_of_messages_never_change() {
-    let gossip = Message::Gossip { wall_ms: 300, distrusted_ms: 9, packet: vec![7, 8] };
+    let gossip = Message::Gossip {
+        wall_ms: 300,
+        distrusted_ms: 9,
+        packet: vec![7, 8],
+    };
     assert_eq!(hex::encode(gossip.encode()), "00ac0212020708");
-    let about = Message::About(About { version: "v1".to_owned(), hostname: "h".to_owned() });
+    let about = Message::About(About {
+        version: "v1".to_owned(),
+        hostname: "h".to_owned(),
+    });
     assert_eq!(hex::encode(about.encode()), "010276310168");
 }
 
@@ -54,8 +69,14 @@ fn the_bytes_of_a_packet_never_change() {
     let packets: Vec<_> = effects
         .iter()
         .filter_map(|effect| match effect {
-            Effect::Tell { message: Message::Gossip { packet, .. }, .. } => Some(hex::encode(packet)),
-            Effect::Tell { .. } | Effect::WakeAt(_) | Effect::Changed(_) | Effect::Dropped { .. } => None,
+            Effect::Tell {
+                message: Message::Gossip { packet, .. },
+                ..
+            } => Some(hex::encode(packet)),
+            Effect::Tell { .. }
+            | Effect::WakeAt(_)
+            | Effect::Changed(_)
+            | Effect::Dropped { .. } => None,
         })
         .collect();
     let own = "01".repeat(32);

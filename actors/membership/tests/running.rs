@@ -14,10 +14,21 @@ const B: NodeId = NodeId([2; 32]);
 fn start(network: &MemoryNetwork, id: NodeId, boot: u64) -> Membership {
     let own = MemberId::new(id, boot, None);
     let clock = ClusterClock::start();
-    let incarnation = OpenedIncarnation::in_memory(Environment { id: 1, sequence: 0 }, boot, boot).handle();
-    let (membership, service) =
-        Membership::start(network.node(id), own, About::default(), boot, clock, incarnation);
-    network.start(id, boot, Services::default().with(Subsystem::Membership, Arc::new(service)));
+    let incarnation =
+        OpenedIncarnation::in_memory(Environment { id: 1, sequence: 0 }, boot, boot).handle();
+    let (membership, service) = Membership::start(
+        network.node(id),
+        own,
+        About::default(),
+        boot,
+        clock,
+        incarnation,
+    );
+    network.start(
+        id,
+        boot,
+        Services::default().with(Subsystem::Membership, Arc::new(service)),
+    );
     membership
 }
 

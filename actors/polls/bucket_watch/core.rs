@@ -1,12 +1,14 @@
-//! Where the watchers of one bucket stand in the change logs of the nodes, and what each has to do next.
+//! Where the watchers of one bucket stand in the change logs of the nodes, and what each has to do
+//! next.
 //!
-//! Every acknowledged write is committed at a write quorum. So the logs of a read quorum of every shard together name
-//! every acknowledged write. A watcher has a *cursor* in each log, and misses nothing as long as its usable cursors make
-//! up such quorums. Otherwise it starts over.
+//! Every acknowledged write is committed at a write quorum. So the logs of a read quorum of every
+//! shard together name every acknowledged write. A watcher has a *cursor* in each log, and misses
+//! nothing as long as its usable cursors make up such quorums. Otherwise it starts over.
 //!
-//! The node reads each log once, for all its watchers, and marks the cursors of those whose prefix is affected as
-//! *behind*. Any other cursor is implicitly at the log's *head*, as far as the node has read. So a change costs nothing
-//! for the watchers that it does not concern, and their cursors do not age.
+//! The node reads each log once, for all its watchers, and marks the cursors of those whose prefix
+//! is affected as *behind*. Any other cursor is implicitly at the log's *head*, as far as the node
+//! has read. So a change costs nothing for the watchers that it does not concern, and their cursors
+//! do not age.
 
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::NodeId;
@@ -24,11 +26,14 @@ pub(crate) enum WatchPlan {
     Wait,
     /// Too few nodes can be reached.
     Unavailable,
-    /// Changes may have been missed. The cursors are now at the heads, and the watcher lists the bucket after this.
+    /// Changes may have been missed. The cursors are now at the heads, and the watcher lists the
+    /// bucket after this.
     Reset,
-    /// Like `Reset`, and so many nodes were restored that the watcher may hold what the store has lost.
+    /// Like `Reset`, and so many nodes were restored that the watcher may hold what the store has
+    /// lost.
     Lost,
-    /// Read these logs from these positions, deliver the items, and only then report [`WatchTable::delivered`].
+    /// Read these logs from these positions, deliver the items, and only then report
+    /// [`WatchTable::delivered`].
     Read(Vec<(NodeId, LogPosition)>),
     /// Wait until the watcher is woken.
     Idle,
@@ -41,7 +46,8 @@ pub(crate) struct WatchTable {
     sets: Vec<(Vec<NodeId>, usize)>,
     sources: BTreeMap<NodeId, Source>,
     watchers: BTreeMap<WatcherId, Watcher>,
-    /// The watchers that a change can affect: those with a cursor that is not behind. The others read on anyway.
+    /// The watchers that a change can affect: those with a cursor that is not behind. The others
+    /// read on anyway.
     by_prefix: BTreeMap<String, BTreeSet<WatcherId>>,
     next_watcher: u64,
 }
@@ -61,8 +67,8 @@ struct Watcher {
     /// The latest restore of a node that the watcher has accounted for.
     restored_at_ms: u64,
     cursors: BTreeMap<LogId, Cursor>,
-    /// Future cursors in logs that are new to the watcher. Such a log lacks earlier writes, so it counts only after the
-    /// other logs were read to their ends.
+    /// Future cursors in logs that are new to the watcher. Such a log lacks earlier writes, so it
+    /// counts only after the other logs were read to their ends.
     joining: BTreeMap<LogId, u64>,
     is_caught_up: bool,
 }
@@ -72,9 +78,11 @@ struct Cursor {
     offset: u64,
     /// Whether a change after `offset` may concern the watcher.
     is_behind: bool,
-    /// Whether the log must be read to its end once, before the watcher is caught up or other logs join.
+    /// Whether the log must be read to its end once, before the watcher is caught up or other logs
+    /// join.
     must_drain: bool,
-    /// Whether the last delivery from `offset` failed, because the log's own replica did not return the items.
+    /// Whether the last delivery from `offset` failed, because the log's own replica did not return
+    /// the items.
     has_failed: bool,
 }
 
@@ -90,7 +98,8 @@ impl WatchTable {
         nodes
     }
 
-    /// Adds a watcher of the partitions that begin with `prefix`, which has received everything before `positions`.
+    /// Adds a watcher of the partitions that begin with `prefix`, which has received everything
+    /// before `positions`.
     pub(crate) fn add(
         &mut self,
         prefix: String,
@@ -99,10 +108,19 @@ impl WatchTable {
     ) -> WatcherId {
         let id = WatcherId(self.next_watcher);
         self.next_watcher += 1;
-        let cursors = positions.iter().map(|position| (position.log, Cursor::at(position.offset))).collect();
+        let cursors = positions
+            .iter()
+            .map(|position| (position.log, Cursor::at(position.offset)))
+            .collect();
         self.watchers.insert(
             id,
-            Watcher { prefix, restored_at_ms, cursors, joining: BTreeMap::new(), is_caught_up: false },
+            Watcher {
+                prefix,
+                restored_at_ms,
+                cursors,
+                joining: BTreeMap::new(),
+                is_caught_up: false,
+            },
         );
         id
     }
@@ -117,22 +135,33 @@ impl WatchTable {
         self.sources.get(&node)?.head
     }
 
-    /// Takes the page of all partitions that follows [`WatchTable::head`]. Returns the watchers to wake.
+    /// Takes the page of all partitions that follows [`WatchTable::head`]. Returns the watchers to
+    /// wake.
     pub(crate) fn advance_head(&mut self, node: NodeId, page: &LogPage) -> Vec<WatcherId> {
-        let Some(source) = self.sources.get_mut(&node) else { return Vec::new() };
+        let Some(source) = self.sources.get_mut(&node) else {
+            return Vec::new();
+        };
         let before = source.head.replace(page.reached);
-        let is_restored =
-            std::mem::replace(&mut source.restored_at_ms, page.restored_at_ms) != page.restored_at_ms;
+        let is_restored = std::mem::replace(&mut source.restored_at_ms, page.restored_at_ms)
+            != page.restored_at_ms;
         let was_reachable = source.is_reachable.replace(true) == Some(true);
         let concerned: BTreeSet<WatcherId> = if page.is_continuous {
             let keys: BTreeSet<&str> = page.changes.iter().map(|(key, _)| key.as_str()).collect();
-            let prefixes = keys.into_iter().flat_map(|key| (0..=key.len()).filter_map(|end| key.get(..end)));
-            prefixes.filter_map(|prefix| self.by_prefix.get(prefix)).flatten().copied().collect()
+            let prefixes = keys
+                .into_iter()
+                .flat_map(|key| (0..=key.len()).filter_map(|end| key.get(..end)));
+            prefixes
+                .filter_map(|prefix| self.by_prefix.get(prefix))
+                .flatten()
+                .copied()
+                .collect()
         } else {
             self.watchers.keys().copied().collect()
         };
         for id in &concerned {
-            let Some(watcher) = self.watchers.get_mut(id) else { continue };
+            let Some(watcher) = self.watchers.get_mut(id) else {
+                continue;
+            };
             if let Some(before) = before
                 && let Some(cursor) = watcher.cursors.get_mut(&before.log)
             {
@@ -149,8 +178,10 @@ impl WatchTable {
             return concerned.into_iter().collect();
         }
         // A delivery that failed with the link says nothing about the replica.
-        let cursors =
-            self.watchers.values_mut().filter_map(|watcher| watcher.cursors.get_mut(&page.reached.log));
+        let cursors = self
+            .watchers
+            .values_mut()
+            .filter_map(|watcher| watcher.cursors.get_mut(&page.reached.log));
         cursors.for_each(|cursor| cursor.has_failed = false);
         self.watchers.keys().copied().collect()
     }
@@ -167,45 +198,85 @@ impl WatchTable {
 
     /// The watcher's next step. It must have finished or abandoned the previous one.
     pub(crate) fn plan(&mut self, id: WatcherId) -> WatchPlan {
-        if self.sources.values().any(|source| source.is_reachable.is_none()) {
+        if self
+            .sources
+            .values()
+            .any(|source| source.is_reachable.is_none())
+        {
             return WatchPlan::Wait;
         }
         let known = self.known_heads();
-        let reachable = self.sources.iter().filter(|(_, source)| source.is_reachable == Some(true));
-        let heads: BTreeMap<NodeId, LogPosition> =
-            reachable.filter_map(|(node, source)| Some((*node, source.head?))).collect();
+        let reachable = self
+            .sources
+            .iter()
+            .filter(|(_, source)| source.is_reachable == Some(true));
+        let heads: BTreeMap<NodeId, LogPosition> = reachable
+            .filter_map(|(node, source)| Some((*node, source.head?)))
+            .collect();
         let covers = |counts: &dyn Fn(&NodeId, &LogPosition) -> bool| {
             let counts = |node: &&NodeId| heads.get(node).is_some_and(|head| counts(node, head));
-            self.sets.iter().all(|(nodes, quorum)| nodes.iter().filter(counts).count() >= *quorum)
+            self.sets
+                .iter()
+                .all(|(nodes, quorum)| nodes.iter().filter(counts).count() >= *quorum)
         };
         let Some(watcher) = self.watchers.get_mut(&id).filter(|_| covers(&|_, _| true)) else {
             return WatchPlan::Unavailable;
         };
-        let is_lost = !covers(&|node, _| self.sources[node].restored_at_ms <= watcher.restored_at_ms);
+        let is_lost =
+            !covers(&|node, _| self.sources[node].restored_at_ms <= watcher.restored_at_ms);
         let restores = self.sources.values().map(|source| source.restored_at_ms);
         watcher.restored_at_ms = restores.fold(watcher.restored_at_ms, u64::max);
         if is_lost || !covers(&|_, head| watcher.cursors.contains_key(&head.log)) {
             let is_silent = is_on(Mutation::NewLogsTakenForOld) && !watcher.cursors.is_empty();
-            watcher.cursors = heads.values().map(|head| (head.log, Cursor::at(head.offset))).collect();
+            watcher.cursors = heads
+                .values()
+                .map(|head| (head.log, Cursor::at(head.offset)))
+                .collect();
             watcher.joining = BTreeMap::new();
             watcher.is_caught_up = false;
-            let reset = if is_lost { WatchPlan::Lost } else { WatchPlan::Reset };
+            let reset = if is_lost {
+                WatchPlan::Lost
+            } else {
+                WatchPlan::Reset
+            };
             return if is_silent { self.plan(id) } else { reset };
         }
         watcher.forget_ended(&known, self.sources.len() - heads.len());
         watcher.admit(&known, &heads);
         let behind = heads.iter().filter_map(|(node, head)| {
-            let cursor = watcher.cursors.get(&head.log).filter(|cursor| cursor.is_behind)?;
-            Some((*node, LogPosition { offset: cursor.offset, ..*head }))
+            let cursor = watcher
+                .cursors
+                .get(&head.log)
+                .filter(|cursor| cursor.is_behind)?;
+            Some((
+                *node,
+                LogPosition {
+                    offset: cursor.offset,
+                    ..*head
+                },
+            ))
         });
         let behind: Vec<_> = behind.collect();
-        if behind.is_empty() { WatchPlan::Idle } else { WatchPlan::Read(behind) }
+        if behind.is_empty() {
+            WatchPlan::Idle
+        } else {
+            WatchPlan::Read(behind)
+        }
     }
 
-    /// The watcher has delivered the items of `page`, which `node` returned for the position `from`.
-    pub(crate) fn delivered(&mut self, id: WatcherId, node: NodeId, from: LogPosition, page: &LogPage) {
+    /// The watcher has delivered the items of `page`, which `node` returned for the position
+    /// `from`.
+    pub(crate) fn delivered(
+        &mut self,
+        id: WatcherId,
+        node: NodeId,
+        from: LogPosition,
+        page: &LogPage,
+    ) {
         let head = self.head(node).filter(|head| head.log == from.log);
-        let Some(watcher) = self.watchers.get_mut(&id) else { return };
+        let Some(watcher) = self.watchers.get_mut(&id) else {
+            return;
+        };
         if !page.is_continuous {
             watcher.cursors.remove(&from.log);
         } else if let Some(cursor) = watcher.cursors.get_mut(&from.log) {
@@ -214,23 +285,34 @@ impl WatchTable {
             cursor.must_drain &= !page.is_end;
             cursor.has_failed = false;
             if !cursor.is_behind {
-                self.by_prefix.entry(watcher.prefix.clone()).or_default().insert(id);
+                self.by_prefix
+                    .entry(watcher.prefix.clone())
+                    .or_default()
+                    .insert(id);
             }
         }
     }
 
-    /// The replica that keeps `log` did not return the items that it had logged, so the watcher abandons its step. After
-    /// a second time in a row the log counts as new: a replica that may not vote would hold the watcher up for ever.
+    /// The replica that keeps `log` did not return the items that it had logged, so the watcher
+    /// abandons its step. After a second time in a row the log counts as new: a replica that may
+    /// not vote would hold the watcher up for ever.
     pub(crate) fn failed(&mut self, id: WatcherId, log: LogId) {
-        let Some(Watcher { cursors, .. }) = self.watchers.get_mut(&id) else { return };
-        if cursors.get_mut(&log).is_some_and(|cursor| std::mem::replace(&mut cursor.has_failed, true)) {
+        let Some(Watcher { cursors, .. }) = self.watchers.get_mut(&id) else {
+            return;
+        };
+        if cursors
+            .get_mut(&log)
+            .is_some_and(|cursor| std::mem::replace(&mut cursor.has_failed, true))
+        {
             cursors.remove(&log);
         }
     }
 
     /// The positions before which the watcher has received everything.
     pub(crate) fn positions(&self, id: WatcherId) -> Vec<LogPosition> {
-        let Some(watcher) = self.watchers.get(&id) else { return Vec::new() };
+        let Some(watcher) = self.watchers.get(&id) else {
+            return Vec::new();
+        };
         let heads = self.known_heads();
         let position = |(log, cursor): (&LogId, &Cursor)| LogPosition {
             log: *log,
@@ -241,41 +323,64 @@ impl WatchTable {
 
     /// The latest restore of a node that the watcher has accounted for.
     pub(crate) fn restored_at_ms(&self, id: WatcherId) -> u64 {
-        self.watchers.get(&id).map_or(0, |watcher| watcher.restored_at_ms)
+        self.watchers
+            .get(&id)
+            .map_or(0, |watcher| watcher.restored_at_ms)
     }
 
-    /// Whether, as of its last plan, the watcher has received every change that was acknowledged before it was added or
-    /// reset.
+    /// Whether, as of its last plan, the watcher has received every change that was acknowledged
+    /// before it was added or reset.
     pub(crate) fn is_caught_up(&self, id: WatcherId) -> bool {
-        self.watchers.get(&id).is_some_and(|watcher| watcher.is_caught_up)
+        self.watchers
+            .get(&id)
+            .is_some_and(|watcher| watcher.is_caught_up)
     }
 
     /// Takes a watcher out of `by_prefix`.
     fn unlist(&mut self, id: WatcherId) {
-        let Some(Watcher { prefix, .. }) = self.watchers.get(&id) else { return };
-        if self.by_prefix.get_mut(prefix).is_some_and(|ids| ids.remove(&id) && ids.is_empty()) {
+        let Some(Watcher { prefix, .. }) = self.watchers.get(&id) else {
+            return;
+        };
+        if self
+            .by_prefix
+            .get_mut(prefix)
+            .is_some_and(|ids| ids.remove(&id) && ids.is_empty())
+        {
             self.by_prefix.remove(prefix);
         }
     }
 
     /// The last known heads of all nodes.
     fn known_heads(&self) -> BTreeMap<LogId, LogPosition> {
-        self.sources.values().filter_map(|source| source.head).map(|head| (head.log, head)).collect()
+        self.sources
+            .values()
+            .filter_map(|source| source.head)
+            .map(|head| (head.log, head))
+            .collect()
     }
 }
 
 impl Watcher {
-    /// Forgets logs that have ended. Each of the `unreachable` nodes may have one that this node does not know, and that
-    /// the client needs when it resumes elsewhere.
+    /// Forgets logs that have ended. Each of the `unreachable` nodes may have one that this node
+    /// does not know, and that the client needs when it resumes elsewhere.
     fn forget_ended(&mut self, known: &BTreeMap<LogId, LogPosition>, unreachable: usize) {
-        let mut unknown = 0..if is_on(Mutation::UnreachableLogForgotten) { 0 } else { unreachable };
-        self.cursors.retain(|log, _| known.contains_key(log) || unknown.next().is_some());
+        let mut unknown = 0..if is_on(Mutation::UnreachableLogForgotten) {
+            0
+        } else {
+            unreachable
+        };
+        self.cursors
+            .retain(|log, _| known.contains_key(log) || unknown.next().is_some());
         self.joining.retain(|log, _| known.contains_key(log));
     }
 
-    /// Lets new logs join. `known` are the heads of all nodes, and `reachable` those of the nodes that answer. The cursors
-    /// in the latter make up read quorums.
-    fn admit(&mut self, known: &BTreeMap<LogId, LogPosition>, reachable: &BTreeMap<NodeId, LogPosition>) {
+    /// Lets new logs join. `known` are the heads of all nodes, and `reachable` those of the nodes
+    /// that answer. The cursors in the latter make up read quorums.
+    fn admit(
+        &mut self,
+        known: &BTreeMap<LogId, LogPosition>,
+        reachable: &BTreeMap<NodeId, LogPosition>,
+    ) {
         for head in reachable.values() {
             if !self.cursors.contains_key(&head.log) && !self.joining.contains_key(&head.log) {
                 self.joining.insert(head.log, head.offset);
@@ -284,10 +389,16 @@ impl Watcher {
                 }
             }
         }
-        let mut cursors = reachable.values().filter_map(|head| self.cursors.get(&head.log));
+        let mut cursors = reachable
+            .values()
+            .filter_map(|head| self.cursors.get(&head.log));
         if cursors.all(|cursor| !cursor.must_drain) {
             let joined = std::mem::take(&mut self.joining);
-            self.cursors.extend(joined.into_iter().map(|(log, offset)| (log, Cursor::at(offset))));
+            self.cursors.extend(
+                joined
+                    .into_iter()
+                    .map(|(log, offset)| (log, Cursor::at(offset))),
+            );
             self.is_caught_up = true;
         }
     }
@@ -295,16 +406,28 @@ impl Watcher {
 
 impl Cursor {
     fn at(offset: u64) -> Cursor {
-        Cursor { offset, is_behind: true, must_drain: true, has_failed: false }
+        Cursor {
+            offset,
+            is_behind: true,
+            must_drain: true,
+            has_failed: false,
+        }
     }
 
-    /// The offset before which the watcher has received everything, given the head of the cursor's log.
+    /// The offset before which the watcher has received everything, given the head of the cursor's
+    /// log.
     fn offset_given(self, head: LogPosition) -> u64 {
-        if self.is_behind { self.offset } else { self.offset.max(head.offset) }
+        if self.is_behind {
+            self.offset
+        } else {
+            self.offset.max(head.offset)
+        }
     }
 
     /// The same for a cursor in `log`, whose head may be unknown.
     fn offset_among(self, log: LogId, heads: &BTreeMap<LogId, LogPosition>) -> u64 {
-        heads.get(&log).map_or(self.offset, |head| self.offset_given(*head))
+        heads
+            .get(&log)
+            .map_or(self.offset, |head| self.offset_given(*head))
     }
 }

@@ -14,7 +14,9 @@ use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
 use troupe_base::ids::{BucketId, NodeId, PartitionKey, ShardIndex, SortKey};
-use troupe_base::limits::{CHANGE_BYTES_FIXED, CHANGE_LOG_LINGER_S, CHANGE_PAGE_BYTES_MAX, WATCH_CHECK_MS};
+use troupe_base::limits::{
+    CHANGE_BYTES_FIXED, CHANGE_LOG_LINGER_S, CHANGE_PAGE_BYTES_MAX, WATCH_CHECK_MS,
+};
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_quorum::ReadError;
 use troupe_quorum::index::read_sets;
@@ -23,10 +25,11 @@ use troupe_quorum::router::Router;
 use troupe_quorum::router::signals::Subscriber;
 use troupe_shard::{LogPage, LogPosition};
 
-// Runs a [`WatchTable`]: one task for each watched bucket reads the heads of the nodes' change logs, and each
-// [`BucketWatch`] reads the parts that concern it.
+// Runs a [`WatchTable`]: one task for each watched bucket reads the heads of the nodes' change
+// logs, and each [`BucketWatch`] reads the parts that concern it.
 
-/// One client's watch of a bucket. It names the items that changed, and holds no layout between two calls.
+/// One client's watch of a bucket. It names the items that changed, and holds no layout between two
+/// calls.
 pub struct BucketWatch {
     watched: Arc<WatchedBucket>,
     id: WatcherId,
@@ -34,17 +37,20 @@ pub struct BucketWatch {
     wake: Arc<Notify>,
     /// The pages behind the last [`WatchStep::Changed`], without their changes.
     undelivered: Vec<(NodeId, LogPosition, LogPage)>,
-    /// Bytes of changes in the next step. The positions move only between steps. So the first step has one change of
-    /// each log, and steps grow with what was read: a client whose connections are short still advances.
+    /// Bytes of changes in the next step. The positions move only between steps. So the first step
+    /// has one change of each log, and steps grow with what was read: a client whose connections
+    /// are short still advances.
     step_bytes: usize,
 }
 
 /// What a [`BucketWatch`] found.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum WatchStep {
-    /// Changes may have been missed. A listing that begins now, together with the later steps, misses nothing.
+    /// Changes may have been missed. A listing that begins now, together with the later steps,
+    /// misses nothing.
     Reset { is_lost: bool },
-    /// These items changed; there may be none. Read and deliver them, then call [`BucketWatch::delivered`].
+    /// These items changed; there may be none. Read and deliver them, then call
+    /// [`BucketWatch::delivered`].
     Changed(BTreeMap<PartitionKey, LoggedItems>),
     /// Nothing is left to read before [`BucketWatch::changed`] returns.
     Idle,
@@ -61,13 +67,14 @@ pub(crate) struct LoggedItems {
 /// The items that the change logs of a bucket name after some positions.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct LoggedChanges {
-    /// If not, changes may have been missed, and there are no keys. A listing that begins now, together with the changes
-    /// after the new positions, misses nothing.
+    /// If not, changes may have been missed, and there are no keys. A listing that begins now,
+    /// together with the changes after the new positions, misses nothing.
     pub is_continuous: bool,
     /// Whether the keys include every write that was acknowledged before the call.
     pub is_caught_up: bool,
     pub keys: BTreeMap<PartitionKey, BTreeSet<SortKey>>,
-    /// Where the next call continues. A node's position counts only if the items are read at that node.
+    /// Where the next call continues. A node's position counts only if the items are read at that
+    /// node.
     pub positions: BTreeMap<NodeId, LogPosition>,
 }
 
@@ -114,12 +121,24 @@ impl BucketWatch {
         let id = state.table.add(prefix.clone(), positions, restored_at_ms);
         state.wakers.insert(id, Arc::clone(&wake));
         drop(state);
-        BucketWatch { watched, id, prefix, wake, undelivered: Vec::new(), step_bytes: 0 }
+        BucketWatch {
+            watched,
+            id,
+            prefix,
+            wake,
+            undelivered: Vec::new(),
+            step_bytes: 0,
+        }
     }
 
     /// A watch of the same partitions that begins with a reset.
     pub(crate) fn without_positions(&self) -> BucketWatch {
-        BucketWatch::new(Arc::clone(&self.watched), self.prefix.clone(), &[], self.restored_at_ms())
+        BucketWatch::new(
+            Arc::clone(&self.watched),
+            self.prefix.clone(),
+            &[],
+            self.restored_at_ms(),
+        )
     }
 
     /// The next step. Changes that were not reported as delivered are returned again.
@@ -136,19 +155,23 @@ impl BucketWatch {
                 WatchPlan::Wait => self.wake.notified().await,
                 WatchPlan::Unavailable => return Err(ReadError::Unavailable),
                 WatchPlan::Reset | WatchPlan::Lost => {
-                    return Ok(WatchStep::Reset { is_lost: plan == WatchPlan::Lost });
+                    return Ok(WatchStep::Reset {
+                        is_lost: plan == WatchPlan::Lost,
+                    });
                 }
                 WatchPlan::Idle => return Ok(WatchStep::Idle),
                 WatchPlan::Read(logs) => break logs,
             }
         };
         let bytes_max = self.step_bytes / logs.len();
-        let reads = logs.iter().map(|(node, from)| shared.read(*node, Some(*from), &self.prefix, bytes_max));
+        let reads = logs
+            .iter()
+            .map(|(node, from)| shared.read(*node, Some(*from), &self.prefix, bytes_max));
         let pages: Option<Vec<LogPage>> = join_all(reads).await.into_iter().collect();
         let mut changed: BTreeMap<PartitionKey, LoggedItems> = BTreeMap::new();
         for ((node, from), mut page) in logs.into_iter().zip(pages.ok_or(ReadError::Unavailable)?) {
-            self.step_bytes =
-                CHANGE_PAGE_BYTES_MAX.min(self.step_bytes + page.changes.len() * CHANGE_BYTES_FIXED);
+            self.step_bytes = CHANGE_PAGE_BYTES_MAX
+                .min(self.step_bytes + page.changes.len() * CHANGE_BYTES_FIXED);
             for (partition_key, sort_key) in std::mem::take(&mut page.changes) {
                 let logged = changed.entry(partition_key).or_default();
                 logged.sort_keys.insert(sort_key);
@@ -163,7 +186,10 @@ impl BucketWatch {
 
     /// Takes steps until the watch has caught up, or their keys exceed `bytes_max`.
     pub async fn collect(mut self, bytes_max: usize) -> Result<LoggedChanges, ReadError> {
-        let mut changes = LoggedChanges { is_continuous: true, ..LoggedChanges::default() };
+        let mut changes = LoggedChanges {
+            is_continuous: true,
+            ..LoggedChanges::default()
+        };
         let mut bytes = 0;
         self.step_bytes = CHANGE_PAGE_BYTES_MAX;
         while changes.is_continuous && !changes.is_caught_up && bytes < bytes_max {
@@ -174,7 +200,10 @@ impl BucketWatch {
                     for (partition, logged) in changed {
                         let fixed = CHANGE_BYTES_FIXED + partition.as_str().len();
                         let keys = changes.keys.entry(partition).or_default();
-                        let new = logged.sort_keys.iter().filter(|key| keys.insert((*key).clone()));
+                        let new = logged
+                            .sort_keys
+                            .iter()
+                            .filter(|key| keys.insert((*key).clone()));
                         bytes += new.map(|key| fixed + key.as_str().len()).sum::<usize>();
                     }
                     changes.is_caught_up = self.is_caught_up();
@@ -186,13 +215,20 @@ impl BucketWatch {
         let state = self.watched.shared.state();
         let of_node = |node: &NodeId| {
             let log = state.table.head(*node)?.log;
-            Some((*node, *positions.iter().find(|position| position.log == log)?))
+            Some((
+                *node,
+                *positions.iter().find(|position| position.log == log)?,
+            ))
         };
-        Ok(LoggedChanges { positions: state.nodes.iter().filter_map(of_node).collect(), ..changes })
+        Ok(LoggedChanges {
+            positions: state.nodes.iter().filter_map(of_node).collect(),
+            ..changes
+        })
     }
 
-    /// Whether the items of a partition were read at every replica that logged them. If not, the step must be abandoned:
-    /// the `readers` may lack a write that is still in flight, which is then neither delivered nor gone.
+    /// Whether the items of a partition were read at every replica that logged them. If not, the
+    /// step must be abandoned: the `readers` may lack a write that is still in flight, which is
+    /// then neither delivered nor gone.
     pub(crate) fn confirm_readers(
         &self,
         shard: ShardIndex,
@@ -205,8 +241,9 @@ impl BucketWatch {
             return true;
         }
         let replicas = &layout.read_set(shard).nodes;
-        let is_unread =
-            |node| logged.nodes.contains(node) && replicas.contains(node) && !readers.contains(node);
+        let is_unread = |node| {
+            logged.nodes.contains(node) && replicas.contains(node) && !readers.contains(node)
+        };
         let mut is_confirmed = true;
         for (_, from, _) in self.undelivered.iter().filter(|(node, ..)| is_unread(node)) {
             shared.state().table.failed(self.id, from.log);
@@ -252,7 +289,8 @@ impl Drop for BucketWatch {
     }
 }
 
-/// Subscribes to this node's log of a bucket. A log outlives its subscribers for a while, so that clients can resume.
+/// Subscribes to this node's log of a bucket. A log outlives its subscribers for a while, so that
+/// clients can resume.
 pub fn subscribe_to_log(router: &Router, bucket: BucketId) -> Arc<Notify> {
     let logs = Arc::clone(router.shards().change_logs());
     let (signals, is_new) = logs.subscribe(bucket);
@@ -267,7 +305,8 @@ pub fn subscribe_to_log(router: &Router, bucket: BucketId) -> Arc<Notify> {
 }
 
 impl WatchedBuckets {
-    /// Watches the partitions of a bucket that begin with `prefix`, from where an earlier watch ended.
+    /// Watches the partitions of a bucket that begin with `prefix`, from where an earlier watch
+    /// ended.
     pub fn watch(
         &self,
         router: &Arc<Router>,
@@ -285,8 +324,14 @@ impl WatchedBuckets {
             return watched;
         }
         buckets.retain(|_, watched| watched.strong_count() > 0);
-        let shared = Arc::new(Shared { router: Arc::clone(router), bucket, state: Mutex::default() });
-        let task = router.spawn(Arc::clone(&shared).follow_all()).abort_handle();
+        let shared = Arc::new(Shared {
+            router: Arc::clone(router),
+            bucket,
+            state: Mutex::default(),
+        });
+        let task = router
+            .spawn(Arc::clone(&shared).follow_all())
+            .abort_handle();
         let watched = Arc::new(WatchedBucket { shared, task });
         buckets.insert(bucket, Arc::downgrade(&watched));
         watched
@@ -327,7 +372,9 @@ impl Shared {
         let mut state = self.state();
         let layout = self.router.layout();
         if state.reads_by.replace(layout.reads_by()) != Some(layout.reads_by()) {
-            state.nodes = state.table.set_read_sets(read_sets(&self.router, &layout).0.sets);
+            state.nodes = state
+                .table
+                .set_read_sets(read_sets(&self.router, &layout).0.sets);
             state.wakers.values().for_each(|wake| wake.notify_one());
         }
     }
@@ -338,7 +385,9 @@ impl Shared {
             let mut signals = LogSignals::subscribe(&self.router, node, self.bucket).await;
             while let Some(subscribed) = &mut signals {
                 let head = self.state().table.head(node);
-                let Some(page) = self.read(node, head, "", CHANGE_PAGE_BYTES_MAX).await else { break };
+                let Some(page) = self.read(node, head, "", CHANGE_PAGE_BYTES_MAX).await else {
+                    break;
+                };
                 self.update(|table| table.advance_head(node, &page));
                 if !page.is_end {
                     tokio::task::yield_now().await;
@@ -361,11 +410,22 @@ impl Shared {
         bytes_max: usize,
     ) -> Option<LogPage> {
         if node == self.router.node() {
-            return self.router.shards().change_logs().read(self.bucket, from, prefix, bytes_max);
+            return self
+                .router
+                .shards()
+                .change_logs()
+                .read(self.bucket, from, prefix, bytes_max);
         }
         let bytes_max = u32::try_from(bytes_max).ok()?;
-        let answer =
-            self.router.ask(node, &Message::ChangeLog { bucket: self.bucket, from, prefix, bytes_max });
+        let answer = self.router.ask(
+            node,
+            &Message::ChangeLog {
+                bucket: self.bucket,
+                from,
+                prefix,
+                bytes_max,
+            },
+        );
         decode(&answer.await.ok()?).ok()
     }
 
@@ -373,7 +433,10 @@ impl Shared {
     fn update(&self, change: impl FnOnce(&mut WatchTable) -> Vec<WatcherId>) {
         let mut state = self.state();
         let woken = change(&mut state.table);
-        woken.iter().filter_map(|id| state.wakers.get(id)).for_each(|wake| wake.notify_one());
+        woken
+            .iter()
+            .filter_map(|id| state.wakers.get(id))
+            .for_each(|wake| wake.notify_one());
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -388,7 +451,9 @@ impl LogSignals {
             return Some(LogSignals::Local(subscribe_to_log(router, bucket)));
         }
         let notify = Arc::new(Notify::new());
-        let subscriber = router.subscriptions().join(node, WireWatched::Bucket { bucket }, &notify);
+        let subscriber = router
+            .subscriptions()
+            .join(node, WireWatched::Bucket { bucket }, &notify);
         while !subscriber.is_subscribed() {
             if subscriber.is_lost() {
                 return None;
@@ -398,7 +463,8 @@ impl LogSignals {
         Some(LogSignals::Remote(subscriber, notify))
     }
 
-    /// Waits until the log has grown since the last call. Returns `false` if the subscription has ended.
+    /// Waits until the log has grown since the last call. Returns `false` if the subscription has
+    /// ended.
     async fn wait(&mut self) -> bool {
         match self {
             LogSignals::Local(signals) => {

@@ -7,7 +7,10 @@ fn node(number: u8) -> NodeId {
 }
 
 fn at(log: u64, offset: u64) -> LogPosition {
-    LogPosition { log: LogId(log), offset }
+    LogPosition {
+        log: LogId(log),
+        offset,
+    }
 }
 
 fn page(reached: LogPosition, keys: &[&str]) -> LogPage {
@@ -22,7 +25,10 @@ fn page(reached: LogPosition, keys: &[&str]) -> LogPage {
 }
 
 fn gap(reached: LogPosition) -> LogPage {
-    LogPage { is_continuous: false, ..page(reached, &[]) }
+    LogPage {
+        is_continuous: false,
+        ..page(reached, &[])
+    }
 }
 
 /// Three replicas with a read quorum of two. Node `n` has the log `n`, with ten changes.
@@ -37,7 +43,9 @@ fn table() -> WatchTable {
 
 /// Reads the logs of the next plan up to their heads.
 fn read(table: &mut WatchTable, id: WatcherId) {
-    let WatchPlan::Read(logs) = table.plan(id) else { panic!("nothing to read") };
+    let WatchPlan::Read(logs) = table.plan(id) else {
+        panic!("nothing to read")
+    };
     for (node, from) in logs {
         let head = table.head(node).unwrap();
         table.delivered(id, node, from, &page(head, &[]));
@@ -57,7 +65,10 @@ fn a_change_wakes_only_the_watchers_of_its_prefixes_and_the_others_move_along() 
     let mut table = table();
     let [all, ann, bob] = ["", "u/änn/", "u/bob/"].map(|prefix| idle_watcher(&mut table, prefix));
     assert_eq!(table.advance_head(node(1), &page(at(1, 11), &["v"])), [all]);
-    assert_eq!(table.advance_head(node(1), &page(at(1, 12), &["u/änn/x"])), [all, ann]);
+    assert_eq!(
+        table.advance_head(node(1), &page(at(1, 12), &["u/änn/x"])),
+        [all, ann]
+    );
     assert_eq!(table.plan(all), WatchPlan::Read(vec![(node(1), at(1, 10))]));
     assert_eq!(table.plan(ann), WatchPlan::Read(vec![(node(1), at(1, 11))]));
     assert_eq!(table.plan(bob), WatchPlan::Idle);
@@ -70,7 +81,10 @@ fn a_watcher_that_is_behind_in_every_log_is_not_woken_until_it_has_caught_up() {
     let mut table = table();
     let id = idle_watcher(&mut table, "");
     for number in 1..=3 {
-        assert_eq!(table.advance_head(node(number), &page(at(number.into(), 11), &["a"])), [id]);
+        assert_eq!(
+            table.advance_head(node(number), &page(at(number.into(), 11), &["a"])),
+            [id]
+        );
     }
     assert_eq!(table.advance_head(node(1), &page(at(1, 12), &["a"])), []);
     assert_eq!(table.positions(id), [at(1, 10), at(2, 10), at(3, 10)]);
@@ -93,10 +107,17 @@ fn a_change_that_arrives_during_a_delivery_is_read_next() {
 fn positions_in_the_logs_of_a_read_quorum_resume_and_fewer_do_not() {
     let mut table = table();
     let resumed = table.add(String::new(), &[at(1, 4), at(2, 5), at(9, 6)], 0);
-    assert_eq!(table.plan(resumed), WatchPlan::Read(vec![(node(1), at(1, 4)), (node(2), at(2, 5))]));
+    assert_eq!(
+        table.plan(resumed),
+        WatchPlan::Read(vec![(node(1), at(1, 4)), (node(2), at(2, 5))])
+    );
     assert!(!table.is_caught_up(resumed));
     table.delivered(resumed, node(2), at(2, 5), &gap(at(2, 10)));
-    assert_eq!(table.plan(resumed), WatchPlan::Reset, "the second log no longer reaches back that far");
+    assert_eq!(
+        table.plan(resumed),
+        WatchPlan::Reset,
+        "the second log no longer reaches back that far"
+    );
 }
 
 #[test]
@@ -105,13 +126,23 @@ fn the_log_of_a_restarted_node_counts_once_the_others_were_read_to_their_ends() 
         let mut table = table();
         let id = idle_watcher(&mut table, "");
         table.advance_head(node(3), &gap(at(30, 0)));
-        assert_eq!(table.plan(id), WatchPlan::Read(vec![(node(1), at(1, 10)), (node(2), at(2, 10))]));
+        assert_eq!(
+            table.plan(id),
+            WatchPlan::Read(vec![(node(1), at(1, 10)), (node(2), at(2, 10))])
+        );
         if is_drained {
             read(&mut table, id);
             read(&mut table, id);
         }
         table.unreachable(node(1));
-        assert_eq!(table.plan(id), if is_drained { WatchPlan::Idle } else { WatchPlan::Reset });
+        assert_eq!(
+            table.plan(id),
+            if is_drained {
+                WatchPlan::Idle
+            } else {
+                WatchPlan::Reset
+            }
+        );
     }
 }
 
@@ -119,7 +150,10 @@ fn the_log_of_a_restarted_node_counts_once_the_others_were_read_to_their_ends() 
 fn a_watcher_keeps_its_place_while_too_few_nodes_answer() {
     let mut table = table();
     let id = idle_watcher(&mut table, "");
-    assert_eq!([1, 2, 2].map(|number| table.unreachable(node(number)).len()), [1, 1, 0]);
+    assert_eq!(
+        [1, 2, 2].map(|number| table.unreachable(node(number)).len()),
+        [1, 1, 0]
+    );
     assert_eq!(table.plan(id), WatchPlan::Unavailable);
     assert_eq!(table.advance_head(node(2), &page(at(2, 11), &["a"])), [id]);
     assert_eq!(table.plan(id), WatchPlan::Read(vec![(node(2), at(2, 10))]));
@@ -149,7 +183,11 @@ fn a_layout_that_replaces_most_replicas_resets_its_watchers() {
 fn a_cursor_at_a_node_that_cannot_be_reached_is_kept_until_that_node_shows_another_log() {
     let mut table = table();
     table.unreachable(node(3));
-    let id = table.add(String::new(), &[at(1, 10), at(2, 10), at(30, 6), at(40, 7)], 0);
+    let id = table.add(
+        String::new(),
+        &[at(1, 10), at(2, 10), at(30, 6), at(40, 7)],
+        0,
+    );
     read(&mut table, id);
     assert_eq!(table.positions(id), [at(1, 10), at(2, 10), at(30, 6)]);
     table.advance_head(node(3), &gap(at(50, 0)));
@@ -168,9 +206,16 @@ fn a_replica_that_twice_does_not_return_what_it_logged_holds_no_watcher_up() {
         table.advance_head(node(3), &page(at(3, 11), &[]));
     }
     table.failed(id, LogId(3));
-    assert_eq!(table.plan(id), WatchPlan::Read(vec![(node(3), at(3, 10))]), "lost links do not count");
+    assert_eq!(
+        table.plan(id),
+        WatchPlan::Read(vec![(node(3), at(3, 10))]),
+        "lost links do not count"
+    );
     table.failed(id, LogId(3));
-    assert_eq!(table.plan(id), WatchPlan::Read(vec![(node(1), at(1, 10)), (node(2), at(2, 10))]));
+    assert_eq!(
+        table.plan(id),
+        WatchPlan::Read(vec![(node(1), at(1, 10)), (node(2), at(2, 10))])
+    );
 }
 
 #[test]
@@ -179,7 +224,10 @@ fn a_removed_watcher_is_not_woken_and_others_of_its_prefix_are() {
     let [gone, stays] = [(); 2].map(|()| idle_watcher(&mut table, "u/"));
     assert!(table.is_caught_up(gone));
     table.remove(gone);
-    assert_eq!(table.advance_head(node(1), &page(at(1, 11), &["u/x"])), [stays]);
+    assert_eq!(
+        table.advance_head(node(1), &page(at(1, 11), &["u/x"])),
+        [stays]
+    );
 }
 
 #[test]
@@ -195,16 +243,34 @@ fn a_watcher_that_has_read_ahead_of_this_node_is_not_behind_when_the_head_reache
 #[test]
 fn a_history_is_lost_once_the_nodes_that_were_not_restored_are_no_read_quorum() {
     let restore = |table: &mut WatchTable, number: u8, restored_at_ms| {
-        table.advance_head(node(number), &LogPage { restored_at_ms, ..page(at(number.into(), 10), &[]) })
+        table.advance_head(
+            node(number),
+            &LogPage {
+                restored_at_ms,
+                ..page(at(number.into(), 10), &[])
+            },
+        )
     };
     let mut table = table();
     let connected = idle_watcher(&mut table, "");
     assert_eq!(restore(&mut table, 1, 100), [connected]);
-    assert_eq!(table.plan(connected), WatchPlan::Idle, "the two others have every write");
+    assert_eq!(
+        table.plan(connected),
+        WatchPlan::Idle,
+        "the two others have every write"
+    );
     restore(&mut table, 2, 200);
-    assert_eq!(table.plan(connected), WatchPlan::Idle, "the first had recovered by then");
+    assert_eq!(
+        table.plan(connected),
+        WatchPlan::Idle,
+        "the first had recovered by then"
+    );
     let returning = table.add(String::new(), &[at(7, 0), at(8, 0), at(9, 0)], 0);
-    assert_eq!(table.plan(returning), WatchPlan::Lost, "although its logs have ended too");
+    assert_eq!(
+        table.plan(returning),
+        WatchPlan::Lost,
+        "although its logs have ended too"
+    );
     assert_eq!(table.restored_at_ms(returning), 200);
     let later = table.add(String::new(), &[at(7, 0), at(8, 0), at(9, 0)], 200);
     assert_eq!(table.plan(later), WatchPlan::Reset);

@@ -1,8 +1,9 @@
-//! The feed of a whole bucket: the items that the change logs name, and after a reset a listing of all others.
+//! The feed of a whole bucket: the items that the change logs name, and after a reset a listing of
+//! all others.
 //!
-//! The two take turns, so that the logs do not run away from a client while it receives a large bucket. Both read the
-//! present state of an item, so their order does not matter. A page that the listing has read ahead is no longer present
-//! once the logs name its partition, and is dropped.
+//! The two take turns, so that the logs do not run away from a client while it receives a large
+//! bucket. Both read the present state of an item, so their order does not matter. A page that the
+//! listing has read ahead is no longer present once the logs name its partition, and is dropped.
 
 use super::{EmitEvent, Feed, FeedEvent, ResetReason, UnmarkedBytes, keys_after};
 use crate::bucket_watch::{BucketWatch, LoggedItems, WatchStep, WatchedBuckets};
@@ -29,13 +30,13 @@ pub struct BucketPosition {
     pub logs: Vec<LogPosition>,
     /// The latest restore of a node that the client has been told of, or that has lost nothing.
     pub restored_at_ms: u64,
-    /// While the bucket is being listed: the last partition that was sent, or nothing before the first. If only a part of
-    /// it was sent, also the last sort key.
+    /// While the bucket is being listed: the last partition that was sent, or nothing before the
+    /// first. If only a part of it was sent, also the last sort key.
     pub listed_upto: Option<(String, Option<SortKey>)>,
 }
 
-/// The changes of the partitions of a bucket whose keys begin with a prefix. Each replica logs a write at its own time, so
-/// the feed may emit the same state of an item once for each.
+/// The changes of the partitions of a bucket whose keys begin with a prefix. Each replica logs a
+/// write at its own time, so the feed may emit the same state of an item once for each.
 pub struct BucketFeed {
     router: Arc<Router>,
     bucket: BucketId,
@@ -59,7 +60,8 @@ struct ChangedItems {
 
 #[derive(Default)]
 struct BucketListing {
-    /// See [`BucketPosition::listed_upto`]. A partition that was sent in part is the first of `next`.
+    /// See [`BucketPosition::listed_upto`]. A partition that was sent in part is the first of
+    /// `next`.
     upto: (String, Option<SortKey>),
     unmarked: UnmarkedBytes,
     next: VecDeque<Partition>,
@@ -83,11 +85,14 @@ impl BucketListing {
         let bytes_max = PAGE_BYTES_MAX / next.len().max(1);
         let begin = async |partition: &Partition| {
             let rest = keys_after(self.upto.1.as_ref().filter(|_| partition == first));
-            let mut changes = RangeChanges::new(router, partition, rest, SeenMarker::default()).await?;
+            let mut changes =
+                RangeChanges::new(router, partition, rest, SeenMarker::default()).await?;
             changes.read_ahead(bytes_max).await;
             Ok::<_, ReadError>((partition.clone(), changes))
         };
-        let others = next.skip(1).filter(|partition| !self.ahead.contains_key(partition));
+        let others = next
+            .skip(1)
+            .filter(|partition| !self.ahead.contains_key(partition));
         let (first, others) = join(begin(first), join_all(others.map(begin))).await;
         // A later partition that cannot be read fails in its turn.
         self.ahead.extend(others.into_iter().flatten());
@@ -106,12 +111,26 @@ impl BucketFeed {
     ) -> BucketFeed {
         let is_inside = |(key, _): &(String, _)| key.is_empty() || key.starts_with(&prefix);
         let is_usable = position.listed_upto.as_ref().is_none_or(is_inside);
-        let BucketPosition { logs, restored_at_ms, listed_upto } =
-            if is_usable { position } else { BucketPosition::default() };
+        let BucketPosition {
+            logs,
+            restored_at_ms,
+            listed_upto,
+        } = if is_usable {
+            position
+        } else {
+            BucketPosition::default()
+        };
         let listing = |upto: (String, Option<SortKey>)| {
             let begun = PartitionKey::new(&upto.0).ok().filter(|_| upto.1.is_some());
-            let next = begun.map(|key| Partition::new(bucket, key)).into_iter().collect();
-            BucketListing { upto, next, ..BucketListing::default() }
+            let next = begun
+                .map(|key| Partition::new(bucket, key))
+                .into_iter()
+                .collect();
+            BucketListing {
+                upto,
+                next,
+                ..BucketListing::default()
+            }
         };
         BucketFeed {
             watch: buckets.watch(&router, bucket, prefix.clone(), &logs, restored_at_ms),
@@ -119,7 +138,9 @@ impl BucketFeed {
             bucket,
             prefix,
             changed: None,
-            listing: listed_upto.filter(|_| !is_on(Mutation::ListingNotResumed)).map(listing),
+            listing: listed_upto
+                .filter(|_| !is_on(Mutation::ListingNotResumed))
+                .map(listing),
             is_listings_turn: false,
             owes_ready: true,
             is_new: logs.is_empty(),
@@ -134,15 +155,26 @@ impl BucketFeed {
     ) -> Result<bool, ReadError> {
         if self.changed.is_none() && !(self.is_listings_turn && self.listing.is_some()) {
             let step = self.watch.next_step().await?;
-            if self.listing.is_none() && self.watch.is_caught_up() && std::mem::take(&mut self.owes_ready) {
+            if self.listing.is_none()
+                && self.watch.is_caught_up()
+                && std::mem::take(&mut self.owes_ready)
+            {
                 emit(FeedEvent::Ready);
                 self.emitted = None;
                 self.emit_position(emit);
             }
             match step {
                 WatchStep::Reset { is_lost } => {
-                    let reason = if is_lost { ResetReason::Lost } else { ResetReason::Expired };
-                    let reason = if std::mem::take(&mut self.is_new) { ResetReason::New } else { reason };
+                    let reason = if is_lost {
+                        ResetReason::Lost
+                    } else {
+                        ResetReason::Expired
+                    };
+                    let reason = if std::mem::take(&mut self.is_new) {
+                        ResetReason::New
+                    } else {
+                        reason
+                    };
                     self.listing = Some(BucketListing::default());
                     emit(FeedEvent::Reset(None, reason, &self.position()));
                     self.owes_ready = true;
@@ -150,13 +182,19 @@ impl BucketFeed {
                     return Ok(false);
                 }
                 WatchStep::Changed(keys) => {
-                    let keys =
-                        keys.into_iter().filter_map(|(key, items)| Some((self.partition(key)?, items)));
+                    let keys = keys
+                        .into_iter()
+                        .filter_map(|(key, items)| Some((self.partition(key)?, items)));
                     let keys: BTreeMap<_, _> = keys.collect();
                     if let Some(listing) = &mut self.listing {
-                        listing.ahead.retain(|partition, _| !keys.contains_key(partition));
+                        listing
+                            .ahead
+                            .retain(|partition, _| !keys.contains_key(partition));
                     }
-                    self.changed = Some(ChangedItems { keys, reading: VecDeque::new() });
+                    self.changed = Some(ChangedItems {
+                        keys,
+                        reading: VecDeque::new(),
+                    });
                     if is_on(Mutation::PositionSentBeforeItsItems) {
                         self.watch.delivered();
                         self.emit_position(emit);
@@ -182,19 +220,30 @@ impl BucketFeed {
         item_bytes_max: usize,
         emit: EmitEvent<'_, BucketPosition>,
     ) -> Result<(), ReadError> {
-        let Some(changed) = &mut self.changed else { return Ok(()) };
+        let Some(changed) = &mut self.changed else {
+            return Ok(());
+        };
         if changed.reading.is_empty() {
             let next = changed.keys.iter().take(WATCH_PARTITIONS_AHEAD);
-            let reads = next
-                .map(|(partition, logged)| RangeChanges::of_keys(&self.router, partition, &logged.sort_keys));
+            let reads = next.map(|(partition, logged)| {
+                RangeChanges::of_keys(&self.router, partition, &logged.sort_keys)
+            });
             // A later partition that cannot be read fails in its turn.
             let mut reads: Vec<RangeChanges> = reads.map_while(Result::ok).collect();
             let bytes_max = PAGE_BYTES_MAX / reads.len().max(1);
-            join_all(reads.iter_mut().map(|changes| changes.read_ahead(bytes_max))).await;
-            changed.reading.extend(reads.into_iter().map(|changes| (changes, 0)));
+            join_all(
+                reads
+                    .iter_mut()
+                    .map(|changes| changes.read_ahead(bytes_max)),
+            )
+            .await;
+            changed
+                .reading
+                .extend(reads.into_iter().map(|changes| (changes, 0)));
         }
         if let Some((partition, logged)) = changed.keys.first_key_value() {
-            let (mut changes, mut found) = changed.reading.pop_front().ok_or(ReadError::Unavailable)?;
+            let (mut changes, mut found) =
+                changed.reading.pop_front().ok_or(ReadError::Unavailable)?;
             let mut on_change = |change: RangeChange<'_>| match change {
                 RangeChange::Item(sort_key, item) if item.sibling_count() > 0 => {
                     found += 1;
@@ -214,7 +263,10 @@ impl BucketFeed {
                     return Err(error);
                 }
             };
-            if !self.watch.confirm_readers(partition.shard(), logged, &changes.readers()) {
+            if !self
+                .watch
+                .confirm_readers(partition.shard(), logged, &changes.readers())
+            {
                 self.changed = None;
                 self.is_listings_turn = true;
                 return Ok(());
@@ -233,19 +285,23 @@ impl BucketFeed {
         Ok(())
     }
 
-    /// Emits one page of the listing. It may skip deletions and be repeated after an error, because the logs name
-    /// whatever has changed since the reset.
+    /// Emits one page of the listing. It may skip deletions and be repeated after an error, because
+    /// the logs name whatever has changed since the reset.
     async fn emit_listed(
         &mut self,
         item_bytes_max: usize,
         emit: EmitEvent<'_, BucketPosition>,
     ) -> Result<(), ReadError> {
         let next = match &self.listing {
-            Some(listing) if listing.next.is_empty() => self.partitions_after(&listing.upto.0).await?,
+            Some(listing) if listing.next.is_empty() => {
+                self.partitions_after(&listing.upto.0).await?
+            }
             Some(_) | None => Vec::new(),
         };
         let position = self.position();
-        let Some(listing) = &mut self.listing else { return Ok(()) };
+        let Some(listing) = &mut self.listing else {
+            return Ok(());
+        };
         listing.next.extend(next);
         let Some(partition) = listing.next.front().cloned() else {
             self.listing = None;
@@ -254,12 +310,17 @@ impl BucketFeed {
         };
         let mut changes = listing.take_read(&self.router, &partition).await?;
         let mut on_change = |change: RangeChange<'_>| match change {
-            RangeChange::Item(sort_key, item) if item.sibling_count() > 0 && !item.is_tombstone() => {
+            RangeChange::Item(sort_key, item)
+                if item.sibling_count() > 0 && !item.is_tombstone() =>
+            {
                 emit(FeedEvent::Item(&partition, sort_key, item));
                 if let Some(sort_key) = listing.unmarked.add(sort_key, item) {
                     listing.upto = (partition.key.as_str().to_owned(), Some(sort_key));
                     let listed_upto = Some(listing.upto.clone());
-                    emit(FeedEvent::Position(&BucketPosition { listed_upto, ..position.clone() }));
+                    emit(FeedEvent::Position(&BucketPosition {
+                        listed_upto,
+                        ..position.clone()
+                    }));
                 }
             }
             RangeChange::Item(..) | RangeChange::Marker(_) => {}
@@ -290,14 +351,20 @@ impl BucketFeed {
             && let IndexEntry::Partition(key, _, _) = index.next().await?
         {
             bytes += CHANGE_BYTES_FIXED + key.len();
-            keys.extend(PartitionKey::new(&key).ok().and_then(|key| self.partition(key)));
+            keys.extend(
+                PartitionKey::new(&key)
+                    .ok()
+                    .and_then(|key| self.partition(key)),
+            );
         }
         Ok(keys)
     }
 
     /// `None` outside the prefix, which may be all that the client is permitted to read.
     fn partition(&self, key: PartitionKey) -> Option<Partition> {
-        key.as_str().starts_with(&self.prefix).then(|| Partition::new(self.bucket, key))
+        key.as_str()
+            .starts_with(&self.prefix)
+            .then(|| Partition::new(self.bucket, key))
     }
 
     fn position(&self) -> BucketPosition {
@@ -345,13 +412,32 @@ impl Feed for BucketFeed {
     fn pending_bytes(&self) -> usize {
         let changed = self.changed.iter().flat_map(|changed| &changed.keys);
         let changed = changed.flat_map(|(partition, logged)| {
-            logged.sort_keys.iter().map(SortKey::as_str).chain([partition.key.as_str()])
+            logged
+                .sort_keys
+                .iter()
+                .map(SortKey::as_str)
+                .chain([partition.key.as_str()])
         });
-        let listed =
-            self.listing.iter().flat_map(|listing| &listing.next).map(|partition| partition.key.as_str());
-        let reads = self.changed.iter().flat_map(|changed| &changed.reading).map(|(changes, _)| changes);
-        let reads = reads.chain(self.listing.iter().flat_map(|listing| listing.ahead.values()));
+        let listed = self
+            .listing
+            .iter()
+            .flat_map(|listing| &listing.next)
+            .map(|partition| partition.key.as_str());
+        let reads = self
+            .changed
+            .iter()
+            .flat_map(|changed| &changed.reading)
+            .map(|(changes, _)| changes);
+        let reads = reads.chain(
+            self.listing
+                .iter()
+                .flat_map(|listing| listing.ahead.values()),
+        );
         let ahead = reads.map(RangeChanges::bytes_ahead);
-        changed.chain(listed).map(|key| CHANGE_BYTES_FIXED + key.len()).chain(ahead).sum()
+        changed
+            .chain(listed)
+            .map(|key| CHANGE_BYTES_FIXED + key.len())
+            .chain(ahead)
+            .sum()
     }
 }

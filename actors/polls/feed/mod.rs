@@ -1,7 +1,7 @@
 //! Change feeds: the events by which a client keeps a copy of a bucket, or of some partitions.
 //!
-//! A client that applies the events in order, and resumes at any node from the last position that it received, ends with
-//! what the store holds. The gateway only renders the events.
+//! A client that applies the events in order, and resumes at any node from the last position that
+//! it received, ends with what the store holds. The gateway only renders the events.
 
 mod bucket;
 mod partitions;
@@ -19,10 +19,11 @@ use troupe_store::range::KeyRange;
 /// What a client is told. `P` is the position from which another feed continues.
 #[derive(Debug)]
 pub enum FeedEvent<'a, P> {
-    /// The present items of this partition, or of everything, follow. The position must reach the client together with the
-    /// reset.
+    /// The present items of this partition, or of everything, follow. The position must reach the
+    /// client together with the reset.
     Reset(Option<&'a PartitionKey>, ResetReason, &'a P),
-    /// Of the items after one sort key and up to another, only those with the keys `kept` exist. `None` is an open end.
+    /// Of the items after one sort key and up to another, only those with the keys `kept` exist.
+    /// `None` is an open end.
     Prune {
         partition: &'a PartitionKey,
         after: Option<&'a SortKey>,
@@ -31,7 +32,8 @@ pub enum FeedEvent<'a, P> {
     },
     /// The present state of the item with this sort key. It may be a tombstone.
     Item(&'a Partition, &'a str, &'a Item<'a>),
-    /// The copy has every write that was acknowledged before the feed began. It is repeated after a reset or a pruning.
+    /// The copy has every write that was acknowledged before the feed began. It is repeated after a
+    /// reset or a pruning.
     Ready,
     /// Covers all events so far.
     Position(&'a P),
@@ -44,7 +46,8 @@ pub enum ResetReason {
     New,
     /// Its changes are no longer known. What the listing lacks was deleted.
     Expired,
-    /// The store may have lost writes, so the client may hold the last copy of what the listing lacks.
+    /// The store may have lost writes, so the client may hold the last copy of what the listing
+    /// lacks.
     Lost,
 }
 
@@ -76,7 +79,8 @@ fn keys_after(key: Option<&SortKey>) -> KeyRange {
 /// Receives the events of a page.
 pub type EmitEvent<'e, P> = &'e mut (dyn FnMut(FeedEvent<'_, P>) + Send);
 
-/// A source of [`FeedEvent`]s. It queues nothing, and holds neither a snapshot nor a layout between two calls.
+/// A source of [`FeedEvent`]s. It queues nothing, and holds neither a snapshot nor a layout between
+/// two calls.
 pub trait Feed {
     /// What a client has received. The default is nothing.
     type Position: Default;
@@ -95,6 +99,7 @@ pub trait Feed {
     /// Waits until there may be another page. Cancelling it loses nothing.
     fn changed(&mut self) -> impl Future<Output = ()>;
 
-    /// The memory for the keys that it has yet to read and the pages that it has read ahead, in bytes.
+    /// The memory for the keys that it has yet to read and the pages that it has read ahead, in
+    /// bytes.
     fn pending_bytes(&self) -> usize;
 }

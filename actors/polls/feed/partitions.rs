@@ -6,8 +6,9 @@
 //!    └──────── lost, or expired ─────────────┘
 //! ```
 //!
-//! A read emits positions as it goes. One that was interrupted continues after its last key, and ends with the marker of its
-//! first part. The next read then brings what has changed in that part meanwhile.
+//! A read emits positions as it goes. One that was interrupted continues after its last key, and
+//! ends with the marker of its first part. The next read then brings what has changed in that part
+//! meanwhile.
 
 use super::{EmitEvent, Feed, FeedEvent, ResetReason, UnmarkedBytes, keys_after};
 use crate::poll::ReadSetSubscription;
@@ -63,14 +64,15 @@ pub struct PartitionsFeed {
     router: Arc<Router>,
     layout_changes: watch::Receiver<()>,
     partitions: Vec<WatchedPartition>,
-    /// Whether the client keeps its copy when its marker has expired, and is told which items still exist.
+    /// Whether the client keeps its copy when its marker has expired, and is told which items still
+    /// exist.
     prunes: bool,
     unmarked: UnmarkedBytes,
     owes_ready: bool,
     /// Whether the client gets a position when the feed has caught up, even if no item changed.
     owes_position: bool,
-    /// When all markers are replaced. That of a quiet partition would expire when a tombstone of another one in its shard
-    /// is collected.
+    /// When all markers are replaced. That of a quiet partition would expire when a tombstone of
+    /// another one in its shard is collected.
     renews_at: Instant,
 }
 
@@ -89,7 +91,8 @@ struct WatchedPartition {
 }
 
 impl WatchedPartition {
-    /// Subscribes if necessary, and only then asks what changed. The first page is read ahead if it fits `bytes_max`.
+    /// Subscribes if necessary, and only then asks what changed. The first page is read ahead if it
+    /// fits `bytes_max`.
     async fn begin(
         &mut self,
         router: &Arc<Router>,
@@ -99,11 +102,24 @@ impl WatchedPartition {
     ) -> Result<(), ReadError> {
         if self.subscribed.is_none() {
             let watched = Watched::Range(self.partition.hash, KeyRange::all());
-            self.subscribed = Some(ReadSetSubscription::new(router, layout_changes.clone(), &watched).await?);
+            self.subscribed =
+                Some(ReadSetSubscription::new(router, layout_changes.clone(), &watched).await?);
         }
-        let PartitionPosition { stage, seen, unfinished } = &self.position;
+        let PartitionPosition {
+            stage,
+            seen,
+            unfinished,
+        } = &self.position;
         if let Some((marker, _)) = unfinished {
-            self.check(router, if prunes { marker.lasting() } else { marker.clone() }).await?;
+            self.check(
+                router,
+                if prunes {
+                    marker.lasting()
+                } else {
+                    marker.clone()
+                },
+            )
+            .await?;
         }
         let is_reset = std::mem::take(&mut self.is_reset);
         let seen = match stage {
@@ -116,14 +132,20 @@ impl WatchedPartition {
         let mut changes = RangeChanges::new(router, &self.partition, rest, seen).await?;
         changes.read_ahead(bytes_max).await;
         let is_continued = unfinished.is_some();
-        self.reading =
-            Some(Box::new(Reading { changes, began, is_continued, marker: SeenMarker::default() }));
+        self.reading = Some(Box::new(Reading {
+            changes,
+            began,
+            is_continued,
+            marker: SeenMarker::default(),
+        }));
         Ok(())
     }
 
     /// Fails if the replicas refuse `marker`.
     async fn check(&self, router: &Arc<Router>, marker: SeenMarker) -> Result<(), ReadError> {
-        RangeChanges::new(router, &self.partition, KeyRange::all(), marker).await.map(drop)
+        RangeChanges::new(router, &self.partition, KeyRange::all(), marker)
+            .await
+            .map(drop)
     }
 
     fn is_pruning(&self) -> bool {
@@ -132,7 +154,11 @@ impl WatchedPartition {
 
     fn reset(&mut self, router: &Router) {
         let seen = SeenMarker::default().issued_at(router.shards().time().now().earliest);
-        self.position = PartitionPosition { stage: Stage::Listing, seen, unfinished: None };
+        self.position = PartitionPosition {
+            stage: Stage::Listing,
+            seen,
+            unfinished: None,
+        };
         self.is_reset = true;
         self.is_due = true;
     }
@@ -155,7 +181,8 @@ impl PartitionsFeed {
         prunes: bool,
     ) -> PartitionsFeed {
         let watched = |(partition, position): (Partition, PartitionPosition)| WatchedPartition {
-            is_due: position.stage == Stage::Unknown || !is_on(Mutation::ReadyBeforeTheResumedPartitions),
+            is_due: position.stage == Stage::Unknown
+                || !is_on(Mutation::ReadyBeforeTheResumedPartitions),
             partition,
             position,
             is_reset: false,
@@ -164,8 +191,10 @@ impl PartitionsFeed {
             reading: None,
         };
         let mut partitions: Vec<WatchedPartition> = partitions.into_iter().map(watched).collect();
-        // What was interrupted goes first, so that the position does not gather a sort key for each partition.
-        partitions.sort_by_key(|watched| watched.position.unfinished.is_none() && !watched.is_pruning());
+        // What was interrupted goes first, so that the position does not gather a sort key for each
+        // partition.
+        partitions
+            .sort_by_key(|watched| watched.position.unfinished.is_none() && !watched.is_pruning());
         PartitionsFeed {
             renews_at: next_renewal(&router),
             router,
@@ -184,8 +213,9 @@ impl PartitionsFeed {
         let due: Vec<_> = due.take(WATCH_PARTITIONS_AHEAD).collect();
         let bytes_max = PAGE_BYTES_MAX / due.len().max(1);
         let unread = due.into_iter().filter(|watched| watched.reading.is_none());
-        let reads =
-            unread.map(|watched| watched.begin(&self.router, &self.layout_changes, self.prunes, bytes_max));
+        let reads = unread.map(|watched| {
+            watched.begin(&self.router, &self.layout_changes, self.prunes, bytes_max)
+        });
         // A later partition that cannot be read fails in its turn.
         join_all(reads).await.into_iter().next().unwrap_or(Ok(()))
     }
@@ -203,8 +233,16 @@ impl PartitionsFeed {
         if self.partitions[at].reading.is_none() {
             self.begin().await?;
         }
-        let mut reading = self.partitions[at].reading.take().ok_or(ReadError::Unavailable)?;
-        let Reading { changes, began, is_continued, marker } = &mut *reading;
+        let mut reading = self.partitions[at]
+            .reading
+            .take()
+            .ok_or(ReadError::Unavailable)?;
+        let Reading {
+            changes,
+            began,
+            is_continued,
+            marker,
+        } = &mut *reading;
         let is_listing = self.partitions[at].position.stage == Stage::Listing;
         let mut on_change = |change: RangeChange<'_>| match change {
             RangeChange::Marker(next) => {
@@ -225,7 +263,8 @@ impl PartitionsFeed {
                 watched.readers = changes.readers();
                 watched.is_due = *is_continued;
                 watched.position.seen = reading.marker;
-                let has_emitted = watched.position.unfinished.take().is_some() || self.unmarked.0 > 0;
+                let has_emitted =
+                    watched.position.unfinished.take().is_some() || self.unmarked.0 > 0;
                 self.unmarked = UnmarkedBytes::default();
                 if is_listing {
                     watched.position.stage = Stage::Following;
@@ -248,14 +287,22 @@ impl PartitionsFeed {
         item: &Item<'_>,
         emit: EmitEvent<'_, PartitionPositions>,
     ) {
-        // A listing skips tombstones. Only its marker can report the deletion of an item that it has emitted.
-        if let PartitionPosition { stage: Stage::Listing, unfinished: unfinished @ None, .. } =
-            &mut self.partitions[at].position
+        // A listing skips tombstones. Only its marker can report the deletion of an item that it
+        // has emitted.
+        if let PartitionPosition {
+            stage: Stage::Listing,
+            unfinished: unfinished @ None,
+            ..
+        } = &mut self.partitions[at].position
         {
             *unfinished = Some((marker.clone(), None));
             emit(FeedEvent::Position(&self.position()));
         }
-        emit(FeedEvent::Item(&self.partitions[at].partition, sort_key, item));
+        emit(FeedEvent::Item(
+            &self.partitions[at].partition,
+            sort_key,
+            item,
+        ));
         if let Some(upto) = self.unmarked.add(sort_key, item) {
             self.partitions[at].position.unfinished = Some((marker.clone(), Some(upto)));
             emit(FeedEvent::Position(&self.position()));
@@ -272,8 +319,13 @@ impl PartitionsFeed {
     ) -> Result<(), ReadError> {
         let watched = &mut self.partitions[at];
         let rest = keys_after(after.as_ref());
-        let mut items =
-            RangeChanges::new(&self.router, &watched.partition, rest, SeenMarker::default()).await?;
+        let mut items = RangeChanges::new(
+            &self.router,
+            &watched.partition,
+            rest,
+            SeenMarker::default(),
+        )
+        .await?;
         let mut kept = Vec::new();
         let mut upto = None;
         while upto.is_none() {
@@ -289,33 +341,63 @@ impl PartitionsFeed {
             }
         }
         // What a restore has removed was not deleted.
-        watched.check(&self.router, watched.position.seen.lasting()).await?;
+        watched
+            .check(&self.router, watched.position.seen.lasting())
+            .await?;
         let partition = &watched.partition.key;
-        emit(FeedEvent::Prune { partition, after: after.as_ref(), upto: upto.as_ref(), kept: &kept });
-        watched.position.stage = if upto.is_some() { Stage::Pruning(upto) } else { Stage::Following };
+        emit(FeedEvent::Prune {
+            partition,
+            after: after.as_ref(),
+            upto: upto.as_ref(),
+            kept: &kept,
+        });
+        watched.position.stage = if upto.is_some() {
+            Stage::Pruning(upto)
+        } else {
+            Stage::Following
+        };
         emit(FeedEvent::Position(&self.position()));
         Ok(())
     }
 
     /// Resets one partition, or all.
-    fn reset(&mut self, at: Option<usize>, reason: ResetReason, emit: EmitEvent<'_, PartitionPositions>) {
+    fn reset(
+        &mut self,
+        at: Option<usize>,
+        reason: ResetReason,
+        emit: EmitEvent<'_, PartitionPositions>,
+    ) {
         let range = at.map_or(0..self.partitions.len(), |at| at..at + 1);
-        self.partitions[range].iter_mut().for_each(|watched| watched.reset(&self.router));
-        emit(FeedEvent::Reset(at.map(|at| &self.partitions[at].partition.key), reason, &self.position()));
+        self.partitions[range]
+            .iter_mut()
+            .for_each(|watched| watched.reset(&self.router));
+        emit(FeedEvent::Reset(
+            at.map(|at| &self.partitions[at].partition.key),
+            reason,
+            &self.position(),
+        ));
         self.owes_ready = true;
         self.owes_position = true;
     }
 
     fn position(&self) -> PartitionPositions {
-        let known = self.partitions.iter().filter(|watched| watched.position.stage != Stage::Unknown);
-        known.map(|watched| (watched.partition.hash, watched.position.clone())).collect()
+        let known = self
+            .partitions
+            .iter()
+            .filter(|watched| watched.position.stage != Stage::Unknown);
+        known
+            .map(|watched| (watched.partition.hash, watched.position.clone()))
+            .collect()
     }
 
     fn first_due(&self) -> Option<usize> {
-        self.partitions.iter().position(|watched| watched.is_due || watched.is_pruning())
+        self.partitions
+            .iter()
+            .position(|watched| watched.is_due || watched.is_pruning())
     }
 
-    /// Waits until a partition is due. All signalled ones become due together, so a busy one cannot starve the others.
+    /// Waits until a partition is due. All signalled ones become due together, so a busy one cannot
+    /// starve the others.
     async fn signalled(&mut self) {
         let is_woken = Cell::new(false);
         let waits = self.partitions.iter_mut().map(async |watched| {
@@ -331,7 +413,11 @@ impl PartitionsFeed {
         let mut waits = pin!(join_all(waits));
         std::future::poll_fn(|context| {
             let _ = waits.as_mut().poll(context);
-            if is_woken.get() { Poll::Ready(()) } else { Poll::Pending }
+            if is_woken.get() {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
         })
         .await;
     }
@@ -345,7 +431,11 @@ impl Feed for PartitionsFeed {
         item_bytes_max: usize,
         emit: EmitEvent<'_, PartitionPositions>,
     ) -> Result<bool, ReadError> {
-        if self.partitions.iter().all(|watched| watched.position.stage == Stage::Unknown) {
+        if self
+            .partitions
+            .iter()
+            .all(|watched| watched.position.stage == Stage::Unknown)
+        {
             self.reset(None, ResetReason::New, emit);
         }
         if let Some(at) = self.first_due() {
@@ -361,7 +451,9 @@ impl Feed for PartitionsFeed {
                 }
             };
             match done {
-                Err(ReadError::Poll(PollError::MarkerLost)) => self.reset(Some(at), ResetReason::Lost, emit),
+                Err(ReadError::Poll(PollError::MarkerLost)) => {
+                    self.reset(Some(at), ResetReason::Lost, emit)
+                }
                 Err(ReadError::Poll(PollError::MarkerExpired)) if self.prunes => {
                     self.partitions[at].position.stage = Stage::Pruning(None);
                     self.owes_ready = true;
@@ -386,8 +478,11 @@ impl Feed for PartitionsFeed {
     }
 
     async fn changed(&mut self) {
-        // After an error, a page that was read ahead may be older than a signal that is taken below.
-        self.partitions.iter_mut().for_each(|watched| watched.reading = None);
+        // After an error, a page that was read ahead may be older than a signal that is taken
+        // below.
+        self.partitions
+            .iter_mut()
+            .for_each(|watched| watched.reading = None);
         tokio::select! {
             biased;
             () = sleep_until(self.renews_at), if !is_on(Mutation::QuietMarkerNotRenewed) => {

@@ -1,9 +1,10 @@
-//! A poll subscribes, then reads, then waits. A commit after the subscription wakes the poll, and a commit before it is
-//! in the first read, so none is missed.
+//! A poll subscribes, then reads, then waits. A commit after the subscription wakes the poll, and a
+//! commit before it is in the first read, so none is missed.
 //!
-//! A poll subscribes at a read quorum, because every acknowledged write is committed at one of those replicas. If a
-//! subscription is lost, the poll subscribes and reads again. If a read reaches other replicas than the subscribed
-//! ones, the poll adds subscriptions: see [`troupe_quorum::subscription::core`].
+//! A poll subscribes at a read quorum, because every acknowledged write is committed at one of
+//! those replicas. If a subscription is lost, the poll subscribes and reads again. If a read
+//! reaches other replicas than the subscribed ones, the poll adds subscriptions: see
+//! [`troupe_quorum::subscription::core`].
 
 use troupe_base::coverage::{self, Situation};
 use troupe_base::mutation::{Mutation, is_on};
@@ -29,8 +30,8 @@ pub enum Event {
 /// What the shell must do next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Subscribe at a read quorum, then report [`Event::Subscribed`]. Comes before the first read, and after each lost
-    /// subscription.
+    /// Subscribe at a read quorum, then report [`Event::Subscribed`]. Comes before the first read,
+    /// and after each lost subscription.
     Subscribe,
     /// Read from a new snapshot, then report [`Event::ReadDone`].
     Read,
@@ -64,7 +65,14 @@ impl PollCore {
             is_subscribed: false,
             is_lost: false,
         };
-        (poll, if is_on(Mutation::SubscribeAfterRead) { Effect::Read } else { Effect::Subscribe })
+        (
+            poll,
+            if is_on(Mutation::SubscribeAfterRead) {
+                Effect::Read
+            } else {
+                Effect::Subscribe
+            },
+        )
     }
 
     /// Handles one event. Returns `None` if the running effect has to finish first.
@@ -81,8 +89,12 @@ impl PollCore {
             }
             Event::ReadDone { has_changes: true } => Some(Effect::AnswerChanges),
             // Only under the mutation that reads before it subscribes.
-            Event::ReadDone { has_changes: false } if !self.is_subscribed => Some(Effect::Subscribe),
-            Event::ReadDone { has_changes: false } if self.is_out_of_time => Some(Effect::AnswerNotModified),
+            Event::ReadDone { has_changes: false } if !self.is_subscribed => {
+                Some(Effect::Subscribe)
+            }
+            Event::ReadDone { has_changes: false } if self.is_out_of_time => {
+                Some(Effect::AnswerNotModified)
+            }
             Event::ReadDone { has_changes: false } if self.is_lost => Some(Effect::Subscribe),
             Event::ReadDone { has_changes: false } if self.is_signalled => Some(self.read()),
             Event::ReadDone { has_changes: false } => Some(self.wait()),
@@ -112,7 +124,10 @@ impl PollCore {
     }
 
     fn wait(&mut self) -> Effect {
-        debug_assert!(self.is_subscribed && !self.is_lost, "nothing would wake the poll");
+        debug_assert!(
+            self.is_subscribed && !self.is_lost,
+            "nothing would wake the poll"
+        );
         self.is_busy = false;
         Effect::Wait
     }

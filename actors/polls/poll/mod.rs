@@ -30,15 +30,20 @@ impl ReadSetSubscription {
     ) -> Result<ReadSetSubscription, ReadError> {
         let read_set = read_set_of(router, watched);
         let subscription = QuorumSubscription::new(router, watched.clone()).await?;
-        Ok(ReadSetSubscription { router: Arc::clone(router), subscription, read_set, layout_changes })
+        Ok(ReadSetSubscription {
+            router: Arc::clone(router),
+            subscription,
+            read_set,
+            layout_changes,
+        })
     }
 
     pub fn signals(&mut self) -> &mut QuorumSubscription {
         &mut self.subscription
     }
 
-    /// Waits for a commit or a lost subscription, after a read at `readers`. A new read set counts as lost: writes will soon
-    /// stop reaching the old one. Cancelling it loses nothing.
+    /// Waits for a commit or a lost subscription, after a read at `readers`. A new read set counts
+    /// as lost: writes will soon stop reaching the old one. Cancelling it loses nothing.
     pub async fn next_event(&mut self, watched: &Watched, readers: &[NodeId]) -> Event {
         let router = &*self.router;
         if read_set_of(router, watched) == self.read_set {

@@ -4,20 +4,25 @@
 //! replicas ── keys that changed ──▶ union ── read at every replica ──▶ merge ─▶ drop what was seen ─▶ repair ─▶ emit
 //! ```
 //!
-//! For each replica, the response's marker promises that the client has received that replica's state at the given
-//! position, or a newer one. The next poll relies on this and skips items that did not change there. It follows that:
+//! For each replica, the response's marker promises that the client has received that replica's
+//! state at the given position, or a newer one. The next poll relies on this and skips items that
+//! did not change there. It follows that:
 //!
-//! * **Items are read at every replica that the marker covers.** A quorum may lack a write that another replica has
-//!   committed and reported. Once all replicas hold that write, the marker would count it as seen. The hashes in a
-//!   replica's report stand for that read, if they are those of the merged items.
-//! * **Items are stored at a write quorum of every live layout version before they are emitted**, as if they had been
-//!   acknowledged. Otherwise a later poll could return an older state, while the pair of an absent replica covers the
-//!   newer one.
-//! * **If fewer than a write quorum can be reached** (a read quorum of an even number of replicas), all reachable
-//!   replicas store the items, and the marker holds only their pairs. A later poll at other replicas may return an
-//!   older state. The newer one is then emitted again when a poll comes back to these replicas.
+//! * **Items are read at every replica that the marker covers.** A quorum may lack a write that
+//!   another replica has committed and reported. Once all replicas hold that write, the marker
+//!   would count it as seen. The hashes in a replica's report stand for that read, if they are
+//!   those of the merged items.
+//! * **Items are stored at a write quorum of every live layout version before they are emitted**,
+//!   as if they had been acknowledged. Otherwise a later poll could return an older state, while
+//!   the pair of an absent replica covers the newer one.
+//! * **If fewer than a write quorum can be reached** (a read quorum of an even number of replicas),
+//!   all reachable replicas store the items, and the marker holds only their pairs. A later poll at
+//!   other replicas may return an older state. The newer one is then emitted again when a poll
+//!   comes back to these replicas.
 
-use super::marker::{ReplicaChanges, ReplicaEvidence, RowsSince, changed_anywhere, is_unseen, next_marker};
+use super::marker::{
+    ReplicaChanges, ReplicaEvidence, RowsSince, changed_anywhere, is_unseen, next_marker,
+};
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, ShardIndex, SortKey, WriterId};
@@ -35,19 +40,22 @@ pub type ReplicaRepair = (NodeId, Vec<(SortKey, Item<'static>)>);
 /// What the shell must do, in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Ask each replica which keys of the selection changed since the given pairs; without pairs, for all keys. Then
-    /// report [`Event::Listed`].
+    /// Ask each replica which keys of the selection changed since the given pairs; without pairs,
+    /// for all keys. Then report [`Event::Listed`].
     List(Selection, Vec<(NodeId, Vec<(WriterId, u64)>)>),
-    /// Read these items at all of these replicas. The first one sends states. Then report [`Event::Read`].
+    /// Read these items at all of these replicas. The first one sends states. Then report
+    /// [`Event::Read`].
     Read(Vec<NodeId>, Vec<SortKey>),
-    /// Send these repairs. If they are slow, send all their states to the [`ChangesRead::stand_ins`] too. Report
-    /// [`Event::Repaired`] once [`ChangesRead::is_repaired`] holds, or all have ended.
+    /// Send these repairs. If they are slow, send all their states to the
+    /// [`ChangesRead::stand_ins`] too. Report [`Event::Repaired`] once [`ChangesRead::is_repaired`]
+    /// holds, or all have ended.
     Repair(Vec<ReplicaRepair>),
     /// Send these repairs without waiting.
     RepairLater(Vec<ReplicaRepair>),
     /// Return this page. [`ChangesRead::next_page`] continues after it.
     Emit(ChangedPage),
-    /// A tombstone that the client has not seen was collected, so the client must start again. This is the last effect.
+    /// A tombstone that the client has not seen was collected, so the client must start again. This
+    /// is the last effect.
     Expired,
     /// Too few replicas answered. This is the last effect.
     Unavailable,
@@ -96,7 +104,10 @@ pub struct PollQuorums {
 
 impl PollQuorums {
     pub fn of(layout: &Layout, shard: ShardIndex) -> PollQuorums {
-        PollQuorums { read: layout.read_set(shard).clone(), others: layout.other_sets(shard) }
+        PollQuorums {
+            read: layout.read_set(shard).clone(),
+            others: layout.other_sets(shard),
+        }
     }
 }
 
@@ -117,7 +128,8 @@ enum Phase {
         read: ItemsRead,
         candidates: Vec<SortKey>,
     },
-    /// Waiting until enough replicas hold the page. `holders` lists, per item, the replicas that held it before.
+    /// Waiting until enough replicas hold the page. `holders` lists, per item, the replicas that
+    /// held it before.
     Storing {
         page: ChangedPage,
         holders: Vec<BTreeSet<NodeId>>,
@@ -137,7 +149,8 @@ pub struct ChangesRead {
 }
 
 impl ChangesRead {
-    /// A read of `range` for a client with the marker `seen`. `replicas` are at least a read quorum.
+    /// A read of `range` for a client with the marker `seen`. `replicas` are at least a read
+    /// quorum.
     pub fn new(
         range: KeyRange,
         seen: SeenMarker,
@@ -145,49 +158,70 @@ impl ChangesRead {
         quorums: PollQuorums,
     ) -> ChangesRead {
         debug_assert!(!replicas.is_empty() && replicas.len() >= quorums.read.read_quorum);
-        ChangesRead { seen, rest: range, replicas, quorums, is_begun: false, phase: Phase::Idle }
+        ChangesRead {
+            seen,
+            rest: range,
+            replicas,
+            quorums,
+            is_begun: false,
+            phase: Phase::Idle,
+        }
     }
 
     /// The client's next marker. It is final once the first page is emitted.
     pub fn marker(&self) -> SeenMarker {
-        // A replica that is new to the client may return an older state than a silent replica's pair covers.
-        let is_settled =
-            self.reader_count() >= self.quorums.read.write_quorum && self.replicas.iter().all(knows_marker);
-        let known = if is_settled { self.quorums.read.nodes.len() } else { 0 };
+        // A replica that is new to the client may return an older state than a silent replica's
+        // pair covers.
+        let is_settled = self.reader_count() >= self.quorums.read.write_quorum
+            && self.replicas.iter().all(knows_marker);
+        let known = if is_settled {
+            self.quorums.read.nodes.len()
+        } else {
+            0
+        };
         next_marker(&self.seen, &self.replicas, known)
     }
 
-    /// The replicas that have taken part in every page so far, or have joined by [`ChangesRead::move_to`].
+    /// The replicas that have taken part in every page so far, or have joined by
+    /// [`ChangesRead::move_to`].
     pub fn readers(&self) -> Vec<NodeId> {
         self.replicas.iter().map(|replica| replica.node).collect()
     }
 
-    /// Switches to the current layout between two pages. Newly read replicas return the whole rest of the range, and
-    /// get no pair in the marker.
+    /// Switches to the current layout between two pages. Newly read replicas return the whole rest
+    /// of the range, and get no pair in the marker.
     pub fn move_to(&mut self, quorums: PollQuorums) {
         if quorums.read != self.quorums.read {
             for &node in quorums.read.nodes.iter() {
                 if self.replicas.iter().all(|replica| replica.node != node) {
-                    self.replicas.push(ReplicaChanges::unreported(node, RowsSince::Everything));
+                    self.replicas
+                        .push(ReplicaChanges::unreported(node, RowsSince::Everything));
                 }
             }
         }
         let sets = || quorums.others.iter().chain([&quorums.read]);
-        self.replicas.retain(|replica| sets().any(|set| set.nodes.contains(&replica.node)));
+        self.replicas
+            .retain(|replica| sets().any(|set| set.nodes.contains(&replica.node)));
         self.quorums = quorums;
     }
 
     pub fn next_page(&mut self) -> Vec<Effect> {
         if self.rest.is_void() {
             self.is_begun = true;
-            return vec![Effect::Emit(ChangedPage { items: Vec::new(), is_last: true })];
+            return vec![Effect::Emit(ChangedPage {
+                items: Vec::new(),
+                is_last: true,
+            })];
         }
         self.phase = Phase::Listing;
-        let unlisted = self.replicas.iter().filter_map(|replica| match &replica.since {
-            RowsSince::Recent(_) => None,
-            RowsSince::Everything => Some((replica.node, Vec::new())),
-            RowsSince::Unseen => Some((replica.node, self.seen.seen.clone())),
-        });
+        let unlisted = self
+            .replicas
+            .iter()
+            .filter_map(|replica| match &replica.since {
+                RowsSince::Recent(_) => None,
+                RowsSince::Everything => Some((replica.node, Vec::new())),
+                RowsSince::Unseen => Some((replica.node, self.seen.seen.clone())),
+            });
         let unlisted: Vec<_> = unlisted.collect();
         if unlisted.is_empty() {
             return self.listed(Vec::new());
@@ -195,22 +229,32 @@ impl ChangesRead {
         vec![Effect::List(Selection::Range(self.rest.clone()), unlisted)]
     }
 
-    /// Whether the page no longer waits for other repairs than those that the replicas in `stored` have merged.
+    /// Whether the page no longer waits for other repairs than those that the replicas in `stored`
+    /// have merged.
     pub fn is_repaired(&self, stored: &BTreeSet<NodeId>) -> bool {
-        let Phase::Storing { holders, .. } = &self.phase else { return true };
-        holders.iter().all(|held| self.is_safe(&held.union(stored).copied().collect()))
+        let Phase::Storing { holders, .. } = &self.phase else {
+            return true;
+        };
+        holders
+            .iter()
+            .all(|held| self.is_safe(&held.union(stored).copied().collect()))
             && !is_on(Mutation::RepairAwaitedAtEveryReplica)
     }
 
-    /// The replicas that were not read, and may store the page in place of one whose repair is slow or fails. There are
-    /// none if fewer than a write quorum were read: the marker then promises that exactly those hold the page.
+    /// The replicas that were not read, and may store the page in place of one whose repair is slow
+    /// or fails. There are none if fewer than a write quorum were read: the marker then promises
+    /// that exactly those hold the page.
     pub fn stand_ins(&self) -> Vec<NodeId> {
         let set = &self.quorums.read;
         let targets = self.repair_targets();
         if self.reader_count() < set.repair_quorum || is_on(Mutation::RepairWithoutAStandIn) {
             return Vec::new();
         }
-        set.nodes.iter().copied().filter(|node| !targets.contains(node)).collect()
+        set.nodes
+            .iter()
+            .copied()
+            .filter(|node| !targets.contains(node))
+            .collect()
     }
 
     /// Handles one event. Late events have no effect.
@@ -231,32 +275,52 @@ impl ChangesRead {
                 if candidates.is_empty() {
                     return self.decide(&lists, read);
                 }
-                // A replica may have received its state after it listed its changes. Then it is no evidence that the
-                // client has seen the state, so the replicas are asked again.
-                let witnesses = self.witnesses().map(|replica| (replica.node, self.seen.seen.clone()));
+                // A replica may have received its state after it listed its changes. Then it is no
+                // evidence that the client has seen the state, so the replicas are asked again.
+                let witnesses = self
+                    .witnesses()
+                    .map(|replica| (replica.node, self.seen.seen.clone()));
                 let again = Effect::List(Selection::Keys(candidates.clone()), witnesses.collect());
-                self.phase = Phase::Rechecking { lists, read, candidates };
+                self.phase = Phase::Rechecking {
+                    lists,
+                    read,
+                    candidates,
+                };
                 vec![again]
             }
-            (Phase::Rechecking { mut lists, read, candidates }, Event::Listed(answers)) => {
-                let witnesses =
-                    self.replicas.iter().zip(&mut lists).filter(|(replica, _)| knows_marker(replica));
+            (
+                Phase::Rechecking {
+                    mut lists,
+                    read,
+                    candidates,
+                },
+                Event::Listed(answers),
+            ) => {
+                let witnesses = self
+                    .replicas
+                    .iter()
+                    .zip(&mut lists)
+                    .filter(|(replica, _)| knows_marker(replica));
                 for ((_, list), later) in witnesses.zip(answers) {
                     // A key that a replica did not cover counts as changed.
                     let is_listed = |key: &SortKey| {
                         let upto = later.as_ref().map(|later| later.upto.as_deref());
                         upto.is_some_and(|upto| upto.is_none_or(|upto| key.as_str() <= upto))
                     };
-                    let unlisted =
-                        candidates.iter().filter(|key| !is_listed(key)).map(|key| key.as_str().to_owned());
+                    let unlisted = candidates
+                        .iter()
+                        .filter(|key| !is_listed(key))
+                        .map(|key| key.as_str().to_owned());
                     list.keys.extend(unlisted);
-                    list.keys.extend(later.into_iter().flat_map(|later| later.keys));
+                    list.keys
+                        .extend(later.into_iter().flat_map(|later| later.keys));
                 }
                 self.decide(&lists, read)
             }
             (Phase::Storing { page, holders }, Event::Repaired(stored)) => {
-                let is_stored =
-                    |held: &BTreeSet<NodeId>| self.is_readable(&held.union(&stored).copied().collect());
+                let is_stored = |held: &BTreeSet<NodeId>| {
+                    self.is_readable(&held.union(&stored).copied().collect())
+                };
                 if holders.iter().all(is_stored) {
                     return vec![self.emit(page)];
                 }
@@ -275,12 +339,18 @@ impl ChangesRead {
         for replica in &self.replicas {
             let list = match &replica.since {
                 RowsSince::Recent(keys) => {
-                    let keys = keys.iter().filter(|key| self.rest.contains(key)).cloned().collect();
+                    let keys = keys
+                        .iter()
+                        .filter(|key| self.rest.contains(key))
+                        .cloned()
+                        .collect();
                     Some(ChangedKeys { keys, upto: None })
                 }
                 RowsSince::Everything | RowsSince::Unseen => answers.next().flatten(),
             };
-            let Some(list) = list else { return self.lost(replica.node) };
+            let Some(list) = list else {
+                return self.lost(replica.node);
+            };
             lists.push(list);
         }
         let (keys, upto) = changed_anywhere(&lists);
@@ -291,24 +361,51 @@ impl ChangesRead {
     }
 
     /// Reads `keys` at the first replica, and at the others unless they have reported the hashes.
-    fn read(&mut self, keys: Vec<SortKey>, lists: Vec<ChangedKeys>, upto: Option<String>) -> Vec<Effect> {
+    fn read(
+        &mut self,
+        keys: Vec<SortKey>,
+        lists: Vec<ChangedKeys>,
+        upto: Option<String>,
+    ) -> Vec<Effect> {
         debug_assert!(keys.is_sorted() && lists.len() == self.replicas.len());
         let (first, others) = self.replicas.split_at(1);
         let others = others.iter().filter(|replica| !has_hashes(replica, &keys));
-        let mut nodes: Vec<NodeId> = first.iter().chain(others).map(|replica| replica.node).collect();
+        let mut nodes: Vec<NodeId> = first
+            .iter()
+            .chain(others)
+            .map(|replica| replica.node)
+            .collect();
         if is_on(Mutation::MarkerOfReplicasNotRead) {
             nodes.truncate(self.quorums.read.read_quorum);
         }
-        self.phase = Phase::Reading { keys: keys.clone(), lists, upto };
+        self.phase = Phase::Reading {
+            keys: keys.clone(),
+            lists,
+            upto,
+        };
         vec![Effect::Read(nodes, keys)]
     }
 
-    /// Adds the hashes of the replicas that were not read. Returns `false` if one of them has reported another state.
+    /// Adds the hashes of the replicas that were not read. Returns `false` if one of them has
+    /// reported another state.
     fn add_reported_hashes(&self, read: &mut ItemsRead, keys: &[SortKey]) -> bool {
-        let rows = read.items.iter().map(|(key, item)| (key.to_string(), item.state_hash()));
-        let merged =
-            LazyCell::new(|| HashPage { rows: rows.collect(), upto: read.upto.clone() }.hashes_of(keys));
-        for replica in self.replicas.iter().skip(1).filter(|replica| has_hashes(replica, keys)) {
+        let rows = read
+            .items
+            .iter()
+            .map(|(key, item)| (key.to_string(), item.state_hash()));
+        let merged = LazyCell::new(|| {
+            HashPage {
+                rows: rows.collect(),
+                upto: read.upto.clone(),
+            }
+            .hashes_of(keys)
+        });
+        for replica in self
+            .replicas
+            .iter()
+            .skip(1)
+            .filter(|replica| has_hashes(replica, keys))
+        {
             if keys
                 .iter()
                 .zip(merged.iter())
@@ -322,12 +419,18 @@ impl ChangesRead {
     }
 
     fn forget_reported_hashes(&mut self) {
-        self.replicas.iter_mut().for_each(|replica| replica.hashes.clear());
+        self.replicas
+            .iter_mut()
+            .for_each(|replica| replica.hashes.clear());
     }
 
-    /// A replica stopped answering. The read continues without it, unless the emitted marker covers it.
+    /// A replica stopped answering. The read continues without it, unless the emitted marker covers
+    /// it.
     fn lost(&mut self, node: NodeId) -> Vec<Effect> {
-        let has_pair = self.replicas.iter().any(|replica| replica.node == node && replica.reach.is_some());
+        let has_pair = self
+            .replicas
+            .iter()
+            .any(|replica| replica.node == node && replica.reach.is_some());
         let is_covered = self.is_begun && has_pair && self.quorums.read.nodes.contains(&node);
         self.replicas.retain(|replica| replica.node != node);
         if is_covered || self.reader_count() < self.quorums.read.read_quorum {
@@ -336,34 +439,59 @@ impl ChangesRead {
         self.next_page()
     }
 
-    /// Drops the items that the client has seen, and repairs the rest until enough replicas hold them.
+    /// Drops the items that the client has seen, and repairs the rest until enough replicas hold
+    /// them.
     fn decide(&mut self, lists: &[ChangedKeys], read: ItemsRead) -> Vec<Effect> {
         let seen: BTreeSet<SortKey> = self.seen_of(&read, lists).into_iter().collect();
-        let is_unseen =
-            |(key, _): &&ItemEntry<'static>| SortKey::new(key).is_ok_and(|key| !seen.contains(&key));
-        let unseen: Vec<ItemEntry<'static>> = read.items.iter().filter(is_unseen).cloned().collect();
+        let is_unseen = |(key, _): &&ItemEntry<'static>| {
+            SortKey::new(key).is_ok_and(|key| !seen.contains(&key))
+        };
+        let unseen: Vec<ItemEntry<'static>> =
+            read.items.iter().filter(is_unseen).cloned().collect();
         let holders = |(key, item): &ItemEntry<'static>| -> BTreeSet<NodeId> {
             let hash = item.state_hash();
-            let holds =
-                |hashes: &BTreeMap<String, u64>| hashes.get(key.as_ref()).copied().unwrap_or(0) == hash;
-            read.hashes.iter().filter(|(_, hashes)| holds(hashes)).map(|(node, _)| *node).collect()
+            let holds = |hashes: &BTreeMap<String, u64>| {
+                hashes.get(key.as_ref()).copied().unwrap_or(0) == hash
+            };
+            read.hashes
+                .iter()
+                .filter(|(_, hashes)| holds(hashes))
+                .map(|(node, _)| *node)
+                .collect()
         };
         let mut effects = Vec::new();
         let mut awaited = Vec::new();
         let mut unsafe_keys = BTreeSet::new();
         let mut now: BTreeMap<NodeId, Vec<(SortKey, Item<'static>)>> = BTreeMap::new();
         let mut later = now.clone();
-        for row in unseen.iter().filter(|_| !is_on(Mutation::ChangesReturnedBeforeTheRepair)) {
+        for row in unseen
+            .iter()
+            .filter(|_| !is_on(Mutation::ChangesReturnedBeforeTheRepair))
+        {
             let held = holders(row);
             if !self.is_safe(&held) {
-                add(&mut now, self.repair_targets().difference(&held), row, &read.clock);
+                add(
+                    &mut now,
+                    self.repair_targets().difference(&held),
+                    row,
+                    &read.clock,
+                );
                 unsafe_keys.insert(row.0.as_ref());
                 awaited.push(held);
             }
         }
-        for row in read.differing.iter().filter(|(key, _)| !unsafe_keys.contains(key.as_ref())) {
+        for row in read
+            .differing
+            .iter()
+            .filter(|(key, _)| !unsafe_keys.contains(key.as_ref()))
+        {
             let returned: BTreeSet<NodeId> = read.hashes.iter().map(|(node, _)| *node).collect();
-            add(&mut later, returned.difference(&holders(row)), row, &read.clock);
+            add(
+                &mut later,
+                returned.difference(&holders(row)),
+                row,
+                &read.clock,
+            );
         }
         if !later.is_empty() {
             effects.push(Effect::RepairLater(later.into_iter().collect()));
@@ -375,7 +503,10 @@ impl ChangesRead {
         }
         effects.push(Effect::Repair(now.into_iter().collect()));
         let page = self.page(unseen, upto);
-        self.phase = Phase::Storing { page, holders: awaited };
+        self.phase = Phase::Storing {
+            page,
+            holders: awaited,
+        };
         effects
     }
 
@@ -386,10 +517,14 @@ impl ChangesRead {
 
     /// How many replicas of the read set take part.
     fn reader_count(&self) -> usize {
-        self.replicas.iter().filter(|replica| self.quorums.read.nodes.contains(&replica.node)).count()
+        self.replicas
+            .iter()
+            .filter(|replica| self.quorums.read.nodes.contains(&replica.node))
+            .count()
     }
 
-    /// Whether these holders are enough for every later read to return the state, in any live layout version.
+    /// Whether these holders are enough for every later read to return the state, in any live
+    /// layout version.
     fn is_safe(&self, holders: &BTreeSet<NodeId>) -> bool {
         let is_held = |set: &ReplicaSet| set.count(holders) >= set.repair_quorum;
         self.quorums.read.count(holders) >= self.wanted() && self.quorums.others.iter().all(is_held)
@@ -398,12 +533,14 @@ impl ChangesRead {
     /// Whether these holders are enough to emit the state when no further repair succeeds.
     fn is_readable(&self, holders: &BTreeSet<NodeId>) -> bool {
         let is_enough = |set: &ReplicaSet| set.count(holders) >= set.read_quorum;
-        self.quorums.read.count(holders) >= self.wanted() && self.quorums.others.iter().all(is_enough)
+        self.quorums.read.count(holders) >= self.wanted()
+            && self.quorums.others.iter().all(is_enough)
     }
 
     /// The replicas that answered, plus all replicas of any version in which those are too few.
     fn repair_targets(&self) -> BTreeSet<NodeId> {
-        let mut repair_targets: BTreeSet<NodeId> = self.replicas.iter().map(|replica| replica.node).collect();
+        let mut repair_targets: BTreeSet<NodeId> =
+            self.replicas.iter().map(|replica| replica.node).collect();
         for set in &self.quorums.others {
             if set.count(&repair_targets) < set.repair_quorum {
                 repair_targets.extend(set.nodes.iter());
@@ -426,7 +563,10 @@ impl ChangesRead {
     }
 
     fn emit(&mut self, page: ChangedPage) -> Effect {
-        debug_assert!(page.items.is_sorted_by(|(a, _), (b, _)| a < b), "each item is emitted once, in order");
+        debug_assert!(
+            page.items.is_sorted_by(|(a, _), (b, _)| a < b),
+            "each item is emitted once, in order"
+        );
         self.is_begun = true;
         // The client may take long to ask for the next page, and a replica may lose data meanwhile.
         self.forget_reported_hashes();
@@ -440,26 +580,46 @@ impl ChangesRead {
     /// Whether a tombstone was collected after a replica had listed it and before it was read.
     fn has_missed(&self, read: &ItemsRead, lists: &[ChangedKeys]) -> bool {
         let is_read = |key: &&String| read.upto.as_ref().is_none_or(|upto| *key <= upto);
-        let is_gone =
-            |key: &String| read.items.binary_search_by(|(returned, _)| returned.as_ref().cmp(key)).is_err();
-        let lists = self.replicas.iter().zip(lists).filter(|(replica, _)| knows_marker(replica));
-        lists.flat_map(|(_, list)| &list.keys).filter(is_read).any(is_gone)
+        let is_gone = |key: &String| {
+            read.items
+                .binary_search_by(|(returned, _)| returned.as_ref().cmp(key))
+                .is_err()
+        };
+        let lists = self
+            .replicas
+            .iter()
+            .zip(lists)
+            .filter(|(replica, _)| knows_marker(replica));
+        lists
+            .flat_map(|(_, list)| &list.keys)
+            .filter(is_read)
+            .any(is_gone)
     }
 
     /// The items that the client has seen.
     fn seen_of(&self, read: &ItemsRead, lists: &[ChangedKeys]) -> Vec<SortKey> {
         let of = |(replica, changed): (&ReplicaChanges, _)| {
             let (_, hashes) = read.hashes.iter().find(|(node, _)| *node == replica.node)?;
-            Some(ReplicaEvidence { knows_marker: knows_marker(replica), changed, hashes })
+            Some(ReplicaEvidence {
+                knows_marker: knows_marker(replica),
+                changed,
+                hashes,
+            })
         };
-        let witnesses: Vec<ReplicaEvidence<'_>> = self.replicas.iter().zip(lists).filter_map(of).collect();
+        let witnesses: Vec<ReplicaEvidence<'_>> =
+            self.replicas.iter().zip(lists).filter_map(of).collect();
         let is_seen = |(key, item): &&ItemEntry<'_>| !is_unseen(key, item.state_hash(), &witnesses);
-        read.items.iter().filter(is_seen).filter_map(|(key, _)| SortKey::new(key).ok()).collect()
+        read.items
+            .iter()
+            .filter(is_seen)
+            .filter_map(|(key, _)| SortKey::new(key).ok())
+            .collect()
     }
 }
 
 fn has_hashes(replica: &ReplicaChanges, keys: &[SortKey]) -> bool {
-    keys.iter().all(|key| replica.hashes.contains_key(key.as_str()))
+    keys.iter()
+        .all(|key| replica.hashes.contains_key(key.as_str()))
 }
 
 fn knows_marker(replica: &ReplicaChanges) -> bool {
@@ -474,5 +634,10 @@ fn add<'n>(
 ) {
     let Ok(key) = SortKey::new(key) else { return };
     let item = filled(item.clone(), clock);
-    nodes.for_each(|node| repairs.entry(*node).or_default().push((key.clone(), item.clone())));
+    nodes.for_each(|node| {
+        repairs
+            .entry(*node)
+            .or_default()
+            .push((key.clone(), item.clone()))
+    });
 }

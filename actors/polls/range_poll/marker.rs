@@ -1,9 +1,10 @@
 //! Seen markers over several replicas: which items are unseen, and what the next marker is.
 //!
-//! A seen marker holds a position for each replica that answered. Each replica lists the rows that changed since its
-//! position, and the union of those keys is read. A changed row is not always unseen: a lagging replica may have just
-//! received a state that the client got from another one. The client has seen an item if some replica has the merged
-//! state in a row that did not change since that replica's position.
+//! A seen marker holds a position for each replica that answered. Each replica lists the rows that
+//! changed since its position, and the union of those keys is read. A changed row is not always
+//! unseen: a lagging replica may have just received a state that the client got from another one.
+//! The client has seen an item if some replica has the merged state in a row that did not change
+//! since that replica's position.
 
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, SortKey, WriterId};
@@ -33,7 +34,8 @@ pub struct ReplicaChanges {
     pub reach: Option<(WriterId, u64)>,
     /// What changed there.
     pub since: RowsSince,
-    /// The state hashes of some keys of [`RowsSince::Recent`], from a snapshot that contains `reach`.
+    /// The state hashes of some keys of [`RowsSince::Recent`], from a snapshot that contains
+    /// `reach`.
     pub hashes: BTreeMap<String, u64>,
 }
 
@@ -47,12 +49,22 @@ impl ReplicaChanges {
             }
             Since::Unseen => RowsSince::Unseen,
         };
-        ReplicaChanges { node, reach: changes.marker.seen.first().copied(), since, hashes: BTreeMap::new() }
+        ReplicaChanges {
+            node,
+            reach: changes.marker.seen.first().copied(),
+            since,
+            hashes: BTreeMap::new(),
+        }
     }
 
     /// A replica that gets no pair in the marker.
     pub(crate) fn unreported(node: NodeId, since: RowsSince) -> ReplicaChanges {
-        ReplicaChanges { node, reach: None, since, hashes: BTreeMap::new() }
+        ReplicaChanges {
+            node,
+            reach: None,
+            since,
+            hashes: BTreeMap::new(),
+        }
     }
 
     /// Adds the hashes of the first keys that changed.
@@ -68,8 +80,9 @@ impl ReplicaChanges {
 /// A replica's report, or why it refuses the marker.
 pub type Report = (NodeId, Result<ReplicaChanges, PollError>);
 
-/// The replicas' changes, if the marker can be served. A restored replica has cost the client nothing if the others that
-/// answered meet every write quorum. It is then read like one that does not recognise the marker.
+/// The replicas' changes, if the marker can be served. A restored replica has cost the client
+/// nothing if the others that answered meet every write quorum. It is then read like one that does
+/// not recognise the marker.
 ///
 /// # Errors
 /// [`PollError::MarkerLost`] outranks any other.
@@ -89,11 +102,18 @@ pub(super) fn is_lost(report: &Report) -> bool {
     report.1 == Err(PollError::MarkerLost)
 }
 
-/// The keys that changed at any replica, and the key up to which that list is complete (`None`: to the end).
+/// The keys that changed at any replica, and the key up to which that list is complete (`None`: to
+/// the end).
 pub fn changed_anywhere(lists: &[ChangedKeys]) -> (Vec<SortKey>, Option<String>) {
-    let mut upto = lists.iter().filter_map(|list| list.upto.as_ref()).min().cloned();
+    let mut upto = lists
+        .iter()
+        .filter_map(|list| list.upto.as_ref())
+        .min()
+        .cloned();
     let all: BTreeSet<&String> = lists.iter().flat_map(|list| &list.keys).collect();
-    let within = all.into_iter().filter(|key| upto.as_ref().is_none_or(|upto| *key <= upto));
+    let within = all
+        .into_iter()
+        .filter(|key| upto.as_ref().is_none_or(|upto| *key <= upto));
     let mut keys: Vec<SortKey> = within.filter_map(|key| SortKey::new(key).ok()).collect();
     if keys.len() > PAGE_ITEMS_MAX {
         keys.truncate(PAGE_ITEMS_MAX);
@@ -123,15 +143,27 @@ pub fn is_unseen(key: &str, merged_hash: u64, witnesses: &[ReplicaEvidence<'_>])
     !witnesses.iter().any(was_seen)
 }
 
-/// The next marker: the positions of the replicas that answered, plus as many of the client's other pairs as there are
-/// silent replicas.
-pub fn next_marker(seen: &SeenMarker, replicas: &[ReplicaChanges], replica_count: usize) -> SeenMarker {
-    let mut pairs: BTreeMap<WriterId, u64> = replicas.iter().filter_map(|replica| replica.reach).collect();
+/// The next marker: the positions of the replicas that answered, plus as many of the client's other
+/// pairs as there are silent replicas.
+pub fn next_marker(
+    seen: &SeenMarker,
+    replicas: &[ReplicaChanges],
+    replica_count: usize,
+) -> SeenMarker {
+    let mut pairs: BTreeMap<WriterId, u64> = replicas
+        .iter()
+        .filter_map(|replica| replica.reach)
+        .collect();
     let silent = replica_count.saturating_sub(replicas.len());
-    let others: Vec<_> =
-        seen.positions().filter(|(writer, _)| !pairs.contains_key(writer)).take(silent).collect();
+    let others: Vec<_> = seen
+        .positions()
+        .filter(|(writer, _)| !pairs.contains_key(writer))
+        .take(silent)
+        .collect();
     pairs.extend(others);
-    SeenMarker { seen: pairs.into_iter().collect() }
+    SeenMarker {
+        seen: pairs.into_iter().collect(),
+    }
 }
 
 #[cfg(test)]
@@ -141,14 +173,20 @@ mod tests {
 
     fn keys(keys: &[&str], upto: Option<&str>) -> ChangedKeys {
         let keys = keys.iter().map(|key| (*key).to_owned()).collect();
-        ChangedKeys { keys, upto: upto.map(str::to_owned) }
+        ChangedKeys {
+            keys,
+            upto: upto.map(str::to_owned),
+        }
     }
 
     #[test]
     fn changed_keys_are_read_as_far_as_every_replica_scanned() {
         let lists = [keys(&["a", "c", "e"], None), keys(&["b", "d"], Some("d"))];
         let (changed, upto) = changed_anywhere(&lists);
-        assert_eq!(changed.iter().map(SortKey::as_str).collect::<Vec<_>>(), ["a", "b", "c", "d"]);
+        assert_eq!(
+            changed.iter().map(SortKey::as_str).collect::<Vec<_>>(),
+            ["a", "b", "c", "d"]
+        );
         assert_eq!(upto.as_deref(), Some("d"));
         assert_eq!(changed_anywhere(&[keys(&[], None)]), (vec![], None));
     }
@@ -159,14 +197,42 @@ mod tests {
         let unchanged = keys(&[], None);
         let same = BTreeMap::from([("k".to_owned(), 5)]);
         let other = BTreeMap::from([("k".to_owned(), 4)]);
-        let witness = |knows_marker, changed, hashes| ReplicaEvidence { knows_marker, changed, hashes };
+        let witness = |knows_marker, changed, hashes| ReplicaEvidence {
+            knows_marker,
+            changed,
+            hashes,
+        };
         // A lagging replica received a state that the client got from another one.
-        assert!(!is_unseen("k", 5, &[witness(true, &changed, &same), witness(true, &unchanged, &same)]));
+        assert!(!is_unseen(
+            "k",
+            5,
+            &[
+                witness(true, &changed, &same),
+                witness(true, &unchanged, &same)
+            ]
+        ));
         // It was written.
-        assert!(is_unseen("k", 5, &[witness(true, &changed, &same), witness(true, &unchanged, &other)]));
-        assert!(is_unseen("k", 5, &[witness(true, &changed, &same), witness(true, &changed, &same)]));
+        assert!(is_unseen(
+            "k",
+            5,
+            &[
+                witness(true, &changed, &same),
+                witness(true, &unchanged, &other)
+            ]
+        ));
+        assert!(is_unseen(
+            "k",
+            5,
+            &[
+                witness(true, &changed, &same),
+                witness(true, &changed, &same)
+            ]
+        ));
         // A replica that does not recognise the marker is no evidence.
-        let stranger = [witness(true, &changed, &same), witness(false, &unchanged, &same)];
+        let stranger = [
+            witness(true, &changed, &same),
+            witness(false, &unchanged, &same),
+        ];
         assert!(is_unseen("k", 5, &stranger));
         turn_on(Some(Mutation::MarkerOfAnotherReplica));
         let is_missed = !is_unseen("k", 5, &stranger);
@@ -183,11 +249,22 @@ mod tests {
             hashes: BTreeMap::new(),
         };
         let pair = |writer, time| (WriterId(writer), time);
-        let seen = SeenMarker { seen: vec![pair(1, 1), pair(2, 2), pair(3, 3)] };
+        let seen = SeenMarker {
+            seen: vec![pair(1, 1), pair(2, 2), pair(3, 3)],
+        };
         let two = [replica(1, Some(pair(1, 10))), replica(2, Some(pair(9, 20)))];
-        assert_eq!(next_marker(&seen, &two, 3).seen, [pair(1, 10), pair(2, 2), pair(9, 20)]);
+        assert_eq!(
+            next_marker(&seen, &two, 3).seen,
+            [pair(1, 10), pair(2, 2), pair(9, 20)]
+        );
         let three = [two[0].clone(), two[1].clone(), replica(3, Some(pair(3, 4)))];
-        assert_eq!(next_marker(&seen, &three, 3).seen, [pair(1, 10), pair(3, 4), pair(9, 20)]);
-        assert_eq!(next_marker(&SeenMarker::default(), &[replica(1, None)], 3).seen, []);
+        assert_eq!(
+            next_marker(&seen, &three, 3).seen,
+            [pair(1, 10), pair(3, 4), pair(9, 20)]
+        );
+        assert_eq!(
+            next_marker(&SeenMarker::default(), &[replica(1, None)], 3).seen,
+            []
+        );
     }
 }

@@ -23,7 +23,8 @@ use troupe_control::layout::Layout;
 use troupe_quorum::ReadError;
 use troupe_quorum::local_replica::{self, PageRequest};
 use troupe_quorum::message::{
-    AwaitedState, ChangedKeysAnswer, ChangesAnswer, Message, WireHash, WireRange, WireSelection, WireSince,
+    AwaitedState, ChangedKeysAnswer, ChangesAnswer, Message, WireHash, WireRange, WireSelection,
+    WireSince,
 };
 use troupe_quorum::page::items::{ItemFilter, ItemsReader, PageQuery, ReadProgress};
 use troupe_quorum::page::merge::MergedPage;
@@ -34,7 +35,8 @@ use troupe_quorum::router::Router;
 use troupe_shard::{Changes, PollError, Since};
 use troupe_store::range::KeyRange;
 
-/// The age at which a follower's seen marker is replaced: half of the time for which every replica accepts it.
+/// The age at which a follower's seen marker is replaced: half of the time for which every replica
+/// accepts it.
 pub fn marker_renewal(router: &Router) -> Duration {
     Duration::from_millis(router.shards().limits().tombstone_delay_ms / 4)
 }
@@ -42,10 +44,13 @@ pub fn marker_renewal(router: &Router) -> Duration {
 /// When a marker has to be replaced, at the age of `age_max`; `None` if that is now.
 pub fn renewal_of(seen: &SeenMarker, now: WallMs, age_max: Duration) -> Option<Expiry> {
     let is_young = |issued: &WallMs| {
-        Duration::from_millis(issued.0.abs_diff(now.0)) < age_max || is_on(Mutation::QuietMarkerNotRenewed)
+        Duration::from_millis(issued.0.abs_diff(now.0)) < age_max
+            || is_on(Mutation::QuietMarkerNotRenewed)
     };
     let issued = seen.issued().filter(is_young)?;
-    let due_ms = issued.0.saturating_add(u64::try_from(age_max.as_millis()).unwrap_or(u64::MAX));
+    let due_ms = issued
+        .0
+        .saturating_add(u64::try_from(age_max.as_millis()).unwrap_or(u64::MAX));
     Expiry::at_ms(due_ms.min(EXPIRY_UNIX_MS_MAX))
 }
 
@@ -61,7 +66,8 @@ pub enum PollVerdict {
 }
 
 impl PollVerdict {
-    /// `needs_marker`: the client sent no marker or an aging one, and gets a new one without waiting.
+    /// `needs_marker`: the client sent no marker or an aging one, and gets a new one without
+    /// waiting.
     pub fn of(has_items: bool, is_last: bool, needs_marker: bool) -> PollVerdict {
         match (has_items, is_last) {
             (true, _) => PollVerdict::Respond,
@@ -72,7 +78,8 @@ impl PollVerdict {
     }
 }
 
-/// A read of what changed in a range. It holds no layout between two pages, and follows layout changes.
+/// A read of what changed in a range. It holds no layout between two pages, and follows layout
+/// changes.
 pub struct RangeChanges {
     router: Arc<Router>,
     partition: Partition,
@@ -83,7 +90,8 @@ pub struct RangeChanges {
 }
 
 enum State {
-    /// The shortcut while this node is the only replica. A quorum read continues with `rest` and `seen`.
+    /// The shortcut while this node is the only replica. A quorum read continues with `rest` and
+    /// `seen`.
     Sole {
         reader: Box<ChangesReader>,
         rest: KeyRange,
@@ -111,8 +119,15 @@ impl RangeChanges {
     ) -> Result<RangeChanges, ReadError> {
         let layout = router.layout();
         let state = if router.is_sole(&layout, partition.shard()) {
-            let changes = router.shards().changes(partition.hash, rest.clone(), seen.clone()).await?;
-            State::Sole { reader: Box::new(ChangesReader::new(rest.clone(), changes)), rest, seen }
+            let changes = router
+                .shards()
+                .changes(partition.hash, rest.clone(), seen.clone())
+                .await?;
+            State::Sole {
+                reader: Box::new(ChangesReader::new(rest.clone(), changes)),
+                rest,
+                seen,
+            }
         } else {
             // Boxed, so that a waiting poll does not carry the memory for it.
             State::Quorum(Box::pin(start(router, &layout, partition, rest, seen)).await?)
@@ -120,8 +135,9 @@ impl RangeChanges {
         Ok(RangeChanges::of(router, partition, state))
     }
 
-    /// A read as if every replica had reported `keys` as its changes. They are read at every reachable replica, because a
-    /// quorum may still lack the commit that one of them has logged. The read's marker is empty.
+    /// A read as if every replica had reported `keys` as its changes. They are read at every
+    /// reachable replica, because a quorum may still lack the commit that one of them has logged.
+    /// The read's marker is empty.
     pub(crate) fn of_keys(
         router: &Arc<Router>,
         partition: &Partition,
@@ -133,24 +149,45 @@ impl RangeChanges {
         let seen = SeenMarker::default();
         let state = if router.is_sole(&layout, shard) {
             let since = Since::Recent(keys.iter().cloned().collect());
-            let changes = Changes { marker: seen.clone(), since, unseen: None };
-            State::Sole { reader: Box::new(ChangesReader::new(rest.clone(), changes)), rest, seen }
+            let changes = Changes {
+                marker: seen.clone(),
+                since,
+                unseen: None,
+            };
+            State::Sole {
+                reader: Box::new(ChangesReader::new(rest.clone(), changes)),
+                rest,
+                seen,
+            }
         } else {
             let (nodes, quorum) = router.readers(&layout, shard);
             if nodes.len() < quorum {
                 return Err(ReadError::Unavailable);
             }
             let since = RowsSince::Recent(keys.iter().map(|key| key.as_str().to_owned()).collect());
-            let replicas = nodes.into_iter().map(|node| ReplicaChanges::unreported(node, since.clone()));
+            let replicas = nodes
+                .into_iter()
+                .map(|node| ReplicaChanges::unreported(node, since.clone()));
             let quorums = PollQuorums::of(&layout, shard);
-            State::Quorum(Box::new(ChangesRead::new(rest, seen, replicas.collect(), quorums)))
+            State::Quorum(Box::new(ChangesRead::new(
+                rest,
+                seen,
+                replicas.collect(),
+                quorums,
+            )))
         };
         Ok(RangeChanges::of(router, partition, state))
     }
 
     fn of(router: &Arc<Router>, partition: &Partition, state: State) -> RangeChanges {
         let router = Arc::clone(router);
-        RangeChanges { router, partition: partition.clone(), state, has_emitted_marker: false, ahead: None }
+        RangeChanges {
+            router,
+            partition: partition.clone(),
+            state,
+            has_emitted_marker: false,
+            ahead: None,
+        }
     }
 
     /// The replicas that were read, at which a poller subscribes.
@@ -161,26 +198,39 @@ impl RangeChanges {
         }
     }
 
-    /// Reads the next page from other nodes, within `bytes_max`, and keeps it for [`RangeChanges::next_page`].
+    /// Reads the next page from other nodes, within `bytes_max`, and keeps it for
+    /// [`RangeChanges::next_page`].
     pub(crate) async fn read_ahead(&mut self, bytes_max: usize) {
-        let State::Quorum(read) = &mut self.state else { return };
+        let State::Quorum(read) = &mut self.state else {
+            return;
+        };
         let layout = self.router.layout();
         read.move_to(PollQuorums::of(&layout, self.partition.shard()));
-        let limits = PageLimits { bytes_max, item_bytes_max: bytes_max, ..PageLimits::default() };
+        let limits = PageLimits {
+            bytes_max,
+            item_bytes_max: bytes_max,
+            ..PageLimits::default()
+        };
         let page = quorum_page(&self.router, &self.partition, read, limits).await;
         self.ahead = (!matches!(page, Err(ReadError::TooLarge(_)))).then(|| Box::new(page));
     }
 
     /// The bytes of the page that was read ahead.
     pub(crate) fn bytes_ahead(&self) -> usize {
-        let items = self.ahead.as_deref().into_iter().flatten().flat_map(|page| &page.items);
+        let items = self
+            .ahead
+            .as_deref()
+            .into_iter()
+            .flatten()
+            .flat_map(|page| &page.items);
         items.map(|(key, item)| weight(key, item)).sum()
     }
 
     /// Emits the next page, and returns whether it was the last one.
     ///
     /// # Errors
-    /// [`ReadError::TooLarge`] if the next item exceeds `item_bytes_max`. [`ReadError::Time`] if it may have expired.
+    /// [`ReadError::TooLarge`] if the next item exceeds `item_bytes_max`. [`ReadError::Time`] if it
+    /// may have expired.
     pub async fn next_page(
         &mut self,
         item_bytes_max: usize,
@@ -206,7 +256,13 @@ impl RangeChanges {
         item_bytes_max: usize,
         emit: &mut (dyn FnMut(RangeChange<'_>) + Send),
     ) -> Result<bool, ReadError> {
-        let RangeChanges { router, partition, state, has_emitted_marker, ahead } = self;
+        let RangeChanges {
+            router,
+            partition,
+            state,
+            has_emitted_marker,
+            ahead,
+        } = self;
         // Held until the page is read.
         let layout = router.layout();
         loop {
@@ -215,10 +271,13 @@ impl RangeChanges {
                     let shards = router.shards();
                     let budget = &mut PageBudget::new(PageLimits::default());
                     let readers = std::slice::from_ref(&reader.items);
-                    local_replica::fetch_items(shards, partition.hash, readers, budget).done().await?;
+                    local_replica::fetch_items(shards, partition.hash, readers, budget)
+                        .done()
+                        .await?;
                     let snapshot = shards.store().snapshot()?;
                     // The marker comes first, but not from a read that has to be repeated.
-                    let mut marker = (!*has_emitted_marker).then_some(RangeChange::Marker(&reader.marker));
+                    let mut marker =
+                        (!*has_emitted_marker).then_some(RangeChange::Marker(&reader.marker));
                     let on_item = &mut |key: &str, item: &Item<'_>| {
                         marker.take().into_iter().for_each(&mut *emit);
                         rest.pass(key);
@@ -227,33 +286,53 @@ impl RangeChanges {
                     let items = &mut reader.items;
                     let hash = partition.hash;
                     items.set_time(shards.time().now());
-                    let progress =
-                        local_replica::read_items(&snapshot, hash, items, item_bytes_max, budget, on_item)?;
+                    let progress = local_replica::read_items(
+                        &snapshot,
+                        hash,
+                        items,
+                        item_bytes_max,
+                        budget,
+                        on_item,
+                    )?;
                     marker.into_iter().for_each(emit);
                     *has_emitted_marker = true;
                     return Ok(progress != ReadProgress::More);
                 }
                 State::Sole { rest, seen, .. } => {
-                    let read =
-                        Box::pin(start(router, &layout, partition, rest.clone(), seen.clone())).await?;
+                    let read = Box::pin(start(
+                        router,
+                        &layout,
+                        partition,
+                        rest.clone(),
+                        seen.clone(),
+                    ))
+                    .await?;
                     *state = State::Quorum(read);
                 }
                 State::Quorum(read) => {
-                    // The readers of a page that was read ahead stay those that the caller is told of.
+                    // The readers of a page that was read ahead stay those that the caller is told
+                    // of.
                     if ahead.is_none() {
                         read.move_to(PollQuorums::of(&layout, partition.shard()));
                     }
-                    let limits = PageLimits { item_bytes_max, ..PageLimits::default() };
+                    let limits = PageLimits {
+                        item_bytes_max,
+                        ..PageLimits::default()
+                    };
                     let mut page = match ahead.take() {
                         Some(page) => (*page)?,
                         None => Box::pin(quorum_page(router, partition, read, limits)).await?,
                     };
                     let now = router.shards().time().now();
-                    page.items.iter_mut().for_each(|(_, item)| _ = item.expire(now));
+                    page.items
+                        .iter_mut()
+                        .for_each(|(_, item)| _ = item.expire(now));
                     if !std::mem::replace(has_emitted_marker, true) {
                         emit(RangeChange::Marker(&read.marker()));
                     }
-                    page.items.iter().for_each(|(key, item)| emit(RangeChange::Item(key, item)));
+                    page.items
+                        .iter()
+                        .for_each(|(key, item)| emit(RangeChange::Item(key, item)));
                     return Ok(page.is_last);
                 }
             }
@@ -261,8 +340,8 @@ impl RangeChanges {
     }
 }
 
-/// Asks every replica what changed since `seen`. After the hedge delay, a write quorum of answers is enough. If no more
-/// replicas can be reached, a read quorum is.
+/// Asks every replica what changed since `seen`. After the hedge delay, a write quorum of answers
+/// is enough. If no more replicas can be reached, a read quorum is.
 async fn start(
     router: &Router,
     layout: &Layout,
@@ -279,16 +358,22 @@ async fn start(
     let has_own = || nodes.contains(&own) && router.shards().may_read(shard);
     let remote = || nodes.iter().copied().filter(|node| *node != own);
     // A wait can save two round trips to the nearest replica, and may take one.
-    let round_trip_us = remote().next().and_then(|node| router.peers().links().get(&node)?.round_trip_us);
+    let round_trip_us = remote()
+        .next()
+        .and_then(|node| router.peers().links().get(&node)?.round_trip_us);
     let wait_ms = u16::try_from(round_trip_us.unwrap_or(0) / 1000).unwrap_or(u16::MAX);
     let own_change = match wait_ms > 0 && has_own() {
         true => own_change(router, partition, &range, &seen).await,
         false => None,
     };
-    let awaited =
-        own_change.as_ref().map(|(key, hash)| AwaitedState { sort_key: key.as_str(), hash: *hash, wait_ms });
-    let mut pending: FuturesUnordered<_> =
-        remote().map(|node| remote_changes(router, node, partition, &range, &seen, awaited)).collect();
+    let awaited = own_change.as_ref().map(|(key, hash)| AwaitedState {
+        sort_key: key.as_str(),
+        hash: *hash,
+        wait_ms,
+    });
+    let mut pending: FuturesUnordered<_> = remote()
+        .map(|node| remote_changes(router, node, partition, &range, &seen, awaited))
+        .collect();
     let mut replicas = Vec::new();
     let mut hedge_delay = std::pin::pin!(tokio::time::sleep(router.hedge_delay(&nodes)));
     let mut is_late = false;
@@ -301,8 +386,14 @@ async fn start(
     }
     // This node's replica reports last, so that it has the writes that the others have reported.
     if has_own() {
-        let changes = router.shards().changes(partition.hash, range.clone(), seen.clone()).await;
-        replicas.insert(0, (own, changes.map(|changes| ReplicaChanges::of(own, changes))));
+        let changes = router
+            .shards()
+            .changes(partition.hash, range.clone(), seen.clone())
+            .await;
+        replicas.insert(
+            0,
+            (own, changes.map(|changes| ReplicaChanges::of(own, changes))),
+        );
     }
     // A slow replica may yet show that a restore has lost nothing.
     while replicas.iter().any(is_lost)
@@ -313,7 +404,12 @@ async fn start(
     if replicas.len() < needed {
         return Err(ReadError::Unavailable);
     }
-    Ok(Box::new(ChangesRead::new(range, seen, judge(replicas, &quorums.read)?, quorums)))
+    Ok(Box::new(ChangesRead::new(
+        range,
+        seen,
+        judge(replicas, &quorums.read)?,
+        quorums,
+    )))
 }
 
 /// An item that has changed at this node's replica since `seen`, and its state hash.
@@ -323,10 +419,22 @@ async fn own_change(
     range: &KeyRange,
     seen: &SeenMarker,
 ) -> Option<(SortKey, WireHash)> {
-    let changes = router.shards().changes(partition.hash, range.clone(), seen.clone()).await.ok()?;
-    let Since::Recent(mut keys) = changes.since else { return None };
-    let key = ItemKey { partition: partition.hash, sort_key: keys.pop()? };
-    let hash = local_replica::item_hash(router.shards(), &key).await.ok()?.reply?;
+    let changes = router
+        .shards()
+        .changes(partition.hash, range.clone(), seen.clone())
+        .await
+        .ok()?;
+    let Since::Recent(mut keys) = changes.since else {
+        return None;
+    };
+    let key = ItemKey {
+        partition: partition.hash,
+        sort_key: keys.pop()?,
+    };
+    let hash = local_replica::item_hash(router.shards(), &key)
+        .await
+        .ok()?
+        .reply?;
     Some((key.sort_key, WireHash(hash)))
 }
 
@@ -341,20 +449,37 @@ fn remote_changes(
 ) -> impl Future<Output = Option<Report>> + use<> {
     let partition = partition.hash.0;
     let marker = seen.seen.clone();
-    let answer =
-        router.ask(node, &Message::Changes { partition, range: WireRange::of(range), marker, awaited });
+    let answer = router.ask(
+        node,
+        &Message::Changes {
+            partition,
+            range: WireRange::of(range),
+            marker,
+            awaited,
+        },
+    );
     async move {
         let body = answer.await.ok()?;
-        let answer = ChangesAnswer::decode(&body).ok().filter(|answer| answer.may_vote)?;
+        let answer = ChangesAnswer::decode(&body)
+            .ok()
+            .filter(|answer| answer.may_vote)?;
         let since = match answer.since {
             WireSince::Everything => RowsSince::Everything,
-            WireSince::Recent(keys) => RowsSince::Recent(keys.into_iter().map(Into::into).collect()),
+            WireSince::Recent(keys) => {
+                RowsSince::Recent(keys.into_iter().map(Into::into).collect())
+            }
             WireSince::Unseen => RowsSince::Unseen,
             WireSince::Expired => return Some((node, Err(PollError::MarkerExpired))),
             WireSince::Lost => return Some((node, Err(PollError::MarkerLost))),
         };
-        let changes = ReplicaChanges { reach: answer.reach, ..ReplicaChanges::unreported(node, since) };
-        Some((node, Ok(changes.with_hashes(answer.hashes.into_iter().map(|hash| hash.0)))))
+        let changes = ReplicaChanges {
+            reach: answer.reach,
+            ..ReplicaChanges::unreported(node, since)
+        };
+        Some((
+            node,
+            Ok(changes.with_hashes(answer.hashes.into_iter().map(|hash| hash.0))),
+        ))
     }
 }
 
@@ -370,14 +495,17 @@ async fn quorum_page(
         for effect in effects {
             event = Some(match effect {
                 Effect::List(selection, since) => {
-                    let list = |(node, seen)| changed_keys(router, node, partition, &selection, seen);
+                    let list =
+                        |(node, seen)| changed_keys(router, node, partition, &selection, seen);
                     Event::Listed(join_all(since.into_iter().map(list)).await)
                 }
                 Effect::Read(nodes, keys) => {
                     match read_items(router, &nodes, partition, keys, limits).await {
                         Ok(items) => Event::Read(Ok(items)),
                         Err(PageFailure::Replica(node)) => Event::Read(Err(node)),
-                        Err(PageFailure::TooLarge(bytes)) => return Err(ReadError::TooLarge(bytes)),
+                        Err(PageFailure::TooLarge(bytes)) => {
+                            return Err(ReadError::TooLarge(bytes));
+                        }
                     }
                 }
                 Effect::Repair(repairs) => {
@@ -404,14 +532,29 @@ async fn changed_keys(
     seen: Vec<(WriterId, u64)>,
 ) -> Option<ChangedKeys> {
     if node == router.node() {
-        return local_replica::changed_keys(router.shards(), partition.hash, selection, seen).await.ok();
+        return local_replica::changed_keys(router.shards(), partition.hash, selection, seen)
+            .await
+            .ok();
     }
     let partition = partition.hash.0;
     let selection = WireSelection::of(selection);
-    let body = router.ask(node, &Message::ChangedKeys { partition, selection, marker: seen }).await.ok()?;
+    let body = router
+        .ask(
+            node,
+            &Message::ChangedKeys {
+                partition,
+                selection,
+                marker: seen,
+            },
+        )
+        .await
+        .ok()?;
     let answer = ChangedKeysAnswer::decode(&body).ok()?;
     let keys = answer.keys.into_iter().map(str::to_owned).collect();
-    Some(ChangedKeys { keys, upto: answer.upto.map(str::to_owned) })
+    Some(ChangedKeys {
+        keys,
+        upto: answer.upto.map(str::to_owned),
+    })
 }
 
 async fn read_items(
@@ -423,11 +566,27 @@ async fn read_items(
 ) -> Result<ItemsRead, PageFailure> {
     let keys = Selection::Keys(keys);
     let queries = &[PageQuery::new(&keys, limits.items_max, true)];
-    let request = PageRequest { partition: partition.hash, queries, limits };
-    let MergedPages { mut pages, hashes, .. } = merged_pages(router, nodes, request, true).await?;
-    let MergedPage { page, repairs, clock } = pages.pop().ok_or(PageFailure::Replica(nodes[0]))?;
+    let request = PageRequest {
+        partition: partition.hash,
+        queries,
+        limits,
+    };
+    let MergedPages {
+        mut pages, hashes, ..
+    } = merged_pages(router, nodes, request, true).await?;
+    let MergedPage {
+        page,
+        repairs,
+        clock,
+    } = pages.pop().ok_or(PageFailure::Replica(nodes[0]))?;
     let upto = page.upto.map(Cow::into_owned);
-    Ok(ItemsRead { items: page.items, upto, differing: repairs, clock, hashes })
+    Ok(ItemsRead {
+        items: page.items,
+        upto,
+        differing: repairs,
+        clock,
+        hashes,
+    })
 }
 
 /// Carries out [`Effect::Repair`], and returns the replicas that have stored their part.
@@ -457,14 +616,20 @@ async fn store_page(
     stored
 }
 
-/// Starts the repairs, which continue when the result is dropped. Each resolves to its replica if that stored it.
+/// Starts the repairs, which continue when the result is dropped. Each resolves to its replica if
+/// that stored it.
 fn repair(
     router: &Router,
     partition: &Partition,
     repairs: &[ReplicaRepair],
 ) -> FuturesUnordered<JoinHandle<Option<NodeId>>> {
     let send = |&(node, ref states): &ReplicaRepair| {
-        let stored = read_repair(router, node, partition, states.iter().map(|(key, item)| (key, item)));
+        let stored = read_repair(
+            router,
+            node,
+            partition,
+            states.iter().map(|(key, item)| (key, item)),
+        );
         router.spawn(async move { stored.await.then_some(node) })
     };
     repairs.iter().map(send).collect()
@@ -472,7 +637,8 @@ fn repair(
 
 /// A reader of the items that changed.
 ///
-/// Its snapshots are taken after the shard reported the changes. They therefore contain everything that the marker covers.
+/// Its snapshots are taken after the shard reported the changes. They therefore contain everything
+/// that the marker covers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChangesReader {
     /// Reads the changed items.
@@ -488,7 +654,14 @@ impl ChangesReader {
             Since::Everything | Since::Unseen => Selection::Range(range),
             Since::Recent(keys) => Selection::Keys(keys),
         };
-        let filter = ItemFilter { with_tombstones: true, conflicts_only: false, unseen: changes.unseen };
-        ChangesReader { items: ItemsReader::new(selection, filter, None), marker: changes.marker }
+        let filter = ItemFilter {
+            with_tombstones: true,
+            conflicts_only: false,
+            unseen: changes.unseen,
+        };
+        ChangesReader {
+            items: ItemsReader::new(selection, filter, None),
+            marker: changes.marker,
+        }
     }
 }

@@ -12,7 +12,14 @@ const NODES: [NodeId; 3] = [NodeId([1; 32]), NodeId([2; 32]), NodeId([3; 32])];
 
 fn written() -> Item<'static> {
     let mut item = Item::empty();
-    item.write(Dot { writer: WriterId(1), time: 5 }, &Context::empty(), Value::Bytes(b"v".to_vec().into()));
+    item.write(
+        Dot {
+            writer: WriterId(1),
+            time: 5,
+        },
+        &Context::empty(),
+        Value::Bytes(b"v".to_vec().into()),
+    );
     item
 }
 
@@ -22,12 +29,18 @@ fn read() -> ChangesRead {
 }
 
 fn marker() -> SeenMarker {
-    SeenMarker { seen: (1..=3).map(|writer| (WriterId(writer), 4)).collect() }
+    SeenMarker {
+        seen: (1..=3).map(|writer| (WriterId(writer), 4)).collect(),
+    }
 }
 
 fn read_since(seen: SeenMarker) -> ChangesRead {
     let replica = |(at, node): (usize, &NodeId)| {
-        let keys = if at == 0 { BTreeSet::from(["k".to_owned()]) } else { BTreeSet::new() };
+        let keys = if at == 0 {
+            BTreeSet::from(["k".to_owned()])
+        } else {
+            BTreeSet::new()
+        };
         ReplicaChanges {
             node: *node,
             reach: Some((WriterId(at as u64 + 1), 10)),
@@ -40,7 +53,10 @@ fn read_since(seen: SeenMarker) -> ChangesRead {
         KeyRange::all(),
         seen,
         replicas,
-        PollQuorums { read: ReplicaSet::new(&NODES, Consistency::Consistent), others: Vec::new() },
+        PollQuorums {
+            read: ReplicaSet::new(&NODES, Consistency::Consistent),
+            others: Vec::new(),
+        },
     )
 }
 
@@ -51,7 +67,13 @@ fn key() -> SortKey {
 /// The replies of replicas that hold the item, and of those that do not.
 fn returned(holders: &[NodeId]) -> Event {
     let held = BTreeMap::from([("k".to_owned(), written().state_hash())]);
-    let hashes = |node: &NodeId| if holders.contains(node) { held.clone() } else { BTreeMap::new() };
+    let hashes = |node: &NodeId| {
+        if holders.contains(node) {
+            held.clone()
+        } else {
+            BTreeMap::new()
+        }
+    };
     let row = vec![("k".into(), written())];
     Event::Read(Ok(ItemsRead {
         items: row.clone(),
@@ -62,23 +84,36 @@ fn returned(holders: &[NodeId]) -> Event {
     }))
 }
 
-/// The replicas received the item between their list of changes and the read. They report it when asked again.
+/// The replicas received the item between their list of changes and the read. They report it when
+/// asked again.
 fn step_with_doubt(read: &mut ChangesRead, returned: Event) -> Vec<Effect> {
     assert!(matches!(read.step(returned).as_slice(), [Effect::List(_, asked)] if asked.len() == 3));
-    let changed = ChangedKeys { keys: BTreeSet::from(["k".to_owned()]), upto: None };
+    let changed = ChangedKeys {
+        keys: BTreeSet::from(["k".to_owned()]),
+        upto: None,
+    };
     read.step(Event::Listed(vec![Some(changed); 3]))
 }
 
 fn page() -> Effect {
-    Effect::Emit(ChangedPage { items: vec![("k".into(), written())], is_last: true })
+    Effect::Emit(ChangedPage {
+        items: vec![("k".into(), written())],
+        is_last: true,
+    })
 }
 
 #[test]
 fn items_are_read_at_every_replica_that_the_marker_covers() {
     let mut read = read();
-    assert_eq!(read.next_page(), [Effect::Read(NODES.to_vec(), vec![key()])]);
+    assert_eq!(
+        read.next_page(),
+        [Effect::Read(NODES.to_vec(), vec![key()])]
+    );
     assert_eq!(step_with_doubt(&mut read, returned(&NODES)), [page()]);
-    assert_eq!(read.marker().seen, [(WriterId(1), 10), (WriterId(2), 10), (WriterId(3), 10)]);
+    assert_eq!(
+        read.marker().seen,
+        [(WriterId(1), 10), (WriterId(2), 10), (WriterId(3), 10)]
+    );
 }
 
 /// Each replica that has a hash has reported the item with it.
@@ -88,13 +123,18 @@ fn read_with_hashes(hashes: [Option<u64>; 3]) -> ChangesRead {
         ReplicaChanges::unreported(node, RowsSince::Recent(keys)).with_hashes(hash)
     };
     let replicas = NODES.into_iter().zip(hashes).map(replica).collect();
-    let quorums = PollQuorums { read: ReplicaSet::new(&NODES, Consistency::Consistent), others: Vec::new() };
+    let quorums = PollQuorums {
+        read: ReplicaSet::new(&NODES, Consistency::Consistent),
+        others: Vec::new(),
+    };
     ChangesRead::new(KeyRange::all(), SeenMarker::default(), replicas, quorums)
 }
 
 /// Like [`returned`] from the first replica alone.
 fn returned_by_the_first() -> Event {
-    let Event::Read(Ok(mut read)) = returned(&NODES) else { unreachable!() };
+    let Event::Read(Ok(mut read)) = returned(&NODES) else {
+        unreachable!()
+    };
     read.hashes.truncate(1);
     Event::Read(Ok(read))
 }
@@ -103,7 +143,10 @@ fn returned_by_the_first() -> Event {
 fn a_replica_that_has_reported_the_hash_of_the_merged_item_is_not_read_and_counts_as_its_holder() {
     let hash = Some(written().state_hash());
     let mut read = read_with_hashes([hash; 3]);
-    assert_eq!(read.next_page(), [Effect::Read(vec![NODES[0]], vec![key()])]);
+    assert_eq!(
+        read.next_page(),
+        [Effect::Read(vec![NODES[0]], vec![key()])]
+    );
     assert_eq!(read.step(returned_by_the_first()), [page()]);
     let lagging = read_with_hashes([hash, None, hash]).next_page();
     assert_eq!(lagging, [Effect::Read(NODES[..2].to_vec(), vec![key()])]);
@@ -115,7 +158,10 @@ fn a_replica_that_has_reported_another_state_is_read() {
     for other in [0, 7] {
         let mut read = read_with_hashes([hash, hash, Some(other)]);
         read.next_page();
-        assert_eq!(read.step(returned_by_the_first()), [Effect::Read(NODES.to_vec(), vec![key()])]);
+        assert_eq!(
+            read.step(returned_by_the_first()),
+            [Effect::Read(NODES.to_vec(), vec![key()])]
+        );
         assert_eq!(read.step(returned(&NODES)), [page()]);
     }
 }
@@ -132,8 +178,14 @@ fn a_change_on_too_few_replicas_is_repaired_before_it_is_emitted() {
         );
         read
     };
-    assert_eq!(lacking().step(Event::Repaired(BTreeSet::from([NODES[2]]))), [page()]);
-    assert_eq!(lacking().step(Event::Repaired(BTreeSet::new())), [Effect::Unavailable]);
+    assert_eq!(
+        lacking().step(Event::Repaired(BTreeSet::from([NODES[2]]))),
+        [page()]
+    );
+    assert_eq!(
+        lacking().step(Event::Repaired(BTreeSet::new())),
+        [Effect::Unavailable]
+    );
 }
 
 #[test]
@@ -145,7 +197,11 @@ fn the_mutations_of_range_polls_are_caught() {
     hasty.next_page();
     let effects = hasty.step(returned(&NODES[..1]));
     turn_on(None);
-    assert_eq!(asked, [Effect::Read(NODES[..2].to_vec(), vec![key()])], "the marker covers a third one");
+    assert_eq!(
+        asked,
+        [Effect::Read(NODES[..2].to_vec(), vec![key()])],
+        "the marker covers a third one"
+    );
     assert!(effects.contains(&page()), "only one replica holds it");
 }
 
@@ -154,7 +210,10 @@ fn a_repair_is_not_waited_for_where_a_quorum_holds_the_items() {
     let mut read = read();
     read.next_page();
     let later = Effect::RepairLater(vec![(NODES[2], vec![(key(), written())])]);
-    assert_eq!(step_with_doubt(&mut read, returned(&NODES[..2])), [later, page()]);
+    assert_eq!(
+        step_with_doubt(&mut read, returned(&NODES[..2])),
+        [later, page()]
+    );
 }
 
 #[test]
@@ -162,21 +221,36 @@ fn a_replica_that_is_lost_before_the_first_page_is_not_covered_by_the_marker() {
     let mut read = read();
     read.next_page();
     let others = NODES[..2].to_vec();
-    assert_eq!(read.step(Event::Read(Err(NODES[2]))), [Effect::Read(others, vec![key()])]);
-    assert_eq!(read.marker().seen, [(WriterId(1), 10), (WriterId(2), 10), (WriterId(3), 4)]);
+    assert_eq!(
+        read.step(Event::Read(Err(NODES[2]))),
+        [Effect::Read(others, vec![key()])]
+    );
+    assert_eq!(
+        read.marker().seen,
+        [(WriterId(1), 10), (WriterId(2), 10), (WriterId(3), 4)]
+    );
     assert_eq!(read.step(Event::Read(Err(NODES[1]))), [Effect::Unavailable]);
 }
 
 #[test]
 fn a_tombstone_collected_before_it_is_read_expires_the_marker_unless_that_is_lasting() {
-    let nothing = Effect::Emit(ChangedPage { items: Vec::new(), is_last: true });
+    let nothing = Effect::Emit(ChangedPage {
+        items: Vec::new(),
+        is_last: true,
+    });
     for (seen, effect) in [(marker(), Effect::Expired), (marker().lasting(), nothing)] {
         let mut read = read_since(seen);
         read.next_page();
         let hashes = NODES.iter().map(|node| (*node, BTreeMap::new())).collect();
         let items = Vec::new();
         let differing = Vec::new();
-        let gone = ItemsRead { items, upto: None, differing, clock: Context::empty(), hashes };
+        let gone = ItemsRead {
+            items,
+            upto: None,
+            differing,
+            clock: Context::empty(),
+            hashes,
+        };
         assert_eq!(read.step(Event::Read(Ok(gone))), [effect]);
     }
 }
@@ -185,9 +259,14 @@ fn a_tombstone_collected_before_it_is_read_expires_the_marker_unless_that_is_las
 fn a_read_goes_on_at_the_replicas_of_a_newer_layout() {
     let new = [NODES[0], NodeId([4; 32]), NodeId([5; 32])];
     let mut read = read();
-    read.move_to(PollQuorums { read: ReplicaSet::new(&new, Consistency::Consistent), others: Vec::new() });
+    read.move_to(PollQuorums {
+        read: ReplicaSet::new(&new, Consistency::Consistent),
+        others: Vec::new(),
+    });
     let everything = [(new[1], Vec::new()), (new[2], Vec::new())];
-    assert!(matches!(read.next_page().as_slice(), [Effect::List(_, asked)] if *asked == everything));
+    assert!(
+        matches!(read.next_page().as_slice(), [Effect::List(_, asked)] if *asked == everything)
+    );
     // One of the new replicas is enough.
     read.step(Event::Listed(vec![Some(ChangedKeys::default()), None]));
     let effects = read.step(Event::Listed(vec![Some(ChangedKeys::default())]));
@@ -196,26 +275,50 @@ fn a_read_goes_on_at_the_replicas_of_a_newer_layout() {
 }
 
 fn quorums(others: &[[u8; 3]]) -> PollQuorums {
-    let set =
-        |nodes: &[u8; 3]| ReplicaSet::new(&nodes.map(|node| NodeId([node; 32])), Consistency::Consistent);
-    PollQuorums { read: set(&[1, 2, 3]), others: others.iter().map(set).collect() }
+    let set = |nodes: &[u8; 3]| {
+        ReplicaSet::new(
+            &nodes.map(|node| NodeId([node; 32])),
+            Consistency::Consistent,
+        )
+    };
+    PollQuorums {
+        read: set(&[1, 2, 3]),
+        others: others.iter().map(set).collect(),
+    }
 }
 
 #[test]
 fn a_change_is_emitted_only_when_a_quorum_of_the_next_version_holds_it_too() {
-    let nodes = |numbers: &[u8]| numbers.iter().map(|node| NodeId([*node; 32])).collect::<BTreeSet<_>>();
-    for (next, targets, too_few, enough) in
-        [([3, 4, 5], &[2, 3, 4, 5][..], [2, 4], [3, 4]), ([2, 3, 4], &[2, 3], [2, 2], [2, 3])]
-    {
+    let nodes = |numbers: &[u8]| {
+        numbers
+            .iter()
+            .map(|node| NodeId([*node; 32]))
+            .collect::<BTreeSet<_>>()
+    };
+    for (next, targets, too_few, enough) in [
+        ([3, 4, 5], &[2, 3, 4, 5][..], [2, 4], [3, 4]),
+        ([2, 3, 4], &[2, 3], [2, 2], [2, 3]),
+    ] {
         let repairing = || {
             let mut read = read();
             read.move_to(quorums(&[next]));
             read.next_page();
-            let [Effect::Repair(repairs)] = &read.step(returned(&NODES[..1]))[..] else { panic!() };
-            assert_eq!(repairs.iter().map(|(node, _)| *node).collect::<BTreeSet<_>>(), nodes(targets));
+            let [Effect::Repair(repairs)] = &read.step(returned(&NODES[..1]))[..] else {
+                panic!()
+            };
+            assert_eq!(
+                repairs
+                    .iter()
+                    .map(|(node, _)| *node)
+                    .collect::<BTreeSet<_>>(),
+                nodes(targets)
+            );
             read
         };
-        for (stored, is_repaired, effect) in [(too_few, false, Effect::Unavailable), (enough, true, page())] {
+        for (stored, is_repaired, effect) in [
+            (too_few, false, Effect::Unavailable),
+            (enough, true, page()),
+        ] {
             assert_eq!(repairing().is_repaired(&nodes(&stored)), is_repaired);
             assert_eq!(repairing().step(Event::Repaired(nodes(&stored))), [effect]);
         }
@@ -223,7 +326,9 @@ fn a_change_is_emitted_only_when_a_quorum_of_the_next_version_holds_it_too() {
     let mut read = read();
     read.move_to(quorums(&[[1, 4, 5]]));
     read.next_page();
-    assert!(matches!(&read.step(returned(&NODES[..1]))[..], [Effect::Repair(repairs)] if repairs.len() == 4));
+    assert!(
+        matches!(&read.step(returned(&NODES[..1]))[..], [Effect::Repair(repairs)] if repairs.len() == 4)
+    );
 }
 
 #[test]
@@ -231,21 +336,33 @@ fn a_replica_that_was_not_read_stands_in_only_if_a_write_quorum_was_read() {
     let four = [1, 2, 3, 4].map(|node| NodeId([node; 32]));
     let stand_ins = |set: &[NodeId], readers: usize| {
         let replica = |node: &NodeId| ReplicaChanges::unreported(*node, RowsSince::Everything);
-        let quorums = PollQuorums { read: ReplicaSet::new(set, Consistency::Consistent), others: Vec::new() };
+        let quorums = PollQuorums {
+            read: ReplicaSet::new(set, Consistency::Consistent),
+            others: Vec::new(),
+        };
         let replicas = set[..readers].iter().map(replica).collect();
         ChangesRead::new(KeyRange::all(), SeenMarker::default(), replicas, quorums).stand_ins()
     };
-    assert_eq!([stand_ins(&four, 3), stand_ins(&four, 2)], [vec![four[3]], vec![]]);
+    assert_eq!(
+        [stand_ins(&four, 3), stand_ins(&four, 2)],
+        [vec![four[3]], vec![]]
+    );
 }
 
 #[test]
 fn an_item_counts_as_seen_only_if_the_second_list_reaches_its_key() {
-    let seen = Effect::Emit(ChangedPage { items: Vec::new(), is_last: true });
+    let seen = Effect::Emit(ChangedPage {
+        items: Vec::new(),
+        is_last: true,
+    });
     for (upto, effect) in [(None, &seen), (Some("k"), &seen), (Some("j"), &page())] {
         let mut read = read();
         read.next_page();
         read.step(returned(&NODES));
-        let unchanged = ChangedKeys { keys: BTreeSet::new(), upto: upto.map(str::to_owned) };
+        let unchanged = ChangedKeys {
+            keys: BTreeSet::new(),
+            upto: upto.map(str::to_owned),
+        };
         assert_eq!(
             read.step(Event::Listed(vec![Some(unchanged); 3])),
             std::slice::from_ref(effect),
@@ -275,7 +392,13 @@ fn read_upto(upto: &str) -> (ChangesRead, Vec<Effect>) {
 
 #[test]
 fn a_listed_key_is_missed_only_within_the_page() {
-    assert_eq!(read_upto("j").1, [Effect::Emit(ChangedPage { items: Vec::new(), is_last: false })]);
+    assert_eq!(
+        read_upto("j").1,
+        [Effect::Emit(ChangedPage {
+            items: Vec::new(),
+            is_last: false
+        })]
+    );
     assert_eq!(read_upto("k").1, [Effect::Expired]);
 }
 
@@ -287,9 +410,15 @@ fn after_the_first_page_only_a_replica_that_the_marker_does_not_cover_may_be_los
 
     let (mut read, _) = read_upto("j");
     let new = [NODES[0], NODES[1], NodeId([4; 32])];
-    read.move_to(PollQuorums { read: ReplicaSet::new(&new, Consistency::Consistent), others: Vec::new() });
+    read.move_to(PollQuorums {
+        read: ReplicaSet::new(&new, Consistency::Consistent),
+        others: Vec::new(),
+    });
     read.next_page();
-    assert_eq!(read.step(Event::Listed(vec![None])), [Effect::Read(NODES[..2].to_vec(), vec![key()])]);
+    assert_eq!(
+        read.step(Event::Listed(vec![None])),
+        [Effect::Read(NODES[..2].to_vec(), vec![key()])]
+    );
 }
 
 #[test]
@@ -297,15 +426,39 @@ fn a_history_is_lost_unless_intact_replicas_meet_every_write_quorum_and_lost_out
     use super::marker::judge;
     use troupe_shard::PollError::{self, MarkerExpired, MarkerLost};
     let nodes = [1, 2, 3].map(|number| NodeId([number; 32]));
-    let set = ReplicaSet { nodes: nodes.into(), read_quorum: 2, write_quorum: 2, repair_quorum: 2 };
+    let set = ReplicaSet {
+        nodes: nodes.into(),
+        read_quorum: 2,
+        write_quorum: 2,
+        repair_quorum: 2,
+    };
     let judged = |refusals: &[Option<PollError>]| {
         let report = |(node, refusal): (NodeId, &Option<PollError>)| {
-            (node, refusal.clone().map_or(Ok(ReplicaChanges::unreported(node, RowsSince::Unseen)), Err))
+            (
+                node,
+                refusal
+                    .clone()
+                    .map_or(Ok(ReplicaChanges::unreported(node, RowsSince::Unseen)), Err),
+            )
         };
-        judge(nodes.into_iter().zip(refusals).map(report).collect(), &set).map(|all| all[0].since.clone())
+        judge(nodes.into_iter().zip(refusals).map(report).collect(), &set)
+            .map(|all| all[0].since.clone())
     };
-    assert_eq!(judged(&[Some(MarkerLost), None, None]), Ok(RowsSince::Everything));
-    assert_eq!(judged(&[Some(MarkerLost), None]), Err(MarkerLost), "the third may be restored too");
-    assert_eq!(judged(&[Some(MarkerExpired), Some(MarkerLost), Some(MarkerLost)]), Err(MarkerLost));
-    assert_eq!(judged(&[Some(MarkerLost), Some(MarkerExpired), None]), Err(MarkerExpired));
+    assert_eq!(
+        judged(&[Some(MarkerLost), None, None]),
+        Ok(RowsSince::Everything)
+    );
+    assert_eq!(
+        judged(&[Some(MarkerLost), None]),
+        Err(MarkerLost),
+        "the third may be restored too"
+    );
+    assert_eq!(
+        judged(&[Some(MarkerExpired), Some(MarkerLost), Some(MarkerLost)]),
+        Err(MarkerLost)
+    );
+    assert_eq!(
+        judged(&[Some(MarkerLost), Some(MarkerExpired), None]),
+        Err(MarkerExpired)
+    );
 }

@@ -1,8 +1,9 @@
 //! Lists a bucket's partitions from several nodes, so that a read quorum of every shard takes part.
 //!
-//! Replicas with the same digest for a partition hold the same live values, and so the same counters. Where digests
-//! differ, the partition is counted over merged keys ([`crate::page::partitions`]). A replica omits a partition without values.
-//! If all replicas omit it, their join has no values either.
+//! Replicas with the same digest for a partition hold the same live values, and so the same
+//! counters. Where digests differ, the partition is counted over merged keys
+//! ([`crate::page::partitions`]). A replica omits a partition without values. If all replicas omit
+//! it, their join has no values either.
 
 use crate::page::ResultLimit;
 use crate::page::merge::order;
@@ -30,7 +31,8 @@ impl ReadSets {
 /// What the shell must do next.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum IndexStep {
-    /// Ask each of these nodes for a page of its range, and report [`IndexRead::page`] or [`IndexRead::failed`].
+    /// Ask each of these nodes for a page of its range, and report [`IndexRead::page`] or
+    /// [`IndexRead::failed`].
     Ask(Vec<(NodeId, KeyRange)>),
     /// Count a partition over the merged keys of these replicas, and report [`IndexRead::counted`].
     Count(String, Vec<NodeId>),
@@ -67,7 +69,8 @@ struct Source {
 }
 
 impl IndexRead {
-    /// A reader of at most `limit` partitions of `range`. `nodes` are the reachable nodes, the nearest first.
+    /// A reader of at most `limit` partitions of `range`. `nodes` are the reachable nodes, the
+    /// nearest first.
     pub fn new(
         bucket: BucketId,
         sets: ReadSets,
@@ -77,7 +80,15 @@ impl IndexRead {
     ) -> IndexRead {
         let sources = BTreeMap::new();
         let spare = nodes.into();
-        IndexRead { bucket, sets, sources, spare, rest: range, limit: ResultLimit(limit), counted: None }
+        IndexRead {
+            bucket,
+            sets,
+            sources,
+            spare,
+            rest: range,
+            limit: ResultLimit(limit),
+            counted: None,
+        }
     }
 
     /// Continues at the replicas of another layout version.
@@ -87,7 +98,8 @@ impl IndexRead {
         self.spare = nodes.into();
     }
 
-    /// The next step. A partition is emitted only when every source has returned its next partition or its end.
+    /// The next step. A partition is emitted only when every source has returned its next partition
+    /// or its end.
     pub fn proceed(&mut self) -> IndexStep {
         // A loop, not recursion: any number of partitions may be skipped.
         loop {
@@ -105,15 +117,30 @@ impl IndexRead {
         if !self.cover() {
             return Some(IndexStep::Unavailable);
         }
-        let unknown = |source: &Source| if source.rows.is_empty() { source.rest.clone() } else { None };
-        let asks = self.sources.iter().filter_map(|(node, source)| Some((*node, unknown(source)?)));
+        let unknown = |source: &Source| {
+            if source.rows.is_empty() {
+                source.rest.clone()
+            } else {
+                None
+            }
+        };
+        let asks = self
+            .sources
+            .iter()
+            .filter_map(|(node, source)| Some((*node, unknown(source)?)));
         let asks: Vec<_> = asks.collect();
         if !asks.is_empty() {
             return Some(IndexStep::Ask(asks));
         }
         let is_descending = self.rest.descending;
-        let heads = self.sources.values().filter_map(|source| Some(source.rows.front()?.key.as_str()));
-        let Some(key) = heads.min_by(|a, b| order(a, b, is_descending)).map(str::to_owned) else {
+        let heads = self
+            .sources
+            .values()
+            .filter_map(|source| Some(source.rows.front()?.key.as_str()));
+        let Some(key) = heads
+            .min_by(|a, b| order(a, b, is_descending))
+            .map(str::to_owned)
+        else {
             return Some(IndexStep::End(None));
         };
         self.judge(key)
@@ -121,7 +148,9 @@ impl IndexRead {
 
     /// Buffers a node's page.
     pub fn page(&mut self, node: NodeId, page: PartitionsPage) {
-        let Some(source) = self.sources.get_mut(&node) else { return };
+        let Some(source) = self.sources.get_mut(&node) else {
+            return;
+        };
         source.rows.extend(page.rows);
         source.voteless = page.voteless;
         match (page.upto, &mut source.rest) {
@@ -154,8 +183,10 @@ impl IndexRead {
         if voters.len() < *quorum {
             return Some(IndexStep::Unavailable);
         }
-        let rows: Vec<Option<&CountedPartition>> =
-            voters.iter().map(|node| self.sources[node].rows.front().filter(|row| row.key == key)).collect();
+        let rows: Vec<Option<&CountedPartition>> = voters
+            .iter()
+            .map(|node| self.sources[node].rows.front().filter(|row| row.key == key))
+            .collect();
         let first = rows.iter().copied().flatten().next().cloned();
         let Some(first) = first else {
             // Only former replicas of the shard list it.
@@ -171,7 +202,12 @@ impl IndexRead {
         }
     }
 
-    fn emit(&mut self, key: String, counters: PartitionCounters, digest: Option<u64>) -> Option<IndexStep> {
+    fn emit(
+        &mut self,
+        key: String,
+        counters: PartitionCounters,
+        digest: Option<u64>,
+    ) -> Option<IndexStep> {
         if counters.entries == 0 {
             return None;
         }
@@ -193,23 +229,30 @@ impl IndexRead {
 
     fn voters(&self, replicas: &[NodeId], shard: ShardIndex) -> impl Iterator<Item = NodeId> {
         let votes = move |node: &&NodeId| {
-            self.sources.get(*node).is_some_and(|source| !source.voteless.contains(&shard))
+            self.sources
+                .get(*node)
+                .is_some_and(|source| !source.voteless.contains(&shard))
         };
         replicas.iter().filter(votes).copied()
     }
 
-    /// Adds spare nodes until a quorum of each shard's replicas is read. Returns `false` if there are too few.
+    /// Adds spare nodes until a quorum of each shard's replicas is read. Returns `false` if there
+    /// are too few.
     fn cover(&mut self) -> bool {
         let voteless: BTreeSet<(NodeId, u16)> = self
             .sources
             .iter()
             .flat_map(|(node, source)| {
-                source.voteless.iter().map(|shard| (*node, self.sets.by_shard[shard.index()]))
+                source
+                    .voteless
+                    .iter()
+                    .map(|shard| (*node, self.sets.by_shard[shard.index()]))
             })
             .collect();
         for at in 0..self.sets.sets.len() {
             // A node without a vote in one shard of a set is not counted in any of them.
-            let votes = |node: &NodeId| u16::try_from(at).is_ok_and(|at| !voteless.contains(&(*node, at)));
+            let votes =
+                |node: &NodeId| u16::try_from(at).is_ok_and(|at| !voteless.contains(&(*node, at)));
             loop {
                 let (replicas, quorum) = &self.sets.sets[at];
                 let is_source = |node: &&NodeId| self.sources.contains_key(*node) && votes(node);
@@ -219,7 +262,9 @@ impl IndexRead {
                 let Some(next) = self.spare.iter().position(|node| replicas.contains(node)) else {
                     return false;
                 };
-                let Some(node) = self.spare.remove(next) else { return false };
+                let Some(node) = self.spare.remove(next) else {
+                    return false;
+                };
                 let source = Source {
                     rows: VecDeque::new(),
                     rest: Some(self.rest.clone()).filter(|rest| !rest.is_void()),

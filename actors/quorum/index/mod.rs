@@ -26,7 +26,8 @@ use troupe_control::layout::Layout;
 use troupe_store::partition::PartitionCounters;
 use troupe_store::range::KeyRange;
 
-/// A listing of a bucket's partitions. It holds no layout between two entries, and follows layout changes.
+/// A listing of a bucket's partitions. It holds no layout between two entries, and follows layout
+/// changes.
 pub struct IndexPages {
     router: Arc<Router>,
     bucket: BucketId,
@@ -34,8 +35,13 @@ pub struct IndexPages {
 }
 
 enum State {
-    /// The shortcut while this node is the only replica of all shards. A quorum read continues with `rest` and `limit`.
-    Sole { reader: LocalIndexReader, rest: KeyRange, limit: Option<u64> },
+    /// The shortcut while this node is the only replica of all shards. A quorum read continues with
+    /// `rest` and `limit`.
+    Sole {
+        reader: LocalIndexReader,
+        rest: KeyRange,
+        limit: Option<u64>,
+    },
     /// `reads_by` is the layout version whose replicas `read` asks.
     Quorum { read: Box<IndexRead>, reads_by: u64 },
 }
@@ -50,9 +56,22 @@ pub enum IndexEntry {
 }
 
 impl IndexPages {
-    pub fn new(router: Arc<Router>, bucket: BucketId, rest: KeyRange, limit: Option<u64>) -> IndexPages {
+    pub fn new(
+        router: Arc<Router>,
+        bucket: BucketId,
+        rest: KeyRange,
+        limit: Option<u64>,
+    ) -> IndexPages {
         let reader = LocalIndexReader::new(&rest, limit);
-        IndexPages { router, bucket, state: State::Sole { reader, rest, limit } }
+        IndexPages {
+            router,
+            bucket,
+            state: State::Sole {
+                reader,
+                rest,
+                limit,
+            },
+        }
     }
 
     /// The next entry.
@@ -60,17 +79,26 @@ impl IndexPages {
     /// # Errors
     /// [`ReadError::Unavailable`] or [`ReadError::Store`].
     pub async fn next(&mut self) -> Result<IndexEntry, ReadError> {
-        let IndexPages { router, bucket, state } = self;
+        let IndexPages {
+            router,
+            bucket,
+            state,
+        } = self;
         loop {
             match state {
-                State::Sole { reader, rest, limit } => match reader.proceed() {
+                State::Sole {
+                    reader,
+                    rest,
+                    limit,
+                } => match reader.proceed() {
                     LocalIndexStep::Ask(range) => {
                         let layout = router.layout();
                         if ShardIndex::all().all(|shard| router.is_sole(&layout, shard)) {
                             let shards = router.shards();
                             let rows_max = INDEX_PAGE_ROWS_MAX;
                             let page =
-                                local_replica::fetch_index_page(shards, *bucket, &range, rows_max).await?;
+                                local_replica::fetch_index_page(shards, *bucket, &range, rows_max)
+                                    .await?;
                             let has_more = page.upto.is_some();
                             reader.page(page);
                             // Any number of pages may hold only empty partitions.
@@ -79,14 +107,27 @@ impl IndexPages {
                             }
                         } else {
                             let (sets, nodes) = read_sets(router, &layout);
-                            let read = Box::new(IndexRead::new(*bucket, sets, nodes, rest.clone(), *limit));
-                            *state = State::Quorum { read, reads_by: layout.reads_by() };
+                            let read = Box::new(IndexRead::new(
+                                *bucket,
+                                sets,
+                                nodes,
+                                rest.clone(),
+                                *limit,
+                            ));
+                            *state = State::Quorum {
+                                read,
+                                reads_by: layout.reads_by(),
+                            };
                         }
                     }
                     LocalIndexStep::Emit(key, partition) => {
                         rest.pass(&key);
                         *limit = limit.map(|limit| limit.saturating_sub(1));
-                        return Ok(IndexEntry::Partition(key, partition.counters, Some(partition.digest)));
+                        return Ok(IndexEntry::Partition(
+                            key,
+                            partition.counters,
+                            Some(partition.digest),
+                        ));
                     }
                     LocalIndexStep::End(next) => return Ok(IndexEntry::End(next)),
                 },
@@ -98,13 +139,17 @@ impl IndexPages {
                         read.move_to(sets, nodes);
                     }
                     match read.proceed() {
-                        IndexStep::Ask(asks) => Box::pin(ask_all(router, *bucket, read, asks)).await,
+                        IndexStep::Ask(asks) => {
+                            Box::pin(ask_all(router, *bucket, read, asks)).await
+                        }
                         IndexStep::Count(key, nodes) => {
                             match Box::pin(recount(router, *bucket, &key, &nodes)).await {
                                 Ok(counters) => read.counted(key, counters),
                                 Err(PageFailure::Replica(node)) => read.failed(node),
                                 // Outlines have no size limit.
-                                Err(PageFailure::TooLarge(_)) => return Err(ReadError::Unavailable),
+                                Err(PageFailure::TooLarge(_)) => {
+                                    return Err(ReadError::Unavailable);
+                                }
                             }
                         }
                         IndexStep::Emit(key, counters, digest) => {
@@ -121,7 +166,10 @@ impl IndexPages {
 
 /// The replica sets that are read, and their reachable nodes, the nearest first.
 pub fn read_sets(router: &Router, layout: &Layout) -> (ReadSets, Vec<NodeId>) {
-    let mut sets = ReadSets { sets: Vec::new(), by_shard: Vec::new() };
+    let mut sets = ReadSets {
+        sets: Vec::new(),
+        by_shard: Vec::new(),
+    };
     for shard in ShardIndex::all() {
         let set = layout.read_set(shard);
         let set = (set.nodes.to_vec(), set.read_quorum);
@@ -133,12 +181,25 @@ pub fn read_sets(router: &Router, layout: &Layout) -> (ReadSets, Vec<NodeId>) {
         // There are no more sets than shards.
         sets.by_shard.push(u16::try_from(at).unwrap_or(u16::MAX));
     }
-    let nodes: BTreeSet<NodeId> = sets.sets.iter().flat_map(|(nodes, _)| nodes.iter().copied()).collect();
+    let nodes: BTreeSet<NodeId> = sets
+        .sets
+        .iter()
+        .flat_map(|(nodes, _)| nodes.iter().copied())
+        .collect();
     (sets, router.nearest(&Vec::from_iter(nodes)))
 }
 
-async fn ask_all(router: &Router, bucket: BucketId, read: &mut IndexRead, asks: Vec<(NodeId, KeyRange)>) {
-    let pages = join_all(asks.iter().map(|(node, range)| partitions_at(router, *node, bucket, range))).await;
+async fn ask_all(
+    router: &Router,
+    bucket: BucketId,
+    read: &mut IndexRead,
+    asks: Vec<(NodeId, KeyRange)>,
+) {
+    let pages = join_all(
+        asks.iter()
+            .map(|(node, range)| partitions_at(router, *node, bucket, range)),
+    )
+    .await;
     for ((node, _), page) in asks.into_iter().zip(pages) {
         match page {
             Some(page) => read.page(node, page),
@@ -154,11 +215,16 @@ async fn partitions_at(
     range: &KeyRange,
 ) -> Option<PartitionsPage> {
     if node == router.node() {
-        let page = local_replica::partitions(router.shards(), bucket, range, INDEX_PAGE_ROWS_MAX).await;
+        let page =
+            local_replica::partitions(router.shards(), bucket, range, INDEX_PAGE_ROWS_MAX).await;
         return local_replica::or_log(page);
     }
     let rows_max = u32::try_from(INDEX_PAGE_ROWS_MAX).unwrap_or(u32::MAX);
-    let message = Message::PartitionsPage { bucket, range: WireRange::of(range), rows_max };
+    let message = Message::PartitionsPage {
+        bucket,
+        range: WireRange::of(range),
+        rows_max,
+    };
     let body = router.ask(node, &message).await.ok()?;
     let answer = PartitionsAnswer::decode(&body).ok()?;
     let row = |row: PartitionRow<'_>| CountedPartition {
@@ -169,18 +235,25 @@ async fn partitions_at(
     Some(PartitionsPage {
         rows: answer.rows.into_iter().map(row).collect(),
         upto: answer.upto.map(Cow::into_owned),
-        voteless: answer.voteless.iter().filter_map(|shard| ShardIndex::new(usize::from(*shard))).collect(),
+        voteless: answer
+            .voteless
+            .iter()
+            .filter_map(|shard| ShardIndex::new(usize::from(*shard)))
+            .collect(),
     })
 }
 
-/// Counts a partition over the merged outlines of `nodes`, and starts read repair of the items that differ.
+/// Counts a partition over the merged outlines of `nodes`, and starts read repair of the items that
+/// differ.
 async fn recount(
     router: &Arc<Router>,
     bucket: BucketId,
     key: &str,
     nodes: &[NodeId],
 ) -> Result<PartitionCounters, PageFailure> {
-    let Ok(key) = PartitionKey::new(key) else { return Ok(PartitionCounters::default()) };
+    let Ok(key) = PartitionKey::new(key) else {
+        return Ok(PartitionCounters::default());
+    };
     let partition = Partition::new(bucket, key);
     let mut selection = Selection::Range(KeyRange::all());
     let mut counters = PartitionCounters::default();
@@ -188,7 +261,11 @@ async fn recount(
     loop {
         let limits = PageLimits::default();
         let queries = &[PageQuery::new(&selection, limits.items_max, true)];
-        let request = PageRequest { partition: partition.hash, queries, limits };
+        let request = PageRequest {
+            partition: partition.hash,
+            queries,
+            limits,
+        };
         let pages = state_pages(router, nodes, PageForm::Outlines, request).await?;
         let hashes: Vec<BTreeSet<(String, u64)>> = pages.iter().map(ReplicaPage::hashes).collect();
         let mut merged = merge_pages(pages, false);
@@ -197,7 +274,9 @@ async fn recount(
             let state = (key.to_string(), item.state_hash());
             item.expire(now);
             counters = counters.and(counters_of_outline(item));
-            if hashes.iter().any(|hashes| !hashes.contains(&state)) && differing.len() < COUNT_REPAIRS_MAX {
+            if hashes.iter().any(|hashes| !hashes.contains(&state))
+                && differing.len() < COUNT_REPAIRS_MAX
+            {
                 differing.extend(SortKey::new(key));
             }
         }
@@ -213,8 +292,18 @@ async fn recount(
 /// Reads each item, which repairs the replicas that lack it.
 async fn repair(router: Arc<Router>, partition: Partition, sort_keys: Vec<SortKey>) {
     for sort_key in sort_keys {
-        let key = ItemKey { partition: partition.hash, sort_key };
-        let _ =
-            item_read::read(&router, &partition, &key, usize::MAX, RepairTime::BeforeAnswer, |_| ()).await;
+        let key = ItemKey {
+            partition: partition.hash,
+            sort_key,
+        };
+        let _ = item_read::read(
+            &router,
+            &partition,
+            &key,
+            usize::MAX,
+            RepairTime::BeforeAnswer,
+            |_| (),
+        )
+        .await;
     }
 }

@@ -6,22 +6,27 @@
 //! third   ── hash, if one is late      differ: state of the other ─▶ merge ─▶ read repair ─▶ answer
 //! ```
 //!
-//! States are filled with their shard clocks before the merge. A replica without a row has the empty state, so dots
-//! that its clock covers count as deleted. A replica that may not vote is treated as if it had not answered.
+//! States are filled with their shard clocks before the merge. A replica without a row has the
+//! empty state, so dots that its clock covers count as deleted. A replica that may not vote is
+//! treated as if it had not answered.
 //!
-//! **How many replicas are asked.** A read quorum contains every acknowledged write. A read may also find a write that
-//! was not acknowledged: its client may still be waiting, or may have received an error. Later reads must return that
-//! write too, so a *write* quorum must hold it. The read therefore asks that many replicas, and repairs the stale ones
-//! before it answers. For an odd number of replicas both quorums are equal. For an even number the read continues with
-//! a read quorum if no more can be reached. Acknowledged writes are then still in every read, but an unacknowledged one
-//! may be in one read and not in the next, until the replicas reach each other again.
+//! **How many replicas are asked.** A read quorum contains every acknowledged write. A read may
+//! also find a write that was not acknowledged: its client may still be waiting, or may have
+//! received an error. Later reads must return that write too, so a *write* quorum must hold it. The
+//! read therefore asks that many replicas, and repairs the stale ones before it answers. For an odd
+//! number of replicas both quorums are equal. For an even number the read continues with a read
+//! quorum if no more can be reached. Acknowledged writes are then still in every read, but an
+//! unacknowledged one may be in one read and not in the next, until the replicas reach each other
+//! again.
 //!
-//! A replica that fails or is slow to store a repair is replaced by another. If fewer than a read quorum hold the state
-//! after that, the read fails. If enough replicas hold it, the answer does not wait for the repair of the others.
+//! A replica that fails or is slow to store a repair is replaced by another. If fewer than a read
+//! quorum hold the state after that, the read fails. If enough replicas hold it, the answer does
+//! not wait for the repair of the others.
 //!
-//! During a layout change the same rule applies to every live version. A later read may use the next version's
-//! replicas, which may have synced before the value reached the current ones. An incomplete version is asked but not
-//! required ([`troupe_control::layout::Layout::other_sets`]), so the death of new nodes takes no data offline.
+//! During a layout change the same rule applies to every live version. A later read may use the
+//! next version's replicas, which may have synced before the value reached the current ones. An
+//! incomplete version is asked but not required ([`troupe_control::layout::Layout::other_sets`]),
+//! so the death of new nodes takes no data offline.
 
 use crate::page::merge::filled;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -41,8 +46,8 @@ pub enum Effect {
     AskHash(NodeId),
     /// Report [`Event::Late`] after the hedge delay. At most one timer runs.
     Hedge,
-    /// Send the state to these replicas, and report [`Event::Repaired`] for each. The answer waits for as many as it
-    /// needs. More `Repair` effects may follow.
+    /// Send the state to these replicas, and report [`Event::Repaired`] for each. The answer waits
+    /// for as many as it needs. More `Repair` effects may follow.
     Repair(Vec<NodeId>, Item<'static>),
     /// Send the state to these replicas without waiting.
     RepairLater(Vec<NodeId>, Item<'static>),
@@ -113,8 +118,8 @@ struct Repairing {
 }
 
 impl ItemRead {
-    /// Begins a read at `candidates`: the replicas of `set` that can be reached, the nearest first. `others` are the sets of the other
-    /// live layout versions.
+    /// Begins a read at `candidates`: the replicas of `set` that can be reached, the nearest first.
+    /// `others` are the sets of the other live layout versions.
     pub fn start(
         candidates: Vec<NodeId>,
         set: &ReplicaSet,
@@ -124,7 +129,11 @@ impl ItemRead {
         let mut read = ItemRead {
             needed: if is_one_enough { 1 } else { set.read_quorum },
             wanted: if is_one_enough { 1 } else { set.repair_quorum },
-            others: if is_on(Mutation::ReturnedBeforeTheNextVersionHoldsIt) { Vec::new() } else { others },
+            others: if is_on(Mutation::ReturnedBeforeTheNextVersionHoldsIt) {
+                Vec::new()
+            } else {
+                others
+            },
             candidates: candidates.into(),
             replicas: BTreeMap::new(),
             is_hedged: false,
@@ -171,12 +180,17 @@ impl ItemRead {
             Known::Hash(hash) => Some(*hash) == self.answer_hash,
             Known::State(_) => true,
         };
-        self.replicas.iter().filter(|(_, known)| is_included(known)).map(|(node, _)| *node).collect()
+        self.replicas
+            .iter()
+            .filter(|(_, known)| is_included(known))
+            .map(|(node, _)| *node)
+            .collect()
     }
 
     /// After [`Effect::Answer`]: whether the replica returned the very state that is the answer.
     pub fn is_answer_of(&self, node: NodeId) -> bool {
-        self.answer_hash.is_some() && self.replicas.get(&node).and_then(Known::hash) == self.answer_hash
+        self.answer_hash.is_some()
+            && self.replicas.get(&node).and_then(Known::hash) == self.answer_hash
     }
 
     fn repaired(&mut self, mut repairing: Repairing, event: &Event) -> Vec<Effect> {
@@ -192,24 +206,41 @@ impl ItemRead {
             // Other late events have no effect.
             _ => false,
         };
-        let another = if needs_another { self.stand_in(&mut repairing) } else { None };
+        let another = if needs_another {
+            self.stand_in(&mut repairing)
+        } else {
+            None
+        };
         if repairing.awaited.is_empty() {
-            coverage::reach_if(Situation::ReadFailsAfterRepair, || !self.is_readable(&repairing.holders));
+            coverage::reach_if(Situation::ReadFailsAfterRepair, || {
+                !self.is_readable(&repairing.holders)
+            });
             let is_returned = self.is_readable(&repairing.holders);
-            return vec![if is_returned { Effect::Answer(repairing.merged) } else { Effect::Unavailable }];
+            return vec![if is_returned {
+                Effect::Answer(repairing.merged)
+            } else {
+                Effect::Unavailable
+            }];
         }
         let effects = another.map(|node| Effect::Repair(vec![node], repairing.merged.clone()));
         self.repairing = Some(repairing);
         effects.into_iter().collect()
     }
 
-    /// Picks a replica of the read set that has not been sent the repair yet, unless enough replicas hold the state.
+    /// Picks a replica of the read set that has not been sent the repair yet, unless enough
+    /// replicas hold the state.
     fn stand_in(&mut self, repairing: &mut Repairing) -> Option<NodeId> {
         if self.holding(&repairing.holders) >= self.wanted {
             return None;
         }
-        let is_free = |node: &&NodeId| !repairing.asked.contains(node) && !repairing.holders.contains(node);
-        let node = self.replicas.keys().find(is_free).copied().or_else(|| self.candidates.pop_front())?;
+        let is_free =
+            |node: &&NodeId| !repairing.asked.contains(node) && !repairing.holders.contains(node);
+        let node = self
+            .replicas
+            .keys()
+            .find(is_free)
+            .copied()
+            .or_else(|| self.candidates.pop_front())?;
         self.replicas.entry(node).or_insert(Known::Asked);
         coverage::reach(Situation::ReadRepairUsesAnotherReplica);
         repairing.asked.insert(node);
@@ -245,45 +276,77 @@ impl ItemRead {
         let behind: Vec<NodeId> = self
             .replicas
             .iter()
-            .filter(|(_, known)| matches!(known, Known::State(item) if item.item.state_hash() != hash))
+            .filter(
+                |(_, known)| matches!(known, Known::State(item) if item.item.state_hash() != hash),
+            )
             .map(|(node, _)| *node)
             .collect();
-        debug_assert!(self.readers().len() >= self.needed, "an answer includes a read quorum");
-        let holders = self.replicas.keys().copied().filter(|node| self.is_answer_of(*node));
+        debug_assert!(
+            self.readers().len() >= self.needed,
+            "an answer includes a read quorum"
+        );
+        let holders = self
+            .replicas
+            .keys()
+            .copied()
+            .filter(|node| self.is_answer_of(*node));
         let holders: BTreeSet<NodeId> = holders.collect();
         let merged = merged.into_owned();
-        // A missing item needs no repair in other versions: no later read can return something older.
+        // A missing item needs no repair in other versions: no later read can return something
+        // older.
         if merged.sibling_count() == 0 {
             self.others.clear();
         }
         if !self.is_safe(&holders) {
             let lacking = self.others.iter().filter(|set| !is_held(set, &holders));
-            let lacking = lacking.flat_map(|set| set.nodes.iter()).filter(|node| !holders.contains(node));
+            let lacking = lacking
+                .flat_map(|set| set.nodes.iter())
+                .filter(|node| !holders.contains(node));
             let awaited: BTreeSet<NodeId> = lacking.copied().chain(behind).collect();
-            effects.push(Effect::Repair(awaited.iter().copied().collect(), merged.clone()));
-            self.repairing = Some(Repairing { merged, holders, asked: awaited.clone(), awaited });
+            effects.push(Effect::Repair(
+                awaited.iter().copied().collect(),
+                merged.clone(),
+            ));
+            self.repairing = Some(Repairing {
+                merged,
+                holders,
+                asked: awaited.clone(),
+                awaited,
+            });
             return;
         }
         if !behind.is_empty() {
             effects.push(Effect::RepairLater(behind, merged.clone()));
         }
-        coverage::reach_if(Situation::ReadAnsweredBelowWriteQuorum, || self.holding(&holders) < self.wanted);
+        coverage::reach_if(Situation::ReadAnsweredBelowWriteQuorum, || {
+            self.holding(&holders) < self.wanted
+        });
         effects.push(Effect::Answer(merged));
     }
 
-    /// How many replicas must agree on the merged state: `wanted`, or all reachable ones if there are fewer.
+    /// How many replicas must agree on the merged state: `wanted`, or all reachable ones if there
+    /// are fewer.
     fn expected(&self) -> usize {
-        if self.candidates.is_empty() { self.wanted.min(self.replicas.len()) } else { self.wanted }
+        if self.candidates.is_empty() {
+            self.wanted.min(self.replicas.len())
+        } else {
+            self.wanted
+        }
     }
 
     /// How many of the replicas that were read are among these.
     fn holding(&self, holders: &BTreeSet<NodeId>) -> usize {
-        self.replicas.keys().filter(|node| holders.contains(node)).count()
+        self.replicas
+            .keys()
+            .filter(|node| holders.contains(node))
+            .count()
     }
 
-    /// Whether these holders are enough for every later read to return the state, in any live layout version.
+    /// Whether these holders are enough for every later read to return the state, in any live
+    /// layout version.
     fn is_safe(&self, holders: &BTreeSet<NodeId>) -> bool {
-        self.holding(holders) >= self.expected() && self.others.iter().all(|set| is_held(set, holders))
+        self.holding(holders) >= self.expected()
+            && self.others.iter().all(|set| is_held(set, holders))
     }
 
     /// Whether these holders are enough to answer when no further repair succeeds.
@@ -295,8 +358,12 @@ impl ItemRead {
     /// Fetches the states whose hash differs from `merged`, or one state if there is none yet.
     fn ask_missing_state(&mut self, merged: Option<u64>, effects: &mut Vec<Effect>) {
         let missing = |known: &Known| matches!(known, Known::Hash(hash) if Some(*hash) != merged);
-        let mut missing: Vec<NodeId> =
-            self.replicas.iter().filter(|(_, known)| missing(known)).map(|(node, _)| *node).collect();
+        let mut missing: Vec<NodeId> = self
+            .replicas
+            .iter()
+            .filter(|(_, known)| missing(known))
+            .map(|(node, _)| *node)
+            .collect();
         if merged.is_none() {
             missing.truncate(1);
         }
@@ -315,10 +382,16 @@ impl ItemRead {
     }
 
     fn ask_next(&mut self, effects: &mut Vec<Effect>) -> bool {
-        let Some(node) = self.candidates.pop_front() else { return false };
+        let Some(node) = self.candidates.pop_front() else {
+            return false;
+        };
         let asks_state = self.replicas.is_empty();
         self.replicas.insert(node, Known::Asked);
-        effects.push(if asks_state { Effect::AskState(node) } else { Effect::AskHash(node) });
+        effects.push(if asks_state {
+            Effect::AskState(node)
+        } else {
+            Effect::AskHash(node)
+        });
         true
     }
 }
@@ -337,9 +410,12 @@ pub struct ReplicaItem {
 }
 
 impl ReplicaItem {
-    /// The join of the states, each filled with its clock; `None` if there is none. No value is copied.
+    /// The join of the states, each filled with its clock; `None` if there is none. No value is
+    /// copied.
     pub fn merge_all<'r>(states: impl IntoIterator<Item = &'r ReplicaItem>) -> Option<Item<'r>> {
-        let filled = states.into_iter().map(|state| filled(state.item.borrowed(), &state.clock));
+        let filled = states
+            .into_iter()
+            .map(|state| filled(state.item.borrowed(), &state.clock));
         filled.reduce(|mut merged, other| {
             merged.merge(&other);
             merged

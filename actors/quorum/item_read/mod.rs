@@ -37,15 +37,25 @@ pub async fn read<T>(
     let layout = router.layout();
     let shard = partition.shard();
     if router.is_sole(&layout, shard) {
-        local_replica::fetch_item(router.shards(), key).done().await?;
+        local_replica::fetch_item(router.shards(), key)
+            .done()
+            .await?;
         let snapshot = router.shards().store().snapshot()?;
-        let mut item = local_replica::item_within(&snapshot, key, bytes_max)?.map_err(ReadError::TooLarge)?;
+        let mut item =
+            local_replica::item_within(&snapshot, key, bytes_max)?.map_err(ReadError::TooLarge)?;
         hide_expired(router, &mut item)?;
         return Ok((render(&item), Sources::default()));
     }
     // Boxed, so that a waiting poll does not carry the memory for it.
-    let (mut item, sources) =
-        Box::pin(read_quorum(router, &layout, partition, key, bytes_max, repair_time)).await?;
+    let (mut item, sources) = Box::pin(read_quorum(
+        router,
+        &layout,
+        partition,
+        key,
+        bytes_max,
+        repair_time,
+    ))
+    .await?;
     hide_expired(router, &mut item)?;
     Ok((render(&item), sources))
 }
@@ -78,15 +88,26 @@ async fn read_quorum(
         RepairTime::BeforeAnswer => ItemRead::start(candidates, set, layout.other_sets(shard)),
         RepairTime::Background => ItemRead::start(
             candidates,
-            &ReplicaSet { repair_quorum: set.read_quorum, ..set.clone() },
+            &ReplicaSet {
+                repair_quorum: set.read_quorum,
+                ..set.clone()
+            },
             Vec::new(),
         ),
     };
     let mut pending: FuturesUnordered<BoxFuture<'_, Reply>> = FuturesUnordered::new();
-    let sources = |read: &ItemRead| Sources { readers: read.readers(), is_held_here: read.is_answer_of(own) };
+    let sources = |read: &ItemRead| Sources {
+        readers: read.readers(),
+        is_held_here: read.is_answer_of(own),
+    };
     let repair = |node, item: &Item<'_>| {
         router.counts().repairs += 1;
-        router.spawn(read_repair(router, node, partition, [(&key.sort_key, item)]))
+        router.spawn(read_repair(
+            router,
+            node,
+            partition,
+            [(&key.sort_key, item)],
+        ))
     };
     loop {
         for effect in effects {
@@ -94,7 +115,9 @@ async fn read_quorum(
                 Effect::AskState(node) if node == own => {
                     pending.push(Box::pin(local_state(router, key, bytes_max)));
                 }
-                Effect::AskHash(node) if node == own => pending.push(Box::pin(local_hash(router, key))),
+                Effect::AskHash(node) if node == own => {
+                    pending.push(Box::pin(local_hash(router, key)))
+                }
                 Effect::AskState(node) => {
                     let vote = remote_state(router, node, key, bytes_max);
                     pending.push(Box::pin(async move { state_event(node, vote.await) }));
@@ -111,7 +134,8 @@ async fn read_quorum(
                 Effect::Repair(nodes, item) => {
                     for node in nodes {
                         let stored = repair(node, &item);
-                        let event = async move { Ok(Event::Repaired(node, stored.await.unwrap_or(false))) };
+                        let event =
+                            async move { Ok(Event::Repaired(node, stored.await.unwrap_or(false))) };
                         pending.push(Box::pin(event));
                     }
                 }
@@ -134,7 +158,11 @@ async fn read_quorum(
 fn step(router: &Router, read: &mut ItemRead, event: Event) -> Vec<Effect> {
     let is_late = matches!(event, Event::Late);
     let effects = read.step(event);
-    if is_late && effects.iter().any(|effect| matches!(effect, Effect::AskState(_) | Effect::AskHash(_))) {
+    if is_late
+        && effects
+            .iter()
+            .any(|effect| matches!(effect, Effect::AskState(_) | Effect::AskHash(_)))
+    {
         router.counts().hedges += 1;
     }
     effects
@@ -143,7 +171,13 @@ fn step(router: &Router, read: &mut ItemRead, event: Event) -> Vec<Effect> {
 async fn local_state(router: &Router, key: &ItemKey, bytes_max: usize) -> Reply {
     let vote = local_replica::item_state(router.shards(), key, bytes_max, |vote| {
         let (item, clock) = vote.reply;
-        Vote { counts: vote.counts, reply: item.map(|item| ReplicaItem { item: item.into_owned(), clock }) }
+        Vote {
+            counts: vote.counts,
+            reply: item.map(|item| ReplicaItem {
+                item: item.into_owned(),
+                clock,
+            }),
+        }
     });
     state_event(router.node(), local_replica::or_log(vote.await))
 }
@@ -153,7 +187,8 @@ async fn local_hash(router: &Router, key: &ItemKey) -> Reply {
     Ok(hash_event(router.node(), local_replica::or_log(vote)))
 }
 
-/// Another replica's state of an item, or its size if it exceeds `bytes_max`. `None` if there is no valid answer.
+/// Another replica's state of an item, or its size if it exceeds `bytes_max`. `None` if there is no
+/// valid answer.
 pub fn remote_state(
     router: &Router,
     node: NodeId,
@@ -162,32 +197,63 @@ pub fn remote_state(
 ) -> impl Future<Output = Option<Vote<Result<ReplicaItem, usize>>>> + use<> {
     let partition = key.partition.0;
     let sort_key = key.sort_key.as_str();
-    let answer = router.ask(node, &Message::ItemState { partition, sort_key, bytes_max: bytes_max as u64 });
+    let answer = router.ask(
+        node,
+        &Message::ItemState {
+            partition,
+            sort_key,
+            bytes_max: bytes_max as u64,
+        },
+    );
     async move {
         let body = answer.await.ok()?;
-        let StateAnswer { may_vote, clock, item } = StateAnswer::decode(&body).ok()?;
+        let StateAnswer {
+            may_vote,
+            clock,
+            item,
+        } = StateAnswer::decode(&body).ok()?;
         let item = item.open().ok()?;
         let clock = clock.open().ok()?;
-        Some(Vote { counts: may_vote, reply: item.map(|item| ReplicaItem { item, clock }) })
+        Some(Vote {
+            counts: may_vote,
+            reply: item.map(|item| ReplicaItem { item, clock }),
+        })
     }
 }
 
 fn remote_hash(router: &Router, node: NodeId, key: &ItemKey) -> BoxFuture<'static, Reply> {
     let partition = key.partition.0;
     let sort_key = key.sort_key.as_str();
-    let answer = router.ask(node, &Message::ItemDigest { partition, sort_key });
+    let answer = router.ask(
+        node,
+        &Message::ItemDigest {
+            partition,
+            sort_key,
+        },
+    );
     Box::pin(async move {
-        let answer = answer.await.ok().and_then(|body| DigestAnswer::decode(&body).ok());
-        let vote =
-            answer.map(|answer| Vote { counts: answer.may_vote, reply: answer.hash.map(|hash| hash.0) });
+        let answer = answer
+            .await
+            .ok()
+            .and_then(|body| DigestAnswer::decode(&body).ok());
+        let vote = answer.map(|answer| Vote {
+            counts: answer.may_vote,
+            reply: answer.hash.map(|hash| hash.0),
+        });
         Ok(hash_event(node, vote))
     })
 }
 
 fn state_event(node: NodeId, vote: Option<Vote<Result<ReplicaItem, usize>>>) -> Reply {
-    vote.and_then(Vote::counted).map_or(Ok(Event::Failed(node)), |state| Ok(Event::State(node, state?)))
+    vote.and_then(Vote::counted)
+        .map_or(Ok(Event::Failed(node)), |state| {
+            Ok(Event::State(node, state?))
+        })
 }
 
 fn hash_event(node: NodeId, vote: Option<Vote<Option<u64>>>) -> Event {
-    vote.and_then(Vote::counted).map_or(Event::Failed(node), |hash| Event::Hash(node, hash.unwrap_or(0)))
+    vote.and_then(Vote::counted)
+        .map_or(Event::Failed(node), |hash| {
+            Event::Hash(node, hash.unwrap_or(0))
+        })
 }

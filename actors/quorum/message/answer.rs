@@ -92,15 +92,16 @@ pub struct PageAnswer<'a> {
     pub may_vote: bool,
     /// The shard clock that the items were stripped by.
     pub clock: WireClock,
-    /// The sum of the state hashes of the tombstones that the replica read and left out. `None` if the queries exceed the
-    /// limits of a page.
+    /// The sum of the state hashes of the tombstones that the replica read and left out. `None` if
+    /// the queries exceed the limits of a page.
     pub omitted: Option<WireHash>,
     /// A page for each query, as far as the limits allow.
     #[serde(borrow)]
     pub rows: PageRows<'a>,
 }
 
-/// The last key that a replica scanned, unless it scanned the whole selection; and the rows in the selection's order.
+/// The last key that a replica scanned, unless it scanned the whole selection; and the rows in the
+/// selection's order.
 type WirePage<'a, T> = (Option<&'a str>, Vec<(&'a str, T)>);
 
 /// The pages of an answer, in the form that was asked for.
@@ -157,12 +158,14 @@ pub enum SubscribeAnswer {
 pub struct ChangesAnswer<'a> {
     /// Whether the answer counts towards a quorum.
     pub may_vote: bool,
-    /// The replica's pair of the next marker. Snapshots taken from now on contain everything up to it.
+    /// The replica's pair of the next marker. Snapshots taken from now on contain everything up to
+    /// it.
     pub reach: Option<(WriterId, u64)>,
     /// Where the changes are.
     #[serde(borrow)]
     pub since: WireSince<'a>,
-    /// The state hashes of the first keys of [`WireSince::Recent`], from a snapshot that contains `reach`. Zero without a row.
+    /// The state hashes of the first keys of [`WireSince::Recent`], from a snapshot that contains
+    /// `reach`. Zero without a row.
     pub hashes: Vec<WireHash>,
 }
 
@@ -237,5 +240,11 @@ macro_rules! answers {
         }
     )*};
 }
-answers!(ChangedKeysAnswer<'a>, StateAnswer<'a>, PageAnswer<'a>, PartitionsAnswer<'a>, ChangesAnswer<'a>);
+answers!(
+    ChangedKeysAnswer<'a>,
+    StateAnswer<'a>,
+    PageAnswer<'a>,
+    PartitionsAnswer<'a>,
+    ChangesAnswer<'a>
+);
 answers!(DigestAnswer, SubscribeAnswer, RegisterAnswer, WriteAnswer);

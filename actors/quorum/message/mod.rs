@@ -9,8 +9,8 @@
 //! item    len ‖ Item::encode, stripped by that clock: fill it before it is merged
 //! ```
 //!
-//! The order of variants is part of the wire format: only append. Decoded messages are checked against the same limits
-//! as client requests.
+//! The order of variants is part of the wire format: only append. Decoded messages are checked
+//! against the same limits as client requests.
 
 mod answer;
 #[cfg(test)]
@@ -18,8 +18,8 @@ mod tests;
 pub mod transaction;
 
 pub use answer::{
-    ChangedKeysAnswer, ChangesAnswer, DigestAnswer, PageAnswer, PageRows, PartitionRow, PartitionsAnswer,
-    StateAnswer, SubscribeAnswer, WireClock, WireItem, WireSince, WireState,
+    ChangedKeysAnswer, ChangesAnswer, DigestAnswer, PageAnswer, PageRows, PartitionRow,
+    PartitionsAnswer, StateAnswer, SubscribeAnswer, WireClock, WireItem, WireSince, WireState,
 };
 
 use self::transaction::{
@@ -31,17 +31,20 @@ use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::ops::Bound;
 use troupe_base::ids::{
-    BucketId, ItemKey, NodeId, Partition, PartitionHash, PartitionKey, ShardIndex, SortKey, WriterId,
+    BucketId, ItemKey, NodeId, Partition, PartitionHash, PartitionKey, ShardIndex, SortKey,
+    WriterId,
 };
 use troupe_base::limits::{
     CHANGE_PAGE_BYTES_MAX, CONDITIONAL_ITEMS_MAX, MARKER_PAIRS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX,
-    QUOTA_PAGE_ROWS, REPLICATION_BATCH_ITEMS_MAX, SHARD_COUNT, SORT_KEY_BYTES_MAX, TOKEN_WRITERS_MAX,
+    QUOTA_PAGE_ROWS, REPLICATION_BATCH_ITEMS_MAX, SHARD_COUNT, SORT_KEY_BYTES_MAX,
+    TOKEN_WRITERS_MAX,
 };
 use troupe_causality::{Context, Value};
 use troupe_control::Revocation;
 use troupe_control::layout::ShardSet;
 use troupe_shard::{
-    ItemWrite, LogPosition, Quota, Receipt, Register, RegisterReply, RegisterRequest, Watched, WriteError,
+    ItemWrite, LogPosition, Quota, Receipt, Register, RegisterReply, RegisterRequest, Watched,
+    WriteError,
 };
 use troupe_store::range::KeyRange;
 use troupe_store::totals::Growth;
@@ -72,7 +75,10 @@ pub enum Message<'a> {
         quota: Option<Quota>,
     },
     /// Requests an item's state hash. Answered by a [`DigestAnswer`].
-    ItemDigest { partition: [u8; 16], sort_key: &'a str },
+    ItemDigest {
+        partition: [u8; 16],
+        sort_key: &'a str,
+    },
     /// Requests an item's state. Answered by a [`StateAnswer`].
     ItemState {
         partition: [u8; 16],
@@ -80,7 +86,8 @@ pub enum Message<'a> {
         /// The largest state that the sender accepts, in bytes of values.
         bytes_max: u64,
     },
-    /// A page for each of several queries of a partition, from one snapshot: answered by a [`PageAnswer`].
+    /// A page for each of several queries of a partition, from one snapshot: answered by a
+    /// [`PageAnswer`].
     ItemsPage {
         partition: [u8; 16],
         /// At least one. They share the limits of one page, and are read in this order.
@@ -88,11 +95,13 @@ pub enum Message<'a> {
         queries: Vec<WireQuery<'a>>,
         /// Bytes of keys and values at most. The item that exceeds it is the last one.
         bytes_max: u32,
-        /// The largest item that the sender accepts as a state. The answer ends before a larger one.
+        /// The largest item that the sender accepts as a state. The answer ends before a larger
+        /// one.
         item_bytes_max: u64,
         form: PageForm,
     },
-    /// Partitions of a bucket with their counters, up to some key: answered by a [`PartitionsAnswer`].
+    /// Partitions of a bucket with their counters, up to some key: answered by a
+    /// [`PartitionsAnswer`].
     PartitionsPage {
         bucket: BucketId,
         /// Which partition keys.
@@ -101,8 +110,8 @@ pub enum Message<'a> {
         /// Partitions at most, at least one.
         rows_max: u32,
     },
-    /// Signal every commit from now on, until [`Message::Unsubscribe`] or the end of the link: answered by a
-    /// [`SubscribeAnswer`].
+    /// Signal every commit from now on, until [`Message::Unsubscribe`] or the end of the link:
+    /// answered by a [`SubscribeAnswer`].
     Subscribe {
         /// Names the subscription: unique for the sender as long as it runs.
         poll: u64,
@@ -132,7 +141,8 @@ pub enum Message<'a> {
         #[serde(borrow)]
         awaited: Option<AwaitedState<'a>>,
     },
-    /// Requests a page of the keys whose rows changed since a seen marker. Answered by a [`ChangedKeysAnswer`].
+    /// Requests a page of the keys whose rows changed since a seen marker. Answered by a
+    /// [`ChangedKeysAnswer`].
     ChangedKeys {
         partition: [u8; 16],
         #[serde(borrow)]
@@ -147,15 +157,18 @@ pub enum Message<'a> {
         shard: ShardIndex,
         request: RegisterRequest,
     },
-    /// Decide a transaction as the leader of its shard. Answered by a [`transaction::RequestOutcome`].
+    /// Decide a transaction as the leader of its shard. Answered by a
+    /// [`transaction::RequestOutcome`].
     Transact {
         /// The newest layout version that the sender knows.
         version: u64,
         /// Names the request in [`Message::Withdraw`].
         call: u64,
-        /// Whether a leader whose disk has stalled is to wait for it, because no other replica can lead.
+        /// Whether a leader whose disk has stalled is to wait for it, because no other replica can
+        /// lead.
         waits_for_disk: bool,
-        /// The leader, if the sender has no link to it. The receiver then only passes the request on.
+        /// The leader, if the sender has no link to it. The receiver then only passes the request
+        /// on.
         relay_to: Option<NodeId>,
         #[serde(borrow)]
         transaction: WireTransaction<'a>,
@@ -171,7 +184,8 @@ pub enum Message<'a> {
         /// Bytes of changes at most. The change that exceeds it is the last one.
         bytes_max: u32,
     },
-    /// Find out, as the shard's leader, what becomes of a proposal. Answered by an optional [`troupe_shard::Verdict`].
+    /// Find out, as the shard's leader, what becomes of a proposal. Answered by an optional
+    /// [`troupe_shard::Verdict`].
     Settle {
         /// The newest layout version that the sender knows.
         version: u64,
@@ -211,9 +225,11 @@ pub enum Message<'a> {
         /// Partitions to read at most, at least one.
         rows_max: u32,
     },
-    /// Checks that the receiver can pass transactions on to a leader, or is that leader. The answer is the padding.
+    /// Checks that the receiver can pass transactions on to a leader, or is that leader. The answer
+    /// is the padding.
     Probe { leader: NodeId, padding: &'a str },
-    /// Requests the bytes of the outcomes that the receiver has recorded as a leader. Answered by a `u64`.
+    /// Requests the bytes of the outcomes that the receiver has recorded as a leader. Answered by a
+    /// `u64`.
     OutcomeBytes { pool: OutcomePool },
     /// One-way: a revocation that a write quorum has stored.
     Revoked(Box<Revocation>),
@@ -245,9 +261,7 @@ pub enum WireWatched<'a> {
         range: WireRange<'a>,
     },
     /// The change log of a bucket.
-    Bucket {
-        bucket: BucketId,
-    },
+    Bucket { bucket: BucketId },
 }
 
 impl WireWatched<'_> {
@@ -258,21 +272,29 @@ impl WireWatched<'_> {
                 partition: key.partition.0,
                 sort_key: Cow::Owned(key.sort_key.as_str().to_owned()),
             },
-            Watched::Range(partition, range) => {
-                WireWatched::Range { partition: partition.0, range: WireRange::owned(range) }
-            }
+            Watched::Range(partition, range) => WireWatched::Range {
+                partition: partition.0,
+                range: WireRange::owned(range),
+            },
         }
     }
 
     /// Decodes it.
     ///
     /// # Errors
-    /// [`MessageError`] if a key or a bound is invalid, or if it names a bucket, which no single shard serves.
+    /// [`MessageError`] if a key or a bound is invalid, or if it names a bucket, which no single
+    /// shard serves.
     pub fn open(self) -> Result<Watched, MessageError> {
         match self {
-            WireWatched::Item { partition, sort_key } => {
+            WireWatched::Item {
+                partition,
+                sort_key,
+            } => {
                 let sort_key = SortKey::new(&sort_key).map_err(|_| MessageError::Malformed)?;
-                Ok(Watched::Item(ItemKey { partition: PartitionHash(partition), sort_key }))
+                Ok(Watched::Item(ItemKey {
+                    partition: PartitionHash(partition),
+                    sort_key,
+                }))
             }
             WireWatched::Range { partition, range } => {
                 Ok(Watched::Range(PartitionHash(partition), range.open()?))
@@ -335,40 +357,59 @@ impl<'a> Message<'a> {
     }
 
     fn check(&self) -> Result<(), MessageError> {
-        let within = |is_within: bool, what| if is_within { Ok(()) } else { Err(MessageError::Bound(what)) };
+        let within = |is_within: bool, what| {
+            if is_within {
+                Ok(())
+            } else {
+                Err(MessageError::Bound(what))
+            }
+        };
         let lookups = |selection: &WireSelection<'_>| match selection {
             WireSelection::Range(_) => 1,
             WireSelection::Keys(keys) => keys.len(),
         };
         match self {
-            Message::Coordinate { writes, .. } | Message::Check { writes, .. } => {
-                within((1..=REPLICATION_BATCH_ITEMS_MAX).contains(&writes.len()), "writes")
-            }
-            Message::Register { shard, request, .. } => {
-                within(shard.index() < SHARD_COUNT && request.is_of(*shard), "one shard's items")
-            }
-            Message::Settle { shard, register, .. } => {
-                within(shard.index() < SHARD_COUNT && register.is_of(*shard), "one shard's items")
-            }
-            Message::ItemsPage { queries, bytes_max, .. } => {
+            Message::Coordinate { writes, .. } | Message::Check { writes, .. } => within(
+                (1..=REPLICATION_BATCH_ITEMS_MAX).contains(&writes.len()),
+                "writes",
+            ),
+            Message::Register { shard, request, .. } => within(
+                shard.index() < SHARD_COUNT && request.is_of(*shard),
+                "one shard's items",
+            ),
+            Message::Settle {
+                shard, register, ..
+            } => within(
+                shard.index() < SHARD_COUNT && register.is_of(*shard),
+                "one shard's items",
+            ),
+            Message::ItemsPage {
+                queries, bytes_max, ..
+            } => {
                 within((1..=PAGE_ITEMS_MAX).contains(&queries.len()), "queries")?;
-                let is_page = |query: &WireQuery<'_>| (1..=PAGE_ITEMS_MAX as u32).contains(&query.items_max);
+                let is_page =
+                    |query: &WireQuery<'_>| (1..=PAGE_ITEMS_MAX as u32).contains(&query.items_max);
                 within(queries.iter().all(is_page), "items")?;
                 within(*bytes_max <= PAGE_BYTES_MAX as u32, "bytes")?;
                 let keys: usize = queries.iter().map(|query| lookups(&query.selection)).sum();
                 within(keys <= PAGE_ITEMS_MAX, "keys")
             }
-            Message::ChangedKeys { selection, marker, .. } => {
+            Message::ChangedKeys {
+                selection, marker, ..
+            } => {
                 within(marker.len() <= MARKER_PAIRS_MAX, "pairs of a marker")?;
                 within(lookups(selection) <= PAGE_ITEMS_MAX, "keys")
             }
             Message::PartitionsPage { rows_max, .. } => {
                 within((1..=PAGE_ITEMS_MAX as u32).contains(rows_max), "partitions")
             }
-            Message::RangeTotals { rows_max, .. } => {
-                within((1..=QUOTA_PAGE_ROWS as u32).contains(rows_max), "partitions")
+            Message::RangeTotals { rows_max, .. } => within(
+                (1..=QUOTA_PAGE_ROWS as u32).contains(rows_max),
+                "partitions",
+            ),
+            Message::Changes { marker, .. } => {
+                within(marker.len() <= MARKER_PAIRS_MAX, "pairs of a marker")
             }
-            Message::Changes { marker, .. } => within(marker.len() <= MARKER_PAIRS_MAX, "pairs of a marker"),
             Message::ChangeLog { bytes_max, .. } => {
                 within(*bytes_max <= CHANGE_PAGE_BYTES_MAX as u32, "bytes")
             }
@@ -466,7 +507,11 @@ impl<'a> WireRange<'a> {
             Bound::Excluded(key) => WireBound::Excluded(Cow::Owned(key.clone())),
             Bound::Unbounded => WireBound::Unbounded,
         };
-        WireRange { low: bound(&range.low), high: bound(&range.high), descending: range.descending }
+        WireRange {
+            low: bound(&range.low),
+            high: bound(&range.high),
+            descending: range.descending,
+        }
     }
 
     /// The range that was sent.
@@ -474,7 +519,11 @@ impl<'a> WireRange<'a> {
     /// # Errors
     /// [`MessageError::Bound`] if a bound is longer than any key.
     pub fn open(self) -> Result<KeyRange, MessageError> {
-        Ok(KeyRange { low: self.low.open()?, high: self.high.open()?, descending: self.descending })
+        Ok(KeyRange {
+            low: self.low.open()?,
+            high: self.high.open()?,
+            descending: self.descending,
+        })
     }
 }
 
@@ -505,10 +554,16 @@ impl<'a> WireSelection<'a> {
         match self {
             WireSelection::Range(range) => Ok(Selection::Range(range.open()?)),
             WireSelection::Keys(keys) => {
-                let keys = keys.iter().map(|key| SortKey::new(key).map_err(|_| MessageError::Malformed));
+                let keys = keys
+                    .iter()
+                    .map(|key| SortKey::new(key).map_err(|_| MessageError::Malformed));
                 let keys = keys.collect::<Result<Vec<_>, _>>()?;
                 let is_ordered = keys.is_sorted_by(|a, b| a < b) || keys.is_sorted_by(|a, b| a > b);
-                if is_ordered { Ok(Selection::Keys(keys)) } else { Err(MessageError::Malformed) }
+                if is_ordered {
+                    Ok(Selection::Keys(keys))
+                } else {
+                    Err(MessageError::Malformed)
+                }
             }
         }
     }
@@ -575,40 +630,87 @@ enum WireTakeKind<'a> {
 impl<'a> WireTransaction<'a> {
     /// Borrows a transaction for sending.
     pub fn of(transaction: &'a Transaction) -> WireTransaction<'a> {
-        let &Transaction { ref partition, once, ref body, answer_bytes_max, quota } = transaction;
+        let &Transaction {
+            ref partition,
+            once,
+            ref body,
+            answer_bytes_max,
+            quota,
+        } = transaction;
         let body = match body {
-            TransactionBody::Operations(operations) => WireBody::Operations(Cow::Borrowed(operations)),
-            &TransactionBody::Take(TakeQuery { ref kind, items_max, will_wait }) => {
+            TransactionBody::Operations(operations) => {
+                WireBody::Operations(Cow::Borrowed(operations))
+            }
+            &TransactionBody::Take(TakeQuery {
+                ref kind,
+                items_max,
+                will_wait,
+            }) => {
                 let kind = match kind {
                     TakeKind::Delete(range) => WireTakeKind::Delete(WireRange::of(range)),
                     TakeKind::Lease { lease_ms } => WireTakeKind::Lease(*lease_ms),
                 };
-                WireBody::Take { kind, items_max, will_wait }
+                WireBody::Take {
+                    kind,
+                    items_max,
+                    will_wait,
+                }
             }
         };
         let bucket = partition.bucket;
         let partition_key = partition.key.as_str();
-        WireTransaction { bucket, partition_key, once, body, answer_bytes_max, quota }
+        WireTransaction {
+            bucket,
+            partition_key,
+            once,
+            body,
+            answer_bytes_max,
+            quota,
+        }
     }
 
     /// Validates the transaction.
     pub fn open(self) -> Result<Transaction, MessageError> {
-        let WireTransaction { bucket, partition_key, once, body, answer_bytes_max, quota } = self;
+        let WireTransaction {
+            bucket,
+            partition_key,
+            once,
+            body,
+            answer_bytes_max,
+            quota,
+        } = self;
         let (items, body) = match body {
             WireBody::Operations(all) => (all.len(), TransactionBody::Operations(all.into_owned())),
-            WireBody::Take { kind, items_max, will_wait } => {
+            WireBody::Take {
+                kind,
+                items_max,
+                will_wait,
+            } => {
                 let kind = match kind {
                     WireTakeKind::Delete(range) => TakeKind::Delete(range.open()?),
                     WireTakeKind::Lease(lease_ms) => TakeKind::Lease { lease_ms },
                 };
-                (items_max, TransactionBody::Take(TakeQuery { kind, items_max, will_wait }))
+                (
+                    items_max,
+                    TransactionBody::Take(TakeQuery {
+                        kind,
+                        items_max,
+                        will_wait,
+                    }),
+                )
             }
         };
         if !(1..=CONDITIONAL_ITEMS_MAX).contains(&items) {
             return Err(MessageError::Bound("items of a transaction"));
         }
         let key = PartitionKey::new(partition_key).map_err(|_| MessageError::Malformed)?;
-        Ok(Transaction { partition: Partition::new(bucket, key), once, body, answer_bytes_max, quota })
+        Ok(Transaction {
+            partition: Partition::new(bucket, key),
+            once,
+            body,
+            answer_bytes_max,
+            quota,
+        })
     }
 }
 
@@ -659,16 +761,29 @@ impl<'a> WireWrite<'a> {
     ///
     /// # Errors
     /// [`MessageError`] if there are no writes, one is invalid, or they belong to several shards.
-    pub fn open_all(writes: Vec<WireWrite<'a>>) -> Result<(ShardIndex, Vec<ItemWrite>), MessageError> {
-        let writes = writes.into_iter().map(WireWrite::open).collect::<Result<Vec<_>, _>>()?;
-        let shard = writes.first().ok_or(MessageError::Malformed)?.partition.shard();
+    pub fn open_all(
+        writes: Vec<WireWrite<'a>>,
+    ) -> Result<(ShardIndex, Vec<ItemWrite>), MessageError> {
+        let writes = writes
+            .into_iter()
+            .map(WireWrite::open)
+            .collect::<Result<Vec<_>, _>>()?;
+        let shard = writes
+            .first()
+            .ok_or(MessageError::Malformed)?
+            .partition
+            .shard();
         let is_one_shard = writes.iter().all(|write| write.partition.shard() == shard);
-        if is_one_shard { Ok((shard, writes)) } else { Err(MessageError::Malformed) }
+        if is_one_shard {
+            Ok((shard, writes))
+        } else {
+            Err(MessageError::Malformed)
+        }
     }
 }
 
-/// A state that the asking node has committed, and that is probably on its way to the replica's disk. A replica at which
-/// the item has not changed waits for that commit before it reports.
+/// A state that the asking node has committed, and that is probably on its way to the replica's
+/// disk. A replica at which the item has not changed waits for that commit before it reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct AwaitedState<'a> {
     pub sort_key: &'a str,
@@ -681,8 +796,8 @@ pub struct AwaitedState<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct WireHash(#[serde(with = "postcard::fixint::le")] pub u64);
 
-/// The coordinator's answer. Success means that the writes are durable at a write quorum. For a dry run it means that
-/// they would be accepted.
+/// The coordinator's answer. Success means that the writes are durable at a write quorum. For a dry
+/// run it means that they would be accepted.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct WriteAnswer(pub Result<Written, WriteError>);
 

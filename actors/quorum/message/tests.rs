@@ -41,11 +41,27 @@ fn the_bytes_of_requests_never_change() {
         },
         &format!("000302{bucket}02706b02736b01ac0205010176{bucket}02706b02736b00000100"),
     );
-    let bytes = Some(troupe_shard::QuotaLimit { max: 5, used: 4, owner: troupe_shard::QuotaOwner::Key });
-    let outcomes = troupe_shard::OutcomeLimits { bucket: None, key: Some(9), user: None };
-    let quota = troupe_shard::Quota { items: None, bytes, tombstone_bytes: None, outcomes };
+    let bytes = Some(troupe_shard::QuotaLimit {
+        max: 5,
+        used: 4,
+        owner: troupe_shard::QuotaOwner::Key,
+    });
+    let outcomes = troupe_shard::OutcomeLimits {
+        bucket: None,
+        key: Some(9),
+        user: None,
+    };
+    let quota = troupe_shard::Quota {
+        items: None,
+        bytes,
+        tombstone_bytes: None,
+        outcomes,
+    };
     check(&Message::Withdraw { call: 9 }, "0f09");
-    let totals = Message::BucketTotals { buckets: vec![BucketId([7; 32])], shards: Box::default() };
+    let totals = Message::BucketTotals {
+        buckets: vec![BucketId([7; 32])],
+        shards: Box::default(),
+    };
     check(&totals, &format!("1001{bucket}{}", "00".repeat(16)));
     check(
         &Message::Settle {
@@ -56,19 +72,52 @@ fn the_bytes_of_requests_never_change() {
         &format!("0e0305{}", "00".repeat(18)),
     );
     check(
-        &Message::Check { version: 3, writes: vec![WireWrite::of(&other)], quota: Some(quota) },
+        &Message::Check {
+            version: 3,
+            writes: vec![WireWrite::of(&other)],
+            quota: Some(quota),
+        },
         &format!("010301{bucket}02706b02736b00000100010504010000010900"),
     );
-    check(&Message::ItemDigest { partition, sort_key: "sk" }, &format!("02{place}02736b"));
-    check(&Message::ItemState { partition, sort_key: "sk", bytes_max: 300 }, &format!("03{place}02736bac02"));
-    let range = KeyRange { descending: true, ..KeyRange::prefix("a") };
+    check(
+        &Message::ItemDigest {
+            partition,
+            sort_key: "sk",
+        },
+        &format!("02{place}02736b"),
+    );
+    check(
+        &Message::ItemState {
+            partition,
+            sort_key: "sk",
+            bytes_max: 300,
+        },
+        &format!("03{place}02736bac02"),
+    );
+    let range = KeyRange {
+        descending: true,
+        ..KeyRange::prefix("a")
+    };
     let keys = Selection::Keys(vec![SortKey::new("a").unwrap(), SortKey::new("b").unwrap()]);
     let range_of_keys = WireSelection::Range(WireRange::of(&range));
     let queries = vec![
-        WireQuery { selection: range_of_keys, items_max: 2, with_tombstones: false },
-        WireQuery { selection: WireSelection::of(&keys), items_max: 1, with_tombstones: true },
+        WireQuery {
+            selection: range_of_keys,
+            items_max: 2,
+            with_tombstones: false,
+        },
+        WireQuery {
+            selection: WireSelection::of(&keys),
+            items_max: 1,
+            with_tombstones: true,
+        },
     ];
-    let forms = [PageForm::States, PageForm::Hashes, PageForm::Outlines, PageForm::StatesIfAllFit];
+    let forms = [
+        PageForm::States,
+        PageForm::Hashes,
+        PageForm::Outlines,
+        PageForm::StatesIfAllFit,
+    ];
     for (ordinal, form) in forms.into_iter().enumerate() {
         check(
             &Message::ItemsPage {
@@ -83,16 +132,44 @@ fn the_bytes_of_requests_never_change() {
     }
     let all = KeyRange::all();
     check(
-        &Message::PartitionsPage { bucket: BucketId([7; 32]), range: WireRange::of(&all), rows_max: 9 },
+        &Message::PartitionsPage {
+            bucket: BucketId([7; 32]),
+            range: WireRange::of(&all),
+            rows_max: 9,
+        },
         &format!("05{bucket}02020009"),
     );
-    let watched = WireWatched::Item { partition, sort_key: "sk".into() };
-    check(&Message::Subscribe { poll: 4, watched }, &format!("060400{place}02736b"));
-    let watched = WireWatched::Range { partition, range: WireRange::of(&all) };
-    check(&Message::Subscribe { poll: 4, watched }, &format!("060401{place}020200"));
+    let watched = WireWatched::Item {
+        partition,
+        sort_key: "sk".into(),
+    };
+    check(
+        &Message::Subscribe { poll: 4, watched },
+        &format!("060400{place}02736b"),
+    );
+    let watched = WireWatched::Range {
+        partition,
+        range: WireRange::of(&all),
+    };
+    check(
+        &Message::Subscribe { poll: 4, watched },
+        &format!("060401{place}020200"),
+    );
     check(&Message::Unsubscribe { poll: 4 }, "0704");
-    check(&Message::Signal { poll: 4, hash: None }, "080400");
-    check(&Message::Signal { poll: 4, hash: Some(WireHash(5)) }, "0804010500000000000000");
+    check(
+        &Message::Signal {
+            poll: 4,
+            hash: None,
+        },
+        "080400",
+    );
+    check(
+        &Message::Signal {
+            poll: 4,
+            hash: Some(WireHash(5)),
+        },
+        "0804010500000000000000",
+    );
     check(
         &Message::Changes {
             partition,
@@ -104,76 +181,226 @@ fn the_bytes_of_requests_never_change() {
     );
     let selection = WireSelection::of(&keys);
     let marker = vec![(WriterId(1), 2)];
-    check(&Message::ChangedKeys { partition, selection, marker }, &format!("0a{place}010201610162010102"));
+    check(
+        &Message::ChangedKeys {
+            partition,
+            selection,
+            marker,
+        },
+        &format!("0a{place}010201610162010102"),
+    );
 }
 
 #[test]
 fn the_bytes_of_answers_never_change() {
     let clock = || WireClock::of(&Context::from_ascending(vec![(WriterId(1), 2)]).unwrap());
     let mut item = Item::empty();
-    item.write(Dot { writer: WriterId(1), time: 2 }, &Context::empty(), Value::Tombstone);
+    item.write(
+        Dot {
+            writer: WriterId(1),
+            time: 2,
+        },
+        &Context::empty(),
+        Value::Tombstone,
+    );
     let bytes = hex::encode(item.encode());
     let item = || WireItem::of(&item);
     let length = format!("{:02x}", bytes.len() / 2);
     let hash = WireHash(5);
-    let growth = troupe_store::totals::Growth { items: 1, bytes: -2, tombstone_bytes: 3 };
-    let receipts =
-        vec![Receipt { context: Context::of(Dot { writer: WriterId(1), time: 2 }), etag: ETag(5) }];
+    let growth = troupe_store::totals::Growth {
+        items: 1,
+        bytes: -2,
+        tombstone_bytes: 3,
+    };
+    let receipts = vec![Receipt {
+        context: Context::of(Dot {
+            writer: WriterId(1),
+            time: 2,
+        }),
+        etag: ETag(5),
+    }];
     let written = WriteAnswer(Ok(Written { growth, receipts }));
-    assert_eq!(hex::encode(written.encode()), "00020306010101020500000000000000");
+    assert_eq!(
+        hex::encode(written.encode()),
+        "00020306010101020500000000000000"
+    );
     let refusal = troupe_shard::WriteError::TooManyConcurrentValues { max: 9 };
     assert_eq!(hex::encode(WriteAnswer(Err(refusal)).encode()), "010009");
-    let digest = DigestAnswer { may_vote: true, hash: Some(hash) };
+    let digest = DigestAnswer {
+        may_vote: true,
+        hash: Some(hash),
+    };
     assert_eq!(hex::encode(digest.encode()), "01010500000000000000");
-    let state = StateAnswer { may_vote: false, clock: clock(), item: WireState::Item(item()) };
-    assert_eq!(hex::encode(state.encode()), format!("0001010201{length}{bytes}"));
-    let state = |item| StateAnswer { may_vote: true, clock: WireClock::default(), item };
+    let state = StateAnswer {
+        may_vote: false,
+        clock: clock(),
+        item: WireState::Item(item()),
+    };
+    assert_eq!(
+        hex::encode(state.encode()),
+        format!("0001010201{length}{bytes}")
+    );
+    let state = |item| StateAnswer {
+        may_vote: true,
+        clock: WireClock::default(),
+        item,
+    };
     assert_eq!(hex::encode(state(WireState::Missing).encode()), "010000");
-    assert_eq!(hex::encode(state(WireState::TooLarge(300)).encode()), "010002ac02");
-    let page = |omitted, rows| PageAnswer { may_vote: true, clock: clock(), omitted, rows };
-    let states = page(None, PageRows::States(vec![(Some("k"), vec![("k", item())])]));
-    assert_eq!(hex::encode(states.encode()), format!("0101010200000101016b01016b{length}{bytes}"));
-    let hashes = page(Some(hash), PageRows::Hashes(vec![(None, vec![("k", hash)])]));
-    assert_eq!(hex::encode(hashes.encode()), "0101010201050000000000000001010001016b0500000000000000");
+    assert_eq!(
+        hex::encode(state(WireState::TooLarge(300)).encode()),
+        "010002ac02"
+    );
+    let page = |omitted, rows| PageAnswer {
+        may_vote: true,
+        clock: clock(),
+        omitted,
+        rows,
+    };
+    let states = page(
+        None,
+        PageRows::States(vec![(Some("k"), vec![("k", item())])]),
+    );
+    assert_eq!(
+        hex::encode(states.encode()),
+        format!("0101010200000101016b01016b{length}{bytes}")
+    );
+    let hashes = page(
+        Some(hash),
+        PageRows::Hashes(vec![(None, vec![("k", hash)])]),
+    );
+    assert_eq!(
+        hex::encode(hashes.encode()),
+        "0101010201050000000000000001010001016b0500000000000000"
+    );
     let larger = page(None, PageRows::TooLarge(300));
     assert_eq!(hex::encode(larger.encode()), "010101020002ac02");
-    let counters = PartitionCounters { entries: 1, conflicts: 2, values: 3, bytes: 4 };
-    let rows = vec![PartitionRow { key: "k".into(), counters, digest: hash }];
-    let partitions = PartitionsAnswer { voteless: vec![300], upto: None, rows };
-    assert_eq!(hex::encode(partitions.encode()), "01ac020001016b010203040500000000000000");
-    assert_eq!(hex::encode(SubscribeAnswer::Subscribed { may_vote: true }.encode()), "0001");
+    let counters = PartitionCounters {
+        entries: 1,
+        conflicts: 2,
+        values: 3,
+        bytes: 4,
+    };
+    let rows = vec![PartitionRow {
+        key: "k".into(),
+        counters,
+        digest: hash,
+    }];
+    let partitions = PartitionsAnswer {
+        voteless: vec![300],
+        upto: None,
+        rows,
+    };
+    assert_eq!(
+        hex::encode(partitions.encode()),
+        "01ac020001016b010203040500000000000000"
+    );
+    assert_eq!(
+        hex::encode(SubscribeAnswer::Subscribed { may_vote: true }.encode()),
+        "0001"
+    );
     assert_eq!(hex::encode(SubscribeAnswer::Stopping.encode()), "02");
-    let changes =
-        |since| ChangesAnswer { may_vote: true, reach: Some((WriterId(1), 2)), since, hashes: Vec::new() };
-    assert_eq!(hex::encode(changes(WireSince::Everything).encode()), "010101020000");
-    let recent = ChangesAnswer { hashes: vec![WireHash(5)], ..changes(WireSince::Recent(vec!["k".into()])) };
-    assert_eq!(hex::encode(recent.encode()), "010101020101016b010500000000000000");
-    assert_eq!(hex::encode(changes(WireSince::Unseen).encode()), "010101020200");
-    assert_eq!(hex::encode(changes(WireSince::Expired).encode()), "010101020300");
-    assert_eq!(hex::encode(changes(WireSince::Lost).encode()), "010101020400");
-    assert_eq!(hex::encode(ChangedKeysAnswer { upto: Some("k"), keys: vec!["a"] }.encode()), "01016b010161");
+    let changes = |since| ChangesAnswer {
+        may_vote: true,
+        reach: Some((WriterId(1), 2)),
+        since,
+        hashes: Vec::new(),
+    };
+    assert_eq!(
+        hex::encode(changes(WireSince::Everything).encode()),
+        "010101020000"
+    );
+    let recent = ChangesAnswer {
+        hashes: vec![WireHash(5)],
+        ..changes(WireSince::Recent(vec!["k".into()]))
+    };
+    assert_eq!(
+        hex::encode(recent.encode()),
+        "010101020101016b010500000000000000"
+    );
+    assert_eq!(
+        hex::encode(changes(WireSince::Unseen).encode()),
+        "010101020200"
+    );
+    assert_eq!(
+        hex::encode(changes(WireSince::Expired).encode()),
+        "010101020300"
+    );
+    assert_eq!(
+        hex::encode(changes(WireSince::Lost).encode()),
+        "010101020400"
+    );
+    assert_eq!(
+        hex::encode(
+            ChangedKeysAnswer {
+                upto: Some("k"),
+                keys: vec!["a"]
+            }
+            .encode()
+        ),
+        "01016b010161"
+    );
 }
 
 #[test]
 fn a_message_beyond_its_bounds_is_refused() {
     let pages = |count, keys, items_max, bytes_max| {
         let selection = WireSelection::Keys(vec!["k".into(); keys]);
-        let queries = vec![WireQuery { selection, items_max, with_tombstones: true }; count];
+        let queries = vec![
+            WireQuery {
+                selection,
+                items_max,
+                with_tombstones: true
+            };
+            count
+        ];
         let form = PageForm::States;
-        Message::ItemsPage { partition: [1; 16], queries, bytes_max, item_bytes_max: 0, form }.encode()
+        Message::ItemsPage {
+            partition: [1; 16],
+            queries,
+            bytes_max,
+            item_bytes_max: 0,
+            form,
+        }
+        .encode()
     };
     let page = |items_max, bytes_max| pages(1, 0, items_max, bytes_max);
-    assert_eq!(Message::decode(&pages(0, 0, 1, 0)), Err(MessageError::Bound("queries")));
-    assert_eq!(Message::decode(&pages(PAGE_ITEMS_MAX + 1, 0, 1, 0)), Err(MessageError::Bound("queries")));
-    assert_eq!(Message::decode(&pages(2, PAGE_ITEMS_MAX, 1, 0)), Err(MessageError::Bound("keys")));
+    assert_eq!(
+        Message::decode(&pages(0, 0, 1, 0)),
+        Err(MessageError::Bound("queries"))
+    );
+    assert_eq!(
+        Message::decode(&pages(PAGE_ITEMS_MAX + 1, 0, 1, 0)),
+        Err(MessageError::Bound("queries"))
+    );
+    assert_eq!(
+        Message::decode(&pages(2, PAGE_ITEMS_MAX, 1, 0)),
+        Err(MessageError::Bound("keys"))
+    );
     assert!(Message::decode(&page(1, 0)).is_ok());
-    assert_eq!(Message::decode(&page(0, 0)), Err(MessageError::Bound("items")));
-    assert_eq!(Message::decode(&page(1, u32::MAX)), Err(MessageError::Bound("bytes")));
-    let nothing =
-        Message::Coordinate { version: 1, writes: vec![], wants_receipts: false, quota: None }.encode();
-    assert_eq!(Message::decode(&nothing), Err(MessageError::Bound("writes")));
+    assert_eq!(
+        Message::decode(&page(0, 0)),
+        Err(MessageError::Bound("items"))
+    );
+    assert_eq!(
+        Message::decode(&page(1, u32::MAX)),
+        Err(MessageError::Bound("bytes"))
+    );
+    let nothing = Message::Coordinate {
+        version: 1,
+        writes: vec![],
+        wants_receipts: false,
+        quota: None,
+    }
+    .encode();
+    assert_eq!(
+        Message::decode(&nothing),
+        Err(MessageError::Bound("writes"))
+    );
     assert_eq!(Message::decode(b"\xff"), Err(MessageError::Malformed));
-    assert_eq!(Message::decode(&[&page(1, 0)[..], b"x"].concat()), Err(MessageError::Malformed));
+    assert_eq!(
+        Message::decode(&[&page(1, 0)[..], b"x"].concat()),
+        Err(MessageError::Malformed)
+    );
 }
 
 #[test]
@@ -181,13 +408,22 @@ fn writes_of_several_shards_are_not_one_batch() {
     let one = write(vec![], Value::Tombstone);
     let other = (0..100).map(|number| {
         let key = PartitionKey::new(&format!("pk{number}")).unwrap();
-        ItemWrite { partition: Partition::new(BucketId([7; 32]), key), ..one.clone() }
+        ItemWrite {
+            partition: Partition::new(BucketId([7; 32]), key),
+            ..one.clone()
+        }
     });
-    let other = other.into_iter().find(|other| other.partition.shard() != one.partition.shard()).unwrap();
+    let other = other
+        .into_iter()
+        .find(|other| other.partition.shard() != one.partition.shard())
+        .unwrap();
     let both = vec![WireWrite::of(&one), WireWrite::of(&other)];
     assert_eq!(WireWrite::open_all(both), Err(MessageError::Malformed));
     let shard = one.partition.shard();
-    assert_eq!(WireWrite::open_all(vec![WireWrite::of(&one)]), Ok((shard, vec![one.clone()])));
+    assert_eq!(
+        WireWrite::open_all(vec![WireWrite::of(&one)]),
+        Ok((shard, vec![one.clone()]))
+    );
 }
 
 fn range() -> impl Strategy<Value = KeyRange> {
@@ -198,7 +434,11 @@ fn range() -> impl Strategy<Value = KeyRange> {
             proptest::collection::vec(any::<u8>(), 0..9).prop_map(std::ops::Bound::Excluded),
         ]
     };
-    (bound(), bound(), any::<bool>()).prop_map(|(low, high, descending)| KeyRange { low, high, descending })
+    (bound(), bound(), any::<bool>()).prop_map(|(low, high, descending)| KeyRange {
+        low,
+        high,
+        descending,
+    })
 }
 
 proptest! {
@@ -232,12 +472,28 @@ proptest! {
 
 fn transaction(body: TransactionBody) -> Transaction {
     let partition = Partition::new(BucketId([7; 32]), PartitionKey::new("pk").unwrap());
-    let once = Idempotency { id: TransactionId { time_ms: 5, hash: [8; 16] }, fingerprint: [8; 8] };
-    Transaction { partition, once: Some(once), body, answer_bytes_max: 300, quota: None }
+    let once = Idempotency {
+        id: TransactionId {
+            time_ms: 5,
+            hash: [8; 16],
+        },
+        fingerprint: [8; 8],
+    };
+    Transaction {
+        partition,
+        once: Some(once),
+        body,
+        answer_bytes_max: 300,
+        quota: None,
+    }
 }
 
 fn take(kind: TakeKind, items_max: usize) -> TransactionBody {
-    TransactionBody::Take(TakeQuery { kind, items_max, will_wait: true })
+    TransactionBody::Take(TakeQuery {
+        kind,
+        items_max,
+        will_wait: true,
+    })
 }
 
 #[test]
@@ -246,24 +502,68 @@ fn the_bytes_of_a_transaction_never_change() {
     let one = |action, bytes| {
         let sort_key = SortKey::new("k").unwrap();
         let condition = Some(Condition::Exists);
-        let operation = ItemOperation { sort_key, condition, wants_values: false, action: Some(action) };
-        (TransactionBody::Operations(vec![operation]), format!("0001016b01010001{bytes}"))
+        let operation = ItemOperation {
+            sort_key,
+            condition,
+            wants_values: false,
+            action: Some(action),
+        };
+        (
+            TransactionBody::Operations(vec![operation]),
+            format!("0001016b01010001{bytes}"),
+        )
     };
     for (body, bytes) in [
         one(ItemAction::Set(value()), "00010176"),
-        one(ItemAction::Insert(Context::empty(), Value::Tombstone), "010000"),
-        one(ItemAction::Add { amount: -1, min: None, max: Some(2), expiry: None }, "020100010400"),
+        one(
+            ItemAction::Insert(Context::empty(), Value::Tombstone),
+            "010000",
+        ),
+        one(
+            ItemAction::Add {
+                amount: -1,
+                min: None,
+                max: Some(2),
+                expiry: None,
+            },
+            "020100010400",
+        ),
         one(ItemAction::Touch(None), "0300"),
-        one(ItemAction::Enqueue { value: value(), delay_ms: 9 }, "0401017609"),
-        one(ItemAction::Requeue { delay_ms: 9, reason: transaction::RequeueReason::Retry }, "050900"),
-        (take(TakeKind::Delete(KeyRange::all()), 2), "01000202000201".to_owned()),
-        (take(TakeKind::Lease { lease_ms: 9 }, 2), "0101090201".to_owned()),
+        one(
+            ItemAction::Enqueue {
+                value: value(),
+                delay_ms: 9,
+            },
+            "0401017609",
+        ),
+        one(
+            ItemAction::Requeue {
+                delay_ms: 9,
+                reason: transaction::RequeueReason::Retry,
+            },
+            "050900",
+        ),
+        (
+            take(TakeKind::Delete(KeyRange::all()), 2),
+            "01000202000201".to_owned(),
+        ),
+        (
+            take(TakeKind::Lease { lease_ms: 9 }, 2),
+            "0101090201".to_owned(),
+        ),
     ] {
         let sent = transaction(body);
         let encoded = encode(&WireTransaction::of(&sent));
-        let expected = format!("{}02706b0105{}{bytes}ac0200", "07".repeat(32), "08".repeat(24));
+        let expected = format!(
+            "{}02706b0105{}{bytes}ac0200",
+            "07".repeat(32),
+            "08".repeat(24)
+        );
         assert_eq!(hex::encode(&encoded), expected);
-        assert_eq!(decode::<WireTransaction<'_>>(&encoded).unwrap().open(), Ok(sent));
+        assert_eq!(
+            decode::<WireTransaction<'_>>(&encoded).unwrap().open(),
+            Ok(sent)
+        );
     }
 }
 

@@ -1,7 +1,7 @@
 //! A transaction and its answer. Transact, conditional writes and takes are all sent in this form.
 //!
-//! Both are encoded with postcard, so the order of fields and variants is the wire format. An answer is also stored, as the
-//! outcome of a request with an id.
+//! Both are encoded with postcard, so the order of fields and variants is the wire format. An
+//! answer is also stored, as the outcome of a request with an id.
 
 use serde::{Deserialize, Deserializer, Serialize};
 use std::fmt;
@@ -24,8 +24,9 @@ pub struct Transaction {
     pub once: Option<Idempotency>,
     /// What it does.
     pub body: TransactionBody,
-    /// Bytes of values that the answer may have, because the caller has reserved the memory for them. A take returns fewer
-    /// items to stay within it. If that does not help: [`WriteError::AnswerTooLarge`].
+    /// Bytes of values that the answer may have, because the caller has reserved the memory for
+    /// them. A take returns fewer items to stay within it. If that does not help:
+    /// [`WriteError::AnswerTooLarge`].
     pub answer_bytes_max: usize,
     /// The quota of the client's key and prefix. The leader adds the bucket's.
     pub quota: Option<Quota>,
@@ -35,16 +36,16 @@ pub struct Transaction {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Idempotency {
     pub id: TransactionId,
-    /// A hash of the request as the client sent it. The transaction itself differs between copies, because each gateway
-    /// turns a time to live into an expiry.
+    /// A hash of the request as the client sent it. The transaction itself differs between copies,
+    /// because each gateway turns a time to live into an expiry.
     pub fingerprint: [u8; 8],
 }
 
 /// The operations of a transaction, or the rule by which the leader finds them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TransactionBody {
-    /// 1 to [`troupe_base::limits::CONDITIONAL_ITEMS_MAX`] operations. Conditions are checked against the state before the
-    /// transaction, and then the actions are applied in order.
+    /// 1 to [`troupe_base::limits::CONDITIONAL_ITEMS_MAX`] operations. Conditions are checked
+    /// against the state before the transaction, and then the actions are applied in order.
     Operations(Vec<ItemOperation>),
     /// One operation on each of the first items of a range.
     Take(TakeQuery),
@@ -53,7 +54,8 @@ pub enum TransactionBody {
 /// What a transaction does with one item.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ItemOperation {
-    /// The item. For [`ItemAction::Enqueue`], the job's name, of at most [`JobKey::NAME_BYTES_MAX`] bytes.
+    /// The item. For [`ItemAction::Enqueue`], the job's name, of at most [`JobKey::NAME_BYTES_MAX`]
+    /// bytes.
     pub sort_key: SortKey,
     /// What the item must be.
     pub condition: Option<Condition>,
@@ -69,7 +71,10 @@ pub enum ItemAction {
     /// Replaces all values. A tombstone deletes them, and writes nothing if there are none.
     Set(#[serde(deserialize_with = "owned_value")] Value<'static>),
     /// Replaces the values that the context covers, as a plain write does.
-    Insert(Context, #[serde(deserialize_with = "owned_value")] Value<'static>),
+    Insert(
+        Context,
+        #[serde(deserialize_with = "owned_value")] Value<'static>,
+    ),
     /// Adds to a decimal integer of 64 bits. A missing one counts as 0.
     Add {
         amount: i64,
@@ -117,7 +122,8 @@ pub struct TakeQuery {
     pub kind: TakeKind,
     /// Items at most: 1 to [`troupe_base::limits::TAKE_ITEMS_MAX`].
     pub items_max: usize,
-    /// Whether the caller waits and asks again if there is no item. An empty answer is then not recorded as the outcome.
+    /// Whether the caller waits and asks again if there is no item. An empty answer is then not
+    /// recorded as the outcome.
     pub will_wait: bool,
 }
 
@@ -144,7 +150,8 @@ pub struct OperationResult {
     pub expiry: Option<Expiry>,
     /// The result of [`ItemAction::Add`].
     pub sum: Option<i64>,
-    /// The distinct values before the operation, without tombstones, if they were asked for. A take always asks.
+    /// The distinct values before the operation, without tombstones, if they were asked for. A take
+    /// always asks.
     #[serde(deserialize_with = "owned_values")]
     pub values: Vec<Value<'static>>,
 }
@@ -171,32 +178,56 @@ impl Transaction {
 
     /// The operations that it names. A take names none.
     pub fn operations(&self) -> &[ItemOperation] {
-        if let TransactionBody::Operations(operations) = &self.body { operations } else { &[] }
+        if let TransactionBody::Operations(operations) = &self.body {
+            operations
+        } else {
+            &[]
+        }
     }
 
     /// The most items that it takes; 0 unless it is a take.
     pub fn takes_max(&self) -> usize {
-        if let TransactionBody::Take(query) = &self.body { query.items_max } else { 0 }
+        if let TransactionBody::Take(query) = &self.body {
+            query.items_max
+        } else {
+            0
+        }
     }
 
     /// The multiple of a quota that it may fill: more than one if it only moves or takes items.
     pub fn quota_factor(&self) -> u64 {
         let is_move = |one: &ItemOperation| matches!(one.action, Some(ItemAction::Requeue { .. }));
-        if self.operations().iter().all(is_move) { JOB_QUOTA_FACTOR } else { 1 }
+        if self.operations().iter().all(is_move) {
+            JOB_QUOTA_FACTOR
+        } else {
+            1
+        }
     }
 
     /// Whether it only reads and deletes.
     pub fn adds_no_value(&self) -> bool {
-        !matches!(self.body, TransactionBody::Take(TakeQuery { kind: TakeKind::Lease { .. }, .. }))
-            && self.operations().iter().all(ItemOperation::adds_no_value)
+        !matches!(
+            self.body,
+            TransactionBody::Take(TakeQuery {
+                kind: TakeKind::Lease { .. },
+                ..
+            })
+        ) && self.operations().iter().all(ItemOperation::adds_no_value)
     }
 
-    /// Whether `outcome` is final, and so is recorded if the transaction has an id. After any other it may be evaluated again.
+    /// Whether `outcome` is final, and so is recorded if the transaction has an id. After any other
+    /// it may be evaluated again.
     pub fn ends_with(&self, outcome: &RequestOutcome) -> bool {
         match outcome {
             Ok(results) => {
                 !results.is_empty()
-                    || !matches!(self.body, TransactionBody::Take(TakeQuery { will_wait: true, .. }))
+                    || !matches!(
+                        self.body,
+                        TransactionBody::Take(TakeQuery {
+                            will_wait: true,
+                            ..
+                        })
+                    )
             }
             Err(refusal) => matches!(
                 refusal,
@@ -220,7 +251,9 @@ impl ItemOperation {
     pub fn adds_no_value(&self) -> bool {
         matches!(
             self.action,
-            None | Some(ItemAction::Set(Value::Tombstone) | ItemAction::Insert(_, Value::Tombstone))
+            None | Some(
+                ItemAction::Set(Value::Tombstone) | ItemAction::Insert(_, Value::Tombstone)
+            )
         )
     }
 
@@ -228,9 +261,12 @@ impl ItemOperation {
     pub fn value_bytes(&self) -> usize {
         match &self.action {
             Some(
-                ItemAction::Set(value) | ItemAction::Insert(_, value) | ItemAction::Enqueue { value, .. },
+                ItemAction::Set(value)
+                | ItemAction::Insert(_, value)
+                | ItemAction::Enqueue { value, .. },
             ) => value.bytes().map_or(0, <[u8]>::len),
-            Some(ItemAction::Add { .. } | ItemAction::Touch(_) | ItemAction::Requeue { .. }) | None => 0,
+            Some(ItemAction::Add { .. } | ItemAction::Touch(_) | ItemAction::Requeue { .. })
+            | None => 0,
         }
     }
 }
@@ -253,27 +289,39 @@ impl TakeKind {
         }
     }
 
-    /// Whether the item shares its take with no other. A job that was taken before may have crashed its worker, and would
-    /// use up the attempts of the jobs beside it.
+    /// Whether the item shares its take with no other. A job that was taken before may have crashed
+    /// its worker, and would use up the attempts of the jobs beside it.
     pub fn takes_alone(&self, sort_key: &str) -> bool {
-        matches!(self, TakeKind::Lease { .. }) && JobKey::parse(sort_key).is_some_and(|job| job.attempts > 0)
+        matches!(self, TakeKind::Lease { .. })
+            && JobKey::parse(sort_key).is_some_and(|job| job.attempts > 0)
     }
 
     pub fn operation(&self, sort_key: SortKey) -> ItemOperation {
         let action = match *self {
             TakeKind::Delete(_) => ItemAction::Set(Value::Tombstone),
-            TakeKind::Lease { lease_ms } => {
-                ItemAction::Requeue { delay_ms: lease_ms, reason: RequeueReason::Take }
-            }
+            TakeKind::Lease { lease_ms } => ItemAction::Requeue {
+                delay_ms: lease_ms,
+                reason: RequeueReason::Take,
+            },
         };
-        ItemOperation { sort_key, condition: None, wants_values: true, action: Some(action) }
+        ItemOperation {
+            sort_key,
+            condition: None,
+            wants_values: true,
+            action: Some(action),
+        }
     }
 }
 
 impl OperationResult {
     /// What it counts towards [`Transaction::answer_bytes_max`]: its values and its key.
     pub fn bytes(&self) -> usize {
-        let values = self.values.iter().filter_map(Value::bytes).map(<[u8]>::len).sum::<usize>();
+        let values = self
+            .values
+            .iter()
+            .filter_map(Value::bytes)
+            .map(<[u8]>::len)
+            .sum::<usize>();
         values + self.sort_key.as_ref().map_or(0, |key| key.as_str().len())
     }
 }
@@ -282,11 +330,17 @@ fn owned_value<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Value<'stat
     Value::deserialize(deserializer).map(Value::into_owned)
 }
 
-fn owned_values<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Value<'static>>, D::Error> {
-    Ok(Vec::<Value<'de>>::deserialize(deserializer)?.into_iter().map(Value::into_owned).collect())
+fn owned_values<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Vec<Value<'static>>, D::Error> {
+    Ok(Vec::<Value<'de>>::deserialize(deserializer)?
+        .into_iter()
+        .map(Value::into_owned)
+        .collect())
 }
 
-// The sort key of a job. It holds all that a queue knows about the job, so a queue is nothing but items.
+// The sort key of a job. It holds all that a queue knows about the job, so a queue is nothing but
+// items.
 //
 // ```text
 // ~job/1798761600123/663f6a2b1c478/2L/mail-17
@@ -298,7 +352,8 @@ const PREFIX: &str = "~job/";
 /// The last time that has 13 digits, in the year 2286. A longer number would sort before it.
 const DUE_MS_MAX: u64 = 9_999_999_999_999;
 
-/// The parts of a job's sort key. Keys sort by their due time, and then in the order in which they were made.
+/// The parts of a job's sort key. Keys sort by their due time, and then in the order in which they
+/// were made.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct JobKey<'k> {
     /// When the job may be taken, in milliseconds since the Unix epoch.
@@ -326,9 +381,15 @@ impl<'k> JobKey<'k> {
         Some(JobKey {
             due_ms,
             serial,
-            attempts: attempts.strip_suffix('L').unwrap_or(attempts).parse().ok()?,
+            attempts: attempts
+                .strip_suffix('L')
+                .unwrap_or(attempts)
+                .parse()
+                .ok()?,
             is_leased: attempts.ends_with('L'),
-            name: parts.next().filter(|name| (1..=JobKey::NAME_BYTES_MAX).contains(&name.len()))?,
+            name: parts
+                .next()
+                .filter(|name| (1..=JobKey::NAME_BYTES_MAX).contains(&name.len()))?,
         })
     }
 
@@ -341,15 +402,28 @@ impl<'k> JobKey<'k> {
     pub fn due_range(now: WallMs) -> KeyRange {
         // The digit follows the slash in the order of bytes.
         let end = format!("{PREFIX}{:013}0", now.0.min(DUE_MS_MAX));
-        KeyRange { high: Bound::Excluded(end.into_bytes()), ..KeyRange::prefix(PREFIX) }
+        KeyRange {
+            high: Bound::Excluded(end.into_bytes()),
+            ..KeyRange::prefix(PREFIX)
+        }
     }
 }
 
 impl fmt::Display for JobKey<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let JobKey { due_ms, serial, attempts, is_leased, name } = *self;
+        let JobKey {
+            due_ms,
+            serial,
+            attempts,
+            is_leased,
+            name,
+        } = *self;
         let lease = if is_leased { "L" } else { "" };
-        write!(f, "{PREFIX}{:013}/{serial:013x}/{attempts}{lease}/{name}", due_ms.min(DUE_MS_MAX))
+        write!(
+            f,
+            "{PREFIX}{:013}/{serial:013x}/{attempts}{lease}/{name}",
+            due_ms.min(DUE_MS_MAX)
+        )
     }
 }
 
@@ -360,16 +434,41 @@ mod tests {
 
     #[test]
     fn the_text_of_a_key_never_changes_and_always_fits() {
-        let key = JobKey { due_ms: 300, serial: 300, attempts: 2, is_leased: true, name: "a/b" };
+        let key = JobKey {
+            due_ms: 300,
+            serial: 300,
+            attempts: 2,
+            is_leased: true,
+            name: "a/b",
+        };
         assert_eq!(key.to_string(), "~job/0000000000300/000000000012c/2L/a/b");
         let name = &"n".repeat(JobKey::NAME_BYTES_MAX);
-        let longest =
-            JobKey { due_ms: u64::MAX, serial: u64::MAX, attempts: u32::MAX, name, ..key }.to_string();
+        let longest = JobKey {
+            due_ms: u64::MAX,
+            serial: u64::MAX,
+            attempts: u32::MAX,
+            name,
+            ..key
+        }
+        .to_string();
         assert!(longest.len() <= SORT_KEY_BYTES_MAX);
-        assert_eq!((JobKey::parse(&(longest + "n")), JobKey::parse("~job/1/1/1/n")), (None, None));
-        assert_eq!(JobKey::parse("~job/0000000000300/1/1/"), None, "no dead letter could have this name");
+        assert_eq!(
+            (
+                JobKey::parse(&(longest + "n")),
+                JobKey::parse("~job/1/1/1/n")
+            ),
+            (None, None)
+        );
+        assert_eq!(
+            JobKey::parse("~job/0000000000300/1/1/"),
+            None,
+            "no dead letter could have this name"
+        );
         // The clients count by the same rules.
-        let no_jobs = include_str!("../../../tests/vectors/no-jobs.json").split('"').skip(1).step_by(2);
+        let no_jobs = include_str!("../../../tests/vectors/no-jobs.json")
+            .split('"')
+            .skip(1)
+            .step_by(2);
         assert_eq!(no_jobs.map(JobKey::parse).collect::<Vec<_>>(), [None; 8]);
     }
 

@@ -1,5 +1,5 @@
-//! Filters and limits a partition's items, page by page. The pages of several replicas are merged first
-//! ([`super::merge`]).
+//! Filters and limits a partition's items, page by page. The pages of several replicas are merged
+//! first ([`super::merge`]).
 
 use super::{PageBudget, ResultLimit, Selection, weight};
 use std::borrow::Cow;
@@ -16,14 +16,20 @@ pub struct PageQuery<'c> {
     pub items_max: usize,
     /// Skip rows that have not changed at this replica since a seen marker.
     pub unseen: Option<Unseen>,
-    /// Whether the page includes items without a value. If not, a key that it lacks may still have a row.
+    /// Whether the page includes items without a value. If not, a key that it lacks may still have
+    /// a row.
     pub with_tombstones: bool,
 }
 
 impl<'c> PageQuery<'c> {
     /// A query that any replica can answer.
     pub fn new(selection: &'c Selection, items_max: usize, with_tombstones: bool) -> PageQuery<'c> {
-        PageQuery { selection, items_max, unseen: None, with_tombstones }
+        PageQuery {
+            selection,
+            items_max,
+            unseen: None,
+            with_tombstones,
+        }
     }
 }
 
@@ -46,7 +52,10 @@ impl SourcePage<'_> {
     /// The item's size, if it is the first of the page.
     pub(crate) fn within(mut self, item_bytes_max: usize) -> Result<Self, usize> {
         let weights = self.items.iter().map(|(key, item)| weight(key, item));
-        let Some((at, bytes)) = weights.enumerate().find(|(_, bytes)| *bytes > item_bytes_max) else {
+        let Some((at, bytes)) = weights
+            .enumerate()
+            .find(|(_, bytes)| *bytes > item_bytes_max)
+        else {
             return Ok(self);
         };
         self.items.truncate(at);
@@ -67,8 +76,8 @@ pub struct ItemFilter {
     pub with_tombstones: bool,
     /// Only items with several distinct values, a tombstone counting as one.
     pub conflicts_only: bool,
-    /// Only items that changed since a seen marker. Positions are local to a replica, so this applies to one replica
-    /// only.
+    /// Only items that changed since a seen marker. Positions are local to a replica, so this
+    /// applies to one replica only.
     pub unseen: Option<Unseen>,
 }
 
@@ -96,7 +105,8 @@ pub struct ItemsReader {
     rest: Selection,
     filter: ItemFilter,
     limit: ResultLimit,
-    /// How many items to request next. A reader with a limit starts with few, and doubles the number with each page.
+    /// How many items to request next. A reader with a limit starts with few, and doubles the
+    /// number with each page.
     items_wanted: usize,
     emitted: u64,
     /// Values that are due at this time are read as tombstones.
@@ -107,8 +117,11 @@ impl ItemsReader {
     /// A reader of `selection` that emits at most `limit` items that pass `filter`.
     pub fn new(selection: Selection, filter: ItemFilter, limit: Option<u64>) -> ItemsReader {
         // One item beyond the limit gives the start of the next listing.
-        let items_wanted =
-            limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX).saturating_add(1));
+        let items_wanted = limit.map_or(usize::MAX, |limit| {
+            usize::try_from(limit)
+                .unwrap_or(usize::MAX)
+                .saturating_add(1)
+        });
         ItemsReader {
             rest: selection,
             filter,
@@ -139,10 +152,14 @@ impl ItemsReader {
         }
     }
 
-    /// Asks for more items from now on, if `page` would not finish the reader and a longer one might. Returns whether it
-    /// does. The caller then reads the same keys again, so that all items come from one snapshot.
+    /// Asks for more items from now on, if `page` would not finish the reader and a longer one
+    /// might. Returns whether it does. The caller then reads the same keys again, so that all items
+    /// come from one snapshot.
     pub(crate) fn widen(&mut self, page: &SourcePage<'_>, items_max: usize) -> bool {
-        if page.upto.is_none() || self.items_wanted >= items_max || is_on(Mutation::ShortPageContinued) {
+        if page.upto.is_none()
+            || self.items_wanted >= items_max
+            || is_on(Mutation::ShortPageContinued)
+        {
             return false;
         }
         let is_emitted = |(_, item): &&ItemEntry<'_>| {
@@ -158,10 +175,11 @@ impl ItemsReader {
         is_short
     }
 
-    /// Consumes a page. Items that pass the filter count against the limit and go to `emit`. All items count against
-    /// the budget.
+    /// Consumes a page. Items that pass the filter count against the limit and go to `emit`. All
+    /// items count against the budget.
     ///
-    /// Items are passed by reference instead of as effects, because a page holds up to a thousand of them.
+    /// Items are passed by reference instead of as effects, because a page holds up to a thousand
+    /// of them.
     pub fn step<'a>(
         &mut self,
         page: SourcePage<'a>,
@@ -169,7 +187,9 @@ impl ItemsReader {
         emit: &mut dyn FnMut(&str, &Item<'_>),
     ) -> ReadProgress {
         // Expired values, and items beyond the limit, were read all the same.
-        page.items.iter().for_each(|(key, item)| budget.take_item(key, item));
+        page.items
+            .iter()
+            .for_each(|(key, item)| budget.take_item(key, item));
         for (key, mut item) in page.items {
             if !is_on(Mutation::ExpiredValueListed) {
                 item.expire(self.now);
@@ -215,15 +235,29 @@ mod tests {
             let mut item = Item::empty();
             for (time, text) in (1..).zip(*values) {
                 let value = Value::until(text.as_bytes().into(), Expiry::at_ms(1_000));
-                item.write(Dot { writer: WriterId(1), time }, &Context::empty(), value);
+                item.write(
+                    Dot {
+                        writer: WriterId(1),
+                        time,
+                    },
+                    &Context::empty(),
+                    value,
+                );
             }
             (key.to_string().into(), item)
         };
-        SourcePage { items: (0..).zip(items).map(entry).collect(), upto: upto.map(Cow::from) }
+        SourcePage {
+            items: (0..).zip(items).map(entry).collect(),
+            upto: upto.map(Cow::from),
+        }
     }
 
     fn reader(conflicts_only: bool, limit: u64) -> ItemsReader {
-        let filter = ItemFilter { with_tombstones: false, conflicts_only, unseen: None };
+        let filter = ItemFilter {
+            with_tombstones: false,
+            conflicts_only,
+            unseen: None,
+        };
         ItemsReader::new(Selection::Range(KeyRange::all()), filter, Some(limit))
     }
 
@@ -233,7 +267,10 @@ mod tests {
             let page = page(&[&["a"], &["bb"], &["c"]], None).within(bytes_max)?;
             Ok((page.items.len(), page.upto))
         };
-        assert_eq!([1, 2, 3].map(within), [Err(2), Ok((1, Some("0".into()))), Ok((3, None))]);
+        assert_eq!(
+            [1, 2, 3].map(within),
+            [Err(2), Ok((1, Some("0".into()))), Ok((3, None))]
+        );
     }
 
     #[test]
@@ -243,18 +280,27 @@ mod tests {
             let mut budget = PageBudget::new(PageLimits::default());
             reader.set_time(WallMs(now_ms).into());
             let page = page(&[&["a"], &["a", "a"], &["a", "b"], &["a", "b", "c"]], None);
-            assert_eq!(reader.step(page, &mut budget, &mut |_, _| {}), ReadProgress::End);
+            assert_eq!(
+                reader.step(page, &mut budget, &mut |_, _| {}),
+                ReadProgress::End
+            );
             assert_eq!(reader.emitted(), emitted);
         }
     }
 
     #[test]
     fn a_reader_asks_for_a_longer_page_only_if_that_may_finish_it() {
-        for (items, upto, items_max, widens) in
-            [(1, Some("1"), 9, true), (2, Some("1"), 9, false), (1, None, 9, false), (1, Some("1"), 2, false)]
-        {
+        for (items, upto, items_max, widens) in [
+            (1, Some("1"), 9, true),
+            (2, Some("1"), 9, false),
+            (1, None, 9, false),
+            (1, Some("1"), 2, false),
+        ] {
             let mut reader = reader(false, 1);
-            assert_eq!(reader.widen(&page(&vec![&["v"][..]; items], upto), items_max), widens);
+            assert_eq!(
+                reader.widen(&page(&vec![&["v"][..]; items], upto), items_max),
+                widens
+            );
             assert_eq!(reader.query_within(9).items_max, if widens { 4 } else { 2 });
         }
     }

@@ -21,7 +21,11 @@ pub struct ReplicaPage<'a> {
 impl ReplicaPage<'_> {
     /// The keys, each with the hash of its state.
     pub(crate) fn hashes(&self) -> BTreeSet<(String, u64)> {
-        self.page.items.iter().map(|(key, item)| (key.to_string(), item.state_hash())).collect()
+        self.page
+            .items
+            .iter()
+            .map(|(key, item)| (key.to_string(), item.state_hash()))
+            .collect()
     }
 }
 
@@ -36,15 +40,28 @@ pub struct HashPage {
 
 impl HashPage {
     pub fn of(page: &SourcePage<'_>) -> HashPage {
-        let rows = page.items.iter().map(|(key, item)| (key.to_string(), item.state_hash()));
-        HashPage { rows: rows.collect(), upto: page.upto.as_deref().map(str::to_owned) }
+        let rows = page
+            .items
+            .iter()
+            .map(|(key, item)| (key.to_string(), item.state_hash()));
+        HashPage {
+            rows: rows.collect(),
+            upto: page.upto.as_deref().map(str::to_owned),
+        }
     }
 
-    /// The hash of each of the ascending `keys` that the page was read for, as far as it goes. Zero for one that it lacks.
+    /// The hash of each of the ascending `keys` that the page was read for, as far as it goes. Zero
+    /// for one that it lacks.
     pub fn hashes_of(&self, keys: &[SortKey]) -> Vec<u64> {
         let is_read = |key: &&SortKey| self.upto.as_deref().is_none_or(|upto| key.as_str() <= upto);
-        let row = |key: &SortKey| self.rows.binary_search_by(|(row, _)| row.as_str().cmp(key.as_str()));
-        keys.iter().take_while(is_read).map(|key| row(key).map_or(0, |at| self.rows[at].1)).collect()
+        let row = |key: &SortKey| {
+            self.rows
+                .binary_search_by(|(row, _)| row.as_str().cmp(key.as_str()))
+        };
+        keys.iter()
+            .take_while(is_read)
+            .map(|key| row(key).map_or(0, |at| self.rows[at].1))
+            .collect()
     }
 }
 
@@ -58,34 +75,60 @@ pub struct PageDifferences {
 }
 
 /// Compares one replica's page with the hashes of the others, as far as all of them scanned.
-pub fn differences(states: &SourcePage<'_>, others: &[HashPage], is_descending: bool) -> PageDifferences {
+pub fn differences(
+    states: &SourcePage<'_>,
+    others: &[HashPage],
+    is_descending: bool,
+) -> PageDifferences {
     let ends = others.iter().filter_map(|other| other.upto.as_deref());
     let ends = ends.chain(states.upto.as_deref());
-    let upto = ends.min_by(|a, b| order(a, b, is_descending != is_on(Mutation::PageMergedBeyondItsEnd)));
+    let upto = ends.min_by(|a, b| {
+        order(
+            a,
+            b,
+            is_descending != is_on(Mutation::PageMergedBeyondItsEnd),
+        )
+    });
     let is_same_page = |other: &HashPage| {
         let rows = other.rows.iter().map(|(key, hash)| (key.as_str(), *hash));
-        rows.eq(states.items.iter().map(|(key, item)| (&**key, item.state_hash())))
+        rows.eq(states
+            .items
+            .iter()
+            .map(|(key, item)| (&**key, item.state_hash())))
     };
     if others.iter().all(is_same_page) {
-        return PageDifferences { keys: Vec::new(), upto: upto.map(str::to_owned) };
+        return PageDifferences {
+            keys: Vec::new(),
+            upto: upto.map(str::to_owned),
+        };
     }
     let is_within = |key: &str| upto.is_none_or(|upto| order(key, upto, is_descending).is_le());
     let mut counted: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for (key, item) in states.items.iter().filter(|(key, _)| is_within(key)) {
         counted.entry(key).or_default().push(item.state_hash());
     }
-    for (key, hash) in others.iter().flat_map(|other| &other.rows).filter(|(key, _)| is_within(key)) {
+    for (key, hash) in others
+        .iter()
+        .flat_map(|other| &other.rows)
+        .filter(|(key, _)| is_within(key))
+    {
         counted.entry(key).or_default().push(*hash);
     }
-    let is_equal =
-        |hashes: &[u64]| hashes.len() == others.len() + 1 && hashes.iter().all(|hash| *hash == hashes[0]);
+    let is_equal = |hashes: &[u64]| {
+        hashes.len() == others.len() + 1 && hashes.iter().all(|hash| *hash == hashes[0])
+    };
     let differing = counted.iter().filter(|(_, hashes)| !is_equal(hashes));
     // An invalid key cannot be on any replica's disk.
-    let mut keys: Vec<SortKey> = differing.filter_map(|(key, _)| SortKey::new(key).ok()).collect();
+    let mut keys: Vec<SortKey> = differing
+        .filter_map(|(key, _)| SortKey::new(key).ok())
+        .collect();
     if is_descending {
         keys.reverse();
     }
-    PageDifferences { keys, upto: upto.map(str::to_owned) }
+    PageDifferences {
+        keys,
+        upto: upto.map(str::to_owned),
+    }
 }
 
 /// The merge of several replicas' pages.
@@ -102,13 +145,24 @@ pub struct MergedPage<'a> {
 impl MergedPage<'_> {
     /// Whether it ends early, and has fewer values than deletions that a replica has missed.
     pub(crate) fn is_mostly_deleted(&self) -> bool {
-        let missed = self.repairs.iter().filter(|(_, item)| item.is_tombstone()).count();
+        let missed = self
+            .repairs
+            .iter()
+            .filter(|(_, item)| item.is_tombstone())
+            .count();
         self.page.upto.is_some()
-            && missed > self.page.items.iter().filter(|(_, item)| !item.is_tombstone()).count()
+            && missed
+                > self
+                    .page
+                    .items
+                    .iter()
+                    .filter(|(_, item)| !item.is_tombstone())
+                    .count()
     }
 }
 
-/// Merges into one replica's page the other replicas' states of the keys that differ. All pages include tombstones.
+/// Merges into one replica's page the other replicas' states of the keys that differ. All pages
+/// include tombstones.
 pub fn merge_differences<'a>(
     states: ReplicaPage<'a>,
     differences: &PageDifferences,
@@ -125,14 +179,21 @@ pub fn merge_whole<'a>(
     others: Vec<ReplicaPage<'a>>,
     is_descending: bool,
 ) -> MergedPage<'a> {
-    let hashes: Vec<HashPage> = others.iter().map(|other| HashPage::of(&other.page)).collect();
+    let hashes: Vec<HashPage> = others
+        .iter()
+        .map(|other| HashPage::of(&other.page))
+        .collect();
     let differences = differences(&first.page, &hashes, is_descending);
-    let others = others.into_iter().map(|other| split(other, &differences).1).collect();
+    let others = others
+        .into_iter()
+        .map(|other| split(other, &differences).1)
+        .collect();
     merge_differences(first, &differences, others, is_descending)
 }
 
-/// Like [`merge_differences`], for a page that omits tombstones. A key that it lacks may still have a row, so `fetched`
-/// must have the states of the keys that differ from every replica, this one included, with tombstones.
+/// Like [`merge_differences`], for a page that omits tombstones. A key that it lacks may still have
+/// a row, so `fetched` must have the states of the keys that differ from every replica, this one
+/// included, with tombstones.
 ///
 /// A key that all replicas omit has no value on any of them, and so none after a merge.
 pub fn merge_fetched<'a>(
@@ -142,24 +203,48 @@ pub fn merge_fetched<'a>(
     is_descending: bool,
 ) -> MergedPage<'a> {
     if is_on(Mutation::OmittedTombstoneTakenForNoRow) {
-        fetched.iter_mut().for_each(|replica| replica.page.items.retain(|(_, item)| !item.is_tombstone()));
+        fetched
+            .iter_mut()
+            .for_each(|replica| replica.page.items.retain(|(_, item)| !item.is_tombstone()));
     }
     let (agreed, ReplicaPage { clock, page }) = split(states, differences);
     // The fetched states replace these, but the merged page still ends where the comparison did.
-    let end =
-        ReplicaPage { clock: Context::empty(), page: SourcePage { items: Vec::new(), upto: page.upto } };
-    MergedPage { clock, ..merge_into(agreed, end, fetched, is_descending) }
+    let end = ReplicaPage {
+        clock: Context::empty(),
+        page: SourcePage {
+            items: Vec::new(),
+            upto: page.upto,
+        },
+    };
+    MergedPage {
+        clock,
+        ..merge_into(agreed, end, fetched, is_descending)
+    }
 }
 
-/// The items of a page on which no difference was found, and the others as a page that ends where the comparison did.
+/// The items of a page on which no difference was found, and the others as a page that ends where
+/// the comparison did.
 fn split<'a>(
     states: ReplicaPage<'a>,
     differences: &PageDifferences,
 ) -> (Vec<ItemEntry<'a>>, ReplicaPage<'a>) {
     let keys: BTreeSet<&str> = differences.keys.iter().map(SortKey::as_str).collect();
-    let (items, agreed) = states.page.items.into_iter().partition(|(key, _)| keys.contains(key.as_ref()));
-    let page = SourcePage { items, upto: differences.upto.clone().map(Cow::Owned) };
-    (agreed, ReplicaPage { clock: states.clock, page })
+    let (items, agreed) = states
+        .page
+        .items
+        .into_iter()
+        .partition(|(key, _)| keys.contains(key.as_ref()));
+    let page = SourcePage {
+        items,
+        upto: differences.upto.clone().map(Cow::Owned),
+    };
+    (
+        agreed,
+        ReplicaPage {
+            clock: states.clock,
+            page,
+        },
+    )
 }
 
 /// Adds the join of some pages to the `agreed` items.
@@ -171,28 +256,51 @@ fn merge_into<'a>(
 ) -> MergedPage<'a> {
     let clock = first.clock.clone();
     let merged = merge_pages(std::iter::once(first).chain(others), is_descending);
-    let is_within =
-        |key: &str| merged.upto.as_ref().is_none_or(|upto| order(key, upto, is_descending).is_le());
+    let is_within = |key: &str| {
+        merged
+            .upto
+            .as_ref()
+            .is_none_or(|upto| order(key, upto, is_descending).is_le())
+    };
     agreed.retain(|(key, item)| is_within(key) && item.sibling_count() > 0);
     let repairs = merged.items.clone();
-    agreed.extend(merged.items.into_iter().filter(|(_, item)| item.sibling_count() > 0));
+    agreed.extend(
+        merged
+            .items
+            .into_iter()
+            .filter(|(_, item)| item.sibling_count() > 0),
+    );
     agreed.sort_by(|(a, _), (b, _)| order(a, b, is_descending));
-    MergedPage { page: SourcePage { items: agreed, upto: merged.upto }, repairs, clock }
+    MergedPage {
+        page: SourcePage {
+            items: agreed,
+            upto: merged.upto,
+        },
+        repairs,
+        clock,
+    }
 }
 
-/// The join of the pages, as far as all replicas scanned. A key that is missing from a page stands for the empty item
-/// with that page's clock. The result includes items without siblings.
+/// The join of the pages, as far as all replicas scanned. A key that is missing from a page stands
+/// for the empty item with that page's clock. The result includes items without siblings.
 pub fn merge_pages<'a>(
     pages: impl IntoIterator<Item = ReplicaPage<'a>>,
     is_descending: bool,
 ) -> SourcePage<'a> {
-    let mut merger = Merger { sources: Vec::new(), upto: None, is_descending };
+    let mut merger = Merger {
+        sources: Vec::new(),
+        upto: None,
+        is_descending,
+    };
     for ReplicaPage { clock, page } in pages {
         coverage::reach_if(Situation::ReplicaPagesEndAtDifferentKeys, || {
             merger.upto.is_some() && page.upto.is_some() && merger.upto != page.upto
         });
         if let Some(upto) = page.upto
-            && merger.upto.as_ref().is_none_or(|least| order(&upto, least, is_descending).is_lt())
+            && merger
+                .upto
+                .as_ref()
+                .is_none_or(|least| order(&upto, least, is_descending).is_lt())
         {
             merger.upto = Some(upto);
         }
@@ -203,7 +311,10 @@ pub fn merge_pages<'a>(
         merger.sources.push((clock, items.into_iter().peekable()));
     }
     let items = std::iter::from_fn(|| merger.next()).collect();
-    SourcePage { items, upto: merger.upto }
+    SourcePage {
+        items,
+        upto: merger.upto,
+    }
 }
 
 struct Merger<'a> {
@@ -223,7 +334,9 @@ impl<'a> Merger<'a> {
             return None;
         }
         let states = self.sources.iter_mut().map(|(clock, rows)| {
-            let item = rows.next_if(|(head, _)| *head == key).map_or_else(Item::empty, |(_, item)| item);
+            let item = rows
+                .next_if(|(head, _)| *head == key)
+                .map_or_else(Item::empty, |(_, item)| item);
             filled(item, clock)
         });
         let merged = states.reduce(|mut merged, other| {

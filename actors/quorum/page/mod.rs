@@ -1,4 +1,5 @@
-//! Pages of items and of partitions: their limits, the position of a reader, and their merge. Nothing here sends a request.
+//! Pages of items and of partitions: their limits, the position of a reader, and their merge.
+//! Nothing here sends a request.
 
 pub mod items;
 pub mod merge;
@@ -18,8 +19,8 @@ pub struct PageLimits {
     pub items_max: usize,
     /// Bytes of keys and values that it scans. The item that exceeds the limit is the last one.
     pub bytes_max: usize,
-    /// The largest item that the reader accepts from another node, in bytes. A page ends before a larger one. At least
-    /// `bytes_max`.
+    /// The largest item that the reader accepts from another node, in bytes. A page ends before a
+    /// larger one. At least `bytes_max`.
     pub item_bytes_max: usize,
     /// Partitions that one source contributes to a page of the index.
     pub index_rows_max: usize,
@@ -46,7 +47,11 @@ pub struct PageBudget {
 
 impl PageBudget {
     pub fn new(limits: PageLimits) -> PageBudget {
-        PageBudget { items: limits.items_max, bytes: limits.bytes_max, siblings: PAGE_SIBLINGS_MAX }
+        PageBudget {
+            items: limits.items_max,
+            bytes: limits.bytes_max,
+            siblings: PAGE_SIBLINGS_MAX,
+        }
     }
 
     /// Charges one decoded item, whether or not it is returned.
@@ -78,7 +83,12 @@ impl PageBudget {
     pub(crate) fn part(&self, parts: usize) -> PageLimits {
         let items_max = self.items / parts.max(1);
         let bytes_max = self.bytes / parts.max(1);
-        PageLimits { items_max, bytes_max, item_bytes_max: bytes_max, ..PageLimits::default() }
+        PageLimits {
+            items_max,
+            bytes_max,
+            item_bytes_max: bytes_max,
+            ..PageLimits::default()
+        }
     }
 
     /// Whether the page is full.
@@ -94,7 +104,10 @@ impl PageBudget {
 
 /// What an item costs to read and to send, in bytes.
 pub fn weight(sort_key: &str, item: &Item<'_>) -> usize {
-    let values = item.siblings().map(|(_, value)| value.bytes().map_or(0, <[u8]>::len)).sum::<usize>();
+    let values = item
+        .siblings()
+        .map(|(_, value)| value.bytes().map_or(0, <[u8]>::len))
+        .sum::<usize>();
     sort_key.len() + values
 }
 

@@ -45,9 +45,10 @@ pub struct PartitionsPage {
 }
 
 impl IndexPage {
-    /// Takes the values that are due at `now` and not deleted yet out of the counters. `snapshot` is the one that the
-    /// page was read from. This reads no item, and no more due rows of other partitions than the page has rows.
-    /// Returns `None` if the page's partitions have more than `due_rows_max`.
+    /// Takes the values that are due at `now` and not deleted yet out of the counters. `snapshot`
+    /// is the one that the page was read from. This reads no item, and no more due rows of other
+    /// partitions than the page has rows. Returns `None` if the page's partitions have more than
+    /// `due_rows_max`.
     pub fn expire(
         mut self,
         snapshot: &impl RowView,
@@ -65,7 +66,8 @@ impl IndexPage {
         for (key, state) in &mut self.rows {
             let hash = PartitionHash::of_bytes(&[&bucket.0, key.as_bytes()].concat());
             if due.as_ref().is_none_or(|due| due.contains(&hash)) {
-                match schedule::without_due(snapshot, hash, state.counters, now, &mut due_rows_max)? {
+                match schedule::without_due(snapshot, hash, state.counters, now, &mut due_rows_max)?
+                {
                     Some(counters) => state.counters = counters,
                     None => return Ok(None),
                 }
@@ -99,20 +101,35 @@ impl LocalIndexReader {
     /// A reader of at most `limit` partitions of `range`.
     pub fn new(range: &KeyRange, limit: Option<u64>) -> LocalIndexReader {
         let rest = (!range.is_void()).then(|| range.clone());
-        LocalIndexReader { rows: VecDeque::new(), rest, limit: ResultLimit(limit) }
+        LocalIndexReader {
+            rows: VecDeque::new(),
+            rest,
+            limit: ResultLimit(limit),
+        }
     }
 
     /// The next step.
     pub fn proceed(&mut self) -> LocalIndexStep {
         let Some((key, state)) = self.rows.pop_front() else {
-            return self.rest.clone().map_or(LocalIndexStep::End(None), LocalIndexStep::Ask);
+            return self
+                .rest
+                .clone()
+                .map_or(LocalIndexStep::End(None), LocalIndexStep::Ask);
         };
-        if self.limit.admits() { LocalIndexStep::Emit(key, state) } else { LocalIndexStep::End(Some(key)) }
+        if self.limit.admits() {
+            LocalIndexStep::Emit(key, state)
+        } else {
+            LocalIndexStep::End(Some(key))
+        }
     }
 
     /// Buffers a page, without the partitions that have no entries.
     pub fn page(&mut self, page: IndexPage) {
-        self.rows.extend(page.rows.into_iter().filter(|(_, state)| state.counters.entries > 0));
+        self.rows.extend(
+            page.rows
+                .into_iter()
+                .filter(|(_, state)| state.counters.entries > 0),
+        );
         match (page.upto, &mut self.rest) {
             (Some(key), Some(rest)) if is_on(Mutation::IndexCursorOffByOne) => rest.begin_at(&key),
             (Some(key), Some(rest)) => rest.pass(&key),
@@ -123,7 +140,8 @@ impl LocalIndexReader {
 
 // Counting a partition over the merged keys of several replicas, without their values.
 //
-// Each value is replaced by its *outline*, which is enough to tell equal values from different ones:
+// Each value is replaced by its *outline*, which is enough to tell equal values from different
+// ones:
 //
 // ```text
 // outline   length u64 LE ‖ first 16 bytes of SHA-256 of the value
@@ -153,5 +171,8 @@ pub fn counters_of_outline(item: &Item<'_>) -> PartitionCounters {
         let length = value.bytes()?.first_chunk::<LENGTH_BYTES>()?;
         Some(u64::from_le_bytes(*length))
     });
-    PartitionCounters { bytes: lengths.fold(0, u64::saturating_add), ..counters }
+    PartitionCounters {
+        bytes: lengths.fold(0, u64::saturating_add),
+        ..counters
+    }
 }

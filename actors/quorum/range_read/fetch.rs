@@ -1,12 +1,13 @@
-//! Fetches the pages of one request from several replicas, and merges them with [`crate::page::merge`].
+//! Fetches the pages of one request from several replicas, and merges them with
+//! [`crate::page::merge`].
 
 use crate::local_replica::{self, PageReply, PageRequest, Pages, Vote};
 use crate::message::{Message, PageAnswer, PageForm, PageRows, WireHash, WireItem, WireQuery};
 use crate::page::Selection;
 use crate::page::items::{PageQuery, SourcePage};
 use crate::page::merge::{
-    HashPage, MergedPage, PageDifferences, ReplicaPage, differences, merge_differences, merge_fetched,
-    merge_whole,
+    HashPage, MergedPage, PageDifferences, ReplicaPage, differences, merge_differences,
+    merge_fetched, merge_whole,
 };
 use crate::router::Router;
 use futures_util::future::join_all;
@@ -34,13 +35,14 @@ pub struct MergedPages {
     pub pages: Vec<MergedPage<'static>>,
     /// What each replica holds of them. Empty if they agree, unless the caller wants the hashes.
     pub hashes: Vec<(NodeId, Hashes)>,
-    /// Whether the queries fit into the limits. The pages then come from one snapshot of each replica.
+    /// Whether the queries fit into the limits. The pages then come from one snapshot of each
+    /// replica.
     pub(crate) do_all_fit: bool,
 }
 
-/// Merges the pages of all `nodes`. The first one sends states, and the others send hashes. If they differ, all send their
-/// pages again as states, with tombstones. Only if those exceed the limits are the items that differ fetched alone, from a
-/// later snapshot than the rest.
+/// Merges the pages of all `nodes`. The first one sends states, and the others send hashes. If they
+/// differ, all send their pages again as states, with tombstones. Only if those exceed the limits
+/// are the items that differ fetched alone, from a later snapshot than the rest.
 pub async fn merged_pages(
     router: &Router,
     nodes: &[NodeId],
@@ -50,10 +52,14 @@ pub async fn merged_pages(
     let forms = once(PageForm::States).chain(repeat(PageForm::Hashes));
     let replies = ask_all(router, nodes, forms, request).await?;
     let do_all_fit = replies.iter().all(|reply| reply.omitted.is_some());
-    let do_omitted_differ = replies.iter().any(|reply| reply.omitted != replies[0].omitted)
+    let do_omitted_differ = replies
+        .iter()
+        .any(|reply| reply.omitted != replies[0].omitted)
         && !is_on(Mutation::OmittedTombstonesNotCompared);
     let compared = compare(nodes, request.queries, replies)?;
-    let do_listed_differ = compared.iter().any(|page| !page.differences.keys.is_empty());
+    let do_listed_differ = compared
+        .iter()
+        .any(|page| !page.differences.keys.is_empty());
     if do_all_fit
         && (do_listed_differ || do_omitted_differ)
         && !is_on(Mutation::DifferencesFetchedFromALaterSnapshot)
@@ -61,17 +67,29 @@ pub async fn merged_pages(
     {
         return Ok(merged);
     }
-    let mut hashes = vec![Hashes::new(); if wants_hashes || do_listed_differ { nodes.len() } else { 0 }];
+    let mut hashes = vec![
+        Hashes::new();
+        if wants_hashes || do_listed_differ {
+            nodes.len()
+        } else {
+            0
+        }
+    ];
     let mut pages = Vec::new();
     for (page, query) in compared.into_iter().zip(request.queries) {
-        // Each page with differences costs a request and as much memory again, so only the first one is completed.
+        // Each page with differences costs a request and as much memory again, so only the first
+        // one is completed.
         if !pages.is_empty() && !page.differences.keys.is_empty() {
             break;
         }
         pages.push(fetch_differences(router, nodes, request, query, page, &mut hashes).await?);
     }
     let hashes = nodes.iter().copied().zip(hashes).collect();
-    Ok(MergedPages { pages, hashes, do_all_fit: do_all_fit && !do_listed_differ && !do_omitted_differ })
+    Ok(MergedPages {
+        pages,
+        hashes,
+        do_all_fit: do_all_fit && !do_listed_differ && !do_omitted_differ,
+    })
 }
 
 /// The first replica's page for one query, beside the hashes of the others.
@@ -92,19 +110,36 @@ fn compare(
     let states = states_of(first, reply)?;
     let others = replies.map(|(node, reply)| match reply.pages {
         Pages::Hashes(pages) if !pages.is_empty() => Ok(pages.into_iter()),
-        Pages::Hashes(_) | Pages::States(..) | Pages::TooLarge(_) => Err(PageFailure::Replica(node)),
+        Pages::Hashes(_) | Pages::States(..) | Pages::TooLarge(_) => {
+            Err(PageFailure::Replica(node))
+        }
     });
     let mut others = others.collect::<Result<Vec<_>, _>>()?;
-    let compared = states.into_iter().zip(queries).map_while(|(states, query)| {
-        let others: Vec<HashPage> = others.iter_mut().map(Iterator::next).collect::<Option<_>>()?;
-        let differences = differences(&states.page, &others, query.selection.is_descending());
-        Some(ComparedPage { states, others, differences })
-    });
+    let compared = states
+        .into_iter()
+        .zip(queries)
+        .map_while(|(states, query)| {
+            let others: Vec<HashPage> = others
+                .iter_mut()
+                .map(Iterator::next)
+                .collect::<Option<_>>()?;
+            let differences = differences(&states.page, &others, query.selection.is_descending());
+            Some(ComparedPage {
+                states,
+                others,
+                differences,
+            })
+        });
     let compared: Vec<ComparedPage> = compared.collect();
-    if compared.is_empty() { Err(PageFailure::Replica(first)) } else { Ok(compared) }
+    if compared.is_empty() {
+        Err(PageFailure::Replica(first))
+    } else {
+        Ok(compared)
+    }
 }
 
-/// Reads the compared keys again, as states with tombstones. `None` if they exceed the limits at some replica.
+/// Reads the compared keys again, as states with tombstones. `None` if they exceed the limits at
+/// some replica.
 async fn read_again(
     router: &Router,
     nodes: &[NodeId],
@@ -112,10 +147,20 @@ async fn read_again(
     compared: &[ComparedPage],
 ) -> Result<Option<MergedPages>, PageFailure> {
     let ends = compared.iter().map(|page| page.differences.upto.as_deref());
-    let selections: Vec<Selection> =
-        request.queries.iter().zip(ends.clone()).map(|(query, end)| query.selection.upto(end)).collect();
-    let queries: Vec<_> = selections.iter().map(|keys| PageQuery::new(keys, PAGE_ITEMS_MAX, true)).collect();
-    let request = PageRequest { queries: &queries, ..request };
+    let selections: Vec<Selection> = request
+        .queries
+        .iter()
+        .zip(ends.clone())
+        .map(|(query, end)| query.selection.upto(end))
+        .collect();
+    let queries: Vec<_> = selections
+        .iter()
+        .map(|keys| PageQuery::new(keys, PAGE_ITEMS_MAX, true))
+        .collect();
+    let request = PageRequest {
+        queries: &queries,
+        ..request
+    };
     let replies = ask_all(router, nodes, repeat(PageForm::StatesIfAllFit), request).await?;
     let mut replicas = Vec::new();
     let mut hashes = Vec::new();
@@ -125,35 +170,67 @@ async fn read_again(
         replicas.push(pages.into_iter());
     }
     let merge = |(selection, end): (&Selection, Option<&str>)| {
-        let mut pages: Vec<_> = replicas.iter_mut().map(Iterator::next).collect::<Option<_>>()?;
+        let mut pages: Vec<_> = replicas
+            .iter_mut()
+            .map(Iterator::next)
+            .collect::<Option<_>>()?;
         let mut merged = merge_whole(pages.remove(0), pages, selection.is_descending());
-        merged.page.upto = merged.page.upto.or(end.map(|end| Cow::Owned(end.to_owned())));
+        merged.page.upto = merged
+            .page
+            .upto
+            .or(end.map(|end| Cow::Owned(end.to_owned())));
         Some(merged)
     };
     let pages: Option<Vec<_>> = selections.iter().zip(ends).map(merge).collect();
-    Ok(pages.map(|pages| MergedPages { pages, hashes, do_all_fit: true }))
+    Ok(pages.map(|pages| MergedPages {
+        pages,
+        hashes,
+        do_all_fit: true,
+    }))
 }
 
-/// Completes one page with the states of the keys that differ, and adds what each replica holds to `hashes`, unless that
-/// is empty. Without tombstones, the first replica too is asked for those states.
+/// Completes one page with the states of the keys that differ, and adds what each replica holds to
+/// `hashes`, unless that is empty. Without tombstones, the first replica too is asked for those
+/// states.
 async fn fetch_differences(
     router: &Router,
     nodes: &[NodeId],
     request: PageRequest<'_>,
     query: &PageQuery<'_>,
-    ComparedPage { states, others, differences }: ComparedPage,
+    ComparedPage {
+        states,
+        others,
+        differences,
+    }: ComparedPage,
     hashes: &mut [Hashes],
 ) -> Result<MergedPage<'static>, PageFailure> {
     if let Some((first, rest)) = hashes.split_first_mut() {
         first.extend(states.hashes());
-        rest.iter_mut().zip(others).for_each(|(hashes, page)| hashes.extend(page.rows));
+        rest.iter_mut()
+            .zip(others)
+            .for_each(|(hashes, page)| hashes.extend(page.rows));
     }
     let is_descending = query.selection.is_descending();
     if differences.keys.is_empty() {
-        return Ok(merge_differences(states, &differences, Vec::new(), is_descending));
+        return Ok(merge_differences(
+            states,
+            &differences,
+            Vec::new(),
+            is_descending,
+        ));
     }
-    let keys = Selection::Keys(differences.keys.iter().take(PAGE_ITEMS_MAX).cloned().collect());
-    let fetch = PageRequest { queries: &[PageQuery::new(&keys, PAGE_ITEMS_MAX, true)], ..request };
+    let keys = Selection::Keys(
+        differences
+            .keys
+            .iter()
+            .take(PAGE_ITEMS_MAX)
+            .cloned()
+            .collect(),
+    );
+    let fetch = PageRequest {
+        queries: &[PageQuery::new(&keys, PAGE_ITEMS_MAX, true)],
+        ..request
+    };
     let asked = &nodes[usize::from(query.with_tombstones)..];
     let mut fetched = state_pages(router, asked, PageForm::States, fetch).await?;
     // Each replica may have listed a whole page of keys that the others lack.
@@ -164,11 +241,19 @@ async fn fetch_differences(
         }
     }
     if query.with_tombstones {
-        return Ok(merge_differences(states, &differences, fetched, is_descending));
+        return Ok(merge_differences(
+            states,
+            &differences,
+            fetched,
+            is_descending,
+        ));
     }
     // A replica that omitted a tombstone needs no repair with it.
     for (hashes, page) in hashes.iter_mut().zip(&fetched) {
-        differences.keys.iter().for_each(|key| _ = hashes.remove(key.as_str()));
+        differences
+            .keys
+            .iter()
+            .for_each(|key| _ = hashes.remove(key.as_str()));
         hashes.extend(page.hashes());
     }
     Ok(merge_fetched(states, &differences, fetched, is_descending))
@@ -182,15 +267,27 @@ pub(crate) async fn state_pages(
     request: PageRequest<'_>,
 ) -> Result<Vec<ReplicaPage<'static>>, PageFailure> {
     let replies = ask_all(router, nodes, repeat(form), request).await?;
-    let first = |(node, reply)| states_of(node, reply)?.into_iter().next().ok_or(PageFailure::Replica(node));
+    let first = |(node, reply)| {
+        states_of(node, reply)?
+            .into_iter()
+            .next()
+            .ok_or(PageFailure::Replica(node))
+    };
     nodes.iter().copied().zip(replies).map(first).collect()
 }
 
-fn states_of(node: NodeId, reply: PageReply<'static>) -> Result<Vec<ReplicaPage<'static>>, PageFailure> {
+fn states_of(
+    node: NodeId,
+    reply: PageReply<'static>,
+) -> Result<Vec<ReplicaPage<'static>>, PageFailure> {
     match reply.pages {
-        Pages::States(clock, pages) => {
-            Ok(pages.into_iter().map(|page| ReplicaPage { clock: clock.clone(), page }).collect())
-        }
+        Pages::States(clock, pages) => Ok(pages
+            .into_iter()
+            .map(|page| ReplicaPage {
+                clock: clock.clone(),
+                page,
+            })
+            .collect()),
         Pages::TooLarge(bytes) => Err(PageFailure::TooLarge(bytes)),
         Pages::Hashes(_) => Err(PageFailure::Replica(node)),
     }
@@ -206,17 +303,24 @@ async fn ask_all(
     let asked: Vec<(NodeId, PageForm)> = nodes.iter().copied().zip(forms).collect();
     // Remote requests go out first, so that they travel while the local snapshot is read.
     let remote = asked.iter().filter(|(node, _)| *node != router.node());
-    let remote: Vec<_> = remote.map(|(node, form)| remote_pages(router, *node, *form, request)).collect();
+    let remote: Vec<_> = remote
+        .map(|(node, form)| remote_pages(router, *node, *form, request))
+        .collect();
     router.await_row_check(nodes, request.partition).await;
     let mut local = None;
     if let Some((_, form)) = asked.iter().find(|(node, _)| *node == router.node()) {
         let own = |vote: Vote<PageReply<'_>>| vote.counted().map(PageReply::into_owned);
         local =
-            local_replica::or_log(local_replica::pages(router.shards(), request, *form, own).await).flatten();
+            local_replica::or_log(local_replica::pages(router.shards(), request, *form, own).await)
+                .flatten();
     }
     let mut remote = join_all(remote).await.into_iter();
     let reply = |node: &NodeId| {
-        let reply = if *node == router.node() { local.take() } else { remote.next().flatten() };
+        let reply = if *node == router.node() {
+            local.take()
+        } else {
+            remote.next().flatten()
+        };
         reply.ok_or(PageFailure::Replica(*node))
     };
     nodes.iter().map(reply).collect()
@@ -241,7 +345,9 @@ fn remote_pages(
 }
 
 fn decode_pages(body: &[u8]) -> Option<PageReply<'static>> {
-    let answer = PageAnswer::decode(body).ok().filter(|answer| answer.may_vote)?;
+    let answer = PageAnswer::decode(body)
+        .ok()
+        .filter(|answer| answer.may_vote)?;
     let pages = match answer.rows {
         PageRows::Hashes(pages) => {
             let row = |(key, hash): (&str, WireHash)| (key.to_owned(), hash.0);
@@ -254,8 +360,9 @@ fn decode_pages(body: &[u8]) -> Option<PageReply<'static>> {
         PageRows::TooLarge(bytes) => Pages::TooLarge(usize::try_from(bytes).unwrap_or(usize::MAX)),
         PageRows::States(pages) => {
             let owned = |key: &str| Cow::Owned(key.to_owned());
-            let entry =
-                |(key, item): &(&str, WireItem<'_>)| Some((owned(key), item.open().ok()?.into_owned()));
+            let entry = |(key, item): &(&str, WireItem<'_>)| {
+                Some((owned(key), item.open().ok()?.into_owned()))
+            };
             let pages = pages.iter().map(|(upto, rows)| {
                 Some(SourcePage {
                     items: rows.iter().map(entry).collect::<Option<_>>()?,
@@ -265,5 +372,8 @@ fn decode_pages(body: &[u8]) -> Option<PageReply<'static>> {
             Pages::States(answer.clock.open().ok()?, pages.collect::<Option<_>>()?)
         }
     };
-    Some(PageReply { pages, omitted: answer.omitted.map(|sum| sum.0) })
+    Some(PageReply {
+        pages,
+        omitted: answer.omitted.map(|sum| sum.0),
+    })
 }

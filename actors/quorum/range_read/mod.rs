@@ -7,8 +7,9 @@
 //!
 //! Three laws, each with a test:
 //!
-//! * No filter, limit or count is applied to one replica's items before the merge. A replica may leave out its
-//!   tombstones, but they are fetched for every key under which another replica has a value.
+//! * No filter, limit or count is applied to one replica's items before the merge. A replica may
+//!   leave out its tombstones, but they are fetched for every key under which another replica has a
+//!   value.
 //! * Pages of any size, put together, contain every item of the range exactly once.
 //! * Queries that fit into one page together are answered from one snapshot of each replica.
 
@@ -51,7 +52,16 @@ pub async fn read(
             emit(at, key, item);
         }
     };
-    let results = read_pages(router, partition, readers, limits, repair_time, budget, emit).await;
+    let results = read_pages(
+        router,
+        partition,
+        readers,
+        limits,
+        repair_time,
+        budget,
+        emit,
+    )
+    .await;
     checked?;
     results
 }
@@ -67,22 +77,47 @@ async fn read_pages(
 ) -> Result<Vec<ReadProgress>, ReadError> {
     let layout = router.layout();
     if router.is_sole(&layout, partition.shard()) {
-        local_replica::fetch_items(router.shards(), partition.hash, readers, budget).done().await?;
-        return read_snapshot(router, partition, readers, limits.item_bytes_max, budget, emit);
+        local_replica::fetch_items(router.shards(), partition.hash, readers, budget)
+            .done()
+            .await?;
+        return read_snapshot(
+            router,
+            partition,
+            readers,
+            limits.item_bytes_max,
+            budget,
+            emit,
+        );
     }
     let mut results = Vec::new();
     while results.len() < readers.len() {
         let rest = &mut readers[results.len()..];
         let items_max = budget.items().min(PAGE_ITEMS_MAX);
-        let queries = rest.iter().take(PAGE_ITEMS_MAX).map(|reader| reader.query_within(items_max));
-        let request =
-            PageRequest { partition: partition.hash, queries: &queries.collect::<Vec<_>>(), limits };
-        let merged = match Box::pin(quorum_pages(router, &layout, partition, request, repair_time, 0)).await {
+        let queries = rest
+            .iter()
+            .take(PAGE_ITEMS_MAX)
+            .map(|reader| reader.query_within(items_max));
+        let request = PageRequest {
+            partition: partition.hash,
+            queries: &queries.collect::<Vec<_>>(),
+            limits,
+        };
+        let merged = match Box::pin(quorum_pages(
+            router,
+            &layout,
+            partition,
+            request,
+            repair_time,
+            0,
+        ))
+        .await
+        {
             // The next call fails, and the readers that have ended are not lost.
             Err(ReadError::TooLarge(_)) if !results.is_empty() => break,
             merged => merged?.0,
         };
-        // The replicas, of which this node may be one, may each have spent a whole budget on tombstones that they omit.
+        // The replicas, of which this node may be one, may each have spent a whole budget on
+        // tombstones that they omit.
         tokio::task::yield_now().await;
         let now = router.shards().time().now();
         let mut is_widened = false;
@@ -122,18 +157,33 @@ pub async fn read_side_by_side<T: Send>(
 ) -> BTreeMap<usize, (Vec<T>, ReadProgress)> {
     let mut groups: BTreeMap<&Partition, (Vec<usize>, Vec<ItemsReader>)> = BTreeMap::new();
     for (number, partition, reader) in queries {
-        groups.entry(partition).or_default().extend([(number, reader)]);
+        groups
+            .entry(partition)
+            .or_default()
+            .extend([(number, reader)]);
     }
     let limits = budget.part(groups.len());
-    let reads = groups.into_iter().map(async |(partition, (numbers, mut readers))| {
-        let mut items: Vec<Vec<T>> = numbers.iter().map(|_| Vec::new()).collect();
-        let mut own = PageBudget::new(limits);
-        let emit =
-            &mut |at: usize, key: &str, item: &Item<'_>| items[at].push(render(numbers[at], key, item));
-        let ends = read_once(router, partition, &mut readers, limits, repair_time, &mut own, emit).await?;
-        let is_whole = ends.len() == numbers.len() && !ends.contains(&ReadProgress::More);
-        is_whole.then(|| (numbers.into_iter().zip(items.into_iter().zip(ends)), own))
-    });
+    let reads = groups
+        .into_iter()
+        .map(async |(partition, (numbers, mut readers))| {
+            let mut items: Vec<Vec<T>> = numbers.iter().map(|_| Vec::new()).collect();
+            let mut own = PageBudget::new(limits);
+            let emit = &mut |at: usize, key: &str, item: &Item<'_>| {
+                items[at].push(render(numbers[at], key, item))
+            };
+            let ends = read_once(
+                router,
+                partition,
+                &mut readers,
+                limits,
+                repair_time,
+                &mut own,
+                emit,
+            )
+            .await?;
+            let is_whole = ends.len() == numbers.len() && !ends.contains(&ReadProgress::More);
+            is_whole.then(|| (numbers.into_iter().zip(items.into_iter().zip(ends)), own))
+        });
     let mut answers = BTreeMap::new();
     for (whole, own) in join_all(reads).await.into_iter().flatten() {
         answers.extend(whole);
@@ -142,7 +192,8 @@ pub async fn read_side_by_side<T: Send>(
     answers
 }
 
-/// Advances `readers` over one snapshot of each replica. `None` if that fails, or would take a second snapshot.
+/// Advances `readers` over one snapshot of each replica. `None` if that fails, or would take a
+/// second snapshot.
 async fn read_once(
     router: &Router,
     partition: &Partition,
@@ -152,23 +203,55 @@ async fn read_once(
     budget: &mut PageBudget,
     emit: &mut (dyn FnMut(usize, &str, &Item<'_>) + Send),
 ) -> Option<Vec<ReadProgress>> {
-    debug_assert!((1..=PAGE_ITEMS_MAX).contains(&readers.len()), "one message holds the queries");
+    debug_assert!(
+        (1..=PAGE_ITEMS_MAX).contains(&readers.len()),
+        "one message holds the queries"
+    );
     let layout = router.layout();
     if router.is_sole(&layout, partition.shard()) {
-        return read(router, partition, readers, limits, repair_time, budget, emit).await.ok();
+        return read(
+            router,
+            partition,
+            readers,
+            limits,
+            repair_time,
+            budget,
+            emit,
+        )
+        .await
+        .ok();
     }
     // Only a page with room for a second item shows that a query has one.
     let items_max = (limits.items_max / readers.len()).max(2);
-    let queries: Vec<_> = readers.iter().map(|reader| reader.query_within(items_max)).collect();
-    let request = PageRequest { partition: partition.hash, queries: &queries, limits };
-    let (merged, _) =
-        Box::pin(quorum_pages(router, &layout, partition, request, repair_time, 0)).await.ok()?;
+    let queries: Vec<_> = readers
+        .iter()
+        .map(|reader| reader.query_within(items_max))
+        .collect();
+    let request = PageRequest {
+        partition: partition.hash,
+        queries: &queries,
+        limits,
+    };
+    let (merged, _) = Box::pin(quorum_pages(
+        router,
+        &layout,
+        partition,
+        request,
+        repair_time,
+        0,
+    ))
+    .await
+    .ok()?;
     let now = router.shards().time().now();
     now.latest.ok()?;
-    let steps = readers.iter_mut().zip(merged.pages).enumerate().map(|(at, (reader, merged))| {
-        reader.set_time(now);
-        reader.step(merged.page, budget, &mut |key, item| emit(at, key, item))
-    });
+    let steps = readers
+        .iter_mut()
+        .zip(merged.pages)
+        .enumerate()
+        .map(|(at, (reader, merged))| {
+            reader.set_time(now);
+            reader.step(merged.page, budget, &mut |key, item| emit(at, key, item))
+        });
     merged.do_all_fit.then(|| steps.collect())
 }
 
@@ -187,13 +270,33 @@ pub async fn read_logged(
     if router.is_sole(&layout, partition.shard()) {
         return read_one(router, partition, reader, limits, repair_time, budget, emit).await;
     }
-    let request =
-        PageRequest { partition: partition.hash, queries: &[reader.query_within(PAGE_ITEMS_MAX)], limits };
-    let (mut merged, read) =
-        Box::pin(quorum_pages(router, &layout, partition, request, repair_time, usize::MAX)).await?;
-    unread.extend(layout.read_set(partition.shard()).nodes.iter().filter(|node| !read.contains(node)));
+    let request = PageRequest {
+        partition: partition.hash,
+        queries: &[reader.query_within(PAGE_ITEMS_MAX)],
+        limits,
+    };
+    let (mut merged, read) = Box::pin(quorum_pages(
+        router,
+        &layout,
+        partition,
+        request,
+        repair_time,
+        usize::MAX,
+    ))
+    .await?;
+    unread.extend(
+        layout
+            .read_set(partition.shard())
+            .nodes
+            .iter()
+            .filter(|node| !read.contains(node)),
+    );
     reader.set_time(router.shards().time().now());
-    Ok(reader.step(merged.pages.pop().ok_or(ReadError::Unavailable)?.page, budget, emit))
+    Ok(reader.step(
+        merged.pages.pop().ok_or(ReadError::Unavailable)?.page,
+        budget,
+        emit,
+    ))
 }
 
 /// The shortcut while this node is the only replica.
@@ -211,7 +314,14 @@ fn read_snapshot(
     for (at, reader) in readers.iter_mut().enumerate() {
         reader.set_time(now);
         let emit = &mut |key: &str, item: &Item<'_>| emit(at, key, item);
-        match local_replica::read_items(&snapshot, partition.hash, reader, item_bytes_max, budget, emit) {
+        match local_replica::read_items(
+            &snapshot,
+            partition.hash,
+            reader,
+            item_bytes_max,
+            budget,
+            emit,
+        ) {
             Err(ReadError::TooLarge(_)) if at > 0 => break,
             progress => results.push(progress?),
         }
@@ -222,8 +332,9 @@ fn read_snapshot(
     Ok(results)
 }
 
-/// The pages of the nearest replicas: as many as must hold them or as are `wanted`, or at least a read quorum. A replica
-/// that fails is replaced by the next one, and so is one that lags by many deletions. Also returns the replicas that were read.
+/// The pages of the nearest replicas: as many as must hold them or as are `wanted`, or at least a
+/// read quorum. A replica that fails is replaced by the next one, and so is one that lags by many
+/// deletions. Also returns the replicas that were read.
 async fn quorum_pages(
     router: &Router,
     layout: &Layout,
@@ -242,14 +353,19 @@ async fn quorum_pages(
         let (asked, spare) = nodes.split_at(wanted.min(nodes.len()));
         match merged_pages(router, asked, request, false).await {
             Ok(merged) => {
-                let repair = PageRepair::start(router, partition, &merged.pages, asked, &merged.hashes);
-                // Two replicas that have the deletions skip them at once. With this one they are passed page by page.
+                let repair =
+                    PageRepair::start(router, partition, &merged.pages, asked, &merged.hashes);
+                // Two replicas that have the deletions skip them at once. With this one they are
+                // passed page by page.
                 if !spare.is_empty()
                     && merged.pages.iter().any(MergedPage::is_mostly_deleted)
                     && std::mem::take(&mut may_replace)
                 {
-                    let lagging: Vec<_> =
-                        asked.iter().copied().filter(|node| !repair.holders.contains(node)).collect();
+                    let lagging: Vec<_> = asked
+                        .iter()
+                        .copied()
+                        .filter(|node| !repair.holders.contains(node))
+                        .collect();
                     nodes.sort_by_key(|node| lagging.contains(node));
                     continue;
                 }
@@ -257,7 +373,11 @@ async fn quorum_pages(
                     RepairTime::BeforeAnswer => repair.finish(layout, spare).await,
                     RepairTime::Background => true,
                 };
-                return if is_readable { Ok((merged, asked.to_vec())) } else { Err(ReadError::Unavailable) };
+                return if is_readable {
+                    Ok((merged, asked.to_vec()))
+                } else {
+                    Err(ReadError::Unavailable)
+                };
             }
             Err(PageFailure::Replica(failed)) => nodes.retain(|node| *node != failed),
             Err(PageFailure::TooLarge(bytes)) => return Err(ReadError::TooLarge(bytes)),
@@ -278,7 +398,16 @@ pub async fn read_one(
 ) -> Result<ReadProgress, ReadError> {
     let readers = std::slice::from_mut(reader);
     let emit = &mut |_, key: &str, item: &Item<'_>| emit(key, item);
-    let mut results = read(router, partition, readers, limits, repair_time, budget, emit).await?;
+    let mut results = read(
+        router,
+        partition,
+        readers,
+        limits,
+        repair_time,
+        budget,
+        emit,
+    )
+    .await?;
     Ok(results.pop().unwrap_or(ReadProgress::More))
 }
 
@@ -301,7 +430,8 @@ struct PageRepair<'r> {
 }
 
 impl<'r> PageRepair<'r> {
-    /// Sends each of `readers` the merged items that it lacks, tombstones included. `hashes` is empty if all agree.
+    /// Sends each of `readers` the merged items that it lacks, tombstones included. `hashes` is
+    /// empty if all agree.
     fn start(
         router: &'r Router,
         partition: &'r Partition,
@@ -312,12 +442,24 @@ impl<'r> PageRepair<'r> {
         let asked: BTreeSet<NodeId> = readers.iter().copied().collect();
         let holders = asked.clone();
         let pending = FuturesUnordered::new();
-        let mut repair = PageRepair { router, partition, merged, readers, asked, holders, pending };
+        let mut repair = PageRepair {
+            router,
+            partition,
+            merged,
+            readers,
+            asked,
+            holders,
+            pending,
+        };
         for (node, hashes) in hashes {
             let is_stale = |(key, item): &&ItemEntry<'static>| {
                 hashes.get(key.as_ref()).copied().unwrap_or(0) != item.state_hash()
             };
-            let stale: Vec<_> = merged.iter().flat_map(|page| &page.repairs).filter(is_stale).collect();
+            let stale: Vec<_> = merged
+                .iter()
+                .flat_map(|page| &page.repairs)
+                .filter(is_stale)
+                .collect();
             if !stale.is_empty() {
                 repair.holders.remove(node);
                 repair.send(*node, stale);
@@ -326,10 +468,11 @@ impl<'r> PageRepair<'r> {
         repair
     }
 
-    /// Waits until enough replicas of every live layout version hold the page. One of `spare` stands in for a replica that
-    /// fails or is slow. Returns whether the page may be returned.
+    /// Waits until enough replicas of every live layout version hold the page. One of `spare`
+    /// stands in for a replica that fails or is slow. Returns whether the page may be returned.
     async fn finish(mut self, layout: &Layout, spare: &[NodeId]) -> bool {
-        let is_empty = |merged: &MergedPage<'_>| merged.page.items.is_empty() && merged.repairs.is_empty();
+        let is_empty =
+            |merged: &MergedPage<'_>| merged.page.items.is_empty() && merged.repairs.is_empty();
         if self.merged.iter().all(is_empty) || is_on(Mutation::PageReturnedBeforeTheRepair) {
             return true;
         }
@@ -349,10 +492,16 @@ impl<'r> PageRepair<'r> {
             if !is_short && others.iter().all(is_held) {
                 return true;
             }
-            let stand_in = spare.iter().copied().find(|node| is_short && !self.asked.contains(node));
+            let stand_in = spare
+                .iter()
+                .copied()
+                .find(|node| is_short && !self.asked.contains(node));
             let stored = if stand_in.is_some() {
                 let delay = self.router.hedge_delay(self.readers);
-                tokio::time::timeout(delay, self.pending.next()).await.ok().flatten()
+                tokio::time::timeout(delay, self.pending.next())
+                    .await
+                    .ok()
+                    .flatten()
             } else {
                 self.pending.next().await
             };
@@ -361,7 +510,10 @@ impl<'r> PageRepair<'r> {
                 (Some(None) | None, Some(node)) => self.send_page(node),
                 (Some(None), None) => {}
                 (None, None) => {
-                    return others.iter().chain([set]).all(|set| set.count(&self.holders) >= set.read_quorum);
+                    return others
+                        .iter()
+                        .chain([set])
+                        .all(|set| set.count(&self.holders) >= set.read_quorum);
                 }
             }
         }
@@ -373,9 +525,17 @@ impl<'r> PageRepair<'r> {
             return;
         }
         let mut items = Vec::new();
-        for MergedPage { page, repairs, clock } in self.merged {
+        for MergedPage {
+            page,
+            repairs,
+            clock,
+        } in self.merged
+        {
             let differing: BTreeSet<&str> = repairs.iter().map(|(key, _)| key.as_ref()).collect();
-            let agreed = page.items.iter().filter(|(key, _)| !differing.contains(key.as_ref()));
+            let agreed = page
+                .items
+                .iter()
+                .filter(|(key, _)| !differing.contains(key.as_ref()));
             items.extend(agreed.map(|(key, item)| (key.clone(), filled(item.clone(), clock))));
             items.extend_from_slice(repairs);
         }
@@ -384,20 +544,26 @@ impl<'r> PageRepair<'r> {
 
     fn send(&mut self, node: NodeId, items: Vec<&ItemEntry<'static>>) {
         // Queries may overlap.
-        let states: BTreeMap<_, _> =
-            items.into_iter().filter_map(|(key, item)| Some((SortKey::new(key).ok()?, item))).collect();
+        let states: BTreeMap<_, _> = items
+            .into_iter()
+            .filter_map(|(key, item)| Some((SortKey::new(key).ok()?, item)))
+            .collect();
         let states = states.iter().map(|(key, item)| (key, *item));
         self.router.counts().repairs += 1;
-        let stored = self.router.spawn(read_repair(self.router, node, self.partition, states));
-        self.pending.push(Box::pin(async move { stored.await.unwrap_or(false).then_some(node) }));
+        let stored = self
+            .router
+            .spawn(read_repair(self.router, node, self.partition, states));
+        self.pending.push(Box::pin(async move {
+            stored.await.unwrap_or(false).then_some(node)
+        }));
     }
 }
 
-// Deleting a range: tombstones that overwrite exactly what was read, so that a value which is written at the same time
-// survives.
+// Deleting a range: tombstones that overwrite exactly what was read, so that a value which is
+// written at the same time survives.
 
-/// A reader of the items that a deletion of `range` has to overwrite: those that hold a value. The tombstones of a page
-/// are written in one transaction before the next page is read.
+/// A reader of the items that a deletion of `range` has to overwrite: those that hold a value. The
+/// tombstones of a page are written in one transaction before the next page is read.
 pub fn deletion(range: KeyRange) -> ItemsReader {
     ItemsReader::new(Selection::Range(range), ItemFilter::default(), None)
 }
@@ -406,7 +572,11 @@ pub fn deletion(range: KeyRange) -> ItemsReader {
 ///
 /// # Errors
 /// [`KeyError`] if a source holds a key that no item can have.
-pub fn tombstone(partition: &Partition, sort_key: &str, item: &Item<'_>) -> Result<ItemWrite, KeyError> {
+pub fn tombstone(
+    partition: &Partition,
+    sort_key: &str,
+    item: &Item<'_>,
+) -> Result<ItemWrite, KeyError> {
     Ok(ItemWrite {
         partition: partition.clone(),
         sort_key: SortKey::new(sort_key)?,

@@ -1,4 +1,5 @@
-//! How this node reaches the replicas of a shard: which ones, in which order, and with which deadline.
+//! How this node reaches the replicas of a shard: which ones, in which order, and with which
+//! deadline.
 
 pub mod signals;
 
@@ -16,8 +17,8 @@ use tokio::task::JoinHandle;
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{NodeId, PartitionHash, ShardIndex};
 use troupe_base::limits::{
-    DRAIN_TIMEOUT_S, HEDGE_MS, HEDGE_MS_DEFAULT, LARGE_PACKET_BYTES, PING_TIMEOUT_MS, RELAY_KEPT_MS,
-    RELAY_PROBE_MS, REPLICA_READ_TIMEOUT_S, SLOW_COMMIT_FACTOR, SLOW_COMMIT_MS,
+    DRAIN_TIMEOUT_S, HEDGE_MS, HEDGE_MS_DEFAULT, LARGE_PACKET_BYTES, PING_TIMEOUT_MS,
+    RELAY_KEPT_MS, RELAY_PROBE_MS, REPLICA_READ_TIMEOUT_S, SLOW_COMMIT_FACTOR, SLOW_COMMIT_MS,
 };
 use troupe_base::lock;
 use troupe_base::mutation::{Mutation, is_on};
@@ -97,25 +98,30 @@ impl Router {
     }
 
     /// Runs a task that continues when the request that started it is dropped.
-    pub fn spawn<T: Send + 'static>(&self, task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+    pub fn spawn<T: Send + 'static>(
+        &self,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<T> {
         self.runtime.spawn(task)
     }
 
-    /// Whether this node is the only replica of the shard in every live layout version. A sole replica is read even if it
-    /// lost data, because no other node has a copy.
+    /// Whether this node is the only replica of the shard in every live layout version. A sole
+    /// replica is read even if it lost data, because no other node has a copy.
     pub fn is_sole(&self, layout: &Layout, shard: ShardIndex) -> bool {
         layout.is_sole_holder(self.node, shard)
     }
 
-    /// The reachable replicas that a read of the shard may ask, the nearest first, and the read quorum.
+    /// The reachable replicas that a read of the shard may ask, the nearest first, and the read
+    /// quorum.
     pub fn readers(&self, layout: &Layout, shard: ShardIndex) -> (Vec<NodeId>, usize) {
         let set = layout.read_set(shard);
         (self.nearest(&set.nodes), set.read_quorum)
     }
 
-    /// The replicas that may lead the shard's transactions and can be reached, if only through a [relay](Router::relay_to),
-    /// in the order in which all nodes try them. The fit ones come first, then those with a slow disk, those whose links
-    /// were lost lately (the latest last), and those that have stopped answering pings.
+    /// The replicas that may lead the shard's transactions and can be reached, if only through a
+    /// [relay](Router::relay_to), in the order in which all nodes try them. The fit ones come
+    /// first, then those with a slow disk, those whose links were lost lately (the latest last),
+    /// and those that have stopped answering pings.
     pub fn leaders(&self, layout: &Layout, shard: ShardIndex) -> Vec<NodeId> {
         let links = self.peers.links();
         let set = layout.read_set(shard);
@@ -126,15 +132,30 @@ impl Router {
             Some(_) | None => Some(now),
         };
         // The others distrust the same links, and so this node ranks itself as they do.
-        let suffices =
-            |max: &_| set.nodes.iter().filter(|node| lost_at(node) <= *max).count() >= set.majority();
-        let own_loss = set.nodes.iter().map(lost_at).filter(suffices).min().unwrap_or(Some(now));
+        let suffices = |max: &_| {
+            set.nodes
+                .iter()
+                .filter(|node| lost_at(node) <= *max)
+                .count()
+                >= set.majority()
+        };
+        let own_loss = set
+            .nodes
+            .iter()
+            .map(lost_at)
+            .filter(suffices)
+            .min()
+            .unwrap_or(Some(now));
         // One fault ends several links at about the same time.
         let same_fault = own_loss.map(|at| at + Duration::from_millis(PING_TIMEOUT_MS));
         let mut ranked = Vec::new();
         for leader in layout.leaders(shard) {
             let is_own = leader == self.node;
-            let is_direct = if is_own { own_loss.is_none() } else { is_working(&links, leader) };
+            let is_direct = if is_own {
+                own_loss.is_none()
+            } else {
+                is_working(&links, leader)
+            };
             // Leading beside a better leader would slow both down.
             if !is_direct && !is_own && ranked.iter().all(|((rank, _), _)| *rank > 0) {
                 self.seek_relay(leader, &set.nodes, &links);
@@ -144,9 +165,10 @@ impl Router {
                     (u8::from(self.is_slow(leader, set, &links)), None)
                 }
                 _ if is_own => (2, same_fault),
-                Some(link) if link.is_up => {
-                    (2 + u8::from(link.is_suspected), lost_at(&leader).max(same_fault))
-                }
+                Some(link) if link.is_up => (
+                    2 + u8::from(link.is_suspected),
+                    lost_at(&leader).max(same_fault),
+                ),
                 Some(_) | None => continue,
             };
             ranked.push((rank, leader));
@@ -159,21 +181,36 @@ impl Router {
         self.leaders(&self.layout(), shard).first() == Some(&self.node)
     }
 
-    /// Whether this node leaves the shard's transactions to others, because its disk has stalled or is slow.
+    /// Whether this node leaves the shard's transactions to others, because its disk has stalled or
+    /// is slow.
     pub fn is_unfit(&self, shard: ShardIndex) -> bool {
-        let is_slow = || self.is_slow(self.node, self.layout().read_set(shard), &self.peers.links());
+        let is_slow = || {
+            self.is_slow(
+                self.node,
+                self.layout().read_set(shard),
+                &self.peers.links(),
+            )
+        };
         (self.shards.lane().is_stalled() || is_slow()) && !is_on(Mutation::StalledLeaderStays)
     }
 
-    /// Whether a majority of `set` commits much sooner than `node`. Disks that are all slow therefore move no leader.
+    /// Whether a majority of `set` commits much sooner than `node`. Disks that are all slow
+    /// therefore move no leader.
     fn is_slow(&self, node: NodeId, set: &ReplicaSet, links: &BTreeMap<NodeId, LinkState>) -> bool {
         let commit_ms = |node: &NodeId| match *node == self.node {
             true => Some(self.shards.lane().commit_ms()),
             false => is_working(links, *node).then(|| links[node].condition.commit_ms),
         };
-        let quick_ms = commit_ms(&node).unwrap_or(0).saturating_sub(SLOW_COMMIT_MS) / SLOW_COMMIT_FACTOR;
+        let quick_ms =
+            commit_ms(&node).unwrap_or(0).saturating_sub(SLOW_COMMIT_MS) / SLOW_COMMIT_FACTOR;
         quick_ms > 0
-            && set.nodes.iter().filter_map(commit_ms).filter(|ms| *ms < quick_ms).count() >= set.majority()
+            && set
+                .nodes
+                .iter()
+                .filter_map(commit_ms)
+                .filter(|ms| *ms < quick_ms)
+                .count()
+                >= set.majority()
     }
 
     /// A node that has lately reached `leader`, unless this node has a working link to it.
@@ -190,26 +227,45 @@ impl Router {
     pub async fn reaches(&self, leader: NodeId) -> bool {
         let padding = &" ".repeat(LARGE_PACKET_BYTES);
         is_working(&self.peers.links(), leader)
-            && self.ask(leader, &Message::Probe { leader, padding }).await.is_ok()
+            && self
+                .ask(leader, &Message::Probe { leader, padding })
+                .await
+                .is_ok()
     }
 
-    /// Asks `replicas` in the background whether they reach `leader`. Their links alone do not tell: the leader may hang.
+    /// Asks `replicas` in the background whether they reach `leader`. Their links alone do not
+    /// tell: the leader may hang.
     fn seek_relay(&self, leader: NodeId, replicas: &[NodeId], links: &BTreeMap<NodeId, LinkState>) {
         let now = monotonic_now();
         let mut relays = lock(&self.relays);
-        let relay = relays.entry(leader).or_insert(Relay { probe_at: now, found: None });
+        let relay = relays.entry(leader).or_insert(Relay {
+            probe_at: now,
+            found: None,
+        });
         if now < relay.probe_at {
             return;
         }
         relay.probe_at = now + Duration::from_millis(RELAY_PROBE_MS);
         drop(relays);
-        for replica in replicas.iter().copied().filter(|replica| is_working(links, *replica)) {
-            let probe = self.ask(replica, &Message::Probe { leader, padding: "" });
+        for replica in replicas
+            .iter()
+            .copied()
+            .filter(|replica| is_working(links, *replica))
+        {
+            let probe = self.ask(
+                replica,
+                &Message::Probe {
+                    leader,
+                    padding: "",
+                },
+            );
             let relays = Arc::clone(&self.relays);
             self.spawn(async move {
                 if probe.await.is_ok() {
                     let until = monotonic_now() + Duration::from_millis(RELAY_KEPT_MS);
-                    lock(&relays).entry(leader).and_modify(|relay| relay.found = Some((replica, until)));
+                    lock(&relays)
+                        .entry(leader)
+                        .and_modify(|relay| relay.found = Some((replica, until)));
                 }
             });
         }
@@ -219,7 +275,8 @@ impl Router {
         nearest_first(self.node, nodes, &self.peers.links(), monotonic_now())
     }
 
-    /// How long a read waits before it asks one more replica: the 95th percentile of the two nearest candidates.
+    /// How long a read waits before it asks one more replica: the 95th percentile of the two
+    /// nearest candidates.
     pub fn hedge_delay(&self, candidates: &[NodeId]) -> Duration {
         hedge_delay(candidates, &self.peers.links())
     }
@@ -227,23 +284,32 @@ impl Router {
     /// Waits briefly for the row check of this node's replica, if this node is among `nodes`.
     pub(crate) async fn await_row_check(&self, nodes: &[NodeId], partition: PartitionHash) {
         if nodes.contains(&self.node) {
-            self.shards.is_soon_verified(partition.shard(), SegmentSet::of([partition])).await;
+            self.shards
+                .is_soon_verified(partition.shard(), SegmentSet::of([partition]))
+                .await;
         }
     }
 
-    /// Sends a read request to another node. That node may work on it for [`REPLICA_READ_TIMEOUT_S`].
+    /// Sends a read request to another node. That node may work on it for
+    /// [`REPLICA_READ_TIMEOUT_S`].
     pub fn ask(&self, node: NodeId, message: &Message<'_>) -> PeerReply {
         self.ask_within(node, message, Duration::from_secs(REPLICA_READ_TIMEOUT_S))
     }
 
     /// Sends any request. It is on its way when this returns.
     pub fn ask_within(&self, node: NodeId, message: &Message<'_>, deadline: Duration) -> PeerReply {
-        self.peers.request(node, Link::Request, Subsystem::Replication, message.encode().into(), deadline)
+        self.peers.request(
+            node,
+            Link::Request,
+            Subsystem::Replication,
+            message.encode().into(),
+            deadline,
+        )
     }
 }
 
-// Requests that one node serves for another node's client: they are withdrawn when the client has gone, and a node that
-// stops finishes them first.
+// Requests that one node serves for another node's client: they are withdrawn when the client has
+// gone, and a node that stops finishes them first.
 
 /// The calls of one node, in both directions.
 #[derive(Default)]
@@ -255,7 +321,8 @@ pub struct Calls {
     admission: RwLock<()>,
 }
 
-/// A call that another node serves. It is withdrawn if this is dropped before [`OutgoingCall::answered`].
+/// A call that another node serves. It is withdrawn if this is dropped before
+/// [`OutgoingCall::answered`].
 pub struct OutgoingCall<'p> {
     peers: &'p Peers,
     to: Option<NodeId>,
@@ -268,7 +335,11 @@ struct ServedCall<'c>(&'c Calls, (NodeId, u64));
 impl Calls {
     /// Numbers a call to the node `to`.
     pub fn begin<'p>(&self, peers: &'p Peers, to: NodeId) -> OutgoingCall<'p> {
-        OutgoingCall { peers, to: Some(to), number: self.made.fetch_add(1, Ordering::Relaxed) }
+        OutgoingCall {
+            peers,
+            to: Some(to),
+            number: self.made.fetch_add(1, Ordering::Relaxed),
+        }
     }
 
     /// Runs `work`, unless this node is stopping.
@@ -302,8 +373,8 @@ impl Calls {
         lock(&self.served).retain(|(from, _), _| *from != peer);
     }
 
-    /// Waits for `first`, refuses new calls from then on, and waits for those that are being served. All of that takes at
-    /// most [`DRAIN_TIMEOUT_S`].
+    /// Waits for `first`, refuses new calls from then on, and waits for those that are being
+    /// served. All of that takes at most [`DRAIN_TIMEOUT_S`].
     pub async fn drain_after(&self, first: impl Future<Output = ()>) {
         let drained = async {
             first.await;
@@ -311,7 +382,9 @@ impl Calls {
         };
         match tokio::time::timeout(Duration::from_secs(DRAIN_TIMEOUT_S), drained).await {
             Ok(exclusive) => std::mem::forget(exclusive),
-            Err(_) => log::warn!("writes of other nodes' clients have not ended within {DRAIN_TIMEOUT_S} s"),
+            Err(_) => log::warn!(
+                "writes of other nodes' clients have not ended within {DRAIN_TIMEOUT_S} s"
+            ),
         }
     }
 }
@@ -343,18 +416,27 @@ impl Drop for ServedCall<'_> {
 
 fn hedge_delay(candidates: &[NodeId], links: &BTreeMap<NodeId, LinkState>) -> Duration {
     let nearest = || candidates.iter().take(2).filter_map(|node| links.get(node));
-    let round_trip_ms = nearest().filter_map(|link| link.round_trip_us).max().unwrap_or(0) / 1000;
+    let round_trip_ms = nearest()
+        .filter_map(|link| link.round_trip_us)
+        .max()
+        .unwrap_or(0)
+        / 1000;
     let usual_us = nearest().filter_map(|link| link.answer_p95_us).max();
-    let usual_ms = usual_us.map_or(round_trip_ms + HEDGE_MS_DEFAULT, |time_us| time_us.div_ceil(1000));
+    let usual_ms = usual_us.map_or(round_trip_ms + HEDGE_MS_DEFAULT, |time_us| {
+        time_us.div_ceil(1000)
+    });
     Duration::from_millis(usual_ms.clamp(*HEDGE_MS.start(), round_trip_ms + HEDGE_MS.end()))
 }
 
 fn is_working(links: &BTreeMap<NodeId, LinkState>, node: NodeId) -> bool {
-    links.get(&node).is_some_and(|link| link.is_steady(monotonic_now()) && !link.is_suspected)
+    links
+        .get(&node)
+        .is_some_and(|link| link.is_steady(monotonic_now()) && !link.is_suspected)
 }
 
-/// The replicas of `nodes` that can be asked at all, the nearest first. A replica whose link is down is left out. One
-/// that was never timed comes after the others, and then the unfit ones, as in [`Router::leaders`].
+/// The replicas of `nodes` that can be asked at all, the nearest first. A replica whose link is
+/// down is left out. One that was never timed comes after the others, and then the unfit ones, as
+/// in [`Router::leaders`].
 fn nearest_first(
     own: NodeId,
     nodes: &[NodeId],
@@ -364,14 +446,24 @@ fn nearest_first(
     let distance = |node: &NodeId| match links.get(node) {
         _ if *node == own => Some(Default::default()),
         Some(link) if link.is_up => {
-            let troubles =
-                [link.is_suspected, !link.is_steady(now), link.condition.commit_ms > SLOW_COMMIT_MS];
-            Some((troubles, link.round_trip_us.map_or(u64::MAX, |time| time.max(1))))
+            let troubles = [
+                link.is_suspected,
+                !link.is_steady(now),
+                link.condition.commit_ms > SLOW_COMMIT_MS,
+            ];
+            Some((
+                troubles,
+                link.round_trip_us.map_or(u64::MAX, |time| time.max(1)),
+            ))
         }
         Some(_) | None => None,
     };
-    let mut reachable: Vec<_> = nodes.iter().filter_map(|node| Some((distance(node)?, *node))).collect();
-    // Ties are broken by id, in an order that differs per node, so that the load spreads over the replicas.
+    let mut reachable: Vec<_> = nodes
+        .iter()
+        .filter_map(|node| Some((distance(node)?, *node)))
+        .collect();
+    // Ties are broken by id, in an order that differs per node, so that the load spreads over the
+    // replicas.
     reachable.sort_by_key(|(distance, node)| (*distance, node.0.map(|byte| byte ^ own.0[0])));
     reachable.into_iter().map(|(_, node)| node).collect()
 }
@@ -396,7 +488,8 @@ impl ReplicaCounts {
     pub fn write_failed(&mut self, error: &WriteError) {
         self.quorum_failures += u64::from(matches!(
             error,
-            WriteError::NoCoordinator | WriteError::Unknown(UnknownCause::Replicas | UnknownCause::Remote)
+            WriteError::NoCoordinator
+                | WriteError::Unknown(UnknownCause::Replicas | UnknownCause::Remote)
         ));
     }
 }
@@ -408,20 +501,41 @@ mod tests {
     #[test]
     fn this_node_is_asked_first_a_suspected_one_last_and_a_replica_without_a_link_not_at_all() {
         let node = |number| NodeId([number; 32]);
-        let link = |is_up, round_trip_us| LinkState { is_up, round_trip_us, ..LinkState::default() };
+        let link = |is_up, round_trip_us| LinkState {
+            is_up,
+            round_trip_us,
+            ..LinkState::default()
+        };
         let links = BTreeMap::from([
             (node(1), link(true, Some(900))),
             (node(2), link(true, Some(200))),
             (node(3), link(false, Some(10))),
             (node(4), link(true, None)),
-            (node(6), LinkState { is_suspected: true, ..link(true, Some(10)) }),
+            (
+                node(6),
+                LinkState {
+                    is_suspected: true,
+                    ..link(true, Some(10))
+                },
+            ),
         ]);
-        let all = [node(1), node(2), node(3), node(4), node(5), node(6), node(9)];
+        let all = [
+            node(1),
+            node(2),
+            node(3),
+            node(4),
+            node(5),
+            node(6),
+            node(9),
+        ];
         assert_eq!(
             nearest_first(node(9), &all, &links, monotonic_now()),
             [node(9), node(2), node(1), node(4), node(6)]
         );
-        assert_eq!(nearest_first(node(8), &all[..3], &links, monotonic_now()), [node(2), node(1)]);
+        assert_eq!(
+            nearest_first(node(8), &all[..3], &links, monotonic_now()),
+            [node(2), node(1)]
+        );
     }
 
     #[test]
@@ -436,8 +550,11 @@ mod tests {
     #[test]
     fn a_distant_replica_is_not_hedged_before_it_can_have_answered() {
         let delay_ms = |round_trip_us, answer_p95_us| {
-            let link =
-                LinkState { round_trip_us: Some(round_trip_us), answer_p95_us, ..LinkState::default() };
+            let link = LinkState {
+                round_trip_us: Some(round_trip_us),
+                answer_p95_us,
+                ..LinkState::default()
+            };
             hedge_delay(&[NodeId([1; 32])], &[(NodeId([1; 32]), link)].into()).as_millis()
         };
         assert_eq!(delay_ms(100, Some(900_000)), 200);

@@ -53,12 +53,25 @@ pub struct Subscriber {
 
 impl RemoteSubscriptions {
     pub(crate) fn new(peers: Peers, runtime: Handle) -> RemoteSubscriptions {
-        RemoteSubscriptions { table: Arc::default(), peers, runtime }
+        RemoteSubscriptions {
+            table: Arc::default(),
+            peers,
+            runtime,
+        }
     }
 
-    /// Subscribes at `peer`. `notify` fires when the replica confirms or refuses, and at each commit.
-    pub fn join(&self, peer: NodeId, watched: WireWatched<'static>, notify: &Arc<Notify>) -> Subscriber {
-        let state = Arc::new(SubscriberState { flags: Mutex::default(), notify: Arc::clone(notify) });
+    /// Subscribes at `peer`. `notify` fires when the replica confirms or refuses, and at each
+    /// commit.
+    pub fn join(
+        &self,
+        peer: NodeId,
+        watched: WireWatched<'static>,
+        notify: &Arc<Notify>,
+    ) -> Subscriber {
+        let state = Arc::new(SubscriberState {
+            flags: Mutex::default(),
+            notify: Arc::clone(notify),
+        });
         let mut table = self.lock();
         let (waiter, effect) = table.subscriptions.join(peer, watched.clone());
         table.waiters.insert(waiter, Arc::clone(&state));
@@ -68,7 +81,12 @@ impl RemoteSubscriptions {
             Some(effect) => self.run([effect]),
             None => {}
         }
-        Subscriber { peer, waiter, state, owner: self.clone() }
+        Subscriber {
+            peer,
+            waiter,
+            state,
+            owner: self.clone(),
+        }
     }
 
     /// A replica signalled a commit.
@@ -83,14 +101,20 @@ impl RemoteSubscriptions {
         self.run(effects);
     }
 
-    /// Runs as its own task, because other pollers may share the subscription after the first one has gone.
+    /// Runs as its own task, because other pollers may share the subscription after the first one
+    /// has gone.
     fn subscribe(&self, peer: NodeId, poll: u64, watched: WireWatched<'static>) {
         let body = Bytes::from(Message::Subscribe { poll, watched }.encode());
         let deadline = Duration::from_millis(SUBSCRIBE_TIMEOUT_MS);
-        let answer = self.peers.request(peer, Link::Request, Subsystem::Replication, body, deadline);
+        let answer =
+            self.peers
+                .request(peer, Link::Request, Subsystem::Replication, body, deadline);
         let owner = self.clone();
         self.runtime.spawn(async move {
-            let answer = answer.await.ok().and_then(|body| SubscribeAnswer::decode(&body).ok());
+            let answer = answer
+                .await
+                .ok()
+                .and_then(|body| SubscribeAnswer::decode(&body).ok());
             // A replica that may not vote may miss acknowledged writes.
             let is_subscribed = answer == Some(SubscribeAnswer::Subscribed { may_vote: true });
             let effects = owner.lock().subscriptions.answered(poll, is_subscribed);
@@ -110,9 +134,17 @@ impl RemoteSubscriptions {
     fn run(&self, effects: impl IntoIterator<Item = Effect>) {
         for effect in effects {
             match effect {
-                Effect::Subscribed(waiter) => self.update(waiter, |flags| flags.is_subscribed = true),
+                Effect::Subscribed(waiter) => {
+                    self.update(waiter, |flags| flags.is_subscribed = true)
+                }
                 Effect::Wake(waiter, hash) => {
-                    self.update(waiter, |flags| *flags = Flags { is_signalled: true, hash, ..*flags });
+                    self.update(waiter, |flags| {
+                        *flags = Flags {
+                            is_signalled: true,
+                            hash,
+                            ..*flags
+                        }
+                    });
                 }
                 Effect::Lost(waiter) => self.update(waiter, |flags| flags.is_lost = true),
                 Effect::Unsubscribe { peer, poll } => self.unsubscribe(peer, poll),
@@ -231,7 +263,11 @@ pub struct Subscriptions {
 
 impl Subscriptions {
     /// Adds a poller that waits for commits at `peer`.
-    pub fn join(&mut self, peer: NodeId, watched: WireWatched<'static>) -> (Waiter, Option<Effect>) {
+    pub fn join(
+        &mut self,
+        peer: NodeId,
+        watched: WireWatched<'static>,
+    ) -> (Waiter, Option<Effect>) {
         let waiter = Waiter(self.next_waiter);
         self.next_waiter += 1;
         let target = (peer, watched);
@@ -240,12 +276,22 @@ impl Subscriptions {
         self.of_waiter.insert(waiter, poll);
         if let Some(shared) = self.shared.get_mut(&poll) {
             shared.waiters.insert(waiter);
-            return (waiter, shared.is_subscribed.then_some(Effect::Subscribed(waiter)));
+            return (
+                waiter,
+                shared.is_subscribed.then_some(Effect::Subscribed(waiter)),
+            );
         }
         self.next_poll += 1;
         self.by_target.insert(target.clone(), poll);
         let waiters = BTreeSet::from([waiter]);
-        self.shared.insert(poll, Shared { target, is_subscribed: false, waiters });
+        self.shared.insert(
+            poll,
+            Shared {
+                target,
+                is_subscribed: false,
+                waiters,
+            },
+        );
         (waiter, Some(Effect::Subscribe { peer, poll }))
     }
 
@@ -254,14 +300,24 @@ impl Subscriptions {
         if !is_subscribed {
             return self.end(poll);
         }
-        let Some(shared) = self.shared.get_mut(&poll) else { return Vec::new() };
+        let Some(shared) = self.shared.get_mut(&poll) else {
+            return Vec::new();
+        };
         shared.is_subscribed = true;
-        shared.waiters.iter().copied().map(Effect::Subscribed).collect()
+        shared
+            .waiters
+            .iter()
+            .copied()
+            .map(Effect::Subscribed)
+            .collect()
     }
 
     /// A replica signalled a commit.
     pub fn signalled(&self, peer: NodeId, poll: u64, hash: Option<u64>) -> Vec<Effect> {
-        let shared = self.shared.get(&poll).filter(|shared| shared.target.0 == peer);
+        let shared = self
+            .shared
+            .get(&poll)
+            .filter(|shared| shared.target.0 == peer);
         shared
             .into_iter()
             .flat_map(|shared| &shared.waiters)
@@ -271,7 +327,10 @@ impl Subscriptions {
 
     /// The link to a replica was lost, which ends all subscriptions there.
     pub fn link_lost(&mut self, peer: NodeId) -> Vec<Effect> {
-        let lost = self.shared.iter().filter(|(_, shared)| shared.target.0 == peer);
+        let lost = self
+            .shared
+            .iter()
+            .filter(|(_, shared)| shared.target.0 == peer);
         let lost: Vec<u64> = lost.map(|(poll, _)| *poll).collect();
         lost.into_iter().flat_map(|poll| self.end(poll)).collect()
     }
@@ -290,9 +349,14 @@ impl Subscriptions {
     }
 
     fn end(&mut self, poll: u64) -> Vec<Effect> {
-        let Some(shared) = self.shared.remove(&poll) else { return Vec::new() };
+        let Some(shared) = self.shared.remove(&poll) else {
+            return Vec::new();
+        };
         self.by_target.remove(&shared.target);
-        shared.waiters.iter().for_each(|waiter| _ = self.of_waiter.remove(waiter));
+        shared
+            .waiters
+            .iter()
+            .for_each(|waiter| _ = self.of_waiter.remove(waiter));
         shared.waiters.into_iter().map(Effect::Lost).collect()
     }
 }
@@ -306,28 +370,62 @@ mod tests {
     }
 
     fn item(key: &str) -> WireWatched<'static> {
-        WireWatched::Item { partition: [1; 16], sort_key: key.to_owned().into() }
+        WireWatched::Item {
+            partition: [1; 16],
+            sort_key: key.to_owned().into(),
+        }
     }
 
     #[test]
     fn pollers_of_the_same_item_share_one_subscription_at_each_replica() {
         let mut subscriptions = Subscriptions::default();
         let (first, effect) = subscriptions.join(node(1), item("a"));
-        assert_eq!(effect, Some(Effect::Subscribe { peer: node(1), poll: 0 }));
+        assert_eq!(
+            effect,
+            Some(Effect::Subscribe {
+                peer: node(1),
+                poll: 0
+            })
+        );
         let (second, effect) = subscriptions.join(node(1), item("a"));
-        assert_eq!(effect, None, "the answer to the first is the answer to both");
-        assert_eq!(subscriptions.answered(0, true), [Effect::Subscribed(first), Effect::Subscribed(second)]);
+        assert_eq!(
+            effect, None,
+            "the answer to the first is the answer to both"
+        );
+        assert_eq!(
+            subscriptions.answered(0, true),
+            [Effect::Subscribed(first), Effect::Subscribed(second)]
+        );
         let (third, effect) = subscriptions.join(node(1), item("a"));
         assert_eq!(effect, Some(Effect::Subscribed(third)));
         let (_, effect) = subscriptions.join(node(2), item("a"));
-        assert_eq!(effect, Some(Effect::Subscribe { peer: node(2), poll: 1 }));
+        assert_eq!(
+            effect,
+            Some(Effect::Subscribe {
+                peer: node(2),
+                poll: 1
+            })
+        );
         assert_eq!(
             subscriptions.signalled(node(1), 0, Some(7)),
             [first, second, third].map(|waiter| Effect::Wake(waiter, Some(7)))
         );
-        assert_eq!(subscriptions.signalled(node(2), 0, None), [], "a number is the replica's own");
-        assert_eq!((subscriptions.leave(first), subscriptions.leave(second)), (None, None));
-        assert_eq!(subscriptions.leave(third), Some(Effect::Unsubscribe { peer: node(1), poll: 0 }));
+        assert_eq!(
+            subscriptions.signalled(node(2), 0, None),
+            [],
+            "a number is the replica's own"
+        );
+        assert_eq!(
+            (subscriptions.leave(first), subscriptions.leave(second)),
+            (None, None)
+        );
+        assert_eq!(
+            subscriptions.leave(third),
+            Some(Effect::Unsubscribe {
+                peer: node(1),
+                poll: 0
+            })
+        );
         assert_eq!(subscriptions.signalled(node(1), 0, None), []);
     }
 
@@ -340,9 +438,19 @@ mod tests {
         assert_eq!(subscriptions.answered(1, false), [Effect::Lost(second)]);
         assert_eq!(subscriptions.link_lost(node(2)), []);
         assert_eq!(subscriptions.link_lost(node(1)), [Effect::Lost(first)]);
-        assert_eq!(subscriptions.answered(0, true), [], "a late answer has no waiter");
+        assert_eq!(
+            subscriptions.answered(0, true),
+            [],
+            "a late answer has no waiter"
+        );
         assert_eq!(subscriptions.leave(first), None);
         let (_, effect) = subscriptions.join(node(1), item("a"));
-        assert_eq!(effect, Some(Effect::Subscribe { peer: node(1), poll: 2 }));
+        assert_eq!(
+            effect,
+            Some(Effect::Subscribe {
+                peer: node(1),
+                poll: 2
+            })
+        );
     }
 }

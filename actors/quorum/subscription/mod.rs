@@ -38,7 +38,8 @@ pub struct QuorumSubscription {
 
 #[derive(Clone, Copy)]
 struct Extension {
-    /// A failure is not reported earlier, or a replica that keeps refusing would keep the poller busy.
+    /// A failure is not reported earlier, or a replica that keeps refusing would keep the poller
+    /// busy.
     retry_at: Instant,
     is_refused_locally: bool,
 }
@@ -71,7 +72,10 @@ impl QuorumSubscription {
     pub async fn extend(&mut self, router: &Router, watched: &Watched, readers: &[NodeId]) {
         let is_subscribed_at = |node| {
             (node == router.node() && self.local.is_some())
-                || self.remote.iter().any(|subscriber| subscriber.peer() == node)
+                || self
+                    .remote
+                    .iter()
+                    .any(|subscriber| subscriber.peer() == node)
         };
         let read_quorum = router.layout().read_set(watched.shard()).read_quorum;
         let missing = missing_subscriptions(readers, read_quorum, is_subscribed_at);
@@ -79,18 +83,25 @@ impl QuorumSubscription {
         if missing.is_empty() || self.is_lost() {
             return;
         }
-        let retry_at = Instant::from_std(monotonic_now()) + Duration::from_millis(RESUBSCRIBE_PAUSE_MS);
-        self.extension = Some(Extension { retry_at, is_refused_locally: false });
+        let retry_at =
+            Instant::from_std(monotonic_now()) + Duration::from_millis(RESUBSCRIBE_PAUSE_MS);
+        self.extension = Some(Extension {
+            retry_at,
+            is_refused_locally: false,
+        });
         for node in missing {
             // Boxed, so that a waiting poll does not carry the memory for it.
             if !matches!(Box::pin(self.join(router, watched, node)).await, Ok(true)) {
-                self.extension = Some(Extension { retry_at, is_refused_locally: true });
+                self.extension = Some(Extension {
+                    retry_at,
+                    is_refused_locally: true,
+                });
             }
         }
     }
 
-    /// Waits for the next reason to read again. Returns at once if there has been one since the last call. Cancelling it
-    /// loses nothing.
+    /// Waits for the next reason to read again. Returns at once if there has been one since the
+    /// last call. Cancelling it loses nothing.
     pub async fn wait(&mut self) -> WakeReason {
         if std::mem::take(&mut self.has_peeked) && !self.is_lost() {
             return WakeReason::Signalled;
@@ -98,8 +109,8 @@ impl QuorumSubscription {
         self.next_reason().await
     }
 
-    /// Resolves once the signals prove this node's state of the item, and `render` accepts that. The signals are left to
-    /// [`QuorumSubscription::wait`] too.
+    /// Resolves once the signals prove this node's state of the item, and `render` accepts that.
+    /// The signals are left to [`QuorumSubscription::wait`] too.
     pub async fn proven<T>(
         &mut self,
         router: &Router,
@@ -108,8 +119,10 @@ impl QuorumSubscription {
         render: impl Fn(&Item<'_>) -> Option<T>,
     ) -> T {
         while self.is_result_held_here {
-            let signalled =
-                self.remote.iter().filter_map(|subscriber| Some((subscriber.peer(), subscriber.hash()?)));
+            let signalled = self
+                .remote
+                .iter()
+                .filter_map(|subscriber| Some((subscriber.peer(), subscriber.hash()?)));
             let signalled: BTreeMap<NodeId, u64> = signalled.collect();
             if !signalled.is_empty() {
                 let layout = router.layout();
@@ -135,7 +148,8 @@ impl QuorumSubscription {
         std::future::pending().await
     }
 
-    /// Records the end of a read of an item. Earlier signals prove nothing from now on, so none is older than one read.
+    /// Records the end of a read of an item. Earlier signals prove nothing from now on, so none is
+    /// older than one read.
     pub fn has_read(&mut self, is_result_held_here: bool) {
         self.is_result_held_here = is_result_held_here;
         self.remote.iter().for_each(Subscriber::forget_hash);
@@ -154,7 +168,12 @@ impl QuorumSubscription {
                 return WakeReason::Signalled;
             }
             // No short circuit: every signal is consumed.
-            if self.remote.iter().map(Subscriber::take_signal).fold(false, |any, signal| any | signal) {
+            if self
+                .remote
+                .iter()
+                .map(Subscriber::take_signal)
+                .fold(false, |any, signal| any | signal)
+            {
                 return WakeReason::Signalled;
             }
             match &self.local {
@@ -170,14 +189,25 @@ impl QuorumSubscription {
 
     fn is_lost(&self) -> bool {
         self.remote.iter().any(Subscriber::is_lost)
-            || self.extension.is_some_and(|extension| extension.is_refused_locally)
+            || self
+                .extension
+                .is_some_and(|extension| extension.is_refused_locally)
     }
 
-    /// Asks one replica for a subscription, without waiting for another node. `false` if it is this node's replica, and
-    /// that may not vote.
-    async fn join(&mut self, router: &Router, watched: &Watched, node: NodeId) -> Result<bool, ReadError> {
+    /// Asks one replica for a subscription, without waiting for another node. `false` if it is this
+    /// node's replica, and that may not vote.
+    async fn join(
+        &mut self,
+        router: &Router,
+        watched: &Watched,
+        node: NodeId,
+    ) -> Result<bool, ReadError> {
         if node != router.node() {
-            self.remote.push(router.subscriptions().join(node, WireWatched::of(watched), &self.notify));
+            self.remote.push(router.subscriptions().join(
+                node,
+                WireWatched::of(watched),
+                &self.notify,
+            ));
         } else if router.shards().may_read(watched.shard()) {
             self.local = Some(router.shards().subscribe(watched.clone()).await?);
         } else {
@@ -195,14 +225,22 @@ impl QuorumSubscription {
         quorum: usize,
     ) -> Result<(), ReadError> {
         let links = router.peers().links();
-        let transit: Duration = candidates.iter().filter_map(|node| Some(links.get(node)?.transit())).sum();
+        let transit: Duration = candidates
+            .iter()
+            .filter_map(|node| Some(links.get(node)?.transit()))
+            .sum();
         let timeout = Duration::from_millis(SUBSCRIBE_TIMEOUT_MS) + transit;
         let mut deadline = std::pin::pin!(tokio::time::sleep(timeout));
         let mut candidates = candidates.into_iter();
         loop {
             self.remote.retain(|subscriber| !subscriber.is_lost());
             while usize::from(self.local.is_some()) + self.remote.len() < quorum {
-                self.join(router, watched, candidates.next().ok_or(ReadError::Unavailable)?).await?;
+                self.join(
+                    router,
+                    watched,
+                    candidates.next().ok_or(ReadError::Unavailable)?,
+                )
+                .await?;
             }
             if self.remote.iter().all(Subscriber::is_subscribed) {
                 return Ok(());

@@ -20,16 +20,30 @@ fn a_poll_subscribes_until_a_read_quorum_is_both_read_and_subscribed() {
 fn signals_prove_a_state_only_with_a_write_quorum_of_every_live_version() {
     let node = |number: u8| NodeId([number; 32]);
     let set = |nodes: &[u8]| {
-        ReplicaSet::new(&Vec::from_iter(nodes.iter().copied().map(node)), Consistency::Consistent)
+        ReplicaSet::new(
+            &Vec::from_iter(nodes.iter().copied().map(node)),
+            Consistency::Consistent,
+        )
     };
     let proves = |sets: &[&[u8]], signalled: &[(u8, u64)]| {
         let sets: Vec<_> = sets.iter().copied().map(set).collect();
-        is_proven(node(1), 7, &signalled.iter().map(|(from, hash)| (node(*from), *hash)).collect(), &sets)
+        is_proven(
+            node(1),
+            7,
+            &signalled
+                .iter()
+                .map(|(from, hash)| (node(*from), *hash))
+                .collect(),
+            &sets,
+        )
     };
     assert!(proves(&[&[1, 2, 3]], &[(2, 7)]));
     assert!(!proves(&[&[1, 2, 3]], &[(2, 6), (3, 6)]), "another state");
     assert!(!proves(&[&[1, 2, 3]], &[(4, 7)]), "a former replica");
     assert!(!proves(&[&[1, 2, 3, 4]], &[(2, 7)]), "a read quorum");
-    assert!(!proves(&[&[1, 2, 3], &[1, 3, 4]], &[(2, 7)]), "the next version lacks it");
+    assert!(
+        !proves(&[&[1, 2, 3], &[1, 3, 4]], &[(2, 7)]),
+        "the next version lacks it"
+    );
     assert!(proves(&[&[1, 2, 3], &[1, 3, 4]], &[(3, 7)]));
 }

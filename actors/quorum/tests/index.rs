@@ -27,7 +27,10 @@ fn partitions(replica: &Replica) -> Vec<CountedPartition> {
 }
 
 fn sets(nodes: usize, quorum: usize) -> ReadSets {
-    ReadSets { sets: vec![((0..nodes).map(node).collect(), quorum)], by_shard: vec![0; SHARD_COUNT] }
+    ReadSets {
+        sets: vec![((0..nodes).map(node).collect(), quorum)],
+        by_shard: vec![0; SHARD_COUNT],
+    }
 }
 
 /// The listed partitions, and the first one that was left out.
@@ -43,7 +46,13 @@ fn list(
     mut lost: usize,
 ) -> Option<Listed> {
     let nodes = (0..replicas.len()).map(node).collect();
-    let mut read = IndexRead::new(BUCKET, sets(replicas.len(), quorum), nodes, range.clone(), limit);
+    let mut read = IndexRead::new(
+        BUCKET,
+        sets(replicas.len(), quorum),
+        nodes,
+        range.clone(),
+        limit,
+    );
     let mut returned = Vec::new();
     loop {
         match read.proceed() {
@@ -61,21 +70,36 @@ fn list(
                     }
                     rows.truncate(rows_max);
                     let upto = rows.get(rows_max - 1).map(|row| row.key.clone());
-                    read.page(node, PartitionsPage { rows, upto, voteless: BTreeSet::new() });
+                    read.page(
+                        node,
+                        PartitionsPage {
+                            rows,
+                            upto,
+                            voteless: BTreeSet::new(),
+                        },
+                    );
                 }
             }
             IndexStep::Count(key, nodes) => {
                 let outlined = |node: &NodeId| {
                     let replica = &replicas[usize::from(node.0[0])];
                     let mut replica = replica.clone();
-                    replica.items =
-                        replica.items.iter().map(|(key, item)| (key.clone(), outline(item))).collect();
+                    replica.items = replica
+                        .items
+                        .iter()
+                        .map(|(key, item)| (key.clone(), outline(item)))
+                        .collect();
                     replica
                 };
                 let outlines: Vec<Replica> = nodes.iter().map(outlined).collect();
-                let pages = outlines.iter().map(|replica| replica.page(&|wanted| wanted == key, false, 9));
+                let pages = outlines
+                    .iter()
+                    .map(|replica| replica.page(&|wanted| wanted == key, false, 9));
                 let merged = merge_pages(pages.collect::<Vec<ReplicaPage<'_>>>(), false);
-                let counters = merged.items.first().map(|(_, item)| counters_of_outline(item));
+                let counters = merged
+                    .items
+                    .first()
+                    .map(|(_, item)| counters_of_outline(item));
                 read.counted(key, counters.unwrap_or_default());
             }
             IndexStep::Emit(key, counters, _) => returned.push((key, counters)),
@@ -87,9 +111,12 @@ fn list(
 
 fn expected(replicas: &[Replica], range: &KeyRange, limit: Option<u64>) -> Listed {
     let joined: BTreeMap<_, _> = joined(replicas);
-    let counted = joined.into_iter().map(|(key, item)| (key, PartitionCounters::of(&item)));
-    let mut rows: Vec<_> =
-        counted.filter(|(key, counters)| counters.entries > 0 && range.contains(key)).collect();
+    let counted = joined
+        .into_iter()
+        .map(|(key, item)| (key, PartitionCounters::of(&item)));
+    let mut rows: Vec<_> = counted
+        .filter(|(key, counters)| counters.entries > 0 && range.contains(key))
+        .collect();
     if range.descending {
         rows.reverse();
     }
@@ -129,11 +156,21 @@ fn a_shard_without_a_quorum_makes_the_listing_unavailable() {
 #[test]
 fn rows_of_a_node_without_a_vote_are_not_counted() {
     let key = "a".to_owned();
-    let shard = PartitionHash::of(BUCKET, &troupe_base::ids::PartitionKey::new(&key).unwrap()).shard();
-    let mut read = IndexRead::new(BUCKET, sets(3, 2), (0..3).map(node).collect(), KeyRange::all(), None);
+    let shard =
+        PartitionHash::of(BUCKET, &troupe_base::ids::PartitionKey::new(&key).unwrap()).shard();
+    let mut read = IndexRead::new(
+        BUCKET,
+        sets(3, 2),
+        (0..3).map(node).collect(),
+        KeyRange::all(),
+        None,
+    );
     let row = |entries| CountedPartition {
         key: key.clone(),
-        counters: PartitionCounters { entries, ..PartitionCounters::default() },
+        counters: PartitionCounters {
+            entries,
+            ..PartitionCounters::default()
+        },
         digest: entries,
     };
     let page = |entries, voteless: Option<ShardIndex>| PartitionsPage {
@@ -144,10 +181,15 @@ fn rows_of_a_node_without_a_vote_are_not_counted() {
     assert!(matches!(read.proceed(), IndexStep::Ask(asks) if asks.len() == 2));
     read.page(node(0), page(2, None));
     read.page(node(1), page(1, Some(shard)));
-    let IndexStep::Ask(asks) = read.proceed() else { panic!("a third node is asked") };
+    let IndexStep::Ask(asks) = read.proceed() else {
+        panic!("a third node is asked")
+    };
     assert_eq!(asks, [(node(2), KeyRange::all())]);
     read.page(node(2), page(2, None));
-    assert_eq!(read.proceed(), IndexStep::Emit(key.clone(), row(2).counters, Some(row(2).digest)));
+    assert_eq!(
+        read.proceed(),
+        IndexStep::Emit(key.clone(), row(2).counters, Some(row(2).digest))
+    );
 }
 
 #[test]
@@ -156,10 +198,21 @@ fn an_index_from_one_replica_is_found() {
     let newer = Replica::default();
     let mut replicas = [older, newer];
     let mut item = troupe_causality::Item::empty();
-    let dot = |time| troupe_causality::Dot { writer: troupe_base::ids::WriterId(1), time };
-    item.write(dot(1), &Default::default(), troupe_causality::Value::Bytes(b"v"[..].into()));
+    let dot = |time| troupe_causality::Dot {
+        writer: troupe_base::ids::WriterId(1),
+        time,
+    };
+    item.write(
+        dot(1),
+        &Default::default(),
+        troupe_causality::Value::Bytes(b"v"[..].into()),
+    );
     replicas[0].items.insert("a".into(), item.clone());
-    item.write(dot(2), &Default::default(), troupe_causality::Value::Bytes(b"w"[..].into()));
+    item.write(
+        dot(2),
+        &Default::default(),
+        troupe_causality::Value::Bytes(b"w"[..].into()),
+    );
     replicas[1].items.insert("a".into(), item);
     let range = KeyRange::all();
     turn_on(Some(Mutation::IndexFromOneReplica));
@@ -171,26 +224,66 @@ fn an_index_from_one_replica_is_found() {
 #[test]
 fn a_listing_goes_on_at_the_replicas_of_a_newer_layout_and_ends_if_too_few_may_vote() {
     let mut read = IndexRead::new(BUCKET, sets(1, 1), vec![node(0)], KeyRange::all(), None);
-    let newer = ReadSets { sets: vec![(vec![node(1)], 1)], ..sets(1, 1) };
+    let newer = ReadSets {
+        sets: vec![(vec![node(1)], 1)],
+        ..sets(1, 1)
+    };
     read.move_to(newer, vec![node(1)]);
-    assert_eq!(read.proceed(), IndexStep::Ask(vec![(node(1), KeyRange::all())]));
+    assert_eq!(
+        read.proceed(),
+        IndexStep::Ask(vec![(node(1), KeyRange::all())])
+    );
     read.page(
         node(1),
-        PartitionsPage { rows: Vec::new(), upto: None, voteless: ShardIndex::all().collect() },
+        PartitionsPage {
+            rows: Vec::new(),
+            upto: None,
+            voteless: ShardIndex::all().collect(),
+        },
     );
     assert_eq!(read.proceed(), IndexStep::Unavailable);
 }
 
 #[test]
 fn a_partition_is_listed_if_more_replicas_than_a_quorum_vote_on_it() {
-    let mut read = IndexRead::new(BUCKET, sets(2, 1), vec![node(0), node(1)], KeyRange::all(), None);
-    let shard = PartitionHash::of(BUCKET, &troupe_base::ids::PartitionKey::new("p").unwrap()).shard();
-    let counters = PartitionCounters { entries: 1, ..PartitionCounters::default() };
+    let mut read = IndexRead::new(
+        BUCKET,
+        sets(2, 1),
+        vec![node(0), node(1)],
+        KeyRange::all(),
+        None,
+    );
+    let shard =
+        PartitionHash::of(BUCKET, &troupe_base::ids::PartitionKey::new("p").unwrap()).shard();
+    let counters = PartitionCounters {
+        entries: 1,
+        ..PartitionCounters::default()
+    };
     for at in 0..2 {
-        assert_eq!(read.proceed(), IndexStep::Ask(vec![(node(at), KeyRange::all())]));
-        let voteless = ShardIndex::all().filter(|other| at == 0 && *other != shard).take(1).collect();
-        let rows = vec![CountedPartition { key: "p".to_owned(), counters, digest: 7 }];
-        read.page(node(at), PartitionsPage { rows, upto: None, voteless });
+        assert_eq!(
+            read.proceed(),
+            IndexStep::Ask(vec![(node(at), KeyRange::all())])
+        );
+        let voteless = ShardIndex::all()
+            .filter(|other| at == 0 && *other != shard)
+            .take(1)
+            .collect();
+        let rows = vec![CountedPartition {
+            key: "p".to_owned(),
+            counters,
+            digest: 7,
+        }];
+        read.page(
+            node(at),
+            PartitionsPage {
+                rows,
+                upto: None,
+                voteless,
+            },
+        );
     }
-    assert_eq!(read.proceed(), IndexStep::Emit("p".to_owned(), counters, Some(7)));
+    assert_eq!(
+        read.proceed(),
+        IndexStep::Emit("p".to_owned(), counters, Some(7))
+    );
 }

@@ -15,13 +15,23 @@ fn written(time: u64) -> Item<'static> {
     let mut item = Item::empty();
     for time in 1..=time {
         let context = item.token_context();
-        item.write(Dot { writer: WriterId(1), time }, &context, Value::Bytes(vec![time as u8].into()));
+        item.write(
+            Dot {
+                writer: WriterId(1),
+                time,
+            },
+            &context,
+            Value::Bytes(vec![time as u8].into()),
+        );
     }
     item
 }
 
 fn state(time: u64) -> ReplicaItem {
-    ReplicaItem { item: written(time), clock: Context::empty() }
+    ReplicaItem {
+        item: written(time),
+        clock: Context::empty(),
+    }
 }
 
 fn set(nodes: &[u8]) -> ReplicaSet {
@@ -30,38 +40,62 @@ fn set(nodes: &[u8]) -> ReplicaSet {
 }
 
 fn started() -> (ItemRead, Vec<Effect>) {
-    ItemRead::start(vec![node(1), node(2), node(3)], &set(&[1, 2, 3]), Vec::new())
+    ItemRead::start(
+        vec![node(1), node(2), node(3)],
+        &set(&[1, 2, 3]),
+        Vec::new(),
+    )
 }
 
 /// The effects of a read at three replicas: those of the start, then those of each event.
 fn check(events: Vec<Event>, expected: &[&[Effect]]) {
     let (mut read, first) = started();
-    let effects: Vec<_> =
-        std::iter::once(first).chain(events.into_iter().map(|event| read.step(event))).collect();
+    let effects: Vec<_> = std::iter::once(first)
+        .chain(events.into_iter().map(|event| read.step(event)))
+        .collect();
     assert_eq!(effects, expected);
 }
 
-const START: fn() -> [Effect; 3] = || [Effect::AskState(node(1)), Effect::AskHash(node(2)), Effect::Hedge];
+const START: fn() -> [Effect; 3] = || {
+    [
+        Effect::AskState(node(1)),
+        Effect::AskHash(node(2)),
+        Effect::Hedge,
+    ]
+};
 
-/// A poll trusts the later states of such a replica, and a signal that is late must not vouch for an older one.
+/// A poll trusts the later states of such a replica, and a signal that is late must not vouch for
+/// an older one.
 #[test]
 fn a_replica_that_was_behind_has_not_returned_the_answer() {
     let (mut read, _) = started();
     assert!(!read.is_answer_of(node(1)));
     read.step(Event::State(node(1), state(1)));
     read.step(Event::State(node(2), state(2)));
-    assert_eq!(read.step(Event::Repaired(node(1), true)), [Effect::Answer(written(2))]);
-    assert_eq!([1, 2, 3].map(|number| read.is_answer_of(node(number))), [false, true, false]);
+    assert_eq!(
+        read.step(Event::Repaired(node(1), true)),
+        [Effect::Answer(written(2))]
+    );
+    assert_eq!(
+        [1, 2, 3].map(|number| read.is_answer_of(node(number))),
+        [false, true, false]
+    );
 }
 
 #[test]
 fn equal_replicas_answer_with_one_state_and_one_hash() {
     check(
-        vec![Event::State(node(1), state(1)), Event::Hash(node(2), written(1).state_hash())],
+        vec![
+            Event::State(node(1), state(1)),
+            Event::Hash(node(2), written(1).state_hash()),
+        ],
         &[&START(), &[], &[Effect::Answer(written(1))]],
     );
     check(
-        vec![Event::Hash(node(2), written(1).state_hash()), Event::State(node(1), state(1))],
+        vec![
+            Event::Hash(node(2), written(1).state_hash()),
+            Event::State(node(1), state(1)),
+        ],
         &[&START(), &[], &[Effect::Answer(written(1))]],
     );
 }
@@ -85,8 +119,8 @@ fn a_newer_state_is_fetched_merged_and_repaired_before_the_answer() {
     );
 }
 
-/// Regression: a replica that crashed after sending its hash caused a 503, and one that hung also cost the whole
-/// timeout, although the third replica could have taken the repair.
+/// Regression: a replica that crashed after sending its hash caused a 503, and one that hung also
+/// cost the whole timeout, although the third replica could have taken the repair.
 #[test]
 fn a_replica_that_does_not_merge_soon_is_stood_in_for_by_another() {
     let until_the_repair = || {
@@ -102,15 +136,24 @@ fn a_replica_that_does_not_merge_soon_is_stood_in_for_by_another() {
         let mut read = until_the_repair();
         assert_eq!(read.step(sign.clone()), at_the_third, "{sign:?}");
         assert_eq!(read.step(Event::Late), [], "one stands in at a time");
-        assert_eq!(read.step(Event::Repaired(node(3), true)), [Effect::Answer(written(2))], "{sign:?}");
+        assert_eq!(
+            read.step(Event::Repaired(node(3), true)),
+            [Effect::Answer(written(2))],
+            "{sign:?}"
+        );
     }
     let mut read = until_the_repair();
     assert_eq!(read.step(Event::Repaired(node(1), false)), at_the_third);
-    assert_eq!(read.step(Event::Repaired(node(3), false)), [Effect::Unavailable], "too few hold it");
+    assert_eq!(
+        read.step(Event::Repaired(node(3), false)),
+        [Effect::Unavailable],
+        "too few hold it"
+    );
 }
 
-/// Node 1 holds an unacknowledged write, and a read has copied it to node 2. The next layout version has nodes 2, 4 and
-/// 5, which synced earlier. A read by that version must not return an older state.
+/// Node 1 holds an unacknowledged write, and a read has copied it to node 2. The next layout
+/// version has nodes 2, 4 and 5, which synced earlier. A read by that version must not return an
+/// older state.
 fn read_while_the_layout_changes() -> (ItemRead, Vec<Effect>) {
     let next = vec![set(&[2, 4, 5])];
     let (mut read, _) = ItemRead::start(vec![node(1), node(2), node(3)], &set(&[1, 2, 3]), next);
@@ -122,16 +165,29 @@ fn read_while_the_layout_changes() -> (ItemRead, Vec<Effect>) {
 #[test]
 fn a_state_read_during_a_layout_change_is_on_a_quorum_of_the_next_version() {
     let (mut read, effects) = read_while_the_layout_changes();
-    assert_eq!(effects, [Effect::Repair(vec![node(4), node(5)], written(1))]);
+    assert_eq!(
+        effects,
+        [Effect::Repair(vec![node(4), node(5)], written(1))]
+    );
     assert_eq!(read.step(Event::Repaired(node(4), false)), []);
-    assert_eq!(read.step(Event::Repaired(node(5), true)), [Effect::Answer(written(1))]);
+    assert_eq!(
+        read.step(Event::Repaired(node(5), true)),
+        [Effect::Answer(written(1))]
+    );
     let (mut read, _) = read_while_the_layout_changes();
     assert_eq!(read.step(Event::Repaired(node(4), false)), []);
-    assert_eq!(read.step(Event::Repaired(node(5), false)), [Effect::Unavailable]);
+    assert_eq!(
+        read.step(Event::Repaired(node(5), false)),
+        [Effect::Unavailable]
+    );
     turn_on(Some(Mutation::ReturnedBeforeTheNextVersionHoldsIt));
     let (_, hasty) = read_while_the_layout_changes();
     turn_on(None);
-    assert_eq!(hasty, [Effect::Answer(written(1))], "nodes 4 and 5 are a quorum, and lack it");
+    assert_eq!(
+        hasty,
+        [Effect::Answer(written(1))],
+        "nodes 4 and 5 are a quorum, and lack it"
+    );
 }
 
 #[test]
@@ -194,7 +250,11 @@ fn a_replica_without_an_answer_or_a_vote_is_replaced() {
 fn too_few_replicas_are_no_answer() {
     check(
         vec![Event::Failed(node(1)), Event::Failed(node(2))],
-        &[&START(), &[Effect::AskHash(node(3))], &[Effect::Unavailable]],
+        &[
+            &START(),
+            &[Effect::AskHash(node(3))],
+            &[Effect::Unavailable],
+        ],
     );
     let (_, effects) = ItemRead::start(vec![node(1)], &set(&[1, 2, 3]), Vec::new());
     assert_eq!(effects, [Effect::AskState(node(1)), Effect::Unavailable]);
@@ -205,37 +265,69 @@ fn one_replica_is_enough_in_a_mode_in_which_reads_may_miss_writes() {
     let degraded = ReplicaSet::new(&[node(1), node(2), node(3)], Consistency::Degraded);
     let (mut read, effects) = ItemRead::start(vec![node(1), node(2)], &degraded, Vec::new());
     assert_eq!(effects, [Effect::AskState(node(1)), Effect::Hedge]);
-    assert_eq!(read.step(Event::State(node(1), state(1))), [Effect::Answer(written(1))]);
+    assert_eq!(
+        read.step(Event::State(node(1), state(1))),
+        [Effect::Answer(written(1))]
+    );
 }
 
-/// With two replicas a read needs one and a write both. The other replica may be read next, so it must hold the result.
+/// With two replicas a read needs one and a write both. The other replica may be read next, so it
+/// must hold the result.
 #[test]
 fn both_of_two_reachable_replicas_hold_the_result_of_a_read() {
-    let both = [Effect::AskState(node(1)), Effect::AskHash(node(2)), Effect::Hedge];
+    let both = [
+        Effect::AskState(node(1)),
+        Effect::AskHash(node(2)),
+        Effect::Hedge,
+    ];
     let begin = |candidates| ItemRead::start(candidates, &set(&[1, 2]), Vec::new());
     let (mut read, effects) = begin(vec![node(1), node(2)]);
     assert_eq!(effects, both);
     assert_eq!(read.step(Event::State(node(1), state(2))), []);
-    assert_eq!(read.step(Event::Hash(node(2), written(1).state_hash())), [Effect::AskState(node(2))]);
+    assert_eq!(
+        read.step(Event::Hash(node(2), written(1).state_hash())),
+        [Effect::AskState(node(2))]
+    );
     let repair = [Effect::Repair(vec![node(2)], written(2))];
     assert_eq!(read.step(Event::State(node(2), state(1))), repair);
     let mut refused = read.clone();
-    assert_eq!(read.step(Event::Repaired(node(2), true)), [Effect::Answer(written(2))]);
+    assert_eq!(
+        read.step(Event::Repaired(node(2), true)),
+        [Effect::Answer(written(2))]
+    );
     // It holds every write that was acknowledged all the same.
-    assert_eq!(refused.step(Event::Repaired(node(2), false)), [Effect::Answer(written(2))]);
+    assert_eq!(
+        refused.step(Event::Repaired(node(2), false)),
+        [Effect::Answer(written(2))]
+    );
 
     let (mut read, _) = begin(vec![node(1), node(2)]);
     assert_eq!(read.step(Event::State(node(1), state(2))), []);
-    assert_eq!(read.step(Event::Failed(node(2))), [Effect::Answer(written(2))], "it ended meanwhile");
+    assert_eq!(
+        read.step(Event::Failed(node(2))),
+        [Effect::Answer(written(2))],
+        "it ended meanwhile"
+    );
     let (mut read, effects) = begin(vec![node(2)]);
-    assert_eq!(effects, [Effect::AskState(node(2)), Effect::Hedge], "node 1 cannot be reached");
-    assert_eq!(read.step(Event::State(node(2), state(1))), [Effect::Answer(written(1))]);
+    assert_eq!(
+        effects,
+        [Effect::AskState(node(2)), Effect::Hedge],
+        "node 1 cannot be reached"
+    );
+    assert_eq!(
+        read.step(Event::State(node(2), state(1))),
+        [Effect::Answer(written(1))]
+    );
     assert_eq!(begin(Vec::new()).1, [Effect::Unavailable]);
 
     turn_on(Some(Mutation::RepairedOnAReadQuorum));
     let (_, hasty) = begin(vec![node(1), node(2)]);
     turn_on(None);
-    assert_eq!(hasty, [Effect::AskState(node(1)), Effect::Hedge], "the next read may be of node 2 alone");
+    assert_eq!(
+        hasty,
+        [Effect::AskState(node(1)), Effect::Hedge],
+        "the next read may be of node 2 alone"
+    );
 }
 
 /// Of four replicas two are enough for a read, and any three meet them.
@@ -243,20 +335,39 @@ fn both_of_two_reachable_replicas_hold_the_result_of_a_read() {
 fn of_four_replicas_a_read_goes_on_with_two() {
     let all = vec![node(1), node(2), node(3), node(4)];
     let (mut read, effects) = ItemRead::start(all, &set(&[1, 2, 3, 4]), Vec::new());
-    assert_eq!(effects.len(), 4, "a state, two hashes, and a look at the time");
-    assert_eq!(read.step(Event::Failed(node(2))), [Effect::AskHash(node(4))]);
+    assert_eq!(
+        effects.len(),
+        4,
+        "a state, two hashes, and a look at the time"
+    );
+    assert_eq!(
+        read.step(Event::Failed(node(2))),
+        [Effect::AskHash(node(4))]
+    );
     assert_eq!(read.step(Event::Failed(node(3))), []);
     assert_eq!(read.step(Event::State(node(1), state(1))), []);
     let mut alone = read.clone();
-    assert_eq!(read.step(Event::Hash(node(4), written(1).state_hash())), [Effect::Answer(written(1))]);
+    assert_eq!(
+        read.step(Event::Hash(node(4), written(1).state_hash())),
+        [Effect::Answer(written(1))]
+    );
     assert_eq!(alone.step(Event::Failed(node(4))), [Effect::Unavailable]);
 }
 
 #[test]
 fn an_item_that_nobody_holds_is_answered_as_empty() {
     let (mut read, _) = started();
-    read.step(Event::State(node(1), ReplicaItem { item: Item::empty(), clock: Context::empty() }));
-    assert_eq!(read.step(Event::Hash(node(2), 0)), [Effect::Answer(Item::empty())]);
+    read.step(Event::State(
+        node(1),
+        ReplicaItem {
+            item: Item::empty(),
+            clock: Context::empty(),
+        },
+    ));
+    assert_eq!(
+        read.step(Event::Hash(node(2), 0)),
+        [Effect::Answer(Item::empty())]
+    );
 }
 
 /// Runs a read of `key` to its end, the events in the order that `picks` chooses.
@@ -268,7 +379,11 @@ fn run(
     lost: usize,
 ) -> (Option<Item<'static>>, usize) {
     let nodes: Vec<NodeId> = (0..replicas.len()).map(|at| node(at as u8)).collect();
-    let set = ReplicaSet { read_quorum: quorum, repair_quorum: quorum, ..set(&[]) };
+    let set = ReplicaSet {
+        read_quorum: quorum,
+        repair_quorum: quorum,
+        ..set(&[])
+    };
     let replica = |asked: &NodeId| &replicas[usize::from(asked.0[0])];
     let (mut read, mut effects) = ItemRead::start(nodes, &set, Vec::new());
     let mut pending = Vec::new();
@@ -281,9 +396,14 @@ fn run(
                     lost -= 1;
                     pending.push(Event::Failed(node));
                 }
-                Effect::AskState(node) => pending.push(Event::State(node, replica(&node).state(key))),
+                Effect::AskState(node) => {
+                    pending.push(Event::State(node, replica(&node).state(key)))
+                }
                 Effect::AskHash(node) => {
-                    pending.push(Event::Hash(node, replica(&node).state(key).item.state_hash()));
+                    pending.push(Event::Hash(
+                        node,
+                        replica(&node).state(key).item.state_hash(),
+                    ));
                 }
                 Effect::Hedge => pending.push(Event::Late),
                 Effect::Repair(replicas, _) => {
@@ -337,7 +457,10 @@ proptest! {
 
 #[test]
 fn an_item_read_from_one_replica_or_merged_without_the_clock_is_found() {
-    let stale = Replica { items: [("a".to_owned(), written(1))].into(), ..Replica::default() };
+    let stale = Replica {
+        items: [("a".to_owned(), written(1))].into(),
+        ..Replica::default()
+    };
     let mut newer = Replica::default();
     newer.clock.raise(WriterId(1), 1);
     let replicas = [stale, newer];
@@ -353,15 +476,28 @@ fn an_item_read_from_one_replica_or_merged_without_the_clock_is_found() {
 #[test]
 fn only_one_replica_is_added_for_lateness_and_the_readers_are_those_that_the_answer_includes() {
     let (mut read, _) = ItemRead::start((1..=4).map(node).collect(), &set(&[1, 2, 3]), Vec::new());
-    assert_eq!([read.step(Event::Late), read.step(Event::Late)], [vec![Effect::AskHash(node(3))], vec![]]);
+    assert_eq!(
+        [read.step(Event::Late), read.step(Event::Late)],
+        [vec![Effect::AskHash(node(3))], vec![]]
+    );
     read.step(Event::State(node(1), state(1)));
-    assert_eq!(read.step(Event::Hash(node(3), written(1).state_hash())), [Effect::Answer(written(1))]);
+    assert_eq!(
+        read.step(Event::Hash(node(3), written(1).state_hash())),
+        [Effect::Answer(written(1))]
+    );
     assert_eq!(read.readers(), [node(1), node(3)]);
 }
 
 #[test]
 fn a_state_that_the_next_version_holds_already_is_answered_without_a_repair() {
-    let (mut read, _) = ItemRead::start(vec![node(1), node(2)], &set(&[1, 2, 3]), vec![set(&[1, 2, 4])]);
+    let (mut read, _) = ItemRead::start(
+        vec![node(1), node(2)],
+        &set(&[1, 2, 3]),
+        vec![set(&[1, 2, 4])],
+    );
     read.step(Event::State(node(1), state(1)));
-    assert_eq!(read.step(Event::Hash(node(2), written(1).state_hash())), [Effect::Answer(written(1))]);
+    assert_eq!(
+        read.step(Event::Hash(node(2), written(1).state_hash())),
+        [Effect::Answer(written(1))]
+    );
 }

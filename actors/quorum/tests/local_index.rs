@@ -22,7 +22,10 @@ fn read(
                 }
                 rows.truncate(rows_max);
                 let upto = rows.get(rows_max - 1).map(|key| (*key).clone());
-                let rows = rows.into_iter().map(|key| (key.clone(), state(key))).collect();
+                let rows = rows
+                    .into_iter()
+                    .map(|key| (key.clone(), state(key)))
+                    .collect();
                 reader.page(IndexPage { rows, upto });
             }
             LocalIndexStep::Emit(key, _) => returned.push(key),
@@ -35,7 +38,10 @@ fn read(
 fn state(key: &str) -> PartitionState {
     let entries = u64::from(!key.ends_with('0'));
     PartitionState {
-        counters: PartitionCounters { entries, ..PartitionCounters::default() },
+        counters: PartitionCounters {
+            entries,
+            ..PartitionCounters::default()
+        },
         ..PartitionState::default()
     }
 }

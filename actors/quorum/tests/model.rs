@@ -1,4 +1,5 @@
-//! Random replicas of a partition: they take writes, receive some of each other's, and sometimes run anti-entropy.
+//! Random replicas of a partition: they take writes, receive some of each other's, and sometimes
+//! run anti-entropy.
 
 use crate::item_read::core::ReplicaItem;
 use crate::page::items::SourcePage;
@@ -19,7 +20,10 @@ pub(super) struct Replica {
 impl Replica {
     pub(super) fn state(&self, key: &str) -> ReplicaItem {
         let item = self.items.get(key).cloned().unwrap_or_default();
-        ReplicaItem { item, clock: self.clock.clone() }
+        ReplicaItem {
+            item,
+            clock: self.clock.clone(),
+        }
     }
 
     fn filled(&self, key: &str) -> Item<'static> {
@@ -31,7 +35,9 @@ impl Replica {
     fn store(&mut self, key: &str, mut item: Item<'static>) {
         item.strip(&self.clock);
         // A tombstone that stands alone may be dropped once the clock covers it.
-        if item.is_empty() || (item.is_tombstone() && item.is_known_to(&self.clock) && key.ends_with('d')) {
+        if item.is_empty()
+            || (item.is_tombstone() && item.is_known_to(&self.clock) && key.ends_with('d'))
+        {
             self.items.remove(key);
         } else {
             self.items.insert(key.to_owned(), item);
@@ -45,10 +51,16 @@ impl Replica {
     }
 
     fn hear_everything(&mut self, other: &Replica) {
-        let keys: BTreeSet<String> = self.items.keys().chain(other.items.keys()).cloned().collect();
+        let keys: BTreeSet<String> = self
+            .items
+            .keys()
+            .chain(other.items.keys())
+            .cloned()
+            .collect();
         keys.iter().for_each(|key| self.hear(other, key));
         self.clock.join(&other.clock);
-        keys.iter().for_each(|key| self.store(key, self.filled(key)));
+        keys.iter()
+            .for_each(|key| self.store(key, self.filled(key)));
     }
 
     /// Up to `items_max` rows of the wanted keys, and how far that is.
@@ -72,9 +84,18 @@ impl Replica {
         items_max: usize,
     ) -> ReplicaPage<'_> {
         let (rows, upto) = self.rows(wanted, is_descending, items_max);
-        let items = rows.into_iter().map(|(key, item)| (Cow::Borrowed(key.as_str()), item.clone())).collect();
-        let page = SourcePage { items, upto: upto.map(|key| Cow::Borrowed(key.as_str())) };
-        ReplicaPage { clock: self.clock.clone(), page }
+        let items = rows
+            .into_iter()
+            .map(|(key, item)| (Cow::Borrowed(key.as_str()), item.clone()))
+            .collect();
+        let page = SourcePage {
+            items,
+            upto: upto.map(|key| Cow::Borrowed(key.as_str())),
+        };
+        ReplicaPage {
+            clock: self.clock.clone(),
+            page,
+        }
     }
 
     pub(super) fn hashes(
@@ -84,14 +105,23 @@ impl Replica {
         items_max: usize,
     ) -> HashPage {
         let (rows, upto) = self.rows(wanted, is_descending, items_max);
-        let rows = rows.into_iter().map(|(key, item)| (key.clone(), item.state_hash())).collect();
-        HashPage { rows, upto: upto.cloned() }
+        let rows = rows
+            .into_iter()
+            .map(|(key, item)| (key.clone(), item.state_hash()))
+            .collect();
+        HashPage {
+            rows,
+            upto: upto.cloned(),
+        }
     }
 }
 
 /// The join of all replicas, which is what a reader must see.
 pub(super) fn joined(replicas: &[Replica]) -> BTreeMap<String, Item<'static>> {
-    let keys: BTreeSet<&String> = replicas.iter().flat_map(|replica| replica.items.keys()).collect();
+    let keys: BTreeSet<&String> = replicas
+        .iter()
+        .flat_map(|replica| replica.items.keys())
+        .collect();
     let join = |key: &String| {
         let states = replicas.iter().map(|replica| replica.filled(key));
         states.reduce(|mut joined, other| {
@@ -99,36 +129,72 @@ pub(super) fn joined(replicas: &[Replica]) -> BTreeMap<String, Item<'static>> {
             joined
         })
     };
-    let joined = keys.into_iter().filter_map(|key| Some((key.clone(), join(key)?)));
-    joined.filter(|(_, item)| item.sibling_count() > 0).collect()
+    let joined = keys
+        .into_iter()
+        .filter_map(|key| Some((key.clone(), join(key)?)));
+    joined
+        .filter(|(_, item)| item.sibling_count() > 0)
+        .collect()
 }
 
 /// The live values of an item with their dots. Contexts may differ between equal replicas.
 pub(super) fn live(item: &Item<'_>) -> Vec<(Dot, Value<'static>)> {
-    item.siblings().map(|(dot, value)| (dot, value.clone().into_owned())).collect()
+    item.siblings()
+        .map(|(dot, value)| (dot, value.clone().into_owned()))
+        .collect()
 }
 
 #[derive(Clone, Debug)]
 enum Step {
-    Write { at: usize, key: String, is_delete: bool, has_token: bool, heard_by: usize },
-    Compare { at: usize, with: usize },
+    Write {
+        at: usize,
+        key: String,
+        is_delete: bool,
+        has_token: bool,
+        heard_by: usize,
+    },
+    Compare {
+        at: usize,
+        with: usize,
+    },
 }
 
 pub(super) fn replicas() -> impl Strategy<Value = Vec<Replica>> {
-    let write = (0..3_usize, "[a-d]{1,2}", any::<bool>(), any::<bool>(), 0..3_usize).prop_map(
-        |(at, key, is_delete, has_token, heard_by)| Step::Write { at, key, is_delete, has_token, heard_by },
-    );
+    let write = (
+        0..3_usize,
+        "[a-d]{1,2}",
+        any::<bool>(),
+        any::<bool>(),
+        0..3_usize,
+    )
+        .prop_map(|(at, key, is_delete, has_token, heard_by)| Step::Write {
+            at,
+            key,
+            is_delete,
+            has_token,
+            heard_by,
+        });
     let compare = (0..3_usize, 0..3_usize).prop_map(|(at, with)| Step::Compare { at, with });
     let steps = proptest::collection::vec(prop_oneof![5 => write, 1 => compare], 0..40);
     (1..=3_usize, steps).prop_map(|(count, steps)| {
         let mut replicas = vec![Replica::default(); count];
         for (time, step) in (1..).zip(steps) {
             match step {
-                Step::Write { at, key, is_delete, has_token, heard_by } => {
+                Step::Write {
+                    at,
+                    key,
+                    is_delete,
+                    has_token,
+                    heard_by,
+                } => {
                     let at = at % count;
                     let heard_by = heard_by % count;
                     let mut item = replicas[at].filled(&key);
-                    let context = if has_token { item.token_context() } else { Context::empty() };
+                    let context = if has_token {
+                        item.token_context()
+                    } else {
+                        Context::empty()
+                    };
                     let value = if is_delete {
                         Value::Tombstone
                     } else {

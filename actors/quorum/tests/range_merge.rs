@@ -5,8 +5,8 @@ use troupe_base::ids::SortKey;
 use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::{Dot, Item, Value};
 
-/// A page of the replicas together: states of the first, hashes of the others, states of what differs. Each takes its own
-/// number of rows into a page.
+/// A page of the replicas together: states of the first, hashes of the others, states of what
+/// differs. Each takes its own number of rows into a page.
 fn page(
     replicas: &[Replica],
     wanted: &dyn Fn(&str) -> bool,
@@ -28,13 +28,21 @@ fn page(
         .map(|(other, rows_max)| other.page(&is_asked, is_descending, *rows_max))
         .collect();
     let merged = merge_differences(states, &differences, pages, is_descending);
-    let owned =
-        |(key, item): (std::borrow::Cow<'_, str>, Item<'_>)| (key.into_owned().into(), item.into_owned());
+    let owned = |(key, item): (std::borrow::Cow<'_, str>, Item<'_>)| {
+        (key.into_owned().into(), item.into_owned())
+    };
     let upto = merged.page.upto.map(|key| key.into_owned().into());
     let items = merged.page.items.into_iter().map(owned).collect();
     let repairs = merged.repairs.into_iter().map(owned).collect();
     let page = crate::page::items::SourcePage { items, upto };
-    (differences.keys.len(), MergedPage { page, repairs, clock: merged.clock })
+    (
+        differences.keys.len(),
+        MergedPage {
+            page,
+            repairs,
+            clock: merged.clock,
+        },
+    )
 }
 
 type LiveItems = Vec<(String, Vec<(Dot, Value<'static>)>)>;
@@ -45,10 +53,18 @@ fn pages(replicas: &[Replica], is_descending: bool, rows_max: &[usize]) -> LiveI
     let mut behind: Option<String> = None;
     // Every page passes at least one key.
     for _ in 0..100 {
-        let wanted =
-            |key: &str| behind.as_deref().is_none_or(|behind| order(key, behind, is_descending).is_gt());
+        let wanted = |key: &str| {
+            behind
+                .as_deref()
+                .is_none_or(|behind| order(key, behind, is_descending).is_gt())
+        };
         let (_, page) = page(replicas, &wanted, is_descending, rows_max);
-        shown.extend(page.page.items.iter().map(|(key, item)| (key.clone().into_owned(), live(item))));
+        shown.extend(
+            page.page
+                .items
+                .iter()
+                .map(|(key, item)| (key.clone().into_owned(), live(item))),
+        );
         match page.page.upto {
             Some(upto) => behind = Some(upto.into_owned()),
             None => return shown,
@@ -58,8 +74,10 @@ fn pages(replicas: &[Replica], is_descending: bool, rows_max: &[usize]) -> LiveI
 }
 
 fn expected(replicas: &[Replica], is_descending: bool) -> LiveItems {
-    let mut expected: LiveItems =
-        joined(replicas).into_iter().map(|(key, item)| (key, live(&item))).collect();
+    let mut expected: LiveItems = joined(replicas)
+        .into_iter()
+        .map(|(key, item)| (key, live(&item)))
+        .collect();
     if is_descending {
         expected.reverse();
     }
@@ -67,21 +85,29 @@ fn expected(replicas: &[Replica], is_descending: bool) -> LiveItems {
 }
 
 /// The items with a value, page by page, from replicas that omit their tombstones.
-fn pages_without_tombstones(replicas: &[Replica], is_descending: bool, rows_max: &[usize]) -> LiveItems {
+fn pages_without_tombstones(
+    replicas: &[Replica],
+    is_descending: bool,
+    rows_max: &[usize],
+) -> LiveItems {
     let mut shown: LiveItems = Vec::new();
     let mut behind: Option<String> = None;
     loop {
         let is_listed = |at: usize, key: &str| {
-            let is_wanted = behind.as_deref().is_none_or(|behind| order(key, behind, is_descending).is_gt());
+            let is_wanted = behind
+                .as_deref()
+                .is_none_or(|behind| order(key, behind, is_descending).is_gt());
             is_wanted && !replicas[at].items[key].is_tombstone()
         };
         let states = replicas[0].page(&|key| is_listed(0, key), is_descending, rows_max[0]);
-        let hashes = |at: usize| replicas[at].hashes(&|key| is_listed(at, key), is_descending, rows_max[at]);
+        let hashes =
+            |at: usize| replicas[at].hashes(&|key| is_listed(at, key), is_descending, rows_max[at]);
         let hashes: Vec<_> = (1..replicas.len()).map(hashes).collect();
         let differences = differences(&states.page, &hashes, is_descending);
         let is_asked = |key: &str| differences.keys.iter().any(|asked| asked.as_str() == key);
         let fetched = replicas.iter().zip(rows_max.iter().rev());
-        let fetched = fetched.map(|(replica, rows_max)| replica.page(&is_asked, is_descending, *rows_max));
+        let fetched =
+            fetched.map(|(replica, rows_max)| replica.page(&is_asked, is_descending, *rows_max));
         let page = merge_fetched(states, &differences, fetched.collect(), is_descending).page;
         let values = page.items.iter().filter(|(_, item)| !item.is_tombstone());
         shown.extend(values.map(|(key, item)| (key.to_string(), live(item))));
@@ -132,18 +158,32 @@ proptest! {
     }
 }
 
-/// A replica that wrote `key` and deleted it, one that still holds the value, and one that dropped the tombstone.
+/// A replica that wrote `key` and deleted it, one that still holds the value, and one that dropped
+/// the tombstone.
 fn deleted() -> Vec<Replica> {
     let writer = troupe_base::ids::WriterId(1);
     let key = "a".to_owned();
     let mut item = Item::empty();
-    item.write(Dot { writer, time: 1 }, &Default::default(), Value::Bytes(b"v"[..].into()));
-    let stale = Replica { items: [(key.clone(), item.clone())].into(), ..Replica::default() };
+    item.write(
+        Dot { writer, time: 1 },
+        &Default::default(),
+        Value::Bytes(b"v"[..].into()),
+    );
+    let stale = Replica {
+        items: [(key.clone(), item.clone())].into(),
+        ..Replica::default()
+    };
     let context = item.token_context();
     item.write(Dot { writer, time: 2 }, &context, Value::Tombstone);
-    let mut deleter = Replica { items: [(key, item)].into(), ..Replica::default() };
+    let mut deleter = Replica {
+        items: [(key, item)].into(),
+        ..Replica::default()
+    };
     deleter.clock.raise(writer, 2);
-    let dropped = Replica { clock: deleter.clock.clone(), ..Replica::default() };
+    let dropped = Replica {
+        clock: deleter.clock.clone(),
+        ..Replica::default()
+    };
     vec![stale, deleter, dropped]
 }
 
@@ -151,7 +191,10 @@ fn deleted() -> Vec<Replica> {
 fn a_deleted_item_does_not_come_back_from_a_replica_that_missed_the_deletion() {
     let [stale, writer, dropped] = deleted().try_into().unwrap();
     let shown = pages(&[stale.clone(), writer], false, &[9, 9]);
-    assert!(matches!(&shown[..], [(_, live)] if matches!(&live[..], [(_, Value::Tombstone)])), "{shown:?}");
+    assert!(
+        matches!(&shown[..], [(_, live)] if matches!(&live[..], [(_, Value::Tombstone)])),
+        "{shown:?}"
+    );
     assert_eq!(pages(&[stale, dropped], false, &[9, 9]), []);
 }
 
@@ -165,13 +208,24 @@ fn the_mutations_of_page_merging_are_caught() {
         turn_on(None);
         shown
     };
-    assert_ne!(shows(Mutation::MergeWithoutTheClock, &stale_and(2)), expected(&stale_and(2), false));
-    assert_ne!(shows(Mutation::FilterBeforeMerge, &stale_and(1)), expected(&stale_and(1), false));
+    assert_ne!(
+        shows(Mutation::MergeWithoutTheClock, &stale_and(2)),
+        expected(&stale_and(2), false)
+    );
+    assert_ne!(
+        shows(Mutation::FilterBeforeMerge, &stale_and(1)),
+        expected(&stale_and(1), false)
+    );
     let mut long = stale_and(1);
     long[1].items.clear();
     long[1].items.insert("b".into(), long[0].items["a"].clone());
     let keys: Vec<SortKey> = ["a", "b"].map(|key| SortKey::new(key).unwrap()).into();
-    let (_, page) = page(&long, &|key| keys.iter().any(|wanted| wanted.as_str() == key), false, &[1, 1]);
+    let (_, page) = page(
+        &long,
+        &|key| keys.iter().any(|wanted| wanted.as_str() == key),
+        false,
+        &[1, 1],
+    );
     assert_eq!(page.page.upto.as_deref(), Some("a"));
     turn_on(Some(Mutation::PageMergedBeyondItsEnd));
     let beyond = self::page(&long, &|_| true, false, &[1, 1]).1.page.upto;

@@ -14,7 +14,10 @@ type Source = BTreeMap<String, Item<'static>>;
 /// What a source answers: the same that a snapshot does.
 fn answer<'s>(source: &'s Source, ask: PageQuery<'_>, budget: &PageBudget) -> SourcePage<'s> {
     let mut left = budget.clone();
-    let mut page = SourcePage { items: Vec::new(), upto: None };
+    let mut page = SourcePage {
+        items: Vec::new(),
+        upto: None,
+    };
     let contains = |key: &str| match ask.selection {
         Selection::Range(range) => range.contains(key),
         Selection::Keys(keys) => keys.iter().any(|wanted| wanted.as_str() == key),
@@ -43,9 +46,14 @@ fn read(
     let mut returned = Vec::new();
     loop {
         let mut budget = PageBudget::new(limits);
-        let Some(ask) = reader.query(&budget) else { return (returned, None) };
+        let Some(ask) = reader.query(&budget) else {
+            return (returned, None);
+        };
         let is_descending = matches!(ask.selection, Selection::Range(range) if range.descending);
-        let page = |source| ReplicaPage { clock: Context::empty(), page: answer(source, ask, &budget) };
+        let page = |source| ReplicaPage {
+            clock: Context::empty(),
+            page: answer(source, ask, &budget),
+        };
         let mut page = merge_pages(sources.iter().map(page), is_descending);
         page.items.retain(|(_, item)| item.sibling_count() > 0);
         let progress = reader.step(page, &mut budget, &mut |key, item| {
@@ -78,8 +86,10 @@ fn expected(
         (filter.with_tombstones || !item.is_tombstone())
             && (!filter.conflicts_only || item.values().len() > 1)
     };
-    let mut rows: Vec<_> =
-        merged.into_iter().filter(|(key, item)| is_selected(key) && is_returned(item)).collect();
+    let mut rows: Vec<_> = merged
+        .into_iter()
+        .filter(|(key, item)| is_selected(key) && is_returned(item))
+        .collect();
     if matches!(selection, Selection::Range(range) if range.descending) {
         rows.reverse();
     }
@@ -87,19 +97,44 @@ fn expected(
     (rows, rest.into_iter().next().map(|(key, _)| key))
 }
 
-/// Writes at random replicas. Each mints under its own writer id, and may then receive the others' writes.
+/// Writes at random replicas. Each mints under its own writer id, and may then receive the others'
+/// writes.
 fn sources() -> impl Strategy<Value = Vec<Source>> {
-    let write = (0..3_usize, "[a-c]{1,2}", any::<bool>(), any::<bool>(), 0..3_usize);
+    let write = (
+        0..3_usize,
+        "[a-c]{1,2}",
+        any::<bool>(),
+        any::<bool>(),
+        0..3_usize,
+    );
     (1..=3_usize, proptest::collection::vec(write, 0..40)).prop_map(|(count, writes)| {
         let mut sources = vec![Source::new(); count];
         for (time, (at, key, is_delete, has_token, heard_by)) in (1..).zip(writes) {
             let at = at % count;
             let item = sources[at].entry(key.clone()).or_default();
-            let context = if has_token { item.token_context() } else { Context::empty() };
-            let value = if is_delete { Value::Tombstone } else { Value::Bytes(vec![time as u8; 3].into()) };
-            item.write(Dot { writer: WriterId(at as u64), time }, &context, value);
+            let context = if has_token {
+                item.token_context()
+            } else {
+                Context::empty()
+            };
+            let value = if is_delete {
+                Value::Tombstone
+            } else {
+                Value::Bytes(vec![time as u8; 3].into())
+            };
+            item.write(
+                Dot {
+                    writer: WriterId(at as u64),
+                    time,
+                },
+                &context,
+                value,
+            );
             let sent = item.clone();
-            sources[heard_by % count].entry(key).or_default().merge(&sent);
+            sources[heard_by % count]
+                .entry(key)
+                .or_default()
+                .merge(&sent);
         }
         sources
     })
@@ -107,10 +142,14 @@ fn sources() -> impl Strategy<Value = Vec<Source>> {
 
 fn selection() -> impl Strategy<Value = Selection> {
     let range = ("[a-c]{0,1}", any::<bool>()).prop_map(|(prefix, descending)| {
-        Selection::Range(KeyRange { descending, ..KeyRange::prefix(&prefix) })
+        Selection::Range(KeyRange {
+            descending,
+            ..KeyRange::prefix(&prefix)
+        })
     });
-    let keys = proptest::collection::btree_set("[a-c]{1,2}", 0..8)
-        .prop_map(|keys| Selection::Keys(keys.iter().map(|key| SortKey::new(key).unwrap()).collect()));
+    let keys = proptest::collection::btree_set("[a-c]{1,2}", 0..8).prop_map(|keys| {
+        Selection::Keys(keys.iter().map(|key| SortKey::new(key).unwrap()).collect())
+    });
     prop_oneof![range, keys]
 }
 
@@ -135,21 +174,46 @@ proptest! {
 fn source(keys: &[(&str, Option<&'static str>)]) -> Source {
     let item = |time, value: Option<&'static str>| {
         let mut item = Item::empty();
-        let value = value.map_or(Value::Tombstone, |text| Value::Bytes(text.as_bytes().into()));
-        item.write(Dot { writer: WriterId(1), time }, &Context::empty(), value);
+        let value = value.map_or(Value::Tombstone, |text| {
+            Value::Bytes(text.as_bytes().into())
+        });
+        item.write(
+            Dot {
+                writer: WriterId(1),
+                time,
+            },
+            &Context::empty(),
+            value,
+        );
         item
     };
-    (1..).zip(keys).map(|(time, (key, value))| ((*key).to_owned(), item(time, *value))).collect()
+    (1..)
+        .zip(keys)
+        .map(|(time, (key, value))| ((*key).to_owned(), item(time, *value)))
+        .collect()
 }
 
 #[test]
 fn a_reader_with_a_limit_asks_for_few_items_and_for_twice_as_many_when_the_filter_left_none() {
-    let source = source(&[("a", None), ("b", None), ("c", None), ("d", None), ("e", None), ("f", Some("v"))]);
-    let mut reader = ItemsReader::new(Selection::Range(KeyRange::all()), ItemFilter::default(), Some(1));
+    let source = source(&[
+        ("a", None),
+        ("b", None),
+        ("c", None),
+        ("d", None),
+        ("e", None),
+        ("f", Some("v")),
+    ]);
+    let mut reader = ItemsReader::new(
+        Selection::Range(KeyRange::all()),
+        ItemFilter::default(),
+        Some(1),
+    );
     let mut asked = Vec::new();
     let progress = loop {
         let mut budget = PageBudget::new(PageLimits::default());
-        let Some(ask) = reader.query(&budget) else { break ReadProgress::End };
+        let Some(ask) = reader.query(&budget) else {
+            break ReadProgress::End;
+        };
         asked.push(ask.items_max);
         let page = answer(&source, ask, &budget);
         match reader.step(page, &mut budget, &mut |_, _| {}) {
@@ -157,5 +221,8 @@ fn a_reader_with_a_limit_asks_for_few_items_and_for_twice_as_many_when_the_filte
             end @ (ReadProgress::End | ReadProgress::Limit(_)) => break end,
         }
     };
-    assert_eq!((progress, asked, reader.emitted()), (ReadProgress::End, vec![2, 4, 8], 1));
+    assert_eq!(
+        (progress, asked, reader.emitted()),
+        (ReadProgress::End, vec![2, 4, 8], 1)
+    );
 }

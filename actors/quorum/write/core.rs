@@ -1,7 +1,8 @@
 //! Which replica coordinates a write, and what happens if it refuses or does not answer.
 //!
-//! If a replica has certainly not applied the write, the next one is tried. If it may have, no other one is: a second
-//! replica would mint a second dot for the same write, and the client would find the write in conflict with itself.
+//! If a replica has certainly not applied the write, the next one is tried. If it may have, no
+//! other one is: a second replica would mint a second dot for the same write, and the client would
+//! find the write in conflict with itself.
 
 use std::collections::{BTreeMap, VecDeque};
 use troupe_base::ids::{NodeId, ShardIndex};
@@ -24,7 +25,8 @@ pub enum WriteAttempt {
 /// What to do next.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Ask this replica to coordinate the write, and report the [`WriteAttempt`]. Only one is asked at a time.
+    /// Ask this replica to coordinate the write, and report the [`WriteAttempt`]. Only one is asked
+    /// at a time.
     Ask(NodeId),
     /// Answer the client. This is the last effect.
     Answer(Result<(), WriteError>),
@@ -39,12 +41,15 @@ pub struct Coordination {
 }
 
 impl Coordination {
-    /// Starts with the first of the [`candidates`] that is in `readers`, the read set. The others come last: they
-    /// refuse ([`write_plan`]) unless they have learned before this node that reads have moved to them.
+    /// Starts with the first of the [`candidates`] that is in `readers`, the read set. The others
+    /// come last: they refuse ([`write_plan`]) unless they have learned before this node that reads
+    /// have moved to them.
     pub fn start(mut candidates: Vec<NodeId>, readers: &[NodeId]) -> (Coordination, Effect) {
         candidates.sort_by_key(|candidate| !readers.contains(candidate));
-        let mut coordination =
-            Coordination { candidates: candidates.into(), refusal: WriteError::NoCoordinator };
+        let mut coordination = Coordination {
+            candidates: candidates.into(),
+            refusal: WriteError::NoCoordinator,
+        };
         let first = coordination.next();
         (coordination, first)
     }
@@ -52,8 +57,11 @@ impl Coordination {
     /// Handles the result of the last [`Effect::Ask`].
     pub fn step(&mut self, attempt: WriteAttempt) -> Effect {
         let error = match attempt {
-            WriteAttempt::Local(Ok(())) | WriteAttempt::Remote(Ok(())) => return Effect::Answer(Ok(())),
-            // For the client, a node that is stopping or has lost the shard is one more replica that cannot be reached.
+            WriteAttempt::Local(Ok(())) | WriteAttempt::Remote(Ok(())) => {
+                return Effect::Answer(Ok(()));
+            }
+            // For the client, a node that is stopping or has lost the shard is one more replica
+            // that cannot be reached.
             WriteAttempt::Remote(Err(WriteError::Stopping | WriteError::NotHere))
             | WriteAttempt::NoAnswer(RequestError::NotSent(_) | RequestError::Refused(_)) => {
                 WriteError::NoCoordinator
@@ -64,12 +72,18 @@ impl Coordination {
             {
                 WriteError::NoCoordinator
             }
-            WriteAttempt::NoAnswer(RequestError::Unknown(_)) => WriteError::Unknown(UnknownCause::Remote),
+            WriteAttempt::NoAnswer(RequestError::Unknown(_)) => {
+                WriteError::Unknown(UnknownCause::Remote)
+            }
         };
         match error.class() {
             // One more leader would only add to the contention.
-            WriteErrorClass::NotApplied if error == WriteError::Contended => Effect::Answer(Err(error)),
-            WriteErrorClass::CallerFault | WriteErrorClass::OutcomeUnknown => Effect::Answer(Err(error)),
+            WriteErrorClass::NotApplied if error == WriteError::Contended => {
+                Effect::Answer(Err(error))
+            }
+            WriteErrorClass::CallerFault | WriteErrorClass::OutcomeUnknown => {
+                Effect::Answer(Err(error))
+            }
             WriteErrorClass::NotApplied => {
                 if self.refusal == WriteError::NoCoordinator {
                     self.refusal = error;
@@ -87,8 +101,9 @@ impl Coordination {
     }
 }
 
-/// The nodes that may coordinate a write to `shard`: the replicas of the newest layout version, followed by the members
-/// of the read set that lose the shard in that version. `nearest` drops unreachable nodes and sorts the rest.
+/// The nodes that may coordinate a write to `shard`: the replicas of the newest layout version,
+/// followed by the members of the read set that lose the shard in that version. `nearest` drops
+/// unreachable nodes and sorts the rest.
 pub fn candidates(
     layout: &Layout,
     shard: ShardIndex,
@@ -96,8 +111,15 @@ pub fn candidates(
 ) -> Vec<NodeId> {
     let newest = layout.replicas(shard);
     let mut candidates = nearest(newest);
-    let is_leaving = |node: &&NodeId| !newest.contains(node) && !is_on(Mutation::ReceivingReplicaCoordinates);
-    let leaving: Vec<NodeId> = layout.read_set(shard).nodes.iter().filter(is_leaving).copied().collect();
+    let is_leaving =
+        |node: &&NodeId| !newest.contains(node) && !is_on(Mutation::ReceivingReplicaCoordinates);
+    let leaving: Vec<NodeId> = layout
+        .read_set(shard)
+        .nodes
+        .iter()
+        .filter(is_leaving)
+        .copied()
+        .collect();
     if !leaving.is_empty() {
         candidates.extend(nearest(&leaving));
     }
@@ -106,13 +128,17 @@ pub fn candidates(
 
 /// The plan of a write that `node` coordinates.
 ///
-/// Only members of the read set mint dots, because every node has acknowledged the layout version that names them. A
-/// replica that did not know the minting node would find no owner for its writer id, close the writer id, and take its new
-/// values for dead.
+/// Only members of the read set mint dots, because every node has acknowledged the layout version
+/// that names them. A replica that did not know the minting node would find no owner for its writer
+/// id, close the writer id, and take its new values for dead.
 ///
 /// # Errors
 /// [`WriteError::NoLayout`], or [`WriteError::NotHere`] if `node` is not in the read set.
-pub fn write_plan(layout: &Layout, node: NodeId, shard: ShardIndex) -> Result<WritePlan, WriteError> {
+pub fn write_plan(
+    layout: &Layout,
+    node: NodeId,
+    shard: ShardIndex,
+) -> Result<WritePlan, WriteError> {
     if !layout.is_assigned() {
         return Err(WriteError::NoLayout);
     }
@@ -123,14 +149,18 @@ pub fn write_plan(layout: &Layout, node: NodeId, shard: ShardIndex) -> Result<Wr
     Ok(WritePlan::new(layout.clone()))
 }
 
-/// Whether `node` has links to a write quorum of every live layout version. Without them the write would fail after it
-/// was stored here, and reads that need fewer replicas would still return it.
+/// Whether `node` has links to a write quorum of every live layout version. Without them the write
+/// would fail after it was stored here, and reads that need fewer replicas would still return it.
 pub fn reaches_write_quorum(
     layout: &Layout,
     node: NodeId,
     shard: ShardIndex,
     links: &BTreeMap<NodeId, LinkState>,
 ) -> bool {
-    let is_up = |replica: &&NodeId| **replica == node || links.get(replica).is_some_and(|link| link.is_up);
-    layout.write_sets(shard).iter().all(|set| set.nodes.iter().filter(is_up).count() >= set.write_quorum)
+    let is_up =
+        |replica: &&NodeId| **replica == node || links.get(replica).is_some_and(|link| link.is_up);
+    layout
+        .write_sets(shard)
+        .iter()
+        .all(|set| set.nodes.iter().filter(is_up).count() >= set.write_quorum)
 }

@@ -10,7 +10,9 @@
 
 pub mod core;
 
-use self::core::{Coordination, Effect, WriteAttempt, candidates, reaches_write_quorum, write_plan};
+use self::core::{
+    Coordination, Effect, WriteAttempt, candidates, reaches_write_quorum, write_plan,
+};
 use crate::message::{Message, WireWrite, WriteAnswer, Written};
 use crate::router::Router;
 use futures_util::future::{join, join_all};
@@ -29,7 +31,8 @@ pub enum WriteMode {
     Commit {
         wants_receipts: bool,
     },
-    /// Store nothing, and report whether the write would be refused and how much of the quota it needs.
+    /// Store nothing, and report whether the write would be refused and how much of the quota it
+    /// needs.
     DryRun,
 }
 
@@ -48,14 +51,20 @@ impl Writer<'_> {
         shard: ShardIndex,
         writes: Arc<Vec<ItemWrite>>,
     ) -> Result<Vec<Receipt>, WriteError> {
-        let mode = WriteMode::Commit { wants_receipts: true };
-        Ok(self.coordinate(layout, BatchPart { shard, writes }, mode, None).await?.receipts)
+        let mode = WriteMode::Commit {
+            wants_receipts: true,
+        };
+        Ok(self
+            .coordinate(layout, BatchPart { shard, writes }, mode, None)
+            .await?
+            .receipts)
     }
 
-    /// Writes each part of one client's batch as [`Writer::write`] does. Returns the outcomes in the same order.
+    /// Writes each part of one client's batch as [`Writer::write`] does. Returns the outcomes in
+    /// the same order.
     ///
-    /// The parts that this node coordinates go to their shards together and are answered together, which keeps the cost
-    /// per part low.
+    /// The parts that this node coordinates go to their shards together and are answered together,
+    /// which keeps the cost per part low.
     pub async fn write_all(
         &self,
         layout: &Layout,
@@ -67,13 +76,23 @@ impl Writer<'_> {
             let written = self.coordinate(layout, part, mode, refusal).await;
             (at, written.map(|written| written.receipts))
         };
-        let (here, elsewhere): (Vec<_>, Vec<_>) =
-            parts.into_iter().enumerate().partition(|(_, part)| self.is_first_coordinator(layout, part));
+        let (here, elsewhere): (Vec<_>, Vec<_>) = parts
+            .into_iter()
+            .enumerate()
+            .partition(|(_, part)| self.is_first_coordinator(layout, part));
         let (places, here): (Vec<usize>, Vec<BatchPart>) = here.into_iter().unzip();
-        let plan = WritePlan { wants_receipts, quota: self.quota, ..WritePlan::new(layout.clone()) };
+        let plan = WritePlan {
+            wants_receipts,
+            quota: self.quota,
+            ..WritePlan::new(layout.clone())
+        };
         let (written, mut outcomes) = join(
             self.router.shards().write_all(&here, plan),
-            join_all(elsewhere.into_iter().map(|(at, part)| commit(at, part, None))),
+            join_all(
+                elsewhere
+                    .into_iter()
+                    .map(|(at, part)| commit(at, part, None)),
+            ),
         )
         .await;
         let mut retries = Vec::new();
@@ -88,9 +107,9 @@ impl Writer<'_> {
         outcomes.into_iter().map(|(_, outcome)| outcome).collect()
     }
 
-    /// A dry run of a batch: fails if any part would be refused, or if all parts together exceed a quota. A
-    /// part that only creates one item under no quota is checked against a snapshot, which saves a round
-    /// trip to its shard.
+    /// A dry run of a batch: fails if any part would be refused, or if all parts together exceed a
+    /// quota. A part that only creates one item under no quota is checked against a snapshot, which
+    /// saves a round trip to its shard.
     ///
     /// # Errors
     /// As [`Writer::write`].
@@ -103,33 +122,48 @@ impl Writer<'_> {
         };
         let (single, mut checked): (Vec<_>, Vec<_>) = parts.iter().partition(is_single);
         let skips = shards.can_skip_check(&single).await;
-        checked.extend(single.into_iter().zip(skips).filter(|(_, skips)| !skips).map(|(part, _)| part));
-        let checks =
-            checked.into_iter().map(|part| self.coordinate(layout, part.clone(), WriteMode::DryRun, None));
+        checked.extend(
+            single
+                .into_iter()
+                .zip(skips)
+                .filter(|(_, skips)| !skips)
+                .map(|(part, _)| part),
+        );
+        let checks = checked
+            .into_iter()
+            .map(|part| self.coordinate(layout, part.clone(), WriteMode::DryRun, None));
         let mut total = Growth::default();
         for checked in join_all(checks).await {
-            // Parts commit in any order, or fail. So a part that shrinks frees no quota for the others.
+            // Parts commit in any order, or fail. So a part that shrinks frees no quota for the
+            // others.
             let growth = checked?.growth;
             total = total.and(growth.map(|amount| amount.max(0)));
         }
-        match parts.first().and_then(|part| shards.quota_of(&part.writes, self.quota)) {
+        match parts
+            .first()
+            .and_then(|part| shards.quota_of(&part.writes, self.quota))
+        {
             Some(quota) => Ok(quota.check(total)?),
             None => Ok(()),
         }
     }
 
-    /// Whether [`Coordination::start`] would ask this node first, and this node can coordinate without waiting.
+    /// Whether [`Coordination::start`] would ask this node first, and this node can coordinate
+    /// without waiting.
     fn is_first_coordinator(&self, layout: &Layout, part: &BatchPart) -> bool {
         let node = self.router.node();
         let shard = part.shard;
         layout.replicas(shard).contains(&node)
             && layout.read_set(shard).nodes.contains(&node)
-            && self.router.shards().is_verified(shard, ItemWrite::segments(&part.writes))
+            && self
+                .router
+                .shards()
+                .is_verified(shard, ItemWrite::segments(&part.writes))
             && has_write_quorum(self.router, layout, shard)
     }
 
-    /// Asks the candidates in turn. `local_refusal` is this node's answer if it was the first candidate and has been
-    /// asked already.
+    /// Asks the candidates in turn. `local_refusal` is this node's answer if it was the first
+    /// candidate and has been asked already.
     async fn coordinate(
         &self,
         layout: &Layout,
@@ -178,14 +212,27 @@ impl Writer<'_> {
         let writes = part.writes.iter().map(WireWrite::of).collect();
         let quota = self.quota;
         let message = match mode {
-            WriteMode::Commit { wants_receipts } => {
-                Message::Coordinate { version, writes, wants_receipts, quota }
-            }
-            WriteMode::DryRun => Message::Check { version, writes, quota },
+            WriteMode::Commit { wants_receipts } => Message::Coordinate {
+                version,
+                writes,
+                wants_receipts,
+                quota,
+            },
+            WriteMode::DryRun => Message::Check {
+                version,
+                writes,
+                quota,
+            },
         };
-        let answer = self.router.ask_within(node, &message, Duration::from_secs(COORDINATE_TIMEOUT_S));
+        let answer =
+            self.router
+                .ask_within(node, &message, Duration::from_secs(COORDINATE_TIMEOUT_S));
         let answer = WriteAnswer::decode(&answer.await?);
-        Ok(answer.map_or(Err(WriteError::Unknown(UnknownCause::Remote)), |answer| answer.0))
+        Ok(
+            answer.map_or(Err(WriteError::Unknown(UnknownCause::Remote)), |answer| {
+                answer.0
+            }),
+        )
     }
 
     /// Coordinates a write at this node's replica, for this node's gateway or for another node's.
@@ -199,22 +246,35 @@ impl Writer<'_> {
         let plan = write_plan(layout, self.router.node(), shard)
             .ok()
             .filter(|_| has_write_quorum(self.router, layout, shard));
-        let plan = WritePlan { quota: self.quota, ..plan.ok_or(WriteError::NoCoordinator)? };
+        let plan = WritePlan {
+            quota: self.quota,
+            ..plan.ok_or(WriteError::NoCoordinator)?
+        };
         match mode {
             WriteMode::Commit { wants_receipts } => {
-                let plan = WritePlan { wants_receipts, ..plan };
+                let plan = WritePlan {
+                    wants_receipts,
+                    ..plan
+                };
                 let receipts = self.router.shards().write(shard, writes, plan).await?;
-                Ok(Written { receipts, ..Written::default() })
+                Ok(Written {
+                    receipts,
+                    ..Written::default()
+                })
             }
             WriteMode::DryRun => {
                 let growth = self.router.shards().check(shard, writes, plan).await?;
-                Ok(Written { growth, ..Written::default() })
+                Ok(Written {
+                    growth,
+                    ..Written::default()
+                })
             }
         }
     }
 }
 
-/// Whether this node has links to a write quorum of the shard. A sole replica does not need to consult the links.
+/// Whether this node has links to a write quorum of the shard. A sole replica does not need to
+/// consult the links.
 pub fn has_write_quorum(router: &Router, layout: &Layout, shard: ShardIndex) -> bool {
     router.is_sole(layout, shard)
         || reaches_write_quorum(layout, router.node(), shard, &router.peers().links())

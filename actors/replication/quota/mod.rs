@@ -5,7 +5,8 @@
 //! (only if room is short)         (until the next count)            (against the room that the write brings)
 //! ```
 //!
-//! Nothing is stored for a user, and an idle one costs nothing: a count reads the rows of the partitions under a prefix.
+//! Nothing is stored for a user, and an idle one costs nothing: a count reads the rows of the
+//! partitions under a prefix.
 
 mod core;
 
@@ -33,7 +34,8 @@ pub(crate) struct QuotaScopes {
     buckets: ScopeTable,
 }
 
-/// Room in the quotas of a key, a user and a bucket, for one write. If it is dropped, the write's outcome counts as unknown.
+/// Room in the quotas of a key, a user and a bucket, for one write. If it is dropped, the write's
+/// outcome counts as unknown.
 #[must_use]
 pub struct QuotaReservation {
     router: Arc<Router>,
@@ -72,28 +74,57 @@ impl QuotaScopes {
         ];
         let quotas = |usage| {
             let bucket = router.shards().quota(caller.bucket).unwrap_or_default();
-            caller.quotas(bucket, usage, demand.factor, router.shards().store().free_bytes())
+            caller.quotas(
+                bucket,
+                usage,
+                demand.factor,
+                router.shards().store().free_bytes(),
+            )
         };
         let nodes = router.layout().version().roles.len();
         let [counted @ .., _bucket] = &scopes;
         for (at, scope) in counted.iter().enumerate() {
-            let Some(scope) = scope.as_ref().filter(|_| demand.growth != Growth::default()) else { continue };
-            let usage =
-                scopes.each_ref().map(|scope| scope.as_ref().map(|scope| *scope.usage()).unwrap_or_default());
+            let Some(scope) = scope
+                .as_ref()
+                .filter(|_| demand.growth != Growth::default())
+            else {
+                continue;
+            };
+            let usage = scopes.each_ref().map(|scope| {
+                scope
+                    .as_ref()
+                    .map(|scope| *scope.usage())
+                    .unwrap_or_default()
+            });
             let has_credit = usage[at].has_credit(quotas(usage)[at], demand.growth, nodes);
             match usage[at].recount(scope.now_ms(), !has_credit) {
                 Recount::NotYet => {}
                 Recount::InBackground => scope.count_in_background(router),
-                Recount::BeforeTheWrite => scope.count_after(router, usage[at].counts_begun()).await,
+                Recount::BeforeTheWrite => {
+                    scope.count_after(router, usage[at].counts_begun()).await
+                }
             }
         }
-        let locked = scopes.each_ref().map(|scope| scope.as_deref().map(TrackedScope::usage));
-        let [of_key, of_user, of_bucket] =
-            quotas(locked.each_ref().map(|usage| usage.as_deref().copied().unwrap_or_default()));
+        let locked = scopes
+            .each_ref()
+            .map(|scope| scope.as_deref().map(TrackedScope::usage));
+        let [of_key, of_user, of_bucket] = quotas(
+            locked
+                .each_ref()
+                .map(|usage| usage.as_deref().copied().unwrap_or_default()),
+        );
         let quota = of_key.and(of_user).and(of_bucket);
         let reserved = demand.within(quota);
-        locked.into_iter().flatten().for_each(|mut usage| usage.begin_write(reserved));
-        QuotaReservation { router: Arc::clone(router), scopes, reserved, quota }
+        locked
+            .into_iter()
+            .flatten()
+            .for_each(|mut usage| usage.begin_write(reserved));
+        QuotaReservation {
+            router: Arc::clone(router),
+            scopes,
+            reserved,
+            quota,
+        }
     }
 
     /// See [`super::Replicas::recount_key`].
@@ -128,7 +159,10 @@ impl QuotaReservation {
     /// Ends the reservation of a write that has been stored, or that certainly never will be.
     pub fn end(mut self, is_stored: bool) {
         let reserved = std::mem::take(&mut self.reserved);
-        self.scopes.iter().flatten().for_each(|scope| scope.usage().end_write(reserved, is_stored));
+        self.scopes
+            .iter()
+            .flatten()
+            .for_each(|scope| scope.usage().end_write(reserved, is_stored));
     }
 }
 
@@ -140,7 +174,10 @@ impl Drop for QuotaReservation {
             let reserved = self.reserved;
             self.router.spawn(async move {
                 tokio::time::sleep(Duration::from_secs(WRITE_TIMEOUT_S)).await;
-                scopes.iter().flatten().for_each(|scope| scope.usage().end_write(reserved, true));
+                scopes
+                    .iter()
+                    .flatten()
+                    .for_each(|scope| scope.usage().end_write(reserved, true));
             });
         }
     }
@@ -178,7 +215,10 @@ impl TrackedScope {
 
     fn count_in_background(self: &Arc<Self>, router: &Arc<Router>) {
         if let Ok(turn) = Arc::clone(&self.counting).try_lock_owned() {
-            router.spawn(on_account(current_account(), Arc::clone(self).count(Arc::clone(router), turn)));
+            router.spawn(on_account(
+                current_account(),
+                Arc::clone(self).count(Arc::clone(router), turn),
+            ));
         }
     }
 
@@ -194,7 +234,10 @@ impl TrackedScope {
             }
             // The task outlives a client that hangs up. It fails only if the node stops.
             let _ = router
-                .spawn(on_account(current_account(), Arc::clone(self).count(Arc::clone(router), turn)))
+                .spawn(on_account(
+                    current_account(),
+                    Arc::clone(self).count(Arc::clone(router), turn),
+                ))
                 .await;
         }
     }
@@ -215,7 +258,11 @@ impl TrackedScope {
         }
         if !buckets.is_empty() {
             let found = totals::collect(&router, &buckets).await;
-            count.stored = found.held.into_values().map(Growth::from).fold(count.stored, Growth::and);
+            count.stored = found
+                .held
+                .into_values()
+                .map(Growth::from)
+                .fold(count.stored, Growth::and);
             count.is_partial |= found.shards.len() < SHARD_COUNT;
         }
         self.usage().end_count(self.now_ms(), count);

@@ -21,14 +21,28 @@ fn clock() -> ShardClock {
 }
 
 fn side(peer: NodeId, writer: WriterId, committed: u64) -> PeerSide {
-    PeerSide { peer, writer, committed, is_complete: true, finished: 0 }
+    PeerSide {
+        peer,
+        writer,
+        committed,
+        is_complete: true,
+        finished: 0,
+    }
 }
 
 fn end(began: Moment, side: PeerSide) -> RoundEnd {
     let others = [B, C].into();
     let under_way = BTreeSet::new();
     let clock = Context::empty();
-    RoundEnd { began, side, others, under_way, is_answer: true, clock, register: Default::default() }
+    RoundEnd {
+        began,
+        side,
+        others,
+        under_way,
+        is_answer: true,
+        clock,
+        register: Default::default(),
+    }
 }
 
 fn round(clock: &mut ShardClock, began: Moment, side: PeerSide) {
@@ -58,19 +72,28 @@ fn the_own_entry_is_what_is_committed() {
     assert_eq!(clock.advertised().time_of(OWN), 0);
     clock.committed_up_to(4);
     assert_eq!(clock.advertised().time_of(OWN), 4);
-    assert_eq!(clock.known(9).time_of(OWN), 9, "what was minted is in a row or on its way to one");
+    assert_eq!(
+        clock.known(9).time_of(OWN),
+        9,
+        "what was minted is in a row or on its way to one"
+    );
     assert_eq!(clock.strips_by().time_of(OWN), 0, "it is not stored");
     assert_eq!(clock.for_row().time_of(OWN), 4);
     assert_eq!(clock.strips_by().time_of(OWN), 4);
 }
 
-/// It takes two rounds with each other replica: the first shows that it does not own the writer id, the second brings its
-/// values.
+/// It takes two rounds with each other replica: the first shows that it does not own the writer id,
+/// the second brings its values.
 #[test]
 fn an_ended_writer_is_closed_after_a_second_round_with_every_replica() {
     let mut clock = clock();
     clock.observe(ENDED);
-    let rounds = [side(B, OF_B, 1), side(C, OF_C, 1), side(B, OF_B, 1), side(C, OF_C, 1)];
+    let rounds = [
+        side(B, OF_B, 1),
+        side(C, OF_C, 1),
+        side(B, OF_B, 1),
+        side(C, OF_C, 1),
+    ];
     for side in rounds {
         assert_eq!(clock.advertised().time_of(ENDED), 0);
         round_now(&mut clock, side);
@@ -107,7 +130,13 @@ fn a_round_that_began_before_the_end_of_a_writer_does_not_count() {
 fn a_round_with_an_incomplete_replica_closes_no_writer() {
     let closed = || {
         let mut clock = ShardClock::open(Context::empty(), OWN, 0, &[ENDED]);
-        round_now(&mut clock, PeerSide { is_complete: false, ..side(B, OF_B, 1) });
+        round_now(
+            &mut clock,
+            PeerSide {
+                is_complete: false,
+                ..side(B, OF_B, 1)
+            },
+        );
         round_now(&mut clock, side(C, OF_C, 1));
         clock.advertised().time_of(ENDED) == CLOSED
     };
@@ -122,12 +151,19 @@ fn a_round_with_an_incomplete_replica_closes_no_writer() {
 fn a_writer_is_closed_by_no_round_that_missed_values_of_it() {
     let closed = || {
         let mut clock = ShardClock::open(Context::empty(), OWN, 0, &[ENDED]);
-        let early = RoundEnd { under_way: [ENDED].into(), ..end(clock.moment(), side(B, OF_B, 1)) };
+        let early = RoundEnd {
+            under_way: [ENDED].into(),
+            ..end(clock.moment(), side(B, OF_B, 1))
+        };
         clock.round_is_stored(&early);
         round_now(&mut clock, side(C, OF_C, 1));
         let is_early = clock.advertised().time_of(ENDED) == CLOSED;
         round_now(&mut clock, side(B, OF_B, 1));
-        assert_eq!(clock.advertised().time_of(ENDED), CLOSED, "the values have arrived");
+        assert_eq!(
+            clock.advertised().time_of(ENDED),
+            CLOSED,
+            "the values have arrived"
+        );
         is_early
     };
     assert!(!closed());
@@ -137,13 +173,17 @@ fn a_writer_is_closed_by_no_round_that_missed_values_of_it() {
     assert!(is_found);
 }
 
-/// A replica sends a request and then receives a value. Its request describes a store without that value.
+/// A replica sends a request and then receives a value. Its request describes a store without that
+/// value.
 #[test]
 fn a_request_of_a_peer_raises_the_clock_and_closes_nothing() {
     let mut clock = ShardClock::open(Context::empty(), OWN, 0, &[ENDED]);
     for side in [side(B, OF_B, 4), side(C, OF_C, 1)] {
         let end = end(clock.moment(), side);
-        clock.round_is_stored(&RoundEnd { is_answer: false, ..end });
+        clock.round_is_stored(&RoundEnd {
+            is_answer: false,
+            ..end
+        });
     }
     assert_eq!(clock.advertised().time_of(OF_B), 4);
     assert_eq!(clock.advertised().time_of(ENDED), 0);
@@ -155,11 +195,15 @@ fn a_sole_replica_closes_what_has_ended() {
     clock.observe(OF_B);
     clock.close_ended_writers();
     assert_eq!(clock.strips_by().time_of(ENDED), CLOSED);
-    assert_eq!(clock.strips_by().time_of(OF_B), 0, "B may be a replica again, in a version that comes later");
+    assert_eq!(
+        clock.strips_by().time_of(OF_B),
+        0,
+        "B may be a replica again, in a version that comes later"
+    );
 }
 
-/// The rows were removed with the copy. If the next copy's clock covered them, it would declare the other replicas'
-/// values dead.
+/// The rows were removed with the copy. If the next copy's clock covered them, it would declare the
+/// other replicas' values dead.
 #[test]
 fn a_round_with_a_removed_copy_does_not_count_for_the_next_copy() {
     let mut clock = clock();
@@ -185,7 +229,9 @@ fn crashes_of_a_replica_leave_nothing_in_the_clock_of_an_idle_shard() {
 
 /// Whether four rounds, which show that `writer` has ended, close it.
 fn is_closed_by_rounds(clock: &mut ShardClock, writer: WriterId) -> bool {
-    [B, C, B, C].into_iter().for_each(|peer| round_now(clock, side(peer, OF_B, 0)));
+    [B, C, B, C]
+        .into_iter()
+        .for_each(|peer| round_now(clock, side(peer, OF_B, 0)));
     clock.advertised().time_of(writer) == CLOSED
 }
 
@@ -194,10 +240,15 @@ fn neither_the_own_writer_nor_the_register_nor_one_too_many_is_tracked() {
     let mut clock = clock();
     let last = WriterId(99 + troupe_base::limits::OPEN_WRITERS_MAX as u64);
     let untracked = [OWN, WriterId::REGISTER, WriterId(last.0 + 1)];
-    untracked[..2].iter().for_each(|writer| clock.observe(*writer));
+    untracked[..2]
+        .iter()
+        .for_each(|writer| clock.observe(*writer));
     (100..=last.0 + 1).for_each(|writer| clock.observe(WriterId(writer)));
     assert!(is_closed_by_rounds(&mut clock, last));
-    assert_eq!(untracked.map(|writer| clock.advertised().time_of(writer)), [0; 3]);
+    assert_eq!(
+        untracked.map(|writer| clock.advertised().time_of(writer)),
+        [0; 3]
+    );
 }
 
 /// The replica may have begun to mint under the writer id after that round.
@@ -207,20 +258,35 @@ fn a_round_that_began_before_a_writer_was_seen_does_not_show_its_end() {
     let early = clock.moment();
     clock.observe(ENDED);
     round(&mut clock, early, side(B, OF_B, 0));
-    [C, B, C].into_iter().for_each(|peer| round_now(&mut clock, side(peer, OF_B, 0)));
+    [C, B, C]
+        .into_iter()
+        .for_each(|peer| round_now(&mut clock, side(peer, OF_B, 0)));
     assert_eq!(clock.advertised().time_of(ENDED), 0);
 }
 
 #[test]
 fn conditional_writes_are_covered_once_every_complete_replica_knows_them_finished() {
     let mut clock = clock();
-    for (peer, finished, is_complete, covered) in
-        [(B, 7, true, 0), (C, 9, false, 0), (C, 5, true, 5), (C, 9, true, 7)]
-    {
+    for (peer, finished, is_complete, covered) in [
+        (B, 7, true, 0),
+        (C, 9, false, 0),
+        (C, 5, true, 5),
+        (C, 9, true, 7),
+    ] {
         let before = clock.for_row().time_of(WriterId::REGISTER);
-        round_now(&mut clock, PeerSide { finished, is_complete, ..side(peer, OF_B, 0) });
+        round_now(
+            &mut clock,
+            PeerSide {
+                finished,
+                is_complete,
+                ..side(peer, OF_B, 0)
+            },
+        );
         assert_eq!(
-            (clock.advertised().time_of(WriterId::REGISTER), clock.is_dirty()),
+            (
+                clock.advertised().time_of(WriterId::REGISTER),
+                clock.is_dirty()
+            ),
             (covered, covered > before)
         );
     }
@@ -232,8 +298,14 @@ fn the_clock_of_a_peer_is_adopted_and_stored_except_for_the_own_entry() {
     let mut clock = clock();
     for (writer, time, adopted) in [(OF_C, 7, 7), (ENDED, CLOSED, CLOSED), (OWN, 7, 0)] {
         let theirs = Context::of(Dot { writer, time });
-        clock.round_is_stored(&RoundEnd { clock: theirs, ..end(clock.moment(), side(B, OF_B, 0)) });
-        assert_eq!((clock.is_dirty(), clock.for_row().time_of(writer)), (adopted > 0, adopted));
+        clock.round_is_stored(&RoundEnd {
+            clock: theirs,
+            ..end(clock.moment(), side(B, OF_B, 0))
+        });
+        assert_eq!(
+            (clock.is_dirty(), clock.for_row().time_of(writer)),
+            (adopted > 0, adopted)
+        );
     }
 }
 
@@ -249,11 +321,27 @@ fn what_a_retired_writer_has_committed_is_stored() {
 fn overdue_tombstones_are_covered_as_far_as_a_majority_of_complete_replicas_has_shown() {
     let own = NodeId([1; 32]);
     let three = ReplicaSet::new(&[own, B, C], Consistency::Consistent);
-    let five = ReplicaSet::new(&[own, B, C, NodeId([4; 32]), NodeId([5; 32])], Consistency::Dangerous);
+    let five = ReplicaSet::new(
+        &[own, B, C, NodeId([4; 32]), NodeId([5; 32])],
+        Consistency::Dangerous,
+    );
     let mut clock = clock();
     clock.finished_up_to(20);
-    round_now(&mut clock, PeerSide { finished: 9, is_complete: false, ..side(C, OF_C, 0) });
-    round_now(&mut clock, PeerSide { finished: 7, ..side(B, OF_B, 0) });
+    round_now(
+        &mut clock,
+        PeerSide {
+            finished: 9,
+            is_complete: false,
+            ..side(C, OF_C, 0)
+        },
+    );
+    round_now(
+        &mut clock,
+        PeerSide {
+            finished: 7,
+            ..side(B, OF_B, 0)
+        },
+    );
     for (overdue, read_set, covered) in [(20, &five, 0), (3, &three, 3), (20, &three, 7)] {
         clock.cover_by_majority(overdue, own, read_set);
         assert_eq!(clock.advertised().time_of(WriterId::REGISTER), covered);

@@ -1,7 +1,8 @@
-//! A process is killed after a shard sent a batch and before the batch was committed. Other replicas may have its dots,
-//! so they must never be minted again.
+//! A process is killed after a shard sent a batch and before the batch was committed. Other
+//! replicas may have its dots, so they must never be minted again.
 //!
-//! This is a separate program because the child process would inherit the open files of other tests.
+//! This is a separate program because the child process would inherit the open files of other
+//! tests.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -84,9 +85,19 @@ impl Store for Stalling {
 }
 
 fn open(dir: &Path, fresh_epoch: u64) -> NodeStore {
-    let options = LmdbOptions { map_size: 64 << 20, fresh_epoch: Epoch(fresh_epoch) };
-    NodeStore::open(dir, &options, JournalOptions { bytes_max: 256 << 10, durability: Durability::Commit })
-        .unwrap()
+    let options = LmdbOptions {
+        map_size: 64 << 20,
+        fresh_epoch: Epoch(fresh_epoch),
+    };
+    NodeStore::open(
+        dir,
+        &options,
+        JournalOptions {
+            bytes_max: 256 << 10,
+            durability: Durability::Commit,
+        },
+    )
+    .unwrap()
 }
 
 fn partition() -> Partition {
@@ -105,10 +116,17 @@ fn write(value: &'static [u8]) -> ItemWrite {
 /// Has one write acknowledged and sends another to the lane, then waits to be killed.
 fn run_until_killed(dir: &Path) {
     System::new().block_on(async {
-        let store = Arc::new(Stalling { inner: open(dir, 1), commits: AtomicUsize::new(0) });
+        let store = Arc::new(Stalling {
+            inner: open(dir, 1),
+            commits: AtomicUsize::new(0),
+        });
         let lane_arbiter = Arbiter::new();
         let shard_arbiter = Arbiter::new();
-        let lane = LaneActor::start_on(&lane_arbiter.handle(), Arc::clone(&store) as _, Box::new(|_| ()));
+        let lane = LaneActor::start_on(
+            &lane_arbiter.handle(),
+            Arc::clone(&store) as _,
+            Box::new(|_| ()),
+        );
         let mut rng = rand::rngs::StdRng::seed_from_u64(1);
         let parts = ShardParts {
             node: NODE,
@@ -127,12 +145,16 @@ fn run_until_killed(dir: &Path) {
         let shard = partition().shard();
         let one = |value| Arc::new(vec![write(value)]);
         let plan = WritePlan::new(held_by(&[NODE]));
-        shards.write(shard, one(b"acknowledged"), plan.clone()).await.unwrap();
+        shards
+            .write(shard, one(b"acknowledged"), plan.clone())
+            .await
+            .unwrap();
         shards.write(shard, one(b"sent"), plan).await.unwrap();
     });
 }
 
-/// Runs the test below in a child process, kills it, and returns the item that it sent but did not commit.
+/// Runs the test below in a child process, kills it, and returns the item that it sent but did not
+/// commit.
 fn kill_between_send_and_commit(dir: &Path) -> Item<'static> {
     let test = "a_process_killed_between_send_and_commit_mints_under_a_new_writer_afterwards";
     let mut command = Command::new(std::env::current_exe().unwrap());
@@ -161,12 +183,18 @@ fn a_process_killed_between_send_and_commit_mints_under_a_new_writer_afterwards(
     assert_eq!(store.epoch(), Epoch(2), "the close was not a clean one");
     let snapshot = store.snapshot().unwrap();
     let stored = snapshot
-        .item(&ItemKey { partition: partition().hash, sort_key: SortKey::new("k").unwrap() })
+        .item(&ItemKey {
+            partition: partition().hash,
+            sort_key: SortKey::new("k").unwrap(),
+        })
         .unwrap()
         .unwrap()
         .into_owned();
     let values = |item: &Item<'_>| {
-        item.values().into_iter().filter_map(|value| value.bytes().map(<[u8]>::to_vec)).collect::<Vec<_>>()
+        item.values()
+            .into_iter()
+            .filter_map(|value| value.bytes().map(<[u8]>::to_vec))
+            .collect::<Vec<_>>()
     };
     assert_eq!(values(&stored), [b"acknowledged".to_vec()]);
     assert_eq!(values(&sent), [b"acknowledged".to_vec(), b"sent".to_vec()]);
@@ -175,16 +203,35 @@ fn a_process_killed_between_send_and_commit_mints_under_a_new_writer_afterwards(
     let old_writer = *meta.as_ref().unwrap().writers.last().unwrap();
     let shard = partition().shard();
     let limits = ShardLimits::default();
-    let mut shard = ShardCore::open(shard, NODE, meta, store.epoch(), limits, Fence::first(0), [9; 32]);
+    let mut shard = ShardCore::open(
+        shard,
+        NODE,
+        meta,
+        store.epoch(),
+        limits,
+        Fence::first(0),
+        [9; 32],
+    );
     let request = RequestId(1);
     let plan = WritePlan::new(held_by(&[NODE]));
-    let staged =
-        shard.stage(wall_now(), &[write(b"afterwards")], plan, &mut |_| Ok(Some(stored.clone()))).unwrap();
+    let staged = shard
+        .stage(wall_now(), &[write(b"afterwards")], plan, &mut |_| {
+            Ok(Some(stored.clone()))
+        })
+        .unwrap();
     let effects = shard.step(Event::Submit { request, staged });
-    let [Effect::Persist { writes, .. }] = effects.as_slice() else { panic!("{effects:?}") };
-    let [Write::PutItem { row, .. }, ..] = writes.as_slice() else { panic!("{writes:?}") };
+    let [Effect::Persist { writes, .. }] = effects.as_slice() else {
+        panic!("{effects:?}")
+    };
+    let [Write::PutItem { row, .. }, ..] = writes.as_slice() else {
+        panic!("{writes:?}")
+    };
     let mut afterwards = Item::decode(&row.item()).unwrap().into_owned();
-    let newest = afterwards.siblings().find(|(_, value)| value.bytes() == Some(b"afterwards")).unwrap().0;
+    let newest = afterwards
+        .siblings()
+        .find(|(_, value)| value.bytes() == Some(b"afterwards"))
+        .unwrap()
+        .0;
     assert_ne!(newest.writer, old_writer);
 
     // A replica that received the lost write keeps it as a sibling of the new one.

@@ -27,7 +27,13 @@ impl Replica {
         let rows = BTreeMap::new();
         let history = Vec::new();
         let meta = None;
-        Replica { core: open(None, 1), rows, history, meta, epoch: 1 }
+        Replica {
+            core: open(None, 1),
+            rows,
+            history,
+            meta,
+            epoch: 1,
+        }
     }
 
     /// Restarts the replica, cleanly if the epoch is the same.
@@ -42,32 +48,51 @@ impl Replica {
 
     fn write_at(&mut self, now: WallMs, key: &str) {
         let stored = self.rows.get(key).map(|stored| stored.item.clone());
-        let context = stored.as_ref().map_or(Context::empty(), Item::token_context);
-        let effects = self.core.feed(now, write(0, key, &context, b"v", stored.as_ref()));
+        let context = stored
+            .as_ref()
+            .map_or(Context::empty(), Item::token_context);
+        let effects = self
+            .core
+            .feed(now, write(0, key, &context, b"v", stored.as_ref()));
         self.commit(effects);
     }
 
     /// Merges another replica's state of an item.
     fn merge(&mut self, key: &str, item: &Item<'_>) {
-        let ItemWrite { partition, sort_key, .. } =
-            write(0, key, &Context::empty(), b"", None).writes.remove(0);
+        let ItemWrite {
+            partition,
+            sort_key,
+            ..
+        } = write(0, key, &Context::empty(), b"", None).writes.remove(0);
         let state = ItemState::new(partition, sort_key, item.encode().into()).unwrap();
         let states = States::new(Context::empty(), vec![state]);
         let stored = self.rows.get(key).cloned();
-        let staged = self.core.stage_merge(NOW, &states, &mut |_| Ok(stored.clone())).unwrap();
-        let effects = self.core.step(Event::Submit { request: RequestId(0), staged });
+        let staged = self
+            .core
+            .stage_merge(NOW, &states, &mut |_| Ok(stored.clone()))
+            .unwrap();
+        let effects = self.core.step(Event::Submit {
+            request: RequestId(0),
+            staged,
+        });
         self.commit(effects);
     }
 
     fn commit(&mut self, effects: Vec<Effect>) {
         for effect in effects {
-            let Effect::Persist { batch, writes, .. } = effect else { continue };
+            let Effect::Persist { batch, writes, .. } = effect else {
+                continue;
+            };
             for write in writes {
                 match write {
                     Write::PutItem { sort_key, row, .. } => {
                         let item = Item::decode(&row.item()).unwrap().into_owned();
-                        let stored = StoredItem { changed: row.changed(), item };
-                        self.history.push((sort_key.as_str().to_owned(), stored.clone()));
+                        let stored = StoredItem {
+                            changed: row.changed(),
+                            item,
+                        };
+                        self.history
+                            .push((sort_key.as_str().to_owned(), stored.clone()));
                         self.rows.insert(sort_key.as_str().to_owned(), stored);
                     }
                     Write::PutShardMeta { meta, .. } => self.meta = Some(meta),
@@ -89,14 +114,24 @@ impl Replica {
     /// The keys that a reader receives, whether that is the whole range, and the next marker.
     fn read(&self, marker: &SeenMarker) -> (Vec<String>, bool, SeenMarker) {
         let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap()).hash;
-        let Changes { marker, since, unseen } =
-            self.core.changes(NOW, partition, &KeyRange::all(), marker).unwrap();
+        let Changes {
+            marker,
+            since,
+            unseen,
+        } = self
+            .core
+            .changes(NOW, partition, &KeyRange::all(), marker)
+            .unwrap();
         let is_returned =
             |stored: &StoredItem<'_>| unseen.is_none_or(|unseen| unseen.is_unseen(stored.changed));
         let rows = self.rows.iter().filter(|(_, stored)| is_returned(stored));
         let rows: Vec<String> = rows.map(|(key, _)| key.clone()).collect();
         if let Since::Recent(keys) = &since {
-            assert_eq!(keys.iter().map(SortKey::as_str).collect::<Vec<_>>(), rows, "the rows say the same");
+            assert_eq!(
+                keys.iter().map(SortKey::as_str).collect::<Vec<_>>(),
+                rows,
+                "the rows say the same"
+            );
         }
         (rows, since == Since::Everything, marker)
     }
@@ -112,19 +147,31 @@ impl Replica {
 
 /// A shard that remembers two commits.
 fn open(meta: Option<ShardMeta>, epoch: u64) -> ShardCore {
-    let limits = ShardLimits { recent_changes_max: 2, ..ShardLimits::default() };
+    let limits = ShardLimits {
+        recent_changes_max: 2,
+        ..ShardLimits::default()
+    };
     ShardCore::open(index(), NODE, meta, Epoch(epoch), limits, FENCE, [7; 32])
 }
 
 fn theirs(time: u64) -> Item<'static> {
     let mut item = Item::empty();
-    item.write(Dot { writer: THEIRS, time }, &Context::empty(), Value::Bytes(b"t".as_slice().into()));
+    item.write(
+        Dot {
+            writer: THEIRS,
+            time,
+        },
+        &Context::empty(),
+        Value::Bytes(b"t".as_slice().into()),
+    );
     item
 }
 
 /// Pushes earlier keys out of the shard's recent changes.
 fn overflow_recent_changes(replica: &mut Replica) {
-    ["x", "y", "z"].into_iter().for_each(|key| replica.write(key));
+    ["x", "y", "z"]
+        .into_iter()
+        .for_each(|key| replica.write(key));
 }
 
 #[test]
@@ -135,7 +182,14 @@ fn a_merge_that_only_removes_a_value_is_reported_to_a_marker_that_lags() {
     replica.merge("k", &theirs(5));
     let marker = replica.marker();
     let mut removed = Item::empty();
-    removed.write(Dot { writer: THEIRS, time: 5 }, &mine, Value::Bytes(b"t".as_slice().into()));
+    removed.write(
+        Dot {
+            writer: THEIRS,
+            time: 5,
+        },
+        &mine,
+        Value::Bytes(b"t".as_slice().into()),
+    );
     replica.merge("k", &removed);
     assert_eq!(replica.rows["k"].item.sibling_count(), 1);
     overflow_recent_changes(&mut replica);
@@ -148,7 +202,11 @@ fn a_merged_item_that_was_seen_is_not_reported_again() {
     replica.merge("k", &theirs(1 << 60));
     let marker = replica.marker();
     overflow_recent_changes(&mut replica);
-    assert_eq!(replica.keys(&marker), ["x", "y", "z"], "their dots are no positions of this replica");
+    assert_eq!(
+        replica.keys(&marker),
+        ["x", "y", "z"],
+        "their dots are no positions of this replica"
+    );
     replica.merge("k", &theirs(1 << 60));
     assert_eq!(replica.keys(&marker), ["x", "y", "z"], "nothing changed");
 }
@@ -160,7 +218,10 @@ fn a_restart_within_an_epoch_keeps_the_position_of_a_marker() {
     let marker = replica.marker();
     replica.merge("b", &theirs(1));
     replica.restart(1);
-    assert_eq!(replica.read(&marker), (vec!["b".to_owned()], false, replica.marker()));
+    assert_eq!(
+        replica.read(&marker),
+        (vec!["b".to_owned()], false, replica.marker())
+    );
     replica.write("c");
     assert_eq!(replica.keys(&marker), ["b", "c"]);
 }
@@ -174,7 +235,14 @@ fn a_new_epoch_accepts_the_markers_of_all_earlier_ones() {
     replica.restart(2);
     assert_eq!(replica.keys(&marker), ["b"]);
     replica.write("c");
-    assert_eq!(replica.read(&marker), (vec!["b".to_owned(), "c".to_owned()], false, replica.marker()));
+    assert_eq!(
+        replica.read(&marker),
+        (
+            vec!["b".to_owned(), "c".to_owned()],
+            false,
+            replica.marker()
+        )
+    );
     replica.restart(3);
     assert_eq!(replica.keys(&marker), ["b", "c"]);
 }
@@ -193,21 +261,42 @@ fn a_marker_counts_in_an_older_image_as_far_as_the_image_reaches() {
     image.restart(2);
     assert_eq!(image.keys(&marker), [""; 0]);
     image.merge("b", &theirs(1));
-    assert!(image.rows["b"].changed.0 <= marker.seen[0].1, "the position was another row's before");
+    assert!(
+        image.rows["b"].changed.0 <= marker.seen[0].1,
+        "the position was another row's before"
+    );
     assert_eq!(image.keys(&marker), ["b"]);
     image.restart(3);
     assert_eq!(image.keys(&marker), ["b"]);
     let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap()).hash;
-    let changes = image.core.changes(NOW, partition, &KeyRange::all(), &marker.issued_at(NOW).lasting());
-    assert_eq!(changes, Err(crate::PollError::MarkerLost), "also after a further restart");
+    let changes = image.core.changes(
+        NOW,
+        partition,
+        &KeyRange::all(),
+        &marker.issued_at(NOW).lasting(),
+    );
+    assert_eq!(
+        changes,
+        Err(crate::PollError::MarkerLost),
+        "also after a further restart"
+    );
 }
 
-/// Whether a replica that starts from an image refuses a marker which is `ahead_ms` ahead of that image.
-fn is_refused_after_a_restore(ahead_ms: u64, restored_at_ms: u64, mutation: Option<Mutation>) -> bool {
+/// Whether a replica that starts from an image refuses a marker which is `ahead_ms` ahead of that
+/// image.
+fn is_refused_after_a_restore(
+    ahead_ms: u64,
+    restored_at_ms: u64,
+    mutation: Option<Mutation>,
+) -> bool {
     let mut replica = Replica::new();
     replica.write("a");
     let image = replica.meta.clone();
-    let seen = replica.marker().positions().map(|(writer, time)| (writer, time + ahead_ms)).collect();
+    let seen = replica
+        .marker()
+        .positions()
+        .map(|(writer, time)| (writer, time + ahead_ms))
+        .collect();
     let marker = SeenMarker { seen }.issued_at(NOW);
     let restored = open(image, 2);
     let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap()).hash;
@@ -222,27 +311,41 @@ fn is_refused_after_a_restore(ahead_ms: u64, restored_at_ms: u64, mutation: Opti
 fn a_marker_that_is_ahead_of_a_restored_replica_is_refused() {
     let ahead_ms = 2 * troupe_base::limits::WATERMARK_STEP_MS;
     assert!(is_refused_after_a_restore(ahead_ms, 0, None));
-    assert!(!is_refused_after_a_restore(ahead_ms, 0, Some(Mutation::MarkerAheadLowered)));
+    assert!(!is_refused_after_a_restore(
+        ahead_ms,
+        0,
+        Some(Mutation::MarkerAheadLowered)
+    ));
 }
 
 #[test]
 fn a_marker_within_the_watermark_is_refused_after_a_restore_and_not_after_a_crash() {
     assert!(!is_refused_after_a_restore(1, 0, None));
     assert!(is_refused_after_a_restore(1, NOW.0 + 1, None));
-    assert!(!is_refused_after_a_restore(1, NOW.0 + 1, Some(Mutation::MarkerFromBeforeRestoreAccepted)));
+    assert!(!is_refused_after_a_restore(
+        1,
+        NOW.0 + 1,
+        Some(Mutation::MarkerFromBeforeRestoreAccepted)
+    ));
 }
 
 #[test]
 fn a_marker_of_the_present_writer_id_is_not_from_before_the_restore_whatever_its_date() {
     let replica = Replica::new();
-    assert!(!replica.core.is_before_restore(&replica.marker().issued_at(NOW), NOW.0 + 1));
+    assert!(
+        !replica
+            .core
+            .is_before_restore(&replica.marker().issued_at(NOW), NOW.0 + 1)
+    );
 }
 
 #[test]
 fn a_position_of_one_replica_means_nothing_at_another() {
     let mut replica = Replica::new();
     replica.write("a");
-    let marker = SeenMarker { seen: vec![(THEIRS, NOW.0 + 1_000)] };
+    let marker = SeenMarker {
+        seen: vec![(THEIRS, NOW.0 + 1_000)],
+    };
     assert_eq!(replica.keys(&marker), ["a"]);
     turn_on(Some(Mutation::MarkerOfAnotherReplica));
     let keys = replica.keys(&marker);
@@ -273,8 +376,8 @@ fn action() -> impl Strategy<Value = Action> {
     ]
 }
 
-/// A reader receives each state of a row, unless it has received that state or a later one before. It receives it
-/// only once, as long as the marker is known and no older image was restored.
+/// A reader receives each state of a row, unless it has received that state or a later one before.
+/// It receives it only once, as long as the marker is known and no older image was restored.
 fn check_a_reader(steps: Vec<Action>) {
     let mut replica = Replica::new();
     let mut image = replica.clone();
@@ -328,5 +431,10 @@ proptest! {
 
 #[test]
 fn a_reader_misses_no_write_between_two_merges_of_another_item() {
-    check_a_reader(vec![Action::Merge(4, 1), Action::Write(0), Action::Write(0), Action::Merge(4, 2)]);
+    check_a_reader(vec![
+        Action::Merge(4, 1),
+        Action::Write(0),
+        Action::Write(0),
+        Action::Merge(4, 2),
+    ]);
 }

@@ -9,7 +9,12 @@ use troupe_base::limits::MERGES_PER_MESSAGE_MAX;
 
 fn state(key: &str, encoded: &[u8]) -> ItemState {
     let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap());
-    ItemState::new(partition, SortKey::new(key).unwrap(), Bytes::copy_from_slice(encoded)).unwrap()
+    ItemState::new(
+        partition,
+        SortKey::new(key).unwrap(),
+        Bytes::copy_from_slice(encoded),
+    )
+    .unwrap()
 }
 
 fn states(items: Vec<ItemState>) -> States {
@@ -20,8 +25,18 @@ fn states(items: Vec<ItemState>) -> States {
 #[test]
 fn the_bytes_of_a_merge_never_change() {
     let mut item = Item::empty();
-    item.write(Dot { writer: WriterId(5), time: 3 }, &Context::empty(), Value::Bytes(b"v".as_slice().into()));
-    let states = states(vec![state("k", &item.encode()), state("l", &Item::empty().encode())]);
+    item.write(
+        Dot {
+            writer: WriterId(5),
+            time: 3,
+        },
+        &Context::empty(),
+        Value::Bytes(b"v".as_slice().into()),
+    );
+    let states = states(vec![
+        state("k", &item.encode()),
+        state("l", &Item::empty().encode()),
+    ]);
     let bucket = "01".repeat(32);
     let expected = [
         "9c07", // shard 924
@@ -47,11 +62,19 @@ fn the_bytes_of_a_merge_never_change() {
         "00",   // no proposal
     ]
     .concat();
-    assert_eq!(hex::encode(MergeRequest::encode(index(), &states)), expected);
+    assert_eq!(
+        hex::encode(MergeRequest::encode(index(), &states)),
+        expected
+    );
     let body = Bytes::from(hex::decode(expected).unwrap());
     assert_eq!(
         MergeRequest::decode(&body),
-        Ok(vec![MergeRequest { shard: index(), states, omitted: None, proposal: None }])
+        Ok(vec![MergeRequest {
+            shard: index(),
+            states,
+            omitted: None,
+            proposal: None
+        }])
     );
 }
 
@@ -67,7 +90,10 @@ fn a_merge_is_as_long_after_many_crashes_as_after_one() {
         hex::encode(encoded(1, |_| u64::MAX)),
         "9c070105ac02010004c32e7b0eb6ebec8315f96b24c3341700000000"
     );
-    assert_eq!(encoded(2_000, |_| u64::MAX).len(), encoded(1, |_| u64::MAX).len());
+    assert_eq!(
+        encoded(2_000, |_| u64::MAX).len(),
+        encoded(1, |_| u64::MAX).len()
+    );
     let open = |crash| 1000 + crash;
     assert_eq!(
         encoded(2_000, open).len(),
@@ -80,14 +106,29 @@ fn a_merge_is_as_long_after_many_crashes_as_after_one() {
 fn the_bytes_of_an_answer_never_change() {
     let check = |answer: MergeAnswer, expected: &str| {
         assert_eq!(hex::encode(answer.encode()), expected);
-        assert_eq!(MergeAnswer::decode(&hex::decode(expected).unwrap()), Ok(answer));
+        assert_eq!(
+            MergeAnswer::decode(&hex::decode(expected).unwrap()),
+            Ok(answer)
+        );
     };
     check(MergeAnswer::Stored, "00");
     check(MergeAnswer::Refused(WriteError::Overloaded), "0105");
-    check(MergeAnswer::Refused(WriteError::InsufficientStorage(None)), "0104");
+    check(
+        MergeAnswer::Refused(WriteError::InsufficientStorage(None)),
+        "0104",
+    );
     check(MergeAnswer::Refused(WriteError::NotHere), "0107");
-    check(MergeAnswer::Refused(WriteError::Unknown(UnknownCause::Remote)), "010b");
-    check(MergeAnswer::OtherClock(Context::of(Dot { writer: WriterId(5), time: 9 })), "02010509");
+    check(
+        MergeAnswer::Refused(WriteError::Unknown(UnknownCause::Remote)),
+        "010b",
+    );
+    check(
+        MergeAnswer::OtherClock(Context::of(Dot {
+            writer: WriterId(5),
+            time: 9,
+        })),
+        "02010509",
+    );
 }
 
 #[test]
@@ -98,7 +139,11 @@ fn a_state_of_another_shard_and_a_malformed_item_are_refused() {
     assert_eq!(MergeRequest::decode(&wrong), Err(MalformedMerge));
     let mut broken = good.clone();
     broken[good.len() - 4] = 7;
-    assert_eq!(MergeRequest::decode(&Bytes::from(broken)), Err(MalformedMerge), "seven branches are missing");
+    assert_eq!(
+        MergeRequest::decode(&Bytes::from(broken)),
+        Err(MalformedMerge),
+        "seven branches are missing"
+    );
     let stretched = Bytes::from([&good[..], &[0]].concat());
     assert_eq!(MergeRequest::decode(&stretched), Err(MalformedMerge));
 }
@@ -115,20 +160,38 @@ fn merges_that_share_a_message_are_decoded_in_order_and_limited_in_number() {
     let merges = vec![merge("a"), merge("b"), merge("a")];
     let body: Vec<u8> = merges.iter().flat_map(encoded).collect();
     assert_eq!(MergeRequest::decode(&Bytes::from(body.clone())), Ok(merges));
-    assert_eq!(MergeRequest::decode(&Bytes::from(body[..body.len() - 1].to_vec())), Err(MalformedMerge));
+    assert_eq!(
+        MergeRequest::decode(&Bytes::from(body[..body.len() - 1].to_vec())),
+        Err(MalformedMerge)
+    );
     assert_eq!(MergeRequest::decode(&Bytes::new()), Err(MalformedMerge));
     let of = |merges: usize| Bytes::from(encoded(&merge("a")).repeat(merges));
     assert!(MergeRequest::decode(&of(MERGES_PER_MESSAGE_MAX)).is_ok());
-    assert_eq!(MergeRequest::decode(&of(MERGES_PER_MESSAGE_MAX + 1)), Err(MalformedMerge));
+    assert_eq!(
+        MergeRequest::decode(&of(MERGES_PER_MESSAGE_MAX + 1)),
+        Err(MalformedMerge)
+    );
 }
 
 #[test]
 fn each_merge_of_a_message_has_its_answer() {
-    let answers = [MergeAnswer::Stored, MergeAnswer::Refused(WriteError::NotHere), MergeAnswer::Stored];
+    let answers = [
+        MergeAnswer::Stored,
+        MergeAnswer::Refused(WriteError::NotHere),
+        MergeAnswer::Stored,
+    ];
     let body = MergeAnswer::encode_all(answers.clone());
     assert_eq!(MergeAnswer::decode_all(&body, 3), Ok(answers.to_vec()));
-    assert_eq!(MergeAnswer::decode_all(&body, 2), Err(MalformedMerge), "one is left");
-    assert_eq!(MergeAnswer::decode_all(&body, 4), Err(MalformedMerge), "one is missing");
+    assert_eq!(
+        MergeAnswer::decode_all(&body, 2),
+        Err(MalformedMerge),
+        "one is left"
+    );
+    assert_eq!(
+        MergeAnswer::decode_all(&body, 4),
+        Err(MalformedMerge),
+        "one is missing"
+    );
 }
 
 proptest! {

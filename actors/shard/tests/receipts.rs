@@ -9,16 +9,27 @@ use troupe_base::ids::WriterId;
 fn receipts_come_in_the_order_of_the_client_and_only_on_request() {
     let writes = ["b", "a", "b"].map(|key| item_write(key, &Context::empty(), b"v"));
     let times = |wants_receipts| {
-        let plan = WritePlan { wants_receipts, ..sole_plan() };
-        let receipts = shard().stage(NOW, &writes, plan, &mut |_| Ok(None)).unwrap().take_receipts();
-        receipts.iter().flat_map(|receipt| receipt.context.dots()).map(|dot| dot.time).collect::<Vec<_>>()
+        let plan = WritePlan {
+            wants_receipts,
+            ..sole_plan()
+        };
+        let receipts = shard()
+            .stage(NOW, &writes, plan, &mut |_| Ok(None))
+            .unwrap()
+            .take_receipts();
+        receipts
+            .iter()
+            .flat_map(|receipt| receipt.context.dots())
+            .map(|dot| dot.time)
+            .collect::<Vec<_>>()
     };
     assert_eq!(times(true), [1_001, 1_000, 1_002]);
     assert_eq!(times(false), []);
 }
 
 proptest! {
-    /// Each step is a client, the writer id that coordinates it, whether it reads first, and whether it deletes.
+    /// Each step is a client, the writer id that coordinates it, whether it reads first, and
+    /// whether it deletes.
     #[test]
     fn a_receipt_covers_the_new_value_and_no_value_of_another_writer(
         steps in proptest::collection::vec((0..3_usize, 0..2_u64, any::<bool>(), any::<bool>()), 1..12),
@@ -51,16 +62,33 @@ proptest! {
 
 #[test]
 fn a_heartbeat_that_repeats_its_value_is_never_refused() {
-    let limits = ShardLimits { concurrent_values_max: 2, ..ShardLimits::default() };
+    let limits = ShardLimits {
+        concurrent_values_max: 2,
+        ..ShardLimits::default()
+    };
     let beat = |item: &Item<'static>, time, bytes: &'static [u8], until| {
         let value = Value::until(bytes.into(), troupe_causality::Expiry::at_ms(until * 1000));
-        let write = ItemWrite { value, ..item_write("k", &Context::empty(), b"") };
+        let write = ItemWrite {
+            value,
+            ..item_write("k", &Context::empty(), b"")
+        };
         let mut new = item.borrowed();
-        write.apply(&mut new, &limits, NOW.into(), |_, _| Dot { writer: WriterId(1), time })?;
+        write.apply(&mut new, &limits, NOW.into(), |_, _| Dot {
+            writer: WriterId(1),
+            time,
+        })?;
         Ok::<_, WriteError>(new.into_owned())
     };
-    let item = (1..=6).fold(Item::empty(), |item, time| beat(&item, time, b"up", 100 + time).unwrap());
+    let item = (1..=6).fold(Item::empty(), |item, time| {
+        beat(&item, time, b"up", 100 + time).unwrap()
+    });
     assert_eq!(item.sibling_count(), 2);
-    assert!(beat(&item, 7, b"other", 200).is_err(), "the live values differ from it");
-    assert!(beat(&item, 7, b"up", 50).is_err(), "the live values last longer");
+    assert!(
+        beat(&item, 7, b"other", 200).is_err(),
+        "the live values differ from it"
+    );
+    assert!(
+        beat(&item, 7, b"up", 50).is_err(),
+        "the live values last longer"
+    );
 }

@@ -25,8 +25,8 @@ use troupe_test_kit::store::{MemoryStore, memory_store};
 
 const MIB: usize = 1 << 20;
 
-/// A generous bound on the tasks of this thread that a write passes through until it is answered: shard, lane, shard,
-/// client. The flooded shard gets one time slice at each.
+/// A generous bound on the tasks of this thread that a write passes through until it is answered:
+/// shard, lane, shard, client. The flooded shard gets one time slice at each.
 const HOPS_MAX: usize = 10;
 
 /// A lane that forwards its batches to the test.
@@ -40,7 +40,9 @@ impl Handler<PersistAll> for TestLane {
     type Result = ();
 
     fn handle(&mut self, PersistAll(batches): PersistAll, _: &mut Ctx<TestLane>) {
-        batches.into_iter().for_each(|batch| self.0.send(batch).unwrap());
+        batches
+            .into_iter()
+            .for_each(|batch| self.0.send(batch).unwrap());
     }
 }
 
@@ -72,7 +74,10 @@ fn start_with(
         has_peers: Arc::new(|_| false),
         quotas: Arc::new(|_| None),
     };
-    (Shards::start(change(parts), &mut rand::rngs::StdRng::seed_from_u64(7)).unwrap(), batches)
+    (
+        Shards::start(change(parts), &mut rand::rngs::StdRng::seed_from_u64(7)).unwrap(),
+        batches,
+    )
 }
 
 fn write_to(partition: &str, key: &str, value: &[u8]) -> ItemWrite {
@@ -85,7 +90,10 @@ fn write_to(partition: &str, key: &str, value: &[u8]) -> ItemWrite {
 }
 
 /// Queues a write at its shard without waiting.
-fn enqueue(shards: &Shards, write: ItemWrite) -> oneshot::Receiver<Result<Vec<Receipt>, WriteError>> {
+fn enqueue(
+    shards: &Shards,
+    write: ItemWrite,
+) -> oneshot::Receiver<Result<Vec<Receipt>, WriteError>> {
     let (answer, answered) = oneshot::channel();
     let shard = write.partition.shard();
     let plan = sole_plan();
@@ -95,7 +103,10 @@ fn enqueue(shards: &Shards, write: ItemWrite) -> oneshot::Receiver<Result<Vec<Re
         timing: TimedWrite::begin(),
         answer: answer.into(),
     };
-    assert!(shards.queue(shard).try_send(Box::new(request)).is_ok(), "the queue is full");
+    assert!(
+        shards.queue(shard).try_send(Box::new(request)).is_ok(),
+        "the queue is full"
+    );
     answered
 }
 
@@ -103,8 +114,14 @@ fn enqueue(shards: &Shards, write: ItemWrite) -> oneshot::Receiver<Result<Vec<Re
 #[test]
 fn a_shard_whose_row_is_damaged_starts_without_a_vote() {
     let dir = tempfile::tempdir().unwrap();
-    let journal = JournalOptions { bytes_max: 64 << 10, durability: Durability::Commit };
-    let options = LmdbOptions { map_size: 8 << 20, fresh_epoch: Epoch(1) };
+    let journal = JournalOptions {
+        bytes_max: 64 << 10,
+        durability: Durability::Commit,
+    };
+    let options = LmdbOptions {
+        map_size: 8 << 20,
+        fresh_epoch: Epoch(1),
+    };
     let store = NodeStore::open(dir.path(), &options, journal).unwrap();
     let mut shards = ShardIndex::all();
     let damaged = shards.next().unwrap();
@@ -114,20 +131,26 @@ fn a_shard_whose_row_is_damaged_starts_without_a_vote() {
         shard,
         meta: ShardMeta::new(Epoch(1), vec![WriterId(writer)], 5),
     };
-    store.commit(&mut [put(damaged, writer), put(intact, 1)].iter()).unwrap();
+    store
+        .commit(&mut [put(damaged, writer), put(intact, 1)].iter())
+        .unwrap();
     store.checkpoint().unwrap();
     drop(store);
     let path = dir.path().join("data.mdb");
     let mut data = std::fs::read(&path).unwrap();
     let writer = postcard::to_allocvec(&writer).unwrap();
-    let places: Vec<usize> =
-        (0..data.len() - writer.len()).filter(|at| data[*at..].starts_with(&writer)).collect();
+    let places: Vec<usize> = (0..data.len() - writer.len())
+        .filter(|at| data[*at..].starts_with(&writer))
+        .collect();
     assert!(!places.is_empty());
     places.into_iter().for_each(|at| data[at] ^= 1);
     std::fs::write(&path, data).unwrap();
 
     let store = NodeStore::open(dir.path(), &options, journal).unwrap();
-    assert!(matches!(store.snapshot().unwrap().shard_meta(damaged), Err(StoreError::Corrupt { .. })));
+    assert!(matches!(
+        store.snapshot().unwrap().shard_meta(damaged),
+        Err(StoreError::Corrupt { .. })
+    ));
     System::new().block_on(async {
         let (shards, _batches) = start_over(store, ShardLimits::default());
         assert!(shards.status(damaged).is_recovering() && !shards.may_vote(damaged));
@@ -143,8 +166,14 @@ fn a_write_that_the_disk_never_answers_ends_with_an_unknown_outcome() {
         // When idle, a paused clock jumps to the next timer.
         tokio::time::pause();
         let shard = write.partition.shard();
-        let outcome = shards.write(shard, Arc::new(vec![write]), sole_plan()).await.map(drop);
-        assert!(matches!(&outcome, Err(WriteError::Unknown(UnknownCause::Timeout))), "{outcome:?}");
+        let outcome = shards
+            .write(shard, Arc::new(vec![write]), sole_plan())
+            .await
+            .map(drop);
+        assert!(
+            matches!(&outcome, Err(WriteError::Unknown(UnknownCause::Timeout))),
+            "{outcome:?}"
+        );
     });
 }
 
@@ -152,7 +181,10 @@ fn a_write_that_the_disk_never_answers_ends_with_an_unknown_outcome() {
 #[test]
 fn a_disk_that_hangs_holds_a_bounded_number_of_bytes_of_one_item() {
     System::new().block_on(async {
-        let (shards, mut batches) = start(ShardLimits { item_bytes_max: 1 << 30, ..ShardLimits::default() });
+        let (shards, mut batches) = start(ShardLimits {
+            item_bytes_max: 1 << 30,
+            ..ShardLimits::default()
+        });
         let (refusals, mut refused) = mpsc::unbounded_channel();
         for _ in 0..64 {
             let answered = enqueue(&shards, write_to("p", "k", &[7; MIB]));
@@ -166,9 +198,20 @@ fn a_disk_that_hangs_holds_a_bounded_number_of_bytes_of_one_item() {
                 Some(outcome) = refused.recv() => assert_eq!(outcome, Err(WriteError::Overloaded)),
             }
         }
-        let bytes: usize = held.iter().flat_map(|batch| &batch.writes).map(Write::bytes).sum();
-        assert!(bytes <= SHARD_BYTES_IN_FLIGHT_MAX, "{} batches of {bytes} bytes", held.len());
-        assert!(bytes + 10 * MIB > SHARD_BYTES_IN_FLIGHT_MAX, "no more was refused than had to be");
+        let bytes: usize = held
+            .iter()
+            .flat_map(|batch| &batch.writes)
+            .map(Write::bytes)
+            .sum();
+        assert!(
+            bytes <= SHARD_BYTES_IN_FLIGHT_MAX,
+            "{} batches of {bytes} bytes",
+            held.len()
+        );
+        assert!(
+            bytes + 10 * MIB > SHARD_BYTES_IN_FLIGHT_MAX,
+            "no more was refused than had to be"
+        );
     });
 }
 
@@ -179,7 +222,12 @@ fn enqueue_as(
     write: ItemWrite,
 ) -> oneshot::Receiver<Result<Vec<Receipt>, WriteError>> {
     let account = Account::of_key([1; 12]).user("app", user);
-    on_account(Some(account), futures_util::future::lazy(|_| enqueue(shards, write))).now_or_never().unwrap()
+    on_account(
+        Some(account),
+        futures_util::future::lazy(|_| enqueue(shards, write)),
+    )
+    .now_or_never()
+    .unwrap()
 }
 
 #[test]
@@ -187,14 +235,22 @@ fn the_large_writes_of_a_user_let_another_pass_and_leave_half_of_the_shards_byte
     System::new().block_on(async {
         let (shards, mut batches) = start(ShardLimits::default());
         let half = SHARD_BYTES_IN_FLIGHT_MAX / MIB / 2;
-        let large = |n: usize| enqueue_as("eve", &shards, write_to("p", &n.to_string(), &vec![7; MIB]));
+        let large =
+            |n: usize| enqueue_as("eve", &shards, write_to("p", &n.to_string(), &vec![7; MIB]));
         let mut flood: Vec<_> = (0..=half).map(large).collect();
         drop(enqueue_as("ann", &shards, write_to("p", "early", b"v")));
         assert_eq!(flood.pop().unwrap().await, Ok(Err(WriteError::Overloaded)));
         drop(enqueue_as("ann", &shards, write_to("p", "late", b"v")));
         let mut small = Vec::new();
         for at in 0..half + 2 {
-            let bytes: usize = batches.recv().await.unwrap().writes.iter().map(Write::bytes).sum();
+            let bytes: usize = batches
+                .recv()
+                .await
+                .unwrap()
+                .writes
+                .iter()
+                .map(Write::bytes)
+                .sum();
             small.extend((bytes < MIB).then_some(at));
         }
         assert_eq!(small, [1, half + 1]);
@@ -207,11 +263,16 @@ fn a_full_inbox_refuses_the_heaviest_user_and_not_the_newcomer() {
     let plan = sole_plan();
     let send = |user| {
         let begin = futures_util::future::lazy(|_| TimedWrite::begin());
-        let timing =
-            on_account(Some(Account::of_key([1; 12]).user("app", user)), begin).now_or_never().flatten();
+        let timing = on_account(Some(Account::of_key([1; 12]).user("app", user)), begin)
+            .now_or_never()
+            .flatten();
         let (answer, answered) = oneshot::channel();
-        let request =
-            ShardRequest::Write { writes: Arc::default(), plan: plan.clone(), timing, answer: answer.into() };
+        let request = ShardRequest::Write {
+            writes: Arc::default(),
+            plan: plan.clone(),
+            timing,
+            answer: answer.into(),
+        };
         assert!(sender.try_send(Box::new(request)).is_ok());
         answered
     };
@@ -219,14 +280,21 @@ fn a_full_inbox_refuses_the_heaviest_user_and_not_the_newcomer() {
     let mut newcomer = send("ann");
     let mut inbox = Inbox::new(channel, Arc::default());
     while sender.capacity() < sender.max_capacity() {
-        assert!(std::future::poll_fn(|task| inbox.poll_next(task)).now_or_never().is_some());
+        assert!(
+            std::future::poll_fn(|task| inbox.poll_next(task))
+                .now_or_never()
+                .is_some()
+        );
     }
-    assert_eq!(flood.pop().unwrap().try_recv(), Ok(Err(WriteError::Overloaded)));
+    assert_eq!(
+        flood.pop().unwrap().try_recv(),
+        Ok(Err(WriteError::Overloaded))
+    );
     assert!(newcomer.try_recv().is_err(), "it has no refusal");
 }
 
-/// Floods the shard of one partition, then writes to another shard. Returns how many writes of the flood the lane had
-/// seen when the other write was answered, and when the flood's first write was.
+/// Floods the shard of one partition, then writes to another shard. Returns how many writes of the
+/// flood the lane had seen when the other write was answered, and when the flood's first write was.
 fn flood(count: usize, value: Vec<u8>) -> (usize, usize) {
     let client = async move {
         let (shards, mut batches) = start(ShardLimits::default());
@@ -234,8 +302,9 @@ fn flood(count: usize, value: Vec<u8>) -> (usize, usize) {
         let mut of_other = write_to("other", "k", b"v");
         let mut seen = 0;
         assert_ne!(of_other.partition.shard(), flooded);
-        let mut answers: Vec<_> =
-            (0..count).map(|n| enqueue(&shards, write_to("p", &n.to_string(), &value))).collect();
+        let mut answers: Vec<_> = (0..count)
+            .map(|n| enqueue(&shards, write_to("p", &n.to_string(), &value)))
+            .collect();
         of_other.value = Value::Tombstone;
         let mut other = enqueue(&shards, of_other);
         let mut at_other = None;
@@ -254,15 +323,20 @@ fn flood(count: usize, value: Vec<u8>) -> (usize, usize) {
         }
         (at_other.unwrap().unwrap(), at_first.unwrap().unwrap())
     };
-    // As a task, the client takes turns with the others. The runtime polls its main future only after dozens of turns.
+    // As a task, the client takes turns with the others. The runtime polls its main future only
+    // after dozens of turns.
     System::new().block_on(async { actix_rt::spawn(client).await.unwrap() })
 }
 
-/// Regression: an actix mailbox is drained before anything else on the thread runs, so both waited for the whole flood.
+/// Regression: an actix mailbox is drained before anything else on the thread runs, so both waited
+/// for the whole flood.
 #[test]
 fn a_flooded_shard_handles_its_commits_and_yields_to_other_shards() {
     let (at_other, at_first) = flood(2_000, b"v".to_vec());
-    assert!(at_other <= HOPS_MAX * SHARD_YIELD_MESSAGES, "the other shard waited for {at_other} writes");
+    assert!(
+        at_other <= HOPS_MAX * SHARD_YIELD_MESSAGES,
+        "the other shard waited for {at_other} writes"
+    );
     assert!(
         at_first <= HOPS_MAX * SHARD_YIELD_MESSAGES,
         "the first commit was handled after {at_first} writes"
@@ -272,43 +346,79 @@ fn a_flooded_shard_handles_its_commits_and_yields_to_other_shards() {
 #[test]
 fn a_shard_that_is_flooded_with_large_values_yields_sooner() {
     let (at_other, at_first) = flood(30, vec![7; MIB]);
-    assert!(at_other <= HOPS_MAX, "the other shard waited for {at_other} MiB");
-    assert!(at_first <= HOPS_MAX, "the first commit was handled after {at_first} MiB");
+    assert!(
+        at_other <= HOPS_MAX,
+        "the other shard waited for {at_other} MiB"
+    );
+    assert!(
+        at_first <= HOPS_MAX,
+        "the first commit was handled after {at_first} MiB"
+    );
 }
 
-/// The runtime prefers tasks that their own thread has woken, as a flooded shard is. Clients live on other threads.
+/// The runtime prefers tasks that their own thread has woken, as a flooded shard is. Clients live
+/// on other threads.
 #[test]
 fn a_flooded_shard_yields_to_shards_that_another_thread_has_woken_and_they_share_a_message() {
     let client = async {
         let (shards, mut batches) = start(ShardLimits::default());
         let flooded = Owner::Shard(index());
-        let others: Vec<_> = (0..20).map(|n| write_to(&format!("other {n}"), "k", b"v")).collect();
-        assert!(others.iter().all(|write| write.partition.shard() != index()));
+        let others: Vec<_> = (0..20)
+            .map(|n| write_to(&format!("other {n}"), "k", b"v"))
+            .collect();
+        assert!(
+            others
+                .iter()
+                .all(|write| write.partition.shard() != index())
+        );
         // A paused clock advances once all shards have started and are idle.
         tokio::time::pause();
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         (0..2_000).for_each(|n| drop(enqueue(&shards, write_to("p", &n.to_string(), b"v"))));
-        let send_others = || others.iter().for_each(|write| drop(enqueue(&shards, write.clone())));
+        let send_others = || {
+            others
+                .iter()
+                .for_each(|write| drop(enqueue(&shards, write.clone())))
+        };
         std::thread::scope(|scope| drop(scope.spawn(send_others)));
         while batches.recv().await.unwrap().owner == flooded {}
         let with_the_first = std::iter::from_fn(|| batches.try_recv().ok());
-        assert_eq!(with_the_first.filter(|batch| batch.owner != flooded).count(), others.len() - 1);
+        assert_eq!(
+            with_the_first
+                .filter(|batch| batch.owner != flooded)
+                .count(),
+            others.len() - 1
+        );
         let handled = 2_000 - shards.waiting().0;
-        assert!(handled <= HOPS_MAX * SHARD_YIELD_MESSAGES, "the other shards waited for {handled} writes");
+        assert!(
+            handled <= HOPS_MAX * SHARD_YIELD_MESSAGES,
+            "the other shards waited for {handled} writes"
+        );
     };
     System::new().block_on(async { actix_rt::spawn(client).await.unwrap() });
 }
 
-/// Starts the shards on a thread that does nothing until the sender is dropped, and fills the queue of one.
+/// Starts the shards on a thread that does nothing until the sender is dropped, and fills the queue
+/// of one.
 fn start_with_full_queue() -> (Shards, Arbiter, std::sync::mpsc::SyncSender<()>) {
     let thread = Arbiter::new();
     let (go_on, is_over) = std::sync::mpsc::sync_channel(0);
     thread.spawn_fn(move || while is_over.recv().is_ok() {});
     go_on.send(()).unwrap();
     let threads = vec![thread.handle()];
-    let (shards, _) = start_with(memory_store(Epoch(1)), |parts| ShardParts { threads, ..parts });
-    let fill = || shards.queue(index()).try_send(Box::new(ShardRequest::Unsubscribe(PollId(u64::MAX))));
-    assert_eq!(std::iter::from_fn(|| fill().ok()).count(), SHARD_REQUESTS_MAX);
+    let (shards, _) = start_with(memory_store(Epoch(1)), |parts| ShardParts {
+        threads,
+        ..parts
+    });
+    let fill = || {
+        shards
+            .queue(index())
+            .try_send(Box::new(ShardRequest::Unsubscribe(PollId(u64::MAX))))
+    };
+    assert_eq!(
+        std::iter::from_fn(|| fill().ok()).count(),
+        SHARD_REQUESTS_MAX
+    );
     (shards, thread, go_on)
 }
 
@@ -321,7 +431,9 @@ fn a_full_queue_refuses_a_write_and_lets_a_poller_wait() {
         assert!(poller.as_mut().now_or_never().is_none());
         assert_eq!(shards.waiting(), (SHARD_REQUESTS_MAX, SHARD_REQUESTS_MAX));
         assert_eq!(
-            shards.write(index(), Arc::new(vec![write]), sole_plan()).await,
+            shards
+                .write(index(), Arc::new(vec![write]), sole_plan())
+                .await,
             Err(WriteError::Overloaded)
         );
         drop(go_on);
@@ -343,7 +455,9 @@ fn a_shard_that_stops_fails_the_requests_that_wait() {
         assert!(matches!(poller.await, Err(PollError::Stopping)));
         assert!(queued.await.is_err());
         assert_eq!(
-            shards.write(index(), Arc::new(vec![write]), sole_plan()).await,
+            shards
+                .write(index(), Arc::new(vec![write]), sole_plan())
+                .await,
             Err(WriteError::Stopping)
         );
     });
@@ -364,10 +478,20 @@ fn an_item_needs_no_dry_run_until_it_has_a_row() {
         assert_eq!(shards.can_skip_check(&[&part(&write)]).await, [true]);
         shards.store().commit(&mut batch.writes.iter()).unwrap();
         let other = write_to("p", "other", b"v");
-        assert_eq!(shards.can_skip_check(&[&part(&write), &part(&other)]).await, [false, true]);
+        assert_eq!(
+            shards.can_skip_check(&[&part(&write), &part(&other)]).await,
+            [false, true]
+        );
         let quotas = Arc::new(|_| Some(Quota::default()));
-        let (shards, _) = start_with(memory_store(Epoch(1)), |parts| ShardParts { quotas, ..parts });
-        assert_eq!(shards.can_skip_check(&[&part(&other)]).await, [false], "the bucket has a quota");
+        let (shards, _) = start_with(memory_store(Epoch(1)), |parts| ShardParts {
+            quotas,
+            ..parts
+        });
+        assert_eq!(
+            shards.can_skip_check(&[&part(&other)]).await,
+            [false],
+            "the bucket has a quota"
+        );
     });
 }
 
@@ -375,15 +499,31 @@ fn an_item_needs_no_dry_run_until_it_has_a_row() {
 fn store_with_missing_row() -> (MemoryStore, ShardIndex) {
     let store = memory_store(Epoch(1));
     let writes = ["hidden", "shown"].map(|key| {
-        let ItemWrite { partition, sort_key, value, .. } = write_to("p", key, b"old");
+        let ItemWrite {
+            partition,
+            sort_key,
+            value,
+            ..
+        } = write_to("p", key, b"old");
         let mut item = Item::empty();
-        item.write(Dot { writer: WriterId(9), time: 1 }, &Context::empty(), value);
+        item.write(
+            Dot {
+                writer: WriterId(9),
+                time: 1,
+            },
+            &Context::empty(),
+            value,
+        );
         Write::put_item(partition, sort_key, Position(1), &Item::empty(), &item)
     });
     store.commit(&mut writes.iter()).unwrap();
     let hash = write_to("p", "hidden", b"").partition.hash;
     let key = [&hash.0[..], b"hidden"].concat();
-    let hidden = RowChange { keyspace: Keyspace::Items, key: &key, value: None };
+    let hidden = RowChange {
+        keyspace: Keyspace::Items,
+        key: &key,
+        value: None,
+    };
     store.checkpoint().unwrap();
     store.tree().apply(&mut std::iter::once(hidden)).unwrap();
     (store, hash.shard())
@@ -393,18 +533,38 @@ fn store_with_missing_row() -> (MemoryStore, ShardIndex) {
 fn a_shard_with_missing_rows_is_used_only_after_the_loss_is_recorded() {
     System::new().block_on(async {
         let (store, shard) = store_with_missing_row();
-        let (shards, mut batches) =
-            start_with(store, |parts| ShardParts { has_peers: Arc::new(|_| true), ..parts });
+        let (shards, mut batches) = start_with(store, |parts| ShardParts {
+            has_peers: Arc::new(|_| true),
+            ..parts
+        });
         let partition = write_to("p", "hidden", b"").partition.hash;
-        assert!(shards.view(shard, SegmentSet::of([partition])).is_err() && shards.rows(partition).is_err());
+        assert!(
+            shards.view(shard, SegmentSet::of([partition])).is_err()
+                && shards.rows(partition).is_err()
+        );
         let mut answered = enqueue(&shards, write_to("p", "hidden", b"new"));
-        let Batch { writes, payload, .. } = batches.recv().await.unwrap();
-        assert!(matches!(&writes[..], [Write::Rebuild { .. }, Write::PutShardMeta { .. }]), "{writes:?}");
-        assert!(shards.status(shard).is_recovering() && shards.view(shard, SegmentSet::ALL).is_err());
+        let Batch {
+            writes, payload, ..
+        } = batches.recv().await.unwrap();
+        assert!(
+            matches!(
+                &writes[..],
+                [Write::Rebuild { .. }, Write::PutShardMeta { .. }]
+            ),
+            "{writes:?}"
+        );
+        assert!(
+            shards.status(shard).is_recovering() && shards.view(shard, SegmentSet::ALL).is_err()
+        );
         shards.store().commit(&mut writes.iter()).unwrap();
         payload.send(Ok(()));
-        let Batch { writes, payload, .. } = batches.recv().await.unwrap();
-        assert!(matches!(&writes[..], [Write::PutItem { .. }, ..]), "{writes:?}");
+        let Batch {
+            writes, payload, ..
+        } = batches.recv().await.unwrap();
+        assert!(
+            matches!(&writes[..], [Write::PutItem { .. }, ..]),
+            "{writes:?}"
+        );
         assert_eq!(
             shards.view(shard, SegmentSet::ALL).unwrap().clock,
             Context::empty(),
@@ -420,22 +580,36 @@ fn a_shard_with_missing_rows_is_used_only_after_the_loss_is_recorded() {
 fn a_request_waits_only_for_the_check_of_its_own_segment() {
     System::new().block_on(async {
         let (store, shard) = store_with_missing_row();
-        let (shards, mut batches) =
-            start_with(store, |parts| ShardParts { has_peers: Arc::new(|_| true), ..parts });
+        let (shards, mut batches) = start_with(store, |parts| ShardParts {
+            has_peers: Arc::new(|_| true),
+            ..parts
+        });
         let lacking = SegmentSet::of([write_to("p", "hidden", b"").partition.hash]);
         let mut writes = (0..).map(|name: u32| write_to(&name.to_string(), "s", b"new"));
-        let is_beside = |hash: PartitionHash| hash.shard() == shard && SegmentSet::of([hash]) != lacking;
-        let write = writes.find(|write| is_beside(write.partition.hash)).unwrap();
+        let is_beside =
+            |hash: PartitionHash| hash.shard() == shard && SegmentSet::of([hash]) != lacking;
+        let write = writes
+            .find(|write| is_beside(write.partition.hash))
+            .unwrap();
         let beside = write.partition.hash;
         let _answered = enqueue(&shards, write);
         let Batch { writes, .. } = batches.recv().await.unwrap();
-        assert!(matches!(&writes[..], [Write::PutItem { .. }, ..]), "{writes:?}");
+        assert!(
+            matches!(&writes[..], [Write::PutItem { .. }, ..]),
+            "{writes:?}"
+        );
         assert!(shards.rows(beside).is_ok() && shards.view(shard, lacking).is_err());
         // This is how anti-entropy comes across the loss.
         shards.verify_rows_here(shard, lacking);
         assert!(shards.view(shard, lacking).is_err());
         let Batch { writes, .. } = batches.recv().await.unwrap();
-        assert!(matches!(&writes[..], [Write::Rebuild { .. }, Write::PutShardMeta { .. }]), "{writes:?}");
+        assert!(
+            matches!(
+                &writes[..],
+                [Write::Rebuild { .. }, Write::PutShardMeta { .. }]
+            ),
+            "{writes:?}"
+        );
     });
 }
 
@@ -448,7 +622,10 @@ fn a_shard_without_other_replicas_gets_no_row_check() {
         assert!(shards.view(shard, SegmentSet::ALL).is_ok());
         let _answered = enqueue(&shards, write_to("p", "hidden", b"new"));
         let Batch { writes, .. } = batches.recv().await.unwrap();
-        assert!(matches!(&writes[..], [Write::PutItem { .. }, ..]), "{writes:?}");
+        assert!(
+            matches!(&writes[..], [Write::PutItem { .. }, ..]),
+            "{writes:?}"
+        );
         assert!(!shards.status(shard).is_recovering());
     });
 }

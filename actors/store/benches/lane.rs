@@ -8,16 +8,17 @@
 //! cargo bench -p troupe-store --bench lane -- --partitions 1000000 [FOLDER]
 //! ```
 //!
-//! `--partitions` measures opening a store with this many partitions of one item each, which rebuilds the segment
-//! digests.
+//! `--partitions` measures opening a store with this many partitions of one item each, which
+//! rebuilds the segment digests.
 //!
-//! `--sizes` measures how cost grows with size. One store grows to each of these numbers of items and then runs groups
-//! of 64 random puts for ten seconds. Checkpoints run as in a node, and the processor time includes the final
-//! checkpoint.
+//! `--sizes` measures how cost grows with size. One store grows to each of these numbers of items
+//! and then runs groups of 64 random puts for ten seconds. Checkpoints run as in a node, and the
+//! processor time includes the final checkpoint.
 //!
-//! Values have 256 bytes, every commit is synced, and each line runs for about a second in a fresh environment below
-//! FOLDER (default: the system's folder for temporary files, which should be on the disk that is to be measured).
-//! `--milliseconds` sets another time for each line, also with `--sizes`.
+//! Values have 256 bytes, every commit is synced, and each line runs for about a second in a fresh
+//! environment below FOLDER (default: the system's folder for temporary files, which should be on
+//! the disk that is to be measured). `--milliseconds` sets another time for each line, also with
+//! `--sizes`.
 
 #![expect(clippy::unwrap_used, reason = "a measurement that cannot go on stops")]
 
@@ -61,14 +62,20 @@ fn open(dir: &Path) -> NodeStore {
 /// The `number`th item.
 fn put(number: u64, spread: Spread) -> Write {
     let name = match spread {
-        Spread::Partitions => format!("partition-{}-0", number.wrapping_mul(0x9e37_79b9_7f4a_7c15) % 10_000),
+        Spread::Partitions => format!(
+            "partition-{}-0",
+            number.wrapping_mul(0x9e37_79b9_7f4a_7c15) % 10_000
+        ),
         Spread::OnePartition => "partition-0".to_owned(),
     };
     let partition = Partition::new(BUCKET, PartitionKey::new(&name).unwrap());
     let mut item = Item::empty();
     let value = Value::Bytes(vec![number as u8; VALUE_BYTES].into());
     item.write(
-        Dot { writer: WriterId(0x1234_5678_9abc_def0), time: 1_700_000_000_000 + number },
+        Dot {
+            writer: WriterId(0x1234_5678_9abc_def0),
+            time: 1_700_000_000_000 + number,
+        },
         &Context::empty(),
         value,
     );
@@ -79,9 +86,19 @@ fn put(number: u64, spread: Spread) -> Write {
 /// Seconds of processor time that this process took so far, by Linux's accounts; 0 elsewhere.
 fn processor_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // Fields 14 and 15 of proc(5), counted behind the parenthesised name, in hundredths of a second.
-    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
-    fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>() / 100.0
+    // Fields 14 and 15 of proc(5), counted behind the parenthesised name, in hundredths of a
+    // second.
+    let fields = stat
+        .rsplit(')')
+        .next()
+        .unwrap_or_default()
+        .split_whitespace();
+    fields
+        .skip(11)
+        .take(2)
+        .filter_map(|ticks| ticks.parse::<f64>().ok())
+        .sum::<f64>()
+        / 100.0
 }
 
 /// Returns puts per second, microseconds per commit, and processor microseconds per put.
@@ -106,7 +123,11 @@ fn measure(dir: &Path, group: u64, spread: Spread, time: Duration) -> [f64; 3] {
     store.checkpoint().unwrap();
     let processor_us = (processor_seconds() - processor_before) * 1e6;
     let puts = (groups * group) as f64;
-    [puts / seconds, seconds * 1e6 / groups as f64, processor_us / puts]
+    [
+        puts / seconds,
+        seconds * 1e6 / groups as f64,
+        processor_us / puts,
+    ]
 }
 
 /// Returns the MiB of journal replayed after a kill, and the milliseconds that opening takes.
@@ -115,8 +136,9 @@ fn measure_recovery(dir: &Path) -> (u64, f64) {
     let store = open(dir.path());
     let mut groups = 0;
     let left = loop {
-        let writes: Vec<_> =
-            (groups * 1024..(groups + 1) * 1024).map(|n| put(n, Spread::Partitions)).collect();
+        let writes: Vec<_> = (groups * 1024..(groups + 1) * 1024)
+            .map(|n| put(n, Spread::Partitions))
+            .collect();
         store.commit(&mut writes.iter()).unwrap();
         groups += 1;
         let stats = store.journal_stats();
@@ -144,7 +166,9 @@ fn measure_sizes(dir: &Path, sizes: &[u64], time: Duration) {
     let mut commit = |group: u64| {
         // Multiplying by an odd number scrambles the numbers without collisions.
         let numbers = (stored..stored + group).map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16);
-        let writes: Vec<_> = numbers.map(|number| put(number, Spread::Partitions)).collect();
+        let writes: Vec<_> = numbers
+            .map(|number| put(number, Spread::Partitions))
+            .collect();
         let began = now();
         store.commit(&mut writes.iter()).unwrap();
         stored += group;
@@ -162,7 +186,8 @@ fn measure_sizes(dir: &Path, sizes: &[u64], time: Duration) {
             }
             let per_second = (took.len() * 64) as f64 / started.elapsed().as_secs_f64();
             store.checkpoint().unwrap();
-            let processor_us = (processor_seconds() - processor_before) * 1e6 / (took.len() * 64) as f64;
+            let processor_us =
+                (processor_seconds() - processor_before) * 1e6 / (took.len() * 64) as f64;
             took.sort_unstable();
             let p999_ms = took[took.len() * 999 / 1000].as_secs_f64() * 1e3;
             let file_mib = store.stats().unwrap().tree.file_bytes >> 20;
@@ -185,7 +210,14 @@ fn measure_opening(dir: &Path, partitions: u64) {
                 let key = PartitionKey::new(&format!("partition-{number}")).unwrap();
                 let mut item = Item::empty();
                 let value = Value::Bytes(b"value".as_slice().into());
-                item.write(Dot { writer: WriterId(1), time: number + 1 }, &Context::empty(), value);
+                item.write(
+                    Dot {
+                        writer: WriterId(1),
+                        time: number + 1,
+                    },
+                    &Context::empty(),
+                    value,
+                );
                 let partition = Partition::new(BUCKET, key);
                 let sort_key = SortKey::new("k").unwrap();
                 Write::put_item(partition, sort_key, Position(number), &Item::empty(), &item)
@@ -206,14 +238,21 @@ fn measure_opening(dir: &Path, partitions: u64) {
 fn measure_reads(dir: &Path) -> (f64, f64, f64) {
     let dir = tempfile::tempdir_in(dir).unwrap();
     let store = open(dir.path());
-    let writes: Vec<_> = (0..10_000).map(|number| put(number, Spread::OnePartition)).collect();
+    let writes: Vec<_> = (0..10_000)
+        .map(|number| put(number, Spread::OnePartition))
+        .collect();
     store.commit(&mut writes.iter()).unwrap();
     let keys: Vec<_> = writes
         .iter()
         .filter_map(|write| match write {
-            Write::PutItem { partition, sort_key, .. } => {
-                Some(ItemKey { partition: partition.hash, sort_key: sort_key.clone() })
-            }
+            Write::PutItem {
+                partition,
+                sort_key,
+                ..
+            } => Some(ItemKey {
+                partition: partition.hash,
+                sort_key: sort_key.clone(),
+            }),
             Write::RemoveItem { .. }
             | Write::PutShardMeta { .. }
             | Write::PutRegister { .. }
@@ -247,9 +286,15 @@ fn measure_reads(dir: &Path) -> (f64, f64, f64) {
         let mut visit = |_: &str, scanned: ScannedItem<'_>| {
             assert!(!scanned.unwrap().item.is_tombstone());
             left -= 1;
-            if left == 0 { std::ops::ControlFlow::Break(()) } else { std::ops::ControlFlow::Continue(()) }
+            if left == 0 {
+                std::ops::ControlFlow::Break(())
+            } else {
+                std::ops::ControlFlow::Continue(())
+            }
         };
-        snapshot.scan_items(key.partition, &range, &mut visit).unwrap();
+        snapshot
+            .scan_items(key.partition, &range, &mut visit)
+            .unwrap();
         scanned += 100;
     }
     (snapshot_ns, item_ns, per(started, scanned))
@@ -257,13 +302,20 @@ fn measure_reads(dir: &Path) -> (f64, f64, f64) {
 
 fn main() {
     // Cargo passes `--bench` itself.
-    let mut arguments: Vec<String> =
-        std::env::args().skip(1).filter(|argument| argument != "--bench").collect();
+    let mut arguments: Vec<String> = std::env::args()
+        .skip(1)
+        .filter(|argument| argument != "--bench")
+        .collect();
     let mut numbers = |option: &str| {
         let at = arguments.iter().position(|argument| argument == option)?;
         let numbers = arguments.remove(at + 1);
         arguments.remove(at);
-        Some(numbers.split(',').map(|number| number.parse().unwrap()).collect::<Vec<u64>>())
+        Some(
+            numbers
+                .split(',')
+                .map(|number| number.parse().unwrap())
+                .collect::<Vec<u64>>(),
+        )
     };
     let sizes = numbers("--sizes");
     let partitions = numbers("--partitions");
@@ -274,20 +326,27 @@ fn main() {
         return measure_sizes(&folder, &sizes, time_or(10_000));
     }
     if let Some(partitions) = partitions {
-        return partitions.into_iter().for_each(|partitions| measure_opening(&folder, partitions));
+        return partitions
+            .into_iter()
+            .for_each(|partitions| measure_opening(&folder, partitions));
     }
     let heads = ["in flight", "spread", "puts/s", "µs/commit", "µs cpu/put"];
     let [in_flight, spread, per_second, commit, processor] = heads;
     println!("{in_flight:>9} {spread:>14} {per_second:>12} {commit:>12} {processor:>12}");
     for spread in [Spread::Partitions, Spread::OnePartition] {
         for in_flight in [1, 16, 64, 256, 1024] {
-            let [per_second, commit_us, processor_us] = measure(&folder, in_flight, spread, time_or(1000));
+            let [per_second, commit_us, processor_us] =
+                measure(&folder, in_flight, spread, time_or(1000));
             let spread = format!("{spread:?}");
-            println!("{in_flight:>9} {spread:>14} {per_second:>12.0} {commit_us:>12.0} {processor_us:>12.2}");
+            println!(
+                "{in_flight:>9} {spread:>14} {per_second:>12.0} {commit_us:>12.0} {processor_us:>12.2}"
+            );
         }
     }
     let (snapshot_ns, item_ns, row_ns) = measure_reads(&folder);
     let (left_mib, took_ms) = measure_recovery(&folder);
     println!("opening with {left_mib} MiB in the journal: {took_ms:.0} ms");
-    println!("snapshot {snapshot_ns:.0} ns, item {item_ns:.0} ns, item of a range of 100 {row_ns:.0} ns");
+    println!(
+        "snapshot {snapshot_ns:.0} ns, item {item_ns:.0} ns, item of a range of 100 {row_ns:.0} ns"
+    );
 }

@@ -5,9 +5,9 @@
 //! runs      (a ───────────── m)         (p ──────────────── end)
 //! ```
 //!
-//! A commit changes the runs together with the items, so every snapshot has matching ones. Two rules make skipping
-//! safe: no run contains a value, and no two runs overlap. A run that is missing or damaged only makes readers slower.
-//! `docs/design/deleted-runs.md` has an example.
+//! A commit changes the runs together with the items, so every snapshot has matching ones. Two
+//! rules make skipping safe: no run contains a value, and no two runs overlap. A run that is
+//! missing or damaged only makes readers slower. `docs/design/deleted-runs.md` has an example.
 
 use super::StoreError;
 use super::group::ItemChange;
@@ -32,8 +32,13 @@ pub(super) fn containing<'v>(
 ) -> Result<Option<DeletedRun<'v>>, StoreError> {
     let mut below = key(partition, sort_key);
     loop {
-        let bounds = (Bound::Included(key(partition, PARTITION_START)), Bound::Excluded(below));
-        let Some((key, row)) = view.last_deleted_run(bounds)? else { return Ok(None) };
+        let bounds = (
+            Bound::Included(key(partition, PARTITION_START)),
+            Bound::Excluded(below),
+        );
+        let Some((key, row)) = view.last_deleted_run(bounds)? else {
+            return Ok(None);
+        };
         match decode(key, row) {
             Some(run) => return Ok((sort_key < run.high).then_some(run)),
             // A damaged key may sort into the middle of an intact run.
@@ -42,8 +47,9 @@ pub(super) fn containing<'v>(
     }
 }
 
-/// Adds to `changes` what a commit does to the runs of one partition. `view` is the store before the commit, `items` are
-/// all items of the commit, and `states` are the partition's before and after it.
+/// Adds to `changes` what a commit does to the runs of one partition. `view` is the store before
+/// the commit, `items` are all items of the commit, and `states` are the partition's before and
+/// after it.
 ///
 /// A partition with too few tombstones for a run costs no lookup.
 pub(super) fn follow(
@@ -62,9 +68,16 @@ pub(super) fn follow(
     let items = items.iter().take_while(|item| item.partition == partition);
     let mut commit = PartitionCommit::new(view, partition, items, changes);
     if had_enough != has_enough {
-        commit.remove_overlapping(DeletedRun { low: PARTITION_START, high: PARTITION_END })?;
+        commit.remove_overlapping(DeletedRun {
+            low: PARTITION_START,
+            high: PARTITION_END,
+        })?;
     }
-    if has_enough { commit.update_runs() } else { Ok(()) }
+    if has_enough {
+        commit.update_runs()
+    } else {
+        Ok(())
+    }
 }
 
 /// What a commit leaves of an item.
@@ -98,12 +111,25 @@ impl<'a, V: RowView> PartitionCommit<'a, V> {
             Some(Some((_, item))) if item.is_tombstone() => NewRow::Tombstone,
             Some(_) => NewRow::Value,
         };
-        let items: Vec<_> = items.map(|item| (item.sort_key.as_bytes(), new_row(item))).collect();
-        let values = items.iter().filter(|(_, row)| *row == NewRow::Value).map(|(key, _)| *key).collect();
-        PartitionCommit { view, partition, items, values, changes }
+        let items: Vec<_> = items
+            .map(|item| (item.sort_key.as_bytes(), new_row(item)))
+            .collect();
+        let values = items
+            .iter()
+            .filter(|(_, row)| *row == NewRow::Value)
+            .map(|(key, _)| *key)
+            .collect();
+        PartitionCommit {
+            view,
+            partition,
+            items,
+            values,
+            changes,
+        }
     }
 
-    /// Measures the stretch around each deleted item, and those on both sides of each value that splits a run.
+    /// Measures the stretch around each deleted item, and those on both sides of each value that
+    /// splits a run.
     fn update_runs(&mut self) -> Result<(), StoreError> {
         // The stretches below this key are done.
         let mut done = PARTITION_START;
@@ -113,7 +139,9 @@ impl<'a, V: RowView> PartitionCommit<'a, V> {
                 continue;
             }
             let values_below = self.values.partition_point(|value| *value < sort_key);
-            let floor = self.values[..values_below].last().map_or(done, |value| done.max(*value));
+            let floor = self.values[..values_below]
+                .last()
+                .map_or(done, |value| done.max(*value));
             let values_above = &self.values[values_below + usize::from(row == NewRow::Value)..];
             let ceiling = values_above.first().copied().unwrap_or(PARTITION_END);
             let mut tombstones = 0;
@@ -126,20 +154,32 @@ impl<'a, V: RowView> PartitionCommit<'a, V> {
             {
                 if done < sort_key {
                     let low = self.search(sort_key, floor, &mut tombstones)?;
-                    self.record(DeletedRun { low, high: sort_key }, std::mem::take(&mut tombstones))?;
+                    self.record(
+                        DeletedRun {
+                            low,
+                            high: sort_key,
+                        },
+                        std::mem::take(&mut tombstones),
+                    )?;
                 }
                 done = self.search(sort_key, ceiling, &mut tombstones)?;
-                self.record(DeletedRun { low: sort_key, high: done }, tombstones)?;
+                self.record(
+                    DeletedRun {
+                        low: sort_key,
+                        high: done,
+                    },
+                    tombstones,
+                )?;
             }
         }
         Ok(())
     }
 
-    /// The nearest stored value after `from` on the way to `limit`, or else `limit`. The commit must write no value
-    /// between the two.
+    /// The nearest stored value after `from` on the way to `limit`, or else `limit`. The commit
+    /// must write no value between the two.
     ///
-    /// Adds the tombstones that it passes and the commit leaves alone to `tombstones`. Once they are enough for a run,
-    /// their number no longer matters, and the search skips the stored runs.
+    /// Adds the tombstones that it passes and the commit leaves alone to `tombstones`. Once they
+    /// are enough for a run, their number no longer matters, and the search skips the stored runs.
     fn search(
         &self,
         mut from: &'a [u8],
@@ -154,7 +194,11 @@ impl<'a, V: RowView> PartitionCommit<'a, V> {
             if *tombstones >= rows_min
                 && let Some(run) = containing(self.view, self.partition, from)?
             {
-                let edge = if descending { run.low.max(limit) } else { run.high.min(limit) };
+                let edge = if descending {
+                    run.low.max(limit)
+                } else {
+                    run.high.min(limit)
+                };
                 if edge == limit {
                     return Ok(limit);
                 }
@@ -166,8 +210,14 @@ impl<'a, V: RowView> PartitionCommit<'a, V> {
             for row in self.view.range(Keyspace::Items, bounds, descending)? {
                 let (key, row) = row?;
                 // A row with a malformed key is no item that a client could have written.
-                let Some(sort_key) = items::sort_key(key).map(str::as_bytes) else { continue };
-                if self.items.binary_search_by_key(&sort_key, |(key, _)| *key).is_ok() {
+                let Some(sort_key) = items::sort_key(key).map(str::as_bytes) else {
+                    continue;
+                };
+                if self
+                    .items
+                    .binary_search_by_key(&sort_key, |(key, _)| *key)
+                    .is_ok()
+                {
                     unrecorded = 0;
                     continue;
                 }
@@ -188,8 +238,8 @@ impl<'a, V: RowView> PartitionCommit<'a, V> {
         }
     }
 
-    /// Replaces the stored runs in a stretch without values by one run, or by none if the stretch is short. It has
-    /// `tombstones` besides those that the commit writes.
+    /// Replaces the stored runs in a stretch without values by one run, or by none if the stretch
+    /// is short. It has `tombstones` besides those that the commit writes.
     fn record(&mut self, run: DeletedRun<'_>, tombstones: usize) -> Result<(), StoreError> {
         self.remove_overlapping(run)?;
         let items = &self.items[self.items.partition_point(|(key, _)| *key <= run.low)..];
@@ -203,17 +253,26 @@ impl<'a, V: RowView> PartitionCommit<'a, V> {
         Ok(())
     }
 
-    /// Removes the stored runs that overlap `stretch`, unless the commit has already replaced their rows.
+    /// Removes the stored runs that overlap `stretch`, unless the commit has already replaced their
+    /// rows.
     fn remove_overlapping(&mut self, stretch: DeletedRun<'_>) -> Result<(), StoreError> {
-        let first = containing(self.view, self.partition, stretch.low)?.map_or(stretch.low, |run| run.low);
+        let first =
+            containing(self.view, self.partition, stretch.low)?.map_or(stretch.low, |run| run.low);
         let mut from = key(self.partition, first);
         let end = key(self.partition, stretch.high);
         while from < end {
             let bounds = (Bound::Included(from), Bound::Excluded(end.clone()));
-            let Some(found) = self.view.range(Keyspace::DeletedRuns, bounds, false)?.next() else { break };
+            let Some(found) = self
+                .view
+                .range(Keyspace::DeletedRuns, bounds, false)?
+                .next()
+            else {
+                break;
+            };
             let (found, row) = found?;
             self.changes.entry(found.to_vec()).or_insert(None);
-            // Seeking past the run also passes the memtables' removals of the runs that it absorbed.
+            // Seeking past the run also passes the memtables' removals of the runs that it
+            // absorbed.
             from = match decode(found, row) {
                 Some(run) => key(self.partition, run.high),
                 None => [found, &[0]].concat(),

@@ -59,10 +59,23 @@ impl RowView for Counted<MemorySnapshot> {
         bounds: RowBounds,
         descending: bool,
     ) -> Result<RowIter<'_>, StoreError> {
-        TREE_WORK.with(|work| work.update(|work| TreeWork { searches: work.searches + 1, ..work }));
-        let count =
-            |_: &_| TREE_WORK.with(|work| work.update(|work| TreeWork { rows: work.rows + 1, ..work }));
-        Ok(Box::new(self.0.range(keyspace, bounds, descending)?.inspect(count)))
+        TREE_WORK.with(|work| {
+            work.update(|work| TreeWork {
+                searches: work.searches + 1,
+                ..work
+            })
+        });
+        let count = |_: &_| {
+            TREE_WORK.with(|work| {
+                work.update(|work| TreeWork {
+                    rows: work.rows + 1,
+                    ..work
+                })
+            })
+        };
+        Ok(Box::new(
+            self.0.range(keyspace, bounds, descending)?.inspect(count),
+        ))
     }
 }
 
@@ -88,11 +101,19 @@ impl Queue {
     fn new(rows_min: usize) -> Queue {
         let store = store_over(Counted(MemoryTree::default()));
         let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("queue").unwrap());
-        Queue { store: store.with_deleted_run_rows_min(rows_min), partition, items: BTreeMap::new(), time: 0 }
+        Queue {
+            store: store.with_deleted_run_rows_min(rows_min),
+            partition,
+            items: BTreeMap::new(),
+            time: 0,
+        }
     }
 
     fn commit(&mut self, changes: impl IntoIterator<Item = (usize, NewRow)>) {
-        let writes: Vec<Write> = changes.into_iter().map(|(number, row)| self.write(number, row)).collect();
+        let writes: Vec<Write> = changes
+            .into_iter()
+            .map(|(number, row)| self.write(number, row))
+            .collect();
         self.store.commit(&mut writes.iter()).unwrap();
     }
 
@@ -105,12 +126,29 @@ impl Queue {
         let old = self.items.remove(&name(number)).unwrap_or_default();
         let mut new = Item::empty();
         if row != NewRow::Removed {
-            let value = if row == NewRow::Value { Value::Bytes(b"job".into()) } else { Value::Tombstone };
-            new.write(Dot { writer: WriterId(1), time: self.time }, &Context::empty(), value);
+            let value = if row == NewRow::Value {
+                Value::Bytes(b"job".into())
+            } else {
+                Value::Tombstone
+            };
+            new.write(
+                Dot {
+                    writer: WriterId(1),
+                    time: self.time,
+                },
+                &Context::empty(),
+                value,
+            );
             self.items.insert(name(number), new.clone());
         }
         let sort_key = SortKey::new(&name(number)).unwrap();
-        Write::put_item(self.partition.clone(), sort_key, Position(self.time), &old, &new)
+        Write::put_item(
+            self.partition.clone(),
+            sort_key,
+            Position(self.time),
+            &old,
+            &new,
+        )
     }
 
     /// Opens the tree again with a new journal, so that only what it stores is left.
@@ -118,10 +156,20 @@ impl Queue {
         self.store.checkpoint().unwrap();
         let tree = MemoryTree(self.store.tree().0.view().unwrap().into());
         let view = tree.view().unwrap();
-        let marks = view.range(Keyspace::Environment, (Bound::Unbounded, Bound::Unbounded), false).unwrap();
-        let keys = marks.map(|row| row.unwrap().0);
-        tree.apply(&mut keys.map(|key| RowChange { keyspace: Keyspace::Environment, key, value: None }))
+        let marks = view
+            .range(
+                Keyspace::Environment,
+                (Bound::Unbounded, Bound::Unbounded),
+                false,
+            )
             .unwrap();
+        let keys = marks.map(|row| row.unwrap().0);
+        tree.apply(&mut keys.map(|key| RowChange {
+            keyspace: Keyspace::Environment,
+            key,
+            value: None,
+        }))
+        .unwrap();
         self.store = store_over(Counted(tree));
     }
 
@@ -130,27 +178,43 @@ impl Queue {
         let snapshot = self.store.snapshot().unwrap();
         let mut values = Vec::new();
         let mut rows = 0;
-        let scanned = snapshot.scan_items_skipping_runs(self.partition.hash, range, &mut |key, stored| {
-            rows += 1;
-            values.extend((!stored.unwrap().item.is_tombstone()).then(|| key.to_owned()));
-            ControlFlow::Continue(())
-        });
+        let scanned =
+            snapshot.scan_items_skipping_runs(self.partition.hash, range, &mut |key, stored| {
+                rows += 1;
+                values.extend((!stored.unwrap().item.is_tombstone()).then(|| key.to_owned()));
+                ControlFlow::Continue(())
+            });
         scanned.unwrap();
         (values, rows)
     }
 
     fn values(&self, range: &KeyRange) -> Vec<String> {
-        let values = self.items.iter().filter(|(key, item)| range.contains(key) && !item.is_tombstone());
+        let values = self
+            .items
+            .iter()
+            .filter(|(key, item)| range.contains(key) && !item.is_tombstone());
         let keys = values.map(|(key, _)| key.clone());
-        if range.descending { keys.rev().collect() } else { keys.collect() }
+        if range.descending {
+            keys.rev().collect()
+        } else {
+            keys.collect()
+        }
     }
 
     fn stored_runs(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let snapshot = self.store.snapshot().unwrap();
-        let rows =
-            snapshot.range(Keyspace::DeletedRuns, (Bound::Unbounded, Bound::Unbounded), false).unwrap();
-        let runs = rows.map(Result::unwrap).filter_map(|(key, row)| decode(key, row));
-        runs.map(|run| (run.low.to_vec(), run.high.to_vec())).collect()
+        let rows = snapshot
+            .range(
+                Keyspace::DeletedRuns,
+                (Bound::Unbounded, Bound::Unbounded),
+                false,
+            )
+            .unwrap();
+        let runs = rows
+            .map(Result::unwrap)
+            .filter_map(|(key, row)| decode(key, row));
+        runs.map(|run| (run.low.to_vec(), run.high.to_vec()))
+            .collect()
     }
 
     /// Every stretch between two values that has at least `rows_min` tombstones.
@@ -158,7 +222,10 @@ impl Queue {
         let mut stretches = Vec::new();
         let mut low = PARTITION_START;
         let mut tombstones = 0;
-        let rows = self.items.iter().map(|(key, item)| (key.as_bytes(), item.is_tombstone()));
+        let rows = self
+            .items
+            .iter()
+            .map(|(key, item)| (key.as_bytes(), item.is_tombstone()));
         for (key, is_tombstone) in rows.chain([(PARTITION_END, false)]) {
             if is_tombstone {
                 tombstones += 1;
@@ -175,7 +242,17 @@ impl Queue {
     fn damage(&self, keyspace: Keyspace, sort_key: &str, value: Option<&[u8]>) {
         self.store.checkpoint().unwrap();
         let key = &key(self.partition.hash, sort_key.as_bytes());
-        self.store.tree().apply(&mut [RowChange { keyspace, key, value }].into_iter()).unwrap();
+        self.store
+            .tree()
+            .apply(
+                &mut [RowChange {
+                    keyspace,
+                    key,
+                    value,
+                }]
+                .into_iter(),
+            )
+            .unwrap();
     }
 }
 
@@ -193,9 +270,17 @@ fn histories() -> impl Strategy<Value = Vec<Step>> {
 fn ranges() -> impl Strategy<Value = KeyRange> {
     let key = || (0..KEYS).prop_map(|number| name(number).into_bytes());
     let bound = || {
-        prop_oneof![Just(Bound::Unbounded), key().prop_map(Bound::Included), key().prop_map(Bound::Excluded)]
+        prop_oneof![
+            Just(Bound::Unbounded),
+            key().prop_map(Bound::Included),
+            key().prop_map(Bound::Excluded)
+        ]
     };
-    (bound(), bound(), any::<bool>()).prop_map(|(low, high, descending)| KeyRange { low, high, descending })
+    (bound(), bound(), any::<bool>()).prop_map(|(low, high, descending)| KeyRange {
+        low,
+        high,
+        descending,
+    })
 }
 
 proptest! {
@@ -238,16 +323,37 @@ fn a_listing_visits_a_fixed_number_of_rows_of_a_run_in_whatever_order_it_was_del
         let mut queue = Queue::new(DELETED_RUN_ROWS_MIN);
         queue.set(0..=COUNT, NewRow::Value);
         for batch in 0..COUNT / 100 {
-            queue.set((batch * 100..(batch + 1) * 100).map(order), NewRow::Tombstone);
+            queue.set(
+                (batch * 100..(batch + 1) * 100).map(order),
+                NewRow::Tombstone,
+            );
         }
         let check = |queue: &Queue| {
             let middle = || Bound::Included(name(COUNT / 2).into_bytes());
             for descending in [false, true] {
-                let all = KeyRange { descending, ..KeyRange::all() };
-                let upper = KeyRange { low: middle(), ..all.clone() };
-                assert_eq!(queue.list(&all), (vec![name(COUNT)], DELETED_RUN_ROWS_MIN + 1));
-                assert_eq!(queue.list(&upper), (vec![name(COUNT)], DELETED_RUN_ROWS_MIN + 1));
-                assert_eq!(queue.list(&KeyRange { high: middle(), ..all }), (vec![], DELETED_RUN_ROWS_MIN));
+                let all = KeyRange {
+                    descending,
+                    ..KeyRange::all()
+                };
+                let upper = KeyRange {
+                    low: middle(),
+                    ..all.clone()
+                };
+                assert_eq!(
+                    queue.list(&all),
+                    (vec![name(COUNT)], DELETED_RUN_ROWS_MIN + 1)
+                );
+                assert_eq!(
+                    queue.list(&upper),
+                    (vec![name(COUNT)], DELETED_RUN_ROWS_MIN + 1)
+                );
+                assert_eq!(
+                    queue.list(&KeyRange {
+                        high: middle(),
+                        ..all
+                    }),
+                    (vec![], DELETED_RUN_ROWS_MIN)
+                );
             }
         };
         check(&queue);
@@ -260,14 +366,35 @@ fn a_listing_visits_a_fixed_number_of_rows_of_a_run_in_whatever_order_it_was_del
 fn a_run_in_the_memtable_is_found_without_passing_the_runs_that_it_absorbed() {
     let mut queue = Queue::new(2);
     let is_separator = |number: &usize| number.is_multiple_of(3);
-    queue.commit((0..300).map(|at| (at, if is_separator(&at) { NewRow::Value } else { NewRow::Tombstone })));
+    queue.commit((0..300).map(|at| {
+        (
+            at,
+            if is_separator(&at) {
+                NewRow::Value
+            } else {
+                NewRow::Tombstone
+            },
+        )
+    }));
     queue.store.checkpoint().unwrap();
     assert_eq!(queue.stored_runs().len(), 100);
     queue.set((0..300).filter(is_separator), NewRow::Tombstone);
-    assert!(queue.store.journal_stats().lag_groups > 0, "the removals of the runs are in the memtable");
-    let descending = KeyRange { descending: true, ..KeyRange::all() };
+    assert!(
+        queue.store.journal_stats().lag_groups > 0,
+        "the removals of the runs are in the memtable"
+    );
+    let descending = KeyRange {
+        descending: true,
+        ..KeyRange::all()
+    };
     let work = tree_work(|| assert_eq!(queue.list(&descending), (vec![], 2)));
-    assert_eq!(work, TreeWork { searches: 3, rows: 3 });
+    assert_eq!(
+        work,
+        TreeWork {
+            searches: 3,
+            rows: 3
+        }
+    );
     let work = tree_work(|| queue.set([300], NewRow::Tombstone));
     assert!(work.rows <= 5, "{work:?}");
 }
@@ -302,7 +429,12 @@ fn the_work_of_a_commit_does_not_grow_with_the_run_that_it_changes() {
     };
     let short = work(200);
     assert_eq!(work(2_000), short);
-    assert!(short.iter().all(|work| work.rows <= 2 * DELETED_RUN_ROWS_MIN + 8), "{short:?}");
+    assert!(
+        short
+            .iter()
+            .all(|work| work.rows <= 2 * DELETED_RUN_ROWS_MIN + 8),
+        "{short:?}"
+    );
 }
 
 #[test]
@@ -325,7 +457,10 @@ fn a_new_run_ends_at_a_damaged_item() {
     queue.damage(Keyspace::Items, &name(3), Some(b"garbage"));
     queue.set([0, 1, 2, 4, 5, 6], NewRow::Tombstone);
     let damaged = name(3).into_bytes();
-    assert_eq!(queue.stored_runs(), [(vec![], damaged.clone()), (damaged, PARTITION_END.to_vec())]);
+    assert_eq!(
+        queue.stored_runs(),
+        [(vec![], damaged.clone()), (damaged, PARTITION_END.to_vec())]
+    );
 }
 
 #[test]

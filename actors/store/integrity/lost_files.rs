@@ -1,7 +1,7 @@
 //! Detects lost data before a new store is made in its place, and before a damaged file is mapped.
 //!
-//! LMDB silently turns an empty file into a new environment. It also maps a truncated file, and the process then dies
-//! of SIGBUS at the first missing page.
+//! LMDB silently turns an empty file into a new environment. It also maps a truncated file, and the
+//! process then dies of SIGBUS at the first missing page.
 //!
 //! ```text
 //! data.mdb:    meta page 0 ‖ meta page 1 ‖ pages …           integers as the machine has them
@@ -47,16 +47,21 @@ pub enum FileLoss {
     },
 }
 
-/// Refuses a store's folder from which data is missing. An absent store counts as new unless `was_made` is set. The
-/// error names `home` as the folder to remove in order to start empty.
+/// Refuses a store's folder from which data is missing. An absent store counts as new unless
+/// `was_made` is set. The error names `home` as the folder to remove in order to start empty.
 pub(crate) fn check(home: &Path, dir: &Path, was_made: bool) -> Result<(), OpenError> {
     match find(dir, was_made).map_err(|source| OpenError::io(dir, source))? {
         None => Ok(()),
-        Some(loss) => Err(OpenError::Lost { dir: dir.to_path_buf(), loss, home: home.to_path_buf() }),
+        Some(loss) => Err(OpenError::Lost {
+            dir: dir.to_path_buf(),
+            loss,
+            home: home.to_path_buf(),
+        }),
     }
 }
 
-/// Removes a data file whose creation a crash interrupted. The caller must hold the folder's lock, and have passed [`check`].
+/// Removes a data file whose creation a crash interrupted. The caller must hold the folder's lock,
+/// and have passed [`check`].
 pub(crate) fn remove_unfinished(dir: &Path) -> io::Result<()> {
     let path = dir.join("data.mdb");
     if fs::exists(&path)? && is_unfinished(dir, fs::metadata(&path)?.len())? {
@@ -65,7 +70,8 @@ pub(crate) fn remove_unfinished(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether a data file of this length never had a commit. LMDB begins it with two root pages, which a power cut can tear.
+/// Whether a data file of this length never had a commit. LMDB begins it with two root pages, which
+/// a power cut can tear.
 fn is_unfinished(dir: &Path, bytes: u64) -> io::Result<bool> {
     Ok(bytes <= 2 * PAGE_BYTES_DEFAULT && !has_traces(dir)?)
 }
@@ -89,13 +95,16 @@ fn find(dir: &Path, was_made: bool) -> io::Result<Option<FileLoss>> {
         return Ok(Some(FileLoss::Empty));
     }
     Ok(match needed_bytes(&file, bytes)? {
-        Some(needed_bytes) => (bytes < needed_bytes).then_some(FileLoss::Short { bytes, needed_bytes }),
+        Some(needed_bytes) => (bytes < needed_bytes).then_some(FileLoss::Short {
+            bytes,
+            needed_bytes,
+        }),
         None => Some(FileLoss::Damaged),
     })
 }
 
-/// Whether the folder once held an environment: both files are created after its first commit. (`in-use` and `lock.mdb`
-/// are created earlier, so an interrupted first opening leaves them too.)
+/// Whether the folder once held an environment: both files are created after its first commit.
+/// (`in-use` and `lock.mdb` are created earlier, so an interrupted first opening leaves them too.)
 fn has_traces(dir: &Path) -> io::Result<bool> {
     Ok(fs::exists(dir.join(reserve::NAME))? || fs::exists(dir.join(NAME))?)
 }
@@ -105,18 +114,32 @@ fn needed_bytes(file: &File, bytes: u64) -> io::Result<Option<u64>> {
     if bytes < META_BYTES as u64 {
         return Ok(Some(2 * PAGE_BYTES_DEFAULT));
     }
-    let Some(first) = MetaPage::read(file, 0)? else { return Ok(None) };
+    let Some(first) = MetaPage::read(file, 0)? else {
+        return Ok(None);
+    };
     let both = 2 * u64::from(first.page_bytes);
     if bytes < both {
         return Ok(Some(both));
     }
-    let Some(second) = MetaPage::read(file, u64::from(first.page_bytes))? else { return Ok(None) };
-    let newest = if second.transaction > first.transaction { second } else { first };
+    let Some(second) = MetaPage::read(file, u64::from(first.page_bytes))? else {
+        return Ok(None);
+    };
+    let newest = if second.transaction > first.transaction {
+        second
+    } else {
+        first
+    };
     let page_bytes = u64::from(first.page_bytes);
     let missing = bytes / page_bytes..newest.last_page.saturating_add(1);
-    // A commit does not write pages that it allocated and freed again, and a crash may come before the file is extended.
-    let are_unused = !missing.is_empty() && page::are_free(file, page_bytes, &newest.free_pages, &missing);
-    Ok(Some(if are_unused { bytes } else { missing.end.saturating_mul(page_bytes) }))
+    // A commit does not write pages that it allocated and freed again, and a crash may come before
+    // the file is extended.
+    let are_unused =
+        !missing.is_empty() && page::are_free(file, page_bytes, &newest.free_pages, &missing);
+    Ok(Some(if are_unused {
+        bytes
+    } else {
+        missing.end.saturating_mul(page_bytes)
+    }))
 }
 
 /// One of the two root pages. The one with the larger transaction number is current.
@@ -132,8 +155,16 @@ impl MetaPage {
     fn read(file: &File, at: u64) -> io::Result<Option<MetaPage>> {
         let mut page = [0; META_BYTES];
         file.read_exact_at(&mut page, at)?;
-        let u32_at = |at: usize| page[at..].first_chunk().map_or(0, |bytes| u32::from_ne_bytes(*bytes));
-        let u64_at = |at: usize| page[at..].first_chunk().map_or(0, |bytes| u64::from_ne_bytes(*bytes));
+        let u32_at = |at: usize| {
+            page[at..]
+                .first_chunk()
+                .map_or(0, |bytes| u32::from_ne_bytes(*bytes))
+        };
+        let u64_at = |at: usize| {
+            page[at..]
+                .first_chunk()
+                .map_or(0, |bytes| u64::from_ne_bytes(*bytes))
+        };
         let meta = MetaPage {
             page_bytes: u32_at(40),
             free_pages: std::array::from_fn(|at| page[40 + at]),
@@ -155,7 +186,13 @@ pub(super) const NAME: &str = "closed-cleanly";
 
 /// Records that `dir/data.mdb`, in its current state, was closed with `nonce`.
 pub(crate) fn write(dir: &Path, nonce: u64) -> io::Result<()> {
-    whole_file::write(&dir.join(NAME), &encode(CloseWitness { nonce, file: file_identity(dir)? }))?;
+    whole_file::write(
+        &dir.join(NAME),
+        &encode(CloseWitness {
+            nonce,
+            file: file_identity(dir)?,
+        }),
+    )?;
     sync_dir(dir)
 }
 
@@ -176,13 +213,22 @@ pub(crate) fn remove(dir: &Path) -> io::Result<()> {
 /// The current identity of `dir/data.mdb`.
 pub(crate) fn file_identity(dir: &Path) -> io::Result<FileIdentity> {
     let metadata = fs::metadata(dir.join("data.mdb"))?;
-    let changed_ns = i128::from(metadata.ctime()) * 1_000_000_000 + i128::from(metadata.ctime_nsec());
-    Ok(FileIdentity { inode: metadata.ino(), changed_ns })
+    let changed_ns =
+        i128::from(metadata.ctime()) * 1_000_000_000 + i128::from(metadata.ctime_nsec());
+    Ok(FileIdentity {
+        inode: metadata.ino(),
+        changed_ns,
+    })
 }
 
 fn encode(witness: CloseWitness) -> Vec<u8> {
     let FileIdentity { inode, changed_ns } = witness.file;
-    [&witness.nonce.to_be_bytes()[..], &inode.to_be_bytes(), &changed_ns.to_be_bytes()].concat()
+    [
+        &witness.nonce.to_be_bytes()[..],
+        &inode.to_be_bytes(),
+        &changed_ns.to_be_bytes(),
+    ]
+    .concat()
 }
 
 fn decode(bytes: &[u8]) -> Option<CloseWitness> {
@@ -192,7 +238,10 @@ fn decode(bytes: &[u8]) -> Option<CloseWitness> {
         inode: u64::from_be_bytes(*inode),
         changed_ns: i128::from_be_bytes(rest.try_into().ok()?),
     };
-    Some(CloseWitness { nonce: u64::from_be_bytes(*nonce), file })
+    Some(CloseWitness {
+        nonce: u64::from_be_bytes(*nonce),
+        file,
+    })
 }
 
 #[cfg(test)]
@@ -201,7 +250,13 @@ mod tests {
 
     #[test]
     fn the_bytes_of_a_witness_never_change() {
-        let witness = CloseWitness { nonce: 1, file: FileIdentity { inode: 2, changed_ns: 3 } };
+        let witness = CloseWitness {
+            nonce: 1,
+            file: FileIdentity {
+                inode: 2,
+                changed_ns: 3,
+            },
+        };
         let bytes = hex::decode("0000000000000001000000000000000200000000000000000000000000000003");
         assert_eq!(encode(witness), bytes.unwrap_or_default());
         assert_eq!(decode(&encode(witness)), Some(witness));

@@ -23,7 +23,8 @@ use troupe_base::limits::DAMAGED_ITEMS_MAX;
 pub struct DamagedRows(Mutex<BTreeSet<ItemKey>>);
 
 impl DamagedRows {
-    /// Queues a key. Beyond [`DAMAGED_ITEMS_MAX`] keys it is dropped, and its next reader reports it again.
+    /// Queues a key. Beyond [`DAMAGED_ITEMS_MAX`] keys it is dropped, and its next reader reports
+    /// it again.
     pub(crate) fn note(&self, key: ItemKey) {
         let mut found = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if found.len() < DAMAGED_ITEMS_MAX {

@@ -1,8 +1,9 @@
 //! The row check: finds rows that the disk lost silently.
 //!
-//! A checksum reveals a damaged row. A flipped bit in a key or in a branch page hides a row instead, and the shard
-//! clock would then declare the missing values overwritten. The check detects this by comparing the items of a segment
-//! with its stored count and digest, which lies in another B-tree.
+//! A checksum reveals a damaged row. A flipped bit in a key or in a branch page hides a row
+//! instead, and the shard clock would then declare the missing values overwritten. The check
+//! detects this by comparing the items of a segment with its stored count and digest, which lies in
+//! another B-tree.
 
 use crate::keys::names::{self, NamesRow};
 use crate::keys::{items, partitions};
@@ -43,8 +44,8 @@ pub struct Findings {
 /// What a shard must store after a check has found a fault.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Repair {
-    /// Whether items are gone. Then the writes must not be stored before the shard's clock is cleared, because they
-    /// remove the evidence.
+    /// Whether items are gone. Then the writes must not be stored before the shard's clock is
+    /// cleared, because they remove the evidence.
     pub is_loss: bool,
     pub writes: Vec<Write>,
 }
@@ -56,8 +57,8 @@ impl Findings {
     }
 }
 
-/// Checks the first adjacent segments of `wanted` in one snapshot. It stops at the end of a segment after
-/// [`ROW_CHECK_ROWS_MAX`] rows. The shard may be written meanwhile.
+/// Checks the first adjacent segments of `wanted` in one snapshot. It stops at the end of a segment
+/// after [`ROW_CHECK_ROWS_MAX`] rows. The shard may be written meanwhile.
 ///
 /// # Errors
 /// [`StoreError::Unreadable`].
@@ -67,20 +68,37 @@ pub fn check_some(
     wanted: SegmentSet,
     depth: CheckDepth,
 ) -> Result<Findings, StoreError> {
-    let Some(run) = wanted.first_run().filter(|_| !is_on(Mutation::MissingRowsVouchedFor)) else {
-        return Ok(Findings { checked: wanted, ..Findings::default() });
+    let Some(run) = wanted
+        .first_run()
+        .filter(|_| !is_on(Mutation::MissingRowsVouchedFor))
+    else {
+        return Ok(Findings {
+            checked: wanted,
+            ..Findings::default()
+        });
     };
     let (view, sums) = store.digests().beside(shard, || store.snapshot());
     let view = view?;
     let survey = read(&view, shard, run, ROW_CHECK_ROWS_MAX)?;
     let checked = survey.segments.clone().collect();
-    let mut findings = Findings { checked, bytes: survey.bytes, ..Findings::default() };
+    let mut findings = Findings {
+        checked,
+        bytes: survey.bytes,
+        ..Findings::default()
+    };
     let mut tallies: BTreeMap<u8, RowTally> = BTreeMap::new();
     for (hash, found) in &survey.partitions {
-        tallies.entry(Segment::of(*hash).index).or_default().add(found.tally);
+        tallies
+            .entry(Segment::of(*hash).index)
+            .or_default()
+            .add(found.tally);
     }
     for index in survey.segments {
-        if !tallies.remove(&index).unwrap_or_default().matches(sums[usize::from(index)]) {
+        if !tallies
+            .remove(&index)
+            .unwrap_or_default()
+            .matches(sums[usize::from(index)])
+        {
             findings.lacking.insert(index);
         }
     }
@@ -93,7 +111,8 @@ pub fn check_some(
     Ok(findings)
 }
 
-/// Checks all of `wanted`. Each step takes a new snapshot, so that a large shard does not pin old pages.
+/// Checks all of `wanted`. Each step takes a new snapshot, so that a large shard does not pin old
+/// pages.
 ///
 /// # Errors
 /// [`StoreError::Unreadable`].
@@ -116,8 +135,9 @@ pub fn check(
     Ok(all)
 }
 
-/// Checks a whole shard, and returns its repair if it has a fault. Items whose partition has lost its key cannot be sent
-/// to other replicas. If the shard `has_peers`, they are removed, and come back from there.
+/// Checks a whole shard, and returns its repair if it has a fault. Items whose partition has lost
+/// its key cannot be sent to other replicas. If the shard `has_peers`, they are removed, and come
+/// back from there.
 ///
 /// # Errors
 /// [`StoreError::Unreadable`].
@@ -134,17 +154,30 @@ pub fn plan_repair(
     for index in findings.misfiled.iter() {
         let survey = read(&store.snapshot()?, shard, index..=index, usize::MAX)?;
         let found = survey.partitions.into_iter();
-        nameless.extend(found.filter(|(_, found)| found.is_nameless()).map(|(hash, _)| hash));
+        nameless.extend(
+            found
+                .filter(|(_, found)| found.is_nameless())
+                .map(|(hash, _)| hash),
+        );
     }
     // A partition that lost its items and its name may be left in the index.
     let may_be_in_the_index = !nameless.is_empty() || !findings.lacking.is_empty();
-    let unnamed = if may_be_in_the_index { only_in_the_index(store, shard)? } else { Vec::new() };
-    unnamed.iter().for_each(|partition| _ = nameless.remove(&partition.hash));
+    let unnamed = if may_be_in_the_index {
+        only_in_the_index(store, shard)?
+    } else {
+        Vec::new()
+    };
+    unnamed
+        .iter()
+        .for_each(|partition| _ = nameless.remove(&partition.hash));
     let mut writes = vec![Write::Rebuild { shard, unnamed }];
     for hash in nameless.into_iter().filter(|_| has_peers) {
         remove_items(&store.snapshot()?, hash, &mut writes)?;
     }
-    Ok(Some(Repair { is_loss: !findings.lacking.is_empty() || writes.len() > 1, writes }))
+    Ok(Some(Repair {
+        is_loss: !findings.lacking.is_empty() || writes.len() > 1,
+        writes,
+    }))
 }
 
 /// `lacks_rows` explains why a partition's state may differ from its items.
@@ -154,11 +187,15 @@ fn is_misfiled(
     depth: CheckDepth,
     lacks_rows: bool,
 ) -> Result<bool, StoreError> {
-    let Some(names) = &found.names else { return Ok(found.is_nameless() || found.has_damaged_names) };
+    let Some(names) = &found.names else {
+        return Ok(found.is_nameless() || found.has_damaged_names);
+    };
     if depth == CheckDepth::Items {
         return Ok(false);
     }
-    Ok(names.stored_state(view)?.is_none_or(|state| !lacks_rows && !found.tally.matches(state.into())))
+    Ok(names
+        .stored_state(view)?
+        .is_none_or(|state| !lacks_rows && !found.tally.matches(state.into())))
 }
 
 /// The partitions of a shard that the index lists and the names lack. It reads the whole index.
@@ -168,12 +205,15 @@ fn only_in_the_index(store: &dyn Store, shard: ShardIndex) -> Result<Vec<Partiti
     loop {
         let view = store.snapshot()?;
         let mut last = None;
-        for row in view.range(Keyspace::Partitions, (low, Bound::Unbounded), false)?.take(ROW_CHECK_ROWS_MAX)
+        for row in view
+            .range(Keyspace::Partitions, (low, Bound::Unbounded), false)?
+            .take(ROW_CHECK_ROWS_MAX)
         {
             let (key, row) = row?;
             // A damaged key is no place to continue from.
             last = partitions::decode(key, row).map(|_| key).or(last);
-            let Some(partition) = partitions::partition_of(&view, key)?.filter(|at| at.shard() == shard)
+            let Some(partition) =
+                partitions::partition_of(&view, key)?.filter(|at| at.shard() == shard)
             else {
                 continue;
             };
@@ -196,7 +236,13 @@ fn remove_items(
     view.scan_items(hash, &KeyRange::all(), &mut |sort_key, scanned| {
         if let (Ok(sort_key), Ok(stored)) = (SortKey::new(sort_key), scanned) {
             let partition = Partition::unnamed(hash);
-            writes.push(Write::put_item(partition, sort_key, Position(0), &stored.item, &Item::empty()));
+            writes.push(Write::put_item(
+                partition,
+                sort_key,
+                Position(0),
+                &stored.item,
+                &Item::empty(),
+            ));
         }
         ControlFlow::Continue(())
     })
@@ -222,7 +268,8 @@ pub(super) struct FoundPartition {
 #[derive(Clone, Copy, Default)]
 struct RowTally {
     intact: SegmentSum,
-    /// Damaged rows with an intact key. Readers of these items get an error, so they are not missing.
+    /// Damaged rows with an intact key. Readers of these items get an error, so they are not
+    /// missing.
     damaged: u32,
 }
 
@@ -242,17 +289,24 @@ impl RowTally {
 
     /// Whether these are the rows that `sum` was made of.
     fn matches(&self, sum: SegmentSum) -> bool {
-        self.intact == sum || (self.damaged > 0 && self.intact.rows.wrapping_add(self.damaged) == sum.rows)
+        self.intact == sum
+            || (self.damaged > 0 && self.intact.rows.wrapping_add(self.damaged) == sum.rows)
     }
 
     /// The tally of one row; `None` if its key cannot be trusted.
     fn of(key: &[u8], row: &[u8]) -> Option<(PartitionHash, RowTally)> {
         let (hash, sort_key) = items::hash_of(key).zip(items::sort_key(key))?;
         let Ok((stored, _)) = items::decode(key, row) else {
-            let tally = RowTally { intact: SegmentSum::default(), damaged: 1 };
+            let tally = RowTally {
+                intact: SegmentSum::default(),
+                damaged: 1,
+            };
             return items::has_intact_key(key, row).then_some((hash, tally));
         };
-        let intact = SegmentSum { rows: 1, digest: item_digest(hash, sort_key, &stored.item) };
+        let intact = SegmentSum {
+            rows: 1,
+            digest: item_digest(hash, sort_key, &stored.item),
+        };
         Some((hash, RowTally { intact, damaged: 0 }))
     }
 }
@@ -269,11 +323,21 @@ pub(super) fn read(
 ) -> Result<Survey, StoreError> {
     let first = *segments.start();
     let mut current = *segments.start();
-    let rows = view.range(Keyspace::Items, Segment::bounds(shard, segments.clone()), false)?;
-    let mut survey = Survey { segments, partitions: BTreeMap::new(), bytes: 0 };
+    let rows = view.range(
+        Keyspace::Items,
+        Segment::bounds(shard, segments.clone()),
+        false,
+    )?;
+    let mut survey = Survey {
+        segments,
+        partitions: BTreeMap::new(),
+        bytes: 0,
+    };
     for (read, row) in rows.enumerate() {
         let (key, row) = row?;
-        let Some((hash, tally)) = RowTally::of(key, row) else { continue };
+        let Some((hash, tally)) = RowTally::of(key, row) else {
+            continue;
+        };
         let index = Segment::of(hash).index;
         if index > current && read >= rows_max {
             survey.segments = first..=current;
@@ -283,9 +347,15 @@ pub(super) fn read(
         survey.bytes += key.len() + row.len();
         survey.partitions.entry(hash).or_default().tally.add(tally);
     }
-    for row in view.range(Keyspace::Names, Segment::bounds(shard, survey.segments.clone()), false)? {
+    for row in view.range(
+        Keyspace::Names,
+        Segment::bounds(shard, survey.segments.clone()),
+        false,
+    )? {
         let (key, row) = row?;
-        let Some(hash) = names::hash_of(key) else { continue };
+        let Some(hash) = names::hash_of(key) else {
+            continue;
+        };
         let found = survey.partitions.entry(hash).or_default();
         found.names = names::decode(view, hash, row)?;
         found.has_damaged_names = found.names.is_none();
@@ -293,7 +363,9 @@ pub(super) fn read(
     // A damaged page may return rows from anywhere.
     let segments = &survey.segments;
     let of = Segment::of;
-    survey.partitions.retain(|hash, _| hash.shard() == shard && segments.contains(&of(*hash).index));
+    survey
+        .partitions
+        .retain(|hash, _| hash.shard() == shard && segments.contains(&of(*hash).index));
     Ok(survey)
 }
 
@@ -304,15 +376,15 @@ pub(super) fn read(
 //     └───── the items determine its state ─────┘
 // ```
 //
-// Items, names and the index are separate B-trees, so one damaged page rarely affects two of them. The rebuild is part of
-// a commit ([`Write::Rebuild`](crate::Write::Rebuild)), so no other write comes between what it reads and what it
-// writes.
+// Items, names and the index are separate B-trees, so one damaged page rarely affects two of them.
+// The rebuild is part of a commit ([`Write::Rebuild`](crate::Write::Rebuild)), so no other write
+// comes between what it reads and what it writes.
 
 /// The partitions whose rows must be written anew, with the state of their items.
 pub(crate) type Corrections = BTreeMap<PartitionHash, StoredPartition>;
 
-/// Counts a shard into `summary`, and adds its faulty partitions to `corrections`. `unnamed` are the partitions that
-/// only the index names.
+/// Counts a shard into `summary`, and adds its faulty partitions to `corrections`. `unnamed` are
+/// the partitions that only the index names.
 ///
 /// # Errors
 /// [`StoreError::Unreadable`].
@@ -324,17 +396,25 @@ pub(crate) fn rebuild(
     corrections: &mut Corrections,
 ) -> Result<(), StoreError> {
     summary.clear(digests, shard);
-    let mut faulty: BTreeMap<_, _> = unnamed.iter().map(|named| (named.hash, named.clone())).collect();
+    let mut faulty: BTreeMap<_, _> = unnamed
+        .iter()
+        .map(|named| (named.hash, named.clone()))
+        .collect();
     let mut next = Some(0);
     while let Some(first) = next {
         let survey = read(view, shard, first..=u8::MAX, ROW_CHECK_ROWS_MAX)?;
         next = survey.segments.end().checked_add(1);
         for (hash, found) in survey.partitions {
             let Some(names) = found.names else {
-                faulty.entry(hash).or_insert_with(|| Partition::unnamed(hash));
+                faulty
+                    .entry(hash)
+                    .or_insert_with(|| Partition::unnamed(hash));
                 continue;
             };
-            match names.stored_state(view)?.filter(|state| found.tally.matches((*state).into())) {
+            match names
+                .stored_state(view)?
+                .filter(|state| found.tally.matches((*state).into()))
+            {
                 Some(state) => {
                     faulty.remove(&hash);
                     summary.count(digests, &names.partition, state);

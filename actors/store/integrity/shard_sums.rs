@@ -1,10 +1,10 @@
-//! Checksums over each shard's rows in `shards`: its metadata and its register. One more covers all rows of the control
-//! plane.
+//! Checksums over each shard's rows in `shards`: its metadata and its register. One more covers all
+//! rows of the control plane.
 //!
-//! A hidden row leaves no trace. The tree therefore keeps the XOR of the rows' checksums for each shard, and updates it
-//! in the transaction that changes them. Opening the store reads these rows anyway, and verifies them. The sums are
-//! valid only if the row `sums` equals the row `applied`, with which
-//! they are always written.
+//! A hidden row leaves no trace. The tree therefore keeps the XOR of the rows' checksums for each
+//! shard, and updates it in the transaction that changes them. Opening the store reads these rows
+//! anyway, and verifies them. The sums are valid only if the row `sums` equals the row `applied`,
+//! with which they are always written.
 //!
 //! ```text
 //! "sums"             →  the row "applied" as it was then
@@ -36,7 +36,10 @@ pub(crate) struct ShardSums {
 
 impl Default for ShardSums {
     fn default() -> ShardSums {
-        ShardSums { shards: vec![0; SHARD_COUNT], control: 0 }
+        ShardSums {
+            shards: vec![0; SHARD_COUNT],
+            control: 0,
+        }
     }
 }
 
@@ -47,11 +50,19 @@ impl ShardSums {
     /// [`StoreError::Unreadable`].
     pub(crate) fn of(view: &impl RowView) -> Result<ShardSums, StoreError> {
         let mut sums = ShardSums::default();
-        for row in view.range(Keyspace::Shards, (Bound::Unbounded, Bound::Unbounded), false)? {
+        for row in view.range(
+            Keyspace::Shards,
+            (Bound::Unbounded, Bound::Unbounded),
+            false,
+        )? {
             let (key, row) = row?;
             sums.toggle(key, row);
         }
-        for row in view.range(Keyspace::Control, (Bound::Unbounded, Bound::Unbounded), false)? {
+        for row in view.range(
+            Keyspace::Control,
+            (Bound::Unbounded, Bound::Unbounded),
+            false,
+        )? {
             let (key, row) = row?;
             sums.toggle_control(key, row);
         }
@@ -97,20 +108,30 @@ impl ShardSums {
         view: &impl RowView,
         changes: impl Iterator<Item = RowChange<'r>>,
     ) -> Result<(), StoreError> {
-        for RowChange { keyspace, key, value } in changes {
+        for RowChange {
+            keyspace,
+            key,
+            value,
+        } in changes
+        {
             let toggle = match keyspace {
                 Keyspace::Shards => ShardSums::toggle,
                 Keyspace::Control => ShardSums::toggle_control,
                 _ => continue,
             };
-            view.row(keyspace, key)?.into_iter().chain(value).for_each(|row| toggle(self, key, row));
+            view.row(keyspace, key)?
+                .into_iter()
+                .chain(value)
+                .for_each(|row| toggle(self, key, row));
         }
         Ok(())
     }
 
     /// The shards whose sums differ.
     pub(crate) fn differing(&self, other: &ShardSums) -> BTreeSet<ShardIndex> {
-        ShardIndex::all().filter(|shard| self.shards[shard.index()] != other.shards[shard.index()]).collect()
+        ShardIndex::all()
+            .filter(|shard| self.shards[shard.index()] != other.shards[shard.index()])
+            .collect()
     }
 
     /// Encodes the rows that differ from `before`, or all rows without it.
@@ -118,7 +139,12 @@ impl ShardSums {
         let control = before
             .is_none_or(|before| before.control != self.control)
             .then(|| (key(CONTROL_GROUP), encode_u64s([self.control])));
-        let groups = self.shards.as_chunks::<GROUP_SHARDS>().0.iter().zip((0..).step_by(GROUP_SHARDS));
+        let groups = self
+            .shards
+            .as_chunks::<GROUP_SHARDS>()
+            .0
+            .iter()
+            .zip((0..).step_by(GROUP_SHARDS));
         let before = |first: usize| before.and_then(|before| before.shards[first..].first_chunk());
         let changed = groups.filter(|(sums, first)| before(*first) != Some(*sums));
         changed
@@ -135,11 +161,19 @@ impl ShardSums {
         let mut sums = Vec::with_capacity(SHARD_COUNT);
         for group in 0..(SHARD_COUNT / GROUP_SHARDS) as u8 {
             let row = view.row(Keyspace::Environment, &key(group))?;
-            sums.extend(row.and_then(decode_u64s).unwrap_or([u64::MAX; GROUP_SHARDS]));
+            sums.extend(
+                row.and_then(decode_u64s)
+                    .unwrap_or([u64::MAX; GROUP_SHARDS]),
+            );
         }
-        let [control] =
-            view.row(Keyspace::Environment, &key(CONTROL_GROUP))?.and_then(decode_u64s).unwrap_or([u64::MAX]);
-        Ok(ShardSums { shards: sums, control })
+        let [control] = view
+            .row(Keyspace::Environment, &key(CONTROL_GROUP))?
+            .and_then(decode_u64s)
+            .unwrap_or([u64::MAX]);
+        Ok(ShardSums {
+            shards: sums,
+            control,
+        })
     }
 }
 
@@ -156,13 +190,24 @@ mod tests {
 
     fn sums(rows: &[(u16, u8)]) -> ShardSums {
         let mut sums = ShardSums::default();
-        rows.iter().for_each(|(shard, row)| sums.toggle(&(shard % 1024).to_be_bytes(), &[*row]));
+        rows.iter()
+            .for_each(|(shard, row)| sums.toggle(&(shard % 1024).to_be_bytes(), &[*row]));
         sums
     }
 
     fn write(tree: &MemoryTree, rows: &[(Vec<u8>, Vec<u8>)]) {
-        let change = |(key, row)| RowChange { keyspace: Keyspace::Environment, key, value: Some(row) };
-        tree.apply(&mut rows.iter().map(|(key, row)| (&key[..], &row[..])).map(change)).unwrap();
+        let change = |(key, row)| RowChange {
+            keyspace: Keyspace::Environment,
+            key,
+            value: Some(row),
+        };
+        tree.apply(
+            &mut rows
+                .iter()
+                .map(|(key, row)| (&key[..], &row[..]))
+                .map(change),
+        )
+        .unwrap();
     }
 
     #[test]
@@ -170,10 +215,19 @@ mod tests {
         let rows = sums(&[(1, 7), (0x0302, 8)]).rows_since(Some(&ShardSums::default()));
         // A sum that is 0 as a point.
         let scanned = |row: &[u8]| hex::encode(row).replace(&"0".repeat(16), ".");
-        let rows: Vec<_> = rows.iter().map(|(key, row)| (hex::encode(key), scanned(row))).collect();
+        let rows: Vec<_> = rows
+            .iter()
+            .map(|(key, row)| (hex::encode(key), scanned(row)))
+            .collect();
         let first = format!(".37ed5c484d229f95{}8afdfcae", ".".repeat(62));
         let second = format!("..105a0725cdf8cb5b{}fa1d5061", ".".repeat(61));
-        assert_eq!(rows, [("73756d7300".to_owned(), first), ("73756d730c".to_owned(), second)]);
+        assert_eq!(
+            rows,
+            [
+                ("73756d7300".to_owned(), first),
+                ("73756d730c".to_owned(), second)
+            ]
+        );
         let row = encode_u64s([7; GROUP_SHARDS]);
         assert_eq!(decode_u64s(&row), Some([7; GROUP_SHARDS]));
         for at in 0..row.len() {

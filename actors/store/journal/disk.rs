@@ -26,7 +26,11 @@ impl DiskFile {
     /// # Errors
     /// The I/O error; [`io::ErrorKind::NotFound`] if there is no journal.
     pub(crate) fn open(dir: &Path) -> io::Result<DiskFile> {
-        File::options().read(true).write(true).open(dir.join(NAME)).map(DiskFile)
+        File::options()
+            .read(true)
+            .write(true)
+            .open(dir.join(NAME))
+            .map(DiskFile)
     }
 
     /// Creates a journal in `dir`, replacing any existing file, and allocates its space.
@@ -34,9 +38,14 @@ impl DiskFile {
     /// # Errors
     /// The I/O error, for example if the disk is full. The file left behind is not a valid journal.
     pub(crate) fn create(dir: &Path, header: JournalHeader) -> io::Result<DiskFile> {
-        let file = File::options().read(true).write(true).create(true).truncate(true).open(dir.join(NAME))?;
-        // Zeros are written because blocks that are only preallocated need a metadata update on their first write,
-        // which slows down each sync.
+        let file = File::options()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .open(dir.join(NAME))?;
+        // Zeros are written because blocks that are only preallocated need a metadata update on
+        // their first write, which slows down each sync.
         let zeros = vec![0; 1 << 20];
         let mut offset = HEADER_BYTES;
         let end = HEADER_BYTES + header.capacity;

@@ -53,8 +53,15 @@ impl JournalHeader {
     }
 
     fn decode(bytes: &[u8; LENGTH]) -> Option<JournalHeader> {
-        let number = |at: usize| bytes[at..].first_chunk().map(|bytes| u64::from_be_bytes(*bytes));
-        let header = JournalHeader { environment: number(8)?, capacity: number(16)? };
+        let number = |at: usize| {
+            bytes[at..]
+                .first_chunk()
+                .map(|bytes| u64::from_be_bytes(*bytes))
+        };
+        let header = JournalHeader {
+            environment: number(8)?,
+            capacity: number(16)?,
+        };
         (header.encode() == *bytes).then_some(header)
     }
 }
@@ -65,15 +72,25 @@ mod tests {
 
     #[test]
     fn the_bytes_of_the_header_never_change() {
-        let header = JournalHeader { environment: 0x0102, capacity: 0x0003_0000 };
+        let header = JournalHeader {
+            environment: 0x0102,
+            capacity: 0x0003_0000,
+        };
         let bytes = header.encode();
-        assert_eq!(hex::encode(bytes), "5452504a00000001000000000000010200000000000300007a00a670");
+        assert_eq!(
+            hex::encode(bytes),
+            "5452504a00000001000000000000010200000000000300007a00a670"
+        );
         assert_eq!(JournalHeader::decode(&bytes), Some(header));
     }
 
     #[test]
     fn a_page_with_any_one_bit_changed_is_no_header() {
-        let bytes = JournalHeader { environment: 1, capacity: 4096 }.encode();
+        let bytes = JournalHeader {
+            environment: 1,
+            capacity: 4096,
+        }
+        .encode();
         for bit in 0..LENGTH * 8 {
             let mut changed = bytes;
             changed[bit / 8] ^= 1 << (bit % 8);

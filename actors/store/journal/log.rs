@@ -42,21 +42,28 @@ pub(crate) struct ReplayStart {
 }
 
 impl<F: JournalFile> Journal<F> {
-    /// Passes each record that the tree lacks to `apply`, in order and without padding. All of them are durable when
-    /// this returns.
+    /// Passes each record that the tree lacks to `apply`, in order and without padding. All of them
+    /// are durable when this returns.
     ///
-    /// Changes only flipped bits. The next record starts a new opening, whose number [`Journal::last`] returns. The
-    /// tree must store that number before a record is appended.
+    /// Changes only flipped bits. The next record starts a new opening, whose number
+    /// [`Journal::last`] returns. The tree must store that number before a record is appended.
     pub(crate) fn replay(
         file: F,
         header: JournalHeader,
         known: ReplayStart,
         mut apply: impl FnMut(Arc<[u8]>, &IntactRecord),
     ) -> Result<Journal<F>, ReplayError> {
-        let JournalHeader { environment, capacity } = header;
+        let JournalHeader {
+            environment,
+            capacity,
+        } = header;
         let found = recovery::scan(&file, environment, capacity)?;
         // A tree that is older than the journal has an outdated count of openings.
-        let newest = found.iter().map(|found| found.head.stamp.opening).max().unwrap_or(0);
+        let newest = found
+            .iter()
+            .map(|found| found.head.stamp.opening)
+            .max()
+            .unwrap_or(0);
         let opening = known.openings.max(newest) + 1;
         let mut chain = recovery::follow(found, known.applied, known.written)?;
         if is_on(Mutation::ReplayStopsOneRecordEarly) {
@@ -65,21 +72,29 @@ impl<F: JournalFile> Journal<F> {
         let durable = chain.last().map_or(0, |last| last.head.durable);
         for found in &chain {
             let record = read_again(&file, found)?;
-            // The record may be only in the page cache. If its sync failed, the kernel has marked its pages as clean,
-            // and only another write makes the next sync store them.
+            // The record may be only in the page cache. If its sync failed, the kernel has marked
+            // its pages as clean, and only another write makes the next sync store them.
             if found.head.stamp.sequence > durable && !is_on(Mutation::ReplayTrustsThePageCache) {
                 file.write_at(&record, found.offset)?;
             }
             apply(record.into(), found);
         }
         file.sync()?;
-        let sequence = chain.last().map_or(known.applied.sequence, |last| last.head.stamp.sequence);
+        let sequence = chain
+            .last()
+            .map_or(known.applied.sequence, |last| last.head.stamp.sequence);
         let ring = match (chain.first(), chain.last()) {
             (Some(first), Some(last)) => Ring::holding(capacity, first.offset, last.end()),
             (None, _) | (_, None) => Ring::empty(capacity, HEADER_BYTES),
         };
         let last = RecordStamp { opening, sequence };
-        Ok(Journal { file: Arc::new(file), environment, last, durable: sequence, ring })
+        Ok(Journal {
+            file: Arc::new(file),
+            environment,
+            last,
+            durable: sequence,
+            ring,
+        })
     }
 
     /// Whether a record with this many bytes of rows fits now.
@@ -92,12 +107,18 @@ impl<F: JournalFile> Journal<F> {
         self.environment
     }
 
-    /// Appends a record, and returns it with its stamp. It is durable after the next sync. `None` if it does not fit.
+    /// Appends a record, and returns it with its stamp. It is durable after the next sync. `None`
+    /// if it does not fit.
     ///
     /// # Errors
     /// The I/O error. The record does not count, and the next one overwrites it.
-    pub(crate) fn append(&mut self, record: RecordBuilder) -> io::Result<Option<(Vec<u8>, RecordStamp)>> {
-        let Some((offset, head)) = self.ring.place(record.padded_bytes() as u64) else { return Ok(None) };
+    pub(crate) fn append(
+        &mut self,
+        record: RecordBuilder,
+    ) -> io::Result<Option<(Vec<u8>, RecordStamp)>> {
+        let Some((offset, head)) = self.ring.place(record.padded_bytes() as u64) else {
+            return Ok(None);
+        };
         let stamp = self.next();
         let bytes = record.finish(self.environment, stamp, self.durable);
         self.file.write_at(&bytes, offset)?;
@@ -108,7 +129,10 @@ impl<F: JournalFile> Journal<F> {
 
     /// The stamp of the next record.
     pub(crate) fn next(&self) -> RecordStamp {
-        RecordStamp { sequence: self.last.sequence + 1, ..self.last }
+        RecordStamp {
+            sequence: self.last.sequence + 1,
+            ..self.last
+        }
     }
 
     /// Skips the sequence number of a group that was written directly to the tree.
@@ -124,12 +148,18 @@ impl<F: JournalFile> Journal<F> {
 
     /// The newest record that was synced.
     pub(crate) fn last_durable(&self) -> RecordStamp {
-        RecordStamp { sequence: self.durable, ..self.last }
+        RecordStamp {
+            sequence: self.durable,
+            ..self.last
+        }
     }
 
     /// Records that everything up to `sequence` is synced.
     pub(crate) fn synced(&mut self, sequence: u64) {
-        debug_assert!(sequence <= self.last.sequence, "only appended records are synced");
+        debug_assert!(
+            sequence <= self.last.sequence,
+            "only appended records are synced"
+        );
         self.durable = self.durable.max(sequence);
     }
 
@@ -150,7 +180,10 @@ impl<F: JournalFile> Journal<F> {
 
     /// Frees the records before an earlier [`Journal::head`]. The tree must hold them durably.
     pub(crate) fn release(&mut self, head: u64) {
-        debug_assert!(head <= self.ring.head(), "only appended records are released");
+        debug_assert!(
+            head <= self.ring.head(),
+            "only appended records are released"
+        );
         self.ring.release(head);
     }
 
@@ -165,7 +198,8 @@ impl<F: JournalFile> Journal<F> {
     }
 }
 
-/// Reads a record that the scan has found. The kernel may since have evicted a page that never reached the disk.
+/// Reads a record that the scan has found. The kernel may since have evicted a page that never
+/// reached the disk.
 fn read_again(file: &impl JournalFile, found: &IntactRecord) -> io::Result<Vec<u8>> {
     if let Some(record) = recovery::read(file, found.offset, found.end())?
         && record.head == found.head
@@ -184,7 +218,8 @@ fn read_again(file: &impl JournalFile, found: &IntactRecord) -> io::Result<Vec<u
     )))
 }
 
-/// The used part of a journal. `tail` and `head` only grow; an offset in the file is a position modulo the capacity.
+/// The used part of a journal. `tail` and `head` only grow; an offset in the file is a position
+/// modulo the capacity.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Ring {
     capacity: u64,
@@ -193,24 +228,37 @@ struct Ring {
 }
 
 impl Ring {
-    /// An empty ring whose next record goes to `offset` in the file. A record of at most half the capacity always fits
-    /// into an empty ring.
+    /// An empty ring whose next record goes to `offset` in the file. A record of at most half the
+    /// capacity always fits into an empty ring.
     fn empty(capacity: u64, offset: u64) -> Ring {
         let place = offset.saturating_sub(HEADER_BYTES) % capacity.max(1);
-        Ring { capacity, tail: place, head: place }
+        Ring {
+            capacity,
+            tail: place,
+            head: place,
+        }
     }
 
-    /// A ring whose oldest record begins at one offset in the file, and whose newest ends at another.
+    /// A ring whose oldest record begins at one offset in the file, and whose newest ends at
+    /// another.
     fn holding(capacity: u64, oldest_offset: u64, end_offset: u64) -> Ring {
         let tail = oldest_offset - HEADER_BYTES;
         let end = end_offset - HEADER_BYTES;
-        Ring { capacity, tail, head: if end > tail { end } else { end + capacity } }
+        Ring {
+            capacity,
+            tail,
+            head: if end > tail { end } else { end + capacity },
+        }
     }
 
     /// Finds space for a record: returns its offset in the file and the new head.
     fn place(&self, bytes: u64) -> Option<(u64, u64)> {
         let left_of_round = self.capacity - self.head % self.capacity;
-        let start = if bytes <= left_of_round { self.head } else { self.head + left_of_round };
+        let start = if bytes <= left_of_round {
+            self.head
+        } else {
+            self.head + left_of_round
+        };
         let end = start + bytes;
         let fits = bytes <= self.capacity && end - self.tail <= self.capacity;
         fits.then(|| (HEADER_BYTES + start % self.capacity, end))
@@ -301,7 +349,10 @@ mod tests {
         assert_eq!((ring.head(), ring.used_bytes()), (4, 0));
         ring.advance(7);
         assert_eq!((ring.head(), ring.used_bytes()), (7, 3));
-        assert_eq!(Ring::holding(10, HEADER_BYTES + 4, HEADER_BYTES + 4).used_bytes(), 10);
+        assert_eq!(
+            Ring::holding(10, HEADER_BYTES + 4, HEADER_BYTES + 4).used_bytes(),
+            10
+        );
     }
 
     proptest! {

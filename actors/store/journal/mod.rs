@@ -1,7 +1,9 @@
-//! The journal (write-ahead log): a group of writes becomes durable with one sequential write and one sync.
+//! The journal (write-ahead log): a group of writes becomes durable with one sequential write and
+//! one sync.
 //!
-//! It is a ring buffer in one file of fixed length. The file is filled with zeros when the store is created. Later
-//! writes only overwrite allocated blocks, so they need no file system metadata update and no free space.
+//! It is a ring buffer in one file of fixed length. The file is filled with zeros when the store is
+//! created. Later writes only overwrite allocated blocks, so they need no file system metadata
+//! update and no free space.
 //!
 //! ```text
 //!          tail: oldest record that the tree lacks      head: where the next one goes
@@ -11,17 +13,17 @@
 //!  └────────┴────────────┴──────────┴──────────┴──────────┴─────────────────┘
 //! ```
 //!
-//! A record holds the final state of one group's rows (`record.rs`), so replay is idempotent. A record starts at a
-//! sector boundary and never wraps around the end of the file. Its space is reused once the tree holds its rows.
-//! Nothing is erased, so each record identifies itself:
+//! A record holds the final state of one group's rows (`record.rs`), so replay is idempotent. A
+//! record starts at a sector boundary and never wraps around the end of the file. Its space is
+//! reused once the tree holds its rows. Nothing is erased, so each record identifies itself:
 //!
-//! * *environment*: a random number, so that neither another journal's record nor a client's value is mistaken for a
-//!   record;
+//! * *environment*: a random number, so that neither another journal's record nor a client's value
+//!   is mistaken for a record;
 //! * *sequence*: one more than that of the previous record;
-//! * *opening*: how often the environment had been opened. A record lost in a crash leaves its sequence to a record of
-//!   a later opening, and this number tells the two apart;
-//! * *durable*: the last sequence known to be synced when the record was written. It distinguishes a crash from
-//!   corruption (`recovery`).
+//! * *opening*: how often the environment had been opened. A record lost in a crash leaves its
+//!   sequence to a record of a later opening, and this number tells the two apart;
+//! * *durable*: the last sequence known to be synced when the record was written. It distinguishes
+//!   a crash from corruption (`recovery`).
 
 pub mod disk;
 mod header;
@@ -53,8 +55,8 @@ pub trait JournalFile: Send + Sync + 'static {
     /// The I/O error, also if the file is too short.
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()>;
 
-    /// Writes within the file's length. A crash may lose or tear the write until the next [`JournalFile::sync`]
-    /// returns.
+    /// Writes within the file's length. A crash may lose or tear the write until the next
+    /// [`JournalFile::sync`] returns.
     ///
     /// # Errors
     /// The I/O error; any part of the bytes may have been written.
@@ -63,7 +65,7 @@ pub trait JournalFile: Send + Sync + 'static {
     /// Returns once everything that was written before is durable.
     ///
     /// # Errors
-    /// The I/O error. It is then unknown which writes are durable, and a later sync does not store the others, although
-    /// reads may still return them.
+    /// The I/O error. It is then unknown which writes are durable, and a later sync does not store
+    /// the others, although reads may still return them.
     fn sync(&self) -> io::Result<()>;
 }

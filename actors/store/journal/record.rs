@@ -52,7 +52,10 @@ impl RecordHead {
         }
         Some(RecordHead {
             environment: u64_at(head, 16),
-            stamp: RecordStamp { opening: u64_at(head, 24), sequence: u64_at(head, 32) },
+            stamp: RecordStamp {
+                opening: u64_at(head, 24),
+                sequence: u64_at(head, 32),
+            },
             durable: u64_at(head, 40),
             rows_bytes: u32_at(head, LENGTH.start),
         })
@@ -109,10 +112,12 @@ impl RecordBuilder {
         self
     }
 
-    /// Adds a row. Keys are shorter than 64 KiB, values and records than 4 GiB: LMDB takes no longer ones.
+    /// Adds a row. Keys are shorter than 64 KiB, values and records than 4 GiB: LMDB takes no
+    /// longer ones.
     pub(crate) fn push(&mut self, row: &RowChange<'_>) {
         let value_bytes = row.value.map_or(REMOVED, |value| value.len() as u32);
-        self.0.extend_from_slice(&(row.key.len() as u16).to_be_bytes());
+        self.0
+            .extend_from_slice(&(row.key.len() as u16).to_be_bytes());
         self.0.extend_from_slice(&value_bytes.to_be_bytes());
         self.0.push(row.keyspace as u8);
         self.0.extend_from_slice(row.key);
@@ -152,18 +157,36 @@ pub(crate) fn row_at(record: &[u8], at: usize) -> Option<(RowChange<'_>, usize)>
     let key = record.get(key_at..key_at.checked_add(key_bytes)?)?;
     let value_at = key_at + key_bytes;
     if value_bytes == REMOVED {
-        return Some((RowChange { keyspace, key, value: None }, value_at));
+        return Some((
+            RowChange {
+                keyspace,
+                key,
+                value: None,
+            },
+            value_at,
+        ));
     }
     let end = value_at.checked_add(value_bytes as usize)?;
-    Some((RowChange { keyspace, key, value: Some(record.get(value_at..end)?) }, end))
+    Some((
+        RowChange {
+            keyspace,
+            key,
+            value: Some(record.get(value_at..end)?),
+        },
+        end,
+    ))
 }
 
 fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    bytes[at..].first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
+    bytes[at..]
+        .first_chunk()
+        .map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
 fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    bytes[at..].first_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes))
+    bytes[at..]
+        .first_chunk()
+        .map_or(0, |bytes| u32::from_be_bytes(*bytes))
 }
 
 #[cfg(test)]
@@ -174,18 +197,33 @@ mod tests {
     type OwnedRow = (Keyspace, Vec<u8>, Option<Vec<u8>>);
 
     fn change(row: &OwnedRow) -> RowChange<'_> {
-        RowChange { keyspace: row.0, key: &row.1, value: row.2.as_deref() }
+        RowChange {
+            keyspace: row.0,
+            key: &row.1,
+            value: row.2.as_deref(),
+        }
     }
 
     fn record(rows: &[OwnedRow]) -> Vec<u8> {
         let mut builder = RecordBuilder::with_capacity(0);
         rows.iter().for_each(|row| builder.push(&change(row)));
-        builder.finish(0x0102, RecordStamp { opening: 3, sequence: 300 }, 299)
+        builder.finish(
+            0x0102,
+            RecordStamp {
+                opening: 3,
+                sequence: 300,
+            },
+            299,
+        )
     }
 
     fn rows() -> impl Strategy<Value = Vec<OwnedRow>> {
         let bytes = |longest| prop::collection::vec(any::<u8>(), 0..longest);
-        let row = (prop::sample::select(&Keyspace::ALL[..]), bytes(40), prop::option::of(bytes(700)));
+        let row = (
+            prop::sample::select(&Keyspace::ALL[..]),
+            bytes(40),
+            prop::option::of(bytes(700)),
+        );
         prop::collection::vec(row, 0..6)
     }
 
@@ -203,7 +241,10 @@ mod tests {
             "54525052c194133800000018c71b9820\
              00000000000001020000000000000003000000000000012c000000000000012b"
         );
-        assert_eq!(hex::encode(&rest[..24]), "000100000005016b76616c75650004ffffffff02676f6e65");
+        assert_eq!(
+            hex::encode(&rest[..24]),
+            "000100000005016b76616c75650004ffffffff02676f6e65"
+        );
         assert!(rest[24..].iter().all(|&byte| byte == 0));
     }
 

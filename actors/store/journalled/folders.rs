@@ -24,7 +24,8 @@ pub struct StoreOptions {
     pub journal_bytes_max: u64,
     /// A random number, new for each call.
     pub fresh_epoch: Epoch,
-    /// Whether a clean close lets the epoch go on. False for a node with peers: see [`crate::epoch`].
+    /// Whether a clean close lets the epoch go on. False for a node with peers: see
+    /// [`crate::epoch`].
     pub may_resume_epoch: bool,
 }
 
@@ -34,8 +35,8 @@ const FOLDER: &str = "store";
 /// The folder of the store's files, inside [`FOLDER`].
 const FILES: &str = "lane-0-of-1";
 
-/// A file next to [`FOLDER`], written once the store exists. With it a missing store is lost; without it the store
-/// was never finished.
+/// A file next to [`FOLDER`], written once the store exists. With it a missing store is lost;
+/// without it the store was never finished.
 const MADE: &str = "has-store";
 
 const MADE_TEXT: &str =
@@ -55,8 +56,14 @@ impl NodeStore {
         if !options.may_resume_epoch {
             lost_files::remove(&files).map_err(|source| OpenError::io(&files, source))?;
         }
-        let tree = LmdbOptions { map_size: options.map_size, fresh_epoch: options.fresh_epoch };
-        let journal = JournalOptions { bytes_max: options.journal_bytes_max, durability: options.durability };
+        let tree = LmdbOptions {
+            map_size: options.map_size,
+            fresh_epoch: options.fresh_epoch,
+        };
+        let journal = JournalOptions {
+            bytes_max: options.journal_bytes_max,
+            durability: options.durability,
+        };
         let store = NodeStore::open(&files, &tree, journal)?;
         if !was_made {
             // Syncing the parent makes the new folders survive a crash.
@@ -66,13 +73,14 @@ impl NodeStore {
         Ok(store)
     }
 
-    /// Copies the current content of the store into `home`, a new folder that a node can start from. The copy blocks
-    /// no writer, but keeps replaced pages from being reused while it runs.
+    /// Copies the current content of the store into `home`, a new folder that a node can start
+    /// from. The copy blocks no writer, but keeps replaced pages from being reused while it runs.
     ///
-    /// `on_progress` receives the bytes copied after each transaction. It may sleep, or cancel the copy.
+    /// `on_progress` receives the bytes copied after each transaction. It may sleep, or cancel the
+    /// copy.
     ///
-    /// An unfinished copy cannot be opened. A finished one opens with a new epoch and journal, so other nodes recognise
-    /// it as another store.
+    /// An unfinished copy cannot be opened. A finished one opens with a new epoch and journal, so
+    /// other nodes recognise it as another store.
     ///
     /// # Errors
     /// [`CopyError`]; the partial copy is left in place.
@@ -110,19 +118,27 @@ pub struct JournalOptions {
 }
 
 impl NodeStore {
-    /// Opens or creates the store in `dir`. A tree without a journal, such as a backup, gets a new one.
+    /// Opens or creates the store in `dir`. A tree without a journal, such as a backup, gets a new
+    /// one.
     ///
     /// # Errors
     /// [`OpenError`]; stored data is unchanged.
-    pub fn open(dir: &Path, options: &LmdbOptions, journal: JournalOptions) -> Result<NodeStore, OpenError> {
+    pub fn open(
+        dir: &Path,
+        options: &LmdbOptions,
+        journal: JournalOptions,
+    ) -> Result<NodeStore, OpenError> {
         let tree = LmdbTree::open(dir, options)?;
-        let failed = |source| OpenError::Journal { path: dir.join(disk::NAME), source };
+        let failed = |source| OpenError::Journal {
+            path: dir.join(disk::NAME),
+            source,
+        };
         let (file, header) = open_file(dir, &tree, options, journal.bytes_max).map_err(failed)?;
         JournalledStore::recover(tree, file, header, journal.durability).map_err(failed)
     }
 
-    /// Checkpoints and marks the store as closed cleanly, so that the next opening resumes the epoch. All writers must
-    /// have stopped.
+    /// Checkpoints and marks the store as closed cleanly, so that the next opening resumes the
+    /// epoch. All writers must have stopped.
     ///
     /// # Errors
     /// The store is not marked, and the next opening begins a new epoch. No data is lost.
@@ -134,8 +150,8 @@ impl NodeStore {
         self.tree().close_clean()
     }
 
-    /// Collects statistics. Looks up each memtable row in the tree, so the cost grows with the checkpoint lag, and
-    /// the call may wait for the disk.
+    /// Collects statistics. Looks up each memtable row in the tree, so the cost grows with the
+    /// checkpoint lag, and the call may wait for the disk.
     ///
     /// # Errors
     /// [`StoreError::Unreadable`].
@@ -144,7 +160,10 @@ impl NodeStore {
         let mut tree = self.tree().stats()?;
         tree.items = snapshot.rows(Keyspace::Items)?;
         tree.partitions = snapshot.rows(Keyspace::Partitions)?;
-        Ok(NodeStats { tree, journal: self.journal_stats() })
+        Ok(NodeStats {
+            tree,
+            journal: self.journal_stats(),
+        })
     }
 }
 
@@ -163,6 +182,9 @@ fn open_file(
         return Ok((file, header));
     }
     let capacity = disk::capacity_for(dir, journal_bytes_max)?;
-    let header = JournalHeader { environment: options.fresh_epoch.0, capacity };
+    let header = JournalHeader {
+        environment: options.fresh_epoch.0,
+        capacity,
+    };
     Ok((DiskFile::create(dir, header)?, header))
 }

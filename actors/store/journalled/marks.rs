@@ -1,4 +1,5 @@
-//! The rows in which a tree records its journal: its identity, its openings, and how much of it is applied.
+//! The rows in which a tree records its journal: its identity, its openings, and how much of it is
+//! applied.
 
 use crate::integrity::shard_sums::ShardSums;
 use crate::journal::log::ReplayStart;
@@ -16,11 +17,15 @@ use troupe_base::ids::ShardIndex;
 pub(super) fn journal_of<T: Tree>(tree: &T) -> Result<Option<JournalHeader>, StoreError> {
     let view = tree.view()?;
     let numbers = numbers(&view, JOURNAL_KEY)?;
-    // The two rows are written together. A tree that has lost one must not get a new, empty journal.
+    // The two rows are written together. A tree that has lost one must not get a new, empty
+    // journal.
     if numbers.is_some() != view.row(Keyspace::Environment, OPENING_KEY)?.is_some() {
         return Err(damaged());
     }
-    Ok(numbers.map(|[environment, capacity]| JournalHeader { environment, capacity }))
+    Ok(numbers.map(|[environment, capacity]| JournalHeader {
+        environment,
+        capacity,
+    }))
 }
 
 /// Reads where replay starts. Fails if the tree belongs to another journal.
@@ -31,7 +36,11 @@ pub(super) fn read<T: Tree>(tree: &T, header: JournalHeader) -> Result<ReplaySta
     let view = tree.view()?;
     let [opening, sequence, written] = numbers(&view, APPLIED_KEY)?.unwrap_or_default();
     let [openings] = numbers(&view, OPENING_KEY)?.unwrap_or_default();
-    Ok(ReplayStart { applied: RecordStamp { opening, sequence }, written, openings })
+    Ok(ReplayStart {
+        applied: RecordStamp { opening, sequence },
+        written,
+        openings,
+    })
 }
 
 /// Records the journal's identity and the number of this opening.
@@ -48,17 +57,20 @@ pub(super) fn write_opening<T: Tree>(
 
 /// Records the format version of the tree and its journal.
 pub(super) fn write_format(tree: &impl Tree, version: FormatVersion) -> Result<(), CommitError> {
-    tree.apply(&mut std::iter::once(mark(FORMAT_KEY, &environment::encode_format(version))))
+    tree.apply(&mut std::iter::once(mark(
+        FORMAT_KEY,
+        &environment::encode_format(version),
+    )))
 }
 
-/// Encodes the `applied` row: the last record that the tree holds completely, and the last of which it may hold some
-/// rows.
+/// Encodes the `applied` row: the last record that the tree holds completely, and the last of which
+/// it may hold some rows.
 pub(super) fn encode_applied(applied: RecordStamp, written: u64) -> Vec<u8> {
     environment::encode_u64s([applied.opening, applied.sequence, written])
 }
 
-/// Applies rows in one transaction with the `applied` row and with the change of the checksums from `before` to
-/// `after`.
+/// Applies rows in one transaction with the `applied` row and with the change of the checksums from
+/// `before` to `after`.
 pub(super) fn apply<'r, T: Tree>(
     tree: &T,
     rows: impl Iterator<Item = RowChange<'r>>,
@@ -66,12 +78,19 @@ pub(super) fn apply<'r, T: Tree>(
     before: Option<&ShardSums>,
     after: Option<&ShardSums>,
 ) -> Result<(), CommitError> {
-    let sums = after.map(|after| after.rows_since(before)).unwrap_or_default();
+    let sums = after
+        .map(|after| after.rows_since(before))
+        .unwrap_or_default();
     let bound = after.map(|_| mark(SUMS_KEY, applied));
     let sums = sums.iter().map(|(key, row)| mark(key, row));
     // Shortens the rows' lifetime to that of the local ones.
     let rows = rows.map(|row| RowChange { ..row });
-    tree.apply(&mut rows.chain([mark(APPLIED_KEY, applied)]).chain(bound).chain(sums))
+    tree.apply(
+        &mut rows
+            .chain([mark(APPLIED_KEY, applied)])
+            .chain(bound)
+            .chain(sums),
+    )
 }
 
 /// Reads the checksums of the shards' rows, if they were written with the current `applied` row.
@@ -99,20 +118,35 @@ pub(super) fn write_sums<T: Tree>(tree: &T, sums: &ShardSums) -> Result<(), Comm
 /// Marks these shards as having lost data, by making their metadata rows unreadable.
 pub(super) fn mark_lost(tree: &impl Tree, lost: &BTreeSet<ShardIndex>) -> Result<(), CommitError> {
     let keys: Vec<_> = lost.iter().map(|shard| shards::key(*shard)).collect();
-    let row = |key| RowChange { keyspace: Keyspace::Shards, key, value: Some(shards::UNKNOWN) };
+    let row = |key| RowChange {
+        keyspace: Keyspace::Shards,
+        key,
+        value: Some(shards::UNKNOWN),
+    };
     tree.apply(&mut keys.iter().map(|key| row(&key[..])))
 }
 
 fn applied(view: &impl RowView) -> Result<&[u8], StoreError> {
-    Ok(view.row(Keyspace::Environment, APPLIED_KEY)?.unwrap_or_default())
+    Ok(view
+        .row(Keyspace::Environment, APPLIED_KEY)?
+        .unwrap_or_default())
 }
 
 fn mark<'r>(key: &'r [u8], value: &'r [u8]) -> RowChange<'r> {
-    RowChange { keyspace: Keyspace::Environment, key, value: Some(value) }
+    RowChange {
+        keyspace: Keyspace::Environment,
+        key,
+        value: Some(value),
+    }
 }
 
-fn numbers<const N: usize>(view: &impl RowView, key: &[u8]) -> Result<Option<[u64; N]>, StoreError> {
-    let Some(row) = view.row(Keyspace::Environment, key)? else { return Ok(None) };
+fn numbers<const N: usize>(
+    view: &impl RowView,
+    key: &[u8],
+) -> Result<Option<[u64; N]>, StoreError> {
+    let Some(row) = view.row(Keyspace::Environment, key)? else {
+        return Ok(None);
+    };
     environment::decode_u64s(row).map(Some).ok_or_else(damaged)
 }
 

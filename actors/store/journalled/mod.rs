@@ -9,24 +9,27 @@
 //!                             checkpoint: sorted, in bounded transactions ─────────┘
 //! ```
 //!
-//! A group of writes becomes one record in the journal. Once the record is synced, its rows are inserted into the
-//! *active* memtable. A *checkpoint* freezes that memtable, writes it to the tree, and frees its records' space in the
-//! journal. A reader sees the newest state among the active memtable, the frozen one and the tree.
+//! A group of writes becomes one record in the journal. Once the record is synced, its rows are
+//! inserted into the *active* memtable. A *checkpoint* freezes that memtable, writes it to the
+//! tree, and frees its records' space in the journal. A reader sees the newest state among the
+//! active memtable, the frozen one and the tree.
 //!
-//! A checkpoint writes rows in key order and in bounded transactions, so that rows share pages and no transaction
-//! occupies the disk for long. The tree's `applied` row advances in the last one. After a crash in between, recovery
-//! finds all of the records in the journal and applies them again.
+//! A checkpoint writes rows in key order and in bounded transactions, so that rows share pages and
+//! no transaction occupies the disk for long. The tree's `applied` row advances in the last one.
+//! After a crash in between, recovery finds all of the records in the journal and applies them
+//! again.
 //!
 //! Invariants:
 //!
-//! * **Durable before visible.** A row enters a memtable only after its record is synced (with relaxed durability:
-//!   appended).
-//! * **The tree is never ahead of the journal.** A frozen memtable's records are synced before its first row reaches
-//!   the tree. The tree records the last sequence of which it may hold rows, and a journal that ends earlier is
-//!   refused.
-//! * **Journal space is freed last**, after the transaction with the last row and the `applied` row is durable.
-//! * **A snapshot's memtables match its tree view** (`snapshot.rs`). Otherwise an old memtable could hide a newer row,
-//!   or a row could be in neither.
+//! * **Durable before visible.** A row enters a memtable only after its record is synced (with
+//!   relaxed durability: appended).
+//! * **The tree is never ahead of the journal.** A frozen memtable's records are synced before its
+//!   first row reaches the tree. The tree records the last sequence of which it may hold rows, and
+//!   a journal that ends earlier is refused.
+//! * **Journal space is freed last**, after the transaction with the last row and the `applied` row
+//!   is durable.
+//! * **A snapshot's memtables match its tree view** (`snapshot.rs`). Otherwise an old memtable
+//!   could hide a newer row, or a row could be in neither.
 
 mod folders;
 mod marks;
@@ -48,9 +51,10 @@ use std::time::Duration;
 pub enum Durability {
     /// After its record is synced. The commit survives any crash.
     Commit,
-    /// After its record is written to the page cache. The commit survives a crash of the process. A crash of the
-    /// machine may lose the newest groups of the last
-    /// [`RELAXED_SYNC_INTERVAL_MS`](troupe_base::limits::RELAXED_SYNC_INTERVAL_MS), each as a whole.
+    /// After its record is written to the page cache. The commit survives a crash of the process. A
+    /// crash of the machine may lose the newest groups of the last
+    /// [`RELAXED_SYNC_INTERVAL_MS`](troupe_base::limits::RELAXED_SYNC_INTERVAL_MS), each as a
+    /// whole.
     Relaxed,
 }
 

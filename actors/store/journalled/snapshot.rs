@@ -1,8 +1,9 @@
 //! A consistent view of the memtables and the tree.
 //!
-//! A snapshot loads the memtables, takes a view of the tree, and then checks that no memtable was frozen or dropped in
-//! between; otherwise it retries. If none was, rows can have reached the tree only from the loaded frozen memtable,
-//! which still hides them, and every memtable dropped earlier is in the view.
+//! A snapshot loads the memtables, takes a view of the tree, and then checks that no memtable was
+//! frozen or dropped in between; otherwise it retries. If none was, rows can have reached the tree
+//! only from the loaded frozen memtable, which still hides them, and every memtable dropped earlier
+//! is in the view.
 //!
 //! Without the check, old memtables would hide some newer rows of the view and expose others.
 
@@ -34,7 +35,11 @@ impl<V: RowView> JournalledSnapshot<V> {
         tree: V,
         deleted_run_rows_min: usize,
     ) -> JournalledSnapshot<V> {
-        JournalledSnapshot { tables, tree, deleted_run_rows_min }
+        JournalledSnapshot {
+            tables,
+            tree,
+            deleted_run_rows_min,
+        }
     }
 
     pub(super) fn take<'t, T: Tree<View<'t> = V>>(
@@ -62,7 +67,11 @@ impl<V: RowView> JournalledSnapshot<V> {
         let everything = (Bound::Unbounded, Bound::Unbounded);
         for (newer, table) in self.tables.layers().enumerate() {
             for row in table.range(keyspace, &everything, false) {
-                let is_newest = self.tables.layers().take(newer).all(|t| t.row(keyspace, row.key).is_none());
+                let is_newest = self
+                    .tables
+                    .layers()
+                    .take(newer)
+                    .all(|t| t.row(keyspace, row.key).is_none());
                 if is_newest {
                     let is_stored = self.tree.row(keyspace, row.key)?.is_some();
                     more += i64::from(row.value.is_some()) - i64::from(is_stored);
@@ -95,24 +104,37 @@ impl<V: RowView> RowView for JournalledSnapshot<V> {
         bounds: RowBounds,
         descending: bool,
     ) -> Result<RowIter<'_>, StoreError> {
-        let layers = self.tables.layers().map(|table| layer(table, keyspace, &bounds, descending));
+        let layers = self
+            .tables
+            .layers()
+            .map(|table| layer(table, keyspace, &bounds, descending));
         let mut layers: Vec<RowLayer<'_>> = layers.collect();
         let tree = self.tree.range(keyspace, bounds, descending)?;
         if layers.is_empty() {
             return Ok(tree);
         }
-        layers.push(Box::new(tree.map(|row| row.map(|(key, value)| (key, Some(value))))));
+        layers.push(Box::new(
+            tree.map(|row| row.map(|(key, value)| (key, Some(value)))),
+        ));
         Ok(Box::new(MergedRows::new(layers, descending)))
     }
 
-    /// The runs of one layer do not overlap, so a run that reaches the high bound is the last one of its layer. Merging
-    /// the layers instead would pass every older run that it absorbed.
+    /// The runs of one layer do not overlap, so a run that reaches the high bound is the last one
+    /// of its layer. Merging the layers instead would pass every older run that it absorbed.
     fn last_deleted_run(&self, bounds: RowBounds) -> Result<Option<RawRow<'_>>, StoreError> {
         let stored = self.tree.last_deleted_run(bounds.clone())?;
-        let last_rows =
-            self.tables.layers().filter_map(|table| table.last_deleted_run(&bounds)).chain(stored);
+        let last_rows = self
+            .tables
+            .layers()
+            .filter_map(|table| table.last_deleted_run(&bounds))
+            .chain(stored);
         let current = last_rows.filter_map(|(key, row)| {
-            Some((key, self.tables.row(Keyspace::DeletedRuns, key).unwrap_or(Some(row))?))
+            Some((
+                key,
+                self.tables
+                    .row(Keyspace::DeletedRuns, key)
+                    .unwrap_or(Some(row))?,
+            ))
         });
         Ok(current.max())
     }
@@ -126,8 +148,17 @@ impl<V: RowView> RowView for JournalledSnapshot<V> {
     }
 }
 
-fn layer<'v>(table: &'v Memtable, keyspace: Keyspace, bounds: &RowBounds, descending: bool) -> RowLayer<'v> {
-    Box::new(table.range(keyspace, bounds, descending).map(|row| Ok((row.key, row.value))))
+fn layer<'v>(
+    table: &'v Memtable,
+    keyspace: Keyspace,
+    bounds: &RowBounds,
+    descending: bool,
+) -> RowLayer<'v> {
+    Box::new(
+        table
+            .range(keyspace, bounds, descending)
+            .map(|row| Ok((row.key, row.value))),
+    )
 }
 
 /// An immutable pair of memtables.
@@ -144,22 +175,36 @@ pub(super) struct Memtables {
 impl Memtables {
     /// Replaces the active memtable.
     pub(super) fn with_active(&self, active: Memtable) -> Memtables {
-        Memtables { active, frozen: self.frozen.clone(), generation: self.generation }
+        Memtables {
+            active,
+            frozen: self.frozen.clone(),
+            generation: self.generation,
+        }
     }
 
     /// Freezes the active memtable.
     pub(super) fn with_frozen(&self, frozen: Arc<Memtable>) -> Memtables {
-        Memtables { active: Memtable::default(), frozen: Some(frozen), generation: self.generation + 1 }
+        Memtables {
+            active: Memtable::default(),
+            frozen: Some(frozen),
+            generation: self.generation + 1,
+        }
     }
 
     /// Drops the frozen memtable after its checkpoint.
     pub(super) fn without_frozen(&self) -> Memtables {
-        Memtables { active: self.active.clone(), frozen: None, generation: self.generation + 1 }
+        Memtables {
+            active: self.active.clone(),
+            frozen: None,
+            generation: self.generation + 1,
+        }
     }
 
     /// The newest entry for a row: `None` if there is none, `Some(None)` if the row was removed.
     pub(super) fn row(&self, keyspace: Keyspace, key: &[u8]) -> Option<Option<&[u8]>> {
-        self.active.row(keyspace, key).or_else(|| self.frozen.as_ref()?.row(keyspace, key))
+        self.active
+            .row(keyspace, key)
+            .or_else(|| self.frozen.as_ref()?.row(keyspace, key))
     }
 
     /// Whether the tree holds everything.
@@ -169,7 +214,9 @@ impl Memtables {
 
     /// The non-empty memtables, newest first.
     pub(super) fn layers(&self) -> impl Iterator<Item = &Memtable> {
-        std::iter::once(&self.active).chain(self.frozen.as_deref()).filter(|table| !table.is_empty())
+        std::iter::once(&self.active)
+            .chain(self.frozen.as_deref())
+            .filter(|table| !table.is_empty())
     }
 
     /// Approximate memory use.
@@ -191,7 +238,10 @@ struct MergedRows<'v> {
 impl<'v> MergedRows<'v> {
     /// Merges layers, the newest first. Each must be ascending by key, or each descending.
     fn new(layers: Vec<RowLayer<'v>>, descending: bool) -> MergedRows<'v> {
-        MergedRows { layers: layers.into_iter().map(Iterator::peekable).collect(), descending }
+        MergedRows {
+            layers: layers.into_iter().map(Iterator::peekable).collect(),
+            descending,
+        }
     }
 
     /// The key that comes next.
@@ -201,8 +251,11 @@ impl<'v> MergedRows<'v> {
             match layer.peek() {
                 Some(Ok((key, _))) => {
                     let order = next.map_or(Ordering::Less, |next| (*key).cmp(next));
-                    let is_before =
-                        if self.descending && next.is_some() { order.is_gt() } else { order.is_lt() };
+                    let is_before = if self.descending && next.is_some() {
+                        order.is_gt()
+                    } else {
+                        order.is_lt()
+                    };
                     next = if is_before { Some(key) } else { next };
                 }
                 Some(Err(error)) => return Some(Err(error.clone())),
@@ -256,8 +309,14 @@ mod tests {
     }
 
     fn layer(rows: &Rows, descending: bool) -> RowLayer<'_> {
-        let rows = rows.iter().map(|(key, value)| Ok((key.as_slice(), value.as_deref())));
-        if descending { Box::new(rows.rev()) } else { Box::new(rows) }
+        let rows = rows
+            .iter()
+            .map(|(key, value)| Ok((key.as_slice(), value.as_deref())));
+        if descending {
+            Box::new(rows.rev())
+        } else {
+            Box::new(rows)
+        }
     }
 
     proptest! {
@@ -279,8 +338,11 @@ mod tests {
 
     #[test]
     fn a_layer_that_cannot_be_read_ends_the_merge() {
-        let error = StoreError::Unreadable(FailureCause::Io(std::io::Error::other("a page is gone")).into());
-        let broken: RowLayer<'_> = Box::new([Ok((&b"b"[..], None)), Err(error.clone())].into_iter());
+        let error = StoreError::Unreadable(
+            FailureCause::Io(std::io::Error::other("a page is gone")).into(),
+        );
+        let broken: RowLayer<'_> =
+            Box::new([Ok((&b"b"[..], None)), Err(error.clone())].into_iter());
         let sound: RowLayer<'_> =
             Box::new([Ok((&b"a"[..], Some(&b"1"[..]))), Ok((b"c", Some(b"2")))].into_iter());
         let scanned: Vec<_> = MergedRows::new(vec![sound, broken], false).collect();

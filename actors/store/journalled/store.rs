@@ -25,10 +25,11 @@ use troupe_base::coverage;
 use troupe_base::coverage::Situation;
 use troupe_base::format::FormatVersion;
 use troupe_base::limits::{
-    BACK_PRESSURE_MS_MAX, CHECKPOINT_INTERVAL_MS, CHECKPOINT_ITEM_REMOVALS, CHECKPOINT_JOURNAL_PARTS,
-    CHECKPOINT_SMALL_BYTES, CHECKPOINT_SMALL_INTERVAL_MS, CHECKPOINT_STEP_BYTES_MAX, CHECKPOINT_STEP_MS,
-    CHECKPOINT_STEP_PARTITIONS_MAX, CHECKPOINT_STEP_ROWS, DELETED_RUN_ROWS_MIN, FREE_SPACE_PROBE_BYTES,
-    FULL_PROBE_INTERVAL_MS, RELAXED_SYNC_INTERVAL_MS, SUMMARY_STEP_ROWS,
+    BACK_PRESSURE_MS_MAX, CHECKPOINT_INTERVAL_MS, CHECKPOINT_ITEM_REMOVALS,
+    CHECKPOINT_JOURNAL_PARTS, CHECKPOINT_SMALL_BYTES, CHECKPOINT_SMALL_INTERVAL_MS,
+    CHECKPOINT_STEP_BYTES_MAX, CHECKPOINT_STEP_MS, CHECKPOINT_STEP_PARTITIONS_MAX,
+    CHECKPOINT_STEP_ROWS, DELETED_RUN_ROWS_MIN, FREE_SPACE_PROBE_BYTES, FULL_PROBE_INTERVAL_MS,
+    RELAXED_SYNC_INTERVAL_MS, SUMMARY_STEP_ROWS,
 };
 use troupe_base::mutation::{Mutation, is_on};
 
@@ -47,11 +48,13 @@ pub struct JournalledStore<T, F> {
     writer: Mutex<WriteState<F>>,
     /// A copy of the writer's figures, for callers that must not wait for the disk.
     progress: Mutex<WriteProgress>,
-    /// Held during [`JournalledStore::sync_journal`]. The kernel reports a failure to only one of two concurrent syncs.
+    /// Held during [`JournalledStore::sync_journal`]. The kernel reports a failure to only one of
+    /// two concurrent syncs.
     syncing: Mutex<()>,
     /// The checksums of the tree's rows of shards; `None` if they are not maintained.
     sums: Mutex<Option<ShardSums>>,
-    /// Held during a commit, so that groups become durable in order. Holds the store's format version.
+    /// Held during a commit, so that groups become durable in order. Holds the store's format
+    /// version.
     committing: Mutex<FormatVersion>,
     /// The checkpoint in progress. Lock it before `writer`, never after.
     checkpoint: Mutex<Option<Checkpoint>>,
@@ -110,7 +113,8 @@ struct Checkpoint {
     head: u64,
     /// The last row written to the tree, as keyspace and key.
     done: Option<Vec<u8>>,
-    /// The rows of the summary that remain to be written after the memtable's; `None` before they are encoded.
+    /// The rows of the summary that remain to be written after the memtable's; `None` before they
+    /// are encoded.
     summary: Option<Vec<OwnedRow>>,
     /// Whether the memtable's records are durable.
     is_synced: bool,
@@ -135,8 +139,8 @@ enum Wakeup {
 }
 
 impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
-    /// Opens the journal in `file`, whose header is `header`, in front of `tree`. Records that the tree lacks are
-    /// replayed into the active memtable. A tree without a journal adopts this one.
+    /// Opens the journal in `file`, whose header is `header`, in front of `tree`. Records that the
+    /// tree lacks are replayed into the active memtable. A tree without a journal adopts this one.
     ///
     /// # Errors
     /// [`JournalError`]; the stored items are unchanged.
@@ -171,7 +175,11 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             tree,
             durability,
             deleted_run_rows_min: DELETED_RUN_ROWS_MIN,
-            tables: ArcSwap::from_pointee(Memtables { active, frozen: None, generation: 0 }),
+            tables: ArcSwap::from_pointee(Memtables {
+                active,
+                frozen: None,
+                generation: 0,
+            }),
             digests: SegmentDigests::default(),
             progress: Mutex::new(writer.progress()),
             writer: Mutex::new(writer),
@@ -189,11 +197,14 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         Ok(store)
     }
 
-    /// Replaces [`DELETED_RUN_ROWS_MIN`], so that tests with few items have runs. `rows_min` is at least one, and the
-    /// same at every opening of a store.
+    /// Replaces [`DELETED_RUN_ROWS_MIN`], so that tests with few items have runs. `rows_min` is at
+    /// least one, and the same at every opening of a store.
     #[must_use]
     pub fn with_deleted_run_rows_min(self, rows_min: usize) -> JournalledStore<T, F> {
-        JournalledStore { deleted_run_rows_min: rows_min, ..self }
+        JournalledStore {
+            deleted_run_rows_min: rows_min,
+            ..self
+        }
     }
 
     /// The tree behind the journal.
@@ -206,8 +217,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         self.progress().environment
     }
 
-    /// The newest group that may have been acknowledged. A group whose sync failed is excluded: a peer that learned of
-    /// it would conclude after the next start that this node lost data.
+    /// The newest group that may have been acknowledged. A group whose sync failed is excluded: a
+    /// peer that learned of it would conclude after the next start that this node lost data.
     pub fn last_commit(&self) -> RecordStamp {
         match self.durability {
             Durability::Commit => self.progress().last_durable,
@@ -268,7 +279,11 @@ impl<T: Tree, F: JournalFile> Store for JournalledStore<T, F> {
 
     fn probe<'s>(&'s self, has_missed: &'s AtomicBool) -> Option<StoreSnapshot<'s>> {
         let tree = self.tree.probe(has_missed)?;
-        Some(Box::new(JournalledSnapshot::over(self.tables.load_full(), tree, self.deleted_run_rows_min)))
+        Some(Box::new(JournalledSnapshot::over(
+            self.tables.load_full(),
+            tree,
+            self.deleted_run_rows_min,
+        )))
     }
 
     fn has_disk(&self) -> bool {
@@ -279,20 +294,30 @@ impl<T: Tree, F: JournalFile> Store for JournalledStore<T, F> {
         if is_on(Mutation::BatchSplitOverTransactions) {
             let writes: Vec<&Write> = writes.collect();
             let (first, rest) = writes.split_at(writes.len() / 2);
-            return [first, rest].iter().try_for_each(|part| self.commit_group(&mut part.iter().copied()));
+            return [first, rest]
+                .iter()
+                .try_for_each(|part| self.commit_group(&mut part.iter().copied()));
         }
         self.commit_group(writes)
     }
 
     fn check_free_space(&self) -> Result<(), CommitError> {
-        self.free_bytes.store(self.tree.free_bytes(), Ordering::Relaxed);
-        self.outcome_bytes.store(self.tree.outcome_bytes(), Ordering::Relaxed);
+        self.free_bytes
+            .store(self.tree.free_bytes(), Ordering::Relaxed);
+        self.outcome_bytes
+            .store(self.tree.outcome_bytes(), Ordering::Relaxed);
         // A reservation allocates disk blocks, so it is skipped while space is plentiful.
         if self.writer().stalled.is_none() && !self.tree.is_low_on_space() {
             return Ok(());
         }
-        let _committing = self.committing.lock().unwrap_or_else(PoisonError::into_inner);
-        self.reserve_space(SpaceNeed { shared_bytes: 0, own_bytes: FREE_SPACE_PROBE_BYTES })
+        let _committing = self
+            .committing
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        self.reserve_space(SpaceNeed {
+            shared_bytes: 0,
+            own_bytes: FREE_SPACE_PROBE_BYTES,
+        })
     }
 
     fn free_bytes(&self) -> u64 {
@@ -319,7 +344,10 @@ impl<T: Tree, F: JournalFile> Store for JournalledStore<T, F> {
 /// Commits.
 impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     fn commit_group(&self, writes: &mut dyn Iterator<Item = &Write>) -> Result<(), CommitError> {
-        let mut format = self.committing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut format = self
+            .committing
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         let group = Group::of(writes)?;
         let began = monotonic_now();
         if let Some(raised) = group.format.filter(|raised| *raised > *format) {
@@ -339,7 +367,9 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         let journalled = || summary.into_iter().chain(rows.iter());
         if group.grows {
             self.reserve_space(
-                journalled().map(|row| SpaceNeed::of(&row)).fold(SpaceNeed::default(), SpaceNeed::and),
+                journalled()
+                    .map(|row| SpaceNeed::of(&row))
+                    .fold(SpaceNeed::default(), SpaceNeed::and),
             )?;
         }
         let rows_bytes = journalled().map(|row| row_bytes(&row)).sum();
@@ -356,7 +386,9 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         }
         writer.active.insert(&record);
         self.digests.commit(rows.summary(), || {
-            self.tables.store(Arc::new(self.tables.load().with_active(writer.active.clone())));
+            self.tables.store(Arc::new(
+                self.tables.load().with_active(writer.active.clone()),
+            ));
             Ok::<(), CommitError>(())
         })?;
         writer.commits.groups += 1;
@@ -367,22 +399,37 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             self.to_checkpointer.notify_one();
         }
         drop(writer);
-        let has_note = || group.partitions.iter().any(|(changed, _)| changed.bucket == crate::BACKUP_NOTES);
-        if self.durability == Durability::Relaxed && has_note() { self.sync_journal() } else { Ok(()) }
+        let has_note = || {
+            group
+                .partitions
+                .iter()
+                .any(|(changed, _)| changed.bucket == crate::BACKUP_NOTES)
+        };
+        if self.durability == Durability::Relaxed && has_note() {
+            self.sync_journal()
+        } else {
+            Ok(())
+        }
     }
 
-    /// Writes the format version past the journal, so that an older program finds it before it reads a record.
+    /// Writes the format version past the journal, so that an older program finds it before it
+    /// reads a record.
     fn raise_format(&self, version: FormatVersion) -> Result<(), CommitError> {
-        let _no_checkpoint_runs = self.checkpoint.lock().unwrap_or_else(PoisonError::into_inner);
+        let _no_checkpoint_runs = self
+            .checkpoint
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         if let Some(broken) = &self.writer().broken {
             return Err(broken.clone());
         }
-        marks::write_format(&self.tree, version).inspect_err(|error| self.writer().record_error(error))?;
+        marks::write_format(&self.tree, version)
+            .inspect_err(|error| self.writer().record_error(error))?;
         log::info!("the store has format version {version} now, and older programs refuse it");
         Ok(())
     }
 
-    /// Appends and syncs the record. Freezing takes the same lock, so a frozen memtable never holds part of a record.
+    /// Appends and syncs the record. Freezing takes the same lock, so a frozen memtable never holds
+    /// part of a record.
     fn append(
         &self,
         writer: &mut WriteState<F>,
@@ -393,7 +440,9 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             Ok(Some(appended)) => appended,
             Ok(None) => return Err(writer.mark_broken(FailureCause::JournalSpace)),
             // A copy-on-write file system may need free space even to overwrite blocks.
-            Err(error) if error.kind() == io::ErrorKind::StorageFull => return Err(CommitError::DiskFull),
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+                return Err(CommitError::DiskFull);
+            }
             Err(error) => return Err(writer.mark_broken(FailureCause::Journal(error))),
         };
         if self.durability == Durability::Commit {
@@ -408,14 +457,17 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         Ok(bytes.into())
     }
 
-    /// Reserves space in the tree for `need` and for all acknowledged rows that the tree still lacks.
+    /// Reserves space in the tree for `need` and for all acknowledged rows that the tree still
+    /// lacks.
     fn reserve_space(&self, need: SpaceNeed) -> Result<(), CommitError> {
         if let Some(cause) = &self.writer().stalled {
             return Err(cause.clone());
         }
         match self.tree.reserve_space(self.pending_need().and(need)) {
             // Pending rows are counted at their worst case, so a checkpoint may free up space.
-            Err(CommitError::MapFull | CommitError::DiskFull) if !self.tables.load().are_empty() => {
+            Err(CommitError::MapFull | CommitError::DiskFull)
+                if !self.tables.load().are_empty() =>
+            {
                 self.checkpoint()?;
                 self.tree.reserve_space(self.pending_need().and(need))
             }
@@ -424,15 +476,26 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     }
 
     fn pending_need(&self) -> SpaceNeed {
-        self.tables.load().layers().map(Memtable::need).fold(SpaceNeed::default(), SpaceNeed::and)
+        self.tables
+            .load()
+            .layers()
+            .map(Memtable::need)
+            .fold(SpaceNeed::default(), SpaceNeed::and)
     }
 
-    /// Waits until a record fits into the journal. Adds a delay as back pressure when the journal is filling up.
-    fn wait_for_space(&self, rows_bytes: usize) -> Result<MutexGuard<'_, WriteState<F>>, CommitError> {
+    /// Waits until a record fits into the journal. Adds a delay as back pressure when the journal
+    /// is filling up.
+    fn wait_for_space(
+        &self,
+        rows_bytes: usize,
+    ) -> Result<MutexGuard<'_, WriteState<F>>, CommitError> {
         let mut writer = self.writer();
         let delay = write_delay(writer.journal.used_bytes(), writer.journal.capacity());
         if writer.has_checkpointer && !delay.is_zero() {
-            (writer, _) = self.to_writer.wait_timeout(writer, delay).unwrap_or_else(PoisonError::into_inner);
+            (writer, _) = self
+                .to_writer
+                .wait_timeout(writer, delay)
+                .unwrap_or_else(PoisonError::into_inner);
         }
         loop {
             if let Some(broken) = &writer.broken {
@@ -447,7 +510,10 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             if writer.has_checkpointer {
                 writer.is_urgent = true;
                 self.to_checkpointer.notify_one();
-                writer = self.to_writer.wait(writer).unwrap_or_else(PoisonError::into_inner);
+                writer = self
+                    .to_writer
+                    .wait(writer)
+                    .unwrap_or_else(PoisonError::into_inner);
             } else {
                 coverage::reach(Situation::CommitForcesCheckpoint);
                 drop(writer);
@@ -457,10 +523,13 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         }
     }
 
-    /// Commits a group that is too large for the journal: checkpoints everything before it, then writes its rows and
-    /// its sequence to the tree in one transaction.
+    /// Commits a group that is too large for the journal: checkpoints everything before it, then
+    /// writes its rows and its sequence to the tree in one transaction.
     fn commit_to_tree(&self, rows: &WriteSet<'_>) -> Result<(), CommitError> {
-        let mut running = self.checkpoint.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self
+            .checkpoint
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         self.checkpoint_all(&mut running)?;
         let mut writer = self.writer();
         if let Some(broken) = &writer.broken {
@@ -490,17 +559,23 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     /// # Errors
     /// [`CommitError`]: the tree accepts no more rows. The remaining ones are still in the journal.
     pub fn checkpoint(&self) -> Result<(), CommitError> {
-        let mut running = self.checkpoint.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self
+            .checkpoint
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         self.checkpoint_all(&mut running)
     }
 
-    /// Runs one checkpoint transaction of up to `rows_max` rows. Freezes the active memtable if no checkpoint is in
-    /// progress.
+    /// Runs one checkpoint transaction of up to `rows_max` rows. Freezes the active memtable if no
+    /// checkpoint is in progress.
     ///
     /// # Errors
     /// [`CommitError`]: the transaction was not applied and can be retried.
     pub fn checkpoint_step(&self, rows_max: usize) -> Result<CheckpointStep, CommitError> {
-        let mut running = self.checkpoint.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self
+            .checkpoint
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         self.step(&mut running, rows_max)
     }
 
@@ -518,8 +593,13 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         }
     }
 
-    fn step(&self, running: &mut Option<Checkpoint>, rows_max: usize) -> Result<CheckpointStep, CommitError> {
-        // It is unknown whether the failed transaction was applied, so further checksums could be wrong.
+    fn step(
+        &self,
+        running: &mut Option<Checkpoint>,
+        rows_max: usize,
+    ) -> Result<CheckpointStep, CommitError> {
+        // It is unknown whether the failed transaction was applied, so further checksums could be
+        // wrong.
         if let Some(broken) = &self.writer().broken {
             return Err(broken.clone());
         }
@@ -538,17 +618,30 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         let summary = match &mut checkpoint.summary {
             Some(summary) => summary,
             none => none.insert(
-                SummaryChange::of_records(checkpoint.table.summaries())?.tree_rows(&self.tree.view()?)?,
+                SummaryChange::of_records(checkpoint.table.summaries())?
+                    .tree_rows(&self.tree.view()?)?,
             ),
         };
-        let summary_rows =
-            if is_last { summary.len().min(rows_max.saturating_mul(SUMMARY_STEP_ROWS)) } else { 0 };
+        let summary_rows = if is_last {
+            summary
+                .len()
+                .min(rows_max.saturating_mul(SUMMARY_STEP_ROWS))
+        } else {
+            0
+        };
         let is_last = is_last && summary_rows == summary.len();
-        let applied = if is_last { checkpoint.last } else { self.writer().applied };
+        let applied = if is_last {
+            checkpoint.last
+        } else {
+            self.writer().applied
+        };
         let mark = marks::encode_applied(applied, checkpoint.last.sequence);
         let sums = self.sums_after(rows.iter().copied())?;
         let before = self.sums().clone();
-        let all = rows.iter().copied().chain(summary[..summary_rows].iter().map(OwnedRow::change));
+        let all = rows
+            .iter()
+            .copied()
+            .chain(summary[..summary_rows].iter().map(OwnedRow::change));
         let outcome = marks::apply(&self.tree, all, &mark, before.as_ref(), sums.as_ref());
         let mut writer = self.writer();
         if let Err(error) = outcome {
@@ -559,14 +652,17 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         *self.sums() = sums;
         if !is_last {
             summary.drain(..summary_rows);
-            checkpoint.done =
-                rows.last().map(|row| ordered_key(row.keyspace, row.key)).or(checkpoint.done.take());
+            checkpoint.done = rows
+                .last()
+                .map(|row| ordered_key(row.keyspace, row.key))
+                .or(checkpoint.done.take());
             return Ok(CheckpointStep::Partial);
         }
-        // The tree holds everything durably, so readers do not need the memtable and recovery does not need the
-        // records.
+        // The tree holds everything durably, so readers do not need the memtable and recovery does
+        // not need the records.
         writer.applied = checkpoint.last;
-        self.tables.store(Arc::new(self.tables.load().without_frozen()));
+        self.tables
+            .store(Arc::new(self.tables.load().without_frozen()));
         writer.journal.release(checkpoint.head);
         writer.is_urgent = false;
         self.publish(&writer);
@@ -581,7 +677,9 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     /// Releases the tree's reserved space if no row waits for it.
     fn release_space(&self) {
         // A running commit has reserved space for rows that are not in a memtable yet.
-        let Ok(_no_commit_runs) = self.committing.try_lock() else { return };
+        let Ok(_no_commit_runs) = self.committing.try_lock() else {
+            return;
+        };
         if self.tables.load().are_empty() {
             self.tree.release_space();
         }
@@ -596,14 +694,23 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         let table = Arc::new(std::mem::take(&mut writer.active));
         writer.active_since = None;
         self.publish(&writer);
-        self.tables.store(Arc::new(self.tables.load().with_frozen(Arc::clone(&table))));
+        self.tables
+            .store(Arc::new(self.tables.load().with_frozen(Arc::clone(&table))));
         let last = writer.journal.last();
         let head = writer.journal.head();
         let is_synced = self.durability == Durability::Commit;
-        Some(Checkpoint { table, last, head, done: None, summary: None, is_synced })
+        Some(Checkpoint {
+            table,
+            last,
+            head,
+            done: None,
+            summary: None,
+            is_synced,
+        })
     }
 
-    /// Syncs the memtable's records before any row reaches the tree. Otherwise a crash could leave part of a group.
+    /// Syncs the memtable's records before any row reaches the tree. Otherwise a crash could leave
+    /// part of a group.
     fn sync_before(&self, checkpoint: &mut Checkpoint) -> Result<(), CommitError> {
         if !checkpoint.is_synced {
             self.sync_journal()?;
@@ -641,8 +748,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
 
 /// Background loops.
 impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
-    /// Runs checkpoints until [`JournalledStore::stop_background`], paced so that the journal keeps most of the disk's
-    /// bandwidth. Needs a thread of its own.
+    /// Runs checkpoints until [`JournalledStore::stop_background`], paced so that the journal keeps
+    /// most of the disk's bandwidth. Needs a thread of its own.
     ///
     /// # Errors
     /// [`CommitError::Broken`]: the tree failed, and the store accepts no more writes.
@@ -662,8 +769,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         outcome
     }
 
-    /// Syncs a relaxed journal every [`RELAXED_SYNC_INTERVAL_MS`] until [`JournalledStore::stop_background`]. Returns
-    /// at once with [`Durability::Commit`].
+    /// Syncs a relaxed journal every [`RELAXED_SYNC_INTERVAL_MS`] until
+    /// [`JournalledStore::stop_background`]. Returns at once with [`Durability::Commit`].
     ///
     /// # Errors
     /// [`CommitError::Broken`]: the journal failed, and the store accepts no more writes.
@@ -692,9 +799,14 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         let mut writer = self.writer();
         loop {
             let is_small = writer.journal.used_bytes() < CHECKPOINT_SMALL_BYTES;
-            let patience =
-                if is_small { Duration::from_millis(CHECKPOINT_SMALL_INTERVAL_MS) } else { interval };
-            let age = writer.active_since.map(|since| monotonic_now().saturating_duration_since(since));
+            let patience = if is_small {
+                Duration::from_millis(CHECKPOINT_SMALL_INTERVAL_MS)
+            } else {
+                interval
+            };
+            let age = writer
+                .active_since
+                .map(|since| monotonic_now().saturating_duration_since(since));
             let left = age.map_or(interval, |age| patience.saturating_sub(age).min(interval));
             if writer.is_stopping {
                 return Wakeup::Stop;
@@ -702,8 +814,10 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             if writer.is_checkpoint_due() || left.is_zero() {
                 return Wakeup::Work;
             }
-            (writer, _) =
-                self.to_checkpointer.wait_timeout(writer, left).unwrap_or_else(PoisonError::into_inner);
+            (writer, _) = self
+                .to_checkpointer
+                .wait_timeout(writer, left)
+                .unwrap_or_else(PoisonError::into_inner);
         }
     }
 
@@ -731,16 +845,18 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
                     let writer = self.writer();
                     rest(took, writer.journal.used_bytes(), writer.journal.capacity())
                 }
-                Err(cause @ (CommitError::MapFull | CommitError::DiskFull)) => match rows.after_no_space() {
-                    Some(fewer) => {
-                        *rows = fewer;
-                        Duration::ZERO
+                Err(cause @ (CommitError::MapFull | CommitError::DiskFull)) => {
+                    match rows.after_no_space() {
+                        Some(fewer) => {
+                            *rows = fewer;
+                            Duration::ZERO
+                        }
+                        None => {
+                            self.stall(cause);
+                            Duration::from_millis(FULL_PROBE_INTERVAL_MS)
+                        }
                     }
-                    None => {
-                        self.stall(cause);
-                        Duration::from_millis(FULL_PROBE_INTERVAL_MS)
-                    }
-                },
+                }
                 Err(broken @ CommitError::Broken(_)) => {
                     self.to_writer.notify_all();
                     return Err(broken);
@@ -762,9 +878,15 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     fn sleep(&self, pause: Duration) -> Wakeup {
         let writer = self.writer();
         let is_asleep = |writer: &mut WriteState<F>| !writer.is_stopping;
-        let woken = self.to_background.wait_timeout_while(writer, pause, is_asleep);
+        let woken = self
+            .to_background
+            .wait_timeout_while(writer, pause, is_asleep);
         let (writer, _) = woken.unwrap_or_else(PoisonError::into_inner);
-        if writer.is_stopping { Wakeup::Stop } else { Wakeup::Work }
+        if writer.is_stopping {
+            Wakeup::Stop
+        } else {
+            Wakeup::Work
+        }
     }
 }
 
@@ -779,12 +901,15 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         if !rows.is_empty()
             && let Err(error) = self.tree.apply(&mut rows.iter().map(OwnedRow::change))
         {
-            log::warn!("cannot store the summary, so the next start counts the partitions again: {error}");
+            log::warn!(
+                "cannot store the summary, so the next start counts the partitions again: {error}"
+            );
         }
         Ok(())
     }
 
-    /// Writes the rows of buckets again that the disk has lost. Without its row, no partition of a bucket has a name.
+    /// Writes the rows of buckets again that the disk has lost. Without its row, no partition of a
+    /// bucket has a name.
     fn restore_buckets(&self) -> Result<(), CommitError> {
         let snapshot = self.snapshot()?;
         let mut lost = Vec::new();
@@ -797,16 +922,21 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         if lost.is_empty() {
             return Ok(());
         }
-        log::warn!("the disk lost the ids of {} buckets: they are restored from the summary", lost.len());
-        self.tree.apply(&mut lost.iter().map(|(bucket, row)| RowChange {
-            keyspace: Keyspace::Buckets,
-            key: buckets::tag(bucket),
-            value: Some(row),
-        }))
+        log::warn!(
+            "the disk lost the ids of {} buckets: they are restored from the summary",
+            lost.len()
+        );
+        self.tree
+            .apply(&mut lost.iter().map(|(bucket, row)| RowChange {
+                keyspace: Keyspace::Buckets,
+                key: buckets::tag(bucket),
+                value: Some(row),
+            }))
     }
 
-    /// Verifies the shards' rows against their checksums, and marks the shards that lost one. Afterwards each
-    /// transaction maintains the checksums. Damaged rows of the control plane are an error.
+    /// Verifies the shards' rows against their checksums, and marks the shards that lost one.
+    /// Afterwards each transaction maintains the checksums. Damaged rows of the control plane are
+    /// an error.
     fn load_shard_sums(&self) -> Result<(), JournalError> {
         let view = self.tree.view()?;
         let found = ShardSums::of(&view)?;
@@ -827,10 +957,13 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         if lost.is_empty() {
             return Ok(());
         }
-        // The journal must not overwrite the marks. The old checksums stay until the end, so that a crash starts over.
+        // The journal must not overwrite the marks. The old checksums stay until the end, so that a
+        // crash starts over.
         self.checkpoint()?;
         for shard in &lost {
-            log::error!("the disk lost a part of shard {shard}: it will recover from its other replicas");
+            log::error!(
+                "the disk lost a part of shard {shard}: it will recover from its other replicas"
+            );
         }
         marks::mark_lost(&self.tree, &lost)?;
         let sums = ShardSums::of(&self.tree.view()?)?;
@@ -895,7 +1028,11 @@ impl<F: JournalFile> WriteState<F> {
 }
 
 /// The memtable's next rows after `done`, and whether they are the last.
-fn next_rows<'t>(table: &'t Memtable, done: Option<&[u8]>, rows_max: usize) -> (Vec<RowChange<'t>>, bool) {
+fn next_rows<'t>(
+    table: &'t Memtable,
+    done: Option<&[u8]>,
+    rows_max: usize,
+) -> (Vec<RowChange<'t>>, bool) {
     let mut rows = Vec::new();
     let mut bytes = 0;
     let mut partitions = 0;
@@ -907,7 +1044,8 @@ fn next_rows<'t>(table: &'t Memtable, done: Option<&[u8]>, rows_max: usize) -> (
             last_partition = partition;
         }
         bytes += row_bytes(&row);
-        let is_large = bytes > CHECKPOINT_STEP_BYTES_MAX || partitions > CHECKPOINT_STEP_PARTITIONS_MAX;
+        let is_large =
+            bytes > CHECKPOINT_STEP_BYTES_MAX || partitions > CHECKPOINT_STEP_PARTITIONS_MAX;
         if !rows.is_empty() && (rows.len() >= rows_max || is_large) {
             return (rows, false);
         }
@@ -916,16 +1054,16 @@ fn next_rows<'t>(table: &'t Memtable, done: Option<&[u8]>, rows_max: usize) -> (
     (rows, true)
 }
 
-/// The delay before a group is appended. It is zero until the journal is half full and then grows, until writers match
-/// the tree's speed.
+/// The delay before a group is appended. It is zero until the journal is half full and then grows,
+/// until writers match the tree's speed.
 fn write_delay(used_bytes: u64, capacity: u64) -> Duration {
     let half = (capacity / 2).max(1);
     let beyond = (used_bytes.saturating_sub(half) as f64 / half as f64).min(1.0);
     Duration::from_secs_f64(BACK_PRESSURE_MS_MAX as f64 / 1000.0 * beyond * beyond)
 }
 
-/// The pause after a checkpoint transaction that took `took`. It shrinks from `took` with an empty journal to zero when
-/// writers are delayed.
+/// The pause after a checkpoint transaction that took `took`. It shrinks from `took` with an empty
+/// journal to zero when writers are delayed.
 pub(super) fn rest(took: Duration, used_bytes: u64, capacity: u64) -> Duration {
     let half = (capacity / 2).max(1);
     took.mul_f64(1.0 - (used_bytes as f64 / half as f64).min(1.0))
@@ -935,20 +1073,27 @@ pub(super) fn rest(took: Duration, used_bytes: u64, capacity: u64) -> Duration {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct StepRows {
     rows: usize,
-    /// What a transaction costs however small it is: its flushes. The smallest ones measure it, and any may lower it.
+    /// What a transaction costs however small it is: its flushes. The smallest ones measure it, and
+    /// any may lower it.
     overhead: Duration,
 }
 
 impl Default for StepRows {
     fn default() -> StepRows {
-        StepRows { rows: *CHECKPOINT_STEP_ROWS.start(), overhead: Duration::ZERO }
+        StepRows {
+            rows: *CHECKPOINT_STEP_ROWS.start(),
+            overhead: Duration::ZERO,
+        }
     }
 }
 
 impl StepRows {
     /// The maximum.
     fn most() -> StepRows {
-        StepRows { rows: *CHECKPOINT_STEP_ROWS.end(), ..StepRows::default() }
+        StepRows {
+            rows: *CHECKPOINT_STEP_ROWS.end(),
+            ..StepRows::default()
+        }
     }
 
     /// The number.
@@ -956,10 +1101,15 @@ impl StepRows {
         self.rows
     }
 
-    /// Adapts the size to the duration of the last transaction. Fewer rows do not shorten its flushes, so these do not count.
+    /// Adapts the size to the duration of the last transaction. Fewer rows do not shorten its
+    /// flushes, so these do not count.
     fn after(self, took: Duration) -> StepRows {
         let is_smallest = self.rows <= *CHECKPOINT_STEP_ROWS.start();
-        let overhead = if is_smallest { took } else { self.overhead.min(took) };
+        let overhead = if is_smallest {
+            took
+        } else {
+            self.overhead.min(took)
+        };
         let writing = took - overhead;
         let meant = Duration::from_millis(CHECKPOINT_STEP_MS).max(overhead);
         let rows = if writing * 2 < meant {
@@ -969,18 +1119,28 @@ impl StepRows {
         } else {
             self.rows
         };
-        StepRows { rows: rows.clamp(*CHECKPOINT_STEP_ROWS.start(), *CHECKPOINT_STEP_ROWS.end()), overhead }
+        StepRows {
+            rows: rows.clamp(*CHECKPOINT_STEP_ROWS.start(), *CHECKPOINT_STEP_ROWS.end()),
+            overhead,
+        }
     }
 
-    /// The last transaction of a checkpoint may have had few rows, so its duration only bounds the overhead.
+    /// The last transaction of a checkpoint may have had few rows, so its duration only bounds the
+    /// overhead.
     fn after_last(self, took: Duration) -> StepRows {
-        StepRows { overhead: self.overhead.min(took), ..self }
+        StepRows {
+            overhead: self.overhead.min(took),
+            ..self
+        }
     }
 
-    /// Shrinks the size after a transaction ran out of space: LMDB copies pages on write, so fewer rows need fewer free
-    /// pages. `None` if the size was already one row.
+    /// Shrinks the size after a transaction ran out of space: LMDB copies pages on write, so fewer
+    /// rows need fewer free pages. `None` if the size was already one row.
     fn after_no_space(self) -> Option<StepRows> {
-        (self.rows > 1).then_some(StepRows { rows: (self.rows / 4).max(1), ..self })
+        (self.rows > 1).then_some(StepRows {
+            rows: (self.rows / 4).max(1),
+            ..self
+        })
     }
 }
 
@@ -996,13 +1156,25 @@ mod tests {
     #[test]
     fn many_removed_items_make_a_checkpoint_due_although_the_journal_has_space() {
         let dir = tempfile::tempdir().unwrap();
-        let options = LmdbOptions { map_size: 64 << 20, fresh_epoch: Epoch(1) };
-        let journal = JournalOptions { bytes_max: 2 << 20, durability: Durability::Relaxed };
+        let options = LmdbOptions {
+            map_size: 64 << 20,
+            fresh_epoch: Epoch(1),
+        };
+        let journal = JournalOptions {
+            bytes_max: 2 << 20,
+            durability: Durability::Relaxed,
+        };
         let store = NodeStore::open(dir.path(), &options, journal).unwrap();
         let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap());
         let remove = |number: usize| {
             let sort_key = SortKey::new(&number.to_string()).unwrap();
-            Write::put_item(partition.clone(), sort_key, Position(1), &Item::empty(), &Item::empty())
+            Write::put_item(
+                partition.clone(),
+                sort_key,
+                Position(1),
+                &Item::empty(),
+                &Item::empty(),
+            )
         };
         let removals: Vec<Write> = (0..CHECKPOINT_ITEM_REMOVALS).map(remove).collect();
         store.commit(&mut removals[1..].iter()).unwrap();
@@ -1019,8 +1191,15 @@ mod tests {
         assert!(delays[..=50].iter().all(Duration::is_zero));
         assert!(delays[50..].is_sorted_by(|a, b| a < b));
         assert_eq!(delays[100], Duration::from_millis(BACK_PRESSURE_MS_MAX));
-        assert!(delays.windows(2).all(|pair| pair[1] - pair[0] < Duration::from_millis(5)));
-        assert_eq!(write_delay(2, 0), Duration::from_millis(BACK_PRESSURE_MS_MAX));
+        assert!(
+            delays
+                .windows(2)
+                .all(|pair| pair[1] - pair[0] < Duration::from_millis(5))
+        );
+        assert_eq!(
+            write_delay(2, 0),
+            Duration::from_millis(BACK_PRESSURE_MS_MAX)
+        );
     }
 
     #[test]
@@ -1046,7 +1225,10 @@ mod tests {
         assert_eq!(settled(fast, 100).get(), 2048);
         let slow = settled(fast, 250);
         assert_eq!(slow.get(), 4096);
-        assert_eq!(settled(slow.after_last(Duration::from_millis(6)), 0).get(), 1024);
+        assert_eq!(
+            settled(slow.after_last(Duration::from_millis(6)), 0).get(),
+            1024
+        );
     }
 
     #[test]
@@ -1057,13 +1239,19 @@ mod tests {
             rows = rows.after(Duration::from_millis(rows.get() as u64 / 10));
         }
         let took_ms = rows.get() as u64 / 10 - rows.overhead.as_millis() as u64;
-        assert!((CHECKPOINT_STEP_MS / 2..=CHECKPOINT_STEP_MS).contains(&took_ms), "{took_ms}");
+        assert!(
+            (CHECKPOINT_STEP_MS / 2..=CHECKPOINT_STEP_MS).contains(&took_ms),
+            "{took_ms}"
+        );
         (0..20).for_each(|_| rows = rows.after(Duration::ZERO));
         assert_eq!(rows.get(), *CHECKPOINT_STEP_ROWS.end());
         while let Some(fewer) = rows.after_no_space() {
             rows = fewer;
         }
         assert_eq!(rows.get(), 1);
-        assert_eq!(rows.after(Duration::ZERO).get(), *CHECKPOINT_STEP_ROWS.start());
+        assert_eq!(
+            rows.after(Duration::ZERO).get(),
+            *CHECKPOINT_STEP_ROWS.start()
+        );
     }
 }

@@ -25,7 +25,11 @@ fn open(home: &Path) -> Result<NodeStore, OpenError> {
 fn written(home: &Path) -> NodeStore {
     let store = open(home).unwrap();
     for value in ["allow", "deny"] {
-        let write = Write::PutControl { key: "key".into(), value: value.into(), grows: false };
+        let write = Write::PutControl {
+            key: "key".into(),
+            value: value.into(),
+            grows: false,
+        };
         store.commit(&mut [write].iter()).unwrap();
         store.checkpoint().unwrap();
     }
@@ -35,9 +39,20 @@ fn written(home: &Path) -> NodeStore {
 
 /// Hides a row, or flips its first bit.
 fn damage(store: &NodeStore, keyspace: Keyspace, key: &str, hides: bool) {
-    let mut row = store.tree().view().unwrap().row(keyspace, key.as_bytes()).unwrap().unwrap().to_vec();
+    let mut row = store
+        .tree()
+        .view()
+        .unwrap()
+        .row(keyspace, key.as_bytes())
+        .unwrap()
+        .unwrap()
+        .to_vec();
     row[0] ^= 1;
-    let change = RowChange { keyspace, key: key.as_bytes(), value: (!hides).then_some(&row[..]) };
+    let change = RowChange {
+        keyspace,
+        key: key.as_bytes(),
+        value: (!hides).then_some(&row[..]),
+    };
     store.tree().apply(&mut std::iter::once(change)).unwrap();
 }
 
@@ -69,7 +84,9 @@ fn a_damaged_row_of_the_control_plane_is_not_copied() {
     let copy = tempfile::tempdir().unwrap();
     let store = written(home.path());
     damage(&store, Keyspace::Control, "key", false);
-    let error = store.copy_to(copy.path(), &mut |_| ControlFlow::Continue(())).unwrap_err();
+    let error = store
+        .copy_to(copy.path(), &mut |_| ControlFlow::Continue(()))
+        .unwrap_err();
     assert!(error.to_string().ends_with(DAMAGE_ADVICE), "{error}");
 }
 

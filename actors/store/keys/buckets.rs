@@ -4,8 +4,8 @@
 //! tag[8]  →  bucket[32] ‖ checksum[2]
 //! ```
 //!
-//! A bucket's tag is the first eight bytes of its id. The rows of partitions have the tag instead of the id. The control
-//! plane refuses an id whose tag is taken.
+//! A bucket's tag is the first eight bytes of its id. The rows of partitions have the tag instead
+//! of the id. The control plane refuses an id whose tag is taken.
 
 use super::{short_checksum, verified};
 use crate::StoreError;
@@ -32,7 +32,9 @@ pub(crate) fn encode(bucket: BucketId) -> Vec<u8> {
 /// # Errors
 /// [`StoreError::Unreadable`].
 pub(crate) fn read(view: &impl RowView, tag: &[u8]) -> Result<Option<BucketId>, StoreError> {
-    let id = view.row(Keyspace::Buckets, tag)?.and_then(|row| verified(tag, row)?.try_into().ok());
+    let id = view
+        .row(Keyspace::Buckets, tag)?
+        .and_then(|row| verified(tag, row)?.try_into().ok());
     Ok(id.map(BucketId))
 }
 
@@ -47,7 +49,11 @@ pub(super) mod tests {
     pub(in crate::keys) fn view_with(bucket: BucketId) -> MemorySnapshot {
         let tree = MemoryTree::default();
         let row = encode(bucket);
-        let row = RowChange { keyspace: Keyspace::Buckets, key: tag(&bucket), value: Some(&row) };
+        let row = RowChange {
+            keyspace: Keyspace::Buckets,
+            key: tag(&bucket),
+            value: Some(&row),
+        };
         tree.apply(&mut std::iter::once(row)).unwrap();
         tree.view().unwrap()
     }

@@ -4,8 +4,9 @@
 //! hash[16] ‖ low  →  checksum u32 BE ‖ high
 //! ```
 //!
-//! The run consists of the sort keys strictly between `low` and `high`. An empty `low` is the beginning of the
-//! partition, and the `high` 0xff is its end. The checksum is the CRC32C of the key and `high`.
+//! The run consists of the sort keys strictly between `low` and `high`. An empty `low` is the
+//! beginning of the partition, and the `high` 0xff is its end. The checksum is the CRC32C of the
+//! key and `high`.
 
 use troupe_base::ids::PartitionHash;
 

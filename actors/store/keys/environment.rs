@@ -1,4 +1,5 @@
-//! The store's own metadata. (The keyspace [`CONTROL`] has no layout here: the control plane encodes its rows.)
+//! The store's own metadata. (The keyspace [`CONTROL`] has no layout here: the control plane
+//! encodes its rows.)
 //!
 //! ```text
 //! "format"  →  u32 BE                        the format version of the store and its journal
@@ -36,12 +37,18 @@ pub(crate) fn encode_format(format: FormatVersion) -> [u8; 4] {
 }
 
 pub(crate) fn decode_format(row: &[u8]) -> Option<FormatVersion> {
-    if let [0, 0, 0, version] = row { Some(FormatVersion(*version)) } else { None }
+    if let [0, 0, 0, version] = row {
+        Some(FormatVersion(*version))
+    } else {
+        None
+    }
 }
 
 /// The format version of an open store.
 pub(crate) fn read_format(view: &impl RowView) -> Result<FormatVersion, StoreError> {
-    let Some(row) = view.row(Keyspace::Environment, FORMAT_KEY)? else { return Ok(SUPPORTED.oldest) };
+    let Some(row) = view.row(Keyspace::Environment, FORMAT_KEY)? else {
+        return Ok(SUPPORTED.oldest);
+    };
     decode_format(row).ok_or_else(|| StoreError::corrupt(NAME, FORMAT_KEY))
 }
 
@@ -56,7 +63,10 @@ pub(crate) fn decode_u64(row: &[u8]) -> Option<u64> {
 
 /// Several numbers in a row, with their checksum.
 pub(crate) fn encode_u64s<const N: usize>(numbers: [u64; N]) -> Vec<u8> {
-    let mut row: Vec<u8> = numbers.iter().flat_map(|number| number.to_be_bytes()).collect();
+    let mut row: Vec<u8> = numbers
+        .iter()
+        .flat_map(|number| number.to_be_bytes())
+        .collect();
     row.extend(crc32c::crc32c(&row).to_be_bytes());
     row
 }
@@ -66,7 +76,10 @@ pub(crate) fn decode_u64s<const N: usize>(row: &[u8]) -> Option<[u64; N]> {
     if checksum != crc32c::crc32c(numbers.as_flattened()).to_be_bytes() {
         return None;
     }
-    let numbers: Vec<u64> = numbers.iter().map(|bytes| u64::from_be_bytes(*bytes)).collect();
+    let numbers: Vec<u64> = numbers
+        .iter()
+        .map(|bytes| u64::from_be_bytes(*bytes))
+        .collect();
     numbers.try_into().ok()
 }
 
@@ -79,7 +92,10 @@ mod tests {
     fn the_bytes_of_a_row_never_change() {
         assert_eq!(encode_format(FormatVersion::FIRST), [0, 0, 0, 11]);
         assert_eq!(encode_u64(0x0102), [0, 0, 0, 0, 0, 0, 1, 2]);
-        assert_eq!(hex::encode(encode_u64s([1, 0x0203])), "00000000000000010000000000000203825b8fb8");
+        assert_eq!(
+            hex::encode(encode_u64s([1, 0x0203])),
+            "00000000000000010000000000000203825b8fb8"
+        );
     }
 
     proptest! {

@@ -21,7 +21,12 @@ pub(crate) const BY_PARTITION: &str = "partition-expiries";
 
 /// The key of a row.
 pub(crate) fn key(at: Expiry, partition: PartitionHash, sort_key: &str) -> Vec<u8> {
-    [&at.unix_ms().to_be_bytes()[..], &partition.0, sort_key.as_bytes()].concat()
+    [
+        &at.unix_ms().to_be_bytes()[..],
+        &partition.0,
+        sort_key.as_bytes(),
+    ]
+    .concat()
 }
 
 /// Turns the result of [`key`] into the key of the same row in [`BY_PARTITION`].
@@ -40,19 +45,33 @@ pub(crate) fn due_bounds(partition: PartitionHash, now: WallMs) -> RowBounds {
 pub(crate) fn split_key(key: &[u8]) -> Option<(Expiry, PartitionHash, &str)> {
     let (at, item) = key.split_first_chunk()?;
     let (hash, sort_key) = item.split_first_chunk()?;
-    Some((Expiry::at_ms(u64::from_be_bytes(*at))?, PartitionHash(*hash), str::from_utf8(sort_key).ok()?))
+    Some((
+        Expiry::at_ms(u64::from_be_bytes(*at))?,
+        PartitionHash(*hash),
+        str::from_utf8(sort_key).ok()?,
+    ))
 }
 
 /// The content of a row.
 pub(crate) fn encode(delta: CountersDelta) -> Vec<u8> {
-    let CountersDelta { entries, conflicts, values, bytes } = delta;
+    let CountersDelta {
+        entries,
+        conflicts,
+        values,
+        bytes,
+    } = delta;
     postcard::to_allocvec(&[entries, conflicts, values, bytes]).expect("postcard knows numbers")
 }
 
 /// Reads the content of a row; `None` if it is damaged.
 pub(crate) fn decode(row: &[u8]) -> Option<CountersDelta> {
     let [entries, conflicts, values, bytes] = postcard::from_bytes::<[i64; 4]>(row).ok()?;
-    Some(CountersDelta { entries, conflicts, values, bytes })
+    Some(CountersDelta {
+        entries,
+        conflicts,
+        values,
+        bytes,
+    })
 }
 
 #[cfg(test)]
@@ -68,8 +87,16 @@ mod tests {
             hex::encode(by_partition(key.clone())),
             "07070707070707070707070707070707000000000000012c736b"
         );
-        assert_eq!(hex::encode(key), "000000000000012c07070707070707070707070707070707736b");
-        let delta = CountersDelta { entries: -1, conflicts: 0, values: -1, bytes: -100 };
+        assert_eq!(
+            hex::encode(key),
+            "000000000000012c07070707070707070707070707070707736b"
+        );
+        let delta = CountersDelta {
+            entries: -1,
+            conflicts: 0,
+            values: -1,
+            bytes: -100,
+        };
         assert_eq!(hex::encode(encode(delta)), "010001c701");
     }
 

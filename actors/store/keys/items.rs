@@ -5,12 +5,13 @@
 //!                         3 ‖ checksum u32 BE ‖ changed u64 BE ‖ n u32 BE ‖ (sibling u32 BE ‖ checksum u32 BE)[n] ‖ postcard(Item)
 //! ```
 //!
-//! The second kind omits the values of n siblings, given by ascending index from 0. They are empty in the encoded item
-//! and stored out of line ([`values`](super::values)), with their checksums here.
+//! The second kind omits the values of n siblings, given by ascending index from 0. They are empty
+//! in the encoded item and stored out of line ([`values`](super::values)), with their checksums
+//! here.
 //!
-//! A partition is a contiguous range of rows in sort key order. Segments and shards are contiguous too, because they
-//! are the top bits of the hash. The checksum is the CRC32C of the key and the rest of the row, so a row under the
-//! wrong key counts as damaged.
+//! A partition is a contiguous range of rows in sort key order. Segments and shards are contiguous
+//! too, because they are the top bits of the hash. The checksum is the CRC32C of the key and the
+//! rest of the row, so a row under the wrong key counts as damaged.
 
 use super::raw_bounds;
 use crate::range::KeyRange;
@@ -43,7 +44,12 @@ pub struct ItemRow(Bytes);
 
 impl ItemRow {
     /// The row of the item `sort_key` that changed at `changed`.
-    pub fn new(partition: PartitionHash, sort_key: &SortKey, changed: Position, item: &Item<'_>) -> ItemRow {
+    pub fn new(
+        partition: PartitionHash,
+        sort_key: &SortKey,
+        changed: Position,
+        item: &Item<'_>,
+    ) -> ItemRow {
         let mut row = vec![0; ITEM_AT + item.encoded_bytes()];
         item.encode_into(&mut row[ITEM_AT..]);
         row[0] = INLINE;
@@ -93,7 +99,10 @@ pub(crate) fn encode_out_of_line(
     row[CHANGED_AT..ITEM_AT].copy_from_slice(&changed.0.to_be_bytes());
     // The count is less than the row's length, which is less than 2^32.
     row[ITEM_AT..REFERENCES_AT].copy_from_slice(&(references.len() as u32).to_be_bytes());
-    for (place, reference) in row[REFERENCES_AT..item_at].chunks_exact_mut(REFERENCE_BYTES).zip(references) {
+    for (place, reference) in row[REFERENCES_AT..item_at]
+        .chunks_exact_mut(REFERENCE_BYTES)
+        .zip(references)
+    {
         place[..4].copy_from_slice(&reference.sibling.to_be_bytes());
         place[4..].copy_from_slice(&reference.checksum.to_be_bytes());
     }
@@ -115,7 +124,13 @@ pub(crate) fn decode<'r>(
     let parts = if is_intact { split(row) } else { None };
     let (references, item) = parts.ok_or_else(|| corrupt(key))?;
     let item = Item::decode(item).ok_or_else(|| corrupt(key))?;
-    Ok((StoredItem { changed: Position(changed(row)), item }, references))
+    Ok((
+        StoredItem {
+            changed: Position(changed(row)),
+            item,
+        },
+        references,
+    ))
 }
 
 /// Decodes a freshly encoded inline row, without verifying it.
@@ -130,7 +145,9 @@ fn split(row: &[u8]) -> Option<(Vec<OutOfLineValue>, &[u8])> {
         OUT_OF_LINE => {
             let count = u32::from_be_bytes(*row.get(ITEM_AT..)?.first_chunk()?) as usize;
             let item_at = REFERENCES_AT.checked_add(count.checked_mul(REFERENCE_BYTES)?)?;
-            let (list, _) = row.get(REFERENCES_AT..item_at)?.as_chunks::<REFERENCE_BYTES>();
+            let (list, _) = row
+                .get(REFERENCES_AT..item_at)?
+                .as_chunks::<REFERENCE_BYTES>();
             let references = list.iter().map(|&[a, b, c, d, e, f, g, h]| OutOfLineValue {
                 sibling: u32::from_be_bytes([a, b, c, d]),
                 checksum: u32::from_be_bytes([e, f, g, h]),
@@ -141,8 +158,8 @@ fn split(row: &[u8]) -> Option<(Vec<OutOfLineValue>, &[u8])> {
     }
 }
 
-/// Whether flipping one bit of the value repairs the row, which proves that the key is intact. Only the beginning of a
-/// long row is tried, which takes a few milliseconds.
+/// Whether flipping one bit of the value repairs the row, which proves that the key is intact. Only
+/// the beginning of a long row is tried, which takes a few milliseconds.
 pub(crate) fn has_intact_key(key: &[u8], row: &[u8]) -> bool {
     let mut row = row.to_vec();
     let tried = row.len().min(2 * VALUE_WITH_ITEM_BYTES_MAX);
@@ -157,20 +174,26 @@ pub(crate) fn has_intact_key(key: &[u8], row: &[u8]) -> bool {
 /// The error for a damaged row. It names the partition's hash and the sort key.
 pub(crate) fn corrupt(key: &[u8]) -> StoreError {
     match (hash_of(key), sort_key(key)) {
-        (Some(hash), Some(sort_key)) => {
-            StoreError::Corrupt { keyspace: NAME, key: format!("{} {sort_key:?}", hex::encode(hash.0)) }
-        }
+        (Some(hash), Some(sort_key)) => StoreError::Corrupt {
+            keyspace: NAME,
+            key: format!("{} {sort_key:?}", hex::encode(hash.0)),
+        },
         (Some(_) | None, None) | (None, Some(_)) => StoreError::corrupt(NAME, key),
     }
 }
 
 /// `row` must be at least as long as its header; `key` is the checksum of its key.
 fn checksum(key: u32, row: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c_append(key, &row[..CHECKSUM_AT]), &row[CHANGED_AT..])
+    crc32c::crc32c_append(
+        crc32c::crc32c_append(key, &row[..CHECKSUM_AT]),
+        &row[CHANGED_AT..],
+    )
 }
 
 fn changed(row: &[u8]) -> u64 {
-    row.get(CHANGED_AT..).and_then(<[u8]>::first_chunk).map_or(0, |bytes| u64::from_be_bytes(*bytes))
+    row.get(CHANGED_AT..)
+        .and_then(<[u8]>::first_chunk)
+        .map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
 /// Replaces the content of `key` with an item's key.
@@ -183,7 +206,9 @@ pub(crate) fn write_key(key: &mut Vec<u8>, partition: PartitionHash, sort_key: &
 /// The sort key in a row's key; `None` if the key is malformed.
 pub(crate) fn sort_key(key: &[u8]) -> Option<&str> {
     let sort_key = std::str::from_utf8(key.get(HASH_BYTES..)?).ok()?;
-    (1..=SORT_KEY_BYTES_MAX).contains(&sort_key.len()).then_some(sort_key)
+    (1..=SORT_KEY_BYTES_MAX)
+        .contains(&sort_key.len())
+        .then_some(sort_key)
 }
 
 /// The partition hash in a row's key; `None` if the key is too short.
@@ -192,7 +217,10 @@ pub(crate) fn hash_of(key: &[u8]) -> Option<PartitionHash> {
 }
 
 /// The rows of a partition's items in `range`.
-pub(crate) fn bounds(partition: PartitionHash, range: &KeyRange) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
+pub(crate) fn bounds(
+    partition: PartitionHash,
+    range: &KeyRange,
+) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
     raw_bounds(&partition.0, SORT_KEY_BYTES_MAX, range)
 }
 
@@ -212,20 +240,41 @@ mod tests {
     #[test]
     fn the_bytes_of_a_row_never_change() {
         let key = key(
-            [0x79, 0xf0, 0xb9, 0x21, 0xe7, 0x15, 0xcd, 0xb1, 0x8c, 9, 0x7e, 0x3e, 0x1a, 0x4b, 0x9e, 0x16],
+            [
+                0x79, 0xf0, 0xb9, 0x21, 0xe7, 0x15, 0xcd, 0xb1, 0x8c, 9, 0x7e, 0x3e, 0x1a, 0x4b,
+                0x9e, 0x16,
+            ],
             "üx",
         );
         assert_eq!(hex::encode(key), "79f0b921e715cdb18c097e3e1a4b9e16c3bc78");
         let mut item = Item::empty();
         let context = Context::empty();
         item.write(
-            Dot { writer: WriterId(0x0102), time: 300 },
+            Dot {
+                writer: WriterId(0x0102),
+                time: 300,
+            },
             &context,
             Value::Bytes(b"ab".as_slice().into()),
         );
-        item.write(Dot { writer: WriterId(0x0102), time: 301 }, &context, Value::Tombstone);
-        assert_eq!(hex::encode(item.encode()), "0102010000000000000002ac0201026162ad0200");
-        let row = ItemRow::new(PartitionHash([7; 16]), &SortKey::new("s").unwrap(), Position(301), &item);
+        item.write(
+            Dot {
+                writer: WriterId(0x0102),
+                time: 301,
+            },
+            &context,
+            Value::Tombstone,
+        );
+        assert_eq!(
+            hex::encode(item.encode()),
+            "0102010000000000000002ac0201026162ad0200"
+        );
+        let row = ItemRow::new(
+            PartitionHash([7; 16]),
+            &SortKey::new("s").unwrap(),
+            Position(301),
+            &item,
+        );
         assert_eq!(
             hex::encode(row.as_bytes()),
             "02b1b797ea000000000000012d0102010000000000000002ac0201026162ad0200"
@@ -236,14 +285,33 @@ mod tests {
     fn the_bytes_of_a_row_with_out_of_line_values_never_change() {
         let mut item = Item::empty();
         let empty = Value::Bytes(b"".as_slice().into());
-        item.write(Dot { writer: WriterId(1), time: 2 }, &Context::empty(), empty);
-        let references = vec![OutOfLineValue { sibling: 0, checksum: 0x0102_0304 }];
+        item.write(
+            Dot {
+                writer: WriterId(1),
+                time: 2,
+            },
+            &Context::empty(),
+            empty,
+        );
+        let references = vec![OutOfLineValue {
+            sibling: 0,
+            checksum: 0x0102_0304,
+        }];
         let row = encode_out_of_line(b"key", Position(301), &references, &item);
         assert_eq!(
             hex::encode(&row),
             "033c7aa7b4000000000000012d0000000100000000010203040101000000000000000001020100"
         );
-        assert_eq!(decode(b"key", &row), Ok((StoredItem { changed: Position(301), item }, references)));
+        assert_eq!(
+            decode(b"key", &row),
+            Ok((
+                StoredItem {
+                    changed: Position(301),
+                    item
+                },
+                references
+            ))
+        );
         for at in 0..row.len() {
             let mut damaged = row.clone();
             damaged[at] ^= 0x80;

@@ -1,7 +1,7 @@
 //! The on-disk format. Each keyspace has one file with its layout, its codec and golden bytes.
 //!
-//! Integers in keys are big-endian, so that the order of bytes is the order of numbers. [`troupe_base::format`] counts
-//! the changes of these layouts.
+//! Integers in keys are big-endian, so that the order of bytes is the order of numbers.
+//! [`troupe_base::format`] counts the changes of these layouts.
 
 pub(crate) mod buckets;
 pub(crate) mod deleted_runs;
@@ -19,10 +19,16 @@ pub(crate) mod values;
 use super::range::{KeyRange, successor_of_prefix};
 use std::ops::Bound;
 
-/// The raw bounds of the rows `prefix ‖ key` with `key` in `range`, where no key is longer than `key_bytes_max`.
-fn raw_bounds(prefix: &[u8], key_bytes_max: usize, range: &KeyRange) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
+/// The raw bounds of the rows `prefix ‖ key` with `key` in `range`, where no key is longer than
+/// `key_bytes_max`.
+fn raw_bounds(
+    prefix: &[u8],
+    key_bytes_max: usize,
+    range: &KeyRange,
+) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
     let row = |key: &[u8]| [prefix, &key[..key.len().min(key_bytes_max)]].concat();
-    // A bound longer than any key is truncated. A key equal to the truncated bound sorts below the original one.
+    // A bound longer than any key is truncated. A key equal to the truncated bound sorts below the
+    // original one.
     let low = match &range.low {
         Bound::Included(key) if key.len() <= key_bytes_max => Bound::Included(row(key)),
         Bound::Included(key) | Bound::Excluded(key) => Bound::Excluded(row(key)),
@@ -36,8 +42,8 @@ fn raw_bounds(prefix: &[u8], key_bytes_max: usize, range: &KeyRange) -> (Bound<V
     (low, high)
 }
 
-/// The checksum of a row of a partition: the low half of the CRC32C of its key and content. These rows are many, and can
-/// be rebuilt from the items.
+/// The checksum of a row of a partition: the low half of the CRC32C of its key and content. These
+/// rows are many, and can be rebuilt from the items.
 fn short_checksum(key: &[u8], content: &[u8]) -> [u8; 2] {
     let [.., high, low] = crc32c::crc32c_append(crc32c::crc32c(key), content).to_be_bytes();
     [high, low]

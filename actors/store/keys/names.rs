@@ -6,8 +6,8 @@
 //!                                                       it holds only tombstones, and has no such row
 //! ```
 //!
-//! Two bytes of checksum follow. A write to a partition that stays listed changes no row here. A listing never visits partitions with only
-//! tombstones, such as those a queue leaves behind.
+//! Two bytes of checksum follow. A write to a partition that stays listed changes no row here. A
+//! listing never visits partitions with only tombstones, such as those a queue leaves behind.
 
 use super::{buckets, partitions, short_checksum, verified};
 use crate::StoreError;
@@ -33,13 +33,18 @@ impl NamesRow {
     ///
     /// # Errors
     /// [`StoreError::Unreadable`].
-    pub(crate) fn stored_state(&self, view: &impl RowView) -> Result<Option<PartitionState>, StoreError> {
+    pub(crate) fn stored_state(
+        &self,
+        view: &impl RowView,
+    ) -> Result<Option<PartitionState>, StoreError> {
         if self.unlisted.is_some() {
             return Ok(self.unlisted);
         }
         let mut key = Vec::with_capacity(64);
         partitions::write_key(&mut key, &self.partition);
-        Ok(view.row(Keyspace::Partitions, &key)?.and_then(|row| partitions::decode(&key, row)))
+        Ok(view
+            .row(Keyspace::Partitions, &key)?
+            .and_then(|row| partitions::decode(&key, row)))
     }
 }
 
@@ -72,11 +77,19 @@ pub(crate) fn decode(
     let parts = || {
         let (tag, row) = verified(&hash.0, row)?.split_at_checked(buckets::TAG_BYTES)?;
         let (unlisted, name) = split_state(row)?;
-        Some((tag, unlisted, PartitionKey::new(std::str::from_utf8(name).ok()?).ok()?))
+        Some((
+            tag,
+            unlisted,
+            PartitionKey::new(std::str::from_utf8(name).ok()?).ok()?,
+        ))
     };
-    let Some((tag, unlisted, key)) = parts() else { return Ok(None) };
-    Ok(buckets::read(view, tag)?
-        .map(|bucket| NamesRow { partition: Partition { bucket, key, hash }, unlisted }))
+    let Some((tag, unlisted, key)) = parts() else {
+        return Ok(None);
+    };
+    Ok(buckets::read(view, tag)?.map(|bucket| NamesRow {
+        partition: Partition { bucket, key, hash },
+        unlisted,
+    }))
 }
 
 /// The partition hash in a row's key.
@@ -96,8 +109,13 @@ fn split_state(row: &[u8]) -> Option<(Option<PartitionState>, &[u8])> {
             let rows = u64::from_be_bytes(*rows);
             let digest = u64::from_be_bytes(*digest);
             let counters = PartitionCounters::default();
-            let state =
-                PartitionState { counters, rows, digest, stored_bytes, tombstone_bytes: stored_bytes };
+            let state = PartitionState {
+                counters,
+                rows,
+                digest,
+                stored_bytes,
+                tombstone_bytes: stored_bytes,
+            };
             Some((Some(state), row))
         }
         _ => None,
@@ -116,14 +134,22 @@ pub(crate) fn read_state(
             .map(Some)
             .ok_or_else(|| StoreError::corrupt(partitions::NAME, &key));
     }
-    let Some(row) = view.row(Keyspace::Names, &partition.hash.0)? else { return Ok(None) };
+    let Some(row) = view.row(Keyspace::Names, &partition.hash.0)? else {
+        return Ok(None);
+    };
     match decode(view, partition.hash, row)? {
-        Some(NamesRow { unlisted: Some(state), .. }) => Ok(Some(state)),
-        Some(NamesRow { unlisted: None, .. }) | None => Err(StoreError::corrupt(NAME, &partition.hash.0)),
+        Some(NamesRow {
+            unlisted: Some(state),
+            ..
+        }) => Ok(Some(state)),
+        Some(NamesRow { unlisted: None, .. }) | None => {
+            Err(StoreError::corrupt(NAME, &partition.hash.0))
+        }
     }
 }
 
-/// Decodes a row of `names`, and reads the partition's state. Without a row in the index, it counts the items.
+/// Decodes a row of `names`, and reads the partition's state. Without a row in the index, it counts
+/// the items.
 pub(crate) fn read_partition(
     view: &impl RowView,
     hash: PartitionHash,
@@ -134,7 +160,10 @@ pub(crate) fn read_partition(
         Some(state) => state,
         None => PartitionState::count(view, hash)?,
     };
-    Ok(StoredPartition { partition: names.partition, state })
+    Ok(StoredPartition {
+        partition: names.partition,
+        state,
+    })
 }
 
 #[cfg(test)]
@@ -155,8 +184,16 @@ mod tests {
         let partition = Partition::new(BucketId([7; 32]), PartitionKey::new("mail").unwrap());
         let bucket = "07".repeat(8);
         let content = |row: Vec<u8>| hex::encode(verified(&partition.hash.0, &row).unwrap());
-        assert_eq!(content(row(&partition, None)), format!("{bucket}006d61696c"));
-        let state = PartitionState { rows: 0x0102, digest: 3, stored_bytes: 4, ..PartitionState::default() };
+        assert_eq!(
+            content(row(&partition, None)),
+            format!("{bucket}006d61696c")
+        );
+        let state = PartitionState {
+            rows: 0x0102,
+            digest: 3,
+            stored_bytes: 4,
+            ..PartitionState::default()
+        };
         assert_eq!(
             content(row(&partition, Some(state))),
             format!("{bucket}020000000000000102000000000000000300000000000000046d61696c")

@@ -50,11 +50,17 @@ mod tests {
     fn the_bytes_of_a_row_never_change() {
         let shard = ShardIndex::new(0x0102).unwrap();
         let raw = key(shard, 300, &[7; 16]);
-        assert_eq!(hex::encode(&raw), format!("0102000000000000012c{}", "07".repeat(16)));
+        assert_eq!(
+            hex::encode(&raw),
+            format!("0102000000000000012c{}", "07".repeat(16))
+        );
         assert_eq!(split_key(&raw), Some((300, [7; 16])));
         assert_eq!(forgotten_key(shard), [0xff, 1, 2]);
         let row = encode(b"1234", b"56789");
         assert_eq!(hex::encode(&row), "3536373839e3069283");
-        assert_eq!((decode(b"1234", &row), decode(b"1235", &row)), (Some(&b"56789"[..]), None));
+        assert_eq!(
+            (decode(b"1234", &row), decode(b"1235", &row)),
+            (Some(&b"56789"[..]), None)
+        );
     }
 }

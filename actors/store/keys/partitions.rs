@@ -5,8 +5,8 @@
 //!                                ‖ stored bytes and tombstone bytes as varints ‖ checksum[2]
 //! ```
 //!
-//! A partition whose counters are all zero has no row here and is never listed. Its state is then in
-//! [`names`](super::names).
+//! A partition whose counters are all zero has no row here and is never listed. Its state is then
+//! in [`names`](super::names).
 
 use super::buckets::{self, TAG_BYTES};
 use super::{raw_bounds, short_checksum, verified};
@@ -33,14 +33,19 @@ pub(crate) fn write_key(key: &mut Vec<u8>, partition: &Partition) {
 /// The partition key in a row's key; `None` if the key is malformed.
 pub(crate) fn partition_key(key: &[u8]) -> Option<&str> {
     let name = std::str::from_utf8(key.get(TAG_BYTES..)?).ok()?;
-    (1..=PARTITION_KEY_BYTES_MAX).contains(&name.len()).then_some(name)
+    (1..=PARTITION_KEY_BYTES_MAX)
+        .contains(&name.len())
+        .then_some(name)
 }
 
 /// The partition that a row's key names; `None` if the key is malformed or its bucket is unknown.
 ///
 /// # Errors
 /// [`StoreError::Unreadable`].
-pub(crate) fn partition_of(view: &impl RowView, key: &[u8]) -> Result<Option<Partition>, StoreError> {
+pub(crate) fn partition_of(
+    view: &impl RowView,
+    key: &[u8],
+) -> Result<Option<Partition>, StoreError> {
     let Some(name) = partition_key(key).and_then(|name| PartitionKey::new(name).ok()) else {
         return Ok(None);
     };
@@ -75,7 +80,10 @@ mod tests {
 
     fn key(bucket: [u8; 32], name: &str) -> Vec<u8> {
         let mut key = vec![9; 3];
-        write_key(&mut key, &Partition::new(BucketId(bucket), PartitionKey::new(name).unwrap()));
+        write_key(
+            &mut key,
+            &Partition::new(BucketId(bucket), PartitionKey::new(name).unwrap()),
+        );
         key
     }
 
@@ -87,12 +95,28 @@ mod tests {
 
     #[test]
     fn the_bytes_of_a_row_never_change() {
-        assert_eq!(hex::encode(key([7; 32], "mail")), format!("{}6d61696c", "07".repeat(8)));
-        let counters = PartitionCounters { entries: 1, conflicts: 0, values: 300, bytes: 70_000 };
-        let state =
-            PartitionState { counters, rows: 200, digest: 0x0102, stored_bytes: 300, tombstone_bytes: 9 };
+        assert_eq!(
+            hex::encode(key([7; 32], "mail")),
+            format!("{}6d61696c", "07".repeat(8))
+        );
+        let counters = PartitionCounters {
+            entries: 1,
+            conflicts: 0,
+            values: 300,
+            bytes: 70_000,
+        };
+        let state = PartitionState {
+            counters,
+            rows: 200,
+            digest: 0x0102,
+            stored_bytes: 300,
+            tombstone_bytes: 9,
+        };
         let row = row(b"key", state);
-        assert_eq!(hex::encode(&row[..row.len() - 2]), "0100ac02f0a204c8010201000000000000ac0209");
+        assert_eq!(
+            hex::encode(&row[..row.len() - 2]),
+            "0100ac02f0a204c8010201000000000000ac0209"
+        );
         assert_eq!(decode(b"kez", &row), None, "it is another partition's");
     }
 

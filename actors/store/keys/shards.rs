@@ -7,7 +7,8 @@
 //! ff ‖ shard u16 BE  →  the shard's encoded register ‖ CRC32C of the shard's number and the register, u32 BE
 //! ```
 //!
-//! The row has a checksum because a clock that disk damage advanced would declare unseen writes overwritten.
+//! The row has a checksum because a clock that disk damage advanced would declare unseen writes
+//! overwritten.
 
 use crate::{Epoch, Position, ShardMeta, ShardState};
 use serde::{Deserialize, Serialize};
@@ -42,11 +43,27 @@ pub(crate) fn shard_of(key: &[u8]) -> Option<ShardIndex> {
 
 /// The fields of [`ShardMeta`] in their stored order.
 #[derive(Serialize, Deserialize)]
-struct ShardRow(Epoch, Vec<WriterId>, u64, Vec<(WriterId, u64)>, ShardState, Position, Vec<u64>);
+struct ShardRow(
+    Epoch,
+    Vec<WriterId>,
+    u64,
+    Vec<(WriterId, u64)>,
+    ShardState,
+    Position,
+    Vec<u64>,
+);
 
 /// The row's content.
 pub(crate) fn encode(shard: ShardIndex, meta: &ShardMeta) -> Vec<u8> {
-    let ShardMeta { epoch, writers, ends, watermark, clock, state, collected_upto } = meta;
+    let ShardMeta {
+        epoch,
+        writers,
+        ends,
+        watermark,
+        clock,
+        state,
+        collected_upto,
+    } = meta;
     let row = ShardRow(
         *epoch,
         writers.clone(),
@@ -75,7 +92,15 @@ pub(crate) fn decode(shard: ShardIndex, row: &[u8]) -> Option<ShardMeta> {
     let (ShardRow(epoch, writers, watermark, clock, state, collected_upto, ends), rest) =
         postcard::take_from_bytes(body).ok()?;
     let clock = Context::from_ascending(clock).filter(|_| rest.is_empty())?;
-    Some(ShardMeta { epoch, writers, ends, watermark, clock, state, collected_upto })
+    Some(ShardMeta {
+        epoch,
+        writers,
+        ends,
+        watermark,
+        clock,
+        state,
+        collected_upto,
+    })
 }
 
 /// Appends the content of a register's row.
@@ -98,7 +123,8 @@ mod tests {
     #[test]
     fn the_bytes_of_a_row_never_change() {
         assert_eq!(key(ShardIndex::new(0x0102).unwrap()), [1, 2]);
-        let clock = Context::from_ascending(vec![(WriterId(1), 2), (WriterId(300), u64::MAX)]).unwrap();
+        let clock =
+            Context::from_ascending(vec![(WriterId(1), 2), (WriterId(300), u64::MAX)]).unwrap();
         let writers = vec![WriterId(300), WriterId(1)];
         let state = ShardState::Receiving;
         let collected_upto = Position(300);
@@ -113,21 +139,31 @@ mod tests {
         };
         let shard = ShardIndex::new(0x0102).unwrap();
         let row = encode(shard, &meta);
-        assert_eq!(hex::encode(&row), "0502ac02018001020102ac02ffffffffffffffffff0101ac0201079cee86b5");
+        assert_eq!(
+            hex::encode(&row),
+            "0502ac02018001020102ac02ffffffffffffffffff0101ac0201079cee86b5"
+        );
         for at in 0..row.len() {
             let mut damaged = row.clone();
             damaged[at] ^= 1;
             assert_eq!(decode(shard, &damaged), None, "byte {at}");
         }
         assert_eq!(decode(shard, UNKNOWN), None);
-        assert_eq!(decode(ShardIndex::new(0x0103).unwrap(), &row), None, "it is another shard's");
+        assert_eq!(
+            decode(ShardIndex::new(0x0103).unwrap(), &row),
+            None,
+            "it is another shard's"
+        );
     }
 
     #[test]
     fn rows_are_ordered_by_shard() {
         let registers = ShardIndex::all().map(|shard| register_key(shard).to_vec());
         assert!(
-            ShardIndex::all().map(|shard| key(shard).to_vec()).chain(registers).is_sorted_by(|a, b| a < b)
+            ShardIndex::all()
+                .map(|shard| key(shard).to_vec())
+                .chain(registers)
+                .is_sorted_by(|a, b| a < b)
         );
     }
 
@@ -139,7 +175,10 @@ mod tests {
         assert_eq!(shard_of(&register_key(shard)), Some(shard));
         encode_register(shard, b"register", &mut row);
         assert_eq!(decode_register(shard, &row), Some(&b"register"[..]));
-        assert_eq!(decode_register(ShardIndex::new(0x0103).unwrap(), &row), None);
+        assert_eq!(
+            decode_register(ShardIndex::new(0x0103).unwrap(), &row),
+            None
+        );
         row[0] ^= 1;
         assert_eq!(decode_register(shard, &row), None);
     }

@@ -1,4 +1,5 @@
-//! The [summary](crate::summary) of a store: rows of the keyspace `environment`, and one row in each journal record.
+//! The [summary](crate::summary) of a store: rows of the keyspace `environment`, and one row in
+//! each journal record.
 //!
 //! ```text
 //! "segments" ‖ shard u16 BE             →  postcard [(index u8, rows varint, digest u64 LE)] ‖ checksum
@@ -7,8 +8,9 @@
 //!                                                    [(bucket, [(shard varint, BucketTotal)])]
 //! ```
 //!
-//! The tree omits segments and totals that are zero. A checksum is the CRC32C of the key and the content, u32 BE. A
-//! shard's segments take at most one page, so they fit into a tree that has only single free pages left.
+//! The tree omits segments and totals that are zero. A checksum is the CRC32C of the key and the
+//! content, u32 BE. A shard's segments take at most one page, so they fit into a tree that has only
+//! single free pages left.
 
 use super::shards;
 use crate::range::successor_of_prefix;
@@ -25,11 +27,17 @@ pub(crate) const SEGMENTS: &[u8] = b"segments";
 pub(crate) const TOTALS: &[u8] = b"totals";
 pub(crate) const CHANGE_KEY: &[u8] = b"summary";
 
-type ChangeRow = (Vec<(u16, u8, SegmentSum)>, Vec<([u8; 32], Vec<(u16, BucketTotal)>)>);
+type ChangeRow = (
+    Vec<(u16, u8, SegmentSum)>,
+    Vec<([u8; 32], Vec<(u16, BucketTotal)>)>,
+);
 
 /// The rows whose keys begin with [`SEGMENTS`] or [`TOTALS`].
 pub(crate) fn bounds(prefix: &[u8]) -> RowBounds {
-    (Bound::Included(prefix.to_vec()), successor_of_prefix(prefix).map_or(Bound::Unbounded, Bound::Excluded))
+    (
+        Bound::Included(prefix.to_vec()),
+        successor_of_prefix(prefix).map_or(Bound::Unbounded, Bound::Excluded),
+    )
 }
 
 pub(crate) fn segments_key(shard: ShardIndex) -> Vec<u8> {
@@ -48,7 +56,9 @@ pub(crate) fn shard_of(key: &[u8]) -> Option<ShardIndex> {
 /// `None` if all segments are empty.
 pub(crate) fn encode_segments(key: &[u8], segments: &ShardSegments) -> Option<Vec<u8>> {
     let all = (0..=u8::MAX).zip(segments.iter().copied());
-    let used: Vec<(u8, SegmentSum)> = all.filter(|(_, sum)| *sum != SegmentSum::default()).collect();
+    let used: Vec<(u8, SegmentSum)> = all
+        .filter(|(_, sum)| *sum != SegmentSum::default())
+        .collect();
     (!used.is_empty()).then(|| seal(key, &used))
 }
 
@@ -68,12 +78,18 @@ pub(crate) fn encode_total(key: &[u8], total: BucketTotal) -> Option<Vec<u8>> {
 
 /// `None` if the row is damaged.
 pub(crate) fn decode_total(key: &[u8], row: &[u8]) -> Option<(BucketId, BucketTotal)> {
-    Some((BucketId(*key.strip_prefix(TOTALS)?.first_chunk()?), unseal(key, row)?))
+    Some((
+        BucketId(*key.strip_prefix(TOTALS)?.first_chunk()?),
+        unseal(key, row)?,
+    ))
 }
 
 pub(crate) fn encode_change(change: &SummaryChange) -> Vec<u8> {
     let number = |shard| u16::from_be_bytes(shards::key(shard));
-    let segments = change.segments.iter().map(|(at, sum)| (number(at.shard), at.index, *sum));
+    let segments = change
+        .segments
+        .iter()
+        .map(|(at, sum)| (number(at.shard), at.index, *sum));
     let mut row: ChangeRow = (segments.collect(), Vec::new());
     for (&(bucket, shard), &total) in &change.totals {
         match row.1.last_mut() {
@@ -88,18 +104,27 @@ pub(crate) fn encode_change(change: &SummaryChange) -> Vec<u8> {
 pub(crate) fn decode_change(row: &[u8], change: &mut SummaryChange) -> Option<()> {
     let (segments, buckets): ChangeRow = postcard::from_bytes(row).ok()?;
     for (shard, index, sum) in segments {
-        change.segments.insert(Segment { shard: ShardIndex::new(shard.into())?, index }, sum);
+        change.segments.insert(
+            Segment {
+                shard: ShardIndex::new(shard.into())?,
+                index,
+            },
+            sum,
+        );
     }
     for (bucket, totals) in buckets {
         for (shard, total) in totals {
-            change.totals.insert((BucketId(bucket), ShardIndex::new(shard.into())?), total);
+            change
+                .totals
+                .insert((BucketId(bucket), ShardIndex::new(shard.into())?), total);
         }
     }
     Some(())
 }
 
 fn to_bytes(content: &impl Serialize) -> Vec<u8> {
-    postcard::to_allocvec(content).expect("a vector takes every byte, and a summary is lists of numbers")
+    postcard::to_allocvec(content)
+        .expect("a vector takes every byte, and a summary is lists of numbers")
 }
 
 fn seal(key: &[u8], content: &impl Serialize) -> Vec<u8> {
@@ -109,7 +134,9 @@ fn seal(key: &[u8], content: &impl Serialize) -> Vec<u8> {
 }
 
 fn unseal<T: DeserializeOwned>(key: &[u8], row: &[u8]) -> Option<T> {
-    let (body, _) = row.split_last_chunk().filter(|(body, sum)| **sum == checksum(key, body))?;
+    let (body, _) = row
+        .split_last_chunk()
+        .filter(|(body, sum)| **sum == checksum(key, body))?;
     postcard::from_bytes(body).ok()
 }
 
@@ -126,32 +153,61 @@ mod tests {
     fn the_bytes_of_a_row_never_change() {
         let bucket = BucketId([7; 32]);
         let shard = ShardIndex::new(0x0102).unwrap();
-        let sum = SegmentSum { rows: 300, digest: 5 };
-        let total = BucketTotal { partitions: 1, stored_items: 300, ..BucketTotal::default() };
+        let sum = SegmentSum {
+            rows: 300,
+            digest: 5,
+        };
+        let total = BucketTotal {
+            partitions: 1,
+            stored_items: 300,
+            ..BucketTotal::default()
+        };
         let key = segments_key(shard);
         let mut segments = [SegmentSum::default(); SHARD_SEGMENTS];
         assert_eq!(encode_segments(&key, &segments), None);
         segments[9] = sum;
         let row = encode_segments(&key, &segments).unwrap();
-        assert_eq!(hex::encode(&row[..row.len() - 4]), "0109ac020500000000000000");
-        assert_eq!((shard_of(&key), decode_segments(&key, &row)), (Some(shard), Some(segments)));
-        assert_eq!(decode_segments(&segments_key(ShardIndex::FIRST), &row), None, "it is another shard's");
+        assert_eq!(
+            hex::encode(&row[..row.len() - 4]),
+            "0109ac020500000000000000"
+        );
+        assert_eq!(
+            (shard_of(&key), decode_segments(&key, &row)),
+            (Some(shard), Some(segments))
+        );
+        assert_eq!(
+            decode_segments(&segments_key(ShardIndex::FIRST), &row),
+            None,
+            "it is another shard's"
+        );
         let key = totals_key(bucket, shard);
         let row = encode_total(&key, total).unwrap();
         assert_eq!(hex::encode(&row[..row.len() - 4]), "0100000000ac020000");
-        assert_eq!((shard_of(&key), decode_total(&key, &row)), (Some(shard), Some((bucket, total))));
+        assert_eq!(
+            (shard_of(&key), decode_total(&key, &row)),
+            (Some(shard), Some((bucket, total)))
+        );
         let segments = [(Segment { shard, index: 9 }, sum)].into();
-        let change = SummaryChange { segments, totals: [((bucket, shard), total)].into() };
+        let change = SummaryChange {
+            segments,
+            totals: [((bucket, shard), total)].into(),
+        };
         let row = encode_change(&change);
         let mut read = SummaryChange::default();
-        let expected = format!("01820209ac02050000000000000001{}0182020100000000ac020000", "07".repeat(32));
+        let expected = format!(
+            "01820209ac02050000000000000001{}0182020100000000ac020000",
+            "07".repeat(32)
+        );
         assert_eq!(hex::encode(&row), expected);
         assert_eq!((decode_change(&row, &mut read), read), (Some(()), change));
     }
 
     #[test]
     fn the_segments_of_a_shard_fit_into_one_page() {
-        let segments = [SegmentSum { rows: u32::MAX, digest: u64::MAX }; SHARD_SEGMENTS];
+        let segments = [SegmentSum {
+            rows: u32::MAX,
+            digest: u64::MAX,
+        }; SHARD_SEGMENTS];
         assert!(encode_segments(b"", &segments).unwrap().len() < 4000);
     }
 

@@ -23,7 +23,13 @@ mod tests {
 
     #[test]
     fn the_bytes_of_a_row_never_change() {
-        let key = key(b"item", Dot { writer: WriterId(0x0102), time: 300 });
+        let key = key(
+            b"item",
+            Dot {
+                writer: WriterId(0x0102),
+                time: 300,
+            },
+        );
         assert_eq!(hex::encode(key), "6974656d0000000000000102000000000000012c");
     }
 

@@ -15,8 +15,8 @@ use troupe_base::limits::LANE_BATCHES_MAX;
 #[rtype(result = "()")]
 pub struct Drain;
 
-/// Checks whether a growing write would be accepted. It queues behind earlier batches, so a hung disk also blocks the
-/// answer.
+/// Checks whether a growing write would be accepted. It queues behind earlier batches, so a hung
+/// disk also blocks the answer.
 #[derive(Debug, Clone, Copy, Message)]
 #[rtype(result = "Result<(), CommitError>")]
 pub struct CheckFreeSpace;
@@ -39,14 +39,24 @@ pub struct LaneActor {
 
 impl LaneActor {
     /// Starts the lane of `store` on an arbiter that nothing else runs on.
-    pub fn start_on(arbiter: &ArbiterHandle, store: Arc<dyn Store>, on_broken: OnBroken) -> Addr<LaneActor> {
-        // The mailbox is created at full capacity: `start_in_arbiter` starts with 16 slots, which rejected early
-        // senders.
+    pub fn start_on(
+        arbiter: &ArbiterHandle,
+        store: Arc<dyn Store>,
+        on_broken: OnBroken,
+    ) -> Addr<LaneActor> {
+        // The mailbox is created at full capacity: `start_in_arbiter` starts with 16 slots, which
+        // rejected early senders.
         let (sender, mailbox) = channel(LANE_BATCHES_MAX + DRAINS_MAX);
         arbiter.spawn_fn(move || {
             let core = LaneCore::default();
             let started_at = monotonic_now();
-            Context::with_receiver(mailbox).run(LaneActor { core, store, on_broken, started_at, arrived: 0 });
+            Context::with_receiver(mailbox).run(LaneActor {
+                core,
+                store,
+                on_broken,
+                started_at,
+                arrived: 0,
+            });
         });
         Addr::new(sender)
     }
@@ -61,29 +71,49 @@ impl LaneActor {
     }
 
     /// Runs one effect. A commit is the last effect of its step, and its outcome is the next event.
-    fn run(&mut self, effect: Effect<Completion>, ctx: &mut Context<LaneActor>) -> Option<Event<Completion>> {
+    fn run(
+        &mut self,
+        effect: Effect<Completion>,
+        ctx: &mut Context<LaneActor>,
+    ) -> Option<Event<Completion>> {
         match effect {
             Effect::ScheduleFlush => {
-                // The context polls what was spawned only after it drained the mailbox: `ContextFut::poll` in actix.
+                // The context polls what was spawned only after it drained the mailbox:
+                // `ContextFut::poll` in actix.
                 let flush = actix::fut::ready(());
                 ctx.spawn(flush.map(|(), lane: &mut LaneActor, ctx| lane.step(Event::Flush, ctx)));
                 None
             }
             Effect::Commit(group) => {
                 let mut writes = group.iter().flat_map(|batch| &batch.writes);
-                group.iter().take(1).for_each(|batch| batch.payload.permit.commit_begins());
+                group
+                    .iter()
+                    .take(1)
+                    .for_each(|batch| batch.payload.permit.commit_begins());
                 let began = monotonic_now();
                 let outcome = self.store.commit(&mut writes);
                 let ended = monotonic_now();
-                group.iter().take(1).for_each(|batch| batch.payload.permit.commit_ends());
-                group.iter().for_each(|batch| batch.payload.permit.committed(began, ended));
+                group
+                    .iter()
+                    .take(1)
+                    .for_each(|batch| batch.payload.permit.commit_ends());
+                group
+                    .iter()
+                    .for_each(|batch| batch.payload.permit.committed(began, ended));
                 Some(Event::Committed { group, outcome })
             }
             Effect::EndEpoch => {
                 self.store.end_epoch();
                 None
             }
-            Effect::Answer(Batch { writes, payload: completion, .. }, outcome) => {
+            Effect::Answer(
+                Batch {
+                    writes,
+                    payload: completion,
+                    ..
+                },
+                outcome,
+            ) => {
                 completion.permit.answered();
                 if outcome.is_ok() {
                     completion.done.committed(&writes);
@@ -115,7 +145,13 @@ impl Handler<PersistAll> for LaneActor {
     fn handle(&mut self, PersistAll(batches): PersistAll, ctx: &mut Context<LaneActor>) {
         for batch in batches {
             self.arrived += 1;
-            self.step(Event::Arrived(Batch { order: self.arrived, ..batch }), ctx);
+            self.step(
+                Event::Arrived(Batch {
+                    order: self.arrived,
+                    ..batch
+                }),
+                ctx,
+            );
         }
     }
 }

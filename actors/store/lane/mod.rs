@@ -6,8 +6,8 @@
 //!    └───────────────────── Persisted ──────────────────┘
 //! ```
 //!
-//! While a commit blocks the lane's thread, the next group collects in the mailbox: the busier the lane, the larger the
-//! groups (*group commit*). Nothing waits for a timer.
+//! While a commit blocks the lane's thread, the next group collects in the mailbox: the busier the
+//! lane, the larger the groups (*group commit*). Nothing waits for a timer.
 //!
 //! Invariants, each tested in [`core`]:
 //!
@@ -33,7 +33,8 @@ use troupe_base::lock;
 use troupe_base::probation::Probation;
 use troupe_base::request_context::TimedWrite;
 
-/// The sender of a batch. The batches of one owner are stored in order; a refusal fences off only its owner.
+/// The sender of a batch. The batches of one owner are stored in order; a refusal fences off only
+/// its owner.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Owner {
     /// A shard, which writes items and its metadata.
@@ -44,14 +45,16 @@ pub enum Owner {
     Repair,
 }
 
-/// A group of writes that is stored in one transaction, by its number. A shard numbers its batches in the order of sending.
+/// A group of writes that is stored in one transaction, by its number. A shard numbers its batches
+/// in the order of sending.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct BatchId(pub u64);
 
-/// Marks which batches depend on each other: a batch may depend on its owner's earlier batches with the same fence.
+/// Marks which batches depend on each other: a batch may depend on its owner's earlier batches with
+/// the same fence.
 ///
-/// A process never reuses a fence. A recreated owner, such as a shard that returns to this node, starts above every
-/// fence of its predecessor, whose batches may still arrive.
+/// A process never reuses a fence. A recreated owner, such as a shard that returns to this node,
+/// starts above every fence of its predecessor, whose batches may still arrive.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Fence {
     /// Which instance of the owner sends under the fence.
@@ -61,15 +64,22 @@ pub struct Fence {
 }
 
 impl Fence {
-    /// The first fence of an owner. `opening` is larger than for every earlier owner of the process with the same name.
+    /// The first fence of an owner. `opening` is larger than for every earlier owner of the process
+    /// with the same name.
     pub const fn first(opening: u64) -> Fence {
-        Fence { opening, refusals: 0 }
+        Fence {
+            opening,
+            refusals: 0,
+        }
     }
 
     /// The fence after a refusal. Batches under it do not depend on earlier ones.
     #[must_use]
     pub const fn raised(self) -> Fence {
-        Fence { refusals: self.refusals + 1, ..self }
+        Fence {
+            refusals: self.refusals + 1,
+            ..self
+        }
     }
 }
 
@@ -92,7 +102,11 @@ pub struct Completion {
 impl Completion {
     /// Delivers the outcome to the batch's owner.
     pub fn send(self, outcome: Result<(), PersistError>) {
-        self.done.persisted(Persisted { batch: self.batch, outcome, permit: self.permit });
+        self.done.persisted(Persisted {
+            batch: self.batch,
+            outcome,
+            permit: self.permit,
+        });
     }
 }
 
@@ -149,7 +163,8 @@ pub struct LaneHandle {
     wait: Arc<LaneWait>,
 }
 
-/// Since when a lane has had work and has answered nothing. It is read without a lock, so a hung disk delays no reader.
+/// Since when a lane has had work and has answered nothing. It is read without a lock, so a hung
+/// disk delays no reader.
 #[derive(Debug)]
 struct LaneWait {
     origin: Instant,
@@ -171,8 +186,13 @@ struct RecentCommits {
 
 impl LaneWait {
     fn now_ms(&self) -> u64 {
-        u64::try_from(monotonic_now().saturating_duration_since(self.origin).as_millis() + 1)
-            .unwrap_or(u64::MAX)
+        u64::try_from(
+            monotonic_now()
+                .saturating_duration_since(self.origin)
+                .as_millis()
+                + 1,
+        )
+        .unwrap_or(u64::MAX)
     }
 
     fn waited_ms(&self) -> u64 {
@@ -189,8 +209,8 @@ impl LaneWait {
     }
 }
 
-/// Lane capacity for one batch, held from before the batch is built until its writer receives the outcome. Dropping it
-/// frees the capacity.
+/// Lane capacity for one batch, held from before the batch is built until its writer receives the
+/// outcome. Dropping it frees the capacity.
 #[derive(Debug)]
 pub struct LanePermit {
     _bytes: OwnedSemaphorePermit,
@@ -215,8 +235,11 @@ impl LanePermit {
         let took_ms = self.wait.waited_ms();
         let mut commits = lock(&self.wait.commits);
         commits.latest_ms = took_ms;
-        commits.slow_ms =
-            if took_ms < SLOW_COMMIT_MS { commits.slow_ms / 2 } else { commits.slow_ms + took_ms };
+        commits.slow_ms = if took_ms < SLOW_COMMIT_MS {
+            commits.slow_ms / 2
+        } else {
+            commits.slow_ms + took_ms
+        };
         if commits.slow_ms >= STALLED_AFTER_MS {
             commits.slow_ms = 0;
             commits.failed_ms = took_ms;
@@ -239,7 +262,8 @@ impl LanePermit {
     }
 }
 
-/// The minimum share of [`LANE_BYTES_MAX`] for a batch. It guarantees a mailbox slot for every permit.
+/// The minimum share of [`LANE_BYTES_MAX`] for a batch. It guarantees a mailbox slot for every
+/// permit.
 const BATCH_BYTES_MIN: usize = LANE_BYTES_MAX / LANE_BATCHES_MAX;
 
 fn permits(bytes: usize) -> u32 {
@@ -267,11 +291,17 @@ impl LaneHandle {
         Fence::first(self.openings.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Reserves capacity for a batch of `bytes` ([`Write::bytes`]); `None` if the lane is full. A batch
-    /// larger than [`LANE_BYTES_MAX`] is admitted when the lane is empty.
+    /// Reserves capacity for a batch of `bytes` ([`Write::bytes`]); `None` if the lane is full. A
+    /// batch larger than [`LANE_BYTES_MAX`] is admitted when the lane is empty.
     pub fn reserve(&self, bytes: usize) -> Option<LanePermit> {
-        let permit = Arc::clone(&self.capacity).try_acquire_many_owned(permits(bytes)).ok()?;
-        Some(LanePermit { _bytes: permit, followed: None, wait: Arc::clone(&self.wait) })
+        let permit = Arc::clone(&self.capacity)
+            .try_acquire_many_owned(permits(bytes))
+            .ok()?;
+        Some(LanePermit {
+            _bytes: permit,
+            followed: None,
+            wait: Arc::clone(&self.wait),
+        })
     }
 
     /// Waits for capacity for a batch of `bytes`. Waiters are served in order.
@@ -279,9 +309,15 @@ impl LaneHandle {
     /// # Errors
     /// [`PersistError::Stopping`].
     pub async fn reserve_next(&self, bytes: usize) -> Result<LanePermit, PersistError> {
-        let permit = Arc::clone(&self.capacity).acquire_many_owned(permits(bytes)).await;
+        let permit = Arc::clone(&self.capacity)
+            .acquire_many_owned(permits(bytes))
+            .await;
         let permit = permit.map_err(|_| PersistError::Stopping)?;
-        Ok(LanePermit { _bytes: permit, followed: None, wait: Arc::clone(&self.wait) })
+        Ok(LanePermit {
+            _bytes: permit,
+            followed: None,
+            wait: Arc::clone(&self.wait),
+        })
     }
 
     /// Bytes of reserved capacity.
@@ -294,8 +330,8 @@ impl LaneHandle {
         self.wait.waited_ms() >= STALLED_AFTER_MS
     }
 
-    /// The time of a commit, by which nodes compare their disks. It exceeds [`SLOW_COMMIT_MS`] only while the disk is
-    /// stalled or on probation, so that one late commit moves no leader.
+    /// The time of a commit, by which nodes compare their disks. It exceeds [`SLOW_COMMIT_MS`] only
+    /// while the disk is stalled or on probation, so that one late commit moves no leader.
     pub fn commit_ms(&self) -> u64 {
         let waited_ms = self.wait.waited_ms();
         let commits = lock(&self.wait.commits);
@@ -316,23 +352,41 @@ impl LaneHandle {
         }
     }
 
-    /// Stores one batch that depends on no other. It waits for capacity, where a client's write would be refused.
+    /// Stores one batch that depends on no other. It waits for capacity, where a client's write
+    /// would be refused.
     pub async fn store(&self, owner: Owner, writes: Vec<Write>) -> Result<(), PersistError> {
-        let permit = self.reserve_next(writes.iter().map(Write::bytes).sum()).await?;
+        let permit = self
+            .reserve_next(writes.iter().map(Write::bytes).sum())
+            .await?;
         let (done, mut answered) = mpsc::unbounded_channel();
-        let completion = Completion { batch: BatchId(0), permit, done: Arc::new(done) };
-        self.send_all(vec![Batch::new(owner, self.fresh_fence(), writes, completion)]);
-        answered.recv().await.map_or(Err(PersistError::Stopping), |persisted| persisted.outcome)
+        let completion = Completion {
+            batch: BatchId(0),
+            permit,
+            done: Arc::new(done),
+        };
+        self.send_all(vec![Batch::new(
+            owner,
+            self.fresh_fence(),
+            writes,
+            completion,
+        )]);
+        answered
+            .recv()
+            .await
+            .map_or(Err(PersistError::Stopping), |persisted| persisted.outcome)
     }
 
-    /// Sends batches of several writers, each writer's in order. If the lane has stopped, each batch is answered with
-    /// [`PersistError::Stopping`].
+    /// Sends batches of several writers, each writer's in order. If the lane has stopped, each
+    /// batch is answered with [`PersistError::Stopping`].
     pub fn send_all(&self, batches: Vec<Batch>) {
         self.wait.begin();
         if let Err(SendError::Full(batches) | SendError::Closed(batches)) =
             self.lane.try_send(PersistAll(batches))
         {
-            batches.0.into_iter().for_each(|batch| batch.payload.send(Err(PersistError::Stopping)));
+            batches
+                .0
+                .into_iter()
+                .for_each(|batch| batch.payload.send(Err(PersistError::Stopping)));
         }
     }
 }
@@ -341,7 +395,8 @@ impl LaneHandle {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Batch<B = Completion> {
     pub owner: Owner,
-    /// The owner raises it after each refusal. A refusal also refuses later batches with this or a lower fence.
+    /// The owner raises it after each refusal. A refusal also refuses later batches with this or a
+    /// lower fence.
     pub fence: Fence,
     /// The arrival order, strictly increasing. The lane's shell sets it.
     pub order: u64,
@@ -360,6 +415,14 @@ impl<B> Batch<B> {
     pub fn new(owner: Owner, fence: Fence, writes: Vec<Write>, payload: B) -> Batch<B> {
         let grows = writes.iter().any(Write::grows);
         let bytes = writes.iter().map(Write::bytes).sum();
-        Batch { owner, fence, order: 0, grows, bytes, writes, payload }
+        Batch {
+            owner,
+            fence,
+            order: 0,
+            grows,
+            bytes,
+            writes,
+            payload,
+        }
     }
 }

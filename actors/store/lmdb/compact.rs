@@ -8,8 +8,8 @@
 //!                      a later change to one of them goes to both files, the old one first
 //! ```
 //!
-//! Once all rows are copied, both files have the same content. The new file replaces the old one at a clean close, when
-//! there are no readers or writers. After any other stop it is discarded.
+//! Once all rows are copied, both files have the same content. The new file replaces the old one at
+//! a clean close, when there are no readers or writers. After any other stop it is discarded.
 
 use super::OpenError;
 use super::copy::{CopyError, Destination};
@@ -36,7 +36,8 @@ pub struct CompactionStep {
 /// The steps of replacing the old file with the new one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum InstallStep {
-    /// The new file has the mark of a clean close. The witness that confirms it is written after all steps.
+    /// The new file has the mark of a clean close. The witness that confirms it is written after
+    /// all steps.
     Marked,
     /// The new file is closed.
     Closed,
@@ -62,13 +63,18 @@ struct Compaction {
 }
 
 impl Compactor {
-    /// An idle compactor for the environment in `dir`. Removes the files of an interrupted compaction.
+    /// An idle compactor for the environment in `dir`. Removes the files of an interrupted
+    /// compaction.
     pub(super) fn new(dir: &Path) -> io::Result<Compactor> {
         remove_leftover(dir)?;
-        Ok(Compactor { dir: dir.to_path_buf(), running: None })
+        Ok(Compactor {
+            dir: dir.to_path_buf(),
+            running: None,
+        })
     }
 
-    /// Copies more rows of `view`, which takes `used_bytes`. Starts a compaction if none runs, and cancels it on an error.
+    /// Copies more rows of `view`, which takes `used_bytes`. Starts a compaction if none runs, and
+    /// cancels it on an error.
     pub(super) fn step(
         &mut self,
         view: &impl RowView,
@@ -77,7 +83,11 @@ impl Compactor {
     ) -> Result<CompactionStep, CopyError> {
         let check_space = |bytes: u64| {
             let needed = bytes.saturating_add(COPY_FREE_BYTES_MIN);
-            if disk.has_left(needed) { Ok(()) } else { Err(CopyError::NoSpace { needed }) }
+            if disk.has_left(needed) {
+                Ok(())
+            } else {
+                Err(CopyError::NoSpace { needed })
+            }
         };
         let advance = |running| {
             let compaction = match running {
@@ -88,10 +98,17 @@ impl Compactor {
                 }
             };
             check_space(CHECKPOINT_STEP_BYTES_MAX as u64)?;
-            if compaction.is_complete { Ok((compaction, 0)) } else { compaction.copy(view) }
+            if compaction.is_complete {
+                Ok((compaction, 0))
+            } else {
+                compaction.copy(view)
+            }
         };
         let (advanced, bytes) = advance(self.running.take()).inspect_err(|_| discard(&self.dir))?;
-        Ok(CompactionStep { bytes, is_complete: self.running.insert(advanced).is_complete })
+        Ok(CompactionStep {
+            bytes,
+            is_complete: self.running.insert(advanced).is_complete,
+        })
     }
 
     /// Cancels the running compaction, if there is one.
@@ -103,8 +120,9 @@ impl Compactor {
 
     /// Whether the copy has passed this row's key, so that a change to it must be mirrored.
     pub(super) fn has_passed(&self, row: &RowChange<'_>) -> bool {
-        let is_before =
-            |(keyspace, key): &(Keyspace, Vec<u8>)| (row.keyspace, row.key) <= (*keyspace, key.as_slice());
+        let is_before = |(keyspace, key): &(Keyspace, Vec<u8>)| {
+            (row.keyspace, row.key) <= (*keyspace, key.as_slice())
+        };
         self.running
             .as_ref()
             .is_some_and(|copy| copy.is_complete || copy.last.as_ref().is_some_and(is_before))
@@ -112,25 +130,38 @@ impl Compactor {
 
     /// Applies committed changes to the new file too. Cancels the compaction if that fails.
     pub(super) fn mirror(&mut self, changed: &[RowChange<'_>]) {
-        let Some(before) = self.running.take_if(|_| !changed.is_empty()) else { return };
+        let Some(before) = self.running.take_if(|_| !changed.is_empty()) else {
+            return;
+        };
         match before.file.apply(changed) {
             Ok(file) => self.running = Some(Compaction { file, ..before }),
             Err(error) => {
-                log::warn!("the compaction is cancelled because its file cannot be written: {error}");
+                log::warn!(
+                    "the compaction is cancelled because its file cannot be written: {error}"
+                );
                 discard(&self.dir);
             }
         }
     }
 
-    /// Replaces the old file with a complete new one, marked as closed with `nonce`. The old file must have no readers
-    /// or writers. Stops after the step `last`, so that tests can simulate a kill.
+    /// Replaces the old file with a complete new one, marked as closed with `nonce`. The old file
+    /// must have no readers or writers. Stops after the step `last`, so that tests can simulate a
+    /// kill.
     pub(super) fn install(&mut self, nonce: u64, last: InstallStep) -> Result<(), OpenError> {
-        let Some(complete) = self.running.take().filter(|compaction| compaction.is_complete) else {
+        let Some(complete) = self
+            .running
+            .take()
+            .filter(|compaction| compaction.is_complete)
+        else {
             discard(&self.dir);
             return Ok(());
         };
         let clean = environment::encode_u64(nonce);
-        let clean = RowChange { keyspace: Keyspace::Environment, key: CLEAN_KEY, value: Some(&clean) };
+        let clean = RowChange {
+            keyspace: Keyspace::Environment,
+            key: CLEAN_KEY,
+            value: Some(&clean),
+        };
         let dir = self.dir.join(FOLDER);
         let io = |error| OpenError::io(&dir, error);
         let file = complete.file.apply(&[clean])?;
@@ -146,7 +177,10 @@ impl Compactor {
         if last == InstallStep::Renamed {
             return Ok(());
         }
-        log::info!("{}: the compacted file took the place of the old one", self.dir.display());
+        log::info!(
+            "{}: the compacted file took the place of the old one",
+            self.dir.display()
+        );
         remove_leftover(&self.dir).map_err(io)
     }
 }
@@ -157,7 +191,11 @@ impl Compaction {
         remove_leftover(store).map_err(|error| OpenError::io(&dir, error))?;
         fs::create_dir_all(&dir).map_err(|error| OpenError::io(&dir, error))?;
         // Unlike a backup, a compaction also copies the store's own metadata.
-        Ok(Compaction { file: Destination::create(&dir)?, last: None, is_complete: false })
+        Ok(Compaction {
+            file: Destination::create(&dir)?,
+            last: None,
+            is_complete: false,
+        })
     }
 
     fn copy(self, view: &impl RowView) -> Result<(Compaction, usize), CopyError> {
@@ -167,8 +205,14 @@ impl Compaction {
         };
         let mut rows = Vec::new();
         let mut bytes = 0;
-        'rows: for keyspace in Keyspace::ALL.into_iter().filter(|keyspace| *keyspace >= first) {
-            let bounds = (std::mem::replace(&mut low, Bound::Unbounded), Bound::Unbounded);
+        'rows: for keyspace in Keyspace::ALL
+            .into_iter()
+            .filter(|keyspace| *keyspace >= first)
+        {
+            let bounds = (
+                std::mem::replace(&mut low, Bound::Unbounded),
+                Bound::Unbounded,
+            );
             for row in view.range(keyspace, bounds, false)? {
                 if bytes >= CHECKPOINT_STEP_BYTES_MAX {
                     break 'rows;
@@ -179,8 +223,18 @@ impl Compaction {
             }
         }
         let file = self.file.append(&rows)?;
-        let last = rows.last().map(|(keyspace, key, _)| (*keyspace, key.to_vec())).or(self.last);
-        Ok((Compaction { file, last, is_complete: bytes < CHECKPOINT_STEP_BYTES_MAX }, bytes))
+        let last = rows
+            .last()
+            .map(|(keyspace, key, _)| (*keyspace, key.to_vec()))
+            .or(self.last);
+        Ok((
+            Compaction {
+                file,
+                last,
+                is_complete: bytes < CHECKPOINT_STEP_BYTES_MAX,
+            },
+            bytes,
+        ))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Copies a snapshot row by row into a new environment.
 //!
-//! LMDB's own copy does not report which transaction it captured, so the journal's rows could not be added to it.
-//! Copying in key order also fills pages completely and omits free ones.
+//! LMDB's own copy does not report which transaction it captured, so the journal's rows could not
+//! be added to it. Copying in key order also fills pages completely and omits free ones.
 
 use super::OpenError;
 use super::data_file::{DataFile, PageUse};
@@ -38,8 +38,8 @@ pub enum CopyError {
     Unwritten(#[from] OpenError),
 }
 
-/// Writes the rows of `view` into a new environment in `dir`. The store's own metadata is omitted, so the copy
-/// opens with a new epoch and a new journal.
+/// Writes the rows of `view` into a new environment in `dir`. The store's own metadata is omitted,
+/// so the copy opens with a new epoch and a new journal.
 pub(crate) fn copy_rows(
     view: &impl RowView,
     dir: &Path,
@@ -48,12 +48,17 @@ pub(crate) fn copy_rows(
     let io = |source| OpenError::io(dir, source);
     fs::create_dir_all(dir).map_err(io)?;
     let in_use = lock(dir)?;
-    let mut copy = Destination::create(dir)?
-        .apply(&[environment_row(FORMAT_KEY, &environment::encode_format(UNFINISHED))])?;
+    let mut copy = Destination::create(dir)?.apply(&[environment_row(
+        FORMAT_KEY,
+        &environment::encode_format(UNFINISHED),
+    )])?;
 
     let mut rows = Vec::new();
     let mut bytes = 0;
-    for keyspace in Keyspace::ALL.into_iter().filter(|keyspace| *keyspace != Keyspace::Environment) {
+    for keyspace in Keyspace::ALL
+        .into_iter()
+        .filter(|keyspace| *keyspace != Keyspace::Environment)
+    {
         for row in view.range(keyspace, (Bound::Unbounded, Bound::Unbounded), false)? {
             let (key, value) = row?;
             rows.push((keyspace, key, value));
@@ -68,20 +73,29 @@ pub(crate) fn copy_rows(
         }
     }
     let format = environment::encode_format(environment::read_format(view)?);
-    copy.append(&rows)?.apply(&[environment_row(FORMAT_KEY, &format)])?.close()?;
+    copy.append(&rows)?
+        .apply(&[environment_row(FORMAT_KEY, &format)])?
+        .close()?;
     // The lock files belong to this process. Opening the copy creates new ones.
     drop(in_use);
-    ["lock.mdb", "in-use"].iter().try_for_each(|name| fs::remove_file(dir.join(name))).map_err(io)?;
+    ["lock.mdb", "in-use"]
+        .iter()
+        .try_for_each(|name| fs::remove_file(dir.join(name)))
+        .map_err(io)?;
     sync_dir(dir).map_err(io)?;
     Ok(())
 }
 
 fn environment_row<'r>(key: &'r [u8], value: &'r [u8]) -> RowChange<'r> {
-    RowChange { keyspace: Keyspace::Environment, key, value: Some(value) }
+    RowChange {
+        keyspace: Keyspace::Environment,
+        key,
+        value: Some(value),
+    }
 }
 
-// The environment that a snapshot or a compaction writes. Its map grows with its data: on a small machine a second map
-// of the store's size does not fit into the address space.
+// The environment that a snapshot or a compaction writes. Its map grows with its data: on a small
+// machine a second map of the store's size does not fit into the address space.
 
 /// An environment without readers. A write that fails closes it and leaves its files.
 #[derive(Debug)]
@@ -99,10 +113,15 @@ impl Destination {
     }
 
     /// Adds rows that sort after all earlier ones, in one transaction. Such rows fill their pages.
-    pub(super) fn append(self, rows: &[(Keyspace, &[u8], &[u8])]) -> Result<Destination, OpenError> {
+    pub(super) fn append(
+        self,
+        rows: &[(Keyspace, &[u8], &[u8])],
+    ) -> Result<Destination, OpenError> {
         self.commit(|tables, txn| {
             rows.iter().try_for_each(|(keyspace, key, value)| {
-                tables.of(*keyspace).put_with_flags(txn, PutFlags::APPEND, key, value)
+                tables
+                    .of(*keyspace)
+                    .put_with_flags(txn, PutFlags::APPEND, key, value)
             })
         })
     }
@@ -114,8 +133,8 @@ impl Destination {
 
     /// Closes the file at the length that its root page states.
     pub(super) fn close(self) -> Result<(), OpenError> {
-        let covered =
-            DataFile::open(&self.dir).and_then(|file| file.extend_to(PageUse::of(&self.env).file_bytes));
+        let covered = DataFile::open(&self.dir)
+            .and_then(|file| file.extend_to(PageUse::of(&self.env).file_bytes));
         self.env.prepare_for_closing().wait();
         covered.map_err(|error| OpenError::io(&self.dir, error))
     }
@@ -123,7 +142,12 @@ impl Destination {
     fn open(dir: PathBuf, map_size: usize) -> Result<Destination, OpenError> {
         let env = open_environment(&dir, map_size).map_err(|abort| abort.at(&dir))?;
         let tables = Databases::open(&env, |_, _| Ok(())).map_err(|abort| abort.at(&dir))?;
-        Ok(Destination { env, tables, dir, map_size })
+        Ok(Destination {
+            env,
+            tables,
+            dir,
+            map_size,
+        })
     }
 
     /// Repeats the transaction in a larger map until it fits, or the address space is used up.

@@ -1,11 +1,12 @@
 //! Growing the data file ahead of its use.
 //!
-//! A commit that extends the file also waits for file system metadata. Zeros are therefore appended in steps, so that
-//! most commits only overwrite allocated blocks.
+//! A commit that extends the file also waits for file system metadata. Zeros are therefore appended
+//! in steps, so that most commits only overwrite allocated blocks.
 //!
-//! Space for acknowledged rows that are not in the tree yet is *reserved* further ahead: the file system allocates
-//! blocks past the end of the file, where no other process can take them. Rows are counted at their worst case, so most
-//! of a reservation is left over. It is released once no row waits.
+//! Space for acknowledged rows that are not in the tree yet is *reserved* further ahead: the file
+//! system allocates blocks past the end of the file, where no other process can take them. Rows are
+//! counted at their worst case, so most of a reservation is left over. It is released once no row
+//! waits.
 
 use super::databases::Databases;
 use crate::rows::Keyspace;
@@ -44,10 +45,15 @@ impl DataFile {
     pub(super) fn open(dir: &Path) -> io::Result<DataFile> {
         let file = File::options().write(true).open(dir.join("data.mdb"))?;
         let found = file.metadata()?;
-        // A copied file may be sparse. Blocks past the end are allocated again, which costs nothing.
+        // A copied file may be sparse. Blocks past the end are allocated again, which costs
+        // nothing.
         let has_holes = found.blocks().saturating_mul(512) < found.len();
         let reserved_bytes = AtomicU64::new(if has_holes { 0 } else { found.len() });
-        Ok(DataFile { file, reserved_bytes, can_reserve: AtomicBool::new(true) })
+        Ok(DataFile {
+            file,
+            reserved_bytes,
+            can_reserve: AtomicBool::new(true),
+        })
     }
 
     /// Allocates blocks for the first `bytes` of the file without changing its length.
@@ -62,7 +68,12 @@ impl DataFile {
         let mut outcome = Err(Errno::NOSPC);
         // Rounds up if there is space, to avoid a system call every few rows.
         for upto in [bytes.next_multiple_of(STORE_RESERVATION_BYTES), bytes] {
-            outcome = fallocate(&self.file, FallocateFlags::KEEP_SIZE, reserved, upto - reserved);
+            outcome = fallocate(
+                &self.file,
+                FallocateFlags::KEEP_SIZE,
+                reserved,
+                upto - reserved,
+            );
             if outcome.is_ok() {
                 self.reserved_bytes.fetch_max(upto, Ordering::Relaxed);
             }
@@ -84,14 +95,17 @@ impl DataFile {
         }
     }
 
-    /// Frees the blocks past the end of the file, if there are many. No pending row may depend on them, and the caller
-    /// must hold LMDB's write lock.
+    /// Frees the blocks past the end of the file, if there are many. No pending row may depend on
+    /// them, and the caller must hold LMDB's write lock.
     ///
     /// # Errors
     /// The I/O error.
     pub(super) fn release(&self) -> io::Result<()> {
         let found = self.file.metadata()?;
-        let past_end = found.blocks().saturating_mul(512).saturating_sub(found.len());
+        let past_end = found
+            .blocks()
+            .saturating_mul(512)
+            .saturating_sub(found.len());
         if past_end > 2 * STORE_RESERVATION_BYTES {
             // Truncating to the same length frees only the blocks past the end.
             self.file.set_len(found.len())?;
@@ -100,8 +114,8 @@ impl DataFile {
         Ok(())
     }
 
-    /// Appends a step of zeros, within the map size, if less than half a step is unused. The caller must hold LMDB's
-    /// write lock, so that no page is written past the end meanwhile.
+    /// Appends a step of zeros, within the map size, if less than half a step is unused. The caller
+    /// must hold LMDB's write lock, so that no page is written past the end meanwhile.
     ///
     /// # Errors
     /// The disk may be full. The step is only an optimisation.
@@ -117,8 +131,9 @@ impl DataFile {
         Ok(())
     }
 
-    /// Extends the file to at least `used_bytes`. LMDB does not write trailing pages that a transaction allocated and
-    /// freed again, so its root page can count pages that the file lacks. The caller must be the only writer.
+    /// Extends the file to at least `used_bytes`. LMDB does not write trailing pages that a
+    /// transaction allocated and freed again, so its root page can count pages that the file lacks.
+    /// The caller must be the only writer.
     ///
     /// # Errors
     /// The I/O error.
@@ -170,7 +185,8 @@ impl PageUse {
         }
     }
 
-    /// Bytes of pages in use in `txn`. The size of the free list is estimated, because LMDB does not report it.
+    /// Bytes of pages in use in `txn`. The size of the free list is estimated, because LMDB does
+    /// not report it.
     pub(super) fn used_bytes(&self, tables: &Databases, txn: &RoTxn<'_>) -> heed::Result<u64> {
         let mut used = self.root_pages;
         for keyspace in Keyspace::ALL {
@@ -199,7 +215,10 @@ mod tests {
             file.extend_to(used_bytes).unwrap();
             assert_eq!(std::fs::metadata(&path).unwrap().len(), length);
         }
-        assert_eq!(&std::fs::read(&path).unwrap()[..11], &[1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 0]);
+        assert_eq!(
+            &std::fs::read(&path).unwrap()[..11],
+            &[1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 0]
+        );
     }
 
     #[test]
@@ -216,7 +235,11 @@ mod tests {
         let found = std::fs::metadata(&path).unwrap();
         assert_eq!(found.len(), 10);
         assert!(found.blocks() * 512 >= 100_000, "{} blocks", found.blocks());
-        assert_eq!(file.reserve(u64::MAX >> 1), Reservation::NoSpace, "more than any disk has");
+        assert_eq!(
+            file.reserve(u64::MAX >> 1),
+            Reservation::NoSpace,
+            "more than any disk has"
+        );
     }
 
     #[test]
@@ -232,11 +255,18 @@ mod tests {
             }
             assert!(blocks_bytes() >= 3 * STORE_RESERVATION_BYTES);
             file.release().unwrap();
-            assert!(blocks_bytes() < STORE_RESERVATION_BYTES, "{} bytes", blocks_bytes());
+            assert!(
+                blocks_bytes() < STORE_RESERVATION_BYTES,
+                "{} bytes",
+                blocks_bytes()
+            );
             assert_eq!(std::fs::read(&path).unwrap(), [1; 10]);
         }
         file.reserve(STORE_RESERVATION_BYTES);
         file.release().unwrap();
-        assert!(blocks_bytes() >= STORE_RESERVATION_BYTES, "a little is kept");
+        assert!(
+            blocks_bytes() >= STORE_RESERVATION_BYTES,
+            "a little is kept"
+        );
     }
 }

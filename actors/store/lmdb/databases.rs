@@ -3,8 +3,8 @@
 use super::error::{OpenAbort, OpenError};
 use crate::Epoch;
 use crate::keys::{
-    buckets, deleted_runs, environment, expiries, items, names, outcomes, partitions, shards, unlisted,
-    values,
+    buckets, deleted_runs, environment, expiries, items, names, outcomes, partitions, shards,
+    unlisted, values,
 };
 use crate::rows::{Keyspace, RowChange};
 use heed::types::Bytes;
@@ -22,7 +22,8 @@ pub(super) type RowTable<'e> = Database<'e, Bytes, Bytes>;
 pub(super) struct Databases([RowTable<'static>; Keyspace::ALL.len()]);
 
 impl Databases {
-    /// Opens all databases, or creates all. `prepare` gets the keyspace `environment` within the same transaction.
+    /// Opens all databases, or creates all. `prepare` gets the keyspace `environment` within the
+    /// same transaction.
     pub(super) fn open(
         env: &Env<WithoutTls>,
         prepare: impl FnOnce(&mut RwTxn<'_>, RowTable<'_>) -> Result<(), OpenAbort>,
@@ -30,11 +31,15 @@ impl Databases {
         let created = env.create_databases_and_commit(env.write_txn()?, |opener, txn| {
             let mut missing = Vec::new();
             for name in Keyspace::ALL.map(name_of) {
-                if opener.open_database::<Bytes, Bytes>(txn, Some(name))?.is_none() {
+                if opener
+                    .open_database::<Bytes, Bytes>(txn, Some(name))?
+                    .is_none()
+                {
                     missing.push(name);
                 }
             }
-            let mut tables = [opener.create_database(txn, Some(environment::NAME))?; Keyspace::ALL.len()];
+            let mut tables =
+                [opener.create_database(txn, Some(environment::NAME))?; Keyspace::ALL.len()];
             for keyspace in Keyspace::ALL {
                 tables[keyspace.index()] =
                     opener.create_database::<Bytes, Bytes>(txn, Some(name_of(keyspace)))?;
@@ -57,10 +62,14 @@ impl Databases {
     /// Writes or removes one row.
     pub(super) fn apply(&self, txn: &mut RwTxn<'_>, row: &RowChange<'_>) -> heed::Result<()> {
         let table = self.of(row.keyspace);
-        let Some(value) = row.value else { return table.delete(txn, row.key).map(drop) };
+        let Some(value) = row.value else {
+            return table.delete(txn, row.key).map(drop);
+        };
         // LMDB merges nearly empty pages only after a removal, never after a row shrinks.
         let shrinks = row.keyspace == Keyspace::Items
-            && table.get(txn, row.key)?.is_some_and(|stored| stored.len() > value.len());
+            && table
+                .get(txn, row.key)?
+                .is_some_and(|stored| stored.len() > value.len());
         if shrinks {
             table.delete(txn, row.key)?;
         }
@@ -90,10 +99,11 @@ pub(super) fn name_of(keyspace: Keyspace) -> &'static str {
 /// Options for opening an environment.
 #[derive(Clone, Debug)]
 pub struct LmdbOptions {
-    /// Size of the memory map in bytes: what the environment can grow to. Rounded up to whole pages.
+    /// Size of the memory map in bytes: what the environment can grow to. Rounded up to whole
+    /// pages.
     pub map_size: usize,
-    /// A random number, new for each call. It becomes the epoch if a new one begins, and the nonce of the next clean
-    /// close.
+    /// A random number, new for each call. It becomes the epoch if a new one begins, and the nonce
+    /// of the next clean close.
     pub fresh_epoch: Epoch,
 }
 
@@ -103,7 +113,8 @@ pub(super) struct FolderLock(File);
 
 impl Drop for FolderLock {
     fn drop(&mut self) {
-        // Closing the file would not release the lock while a forked child that has not called `exec` yet shares it.
+        // Closing the file would not release the lock while a forked child that has not called
+        // `exec` yet shares it.
         let _ = self.0.unlock();
     }
 }
@@ -111,40 +122,65 @@ impl Drop for FolderLock {
 /// Locks a folder exclusively. LMDB's own lock admits several processes.
 pub(super) fn lock(dir: &Path) -> Result<FolderLock, OpenError> {
     let path = dir.join("in-use");
-    let file = File::options().create(true).truncate(false).write(true).open(path);
+    let file = File::options()
+        .create(true)
+        .truncate(false)
+        .write(true)
+        .open(path);
     let file = file.map_err(|source| OpenError::io(dir, source))?;
     match file.try_lock() {
         Ok(()) => Ok(FolderLock(file)),
-        Err(TryLockError::WouldBlock) => Err(OpenError::InUse { dir: dir.to_path_buf() }),
+        Err(TryLockError::WouldBlock) => Err(OpenError::InUse {
+            dir: dir.to_path_buf(),
+        }),
         Err(TryLockError::Error(source)) => Err(OpenError::io(dir, source)),
     }
 }
 
-#[expect(unsafe_code, reason = "LMDB maps a file into memory; the proof is at the block")]
+#[expect(
+    unsafe_code,
+    reason = "LMDB maps a file into memory; the proof is at the block"
+)]
 pub(super) fn open_environment(dir: &Path, map_size: usize) -> Result<Env<WithoutTls>, OpenAbort> {
     let page_bytes = 1 << 16; // A multiple of every page size in use.
     let mut open = EnvOpenOptions::new().read_txn_without_tls();
-    open.map_size(map_size.div_ceil(page_bytes).max(1).saturating_mul(page_bytes));
-    open.max_dbs(Keyspace::ALL.len() as u32).max_readers(STORE_READERS_MAX);
-    // SAFETY: A memory map is sound as long as no other process changes the file behind it. This process holds the folder's lock
-    // (`lock`, taken before), so that no other Troupe maps or writes `data.mdb`, and LMDB itself writes only pages that
-    // no reader's root reaches, ordered by its own lock file, which is in use (`NO_LOCK` is never set). Within this
-    // process heed refuses a second opening of the same folder. The one flag only advises the kernel.
+    open.map_size(
+        map_size
+            .div_ceil(page_bytes)
+            .max(1)
+            .saturating_mul(page_bytes),
+    );
+    open.max_dbs(Keyspace::ALL.len() as u32)
+        .max_readers(STORE_READERS_MAX);
+    // SAFETY: A memory map is sound as long as no other process changes the file behind it. This
+    // process holds the folder's lock (`lock`, taken before), so that no other Troupe maps or
+    // writes `data.mdb`, and LMDB itself writes only pages that no reader's root reaches, ordered
+    // by its own lock file, which is in use (`NO_LOCK` is never set). Within this process heed
+    // refuses a second opening of the same folder. The one flag only advises the kernel.
     let opened = unsafe { open.flags(EnvFlags::NO_READ_AHEAD).open(dir) };
     opened.map_err(|error| match error {
         heed::Error::Io(cause) if cause.kind() == ErrorKind::OutOfMemory => {
-            OpenAbort::Known(OpenError::AddressSpace { dir: dir.to_path_buf(), map_size })
+            OpenAbort::Known(OpenError::AddressSpace {
+                dir: dir.to_path_buf(),
+                map_size,
+            })
         }
         error => OpenAbort::Lmdb(error),
     })
 }
 
-/// Releases the snapshots of dead processes, such as a killed `mdb_copy`. They keep replaced pages from being reused
-/// until the map is full.
+/// Releases the snapshots of dead processes, such as a killed `mdb_copy`. They keep replaced pages
+/// from being reused until the map is full.
 pub(super) fn clear_stale_readers(env: &Env<WithoutTls>, dir: &Path) {
     match env.clear_stale_readers() {
         Ok(0) => {}
-        Ok(count) => log::info!("{}: released {count} snapshots of dead processes", dir.display()),
-        Err(error) => log::warn!("{}: cannot check for snapshots of dead processes: {error}", dir.display()),
+        Ok(count) => log::info!(
+            "{}: released {count} snapshots of dead processes",
+            dir.display()
+        ),
+        Err(error) => log::warn!(
+            "{}: cannot check for snapshots of dead processes: {error}",
+            dir.display()
+        ),
     }
 }

@@ -80,7 +80,10 @@ impl OpenAbort {
     pub(super) fn at(self, dir: &Path) -> OpenError {
         match self {
             OpenAbort::Known(error) => error,
-            OpenAbort::KeyspaceLost(name) => OpenError::KeyspaceLost { dir: dir.to_path_buf(), name },
+            OpenAbort::KeyspaceLost(name) => OpenError::KeyspaceLost {
+                dir: dir.to_path_buf(),
+                name,
+            },
             OpenAbort::Lmdb(error) => OpenError::lmdb(dir, error),
         }
     }
@@ -94,15 +97,22 @@ impl From<heed::Error> for OpenAbort {
 
 impl OpenError {
     pub(crate) fn io(dir: &Path, source: io::Error) -> OpenError {
-        OpenError::Io { dir: dir.to_path_buf(), source }
+        OpenError::Io {
+            dir: dir.to_path_buf(),
+            source,
+        }
     }
 
     pub(super) fn lmdb(dir: &Path, source: heed::Error) -> OpenError {
-        OpenError::Lmdb { dir: dir.to_path_buf(), source }
+        OpenError::Lmdb {
+            dir: dir.to_path_buf(),
+            source,
+        }
     }
 }
 
-/// Classifies a failed step of a transaction. LMDB aborts the transaction, so nothing of it is stored.
+/// Classifies a failed step of a transaction. LMDB aborts the transaction, so nothing of it is
+/// stored.
 impl From<heed::Error> for CommitError {
     fn from(error: heed::Error) -> CommitError {
         match error {

@@ -1,11 +1,12 @@
 //! The tree of a node's store: one LMDB environment.
 //!
-//! LMDB is a copy-on-write B+ tree in a memory map. A transaction writes and syncs its new pages, then writes and syncs
-//! one of two root pages, so a crash leaves either the old root or the new one. `NOSYNC` and `WRITEMAP` would give that
-//! up and are never used.
+//! LMDB is a copy-on-write B+ tree in a memory map. A transaction writes and syncs its new pages,
+//! then writes and syncs one of two root pages, so a crash leaves either the old root or the new
+//! one. `NOSYNC` and `WRITEMAP` would give that up and are never used.
 //!
-//! Next to `data.mdb` and LMDB's `lock.mdb`, the folder holds `in-use` (locked by the process that has it open),
-//! `reserve` (space for deletions on a full disk) and, while it is closed, `closed-cleanly` (see `integrity/lost_files.rs`).
+//! Next to `data.mdb` and LMDB's `lock.mdb`, the folder holds `in-use` (locked by the process that
+//! has it open), `reserve` (space for deletions on a full disk) and, while it is closed,
+//! `closed-cleanly` (see `integrity/lost_files.rs`).
 
 mod compact;
 mod copy;

@@ -1,8 +1,10 @@
-//! Chooses where LMDB splits a page: at the end for a run of ascending keys, and in the middle for keys without order.
+//! Chooses where LMDB splits a page: at the end for a run of ascending keys, and in the middle for
+//! keys without order.
 //!
-//! LMDB splits a full page in the middle, unless the new row is the page's last one: then the page stays full. The end
-//! of a partition nearly always shares its page with the beginning of the next, so appending to it would leave many
-//! pages partly empty for good. The rows behind such a run are therefore taken off the page while the run is written.
+//! LMDB splits a full page in the middle, unless the new row is the page's last one: then the page
+//! stays full. The end of a partition nearly always shares its page with the beginning of the next,
+//! so appending to it would leave many pages partly empty for good. The rows behind such a run are
+//! therefore taken off the page while the run is written.
 //!
 //! ```text
 //! a page of six rows     a1 a2 a3 b1
@@ -10,13 +12,15 @@
 //! with b1 taken out      a1 a2 a3 a4 a5 | a6 a7 a8 a9 aA b1
 //! ```
 //!
-//! The names of partitions lie in the order of the items, so a shard that is copied from a peer is a run in both.
+//! The names of partitions lie in the order of the items, so a shard that is copied from a peer is
+//! a run in both.
 //!
-//! A key without order that happens to be its page's last one has the opposite problem: it would begin a page that stays
-//! nearly empty for long. So it is written before the row that precedes it.
+//! A key without order that happens to be its page's last one has the opposite problem: it would
+//! begin a page that stays nearly empty for long. So it is written before the row that precedes it.
 //!
-//! LMDB does not say which page a row is on, but in a read transaction its address does. That only chooses the order of
-//! the operations: a wrong guess costs space, and never changes what the transaction stores.
+//! LMDB does not say which page a row is on, but in a read transaction its address does. That only
+//! chooses the order of the operations: a wrong guess costs space, and never changes what the
+//! transaction stores.
 
 use super::databases::{Databases, RowTable};
 use super::page::{HEADER_BYTES, ROW_HEADER_BYTES};
@@ -33,7 +37,11 @@ pub(super) fn apply<'r>(
     page_bytes: usize,
     rows: impl Iterator<Item = RowChange<'r>>,
 ) -> heed::Result<()> {
-    let pages = |keyspace| Pages { table: tables.of(keyspace), before, page_bytes };
+    let pages = |keyspace| Pages {
+        table: tables.of(keyspace),
+        before,
+        page_bytes,
+    };
     let mut run: Option<Run<'_, 'r>> = None;
     for row in rows {
         if let Some(ended) = run.take_if(|run| !run.is_continued_by(&row)) {
@@ -65,7 +73,8 @@ struct Run<'t, 'r> {
     next_key: &'t [u8],
     /// Bytes of the run so far.
     bytes: usize,
-    /// If the run extends a partition: the bytes of that partition on the page, which earlier runs probably appended.
+    /// If the run extends a partition: the bytes of that partition on the page, which earlier runs
+    /// probably appended.
     earlier_bytes: usize,
     /// Whether it lies at the end of a page, and does not extend a partition.
     is_last_by_chance: bool,
@@ -76,7 +85,10 @@ enum RunState<'t> {
     /// It may be one of many rows in random order, for which a split in the middle is best.
     Short,
     /// It still fits on the page, which ends with `last_key`.
-    Fits { free_bytes: usize, last_key: &'t [u8] },
+    Fits {
+        free_bytes: usize,
+        last_key: &'t [u8],
+    },
     /// It is at the end of its page, because these rows were taken out.
     Last(Vec<(Vec<u8>, Vec<u8>)>),
 }
@@ -87,13 +99,24 @@ impl<'t> Pages<'t> {
         if !matches!(row.keyspace, Keyspace::Items | Keyspace::Names) || row.value.is_none() {
             return Ok(None);
         }
-        let next = self.table.get_greater_than_or_equal_to(self.before, row.key)?;
-        let Some((next_key, _)) = next.filter(|(key, _)| *key != row.key) else { return Ok(None) };
+        let next = self
+            .table
+            .get_greater_than_or_equal_to(self.before, row.key)?;
+        let Some((next_key, _)) = next.filter(|(key, _)| *key != row.key) else {
+            return Ok(None);
+        };
         let partition = hash_of(row.key);
-        let previous_key = self.table.get_lower_than(self.before, next_key)?.map(|(key, _)| key);
-        let is_appended = previous_key.and_then(hash_of) == partition && hash_of(next_key) != partition;
-        let earlier_bytes =
-            if is_appended { self.bytes_before(next_key, |key| hash_of(key) == partition)? } else { 0 };
+        let previous_key = self
+            .table
+            .get_lower_than(self.before, next_key)?
+            .map(|(key, _)| key);
+        let is_appended =
+            previous_key.and_then(hash_of) == partition && hash_of(next_key) != partition;
+        let earlier_bytes = if is_appended {
+            self.bytes_before(next_key, |key| hash_of(key) == partition)?
+        } else {
+            0
+        };
         let is_last_by_chance =
             !is_appended && previous_key.is_some_and(|key| !self.share_a_page(key, next_key));
         Ok(Some(Run {
@@ -115,7 +138,10 @@ impl<'t> Pages<'t> {
             return Ok(RunState::Last(Vec::new()));
         }
         let mut last_key = next_key;
-        for row in self.table.range(self.before, &(Bound::Included(next_key), Bound::Unbounded))? {
+        for row in self
+            .table
+            .range(self.before, &(Bound::Included(next_key), Bound::Unbounded))?
+        {
             let (key, value) = row?;
             if !self.share_a_page(key, next_key) {
                 break;
@@ -123,13 +149,24 @@ impl<'t> Pages<'t> {
             last_key = key;
             used_bytes += self.row_bytes(key, value);
         }
-        Ok(RunState::Fits { free_bytes: self.page_bytes.saturating_sub(HEADER_BYTES + used_bytes), last_key })
+        Ok(RunState::Fits {
+            free_bytes: self.page_bytes.saturating_sub(HEADER_BYTES + used_bytes),
+            last_key,
+        })
     }
 
-    /// The bytes of the rows before `stored_key` on its page, back to the first that does not count.
-    fn bytes_before(&self, stored_key: &'t [u8], counts: impl Fn(&[u8]) -> bool) -> heed::Result<usize> {
+    /// The bytes of the rows before `stored_key` on its page, back to the first that does not
+    /// count.
+    fn bytes_before(
+        &self,
+        stored_key: &'t [u8],
+        counts: impl Fn(&[u8]) -> bool,
+    ) -> heed::Result<usize> {
         let mut bytes = 0;
-        for row in self.table.rev_range(self.before, &(Bound::Unbounded, Bound::Excluded(stored_key)))? {
+        for row in self.table.rev_range(
+            self.before,
+            &(Bound::Unbounded, Bound::Excluded(stored_key)),
+        )? {
             let (key, value) = row?;
             if !self.share_a_page(key, stored_key) || !counts(key) {
                 break;
@@ -144,7 +181,11 @@ impl<'t> Pages<'t> {
     }
 
     fn row_bytes(&self, key: &[u8], value: &[u8]) -> usize {
-        let in_page = if self.is_large(key, value) { size_of::<usize>() } else { value.len() };
+        let in_page = if self.is_large(key, value) {
+            size_of::<usize>()
+        } else {
+            value.len()
+        };
         (ROW_HEADER_BYTES + key.len() + in_page).next_multiple_of(2)
     }
 
@@ -171,10 +212,15 @@ impl<'t, 'r> Run<'t, 'r> {
     ) -> heed::Result<()> {
         self.last_key = key;
         self.bytes += pages.row_bytes(key, value);
-        if matches!(self.state, RunState::Short) && self.earlier_bytes + self.bytes > pages.page_bytes / 2 {
+        if matches!(self.state, RunState::Short)
+            && self.earlier_bytes + self.bytes > pages.page_bytes / 2
+        {
             self.state = pages.place_before(self.next_key)?;
         }
-        if let RunState::Fits { free_bytes, last_key } = self.state
+        if let RunState::Fits {
+            free_bytes,
+            last_key,
+        } = self.state
             && self.bytes > free_bytes
         {
             self.state = RunState::Last(take_out(pages, txn, self.next_key, last_key)?);
@@ -182,21 +228,31 @@ impl<'t, 'r> Run<'t, 'r> {
         let mut taken = Vec::new();
         if matches!(self.state, RunState::Short)
             && self.is_last_by_chance
-            && let Some(previous) = pages.table.get_lower_than(txn, key)?.map(|(key, _)| key.to_vec())
+            && let Some(previous) = pages
+                .table
+                .get_lower_than(txn, key)?
+                .map(|(key, _)| key.to_vec())
         {
             taken = take_out(pages, txn, &previous, &previous)?;
         }
         pages.table.put(txn, key, value)?;
-        taken.iter().try_for_each(|(key, value)| pages.table.put(txn, key, value))
+        taken
+            .iter()
+            .try_for_each(|(key, value)| pages.table.put(txn, key, value))
     }
 
     fn put_back(self, tables: &Databases, txn: &mut RwTxn<'_>) -> heed::Result<()> {
-        let RunState::Last(taken) = self.state else { return Ok(()) };
-        taken.iter().try_for_each(|(key, value)| tables.of(self.keyspace).put(txn, key, value))
+        let RunState::Last(taken) = self.state else {
+            return Ok(());
+        };
+        taken
+            .iter()
+            .try_for_each(|(key, value)| tables.of(self.keyspace).put(txn, key, value))
     }
 }
 
-/// Removes and returns the rows from `first` to `last`; none if one is large, which would be written again.
+/// Removes and returns the rows from `first` to `last`; none if one is large, which would be
+/// written again.
 fn take_out(
     pages: &Pages<'_>,
     txn: &mut RwTxn<'_>,
@@ -204,7 +260,10 @@ fn take_out(
     last: &[u8],
 ) -> heed::Result<Vec<(Vec<u8>, Vec<u8>)>> {
     let mut rows = Vec::new();
-    for row in pages.table.range(txn, &(Bound::Included(first), Bound::Included(last)))? {
+    for row in pages
+        .table
+        .range(txn, &(Bound::Included(first), Bound::Included(last)))?
+    {
         let (key, value) = row?;
         if pages.is_large(key, value) {
             return Ok(Vec::new());
@@ -238,17 +297,31 @@ mod tests {
     type Change = (Vec<u8>, Option<Vec<u8>>);
 
     fn open(dir: &tempfile::TempDir) -> LmdbTree {
-        LmdbTree::open(dir.path(), &LmdbOptions { map_size: 256 << 20, fresh_epoch: Epoch(1) }).unwrap()
+        LmdbTree::open(
+            dir.path(),
+            &LmdbOptions {
+                map_size: 256 << 20,
+                fresh_epoch: Epoch(1),
+            },
+        )
+        .unwrap()
     }
 
     fn key(partition: u8, number: u32) -> Vec<u8> {
-        [[partition; 16].as_slice(), format!("{number:020}").as_bytes()].concat()
+        [
+            [partition; 16].as_slice(),
+            format!("{number:020}").as_bytes(),
+        ]
+        .concat()
     }
 
     fn apply(tree: &LmdbTree, changes: &[Change]) {
         let rows = changes.iter();
-        let mut rows =
-            rows.map(|(key, value)| RowChange { keyspace: Keyspace::Items, key, value: value.as_deref() });
+        let mut rows = rows.map(|(key, value)| RowChange {
+            keyspace: Keyspace::Items,
+            key,
+            value: value.as_deref(),
+        });
         tree.apply(&mut rows).unwrap();
     }
 
@@ -261,14 +334,23 @@ mod tests {
             let tree = open(&dir);
             for first in (0..ROWS).step_by(rows_at_once as usize) {
                 let numbers = first..ROWS.min(first + rows_at_once);
-                let keys =
-                    (0..40).flat_map(|partition| numbers.clone().map(move |number| key(partition, number)));
-                apply(&tree, &keys.map(|key| (key, Some(vec![1; ROW_BYTES]))).collect::<Vec<_>>());
+                let keys = (0..40).flat_map(|partition| {
+                    numbers.clone().map(move |number| key(partition, number))
+                });
+                apply(
+                    &tree,
+                    &keys
+                        .map(|key| (key, Some(vec![1; ROW_BYTES])))
+                        .collect::<Vec<_>>(),
+                );
             }
             let stats = tree.stats().unwrap();
             let bytes_per_row = stats.used_bytes / stats.items;
             // Full pages take 341 bytes for each row, and half-full ones twice as many.
-            assert!(bytes_per_row < 430, "{bytes_per_row} bytes a row, {rows_at_once} rows at once");
+            assert!(
+                bytes_per_row < 430,
+                "{bytes_per_row} bytes a row, {rows_at_once} rows at once"
+            );
         }
     }
 
@@ -276,11 +358,22 @@ mod tests {
     fn keys_without_order_split_their_pages_in_the_middle() {
         let dir = tempfile::tempdir().unwrap();
         let tree = open(&dir);
-        let scrambled =
-            |number: u32| (0..3).fold(number, |bits, _| (bits ^ bits >> 16).wrapping_mul(0x045d_9f3b));
+        let scrambled = |number: u32| {
+            (0..3).fold(number, |bits, _| {
+                (bits ^ bits >> 16).wrapping_mul(0x045d_9f3b)
+            })
+        };
         for first in (0..30_000).step_by(300) {
-            let keys: BTreeSet<_> = (first..first + 300).map(|number| key(0, scrambled(number))).collect();
-            apply(&tree, &keys.into_iter().map(|key| (key, Some(vec![1; 286]))).collect::<Vec<_>>());
+            let keys: BTreeSet<_> = (first..first + 300)
+                .map(|number| key(0, scrambled(number)))
+                .collect();
+            apply(
+                &tree,
+                &keys
+                    .into_iter()
+                    .map(|key| (key, Some(vec![1; 286])))
+                    .collect::<Vec<_>>(),
+            );
         }
         let stats = tree.stats().unwrap();
         let bytes_per_row = stats.used_bytes / stats.items;
@@ -294,9 +387,15 @@ mod tests {
         let tree = open(&dir);
         let mut expected = BTreeMap::new();
         let row = |number: u32| {
-            let hash =
-                Partition::new(BucketId([1; 32]), PartitionKey::new(&number.to_string()).unwrap()).hash;
-            ([&hash.0[..], b"k"].concat(), Some(vec![number as u8; 280 + number as usize % 20]))
+            let hash = Partition::new(
+                BucketId([1; 32]),
+                PartitionKey::new(&number.to_string()).unwrap(),
+            )
+            .hash;
+            (
+                [&hash.0[..], b"k"].concat(),
+                Some(vec![number as u8; 280 + number as usize % 20]),
+            )
         };
         for first in (0..10_000).step_by(100) {
             let mut changes: BTreeMap<_, _> = (first..first + 100).map(row).collect();
@@ -306,8 +405,12 @@ mod tests {
             expected.extend(changes);
         }
         let view = tree.view().unwrap();
-        let stored = view.range(Keyspace::Items, (Bound::Unbounded, Bound::Unbounded), false).unwrap();
-        let expected = expected.iter().filter_map(|(key, value)| Some((key.as_slice(), value.as_deref()?)));
+        let stored = view
+            .range(Keyspace::Items, (Bound::Unbounded, Bound::Unbounded), false)
+            .unwrap();
+        let expected = expected
+            .iter()
+            .filter_map(|(key, value)| Some((key.as_slice(), value.as_deref()?)));
         assert!(stored.map(Result::unwrap).eq(expected));
         // Splits alone fill two thirds.
         let percent = percent_full(&tree, Keyspace::Items);
@@ -318,7 +421,10 @@ mod tests {
     fn items(count: usize, each_partition: usize) -> Vec<Write> {
         let mut item = Item::empty();
         item.write(
-            Dot { writer: WriterId(1), time: 1 },
+            Dot {
+                writer: WriterId(1),
+                time: 1,
+            },
             &Context::empty(),
             Value::Bytes(vec![7; 256].into()),
         );
@@ -329,7 +435,13 @@ mod tests {
         partitions.sort_by_key(|partition| partition.hash);
         let put = |partition: &Partition, number| {
             let sort_key = SortKey::new(&format!("k{number:06}")).unwrap();
-            Write::put_item(partition.clone(), sort_key, Position(1), &Item::empty(), &item)
+            Write::put_item(
+                partition.clone(),
+                sort_key,
+                Position(1),
+                &Item::empty(),
+                &item,
+            )
         };
         partitions
             .iter()
@@ -343,7 +455,10 @@ mod tests {
         let page_bytes = 4096;
         let mut pages = BTreeSet::new();
         let mut bytes = 0;
-        for row in view.range(keyspace, (Bound::Unbounded, Bound::Unbounded), false).unwrap() {
+        for row in view
+            .range(keyspace, (Bound::Unbounded, Bound::Unbounded), false)
+            .unwrap()
+        {
             let (key, value) = row.unwrap();
             pages.insert(key.as_ptr().addr() / page_bytes);
             bytes += super::ROW_HEADER_BYTES + key.len() + value.len();
@@ -351,34 +466,57 @@ mod tests {
         bytes * 100 / (pages.len() * page_bytes)
     }
 
-    /// As a new replica is filled: eight shards at a time, each in key order, between the rows that clients have written.
+    /// As a new replica is filled: eight shards at a time, each in key order, between the rows that
+    /// clients have written.
     #[test]
     fn shards_that_are_copied_side_by_side_fill_their_pages() {
-        // Splits in the middle would leave half of each page empty. The names of a few large partitions fit on one page.
-        let cases =
-            [(1, usize::MAX, [80, 80]), (1, 100, [75, 65]), (500, usize::MAX, [80, 0]), (500, 100, [75, 0])];
+        // Splits in the middle would leave half of each page empty. The names of a few large
+        // partitions fit on one page.
+        let cases = [
+            (1, usize::MAX, [80, 80]),
+            (1, 100, [75, 65]),
+            (500, usize::MAX, [80, 0]),
+            (500, 100, [75, 0]),
+        ];
         for (each_partition, written_every, percent_min) in cases {
             let dir = tempfile::tempdir().unwrap();
-            let options = LmdbOptions { map_size: 256 << 20, fresh_epoch: Epoch(1) };
-            let journal = JournalOptions { bytes_max: 8 << 20, durability: Durability::Relaxed };
+            let options = LmdbOptions {
+                map_size: 256 << 20,
+                fresh_epoch: Epoch(1),
+            };
+            let journal = JournalOptions {
+                bytes_max: 8 << 20,
+                durability: Durability::Relaxed,
+            };
             let store = NodeStore::open(dir.path(), &options, journal).unwrap();
             let mut written = Vec::new();
             let mut copied = Vec::new();
             for (number, write) in (1..).zip(items(8_000, each_partition)) {
-                if number % written_every == 0 { written.push(write) } else { copied.push(write) }
+                if number % written_every == 0 {
+                    written.push(write)
+                } else {
+                    copied.push(write)
+                }
             }
             let shards: Vec<_> = copied.chunks(500).collect();
             let pages = shards.chunks(8).flat_map(|shards| {
                 (0..2).map(move |page| {
-                    shards.iter().filter_map(|shard| shard.chunks(250).nth(page)).flatten().collect()
+                    shards
+                        .iter()
+                        .filter_map(|shard| shard.chunks(250).nth(page))
+                        .flatten()
+                        .collect()
                 })
             });
-            for writes in [written.iter().collect::<Vec<_>>()].into_iter().chain(pages) {
+            for writes in [written.iter().collect::<Vec<_>>()]
+                .into_iter()
+                .chain(pages)
+            {
                 store.commit(&mut writes.into_iter()).unwrap();
                 store.checkpoint().unwrap();
             }
-            let full =
-                [Keyspace::Items, Keyspace::Names].map(|keyspace| percent_full(store.tree(), keyspace));
+            let full = [Keyspace::Items, Keyspace::Names]
+                .map(|keyspace| percent_full(store.tree(), keyspace));
             assert!(
                 full[0] >= percent_min[0] && full[1] >= percent_min[1],
                 "{full:?} %, {each_partition} items a partition, one of {written_every} written before"
@@ -388,11 +526,14 @@ mod tests {
 
     /// Consecutive keys that are all written with one length, or all removed.
     fn run() -> impl Strategy<Value = Vec<Change>> {
-        let bytes = proptest::option::weighted(0.85, prop_oneof![8 => 0..600_usize, 1 => 1900..2200_usize]);
+        let bytes =
+            proptest::option::weighted(0.85, prop_oneof![8 => 0..600_usize, 1 => 1900..2200_usize]);
         (0..3_u8, 0..80_u32, 1..30_u32, bytes, any::<u8>()).prop_map(
             |(partition, first, count, bytes, byte)| {
                 let value = bytes.map(|bytes| vec![byte; bytes]);
-                (first..first + count).map(|number| (key(partition, number), value.clone())).collect()
+                (first..first + count)
+                    .map(|number| (key(partition, number), value.clone()))
+                    .collect()
             },
         )
     }

@@ -8,8 +8,9 @@
 //! meta:   …[88] ‖ the main tree ‖ …[8] ‖ transaction u64         pages 0 and 1
 //! ```
 //!
-//! Integers are little-endian. A page is read without a transaction, so it may hold anything. While the store is open,
-//! no result of this module is more than a hint, for the page cache or for the placement of rows.
+//! Integers are little-endian. A page is read without a transaction, so it may hold anything. While
+//! the store is open, no result of this module is more than a hint, for the page cache or for the
+//! placement of rows.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -36,7 +37,10 @@ pub(super) struct Root {
 impl Root {
     /// From a value of the main tree.
     pub(super) fn decode(tree: &[u8]) -> Option<Root> {
-        Some(Root { depth: u16_at(tree, 6)?, page: u64_at(tree, 40)? })
+        Some(Root {
+            depth: u16_at(tree, 6)?,
+            page: u64_at(tree, 40)?,
+        })
     }
 
     /// The transaction of a meta page, and the root of its main tree.
@@ -56,7 +60,8 @@ impl Page {
     pub(super) fn decode(bytes: Vec<u8>, at: Root) -> Option<Page> {
         let kind = if at.depth == 1 { LEAF } else { BRANCH };
         let nodes = usize::from(u16_at(&bytes, 12)?).checked_sub(HEADER_BYTES)? / 2;
-        let is_expected = u64_at(&bytes, 0)? == at.page && u16_at(&bytes, 10)? & (BRANCH | LEAF) == kind;
+        let is_expected =
+            u64_at(&bytes, 0)? == at.page && u16_at(&bytes, 10)? & (BRANCH | LEAF) == kind;
         (is_expected && nodes > 0).then_some(Page { bytes, nodes })
     }
 
@@ -65,33 +70,48 @@ impl Page {
     }
 
     pub(super) fn free_bytes(&self) -> usize {
-        usize::from(u16_at(&self.bytes, 14).unwrap_or(0)).saturating_sub(HEADER_BYTES + 2 * self.nodes)
+        usize::from(u16_at(&self.bytes, 14).unwrap_or(0))
+            .saturating_sub(HEADER_BYTES + 2 * self.nodes)
     }
 
     /// The bytes of the nodes and their slots.
     pub(super) fn used_bytes(&self) -> usize {
-        self.bytes.len().saturating_sub(HEADER_BYTES + self.free_bytes())
+        self.bytes
+            .len()
+            .saturating_sub(HEADER_BYTES + self.free_bytes())
     }
 
     pub(super) fn key(&self, node: usize) -> &[u8] {
         self.key_and_rest(node).map_or(&[], |(key, _)| key)
     }
 
-    /// The node of a branch under which `key` lies, or the last node of a leaf that is not behind `key`.
+    /// The node of a branch under which `key` lies, or the last node of a leaf that is not behind
+    /// `key`.
     pub(super) fn node_of(&self, key: &[u8]) -> usize {
         let mut low = 0;
         let mut high = self.nodes;
         while high - low > 1 {
             let middle = low.midpoint(high);
-            if self.key(middle) <= key { low = middle } else { high = middle }
+            if self.key(middle) <= key {
+                low = middle
+            } else {
+                high = middle
+            }
         }
         low
     }
 
     /// The child of a node of this branch, which is at `at`.
     pub(super) fn child(&self, at: Root, node: usize) -> Root {
-        let page = self.node(node).and_then(|node| u64_at(node, 0)).unwrap_or(0) & ((1 << 48) - 1);
-        Root { page, depth: at.depth - 1 }
+        let page = self
+            .node(node)
+            .and_then(|node| u64_at(node, 0))
+            .unwrap_or(0)
+            & ((1 << 48) - 1);
+        Root {
+            page,
+            depth: at.depth - 1,
+        }
     }
 
     /// The value of a leaf's node, followed by the rest of the page.
@@ -101,19 +121,23 @@ impl Page {
 
     /// The pages of a value that is too large for its leaf.
     pub(super) fn own_pages(&self, node: usize) -> Option<Range<u64>> {
-        let header = self.node(node).filter(|header| u16_at(header, 4).unwrap_or(0) & HAS_OWN_PAGES != 0)?;
+        let header = self
+            .node(node)
+            .filter(|header| u16_at(header, 4).unwrap_or(0) & HAS_OWN_PAGES != 0)?;
         let bytes = (u64_at(header, 0)? & u64::from(u32::MAX)) + HEADER_BYTES as u64;
         let first = u64_at(self.value(node)?, 0)?;
         Some(first..first.checked_add(bytes.div_ceil(self.bytes.len() as u64))?)
     }
 
     fn node(&self, node: usize) -> Option<&[u8]> {
-        self.bytes.get(usize::from(u16_at(&self.bytes, HEADER_BYTES + 2 * node)?)..)
+        self.bytes
+            .get(usize::from(u16_at(&self.bytes, HEADER_BYTES + 2 * node)?)..)
     }
 
     fn key_and_rest(&self, node: usize) -> Option<(&[u8], &[u8])> {
         let node = self.node(node)?;
-        node.get(NODE_HEADER_BYTES..)?.split_at_checked(usize::from(u16_at(node, 6)?))
+        node.get(NODE_HEADER_BYTES..)?
+            .split_at_checked(usize::from(u16_at(node, 6)?))
     }
 }
 
@@ -123,11 +147,17 @@ pub(super) fn may_have_own_pages(key: &[u8], value: &[u8], page_bytes: usize) ->
 }
 
 fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
-    bytes.get(at..)?.first_chunk().map(|bytes| u16::from_le_bytes(*bytes))
+    bytes
+        .get(at..)?
+        .first_chunk()
+        .map(|bytes| u16::from_le_bytes(*bytes))
 }
 
 fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
-    bytes.get(at..)?.first_chunk().map(|bytes| u64::from_le_bytes(*bytes))
+    bytes
+        .get(at..)?
+        .first_chunk()
+        .map(|bytes| u64::from_le_bytes(*bytes))
 }
 
 // Reads LMDB's list of free pages from a file that is not mapped.
@@ -136,17 +166,25 @@ fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
 // a row of the tree of free pages:   transaction u64  →  count u64 ‖ page u64 …
 // ```
 
-/// Whether the list names all of `pages`. `tree` is its entry in a meta page. A list that cannot be read names none.
+/// Whether the list names all of `pages`. `tree` is its entry in a meta page. A list that cannot be
+/// read names none.
 pub(crate) fn are_free(file: &File, page_bytes: u64, tree: &[u8], pages: &Range<u64>) -> bool {
     free_among(file, page_bytes, tree, pages).is_some_and(|free| free.into_iter().eq(pages.clone()))
 }
 
-fn free_among(file: &File, page_bytes: u64, tree: &[u8], wanted: &Range<u64>) -> Option<BTreeSet<u64>> {
+fn free_among(
+    file: &File,
+    page_bytes: u64,
+    tree: &[u8],
+    wanted: &Range<u64>,
+) -> Option<BTreeSet<u64>> {
     let file_pages = file.metadata().ok()?.len() / page_bytes;
     let read = |pages: Range<u64>| {
-        let mut bytes =
-            (pages.end <= file_pages).then(|| vec![0; ((pages.end - pages.start) * page_bytes) as usize])?;
-        file.read_exact_at(&mut bytes, pages.start * page_bytes).ok().map(|()| bytes)
+        let mut bytes = (pages.end <= file_pages)
+            .then(|| vec![0; ((pages.end - pages.start) * page_bytes) as usize])?;
+        file.read_exact_at(&mut bytes, pages.start * page_bytes)
+            .ok()
+            .map(|()| bytes)
     };
     let mut free = BTreeSet::new();
     let mut visited = BTreeSet::new();
@@ -165,7 +203,11 @@ fn free_among(file: &File, page_bytes: u64, tree: &[u8], wanted: &Range<u64>) ->
                 Some(pages) => read(pages)?.split_off(HEADER_BYTES),
                 None => page.value(node)?.to_vec(),
             };
-            let mut numbers = row.as_chunks().0.iter().map(|bytes| u64::from_le_bytes(*bytes));
+            let mut numbers = row
+                .as_chunks()
+                .0
+                .iter()
+                .map(|bytes| u64::from_le_bytes(*bytes));
             let count = usize::try_from(numbers.next()?).ok()?;
             free.extend(numbers.take(count).filter(|page| wanted.contains(page)));
         }

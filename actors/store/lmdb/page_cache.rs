@@ -1,10 +1,12 @@
 //! Asks the kernel which pages of the data file are in memory, and has it fetch others.
 //!
-//! The map is read without the kernel's read-ahead, so a fault fetches one page. A fault cannot be predicted or
-//! interrupted, but a read of the file can be told not to wait (`RWF_NOWAIT`). It then fails if the page is absent, and
-//! starts to fetch it. Such reads follow the tree from its root to the pages that a lookup would touch.
+//! The map is read without the kernel's read-ahead, so a fault fetches one page. A fault cannot be
+//! predicted or interrupted, but a read of the file can be told not to wait (`RWF_NOWAIT`). It then
+//! fails if the page is absent, and starts to fetch it. Such reads follow the tree from its root to
+//! the pages that a lookup would touch.
 //!
-//! That costs a system call for each level, so a store that finds its pages in memory checks only a sample of its reads.
+//! That costs a system call for each level, so a store that finds its pages in memory checks only a
+//! sample of its reads.
 
 use super::databases::name_of;
 use super::page::{Page, Root};
@@ -22,7 +24,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use troupe_base::limits::{
-    CHECKED_READS_AFTER_MISS, CHECKED_READS_ONE_IN, GUESSES_AFTER_MISS, READ_AHEAD_CALL_BYTES, RECENT_LEAVES,
+    CHECKED_READS_AFTER_MISS, CHECKED_READS_ONE_IN, GUESSES_AFTER_MISS, READ_AHEAD_CALL_BYTES,
+    RECENT_LEAVES,
 };
 
 thread_local! {
@@ -40,10 +43,11 @@ pub(super) struct PageCache {
     checks_left: AtomicU32,
     /// How many more leaves count as absent without a check, unless they are recent.
     guesses_left: AtomicU32,
-    /// The numbers of the leaves that lookups have used lately. Each has one slot, and replaces what was there.
+    /// The numbers of the leaves that lookups have used lately. Each has one slot, and replaces
+    /// what was there.
     recent_leaves: Box<[AtomicU32]>,
-    /// Set if the file system cannot tell what is in memory, as ZFS, FUSE and tmpfs. A file of more bytes than this then
-    /// counts as absent, and a smaller one as present.
+    /// Set if the file system cannot tell what is in memory, as ZFS, FUSE and tmpfs. A file of more
+    /// bytes than this then counts as absent, and a smaller one as present.
     present_bytes_max: Option<u64>,
 }
 
@@ -67,7 +71,12 @@ impl PageCache {
         let file = File::open(dir.join("data.mdb"))?;
         // Only a hint.
         let _ = fadvise(&file, 0, None, Advice::Random);
-        let tried = preadv2(&file, &mut [IoSliceMut::new(&mut [0])], 0, ReadWriteFlags::NOWAIT);
+        let tried = preadv2(
+            &file,
+            &mut [IoSliceMut::new(&mut [0])],
+            0,
+            ReadWriteFlags::NOWAIT,
+        );
         let can_tell = matches!(tried, Ok(_) | Err(Errno::AGAIN));
         let cache = PageCache {
             file,
@@ -88,15 +97,25 @@ impl PageCache {
     /// Finds the roots. Call it after each transaction.
     pub(super) fn committed(&self) {
         let meta = |page| Root::of_meta(&self.read_bytes(page, OnMiss::Wait)?);
-        let newest = (0..2).filter_map(meta).max_by_key(|(transaction, _)| *transaction);
+        let newest = (0..2)
+            .filter_map(meta)
+            .max_by_key(|(transaction, _)| *transaction);
         // The few names fit on one page.
-        let Some(names) = newest.and_then(|(_, main)| self.read(main, OnMiss::Wait)) else { return };
+        let Some(names) = newest.and_then(|(_, main)| self.read(main, OnMiss::Wait)) else {
+            return;
+        };
         let root = |keyspace| {
-            let node = (0..names.nodes()).find(|node| names.key(*node) == name_of(keyspace).as_bytes())?;
+            let node =
+                (0..names.nodes()).find(|node| names.key(*node) == name_of(keyspace).as_bytes())?;
             Root::decode(names.value(node)?)
         };
-        self.roots.store(Arc::new(Keyspace::ALL.map(|keyspace| root(keyspace).unwrap_or_default())));
-        if self.present_bytes_max.is_some_and(|most| self.file.metadata().is_ok_and(|it| it.len() > most)) {
+        self.roots.store(Arc::new(
+            Keyspace::ALL.map(|keyspace| root(keyspace).unwrap_or_default()),
+        ));
+        if self
+            .present_bytes_max
+            .is_some_and(|most| self.file.metadata().is_ok_and(|it| it.len() > most))
+        {
             self.missed();
         }
     }
@@ -123,8 +142,9 @@ impl PageCache {
             || UNCHECKED_READS.replace((UNCHECKED_READS.get() + 1) % CHECKED_READS_ONE_IN) == 0
     }
 
-    /// Like [`PageCache::holds`], but while many leaves are absent it guesses that an unfamiliar one is absent too. That
-    /// leaves it to a reader to free memory and to start the disk's read, which costs more than a whole cached request.
+    /// Like [`PageCache::holds`], but while many leaves are absent it guesses that an unfamiliar
+    /// one is absent too. That leaves it to a reader to free memory and to start the disk's read,
+    /// which costs more than a whole cached request.
     pub(super) fn probably_holds(&self, leaf: u64) -> bool {
         let slot = &self.recent_leaves[leaf as usize % RECENT_LEAVES];
         let is_recent = slot.swap(leaf as u32, Ordering::Relaxed) == leaf as u32;
@@ -133,7 +153,8 @@ impl PageCache {
         }
         let is_present = self.holds(leaf..leaf + 1);
         if !is_present {
-            self.guesses_left.store(GUESSES_AFTER_MISS, Ordering::Relaxed);
+            self.guesses_left
+                .store(GUESSES_AFTER_MISS, Ordering::Relaxed);
         }
         is_present
     }
@@ -144,11 +165,14 @@ impl PageCache {
             return self.read_if_present(&mut [0], self.offset(pages.start));
         }
         let end = self.offset(pages.end);
-        let mut buffer = vec![0; (end - self.offset(pages.start)).min(READ_AHEAD_CALL_BYTES) as usize];
-        (self.offset(pages.start)..end).step_by(READ_AHEAD_CALL_BYTES as usize).all(|at| {
-            let bytes = buffer.len().min((end - at) as usize);
-            self.read_if_present(&mut buffer[..bytes], at)
-        })
+        let mut buffer =
+            vec![0; (end - self.offset(pages.start)).min(READ_AHEAD_CALL_BYTES) as usize];
+        (self.offset(pages.start)..end)
+            .step_by(READ_AHEAD_CALL_BYTES as usize)
+            .all(|at| {
+                let bytes = buffer.len().min((end - at) as usize);
+                self.read_if_present(&mut buffer[..bytes], at)
+            })
     }
 
     /// Has the kernel fetch these pages, and does not wait for them.
@@ -166,7 +190,8 @@ impl PageCache {
         Page::decode(self.read_bytes(at.page, on_miss)?, at)
     }
 
-    /// The leaf of `key` in a tree that is not empty; `None` if a branch on the way is not in memory.
+    /// The leaf of `key` in a tree that is not empty; `None` if a branch on the way is not in
+    /// memory.
     pub(super) fn leaf_of(&self, mut at: Root, key: &[u8]) -> Option<Leaf> {
         let mut low = Vec::new();
         let mut high = None;
@@ -177,21 +202,41 @@ impl PageCache {
                 branch.key(node).clone_into(&mut low);
             }
             if node + 1 < branch.nodes() {
-                branch.key(node + 1).clone_into(high.get_or_insert_default());
+                branch
+                    .key(node + 1)
+                    .clone_into(high.get_or_insert_default());
             }
             at = branch.child(at, node);
         }
-        Some(Leaf { page: at.page, low, high })
+        Some(Leaf {
+            page: at.page,
+            low,
+            high,
+        })
     }
 
-    /// Has the kernel fetch the leaves of ascending keys all at once. Waits for the branches above them.
+    /// Has the kernel fetch the leaves of ascending keys all at once. Waits for the branches above
+    /// them.
     pub(super) fn fetch_leaves(&self, at: Root, keys: &[&[u8]]) {
-        let Some(branch) = (at.depth > 1).then(|| self.read(at, OnMiss::Wait)).flatten() else { return };
-        let nodes: Vec<(usize, &[u8])> = keys.iter().map(|key| (branch.node_of(key), *key)).collect();
-        let groups = || nodes.chunk_by(|a, b| a.0 == b.0).map(|group| (branch.child(at, group[0].0), group));
+        let Some(branch) = (at.depth > 1)
+            .then(|| self.read(at, OnMiss::Wait))
+            .flatten()
+        else {
+            return;
+        };
+        let nodes: Vec<(usize, &[u8])> =
+            keys.iter().map(|key| (branch.node_of(key), *key)).collect();
+        let groups = || {
+            nodes
+                .chunk_by(|a, b| a.0 == b.0)
+                .map(|group| (branch.child(at, group[0].0), group))
+        };
         groups().for_each(|(child, _)| self.fetch(child.page..child.page + 1));
         for (child, group) in groups().filter(|(child, _)| child.depth > 1) {
-            self.fetch_leaves(child, &group.iter().map(|(_, key)| *key).collect::<Vec<_>>());
+            self.fetch_leaves(
+                child,
+                &group.iter().map(|(_, key)| *key).collect::<Vec<_>>(),
+            );
         }
     }
 
@@ -210,8 +255,12 @@ impl PageCache {
             return !self.is_cold();
         }
         let wanted = bytes.len();
-        let is_present =
-            preadv2(&self.file, &mut [IoSliceMut::new(bytes)], at, ReadWriteFlags::NOWAIT) == Ok(wanted);
+        let is_present = preadv2(
+            &self.file,
+            &mut [IoSliceMut::new(bytes)],
+            at,
+            ReadWriteFlags::NOWAIT,
+        ) == Ok(wanted);
         if !is_present {
             self.missed();
         }
@@ -219,16 +268,21 @@ impl PageCache {
     }
 
     fn missed(&self) {
-        self.checks_left.store(CHECKED_READS_AFTER_MISS, Ordering::Relaxed);
+        self.checks_left
+            .store(CHECKED_READS_AFTER_MISS, Ordering::Relaxed);
     }
 
     fn offset(&self, page: u64) -> u64 {
         // The largest offset has a meaning of its own.
-        page.saturating_mul(self.page_bytes as u64).min(u64::MAX >> 1)
+        page.saturating_mul(self.page_bytes as u64)
+            .min(u64::MAX >> 1)
     }
 }
 
 /// Counts down; false at zero.
 fn take_one(left: &AtomicU32) -> bool {
-    left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
+    left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
+        left.checked_sub(1)
+    })
+    .is_ok()
 }

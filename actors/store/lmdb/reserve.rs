@@ -1,11 +1,11 @@
 //! Space that is held back so that deletions succeed in a full store.
 //!
-//! *On the disk:* a file of zeros next to the environment. It is removed when the disk is full, which frees its space
-//! for deletions, and recreated once there is space again. Until then growing writes must fit into the data file's free
-//! pages.
+//! *On the disk:* a file of zeros next to the environment. It is removed when the disk is full,
+//! which frees its space for deletions, and recreated once there is space again. Until then growing
+//! writes must fit into the data file's free pages.
 //!
-//! *In the map:* growing writes are refused if they would leave fewer free pages than the reserve. LMDB copies pages on
-//! write, so even a deletion needs free pages.
+//! *In the map:* growing writes are refused if they would leave fewer free pages than the reserve.
+//! LMDB copies pages on write, so even a deletion needs free pages.
 
 use rustix::fs::{FallocateFlags, StatVfs, fallocate, statvfs};
 use rustix::io::Errno;
@@ -36,15 +36,22 @@ impl DiskReserve {
     /// The reserve of an environment in `dir`, held or not.
     pub(super) fn find(dir: &Path) -> io::Result<DiskReserve> {
         let disk = statvfs(dir)?;
-        let bytes = STORE_RESERVE_BYTES_MAX.min(disk.f_blocks.saturating_mul(disk.f_frsize) / PARTS);
+        let bytes =
+            STORE_RESERVE_BYTES_MAX.min(disk.f_blocks.saturating_mul(disk.f_frsize) / PARTS);
         let path = dir.join(NAME);
         // A restored copy may be sparse.
-        let holds = |file: fs::Metadata| file.len() == bytes && file.blocks().saturating_mul(512) >= bytes;
+        let holds =
+            |file: fs::Metadata| file.len() == bytes && file.blocks().saturating_mul(512) >= bytes;
         let is_held = fs::metadata(&path).is_ok_and(holds);
-        Ok(DiskReserve { path, bytes, is_held: AtomicBool::new(is_held) })
+        Ok(DiskReserve {
+            path,
+            bytes,
+            is_held: AtomicBool::new(is_held),
+        })
     }
 
-    /// Creates the reserve if it is not held and twice its size is free. Returns whether it is held.
+    /// Creates the reserve if it is not held and twice its size is free. Returns whether it is
+    /// held.
     pub(super) fn take(&self) -> bool {
         if self.is_held.load(Ordering::Relaxed) {
             return true;
@@ -87,8 +94,13 @@ impl DiskReserve {
 
     /// Whether a transaction failed because the disk is full.
     pub(super) fn is_disk_full(&self, error: &heed::Error) -> bool {
-        let heed::Error::Io(cause) = error else { return false };
-        let is_full = || self.disk().is_some_and(|disk| available(&disk) < FULL_BYTES_MAX);
+        let heed::Error::Io(cause) = error else {
+            return false;
+        };
+        let is_full = || {
+            self.disk()
+                .is_some_and(|disk| available(&disk) < FULL_BYTES_MAX)
+        };
         match cause.kind() {
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded => true,
             // LMDB reports a write that was cut short as EIO.

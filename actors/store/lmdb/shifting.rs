@@ -1,9 +1,12 @@
-//! Makes room for new partitions on a full leaf by shifting rows to the next leaves, as a B*-tree does.
+//! Makes room for new partitions on a full leaf by shifting rows to the next leaves, as a B*-tree
+//! does.
 //!
-//! Partitions arrive in the random order of their hashes, and splits alone would leave a third of each leaf empty.
+//! Partitions arrive in the random order of their hashes, and splits alone would leave a third of
+//! each leaf empty.
 //!
-//! LMDB cannot be asked to move a row. But when a removal leaves a page less than a quarter full, LMDB gives it the last
-//! row of the previous page. So removing most rows of a leaf and writing them again shifts rows into it.
+//! LMDB cannot be asked to move a row. But when a removal leaves a page less than a quarter full,
+//! LMDB gives it the last row of the previous page. So removing most rows of a leaf and writing
+//! them again shifts rows into it.
 //!
 //! ```text
 //! pages of eight rows   a b c d e f g h | p q r s
@@ -11,7 +14,8 @@
 //! and written again     a b c d e f g   | h p q r s
 //! ```
 //!
-//! The plan assumes rows of similar size. A wrong plan costs space, and never changes what the transaction stores.
+//! The plan assumes rows of similar size. A wrong plan costs space, and never changes what the
+//! transaction stores.
 
 use super::databases::RowTable;
 use super::page::{Page, ROW_HEADER_BYTES, Root};
@@ -28,20 +32,29 @@ const REFILL_PARTS: usize = 4;
 /// Less room than one part in this many of a page is not worth a shift.
 const ROOM_PARTS: usize = 16;
 
-/// Prepares `table` for `rows`, which are of its keyspace and ascend. `txn` should not have changed the table yet.
+/// Prepares `table` for `rows`, which are of its keyspace and ascend. `txn` should not have changed
+/// the table yet.
 pub(super) fn make_room(
     cache: &PageCache,
     table: &RowTable<'_>,
     txn: &mut RwTxn<'_>,
     rows: &[RowChange<'_>],
 ) -> heed::Result<()> {
-    let Some(keyspace @ (Keyspace::Items | Keyspace::Names)) = rows.first().map(|row| row.keyspace) else {
+    let Some(keyspace @ (Keyspace::Items | Keyspace::Names)) = rows.first().map(|row| row.keyspace)
+    else {
         return Ok(());
     };
-    let partitions: Vec<_> = rows.chunk_by(|a, b| hash_of(a.key) == hash_of(b.key)).collect();
-    let mut plan = Plan { cache, arriving_bytes: BTreeMap::new(), crowded: Vec::new() };
+    let partitions: Vec<_> = rows
+        .chunk_by(|a, b| hash_of(a.key) == hash_of(b.key))
+        .collect();
+    let mut plan = Plan {
+        cache,
+        arriving_bytes: BTreeMap::new(),
+        crowded: Vec::new(),
+    };
     plan.survey(cache.root(keyspace), &partitions);
-    // The file does not show the shifts of this transaction, so each leaf takes part in one at most.
+    // The file does not show the shifts of this transaction, so each leaf takes part in one at
+    // most.
     let mut shifted: &[Root] = &[];
     for neighbours in &plan.crowded {
         if !shifted.contains(&neighbours[0])
@@ -73,21 +86,31 @@ struct Shift {
 impl Plan<'_> {
     /// Finds the crowded leaves under `at`, and has the kernel fetch their neighbours.
     fn survey(&mut self, at: Root, partitions: &[&[RowChange<'_>]]) {
-        let Some(branch) = (at.depth > 1).then(|| self.cache.read(at, OnMiss::Wait)).flatten() else {
+        let Some(branch) = (at.depth > 1)
+            .then(|| self.cache.read(at, OnMiss::Wait))
+            .flatten()
+        else {
             return;
         };
-        for group in partitions.chunk_by(|a, b| branch.node_of(a[0].key) == branch.node_of(b[0].key)) {
+        for group in
+            partitions.chunk_by(|a, b| branch.node_of(a[0].key) == branch.node_of(b[0].key))
+        {
             let node = branch.node_of(group[0][0].key);
             let child = branch.child(at, node);
             if child.depth > 1 {
                 self.survey(child, group);
             } else if let Some(leaf) = self.cache.read(child, OnMiss::Wait) {
-                let bytes = group.iter().map(|rows| new_partition_bytes(&leaf, rows)).sum();
+                let bytes = group
+                    .iter()
+                    .map(|rows| new_partition_bytes(&leaf, rows))
+                    .sum();
                 self.arriving_bytes.insert(child.page, bytes);
                 if bytes > leaf.free_bytes() {
                     let nodes = (node..branch.nodes()).take(1 + SHIFT_LEAVES_MAX);
                     let neighbours: Vec<_> = nodes.map(|node| branch.child(at, node)).collect();
-                    neighbours[1..].iter().for_each(|leaf| self.cache.fetch(leaf.page..leaf.page + 1));
+                    neighbours[1..]
+                        .iter()
+                        .for_each(|leaf| self.cache.fetch(leaf.page..leaf.page + 1));
                     self.crowded.push(neighbours);
                 }
             }
@@ -100,7 +123,9 @@ impl Plan<'_> {
         let crowded = self.cache.read(neighbours[0], OnMiss::Wait)?;
         let row_bytes = (crowded.used_bytes() / crowded.nodes()).max(1);
         let leaf_rows_min = (self.cache.page_bytes() / REFILL_PARTS).div_ceil(row_bytes);
-        let excess = arriving_bytes(neighbours[0]).saturating_sub(crowded.free_bytes()).div_ceil(row_bytes);
+        let excess = arriving_bytes(neighbours[0])
+            .saturating_sub(crowded.free_bytes())
+            .div_ceil(row_bytes);
         if excess > leaf_rows_min {
             return None;
         }
@@ -115,7 +140,11 @@ impl Plan<'_> {
             receivers.push(leaf);
             if room >= excess.max(self.cache.page_bytes() / ROOM_PARTS / row_bytes) {
                 let rows = (excess + room).div_ceil(2).min(leaf_rows_min);
-                return Some(Shift { receivers, rows, leaf_rows_min });
+                return Some(Shift {
+                    receivers,
+                    rows,
+                    leaf_rows_min,
+                });
             }
         }
         None
@@ -128,14 +157,17 @@ impl Shift {
             // Every leaf but the last has already passed on as many rows as it receives.
             let final_rows = leaf.nodes() + if turn == 0 { self.rows } else { 0 };
             let mut removed = Vec::new();
-            for key in (0..final_rows.saturating_sub(self.leaf_rows_min)).map(|node| leaf.key(node)) {
+            for key in (0..final_rows.saturating_sub(self.leaf_rows_min)).map(|node| leaf.key(node))
+            {
                 // A row whose key the disk damaged is not found, and stays where it is.
                 if let Ok(Some(value)) = table.get(txn, key) {
                     removed.push((key, value.to_vec()));
                     table.delete(txn, key)?;
                 }
             }
-            removed.iter().try_for_each(|(key, value)| table.put(txn, key, value))?;
+            removed
+                .iter()
+                .try_for_each(|(key, value)| table.put(txn, key, value))?;
         }
         Ok(())
     }
@@ -146,5 +178,7 @@ fn new_partition_bytes(leaf: &Page, rows: &[RowChange<'_>]) -> usize {
     if hash_of(leaf.key(leaf.node_of(rows[0].key))) == hash_of(rows[0].key) {
         return 0;
     }
-    rows.iter().filter_map(|row| Some(ROW_HEADER_BYTES + row.key.len() + row.value?.len())).sum()
+    rows.iter()
+        .filter_map(|row| Some(ROW_HEADER_BYTES + row.key.len() + row.value?.len()))
+        .sum()
 }

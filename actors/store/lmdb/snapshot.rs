@@ -24,7 +24,8 @@ pub struct LmdbSnapshot<'s> {
 
 struct Probe<'s> {
     has_missed: &'s AtomicBool,
-    /// The leaf of the last lookup, and whether it is in memory. Adjacent keys of a batch need no check of their own.
+    /// The leaf of the last lookup, and whether it is in memory. Adjacent keys of a batch need no
+    /// check of their own.
     last_leaf: Mutex<Option<(Keyspace, Leaf, bool)>>,
 }
 
@@ -35,12 +36,24 @@ impl<'s> LmdbSnapshot<'s> {
         damage: &'s DamagedRows,
         cache: &'s PageCache,
     ) -> LmdbSnapshot<'s> {
-        LmdbSnapshot { txn, tables, damage, cache, probe: None }
+        LmdbSnapshot {
+            txn,
+            tables,
+            damage,
+            cache,
+            probe: None,
+        }
     }
 
     /// See [`Store::probe`](crate::Store::probe).
     pub(super) fn into_probe(self, has_missed: &'s AtomicBool) -> LmdbSnapshot<'s> {
-        LmdbSnapshot { probe: Some(Box::new(Probe { has_missed, last_leaf: Mutex::default() })), ..self }
+        LmdbSnapshot {
+            probe: Some(Box::new(Probe {
+                has_missed,
+                last_leaf: Mutex::default(),
+            })),
+            ..self
+        }
     }
 
     /// How many rows a keyspace has.
@@ -52,11 +65,17 @@ impl<'s> LmdbSnapshot<'s> {
     }
 
     fn on_miss(&self) -> OnMiss {
-        if self.probe.is_some() { OnMiss::Fail } else { OnMiss::Wait }
+        if self.probe.is_some() {
+            OnMiss::Fail
+        } else {
+            OnMiss::Wait
+        }
     }
 
     fn missed(&self, _: Absent) -> StoreError {
-        self.probe.iter().for_each(|probe| probe.has_missed.store(true, Ordering::Relaxed));
+        self.probe
+            .iter()
+            .for_each(|probe| probe.has_missed.store(true, Ordering::Relaxed));
         StoreError::Unreadable(FailureCause::NotInMemory.into())
     }
 }
@@ -64,7 +83,10 @@ impl<'s> LmdbSnapshot<'s> {
 impl Probe<'_> {
     /// Whether the pages from the root to the leaf of `key` are in memory.
     fn holds_path(&self, cache: &PageCache, keyspace: Keyspace, key: &[u8]) -> bool {
-        let mut last = self.last_leaf.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self
+            .last_leaf
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         if let Some((of, leaf, is_present)) = &*last
             && *of == keyspace
             && &leaf.low[..] <= key
@@ -76,8 +98,11 @@ impl Probe<'_> {
         if root.depth == 0 {
             return true;
         }
-        let Some(leaf) = cache.leaf_of(root, key) else { return false };
-        // A reader fetches one leaf after the other, so the further reads of a batch are started here.
+        let Some(leaf) = cache.leaf_of(root, key) else {
+            return false;
+        };
+        // A reader fetches one leaf after the other, so the further reads of a batch are started
+        // here.
         let is_present = if last.is_none() {
             cache.probably_holds(leaf.page)
         } else {
@@ -90,11 +115,18 @@ impl Probe<'_> {
 
 impl RowView for LmdbSnapshot<'_> {
     fn row(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<&[u8]>, StoreError> {
-        if self.probe.as_ref().is_some_and(|probe| !probe.holds_path(self.cache, keyspace, key)) {
+        if self
+            .probe
+            .as_ref()
+            .is_some_and(|probe| !probe.holds_path(self.cache, keyspace, key))
+        {
             return Err(self.missed(Absent));
         }
-        let Some(value) = self.tables.of(keyspace).get(&self.txn, key)? else { return Ok(None) };
-        ReadAhead::value(self.cache, keyspace, (key, value), self.on_miss()).map_err(|it| self.missed(it))?;
+        let Some(value) = self.tables.of(keyspace).get(&self.txn, key)? else {
+            return Ok(None);
+        };
+        ReadAhead::value(self.cache, keyspace, (key, value), self.on_miss())
+            .map_err(|it| self.missed(it))?;
         Ok(Some(value))
     }
 
@@ -119,7 +151,10 @@ impl RowView for LmdbSnapshot<'_> {
             })
         };
         let table = self.tables.of(keyspace);
-        let bounds = (bounds.0.as_ref().map(Vec::as_slice), bounds.1.as_ref().map(Vec::as_slice));
+        let bounds = (
+            bounds.0.as_ref().map(Vec::as_slice),
+            bounds.1.as_ref().map(Vec::as_slice),
+        );
         Ok(if descending {
             Box::new(table.rev_range(&self.txn, &bounds)?.map_while(next))
         } else {
@@ -130,7 +165,10 @@ impl RowView for LmdbSnapshot<'_> {
     fn report_damage(&self, key: &[u8]) {
         let sort_key = items::sort_key(key).and_then(|sort_key| SortKey::new(sort_key).ok());
         if let Some((partition, sort_key)) = items::hash_of(key).zip(sort_key) {
-            self.damage.note(ItemKey { partition, sort_key });
+            self.damage.note(ItemKey {
+                partition,
+                sort_key,
+            });
         }
     }
 }

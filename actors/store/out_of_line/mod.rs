@@ -1,8 +1,9 @@
-//! Out-of-line values: large values have rows of their own, so that adding a sibling does not rewrite them.
+//! Out-of-line values: large values have rows of their own, so that adding a sibling does not
+//! rewrite them.
 //!
-//! A shard encodes an item with all values inline. The commit splits the large ones off: it keeps those that are
-//! already stored, writes a row for each new one, and removes the rows of overwritten ones. A snapshot reassembles the
-//! item and borrows each value from its row.
+//! A shard encodes an item with all values inline. The commit splits the large ones off: it keeps
+//! those that are already stored, writes a row for each new one, and removes the rows of
+//! overwritten ones. A snapshot reassembles the item and borrows each value from its row.
 
 use super::StoreError;
 use super::keys::items::{self, OutOfLineValue};
@@ -18,7 +19,9 @@ pub(crate) fn has_out_of_line_values(item: &Item<'_>) -> bool {
 }
 
 fn is_out_of_line(value: &Value<'_>) -> bool {
-    value.bytes().is_some_and(|bytes| bytes.len() > VALUE_WITH_ITEM_BYTES_MAX)
+    value
+        .bytes()
+        .is_some_and(|bytes| bytes.len() > VALUE_WITH_ITEM_BYTES_MAX)
 }
 
 /// An item's row without its large values, and the changes to their rows.
@@ -29,8 +32,9 @@ pub(crate) struct SplitRow<'w> {
     pub(crate) values: Vec<(Vec<u8>, Option<&'w [u8]>)>,
 }
 
-/// Splits the large values off `row`, the new row for `key` (`None` if the item is removed). `view` is the state before
-/// the commit. `replaces_out_of_line` is set if the stored row may have out-of-line values.
+/// Splits the large values off `row`, the new row for `key` (`None` if the item is removed). `view`
+/// is the state before the commit. `replaces_out_of_line` is set if the stored row may have
+/// out-of-line values.
 ///
 /// # Errors
 /// [`StoreError::Unreadable`].
@@ -40,8 +44,15 @@ pub(crate) fn split<'w>(
     row: Option<&'w [u8]>,
     replaces_out_of_line: bool,
 ) -> Result<SplitRow<'w>, StoreError> {
-    let stored = if replaces_out_of_line { stored_out_of_line(view, key)? } else { Vec::new() };
-    let mut split = SplitRow { row: None, values: Vec::new() };
+    let stored = if replaces_out_of_line {
+        stored_out_of_line(view, key)?
+    } else {
+        Vec::new()
+    };
+    let mut split = SplitRow {
+        row: None,
+        values: Vec::new(),
+    };
     let mut kept = Vec::new();
     // A shorter row cannot contain a large value.
     let long = row.filter(|row| row.len() > VALUE_WITH_ITEM_BYTES_MAX);
@@ -51,7 +62,9 @@ pub(crate) fn split<'w>(
             if !is_out_of_line(value) {
                 continue;
             }
-            let Some(Cow::Borrowed(inline)) = value.bytes_mut() else { continue };
+            let Some(Cow::Borrowed(inline)) = value.bytes_mut() else {
+                continue;
+            };
             let bytes = std::mem::take(inline);
             let checksum = match stored.iter().find(|(other, _)| *other == dot) {
                 Some((_, checksum)) => *checksum,
@@ -67,18 +80,28 @@ pub(crate) fn split<'w>(
             split.row = Some(items::encode_out_of_line(key, changed, &references, &item));
         }
     }
-    let gone = stored.iter().map(|(dot, _)| *dot).filter(|dot| !kept.contains(dot));
-    split.values.extend(gone.map(|dot| (values::key(key, dot), None)));
+    let gone = stored
+        .iter()
+        .map(|(dot, _)| *dot)
+        .filter(|dot| !kept.contains(dot));
+    split
+        .values
+        .extend(gone.map(|dot| (values::key(key, dot), None)));
     Ok(split)
 }
 
-/// The dots and checksums of the stored item's out-of-line values. A damaged row yields none: its value rows are
-/// leaked, which only costs space.
+/// The dots and checksums of the stored item's out-of-line values. A damaged row yields none: its
+/// value rows are leaked, which only costs space.
 fn stored_out_of_line(view: &impl RowView, key: &[u8]) -> Result<Vec<(Dot, u32)>, StoreError> {
-    let Some(row) = view.row(Keyspace::Items, key)? else { return Ok(Vec::new()) };
-    let Ok((stored, references)) = items::decode(key, row) else { return Ok(Vec::new()) };
+    let Some(row) = view.row(Keyspace::Items, key)? else {
+        return Ok(Vec::new());
+    };
+    let Ok((stored, references)) = items::decode(key, row) else {
+        return Ok(Vec::new());
+    };
     let dots: Vec<Dot> = stored.item.siblings().map(|(dot, _)| dot).collect();
-    let with_dot = |value: OutOfLineValue| Some((*dots.get(value.sibling as usize)?, value.checksum));
+    let with_dot =
+        |value: OutOfLineValue| Some((*dots.get(value.sibling as usize)?, value.checksum));
     Ok(references.into_iter().filter_map(with_dot).collect())
 }
 
@@ -101,10 +124,17 @@ pub(crate) fn load_values<'v>(
         };
         let row = view.row(Keyspace::Values, &values::key(key, dot))?;
         let intact = row.filter(|bytes| crc32c::crc32c(bytes) == *checksum);
-        let (place, bytes) = value.bytes_mut().zip(intact).ok_or_else(|| items::corrupt(key))?;
+        let (place, bytes) = value
+            .bytes_mut()
+            .zip(intact)
+            .ok_or_else(|| items::corrupt(key))?;
         *place = Cow::Borrowed(bytes);
     }
-    if references.next().is_some() { Err(items::corrupt(key)) } else { Ok(()) }
+    if references.next().is_some() {
+        Err(items::corrupt(key))
+    } else {
+        Ok(())
+    }
 }
 
 #[cfg(test)]

@@ -25,21 +25,41 @@ fn put(old: &Item<'_>, new: &Item<'_>) -> Write {
 /// The item with one more value, which covers what is there or not.
 fn with(old: &Item<'static>, time: u64, bytes: usize, covers: bool) -> Item<'static> {
     let mut new = old.clone();
-    let context = if covers { old.token_context() } else { Context::empty() };
+    let context = if covers {
+        old.token_context()
+    } else {
+        Context::empty()
+    };
     let value = Value::Bytes(vec![time as u8; bytes].into());
-    new.write(Dot { writer: WriterId(time % 3), time }, &context, value);
+    new.write(
+        Dot {
+            writer: WriterId(time % 3),
+            time,
+        },
+        &context,
+        value,
+    );
     new
 }
 
 fn stored(store: &MemoryStore) -> Option<Item<'static>> {
     let snapshot = store.snapshot().unwrap();
-    let key = ItemKey { partition: partition().hash, sort_key: sort_key() };
+    let key = ItemKey {
+        partition: partition().hash,
+        sort_key: sort_key(),
+    };
     snapshot.item(&key).unwrap().map(Item::into_owned)
 }
 
 fn value_rows(store: &MemoryStore) -> Vec<Vec<u8>> {
     let view = store.snapshot().unwrap();
-    let rows = view.range(Keyspace::Values, (Bound::Unbounded, Bound::Unbounded), false).unwrap();
+    let rows = view
+        .range(
+            Keyspace::Values,
+            (Bound::Unbounded, Bound::Unbounded),
+            false,
+        )
+        .unwrap();
     rows.map(|row| row.unwrap().0.to_vec()).collect()
 }
 
@@ -76,28 +96,48 @@ proptest! {
 #[test]
 fn adding_a_small_sibling_rewrites_no_large_value() {
     let store = memory_store();
-    let full = (1..=16).fold(Item::empty(), |item, time| with(&item, time, 100_000, false));
-    store.commit(&mut [put(&Item::empty(), &full)].iter()).unwrap();
+    let full = (1..=16).fold(Item::empty(), |item, time| {
+        with(&item, time, 100_000, false)
+    });
+    store
+        .commit(&mut [put(&Item::empty(), &full)].iter())
+        .unwrap();
     let write = put(&full, &with(&full, 17, 1, false));
     let group = Group::of(&mut std::iter::once(&write)).unwrap();
     let rows = WriteSet::of(&group, &store.snapshot().unwrap(), store.digests()).unwrap();
-    let bytes: usize = rows.iter().map(|row| row.key.len() + row.value.map_or(0, <[u8]>::len)).sum();
+    let bytes: usize = rows
+        .iter()
+        .map(|row| row.key.len() + row.value.map_or(0, <[u8]>::len))
+        .sum();
     assert!(bytes < 1000, "{bytes} bytes are written");
 }
 
 #[test]
 fn an_item_whose_long_value_was_damaged_or_lost_is_corrupt() {
     let store = memory_store();
-    store.commit(&mut [put(&Item::empty(), &with(&Item::empty(), 1, 5000, false))].iter()).unwrap();
+    store
+        .commit(&mut [put(&Item::empty(), &with(&Item::empty(), 1, 5000, false))].iter())
+        .unwrap();
     store.checkpoint().unwrap();
     let key = value_rows(&store).remove(0);
     let mut damaged = vec![1; 5000];
     damaged[4999] ^= 1;
     for value in [Some(damaged.as_slice()), None] {
-        let change = RowChange { keyspace: Keyspace::Values, key: &key, value };
+        let change = RowChange {
+            keyspace: Keyspace::Values,
+            key: &key,
+            value,
+        };
         store.tree().apply(&mut std::iter::once(change)).unwrap();
-        let key = ItemKey { partition: partition().hash, sort_key: sort_key() };
-        let read = store.snapshot().unwrap().item(&key).map(|item| item.is_some());
+        let key = ItemKey {
+            partition: partition().hash,
+            sort_key: sort_key(),
+        };
+        let read = store
+            .snapshot()
+            .unwrap()
+            .item(&key)
+            .map(|item| item.is_some());
         assert!(matches!(read, Err(StoreError::Corrupt { .. })), "{read:?}");
     }
 }

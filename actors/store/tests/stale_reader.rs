@@ -1,6 +1,7 @@
 //! Another process, such as `mdb_copy`, is killed while it reads the environment.
 //!
-//! This is a separate program because the child process would inherit the open files of other tests.
+//! This is a separate program because the child process would inherit the open files of other
+//! tests.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -19,7 +20,8 @@ const READING: &str = "reading";
 const MAP_BYTES: usize = 4 << 20;
 static VALUE: [u8; 50_000] = [1; 50_000];
 
-/// Holds a snapshot until this process is killed. Other programs ignore `in-use`, so this one removes it.
+/// Holds a snapshot until this process is killed. Other programs ignore `in-use`, so this one
+/// removes it.
 fn read_until_killed(dir: &Path) {
     std::fs::remove_file(dir.join("in-use")).unwrap();
     let tree = LmdbTree::open(dir, &options()).unwrap();
@@ -29,7 +31,10 @@ fn read_until_killed(dir: &Path) {
 }
 
 fn options() -> LmdbOptions {
-    LmdbOptions { map_size: MAP_BYTES, fresh_epoch: Epoch(1) }
+    LmdbOptions {
+        map_size: MAP_BYTES,
+        fresh_epoch: Epoch(1),
+    }
 }
 
 /// Replaces an item with one of the same size, and writes it to the tree.
@@ -37,12 +42,21 @@ fn replace(store: &NodeStore, before: &mut Item<'static>) -> Result<(), CommitEr
     let mut after = before.clone();
     let time = before.newest_time_of(WriterId(1)) + 1;
     after.write(
-        Dot { writer: WriterId(1), time },
+        Dot {
+            writer: WriterId(1),
+            time,
+        },
         &before.token_context(),
         Value::Bytes(VALUE.to_vec().into()),
     );
     let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap());
-    let write = Write::put_item(partition, SortKey::new("k").unwrap(), Position(time), before, &after);
+    let write = Write::put_item(
+        partition,
+        SortKey::new("k").unwrap(),
+        Position(time),
+        before,
+        &after,
+    );
     store.commit(&mut std::iter::once(&write))?;
     *before = after;
     store.checkpoint()
@@ -54,20 +68,36 @@ fn a_reader_that_was_killed_does_not_fill_the_map() {
         return read_until_killed(Path::new(&dir));
     }
     let dir = tempfile::tempdir().unwrap();
-    let journal = JournalOptions { bytes_max: 256 << 10, durability: Durability::Commit };
+    let journal = JournalOptions {
+        bytes_max: 256 << 10,
+        durability: Durability::Commit,
+    };
     let store = NodeStore::open(dir.path(), &options(), journal).unwrap();
     let mut item = Item::empty();
     replace(&store, &mut item).unwrap();
 
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(["--exact", "a_reader_that_was_killed_does_not_fill_the_map", "--nocapture"]);
-    command.env(DIR, dir.path()).stdin(Stdio::piped()).stdout(Stdio::piped());
+    command.args([
+        "--exact",
+        "a_reader_that_was_killed_does_not_fill_the_map",
+        "--nocapture",
+    ]);
+    command
+        .env(DIR, dir.path())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped());
     let mut reader = command.spawn().unwrap();
-    let mut lines = BufReader::new(reader.stdout.take().unwrap()).lines().map_while(Result::ok);
+    let mut lines = BufReader::new(reader.stdout.take().unwrap())
+        .lines()
+        .map_while(Result::ok);
     assert!(lines.any(|line| line.contains(READING)));
     let rounds_max = 3 * MAP_BYTES / VALUE.len();
     let full = (0..rounds_max).find_map(|_| replace(&store, &mut item).err());
-    assert_eq!(full, Some(CommitError::MapFull), "a reader that lives keeps its snapshot");
+    assert_eq!(
+        full,
+        Some(CommitError::MapFull),
+        "a reader that lives keeps its snapshot"
+    );
 
     reader.kill().unwrap();
     reader.wait().unwrap();

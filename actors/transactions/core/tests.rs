@@ -8,12 +8,17 @@ use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey, WriterId};
 use troupe_base::limits::LINEAGE_LEADERS_MAX;
 use troupe_base::mutation::turn_on;
 use troupe_causality::{Dot, Item, Value};
-use troupe_quorum::message::transaction::{ItemAction, ItemOperation, Transaction, TransactionBody};
+use troupe_quorum::message::transaction::{
+    ItemAction, ItemOperation, Transaction, TransactionBody,
+};
 use troupe_shard::Condition;
 use troupe_test_kit::layouts::{held_by, versions};
 
 const ACCEPTED: RegisterReply = RegisterReply::Accepted { is_complete: true };
-const RIVAL: RegisterBallot = RegisterBallot { round: 50, leader: 9 };
+const RIVAL: RegisterBallot = RegisterBallot {
+    round: 50,
+    leader: 9,
+};
 const OUTBID: RegisterReply = RegisterReply::Rejected(RIVAL);
 const UNKNOWN: WriteError = WriteError::Unknown(UnknownCause::Replicas);
 
@@ -45,10 +50,19 @@ fn plan(nodes: u8) -> DecisionPlan {
 fn group(condition: Option<Condition>, value: Value<'static>) -> Vec<QueuedTransaction> {
     let sort_key = SortKey::new("key").unwrap();
     let action = Some(ItemAction::Set(value));
-    let body =
-        TransactionBody::Operations(vec![ItemOperation { sort_key, condition, wants_values: false, action }]);
-    let transaction =
-        Transaction { partition: partition(), once: None, body, answer_bytes_max: 0, quota: None };
+    let body = TransactionBody::Operations(vec![ItemOperation {
+        sort_key,
+        condition,
+        wants_values: false,
+        action,
+    }]);
+    let transaction = Transaction {
+        partition: partition(),
+        once: None,
+        body,
+        answer_bytes_max: 0,
+        quota: None,
+    };
     vec![QueuedTransaction {
         transaction: transaction.into(),
         candidates: None,
@@ -63,27 +77,60 @@ fn create() -> Vec<QueuedTransaction> {
 
 fn existing() -> Item<'static> {
     let mut item = Item::empty();
-    item.write(Dot { writer: WriterId(7), time: 1 }, &Context::empty(), Value::Bytes(b"old"[..].into()));
+    item.write(
+        Dot {
+            writer: WriterId(7),
+            time: 1,
+        },
+        &Context::empty(),
+        Value::Bytes(b"old"[..].into()),
+    );
     item
 }
 
 /// A register whose proposal of no items is open.
 fn open(accepted: ProposalId, origin: RegisterBallot) -> Register {
-    let open = Some(Proposal { origin, previous: 0, states: Arc::default() });
-    let lineage = Lineage::default().followed_by(ProposalId { ballot: origin, ..accepted });
-    Register { promised: accepted.ballot, accepted, open, lineage }
+    let open = Some(Proposal {
+        origin,
+        previous: 0,
+        states: Arc::default(),
+    });
+    let lineage = Lineage::default().followed_by(ProposalId {
+        ballot: origin,
+        ..accepted
+    });
+    Register {
+        promised: accepted.ballot,
+        accepted,
+        open,
+        lineage,
+    }
 }
 
 /// A register in which the rival has finished a proposal after those of `lineage`.
 fn finished_after(lineage: Lineage) -> Register {
-    let accepted = ProposalId { ballot: RIVAL, time: 1 << 40 };
-    Register { promised: RIVAL, accepted, open: None, lineage: lineage.followed_by(accepted) }
+    let accepted = ProposalId {
+        ballot: RIVAL,
+        time: 1 << 40,
+    };
+    Register {
+        promised: RIVAL,
+        accepted,
+        open: None,
+        lineage: lineage.followed_by(accepted),
+    }
 }
 
 /// A lineage of so many other leaders that it says nothing about earlier proposals.
 fn displaced() -> Lineage {
-    let id = |leader| ProposalId { ballot: RegisterBallot { round: 40, leader }, time: 1 << 30 };
-    (100..).take(LINEAGE_LEADERS_MAX).map(id).fold(Lineage::default(), Lineage::followed_by)
+    let id = |leader| ProposalId {
+        ballot: RegisterBallot { round: 40, leader },
+        time: 1 << 30,
+    };
+    (100..)
+        .take(LINEAGE_LEADERS_MAX)
+        .map(id)
+        .fold(Lineage::default(), Lineage::followed_by)
 }
 
 struct Leader {
@@ -101,7 +148,14 @@ struct Leader {
 impl Leader {
     fn of((decision, effects): (Decision, Vec<Effect>)) -> Leader {
         let (asked, storing, began) = Default::default();
-        let mut leader = Leader { decision, asked, storing, began, item: Item::empty(), newer: None };
+        let mut leader = Leader {
+            decision,
+            asked,
+            storing,
+            began,
+            item: Item::empty(),
+            newer: None,
+        };
         leader.began = leader.describe(effects);
         leader
     }
@@ -121,19 +175,33 @@ impl Leader {
     fn offering() -> Leader {
         let mut earlier = Leader::proposing();
         earlier.finished();
-        let plan = DecisionPlan { may_offer: true, ..plan(3) };
+        let plan = DecisionPlan {
+            may_offer: true,
+            ..plan(3)
+        };
         let mut leader = Leader::of(Decision::start(earlier.decision.term(), plan, create()));
         assert_eq!(leader.promise(1), "offer 2");
         leader
     }
 
     fn next(&self, requests: Vec<QueuedTransaction>) -> Leader {
-        Leader::of(Decision::start(self.decision.term(), DecisionPlan { leader: 2, ..plan(3) }, requests))
+        Leader::of(Decision::start(
+            self.decision.term(),
+            DecisionPlan {
+                leader: 2,
+                ..plan(3)
+            },
+            requests,
+        ))
     }
 
     fn describe(&mut self, effects: Vec<Effect>) -> String {
         let describe = |effect| match effect {
-            Effect::Ask { phase, node, request } => {
+            Effect::Ask {
+                phase,
+                node,
+                request,
+            } => {
                 let name = match request {
                     RegisterRequest::Accept { .. } => "accept",
                     RegisterRequest::Prepare { offer: Some(_), .. } => "offer",
@@ -156,17 +224,29 @@ impl Leader {
                 _ => panic!("{outcomes:?}"),
             },
         };
-        effects.into_iter().map(describe).collect::<Vec<_>>().join(", ")
+        effects
+            .into_iter()
+            .map(describe)
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 
     fn step(&mut self, event: Event) -> String {
-        let now = LeaderTime { wall: WallMs(1000), cluster: ClusterTime::default(), jobs: WallMs(1000) };
+        let now = LeaderTime {
+            wall: WallMs(1000),
+            cluster: ClusterTime::default(),
+            jobs: WallMs(1000),
+        };
         let effects = self.decision.step(now, event);
         self.describe(effects)
     }
 
     fn replied(&self, from: u8, reply: Result<RegisterReply, WriteError>) -> Event {
-        Event::Replied { phase: self.asked[&from].0, node: node(from), reply }
+        Event::Replied {
+            phase: self.asked[&from].0,
+            node: node(from),
+            reply,
+        }
     }
 
     fn reply(&mut self, from: u8, reply: RegisterReply) -> String {
@@ -181,7 +261,8 @@ impl Leader {
         let RegisterRequest::Prepare { items, .. } = &self.asked[&from].1 else {
             panic!("no promise is due")
         };
-        let state = |hash| (hash != Some(self.item.state_hash())).then(|| self.item.encode().into());
+        let state =
+            |hash| (hash != Some(self.item.state_hash())).then(|| self.item.encode().into());
         let items = items.iter().map(|query| state(query.hash)).collect();
         let newer = self.newer.clone();
         let (outcomes, clock) = Default::default();
@@ -226,8 +307,20 @@ impl Leader {
 
     /// The register that the replicas are asked to accept.
     fn proposal(&self) -> Register {
-        let RegisterRequest::Accept { id, proposal, lineage } = self.asked[&1].1.clone() else { panic!() };
-        Register { promised: id.ballot, accepted: id, open: Some(proposal), lineage }
+        let RegisterRequest::Accept {
+            id,
+            proposal,
+            lineage,
+        } = self.asked[&1].1.clone()
+        else {
+            panic!()
+        };
+        Register {
+            promised: id.ballot,
+            accepted: id,
+            open: Some(proposal),
+            lineage,
+        }
     }
 
     /// Node 2 rejects the proposal, and the leader starts again after a pause.
@@ -241,8 +334,12 @@ impl Leader {
         let mut pauses = Vec::new();
         loop {
             let mut effects = (0..CONDITIONAL_BALLOTS_MAX).map(|_| self.reply(1, OUTBID));
-            let effect = effects.find(|effect| effect != "prepare 1").expect("it pauses or gives up");
-            let Some(ms) = effect.strip_prefix("pause ") else { return (pauses, effect) };
+            let effect = effects
+                .find(|effect| effect != "prepare 1")
+                .expect("it pauses or gives up");
+            let Some(ms) = effect.strip_prefix("pause ") else {
+                return (pauses, effect);
+            };
             pauses.push(ms.parse().unwrap());
             assert_eq!(self.step(Event::Resumed(vec![node(2)])), "prepare 1");
         }
@@ -254,36 +351,75 @@ fn a_write_is_answered_once_a_majority_has_accepted_and_stored_it() {
     let mut leader = Leader::new(plan(3));
     assert_eq!(
         (leader.began.as_str(), leader.ballot()),
-        ("prepare 1", RegisterBallot { round: 1, leader: 1 })
+        (
+            "prepare 1",
+            RegisterBallot {
+                round: 1,
+                leader: 1
+            }
+        )
     );
     let stale = leader.replied(1, Ok(OUTBID));
     let first_phase = leader.asked[&1].0;
-    assert_eq!([leader.promise(1), leader.promise(2)], ["prepare 2", "accept 1, accept 2"]);
+    assert_eq!(
+        [leader.promise(1), leader.promise(2)],
+        ["prepare 2", "accept 1, accept 2"]
+    );
     assert!(matches!(leader.decision.proposed(), Some([Ok(_)])));
     assert_eq!(leader.step(stale), "");
-    assert_eq!([leader.reply(2, ACCEPTED), leader.reply(1, ACCEPTED)], ["", "store 1"]);
+    assert_eq!(
+        [leader.reply(2, ACCEPTED), leader.reply(1, ACCEPTED)],
+        ["", "store 1"]
+    );
     let stale = Event::Stored(first_phase, Ok(()));
-    for ignored in [stale, Event::Late, Event::PeerLostData, Event::Resumed(Vec::new())] {
+    for ignored in [
+        stale,
+        Event::Late,
+        Event::PeerLostData,
+        Event::Resumed(Vec::new()),
+    ] {
         assert_eq!(leader.step(ignored), "");
     }
-    assert_eq!([leader.stored(), leader.step(Event::Stalled)], ["applied", ""]);
+    assert_eq!(
+        [leader.stored(), leader.step(Event::Stalled)],
+        ["applied", ""]
+    );
 
     let mut next = leader.next(create());
     assert_eq!(next.promised(), "accept 1, accept 2");
     assert_eq!(next.ballot(), leader.ballot(), "the term goes on");
-    assert_eq!(next.proposal().finished_time(), leader.proposal().accepted.time);
+    assert_eq!(
+        next.proposal().finished_time(),
+        leader.proposal().accepted.time
+    );
     next.step(Event::PeerLostData);
-    assert_eq!(next.ballot(), RegisterBallot { round: 2, leader: 1 }, "the votes so far are void");
+    assert_eq!(
+        next.ballot(),
+        RegisterBallot {
+            round: 2,
+            leader: 1
+        },
+        "the votes so far are void"
+    );
 }
 
 #[test]
 fn an_offer_is_accepted_by_another_replica_first_and_by_the_leader_last() {
     let mut leader = Leader::offering();
     assert_eq!(leader.step(Event::Superseded), "");
-    assert_eq!([leader.reply(2, ACCEPTED), leader.reply(1, ACCEPTED)], ["accept 1", "store 1"]);
-    assert_eq!([leader.stored(), leader.next(create()).began], ["applied", "prepare 1"]);
+    assert_eq!(
+        [leader.reply(2, ACCEPTED), leader.reply(1, ACCEPTED)],
+        ["accept 1", "store 1"]
+    );
+    assert_eq!(
+        [leader.stored(), leader.next(create()).began],
+        ["applied", "prepare 1"]
+    );
     let mut leader = Leader::offering();
-    assert_eq!([leader.reply(2, ACCEPTED), leader.reply(1, OUTBID)], ["accept 1", "pause 8"]);
+    assert_eq!(
+        [leader.reply(2, ACCEPTED), leader.reply(1, OUTBID)],
+        ["accept 1", "pause 8"]
+    );
     assert!(leader.decision.proposed().is_some(), "node 2 has it");
 }
 
@@ -292,23 +428,41 @@ fn a_declined_offer_costs_no_more_than_the_prepare_that_it_is() {
     let mut leader = Leader::offering();
     let ballot = leader.ballot();
     leader.item = existing();
-    assert_eq!([leader.promise(2), leader.stored()], ["store 1", "ConditionFailed"]);
+    assert_eq!(
+        [leader.promise(2), leader.stored()],
+        ["store 1", "ConditionFailed"]
+    );
     assert_eq!(leader.next(create()).ballot(), ballot);
-    assert_eq!(Leader::offering().fail(2, WriteError::NoCoordinator), "prepare 3");
-    assert_eq!(Leader::offering().fail(2, WriteError::InsufficientStorage(None)), "prepare 2");
+    assert_eq!(
+        Leader::offering().fail(2, WriteError::NoCoordinator),
+        "prepare 3"
+    );
+    assert_eq!(
+        Leader::offering().fail(2, WriteError::InsufficientStorage(None)),
+        "prepare 2"
+    );
 }
 
 #[test]
 fn an_offer_that_may_have_been_accepted_is_outranked_before_the_group_is_evaluated_again() {
     let mut leader = Leader::offering();
-    assert_eq!([leader.fail(2, UNKNOWN), leader.reply(3, ACCEPTED)], ["offer 3", "accept 1"]);
+    assert_eq!(
+        [leader.fail(2, UNKNOWN), leader.reply(3, ACCEPTED)],
+        ["offer 3", "accept 1"]
+    );
     let mut leader = Leader::offering();
     let ballot = leader.ballot();
     assert_eq!(leader.step(Event::Late), "offer 3");
     leader.item = existing();
-    assert_eq!([leader.promise(3), leader.promised()], ["prepare 1", "accept 1, accept 2"]);
+    assert_eq!(
+        [leader.promise(3), leader.promised()],
+        ["prepare 1", "accept 1, accept 2"]
+    );
     assert!(leader.ballot() > ballot && leader.proposal().bytes() == 0);
-    assert_eq!([leader.finished(), leader.promised()], ["prepare 1", "ConditionFailed"]);
+    assert_eq!(
+        [leader.finished(), leader.promised()],
+        ["prepare 1", "ConditionFailed"]
+    );
 }
 
 #[test]
@@ -320,10 +474,23 @@ fn no_offer_is_made_without_a_kept_ballot_or_if_it_needs_more_than_one_other_rep
         (LeaderTerm::default(), plan(3), "prepare 2"),
         (earlier.decision.term(), plan(2), "offer 2"),
         (earlier.decision.term(), plan(5), "prepare 2, prepare 3"),
-        (earlier.decision.term(), DecisionPlan { layout: changing, ..plan(5) }, "prepare 2, prepare 4"),
+        (
+            earlier.decision.term(),
+            DecisionPlan {
+                layout: changing,
+                ..plan(5)
+            },
+            "prepare 2, prepare 4",
+        ),
     ] {
-        let mut leader =
-            Leader::of(Decision::start(term, DecisionPlan { may_offer: true, ..plan }, create()));
+        let mut leader = Leader::of(Decision::start(
+            term,
+            DecisionPlan {
+                may_offer: true,
+                ..plan
+            },
+            create(),
+        ));
         assert_eq!(leader.promise(1), asked);
     }
 }
@@ -331,7 +498,10 @@ fn no_offer_is_made_without_a_kept_ballot_or_if_it_needs_more_than_one_other_rep
 #[test]
 fn a_sole_replica_finishes_a_proposal_at_once_and_no_peer_can() {
     let mut leader = Leader::new(plan(1));
-    assert_eq!([leader.promise(1), leader.reply(1, RegisterReply::Finished)], ["accept 1", "applied"]);
+    assert_eq!(
+        [leader.promise(1), leader.reply(1, RegisterReply::Finished)],
+        ["accept 1", "applied"]
+    );
     assert_eq!(Leader::proposing().reply(2, RegisterReply::Finished), "");
 }
 
@@ -346,7 +516,11 @@ fn a_replica_that_is_late_failed_or_incomplete_is_replaced_by_the_next() {
         let mut leader = Leader::new(plan(3));
         leader.promise(1);
         assert_eq!(leader.step(reason(&leader)), "prepare 3");
-        assert_eq!(leader.promise(3), format!("accept 1, accept {next}"), "one that has answered");
+        assert_eq!(
+            leader.promise(3),
+            format!("accept 1, accept {next}"),
+            "one that has answered"
+        );
     }
 }
 
@@ -354,12 +528,21 @@ fn a_replica_that_is_late_failed_or_incomplete_is_replaced_by_the_next() {
 fn without_a_majority_a_leader_refuses_what_it_has_not_proposed_and_asks_again_otherwise() {
     let mut leader = Leader::new(plan(3));
     leader.promise(1);
-    assert_eq!([2, 3].map(|peer| leader.fail(peer, UNKNOWN)), ["prepare 3", "NoCoordinator"]);
+    assert_eq!(
+        [2, 3].map(|peer| leader.fail(peer, UNKNOWN)),
+        ["prepare 3", "NoCoordinator"]
+    );
     let mut leader = Leader::proposing();
     leader.reply(1, ACCEPTED);
     leader.newer = Some(leader.proposal());
-    assert_eq!([2, 3].map(|peer| leader.fail(peer, UNKNOWN)), ["accept 3", "prepare 1"]);
-    assert_eq!([leader.promised(), leader.finished()], ["accept 1, accept 2", "applied"]);
+    assert_eq!(
+        [2, 3].map(|peer| leader.fail(peer, UNKNOWN)),
+        ["accept 3", "prepare 1"]
+    );
+    assert_eq!(
+        [leader.promised(), leader.finished()],
+        ["accept 1, accept 2", "applied"]
+    );
 }
 
 #[test]
@@ -368,55 +551,113 @@ fn each_live_version_needs_its_majority_and_replicas_that_are_still_filled_count
     let mut leader = Leader::new(DecisionPlan { layout, ..plan(5) });
     assert_eq!(leader.promise(1), "prepare 2, prepare 4");
     assert_eq!(leader.promise(2), "");
-    assert_eq!(leader.reply(4, leader.promise_of(4, false)), "accept 1, accept 2, accept 4");
+    assert_eq!(
+        leader.reply(4, leader.promise_of(4, false)),
+        "accept 1, accept 2, accept 4"
+    );
 }
 
 #[test]
 fn a_refusal_is_answered_at_once_unless_it_rests_on_a_value_that_a_majority_may_lack() {
     let mut earlier = Leader::proposing();
     earlier.finished();
-    let mut leader = Leader { item: existing(), ..earlier.next(create()) };
+    let mut leader = Leader {
+        item: existing(),
+        ..earlier.next(create())
+    };
     assert_eq!(leader.promised(), "ConditionFailed");
 
     let mut leader = Leader::of(Decision::start(earlier.decision.term(), plan(5), create()));
-    assert_eq!([leader.promise(1), leader.promise(2)], ["prepare 2, prepare 3", ""]);
+    assert_eq!(
+        [leader.promise(1), leader.promise(2)],
+        ["prepare 2, prepare 3", ""]
+    );
     leader.item = existing();
-    assert_eq!(leader.promise(3), "prepare 2", "an equal hash does not show what its clock covers");
-    assert_eq!([leader.promise(2), leader.stored()], ["store 1", "ConditionFailed"]);
+    assert_eq!(
+        leader.promise(3),
+        "prepare 2",
+        "an equal hash does not show what its clock covers"
+    );
+    assert_eq!(
+        [leader.promise(2), leader.stored()],
+        ["store 1", "ConditionFailed"]
+    );
 }
 
 #[test]
 fn a_new_leader_proposes_before_its_first_answer_unless_it_is_the_only_replica() {
-    let mut leader = Leader { item: existing(), ..Leader::new(plan(3)) };
-    assert_eq!([leader.promised(), leader.finished()], ["accept 1, accept 2", "ConditionFailed"]);
-    assert_eq!(Leader { item: existing(), ..leader.next(create()) }.promised(), "ConditionFailed");
-    assert_eq!(Leader { item: existing(), ..Leader::new(plan(1)) }.promise(1), "ConditionFailed");
+    let mut leader = Leader {
+        item: existing(),
+        ..Leader::new(plan(3))
+    };
+    assert_eq!(
+        [leader.promised(), leader.finished()],
+        ["accept 1, accept 2", "ConditionFailed"]
+    );
+    assert_eq!(
+        Leader {
+            item: existing(),
+            ..leader.next(create())
+        }
+        .promised(),
+        "ConditionFailed"
+    );
+    assert_eq!(
+        Leader {
+            item: existing(),
+            ..Leader::new(plan(1))
+        }
+        .promise(1),
+        "ConditionFailed"
+    );
 }
 
 #[test]
 fn an_outbid_leader_pauses_ever_longer_and_tries_harder_once_it_has_proposed() {
     let mut leader = Leader::new(plan(3));
-    assert_eq!(leader.outbid_for_ever(), (CONDITIONAL_PAUSES_MS.to_vec(), "Contended".to_owned()));
+    assert_eq!(
+        leader.outbid_for_ever(),
+        (CONDITIONAL_PAUSES_MS.to_vec(), "Contended".to_owned())
+    );
     assert!(leader.ballot() > RIVAL);
     let mut longer = CONDITIONAL_PAUSES_MS.to_vec();
     longer.resize(CONDITIONAL_PAUSES_IN_DOUBT_MAX, longer[longer.len() - 1]);
-    assert_eq!(Leader::proposing().outbid_for_ever(), (longer, format!("{UNKNOWN:?}")));
-    let mut settler =
-        Leader::of(Decision::settle(LeaderTerm::default(), plan(3), Leader::proposing().proposal()));
-    assert_eq!(settler.outbid_for_ever(), (CONDITIONAL_PAUSES_MS.to_vec(), "done".to_owned()));
+    assert_eq!(
+        Leader::proposing().outbid_for_ever(),
+        (longer, format!("{UNKNOWN:?}"))
+    );
+    let mut settler = Leader::of(Decision::settle(
+        LeaderTerm::default(),
+        plan(3),
+        Leader::proposing().proposal(),
+    ));
+    assert_eq!(
+        settler.outbid_for_ever(),
+        (CONDITIONAL_PAUSES_MS.to_vec(), "done".to_owned())
+    );
 }
 
 #[test]
 fn a_leader_pauses_for_a_rival_at_work_but_not_for_ballots_that_it_has_missed() {
     let mut leader = Leader::new(plan(3));
-    assert_eq!([leader.reply(1, OUTBID), leader.promise(1)], ["prepare 1", "prepare 2"]);
-    assert_eq!([leader.reply(2, OUTBID), leader.promise(1)], ["prepare 1", "prepare 2"]);
+    assert_eq!(
+        [leader.reply(1, OUTBID), leader.promise(1)],
+        ["prepare 1", "prepare 2"]
+    );
+    assert_eq!(
+        [leader.reply(2, OUTBID), leader.promise(1)],
+        ["prepare 1", "prepare 2"]
+    );
     assert_eq!(leader.reply(2, OUTBID), "pause 8");
 
     let mut busy = Leader::proposing();
     busy.finished();
     assert_eq!(busy.next(create()).reply(1, OUTBID), "pause 8");
-    let mut idle = Leader::of(Decision::start(busy.decision.term().after_idling(), plan(3), create()));
+    let mut idle = Leader::of(Decision::start(
+        busy.decision.term().after_idling(),
+        plan(3),
+        create(),
+    ));
     assert_eq!(idle.reply(1, OUTBID), "prepare 1");
     let mut superseded = busy.next(create());
     assert_eq!(superseded.step(Event::Superseded), "NotHere");
@@ -427,9 +668,15 @@ fn a_leader_pauses_for_a_rival_at_work_but_not_for_ballots_that_it_has_missed() 
 fn a_leader_gives_way_once_to_one_that_has_returned_unless_it_is_about_to_finish() {
     assert_eq!(Leader::new(plan(3)).step(Event::Superseded), "NotHere");
     let mut leader = Leader::proposing();
-    assert_eq!([leader.step(Event::Superseded), leader.reply(2, OUTBID)], ["", "pause 8"]);
     assert_eq!(
-        [leader.step(Event::Superseded), leader.step(Event::Settled(None))],
+        [leader.step(Event::Superseded), leader.reply(2, OUTBID)],
+        ["", "pause 8"]
+    );
+    assert_eq!(
+        [
+            leader.step(Event::Superseded),
+            leader.step(Event::Settled(None))
+        ],
         ["hand over", "pause 32"]
     );
     assert_eq!(leader.step(Event::Superseded), "");
@@ -439,16 +686,33 @@ fn a_leader_gives_way_once_to_one_that_has_returned_unless_it_is_about_to_finish
 fn a_proposal_is_withdrawn_only_if_no_replica_can_have_it() {
     let mut refused = Leader::new(plan(3));
     assert_eq!(refused.fail(1, UNKNOWN), "NoCoordinator");
-    for (error, effect) in [(WriteError::Overloaded, "Overloaded"), (UNKNOWN, "hand over")] {
+    for (error, effect) in [
+        (WriteError::Overloaded, "Overloaded"),
+        (UNKNOWN, "hand over"),
+    ] {
         let mut leader = refused.next(create());
-        assert_eq!([leader.promised(), leader.fail(1, error)], ["accept 1", effect]);
+        assert_eq!(
+            [leader.promised(), leader.fail(1, error)],
+            ["accept 1", effect]
+        );
     }
     let mut leader = Leader::proposing();
-    assert_eq!(leader.fail(1, WriteError::Overloaded), "hand over", "node 2 was asked too");
+    assert_eq!(
+        leader.fail(1, WriteError::Overloaded),
+        "hand over",
+        "node 2 was asked too"
+    );
     assert!(leader.next(create()).ballot() > leader.ballot());
     let mut leader = Leader::proposing();
-    assert_eq!([leader.outbid(), leader.promised()], ["prepare 1", "accept 1"]);
-    assert_eq!(leader.fail(1, WriteError::Overloaded), "hand over", "node 2 was asked before");
+    assert_eq!(
+        [leader.outbid(), leader.promised()],
+        ["prepare 1", "accept 1"]
+    );
+    assert_eq!(
+        leader.fail(1, WriteError::Overloaded),
+        "hand over",
+        "node 2 was asked before"
+    );
 }
 
 #[test]
@@ -462,18 +726,26 @@ fn a_refused_leader_asks_its_own_replica_first_until_that_has_accepted_a_value()
         (Value::Tombstone, "accept 1, accept 2"),
         (Value::Tombstone, "accept 1, accept 2"),
     ] {
-        leader = Leader { item: existing(), ..leader.next(set(value)) };
+        leader = Leader {
+            item: existing(),
+            ..leader.next(set(value))
+        };
         assert_eq!([leader.promised(), leader.finished()], [asked, "applied"]);
     }
 }
 
 #[test]
 fn a_leader_that_has_handed_over_answers_by_the_verdict() {
-    for (verdict, effect) in
-        [(Some(Verdict::Finished), "applied"), (Some(Verdict::Void), "Overloaded"), (None, "pause 8")]
-    {
+    for (verdict, effect) in [
+        (Some(Verdict::Finished), "applied"),
+        (Some(Verdict::Void), "Overloaded"),
+        (None, "pause 8"),
+    ] {
         let mut leader = Leader::proposing();
-        assert_eq!([leader.step(Event::Stalled), leader.step(Event::Stalled)], ["hand over", ""]);
+        assert_eq!(
+            [leader.step(Event::Stalled), leader.step(Event::Stalled)],
+            ["hand over", ""]
+        );
         assert_eq!(leader.step(Event::Settled(verdict)), effect);
     }
 }
@@ -481,17 +753,27 @@ fn a_leader_that_has_handed_over_answers_by_the_verdict() {
 #[test]
 fn an_interrupted_leader_finds_the_fate_of_its_proposal_in_the_lineage() {
     let interrupted = |lineage: Lineage| {
-        let mut leader = Leader { newer: Some(finished_after(lineage)), ..Leader::proposing() };
+        let mut leader = Leader {
+            newer: Some(finished_after(lineage)),
+            ..Leader::proposing()
+        };
         leader.outbid();
         (leader.promised(), leader)
     };
     let (effect, mut chosen) = interrupted(Leader::proposing().proposal().lineage);
     assert_eq!([effect, chosen.stored()], ["store 1", "applied"]);
     let (effect, mut void) = interrupted(Lineage::default());
-    assert_eq!((effect.as_str(), void.decision.proposed()), ("prepare 1", None));
+    assert_eq!(
+        (effect.as_str(), void.decision.proposed()),
+        ("prepare 1", None)
+    );
     void.item = existing();
     void.promised();
-    assert_eq!(void.finished(), "ConditionFailed", "it is evaluated again, on the rows after the rival's");
+    assert_eq!(
+        void.finished(),
+        "ConditionFailed",
+        "it is evaluated again, on the rows after the rival's"
+    );
     assert_eq!(interrupted(displaced()).0, format!("{UNKNOWN:?}"));
 }
 
@@ -499,14 +781,42 @@ fn an_interrupted_leader_finds_the_fate_of_its_proposal_in_the_lineage() {
 fn an_open_proposal_that_outranks_the_own_one_is_finished_first_and_not_taken_for_it() {
     let own = Leader::proposing().proposal().accepted;
     for (origin, time) in [(RIVAL, own.time), (own.ballot, own.time - 1)] {
-        let mut leader =
-            Leader { newer: Some(open(ProposalId { ballot: RIVAL, time }, origin)), ..Leader::proposing() };
-        assert_eq!([leader.outbid(), leader.promised()], ["prepare 1", "accept 1"]);
-        assert_eq!(leader.proposal().origin(), Some(ProposalId { ballot: origin, time }));
-        assert!(leader.decision.proposed().is_some(), "the own one is void only once that is chosen");
-        assert_eq!([leader.finished(), leader.promised()], ["prepare 1", "accept 1"]);
-        let Register { accepted, lineage, .. } = leader.proposal();
-        assert_eq!(lineage, leader.newer.as_ref().unwrap().lineage.followed_by(accepted));
+        let mut leader = Leader {
+            newer: Some(open(
+                ProposalId {
+                    ballot: RIVAL,
+                    time,
+                },
+                origin,
+            )),
+            ..Leader::proposing()
+        };
+        assert_eq!(
+            [leader.outbid(), leader.promised()],
+            ["prepare 1", "accept 1"]
+        );
+        assert_eq!(
+            leader.proposal().origin(),
+            Some(ProposalId {
+                ballot: origin,
+                time
+            })
+        );
+        assert!(
+            leader.decision.proposed().is_some(),
+            "the own one is void only once that is chosen"
+        );
+        assert_eq!(
+            [leader.finished(), leader.promised()],
+            ["prepare 1", "accept 1"]
+        );
+        let Register {
+            accepted, lineage, ..
+        } = leader.proposal();
+        assert_eq!(
+            lineage,
+            leader.newer.as_ref().unwrap().lineage.followed_by(accepted)
+        );
         assert_eq!(leader.proposal().finished_time(), time);
     }
 }
@@ -516,8 +826,17 @@ fn a_leader_that_finishes_an_earlier_proposal_of_its_ballot_does_not_answer_for_
     let after_finishing = |mutation| {
         turn_on(mutation);
         let own = Leader::proposing().proposal().accepted;
-        let earlier = open(ProposalId { ballot: RIVAL, time: own.time - 1 }, own.ballot);
-        let mut leader = Leader { newer: Some(earlier), ..Leader::proposing() };
+        let earlier = open(
+            ProposalId {
+                ballot: RIVAL,
+                time: own.time - 1,
+            },
+            own.ballot,
+        );
+        let mut leader = Leader {
+            newer: Some(earlier),
+            ..Leader::proposing()
+        };
         leader.outbid();
         leader.promised();
         let effect = leader.finished();
@@ -525,27 +844,60 @@ fn a_leader_that_finishes_an_earlier_proposal_of_its_ballot_does_not_answer_for_
         effect
     };
     assert_eq!(after_finishing(None), "prepare 1");
-    assert_eq!(after_finishing(Some(Mutation::ProposalKnownByItsBallot)), "applied");
+    assert_eq!(
+        after_finishing(Some(Mutation::ProposalKnownByItsBallot)),
+        "applied"
+    );
 }
 
 #[test]
 fn settling_finishes_or_outranks_a_proposal_and_tells_all_replicas() {
     let mut earlier = Leader::proposing();
     earlier.finished();
-    let ballot = RegisterBallot { round: 7, leader: 7 };
-    let doubted = open(ProposalId { ballot, time: 1 << 20 }, ballot);
+    let ballot = RegisterBallot {
+        round: 7,
+        leader: 7,
+    };
+    let doubted = open(
+        ProposalId {
+            ballot,
+            time: 1 << 20,
+        },
+        ballot,
+    );
     let settle = |doubted| Leader::of(Decision::settle(earlier.decision.term(), plan(3), doubted));
-    for (newer, verdict) in [(Some(doubted.clone()), Verdict::Finished), (None, Verdict::Void)] {
-        let mut leader = Leader { newer, ..settle(doubted.clone()) };
+    for (newer, verdict) in [
+        (Some(doubted.clone()), Verdict::Finished),
+        (None, Verdict::Void),
+    ] {
+        let mut leader = Leader {
+            newer,
+            ..settle(doubted.clone())
+        };
         assert!(leader.ballot() > doubted.accepted.ballot);
-        assert_eq!([leader.promised(), leader.finished()], ["accept 1, accept 2", "prepare 1"]);
-        assert_eq!([leader.promise(1), leader.promise(2)], ["prepare 2, prepare 3", "done"]);
+        assert_eq!(
+            [leader.promised(), leader.finished()],
+            ["accept 1, accept 2", "prepare 1"]
+        );
+        assert_eq!(
+            [leader.promise(1), leader.promise(2)],
+            ["prepare 2, prepare 3", "done"]
+        );
         assert_eq!(leader.decision.verdict(), Some(verdict));
     }
 
-    for (lineage, verdict) in [(Lineage::default(), Some(Verdict::Void)), (displaced(), None)] {
-        let mut leader = Leader { newer: Some(finished_after(lineage)), ..settle(doubted.clone()) };
-        assert_eq!([leader.promised(), leader.promised()], ["prepare 1", "done"]);
+    for (lineage, verdict) in [
+        (Lineage::default(), Some(Verdict::Void)),
+        (displaced(), None),
+    ] {
+        let mut leader = Leader {
+            newer: Some(finished_after(lineage)),
+            ..settle(doubted.clone())
+        };
+        assert_eq!(
+            [leader.promised(), leader.promised()],
+            ["prepare 1", "done"]
+        );
         assert_eq!(leader.decision.verdict(), verdict);
     }
 }
@@ -553,14 +905,24 @@ fn settling_finishes_or_outranks_a_proposal_and_tells_all_replicas() {
 #[test]
 fn a_request_whose_client_has_gone_is_not_proposed() {
     let mut leader = Leader::new(plan(3));
-    assert_eq!([leader.step(Event::Abandoned(0)), leader.promised()], ["", "Contended"]);
+    assert_eq!(
+        [leader.step(Event::Abandoned(0)), leader.promised()],
+        ["", "Contended"]
+    );
 }
 
 #[test]
 fn only_what_the_own_replica_reads_is_charged_to_the_requests() {
-    let leader = Leader { item: existing(), ..Leader::new(plan(3)) };
+    let leader = Leader {
+        item: existing(),
+        ..Leader::new(plan(3))
+    };
     let reply = Ok(leader.promise_of(1, true));
-    let of = |from| Event::Replied { phase: leader.asked[&1].0, node: node(from), reply: reply.clone() };
+    let of = |from| Event::Replied {
+        phase: leader.asked[&1].0,
+        node: node(from),
+        reply: reply.clone(),
+    };
     assert_eq!(
         [1, 2].map(|from| leader.decision.bytes_read(&of(from))),
         [Some(vec![existing().encoded_bytes()]), None]

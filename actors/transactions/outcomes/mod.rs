@@ -1,8 +1,10 @@
-//! Bounds the disk space of the outcomes that one node has recorded as a leader, and purges the old ones.
+//! Bounds the disk space of the outcomes that one node has recorded as a leader, and purges the old
+//! ones.
 //!
-//! An outcome counts in three *pools*: those of its bucket, its key and the node. A [`Ledger`] divides each among its accounts.
-//! The count is kept in memory, because a stored outcome does not name its owner. So it starts again with the node. But
-//! the node's pool shrinks with all outcomes in its store, whichever process recorded them.
+//! An outcome counts in three *pools*: those of its bucket, its key and the node. A [`Ledger`]
+//! divides each among its accounts. The count is kept in memory, because a stored outcome does not
+//! name its owner. So it starts again with the node. But the node's pool shrinks with all outcomes
+//! in its store, whichever process recorded them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -12,8 +14,9 @@ use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{BucketId, ShardIndex};
 use troupe_base::job;
 use troupe_base::limits::{
-    FREE_SPACE_DIVISOR, OUTCOME_BYTES_MAX, OUTCOME_BYTES_MIN, OUTCOME_BYTES_PER_FREE, OUTCOME_KEPT_MS,
-    OUTCOME_PART_BYTES, OUTCOME_PURGE_INTERVAL_S, OUTCOME_PURGE_ROWS, OUTCOME_USER_BYTES_ASSURED,
+    FREE_SPACE_DIVISOR, OUTCOME_BYTES_MAX, OUTCOME_BYTES_MIN, OUTCOME_BYTES_PER_FREE,
+    OUTCOME_KEPT_MS, OUTCOME_PART_BYTES, OUTCOME_PURGE_INTERVAL_S, OUTCOME_PURGE_ROWS,
+    OUTCOME_USER_BYTES_ASSURED,
 };
 use troupe_base::lock;
 use troupe_quorum::message::transaction::{
@@ -51,7 +54,8 @@ struct Pools {
     last_refusal: Option<(u64, BucketId)>,
 }
 
-/// Each kind has pools of its own. So large jobs leave room for locks, and an account which has written too much can delete.
+/// Each kind has pools of its own. So large jobs leave room for locks, and an account which has
+/// written too much can delete.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum OutcomeKind {
     Values,
@@ -69,13 +73,16 @@ struct OutcomeAccount {
 
 impl Default for OutcomeBudget {
     fn default() -> OutcomeBudget {
-        OutcomeBudget { pools: Arc::default(), started: monotonic_now() }
+        OutcomeBudget {
+            pools: Arc::default(),
+            started: monotonic_now(),
+        }
     }
 }
 
 impl OutcomeBudget {
-    /// `None` if the transaction has no id, or there is no room. `free_bytes` is the space of this node's store, and
-    /// `stored_bytes` what outcomes take there.
+    /// `None` if the transaction has no id, or there is no room. `free_bytes` is the space of this
+    /// node's store, and `stored_bytes` what outcomes take there.
     pub(super) fn reserve(
         &self,
         owner: Option<Account>,
@@ -96,16 +103,36 @@ impl OutcomeBudget {
         let (kind, values) = if reads || matches!(transaction.body, TransactionBody::Take(_)) {
             (OutcomeKind::Values, transaction.answer_bytes_max)
         } else {
-            (if only_deletes { OutcomeKind::Deletions } else { OutcomeKind::Rest }, 0)
+            (
+                if only_deletes {
+                    OutcomeKind::Deletions
+                } else {
+                    OutcomeKind::Rest
+                },
+                0,
+            )
         };
         let key_bytes = |operation: &ItemOperation| operation.sort_key.as_str().len();
         let bytes = size(operations.iter().map(key_bytes)).saturating_add(values as u64);
         let owner = owner.unwrap_or(Account::of_key([0; 12]));
-        let account = OutcomeAccount { bucket: transaction.partition.bucket, owner, kind };
+        let account = OutcomeAccount {
+            bucket: transaction.partition.bucket,
+            owner,
+            kind,
+        };
         let (mut pools, now_ms) = self.lock();
-        let is_reserved =
-            pools.reserve(now_ms, account, bytes, quota.unwrap_or_default().outcomes, free_bytes);
-        is_reserved.then(|| OutcomeReservation { budget: self.clone(), account, bytes })
+        let is_reserved = pools.reserve(
+            now_ms,
+            account,
+            bytes,
+            quota.unwrap_or_default().outcomes,
+            free_bytes,
+        );
+        is_reserved.then(|| OutcomeReservation {
+            budget: self.clone(),
+            account,
+            bytes,
+        })
     }
 
     /// Replaces a reservation by the outcome, if that is recorded. Repetitions are charged too.
@@ -131,20 +158,25 @@ impl OutcomeBudget {
     /// The bytes that a pool holds.
     pub fn bytes(&self, pool: OutcomePool) -> u64 {
         let (pools, _) = self.lock();
-        let kinds = pools.ledgers.range((pool, OutcomeKind::Values)..=(pool, OutcomeKind::Rest));
+        let kinds = pools
+            .ledgers
+            .range((pool, OutcomeKind::Values)..=(pool, OutcomeKind::Rest));
         kinds.map(|(_, ledger)| ledger.total()).sum()
     }
 
     /// A bucket whose pools have lately had no room.
     pub fn short_bucket(&self) -> Option<BucketId> {
         let (pools, now_ms) = self.lock();
-        pools.last_refusal.filter(|(at_ms, _)| now_ms < at_ms + OUTCOME_KEPT_MS).map(|(_, bucket)| bucket)
+        pools
+            .last_refusal
+            .filter(|(at_ms, _)| now_ms < at_ms + OUTCOME_KEPT_MS)
+            .map(|(_, bucket)| bucket)
     }
 
     fn lock(&self) -> (MutexGuard<'_, Pools>, u64) {
         let mut pools = lock(&self.pools);
-        let now_ms =
-            u64::try_from(monotonic_now().duration_since(self.started).as_millis()).unwrap_or(u64::MAX);
+        let now_ms = u64::try_from(monotonic_now().duration_since(self.started).as_millis())
+            .unwrap_or(u64::MAX);
         pools.forget_purged(now_ms);
         (pools, now_ms)
     }
@@ -160,13 +192,19 @@ impl Drop for OutcomeReservation {
 
 /// What an outcome counts whose parts have these bytes of keys and values.
 fn size(parts: impl Iterator<Item = usize>) -> u64 {
-    parts.fold(OUTCOME_PART_BYTES, |sum, bytes| sum + OUTCOME_PART_BYTES + bytes) as u64
+    parts.fold(OUTCOME_PART_BYTES, |sum, bytes| {
+        sum + OUTCOME_PART_BYTES + bytes
+    }) as u64
 }
 
 impl OutcomeAccount {
     fn pools(self) -> [(OutcomePool, OutcomeKind); 3] {
-        [OutcomePool::Node, OutcomePool::Bucket(self.bucket), OutcomePool::Key(self.owner.key())]
-            .map(|pool| (pool, self.kind))
+        [
+            OutcomePool::Node,
+            OutcomePool::Bucket(self.bucket),
+            OutcomePool::Key(self.owner.key()),
+        ]
+        .map(|pool| (pool, self.kind))
     }
 }
 
@@ -181,11 +219,19 @@ impl Pools {
     ) -> bool {
         let pools = account.pools();
         let of_node = self.ledgers.get(&pools[0]);
-        if limits.user.is_some_and(|max| of_node.map_or(0, |ledger| ledger.held(account.owner)) >= max) {
+        if limits
+            .user
+            .is_some_and(|max| of_node.map_or(0, |ledger| ledger.held(account.owner)) >= max)
+        {
             return false;
         }
-        let space = free_bytes.saturating_add(of_node.map_or(0, Ledger::total)) / FREE_SPACE_DIVISOR;
-        let sizes = [Some(space.clamp(OUTCOME_BYTES_MIN, OUTCOME_BYTES_MAX)), limits.bucket, limits.key];
+        let space =
+            free_bytes.saturating_add(of_node.map_or(0, Ledger::total)) / FREE_SPACE_DIVISOR;
+        let sizes = [
+            Some(space.clamp(OUTCOME_BYTES_MIN, OUTCOME_BYTES_MAX)),
+            limits.bucket,
+            limits.key,
+        ];
         let has_room = pools.iter().zip(sizes).all(|(pool, size)| {
             let Some(size) = size else { return true };
             let mut empty = Ledger::new(size, OUTCOME_BYTES_PER_FREE);
@@ -204,7 +250,11 @@ impl Pools {
 
     fn record(&mut self, now_ms: u64, account: OutcomeAccount, bytes: u64) {
         self.charge(account, bytes);
-        match self.periods.back_mut().filter(|(began, _)| now_ms < began + PERIOD_MS) {
+        match self
+            .periods
+            .back_mut()
+            .filter(|(began, _)| now_ms < began + PERIOD_MS)
+        {
             Some((_, accounts)) => *accounts.entry(account).or_default() += bytes,
             None => self.periods.push_back((now_ms, [(account, bytes)].into())),
         }
@@ -213,20 +263,27 @@ impl Pools {
     fn forget_purged(&mut self, now_ms: u64) {
         let is_purged = |(began, _): &mut (u64, _)| *began + PERIOD_MS + OUTCOME_KEPT_MS <= now_ms;
         while let Some((_, purged)) = self.periods.pop_front_if(is_purged) {
-            purged.into_iter().for_each(|(account, bytes)| self.release(account, bytes));
+            purged
+                .into_iter()
+                .for_each(|(account, bytes)| self.release(account, bytes));
         }
     }
 
     fn charge(&mut self, account: OutcomeAccount, bytes: u64) {
         for pool in account.pools() {
-            let ledger = self.ledgers.entry(pool).or_insert_with(|| Ledger::new(0, OUTCOME_BYTES_PER_FREE));
+            let ledger = self
+                .ledgers
+                .entry(pool)
+                .or_insert_with(|| Ledger::new(0, OUTCOME_BYTES_PER_FREE));
             ledger.charge(account.owner, bytes);
         }
     }
 
     fn release(&mut self, account: OutcomeAccount, bytes: u64) {
         for pool in account.pools() {
-            let Some(ledger) = self.ledgers.get_mut(&pool) else { continue };
+            let Some(ledger) = self.ledgers.get_mut(&pool) else {
+                continue;
+            };
             ledger.release(account.owner, bytes);
             if ledger.total() == 0 {
                 self.ledgers.remove(&pool);
@@ -237,25 +294,46 @@ impl Pools {
 
 /// Purges for as long as the node runs. It blocks its thread with store reads.
 pub async fn keep_purging(shards: Shards) {
-    job::every(Duration::from_secs(OUTCOME_PURGE_INTERVAL_S), async move || {
-        let upto_ms = shards.time().now().deletes_upto.0.saturating_sub(OUTCOME_KEPT_MS);
-        for shard in ShardIndex::all() {
-            if let Err(error) = purge(&shards, shard, upto_ms).await {
-                log::warn!("shard {shard}: cannot purge old outcomes in this pass: {}", error.with_source());
+    job::every(
+        Duration::from_secs(OUTCOME_PURGE_INTERVAL_S),
+        async move || {
+            let upto_ms = shards
+                .time()
+                .now()
+                .deletes_upto
+                .0
+                .saturating_sub(OUTCOME_KEPT_MS);
+            for shard in ShardIndex::all() {
+                if let Err(error) = purge(&shards, shard, upto_ms).await {
+                    log::warn!(
+                        "shard {shard}: cannot purge old outcomes in this pass: {}",
+                        error.with_source()
+                    );
+                }
             }
-        }
-    })
+        },
+    )
     .await;
 }
 
 async fn purge(shards: &Shards, shard: ShardIndex, upto_ms: u64) -> Result<(), WriteError> {
-    let mut span = OutcomeSpan { after: None, upto_ms };
+    let mut span = OutcomeSpan {
+        after: None,
+        upto_ms,
+    };
     loop {
         let began = monotonic_now();
         let purged = outcomes::ids(&shards.store().snapshot()?, shard, span, OUTCOME_PURGE_ROWS)?;
-        let Some(last) = purged.last() else { return Ok(()) };
+        let Some(last) = purged.last() else {
+            return Ok(());
+        };
         span.after = Some(*last);
-        let write = Write::Outcomes { shard, added: Outcomes::default(), purged, grows: false };
+        let write = Write::Outcomes {
+            shard,
+            added: Outcomes::default(),
+            purged,
+            grows: false,
+        };
         shards.lane().store(Owner::Repair, vec![write]).await?;
         job::rest(began, 1).await;
     }

@@ -15,21 +15,41 @@ const GUIDE: OutcomeLimits = OutcomeLimits {
 
 fn user(key: u8, number: u8) -> OutcomeAccount {
     let owner = Account::of_key([key; 12]).user("bucket", &number.to_string());
-    OutcomeAccount { bucket: BUCKET, owner, kind: OutcomeKind::Values }
+    OutcomeAccount {
+        bucket: BUCKET,
+        owner,
+        kind: OutcomeKind::Values,
+    }
 }
 
 fn take(kind: TakeKind) -> Transaction {
     Transaction {
         partition: Partition::new(BUCKET, PartitionKey::new("p").unwrap()),
-        once: Some(Idempotency { id: TransactionId { time_ms: 1, hash: [1; 16] }, fingerprint: [1; 8] }),
-        body: TransactionBody::Take(TakeQuery { kind, items_max: 1, will_wait: false }),
+        once: Some(Idempotency {
+            id: TransactionId {
+                time_ms: 1,
+                hash: [1; 16],
+            },
+            fingerprint: [1; 8],
+        }),
+        body: TransactionBody::Take(TakeQuery {
+            kind,
+            items_max: 1,
+            will_wait: false,
+        }),
         answer_bytes_max: 10 << 20,
         quota: None,
     }
 }
 
 /// Records an outcome if there is room for it.
-fn add(pools: &mut Pools, now_ms: u64, account: OutcomeAccount, bytes: u64, limits: OutcomeLimits) -> bool {
+fn add(
+    pools: &mut Pools,
+    now_ms: u64,
+    account: OutcomeAccount,
+    bytes: u64,
+    limits: OutcomeLimits,
+) -> bool {
     pools.forget_purged(now_ms);
     let has_room = pools.reserve(now_ms, account, bytes, limits, u64::MAX);
     if has_room {
@@ -41,20 +61,47 @@ fn add(pools: &mut Pools, now_ms: u64, account: OutcomeAccount, bytes: u64, limi
 
 #[test]
 fn a_steady_user_always_has_room_and_one_without_room_can_delete() {
-    let writes = OutcomeAccount { kind: OutcomeKind::Rest, ..user(1, 0) };
+    let writes = OutcomeAccount {
+        kind: OutcomeKind::Rest,
+        ..user(1, 0)
+    };
     let pools = &mut Pools::default();
     let end_ms = 3 * OUTCOME_KEPT_MS;
     for now_ms in (0..end_ms).step_by(1000) {
-        assert!(add(pools, now_ms, writes, 20 * (1 + 100) * OUTCOME_PART_BYTES as u64, GUIDE));
+        assert!(add(
+            pools,
+            now_ms,
+            writes,
+            20 * (1 + 100) * OUTCOME_PART_BYTES as u64,
+            GUIDE
+        ));
     }
-    assert!(add(pools, end_ms, writes, QUOTA_USER_ALLOWANCE_BYTES_MIN / 2, GUIDE));
+    assert!(add(
+        pools,
+        end_ms,
+        writes,
+        QUOTA_USER_ALLOWANCE_BYTES_MIN / 2,
+        GUIDE
+    ));
     assert!(!add(pools, end_ms, writes, 1, GUIDE));
-    assert!(add(pools, end_ms, OutcomeAccount { kind: OutcomeKind::Deletions, ..writes }, 1, GUIDE));
+    assert!(add(
+        pools,
+        end_ms,
+        OutcomeAccount {
+            kind: OutcomeKind::Deletions,
+            ..writes
+        },
+        1,
+        GUIDE
+    ));
 }
 
 #[test]
 fn greedy_users_stay_within_their_key_and_their_bucket_and_leave_room_for_others() {
-    let of_key = OutcomeLimits { bucket: None, ..GUIDE };
+    let of_key = OutcomeLimits {
+        bucket: None,
+        ..GUIDE
+    };
     let of_bucket = OutcomeLimits { key: None, ..GUIDE };
     for (limits, keys) in [(of_key, 1), (of_bucket, 10)] {
         let pools = &mut Pools::default();
@@ -64,14 +111,36 @@ fn greedy_users_stay_within_their_key_and_their_bucket_and_leave_room_for_others
                 held += 3 * MIB;
             }
         }
-        assert!((512 * MIB..QUOTA_ALLOWANCE_BYTES_MIN).contains(&held), "{held}");
+        assert!(
+            (512 * MIB..QUOTA_ALLOWANCE_BYTES_MIN).contains(&held),
+            "{held}"
+        );
         assert_eq!(pools.last_refusal, Some((1, BUCKET)));
-        let backend = OutcomeAccount { owner: user(0, 0).owner.key(), ..user(0, 0) };
-        let stranger = OutcomeAccount { bucket: BucketId([2; 32]), ..user(99, 0) };
-        for (account, bytes) in [(user(0, 200), 20_000), (backend, 20_000), (stranger, 100 * MIB)] {
-            assert!(add(pools, OUTCOME_KEPT_MS, account, bytes, limits), "{account:?}");
+        let backend = OutcomeAccount {
+            owner: user(0, 0).owner.key(),
+            ..user(0, 0)
+        };
+        let stranger = OutcomeAccount {
+            bucket: BucketId([2; 32]),
+            ..user(99, 0)
+        };
+        for (account, bytes) in [
+            (user(0, 200), 20_000),
+            (backend, 20_000),
+            (stranger, 100 * MIB),
+        ] {
+            assert!(
+                add(pools, OUTCOME_KEPT_MS, account, bytes, limits),
+                "{account:?}"
+            );
         }
-        assert!(add(pools, 1 + OUTCOME_KEPT_MS + PERIOD_MS, user(0, 0), 3 * MIB, limits));
+        assert!(add(
+            pools,
+            1 + OUTCOME_KEPT_MS + PERIOD_MS,
+            user(0, 0),
+            3 * MIB,
+            limits
+        ));
         pools.forget_purged(9 * OUTCOME_KEPT_MS);
         assert!(pools.ledgers.is_empty());
     }
@@ -81,13 +150,27 @@ fn greedy_users_stay_within_their_key_and_their_bucket_and_leave_room_for_others
 fn waiting_requests_count_against_the_free_space_and_a_full_store_can_be_emptied() {
     let budget = OutcomeBudget::default();
     let lease = take(TakeKind::Lease { lease_ms: 1 });
-    let mut waiting: Vec<_> =
-        (0..20).filter_map(|_| budget.reserve(None, &lease, None, 800 * MIB, 0)).collect();
+    let mut waiting: Vec<_> = (0..20)
+        .filter_map(|_| budget.reserve(None, &lease, None, 800 * MIB, 0))
+        .collect();
     assert_eq!((waiting.len(), budget.short_bucket()), (8, Some(BUCKET)));
-    assert!(budget.reserve(None, &take(TakeKind::Delete(KeyRange::all())), None, 0, 100 * MIB).is_some());
+    assert!(
+        budget
+            .reserve(
+                None,
+                &take(TakeKind::Delete(KeyRange::all())),
+                None,
+                0,
+                100 * MIB
+            )
+            .is_some()
+    );
     budget.record(waiting.remove(0), &lease, &Ok(Vec::new()));
     drop(waiting);
-    assert_eq!(budget.bytes(OutcomePool::Bucket(BUCKET)), OUTCOME_PART_BYTES as u64);
+    assert_eq!(
+        budget.bytes(OutcomePool::Bucket(BUCKET)),
+        OUTCOME_PART_BYTES as u64
+    );
 }
 
 #[test]

@@ -1,34 +1,40 @@
-//! The protocol of one link after the handshake: what each frame means, and when the link ends. It does no I/O.
+//! The protocol of one link after the handshake: what each frame means, and when the link ends. It
+//! does no I/O.
 //!
 //! ```text
 //! frames ──▶ receive ──▶ effect        tick ──▶ ping, expired requests, silence
 //! ```
 //!
-//! Every byte that arrives is a sign of life, since a pong may wait behind other bytes. The peer enforces the deadlines of
-//! requests, and replies to each one. So a request on a working link needs no estimate of how long its bytes will take.
+//! Every byte that arrives is a sign of life, since a pong may wait behind other bytes. The peer
+//! enforces the deadlines of requests, and replies to each one. So a request on a working link
+//! needs no estimate of how long its bytes will take.
 //!
-//! Headers are most of an idle link's bytes. So the pings of both sides share packets, and a bulk link *rests* while it
-//! carries nothing: it seldom pings, and its silence does not count.
+//! Headers are most of an idle link's bytes. So the pings of both sides share packets, and a bulk
+//! link *rests* while it carries nothing: it seldom pings, and its silence does not count.
 
 use super::frame::{self, Frame, FrameError, Head};
 use super::hello::Goodbye;
 use super::outbox::{Encoded, OutgoingMessage, Pending};
-use super::{Link, LinkTimeouts, NodeCondition, NotSent, Refusal, RequestError, Subsystem, UnknownOutcome};
+use super::{
+    Link, LinkTimeouts, NodeCondition, NotSent, Refusal, RequestError, Subsystem, UnknownOutcome,
+};
 use bytes::Bytes;
 use std::time::{Duration, Instant};
 use troupe_base::format::{FormatVersion, SUPPORTED};
 use troupe_base::ids::ClusterId;
 use troupe_base::limits::{
-    LINK_ANSWER_BYTES_MAX, LINK_BACKLOG_MS, LINK_ROUND_TRIP_MS_MAX, LINK_ROUND_TRIPS, LINK_SERVED_BYTES_MAX,
-    LINK_SERVED_MAX, LINK_SUSPECT_MS, LINK_TICK_MS, MESSAGE_BYTES_MAX, MESSAGE_HEAD_BYTES_MAX,
-    PIECE_BYTES_MAX, PING_INTERVAL_BUSY_MS, PING_INTERVAL_MS, PING_INTERVAL_RESTING_MS, PING_LEAD_MS,
+    LINK_ANSWER_BYTES_MAX, LINK_BACKLOG_MS, LINK_ROUND_TRIP_MS_MAX, LINK_ROUND_TRIPS,
+    LINK_SERVED_BYTES_MAX, LINK_SERVED_MAX, LINK_SUSPECT_MS, LINK_TICK_MS, MESSAGE_BYTES_MAX,
+    MESSAGE_HEAD_BYTES_MAX, PIECE_BYTES_MAX, PING_INTERVAL_BUSY_MS, PING_INTERVAL_MS,
+    PING_INTERVAL_RESTING_MS, PING_LEAD_MS,
 };
 use troupe_base::request_context::RequestOrigin;
 
 /// The action that a frame causes. `A` is the recipient of a request's outcome.
 #[derive(PartialEq, Eq, Debug)]
 pub enum Effect<A> {
-    /// Serve a request, then call `LinkProtocol::served` with its size. It is given up after `deadline`.
+    /// Serve a request, then call `LinkProtocol::served` with its size. It is given up after
+    /// `deadline`.
     Serve {
         id: u64,
         subsystem: Subsystem,
@@ -37,10 +43,7 @@ pub enum Effect<A> {
         origin: RequestOrigin,
     },
     /// Deliver a one-way message.
-    Tell {
-        subsystem: Subsystem,
-        body: Bytes,
-    },
+    Tell { subsystem: Subsystem, body: Bytes },
     Ended {
         recipient: A,
         outcome: Result<Bytes, RequestError>,
@@ -53,15 +56,11 @@ pub enum Effect<A> {
         cluster: Option<ClusterId>,
         condition: NodeCondition,
     },
-    /// The ping with this number was answered, and the round trip measured. Record the peer's count of `pings`.
-    Measured {
-        sent_us: u64,
-        pings: u64,
-    },
+    /// The ping with this number was answered, and the round trip measured. Record the peer's count
+    /// of `pings`.
+    Measured { sent_us: u64, pings: u64 },
     /// The peer skipped a frame of this kind, because it runs an older version.
-    NotUnderstood {
-        kind: u8,
-    },
+    NotUnderstood { kind: u8 },
 }
 
 /// Why a link ended.
@@ -109,7 +108,8 @@ pub struct LinkProtocol<A> {
     is_within_frame: bool,
     pinged: Option<Instant>,
     ticked: Instant,
-    /// When the first ping after `last_received` was sent, plus the time for which this node has been paused since.
+    /// When the first ping after `last_received` was sent, plus the time for which this node has
+    /// been paused since.
     unanswered: Option<Instant>,
     /// Since when the socket has not kept up with the queue.
     blocked: Option<Instant>,
@@ -125,7 +125,8 @@ pub struct LinkProtocol<A> {
 }
 
 impl<A> LinkProtocol<A> {
-    /// A link on which both sides have agreed on the format version `version`. Exactly one side `is_leading`.
+    /// A link on which both sides have agreed on the format version `version`. Exactly one side
+    /// `is_leading`.
     pub fn new(
         now: Instant,
         version: u8,
@@ -182,7 +183,8 @@ impl<A> LinkProtocol<A> {
         self.is_within_frame = is_within_frame;
     }
 
-    /// Records whether the socket has left anything unwritten. Returns whether the link is working off a backlog.
+    /// Records whether the socket has left anything unwritten. Returns whether the link is working
+    /// off a backlog.
     pub(crate) fn wrote(&mut self, now: Instant, is_blocked: bool) -> bool {
         self.blocked = is_blocked.then(|| self.blocked.unwrap_or(now));
         let is_lasting = |since| now >= since + Duration::from_millis(LINK_BACKLOG_MS);
@@ -192,7 +194,8 @@ impl<A> LinkProtocol<A> {
     /// See [`crate::LinkState::is_backlogged`].
     pub(crate) fn is_backlogged(&self, now: Instant) -> bool {
         let lasting = Duration::from_millis(LINK_BACKLOG_MS)..self.timeouts.transfer;
-        self.blocked.is_some_and(|since| lasting.contains(&now.saturating_duration_since(since)))
+        self.blocked
+            .is_some_and(|since| lasting.contains(&now.saturating_duration_since(since)))
     }
 
     /// Handles a frame. `answer_bytes` is the size of the answers that wait to be sent.
@@ -203,7 +206,8 @@ impl<A> LinkProtocol<A> {
         answer_bytes: usize,
     ) -> Result<Option<Effect<A>>, LinkError> {
         // The peer switches as soon as it learns that the cluster's version has risen.
-        let has_risen = frame.version > self.version && SUPPORTED.contains(FormatVersion(frame.version));
+        let has_risen =
+            frame.version > self.version && SUPPORTED.contains(FormatVersion(frame.version));
         if frame.version != self.version && !has_risen {
             return Err(LinkError::Version(frame.version));
         }
@@ -232,19 +236,41 @@ impl<A> LinkProtocol<A> {
         // Bodies are copied, so that keeping a small one does not pin the whole read buffer.
         let body = || Bytes::copy_from_slice(body);
         match head {
-            Head::Request { id, deadline_ms, subsystem, origin } => {
-                Ok(Some(self.request(id, deadline_ms, subsystem, origin, body(), answer_bytes)))
-            }
+            Head::Request {
+                id,
+                deadline_ms,
+                subsystem,
+                origin,
+            } => Ok(Some(self.request(
+                id,
+                deadline_ms,
+                subsystem,
+                origin,
+                body(),
+                answer_bytes,
+            ))),
             Head::Answer { id } => Ok(self.ended(now, id, Ok(body()))),
             Head::Refused { id, refusal } => Ok(self.ended(now, id, Err(refusal.into()))),
             Head::Expired { id } => Ok(self.ended(now, id, Err(UnknownOutcome::Deadline.into()))),
             Head::Tell { subsystem } => {
-                Ok(Subsystem::from_number(subsystem)
-                    .map(|subsystem| Effect::Tell { subsystem, body: body() }))
+                Ok(
+                    Subsystem::from_number(subsystem).map(|subsystem| Effect::Tell {
+                        subsystem,
+                        body: body(),
+                    }),
+                )
             }
-            Head::Ping { sent_us, cluster, mut condition } => {
+            Head::Ping {
+                sent_us,
+                cluster,
+                mut condition,
+            } => {
                 condition.truncate();
-                Ok(Some(Effect::Pinged { sent_us, cluster, condition }))
+                Ok(Some(Effect::Pinged {
+                    sent_us,
+                    cluster,
+                    condition,
+                }))
             }
             Head::Pong { sent_us, pings } => {
                 if let Some(time_us) = self.micros(now).checked_sub(sent_us) {
@@ -273,7 +299,12 @@ impl<A> LinkProtocol<A> {
         body: Bytes,
         answer_bytes: usize,
     ) -> Effect<A> {
-        let refuse = |refusal| Effect::Reply(OutgoingMessage::Answer { id, answer: Err(refusal) });
+        let refuse = |refusal| {
+            Effect::Reply(OutgoingMessage::Answer {
+                id,
+                answer: Err(refusal),
+            })
+        };
         // A refusal also counts, until it is encoded like any answer.
         self.served += 1;
         let held_bytes = &mut self.served_bytes[usize::from(body.len() > PIECE_BYTES_MAX)];
@@ -281,9 +312,17 @@ impl<A> LinkProtocol<A> {
         if self.served > LINK_SERVED_MAX || is_too_much || answer_bytes > LINK_ANSWER_BYTES_MAX {
             return refuse(Refusal::Busy);
         }
-        let Some(subsystem) = Subsystem::from_number(subsystem) else { return refuse(Refusal::NotServed) };
+        let Some(subsystem) = Subsystem::from_number(subsystem) else {
+            return refuse(Refusal::NotServed);
+        };
         *held_bytes += body.len();
-        Effect::Serve { id, subsystem, body, deadline: Duration::from_millis(deadline_ms.into()), origin }
+        Effect::Serve {
+            id,
+            subsystem,
+            body,
+            deadline: Duration::from_millis(deadline_ms.into()),
+            origin,
+        }
     }
 
     /// Records that a request of `body_bytes` was answered or timed out.
@@ -292,16 +331,27 @@ impl<A> LinkProtocol<A> {
         if !is_answered {
             self.served -= 1;
         }
-        debug_assert!(self.served > 0 || self.served_bytes == [0; 2], "bytes are held for no request");
+        debug_assert!(
+            self.served > 0 || self.served_bytes == [0; 2],
+            "bytes are held for no request"
+        );
     }
 
     /// Records that queued messages were encoded as frames.
     pub(crate) fn record_encoded(&mut self, encoded: &Encoded<A>) {
-        debug_assert!(encoded.answers <= self.served, "an answer without a request");
+        debug_assert!(
+            encoded.answers <= self.served,
+            "an answer without a request"
+        );
         self.served -= encoded.answers;
     }
 
-    fn ended(&mut self, now: Instant, id: u64, outcome: Result<Bytes, RequestError>) -> Option<Effect<A>> {
+    fn ended(
+        &mut self,
+        now: Instant,
+        id: u64,
+        outcome: Result<Bytes, RequestError>,
+    ) -> Option<Effect<A>> {
         let (recipient, time) = self.pending.answered(now, id)?;
         if outcome.is_ok() {
             self.round_trip.answer(time);
@@ -309,8 +359,8 @@ impl<A> LinkProtocol<A> {
         Some(Effect::Ended { recipient, outcome })
     }
 
-    /// Returns the work that is due, or an error if the link timed out. Ticks are at most [`PING_INTERVAL_MS`] apart,
-    /// unless this node is paused.
+    /// Returns the work that is due, or an error if the link timed out. Ticks are at most
+    /// [`PING_INTERVAL_MS`] apart, unless this node is paused.
     pub(crate) fn tick(&mut self, now: Instant) -> Result<Due<A>, LinkError> {
         let since = |moment| now.saturating_duration_since(moment);
         // The answer to a ping may have arrived while this node could not read it.
@@ -319,7 +369,8 @@ impl<A> LinkProtocol<A> {
         self.unanswered = self.unanswered.map(|sent| sent + paused);
         let timeout = self.timeouts.ping + self.allowance();
         if self.unanswered.is_some_and(|sent| since(sent) >= timeout)
-            || since(self.last_received.max(self.rested)) >= timeout + Duration::from_millis(PING_INTERVAL_MS)
+            || since(self.last_received.max(self.rested))
+                >= timeout + Duration::from_millis(PING_INTERVAL_MS)
         {
             return Err(LinkError::Silent(since(self.last_received)));
         }
@@ -328,26 +379,37 @@ impl<A> LinkProtocol<A> {
         }
         let ping = self.until_ping(now).is_zero().then(|| self.ping(now));
         let grace = self.grace(now);
-        Ok(Due { ping, expired: self.pending.expired(now, grace).collect() })
+        Ok(Due {
+            ping,
+            expired: self.pending.expired(now, grace).collect(),
+        })
     }
 
-    /// The time from the tick at `now` to the next one. Deadlines and an overdue pong need a finer tick than pings.
+    /// The time from the tick at `now` to the next one. Deadlines and an overdue pong need a finer
+    /// tick than pings.
     pub(crate) fn until_tick(&self, now: Instant) -> Duration {
         let fine = Duration::from_millis(LINK_TICK_MS);
         if self.pending.is_any_waiting() || self.unanswered.is_some_and(|sent| now >= sent + fine) {
             return fine;
         }
-        self.until_ping(now).min(Duration::from_millis(PING_INTERVAL_MS))
+        self.until_ping(now)
+            .min(Duration::from_millis(PING_INTERVAL_MS))
     }
 
     fn until_ping(&self, now: Instant) -> Duration {
-        let idle_ms = if self.is_resting() { PING_INTERVAL_RESTING_MS } else { PING_INTERVAL_MS };
+        let idle_ms = if self.is_resting() {
+            PING_INTERVAL_RESTING_MS
+        } else {
+            PING_INTERVAL_MS
+        };
         let interval_ms = match self.pending.is_any_waiting() {
             true => PING_INTERVAL_BUSY_MS,
             false if self.is_leading => idle_ms - PING_LEAD_MS,
             false => idle_ms,
         };
-        let due = self.pinged.map_or(now, |pinged| pinged + Duration::from_millis(interval_ms));
+        let due = self
+            .pinged
+            .map_or(now, |pinged| pinged + Duration::from_millis(interval_ms));
         due.saturating_duration_since(now)
     }
 
@@ -363,7 +425,8 @@ impl<A> LinkProtocol<A> {
         (!self.is_leading && !self.pinged.is_some_and(is_recent)).then(|| self.ping(now))
     }
 
-    /// The request link was lost, so the silence of this link counts after all. If it stays, it pings at the next tick.
+    /// The request link was lost, so the silence of this link counts after all. If it stays, it
+    /// pings at the next tick.
     pub(crate) fn doubt(&mut self, now: Instant) -> Result<(), LinkError> {
         self.pinged = None;
         let silence = now.saturating_duration_since(self.last_received);
@@ -373,26 +436,38 @@ impl<A> LinkProtocol<A> {
         Ok(())
     }
 
-    /// What every wait for a sign of life adds for the distance. It follows the latest round trip and not an average, because
-    /// a modem's queue fills within seconds, and a peer's pause must be forgotten as quickly.
+    /// What every wait for a sign of life adds for the distance. It follows the latest round trip
+    /// and not an average, because a modem's queue fills within seconds, and a peer's pause must be
+    /// forgotten as quickly.
     pub(crate) fn allowance(&self) -> Duration {
-        self.round_trip.latest.min(Duration::from_millis(LINK_ROUND_TRIP_MS_MAX)) * LINK_ROUND_TRIPS
+        self.round_trip
+            .latest
+            .min(Duration::from_millis(LINK_ROUND_TRIP_MS_MAX))
+            * LINK_ROUND_TRIPS
     }
 
     /// How long past their deadlines requests may wait for their turn or for their reply.
     pub(crate) fn grace(&self, now: Instant) -> Duration {
-        if self.is_suspected(now) { Duration::ZERO } else { self.timeouts.transfer }
+        if self.is_suspected(now) {
+            Duration::ZERO
+        } else {
+            self.timeouts.transfer
+        }
     }
 
     /// Whether nothing has arrived after a ping for [`LINK_SUSPECT_MS`] and the allowance.
     pub(crate) fn is_suspected(&self, now: Instant) -> bool {
-        self.unanswered
-            .is_some_and(|sent| now >= sent + Duration::from_millis(LINK_SUSPECT_MS) + self.allowance())
+        self.unanswered.is_some_and(|sent| {
+            now >= sent + Duration::from_millis(LINK_SUSPECT_MS) + self.allowance()
+        })
     }
 
     /// Records a ping and returns its number. The numbers ascend.
     pub(crate) fn ping(&mut self, now: Instant) -> u64 {
-        debug_assert!(self.pinged.is_none_or(|pinged| pinged <= now), "the numbers of pings ascend");
+        debug_assert!(
+            self.pinged.is_none_or(|pinged| pinged <= now),
+            "the numbers of pings ascend"
+        );
         self.pinged = Some(now);
         self.unanswered.get_or_insert(now);
         self.micros(now)
@@ -400,7 +475,10 @@ impl<A> LinkProtocol<A> {
 
     /// Closes the link. Returns the recipients of all pending requests, and the error for them.
     pub(crate) fn close(&mut self) -> (impl Iterator<Item = A> + use<A>, RequestError) {
-        (std::mem::replace(&mut self.pending, Pending::new()).into_recipients(), self.unanswered_error)
+        (
+            std::mem::replace(&mut self.pending, Pending::new()).into_recipients(),
+            self.unanswered_error,
+        )
     }
 
     fn micros(&self, now: Instant) -> u64 {
@@ -419,8 +497,9 @@ pub(crate) const LATE: RequestError = RequestError::NotSent(NotSent::QueueFull);
 /// The window of the percentile: an eighth of a second at a thousand requests per second.
 const ANSWERS: usize = 128;
 
-/// How many pongs the smoothed time of a new link takes to settle. A pong can be late but never early, and a peer that has
-/// just started is busy. So until then a faster pong replaces the estimate, instead of moving it by an eighth (RFC 6298).
+/// How many pongs the smoothed time of a new link takes to settle. A pong can be late but never
+/// early, and a peer that has just started is busy. So until then a faster pong replaces the
+/// estimate, instead of moving it by an eighth (RFC 6298).
 const SETTLING_PONGS: u8 = 8;
 
 /// The response times of one link.

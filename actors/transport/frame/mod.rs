@@ -22,11 +22,13 @@ const PREFIX_BYTES: usize = 5;
 /// The kind and header of a frame. The variant order is the wire format: append only.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Head {
-    /// The first frame of either side. Trailing bytes are fields of a newer version, and are ignored.
+    /// The first frame of either side. Trailing bytes are fields of a newer version, and are
+    /// ignored.
     Hello(Box<Hello>),
     /// The last frame of a side that rejects the other.
     Goodbye(Goodbye),
-    /// A request, with a body. The receiver may work on it for `deadline_ms`, on behalf of `origin`.
+    /// A request, with a body. The receiver may work on it for `deadline_ms`, on behalf of
+    /// `origin`.
     Request {
         id: u64,
         deadline_ms: u32,
@@ -45,13 +47,15 @@ pub enum Head {
     Tell {
         subsystem: u8,
     },
-    /// Requests a pong with the same number, and reports the sender's condition. One ping of a link names the cluster.
+    /// Requests a pong with the same number, and reports the sender's condition. One ping of a link
+    /// names the cluster.
     Ping {
         sent_us: u64,
         cluster: Option<ClusterId>,
         condition: NodeCondition,
     },
-    /// Answers a ping. The sender's process has now answered `pings` of the receiver's pings, on all links together.
+    /// Answers a ping. The sender's process has now answered `pings` of the receiver's pings, on
+    /// all links together.
     Pong {
         sent_us: u64,
         pings: u64,
@@ -76,7 +80,9 @@ const KINDS: u8 = 11;
 impl Head {
     fn has_body(&self) -> bool {
         match self {
-            Head::Request { .. } | Head::Answer { .. } | Head::Tell { .. } | Head::Piece { .. } => true,
+            Head::Request { .. } | Head::Answer { .. } | Head::Tell { .. } | Head::Piece { .. } => {
+                true
+            }
             // A hello may grow.
             Head::Hello(_) => true,
             Head::Goodbye(_)
@@ -124,12 +130,16 @@ pub enum FrameError {
 
 /// Reads the first frame of `bytes`. Nothing is allocated for a body.
 pub fn read(bytes: &[u8]) -> Result<Read<'_>, FrameError> {
-    let Some((length, rest)) = bytes.split_first_chunk::<4>() else { return Ok(Read::Incomplete) };
+    let Some((length, rest)) = bytes.split_first_chunk::<4>() else {
+        return Ok(Read::Incomplete);
+    };
     let length = u32::from_be_bytes(*length) as usize;
     if length > FRAME_BYTES_MAX {
         return Err(FrameError::TooLong(length));
     }
-    let Some(payload) = rest.get(..length) else { return Ok(Read::Incomplete) };
+    let Some(payload) = rest.get(..length) else {
+        return Ok(Read::Incomplete);
+    };
     let (version, message) = payload.split_first().ok_or(FrameError::Malformed)?;
     let flags_bytes = usize::from(FormatVersion(*version).has_test_changes());
     let message = message.get(flags_bytes..).ok_or(FrameError::Malformed)?;
@@ -138,14 +148,20 @@ pub fn read(bytes: &[u8]) -> Result<Read<'_>, FrameError> {
         Some(kind) if *kind >= KINDS => Ok(Read::Unknown { kind: *kind, bytes }),
         _ => {
             let (head, body) = read_message(message)?;
-            Ok(Read::Frame(Frame { version: *version, head, body, bytes }))
+            Ok(Read::Frame(Frame {
+                version: *version,
+                head,
+                body,
+                bytes,
+            }))
         }
     }
 }
 
 /// Decodes a head and its body, from one frame or from reassembled pieces.
 pub(crate) fn read_message(message: &[u8]) -> Result<(Head, &[u8]), FrameError> {
-    let (head, body) = postcard::take_from_bytes::<Head>(message).map_err(|_| FrameError::Malformed)?;
+    let (head, body) =
+        postcard::take_from_bytes::<Head>(message).map_err(|_| FrameError::Malformed)?;
     if !body.is_empty() && !head.has_body() {
         return Err(FrameError::Malformed);
     }

@@ -8,7 +8,10 @@ use troupe_base::request_context::CorrelationId;
 
 fn hello() -> Box<Hello> {
     Box::new(Hello {
-        program: FormatRange { oldest: FormatVersion(1), newest: FormatVersion(1) },
+        program: FormatRange {
+            oldest: FormatVersion(1),
+            newest: FormatVersion(1),
+        },
         format: Some(FormatVersion(1)),
         proof: [7; 32],
         cluster: None,
@@ -28,7 +31,12 @@ fn check(head: Head, body: &[u8], expected: &str) {
     write(&mut bytes, 1, &head, body);
     assert_eq!(hex::encode(&bytes), expected);
     let length = bytes.len();
-    let frame = Frame { version: 1, head, body, bytes: length };
+    let frame = Frame {
+        version: 1,
+        head,
+        body,
+        bytes: length,
+    };
     assert_eq!(read(&bytes), Ok(Read::Frame(frame)));
     assert_eq!(read(&bytes[..length - 1]), Ok(Read::Incomplete));
 }
@@ -36,22 +44,72 @@ fn check(head: Head, body: &[u8], expected: &str) {
 #[test]
 fn the_bytes_of_every_kind_of_frame_stay_as_they_are() {
     let proof = "07".repeat(32);
-    check(Head::Hello(hello()), b"", &format!("0000003501000101{proof}00050907010103613a3100000101010304"));
+    check(
+        Head::Hello(hello()),
+        b"",
+        &format!("0000003501000101{proof}00050907010103613a3100000101010304"),
+    );
     check(Head::Goodbye(Goodbye::OtherCluster), b"", "00000003010101");
-    let mismatch =
-        crate::hello::agree(Some(FormatVersion(2)), hello().program, hello().program.next()).unwrap_err();
-    check(Head::Goodbye(Goodbye::OtherVersion(mismatch)), b"", "00000009010102010201010102");
-    let request = |origin| Head::Request { id: 300, deadline_ms: 5, subsystem: 3, origin };
-    check(request(RequestOrigin::default()), b"hi", "0000000b0102ac0205030000006869");
-    let origin = RequestOrigin { account: Some(Account::of_key([7; 12])), ids: CorrelationId([7; 8]).into() };
-    check(request(origin), b"", &format!("0000001e0102ac02050301{}0001{}00", &proof[..24], &proof[..16]));
+    let mismatch = crate::hello::agree(
+        Some(FormatVersion(2)),
+        hello().program,
+        hello().program.next(),
+    )
+    .unwrap_err();
+    check(
+        Head::Goodbye(Goodbye::OtherVersion(mismatch)),
+        b"",
+        "00000009010102010201010102",
+    );
+    let request = |origin| Head::Request {
+        id: 300,
+        deadline_ms: 5,
+        subsystem: 3,
+        origin,
+    };
+    check(
+        request(RequestOrigin::default()),
+        b"hi",
+        "0000000b0102ac0205030000006869",
+    );
+    let origin = RequestOrigin {
+        account: Some(Account::of_key([7; 12])),
+        ids: CorrelationId([7; 8]).into(),
+    };
+    check(
+        request(origin),
+        b"",
+        &format!(
+            "0000001e0102ac02050301{}0001{}00",
+            &proof[..24],
+            &proof[..16]
+        ),
+    );
     check(Head::Answer { id: 1 }, b"hi", "000000050103016869");
-    check(Head::Refused { id: 1, refusal: Refusal::Busy }, b"", "0000000401040100");
+    check(
+        Head::Refused {
+            id: 1,
+            refusal: Refusal::Busy,
+        },
+        b"",
+        "0000000401040100",
+    );
     check(Head::Tell { subsystem: 2 }, b"hi", "000000050105026869");
     let condition = NodeCondition::default();
-    let ping = Head::Ping { sent_us: 9, cluster: None, condition };
+    let ping = Head::Ping {
+        sent_us: 9,
+        cluster: None,
+        condition,
+    };
     check(ping, b"", "0000000701060900000000");
-    check(Head::Pong { sent_us: 9, pings: 2 }, b"", "0000000401070902");
+    check(
+        Head::Pong {
+            sent_us: 9,
+            pings: 2,
+        },
+        b"",
+        "0000000401070902",
+    );
     check(Head::Piece { is_last: true }, b"hi", "000000050108016869");
     check(Head::NotUnderstood { kind: 200 }, b"", "000000030109c8");
     check(Head::Expired { id: 1 }, b"", "00000003010a01");
@@ -59,9 +117,19 @@ fn the_bytes_of_every_kind_of_frame_stay_as_they_are() {
 
 #[test]
 fn a_whole_piece_fits_into_a_frame_with_the_longest_head() {
-    let ids = (0..10_000_u64).map(|number| CorrelationId(number.to_be_bytes())).collect();
-    let origin = RequestOrigin { account: Some(Account::of_key([7; 12]).user("app", "u/")), ids };
-    let head = Head::Request { id: u64::MAX, deadline_ms: u32::MAX, subsystem: 3, origin };
+    let ids = (0..10_000_u64)
+        .map(|number| CorrelationId(number.to_be_bytes()))
+        .collect();
+    let origin = RequestOrigin {
+        account: Some(Account::of_key([7; 12]).user("app", "u/")),
+        ids,
+    };
+    let head = Head::Request {
+        id: u64::MAX,
+        deadline_ms: u32::MAX,
+        subsystem: 3,
+        origin,
+    };
     let piece = [head_bytes(&head), vec![0; PIECE_BYTES_MAX]].concat();
     let mut bytes = Vec::new();
     write(&mut bytes, 1, &Head::Piece { is_last: false }, &piece);
@@ -72,23 +140,51 @@ fn a_whole_piece_fits_into_a_frame_with_the_longest_head() {
 fn kinds_are_counted() {
     let last = head_bytes(&Head::Expired { id: 0 });
     assert_eq!(last[0] + 1, KINDS);
-    assert_eq!(read(&[0, 0, 0, 3, 1, KINDS, 9]), Ok(Read::Unknown { kind: KINDS, bytes: 7 }));
+    assert_eq!(
+        read(&[0, 0, 0, 3, 1, KINDS, 9]),
+        Ok(Read::Unknown {
+            kind: KINDS,
+            bytes: 7
+        })
+    );
 }
 
 #[test]
 fn a_longer_hello_is_read_and_other_frames_may_not_be_longer() {
     let mut bytes = Vec::new();
-    write(&mut bytes, 1, &Head::Hello(hello()), b"what a later version adds");
-    assert!(matches!(read(&bytes), Ok(Read::Frame(Frame { head: Head::Hello(_), .. }))));
+    write(
+        &mut bytes,
+        1,
+        &Head::Hello(hello()),
+        b"what a later version adds",
+    );
+    assert!(matches!(
+        read(&bytes),
+        Ok(Read::Frame(Frame {
+            head: Head::Hello(_),
+            ..
+        }))
+    ));
     bytes.clear();
-    write(&mut bytes, 1, &Head::Pong { sent_us: 9, pings: 2 }, b"x");
+    write(
+        &mut bytes,
+        1,
+        &Head::Pong {
+            sent_us: 9,
+            pings: 2,
+        },
+        b"x",
+    );
     assert_eq!(read(&bytes), Err(FrameError::Malformed));
 }
 
 #[test]
 fn frames_that_are_too_long_are_refused_by_their_announcement() {
     let announced = u32::try_from(FRAME_BYTES_MAX + 1).unwrap().to_be_bytes();
-    assert_eq!(read(&announced), Err(FrameError::TooLong(FRAME_BYTES_MAX + 1)));
+    assert_eq!(
+        read(&announced),
+        Err(FrameError::TooLong(FRAME_BYTES_MAX + 1))
+    );
     assert_eq!(read(&[0xff; 4]), Err(FrameError::TooLong(0xffff_ffff)));
     assert_eq!(read(&[0; 4]), Err(FrameError::Malformed));
 }

@@ -39,14 +39,21 @@ fn check(change: impl FnOnce(&mut Hello), expected: Result<u8, Goodbye>) {
         format: None,
         session: SESSION,
     };
-    assert_eq!(hello_check.admit(PEER, ConnectionSide::Dialer, &hello), expected, "{hello:?}");
+    assert_eq!(
+        hello_check.admit(PEER, ConnectionSide::Dialer, &hello),
+        expected,
+        "{hello:?}"
+    );
 }
 
 #[test]
 fn a_node_that_knows_the_secret_is_admitted_to_its_own_cluster() {
     check(|_| (), Ok(VERSION));
     check(|hello| hello.cluster = None, Ok(VERSION));
-    check(|hello| hello.cluster = Some(ClusterId([5; 32])), Err(Goodbye::OtherCluster));
+    check(
+        |hello| hello.cluster = Some(ClusterId([5; 32])),
+        Err(Goodbye::OtherCluster),
+    );
 }
 
 #[test]
@@ -56,9 +63,15 @@ fn a_proof_is_good_for_one_session_one_side_and_one_secret() {
         |hello| hello.proof = secret().prove(ConnectionSide::Listener, &SESSION),
         Err(Goodbye::WrongSecret),
     );
-    check(|hello| hello.proof = secret().prove(ConnectionSide::Dialer, &[0; 32]), Err(Goodbye::WrongSecret));
+    check(
+        |hello| hello.proof = secret().prove(ConnectionSide::Dialer, &[0; 32]),
+        Err(Goodbye::WrongSecret),
+    );
     let other = RpcSecret::new([8; 32]);
-    check(|hello| hello.proof = other.prove(ConnectionSide::Dialer, &SESSION), Err(Goodbye::WrongSecret));
+    check(
+        |hello| hello.proof = other.prove(ConnectionSide::Dialer, &SESSION),
+        Err(Goodbye::WrongSecret),
+    );
 }
 
 #[test]
@@ -69,23 +82,48 @@ fn nodes_link_if_they_have_one_secret_in_common() {
     let admits = |own: &RpcSecret, peer: &RpcSecret| {
         let proof = peer.prove(ConnectionSide::Dialer, &SESSION);
         let previous_proof = peer.prove_previous(ConnectionSide::Dialer, &SESSION);
-        own.is_proven(ConnectionSide::Dialer, &SESSION, &Hello { proof, previous_proof, ..hello() })
+        own.is_proven(
+            ConnectionSide::Dialer,
+            &SESSION,
+            &Hello {
+                proof,
+                previous_proof,
+                ..hello()
+            },
+        )
     };
-    let table = stages.each_ref().map(|own| stages.each_ref().map(|peer| admits(own, peer)));
-    assert_eq!(table, [[true, true, false], [true, true, true], [false, true, true]]);
+    let table = stages
+        .each_ref()
+        .map(|own| stages.each_ref().map(|peer| admits(own, peer)));
+    assert_eq!(
+        table,
+        [[true, true, false], [true, true, true], [false, true, true]]
+    );
 }
 
 #[test]
 fn a_hello_beyond_the_limits_is_rejected() {
-    check(|hello| hello.public_addr = Some("x".repeat(PEER_ADDR_BYTES_MAX + 1)), Err(Goodbye::Malformed));
+    check(
+        |hello| hello.public_addr = Some("x".repeat(PEER_ADDR_BYTES_MAX + 1)),
+        Err(Goodbye::Malformed),
+    );
 }
 
 #[test]
 fn a_node_does_not_link_with_itself() {
     let secret = secret();
-    let hello_check =
-        |run| HelloCheck { own: OWN, run, secret: &secret, cluster: None, format: None, session: SESSION };
-    assert_eq!(hello_check(5).admit(OWN, ConnectionSide::Dialer, &hello()), Err(Goodbye::Oneself));
+    let hello_check = |run| HelloCheck {
+        own: OWN,
+        run,
+        secret: &secret,
+        cluster: None,
+        format: None,
+        session: SESSION,
+    };
+    assert_eq!(
+        hello_check(5).admit(OWN, ConnectionSide::Dialer, &hello()),
+        Err(Goodbye::Oneself)
+    );
     assert_eq!(
         hello_check(6).admit(OWN, ConnectionSide::Dialer, &hello()),
         Ok(VERSION),
@@ -96,13 +134,22 @@ fn a_node_does_not_link_with_itself() {
 #[test]
 fn a_newer_program_is_admitted_until_its_cluster_uses_a_newer_version() {
     let program = SUPPORTED.next();
-    check(|hello| (hello.program, hello.format) = (program, Some(program.oldest)), Ok(program.oldest.0));
+    check(
+        |hello| (hello.program, hello.format) = (program, Some(program.oldest)),
+        Ok(program.oldest.0),
+    );
     let format = Some(program.newest);
     let mismatch = agree(format, SUPPORTED, program).unwrap_err();
-    check(|hello| (hello.program, hello.format) = (program, format), Err(Goodbye::OtherVersion(mismatch)));
+    check(
+        |hello| (hello.program, hello.format) = (program, format),
+        Err(Goodbye::OtherVersion(mismatch)),
+    );
 }
 
-const OLD: FormatRange = FormatRange { oldest: FormatVersion(1), newest: FormatVersion(2) };
+const OLD: FormatRange = FormatRange {
+    oldest: FormatVersion(1),
+    newest: FormatVersion(2),
+};
 const NEW: FormatRange = OLD.next();
 
 #[test]
@@ -121,11 +168,19 @@ fn both_sides_say_which_node_is_too_old_or_too_new() {
             "1 to 2, the peer 2 to 3, and the cluster uses 3, so this node is too old",
             "the peer is too old",
         ),
-        (OLD.oldest, "the cluster uses 1, so the peer is too new", "this node is too new"),
+        (
+            OLD.oldest,
+            "the cluster uses 1, so the peer is too new",
+            "this node is too new",
+        ),
     ] {
         let mismatch = agree(Some(cluster), OLD, NEW).unwrap_err();
         assert!(mismatch.to_string().contains(at_old), "{mismatch}");
-        assert!(mismatch.reversed().to_string().contains(at_new), "{}", mismatch.reversed());
+        assert!(
+            mismatch.reversed().to_string().contains(at_new),
+            "{}",
+            mismatch.reversed()
+        );
     }
     assert!(agree(None, OLD, NEW.next()).is_err());
 }

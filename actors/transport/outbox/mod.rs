@@ -1,5 +1,6 @@
-//! The send queue of a link, and its requests that await their answers. Each of three sizes of messages has its own
-//! queue and gets a turn in every round, so that a small message waits for one round at most.
+//! The send queue of a link, and its requests that await their answers. Each of three sizes of
+//! messages has its own queue and gets a turn in every round, so that a small message waits for one
+//! round at most.
 //!
 //! ```text
 //! small   ▪▪▪▪▪▪▪ ─┐
@@ -38,10 +39,7 @@ pub enum OutgoingMessage<A> {
         answer: Result<Bytes, Refusal>,
     },
     /// A message without an answer.
-    Tell {
-        subsystem: u8,
-        body: Bytes,
-    },
+    Tell { subsystem: u8, body: Bytes },
     /// A message about the link itself.
     Link(Head),
 }
@@ -49,9 +47,10 @@ pub enum OutgoingMessage<A> {
 impl<A> OutgoingMessage<A> {
     fn body_bytes(&self) -> usize {
         match self {
-            OutgoingMessage::Request { body, .. } | OutgoingMessage::Answer { answer: Ok(body), .. } => {
-                body.len()
-            }
+            OutgoingMessage::Request { body, .. }
+            | OutgoingMessage::Answer {
+                answer: Ok(body), ..
+            } => body.len(),
             OutgoingMessage::Tell { body, .. } => body.len(),
             OutgoingMessage::Answer { answer: Err(_), .. } | OutgoingMessage::Link(_) => 0,
         }
@@ -79,7 +78,9 @@ impl<A> OutgoingMessage<A> {
     fn into_recipient(self) -> Option<A> {
         match self {
             OutgoingMessage::Request { recipient, .. } => Some(recipient),
-            OutgoingMessage::Answer { .. } | OutgoingMessage::Tell { .. } | OutgoingMessage::Link(_) => None,
+            OutgoingMessage::Answer { .. }
+            | OutgoingMessage::Tell { .. }
+            | OutgoingMessage::Link(_) => None,
         }
     }
 }
@@ -112,7 +113,8 @@ pub(crate) struct Outbox<A> {
     refuses: Option<NotSent>,
 }
 
-/// The queued volume of one size. The limits are separate, so that larger messages do not keep smaller ones out.
+/// The queued volume of one size. The limits are separate, so that larger messages do not keep
+/// smaller ones out.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 struct QueueLoad {
     bytes: usize,
@@ -177,8 +179,8 @@ impl<A> Outbox<A> {
         Ok(())
     }
 
-    /// Queues a message that is bounded elsewhere: answers by the requests being served, pings by time. Does nothing
-    /// once the link is closed.
+    /// Queues a message that is bounded elsewhere: answers by the requests being served, pings by
+    /// time. Does nothing once the link is closed.
     pub(crate) fn push_always(&mut self, message: OutgoingMessage<A>) {
         if self.refuses.is_some() {
             return;
@@ -201,8 +203,8 @@ impl<A> Outbox<A> {
         self.answer_bytes
     }
 
-    /// Appends one round of frames to `to`: about [`PIECE_BYTES_MAX`] of each size. It appends nothing only if the queue is
-    /// empty afterwards.
+    /// Appends one round of frames to `to`: about [`PIECE_BYTES_MAX`] of each size. It appends
+    /// nothing only if the queue is empty afterwards.
     pub(crate) fn fill(
         &mut self,
         now: Instant,
@@ -210,11 +212,17 @@ impl<A> Outbox<A> {
         pending: &mut Pending<A>,
         to: &mut Vec<u8>,
     ) -> Encoded<A> {
-        let mut encoded = Encoded { late: Vec::new(), answers: 0, frames: 0 };
+        let mut encoded = Encoded {
+            late: Vec::new(),
+            answers: 0,
+            frames: 0,
+        };
         for size in [Size::Small, Size::Medium] {
             let turn_end = to.len() + PIECE_BYTES_MAX;
             while to.len() < turn_end {
-                let Some(message) = self.queues[size as usize].pop_front() else { break };
+                let Some(message) = self.queues[size as usize].pop_front() else {
+                    break;
+                };
                 self.loads[size as usize].release(message.cost_bytes());
                 if let Some((head, body)) = self.send(now, pending, message, &mut encoded) {
                     frame::write(to, version, &head, &body);
@@ -222,10 +230,17 @@ impl<A> Outbox<A> {
                 }
             }
         }
-        if let Some(partial) = self.partial.take().or_else(|| self.begin_long(now, pending, &mut encoded)) {
+        if let Some(partial) = self
+            .partial
+            .take()
+            .or_else(|| self.begin_long(now, pending, &mut encoded))
+        {
             self.write_piece(partial, version, to, &mut encoded);
         }
-        debug_assert!(encoded.frames > 0 || self.is_empty(), "the link would go idle with messages queued");
+        debug_assert!(
+            encoded.frames > 0 || self.is_empty(),
+            "the link would go idle with messages queued"
+        );
         debug_assert!(
             !self.is_empty() || (self.loads, self.answer_bytes) == Default::default(),
             "a load has leaked"
@@ -233,7 +248,8 @@ impl<A> Outbox<A> {
         encoded
     }
 
-    /// The head and body of a message that is sent now. `None` for a request beyond the limit of those in flight.
+    /// The head and body of a message that is sent now. `None` for a request beyond the limit of
+    /// those in flight.
     fn send(
         &mut self,
         now: Instant,
@@ -247,10 +263,25 @@ impl<A> Outbox<A> {
                 encoded.late.push(recipient);
                 None
             }
-            OutgoingMessage::Request { subsystem, body, asked, deadline, recipient, origin } => {
+            OutgoingMessage::Request {
+                subsystem,
+                body,
+                asked,
+                deadline,
+                recipient,
+                origin,
+            } => {
                 let deadline_ms = u32::try_from(deadline.as_millis()).unwrap_or(u32::MAX);
                 let id = pending.ask(now, asked + deadline, recipient);
-                Some((Head::Request { id, deadline_ms, subsystem, origin }, body))
+                Some((
+                    Head::Request {
+                        id,
+                        deadline_ms,
+                        subsystem,
+                        origin,
+                    },
+                    body,
+                ))
             }
             OutgoingMessage::Answer { id, answer } => {
                 self.answer_bytes -= cost_bytes;
@@ -298,8 +329,15 @@ impl<A> Outbox<A> {
         to: &mut Vec<u8>,
         encoded: &mut Encoded<A>,
     ) {
-        debug_assert!(partial.done_bytes < partial.body.len(), "a finished message was kept");
-        debug_assert_eq!(partial.head.is_empty(), partial.done_bytes > 0, "the head is in the first piece");
+        debug_assert!(
+            partial.done_bytes < partial.body.len(),
+            "a finished message was kept"
+        );
+        debug_assert_eq!(
+            partial.head.is_empty(),
+            partial.done_bytes > 0,
+            "the head is in the first piece"
+        );
         let end = partial.body.len().min(partial.done_bytes + PIECE_BYTES_MAX);
         let is_last = end == partial.body.len();
         let mut piece = std::mem::take(&mut partial.head);
@@ -335,7 +373,10 @@ impl<A> Outbox<A> {
 
     /// Refuses all further messages, and returns the recipients of the queued requests.
     pub(crate) fn close(&mut self, why: NotSent) -> Vec<A> {
-        let closed = Outbox { refuses: self.refuses.or(Some(why)), ..Outbox::new() };
+        let closed = Outbox {
+            refuses: self.refuses.or(Some(why)),
+            ..Outbox::new()
+        };
         let queued = std::mem::replace(self, closed).queues.into_iter().flatten();
         queued.filter_map(OutgoingMessage::into_recipient).collect()
     }
@@ -356,7 +397,10 @@ struct PendingRequest<A> {
 impl<A> Pending<A> {
     /// An empty table.
     pub(crate) fn new() -> Pending<A> {
-        Pending { last_id: 0, waiting: BTreeMap::new() }
+        Pending {
+            last_id: 0,
+            waiting: BTreeMap::new(),
+        }
     }
 
     /// Whether one more request is within the limit.
@@ -373,19 +417,36 @@ impl<A> Pending<A> {
     pub fn ask(&mut self, now: Instant, until: Instant, recipient: A) -> u64 {
         debug_assert!(self.has_capacity(), "too many requests are in flight");
         self.last_id += 1;
-        self.waiting.insert(self.last_id, PendingRequest { recipient, sent: now, until });
+        self.waiting.insert(
+            self.last_id,
+            PendingRequest {
+                recipient,
+                sent: now,
+                until,
+            },
+        );
         self.last_id
     }
 
-    /// Removes request `id`, and returns its recipient and its duration. `None` if it is no longer pending.
+    /// Removes request `id`, and returns its recipient and its duration. `None` if it is no longer
+    /// pending.
     pub(crate) fn answered(&mut self, now: Instant, id: u64) -> Option<(A, Duration)> {
         let waiting = self.waiting.remove(&id)?;
-        Some((waiting.recipient, now.saturating_duration_since(waiting.sent)))
+        Some((
+            waiting.recipient,
+            now.saturating_duration_since(waiting.sent),
+        ))
     }
 
     /// Removes the requests whose deadlines have passed by `grace`.
-    pub(crate) fn expired(&mut self, now: Instant, grace: Duration) -> impl Iterator<Item = A> + use<'_, A> {
-        let expired = self.waiting.extract_if(.., move |_, waiting| waiting.until + grace <= now);
+    pub(crate) fn expired(
+        &mut self,
+        now: Instant,
+        grace: Duration,
+    ) -> impl Iterator<Item = A> + use<'_, A> {
+        let expired = self
+            .waiting
+            .extract_if(.., move |_, waiting| waiting.until + grace <= now);
         expired.map(|(_, waiting)| waiting.recipient)
     }
 

@@ -11,7 +11,11 @@ struct Sent {
 
 impl Sent {
     fn new() -> Sent {
-        Sent { outbox: Outbox::new(), pending: Pending::new(), now: troupe_base::clock::monotonic_now() }
+        Sent {
+            outbox: Outbox::new(),
+            pending: Pending::new(),
+            now: troupe_base::clock::monotonic_now(),
+        }
     }
 
     fn request(&self, bytes: usize, recipient: &'static str) -> OutgoingMessage<&'static str> {
@@ -56,11 +60,18 @@ fn short_messages_are_sent_between_the_pieces_of_a_long_one() {
     assert_eq!(sent.push(4 << 20, "long"), None);
     assert_eq!(sent.push(10, "short"), None);
     let (heads, _) = sent.fill();
-    assert!(!is_piece(&heads[0]) && heads[1..].iter().all(is_piece), "{heads:?}");
+    assert!(
+        !is_piece(&heads[0]) && heads[1..].iter().all(is_piece),
+        "{heads:?}"
+    );
     assert_eq!(sent.push(10, "short"), None);
     let (heads, _) = sent.fill();
-    assert!(!is_piece(&heads[0]) && heads[1..].iter().all(is_piece), "{heads:?}");
-    let rest: usize = std::iter::from_fn(|| Some(sent.fill().0.len()).filter(|count| *count > 0)).sum();
+    assert!(
+        !is_piece(&heads[0]) && heads[1..].iter().all(is_piece),
+        "{heads:?}"
+    );
+    let rest: usize =
+        std::iter::from_fn(|| Some(sent.fill().0.len()).filter(|count| *count > 0)).sum();
     assert!(rest > 0);
     assert_eq!(sent.outbox.loads, [QueueLoad::default(); 3]);
 }
@@ -81,23 +92,41 @@ fn one_way_messages_keep_their_order_and_pass_no_small_request() {
     let mut sent = Sent::new();
     sent.push(SMALL_MESSAGE_BYTES_MAX, "small");
     for (subsystem, bytes) in [(1, 2 * SMALL_MESSAGE_BYTES_MAX), (2, 1)] {
-        sent.outbox.push(OutgoingMessage::Tell { subsystem, body: vec![0; bytes].into() }).unwrap();
+        sent.outbox
+            .push(OutgoingMessage::Tell {
+                subsystem,
+                body: vec![0; bytes].into(),
+            })
+            .unwrap();
     }
     let (heads, _) = sent.fill();
     assert!(matches!(
         heads[..],
-        [Head::Request { .. }, Head::Tell { subsystem: 1 }, Head::Tell { subsystem: 2 }]
+        [
+            Head::Request { .. },
+            Head::Tell { subsystem: 1 },
+            Head::Tell { subsystem: 2 }
+        ]
     ));
 }
 
 #[test]
 fn requests_beyond_the_limit_of_those_in_flight_are_not_sent_and_hold_up_nothing() {
     let mut sent = Sent::new();
-    (0..LINK_REQUESTS_IN_FLIGHT_MAX).for_each(|_| _ = sent.pending.ask(sent.now, sent.now, "in flight"));
+    (0..LINK_REQUESTS_IN_FLIGHT_MAX)
+        .for_each(|_| _ = sent.pending.ask(sent.now, sent.now, "in flight"));
     sent.push(1, "small");
     sent.push(1 << 20, "long");
-    sent.outbox.push(OutgoingMessage::Tell { subsystem: 2, body: vec![0; 1 << 20].into() }).unwrap();
-    assert_eq!(sent.fill(), (vec![Head::Piece { is_last: false }], vec!["small", "long"]));
+    sent.outbox
+        .push(OutgoingMessage::Tell {
+            subsystem: 2,
+            body: vec![0; 1 << 20].into(),
+        })
+        .unwrap();
+    assert_eq!(
+        sent.fill(),
+        (vec![Head::Piece { is_last: false }], vec!["small", "long"])
+    );
 }
 
 #[test]
@@ -105,13 +134,23 @@ fn a_full_queue_refuses_and_an_empty_one_takes_any_message() {
     let mut sent = Sent::new();
     assert_eq!(sent.push(LINK_QUEUE_BYTES_MAX + 1, "alone"), None);
     assert_eq!(sent.push(1 << 20, "more"), Some(NotSent::QueueFull));
-    assert_eq!(sent.push(1, "short"), None, "a long message keeps no short one out");
-    assert_eq!(sent.push(MESSAGE_BYTES_MAX + 1, "too long"), Some(NotSent::TooLong));
+    assert_eq!(
+        sent.push(1, "short"),
+        None,
+        "a long message keeps no short one out"
+    );
+    assert_eq!(
+        sent.push(MESSAGE_BYTES_MAX + 1, "too long"),
+        Some(NotSent::TooLong)
+    );
     while !sent.fill().0.is_empty() {}
     (0..LINK_QUEUE_MESSAGES_MAX).for_each(|_| assert_eq!(sent.push(1, "x"), None));
     assert_eq!(sent.push(1, "more"), Some(NotSent::QueueFull));
     // Answers are bounded by what is served.
-    sent.outbox.push_always(OutgoingMessage::Answer { id: 1, answer: Ok(Bytes::new()) });
+    sent.outbox.push_always(OutgoingMessage::Answer {
+        id: 1,
+        answer: Ok(Bytes::new()),
+    });
     assert!(sent.outbox.answer_bytes() > 0);
 }
 
@@ -121,10 +160,29 @@ fn a_request_that_has_waited_keeps_its_whole_deadline_until_its_grace_ends() {
     let second = Duration::from_secs(1);
     sent.push(10, "waits");
     sent.now += 2 * second;
-    assert!(matches!(sent.fill().0[..], [Head::Request { deadline_ms: 1000, .. }]));
-    assert_eq!((sent.push(10, "a"), sent.push(1 << 20, "b"), sent.push(10, "c")), (None, None, None));
-    assert_eq!(sent.outbox.expired(sent.now + second, second), Vec::<&str>::new());
-    assert_eq!(sent.outbox.expired(sent.now + 2 * second, second), ["a", "c", "b"]);
+    assert!(matches!(
+        sent.fill().0[..],
+        [Head::Request {
+            deadline_ms: 1000,
+            ..
+        }]
+    ));
+    assert_eq!(
+        (
+            sent.push(10, "a"),
+            sent.push(1 << 20, "b"),
+            sent.push(10, "c")
+        ),
+        (None, None, None)
+    );
+    assert_eq!(
+        sent.outbox.expired(sent.now + second, second),
+        Vec::<&str>::new()
+    );
+    assert_eq!(
+        sent.outbox.expired(sent.now + 2 * second, second),
+        ["a", "c", "b"]
+    );
     assert_eq!(sent.outbox.loads, [QueueLoad::default(); 3]);
 }
 
@@ -137,18 +195,32 @@ fn a_queue_that_closes_gives_back_what_was_not_sent() {
     sent.push(1 << 20, "b");
     assert_eq!(sent.outbox.close(NotSent::NoLink), ["a", "b"]);
     assert_eq!(sent.push(1, "c"), Some(NotSent::NoLink));
-    assert_eq!(sent.pending.into_recipients().collect::<Vec<_>>(), ["under way"]);
+    assert_eq!(
+        sent.pending.into_recipients().collect::<Vec<_>>(),
+        ["under way"]
+    );
 }
 
 #[test]
 fn an_answer_counts_as_encoded_with_its_last_piece() {
     let mut sent = Sent::new();
     let answer = Ok(vec![0; PIECE_BYTES_MAX + 1].into());
-    sent.outbox.push_always(OutgoingMessage::Answer { id: 7, answer });
+    sent.outbox
+        .push_always(OutgoingMessage::Answer { id: 7, answer });
     let mut bytes = Vec::new();
-    assert_eq!(sent.outbox.fill(sent.now, 1, &mut sent.pending, &mut bytes).answers, 0);
+    assert_eq!(
+        sent.outbox
+            .fill(sent.now, 1, &mut sent.pending, &mut bytes)
+            .answers,
+        0
+    );
     bytes.clear();
-    assert_eq!(sent.outbox.fill(sent.now, 1, &mut sent.pending, &mut bytes).answers, 1);
+    assert_eq!(
+        sent.outbox
+            .fill(sent.now, 1, &mut sent.pending, &mut bytes)
+            .answers,
+        1
+    );
 }
 
 #[test]
@@ -159,9 +231,17 @@ fn an_answer_is_delivered_once_and_not_after_its_deadline() {
     let a = pending.ask(start, start + second, "a");
     let b = pending.ask(start, start + 3 * second, "b");
     assert_eq!(pending.expired(start + second, second).count(), 0);
-    assert_eq!(pending.expired(start + second, Duration::ZERO).collect::<Vec<_>>(), ["a"]);
+    assert_eq!(
+        pending
+            .expired(start + second, Duration::ZERO)
+            .collect::<Vec<_>>(),
+        ["a"]
+    );
     assert_eq!(pending.answered(start + second, a), None);
-    assert_eq!(pending.answered(start + 2 * second, b), Some(("b", 2 * second)));
+    assert_eq!(
+        pending.answered(start + 2 * second, b),
+        Some(("b", 2 * second))
+    );
     assert_eq!(pending.answered(start + 2 * second, b), None);
     pending.ask(start, start, "c");
     assert_eq!(pending.into_recipients().collect::<Vec<_>>(), ["c"]);

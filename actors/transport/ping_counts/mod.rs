@@ -1,5 +1,5 @@
-//! Detects that this process was *reverted*: it continues from a snapshot of its memory, and its original ran on after
-//! that snapshot. It does no I/O.
+//! Detects that this process was *reverted*: it continues from a snapshot of its memory, and its
+//! original ran on after that snapshot. It does no I/O.
 //!
 //! ```text
 //! peer                         node
@@ -8,9 +8,10 @@
 //!   ── Hello, counts ────▶       on every new connection: reverted if its own count is lower
 //! ```
 //!
-//! A process's count never falls, so a lower one is proof, however old the record is. A reverted process cannot catch
-//! up by itself: it needs a link with that very peer to receive a ping, and the check precedes the link. No random
-//! number is involved, as a snapshot also holds the state of every generator.
+//! A process's count never falls, so a lower one is proof, however old the record is. A reverted
+//! process cannot catch up by itself: it needs a link with that very peer to receive a ping, and
+//! the check precedes the link. No random number is involved, as a snapshot also holds the state of
+//! every generator.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -33,15 +34,23 @@ pub(crate) struct PingCounts {
     run: u64,
     /// Never reduced, also not for a node that was removed: it may be readmitted.
     own: BTreeMap<NodeId, u64>,
-    /// The latest processes of each peer, the oldest first. A snapshot may be of a process that has ended since.
+    /// The latest processes of each peer, the oldest first. A snapshot may be of a process that has
+    /// ended since.
     recorded: BTreeMap<NodeId, Vec<PingCount>>,
 }
 
 impl PingCounts {
-    /// The counts of process `run`, with the [`PingCounts::records`] that an earlier process has `saved`.
+    /// The counts of process `run`, with the [`PingCounts::records`] that an earlier process has
+    /// `saved`.
     pub(crate) fn new(run: u64, saved: Vec<(NodeId, PingCount)>) -> PingCounts {
-        let mut counts = PingCounts { run, own: BTreeMap::new(), recorded: BTreeMap::new() };
-        saved.into_iter().for_each(|(peer, count)| counts.record(peer, count));
+        let mut counts = PingCounts {
+            run,
+            own: BTreeMap::new(),
+            recorded: BTreeMap::new(),
+        };
+        saved
+            .into_iter()
+            .for_each(|(peer, count)| counts.record(peer, count));
         counts
     }
 
@@ -83,12 +92,17 @@ impl PingCounts {
     /// Whether the `counts` in a hello from `peer` prove that this process was reverted.
     pub(crate) fn is_reverted(&self, peer: NodeId, counts: &[PingCount]) -> bool {
         let own = self.own.get(&peer).copied().unwrap_or(0);
-        counts.iter().any(|count| count.run == self.run && count.pings > own)
+        counts
+            .iter()
+            .any(|count| count.run == self.run && count.pings > own)
     }
 
     /// The counts of all peers, to be saved.
     pub(crate) fn records(&self) -> Vec<(NodeId, PingCount)> {
-        self.recorded.iter().flat_map(|(peer, counts)| counts.iter().map(|count| (*peer, *count))).collect()
+        self.recorded
+            .iter()
+            .flat_map(|(peer, counts)| counts.iter().map(|count| (*peer, *count)))
+            .collect()
     }
 }
 

@@ -7,7 +7,8 @@ use troupe_base::mutation::turn_on;
 const NODE: NodeId = NodeId([9; 32]);
 const PEERS: [NodeId; 2] = [NodeId([0; 32]), NodeId([1; 32])];
 
-/// A process of the node. The oracle numbers all pings, and knows which of them the process has answered.
+/// A process of the node. The oracle numbers all pings, and knows which of them the process has
+/// answered.
 #[derive(Clone)]
 struct Process {
     counts: PingCounts,
@@ -17,12 +18,16 @@ struct Process {
 
 impl Process {
     fn start(run: u64) -> Process {
-        Process { counts: PingCounts::new(run, Vec::new()), answered: BTreeSet::new(), is_linked: [false; 2] }
+        Process {
+            counts: PingCounts::new(run, Vec::new()),
+            answered: BTreeSet::new(),
+            is_linked: [false; 2],
+        }
     }
 }
 
-/// A node that restarts and is reverted once, and two peers that restart. Pongs are delayed, reordered and lost.
-/// Returns the first wrong verdict.
+/// A node that restarts and is reverted once, and two peers that restart. Pongs are delayed,
+/// reordered and lost. Returns the first wrong verdict.
 fn simulate(seed: u64) -> Result<(), String> {
     let mut random = StdRng::seed_from_u64(seed);
     let mut below = |bound: usize| random.next_u32() as usize % bound;
@@ -39,23 +44,37 @@ fn simulate(seed: u64) -> Result<(), String> {
         match below(20) {
             0 => node = Process::start(step),
             1 => peers[at] = PingCounts::new(step, peers[at].records()),
-            2 if !was_reverted => snapshot = Some(Process { is_linked: [false; 2], ..node.clone() }),
+            2 if !was_reverted => {
+                snapshot = Some(Process {
+                    is_linked: [false; 2],
+                    ..node.clone()
+                })
+            }
             3 if snapshot.is_some() => {
                 node = snapshot.take().unwrap();
                 was_reverted = true;
                 pongs = Default::default();
             }
             4..8 => {
-                let is_behind =
-                    confirmed[at].iter().any(|(ping, by)| *by == run && !node.answered.contains(ping));
+                let is_behind = confirmed[at]
+                    .iter()
+                    .any(|(ping, by)| *by == run && !node.answered.contains(ping));
                 if node.counts.is_reverted(PEERS[at], &peers[at].of(NODE)) != is_behind {
-                    return Err(format!("seed {seed}, step {step}: the verdict should be {is_behind}"));
+                    return Err(format!(
+                        "seed {seed}, step {step}: the verdict should be {is_behind}"
+                    ));
                 }
                 node.is_linked[at] = !is_behind;
             }
             8..15 if node.is_linked[at] => {
                 node.answered.insert(step);
-                pongs[at].push((step, PingCount { run, pings: node.counts.count_ping(PEERS[at]) }));
+                pongs[at].push((
+                    step,
+                    PingCount {
+                        run,
+                        pings: node.counts.count_ping(PEERS[at]),
+                    },
+                ));
             }
             _ if pongs[at].is_empty() => {}
             _ => {
@@ -75,7 +94,10 @@ fn a_process_is_found_reverted_exactly_if_it_has_forgotten_a_pong_that_arrived()
 
 #[test]
 fn mutations_of_the_ping_counts_are_detected() {
-    for mutation in [Mutation::PingCountedForEveryPeer, Mutation::EndedProcessForgotten] {
+    for mutation in [
+        Mutation::PingCountedForEveryPeer,
+        Mutation::EndedProcessForgotten,
+    ] {
         turn_on(Some(mutation));
         assert!((0..2000).try_for_each(simulate).is_err(), "{mutation:?}");
     }

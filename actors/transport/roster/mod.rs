@@ -1,16 +1,18 @@
-//! The known peers and addresses: when to dial each, and which of two connections to keep. It does no I/O.
+//! The known peers and addresses: when to dial each, and which of two connections to keep. It does
+//! no I/O.
 //!
 //! ```text
 //! address ──▶ connecting ──▶ greeting ──▶ link up ──▶ link down ─┐
 //!                  └─────────────┴──▶ failed: later ◀────────────┘
 //! ```
 //!
-//! All addresses of a peer are dialed at once, so that a dead one delays no other. Only the first connection that reaches
-//! the peer sends a hello.
+//! All addresses of a peer are dialed at once, so that a dead one delays no other. Only the first
+//! connection that reaches the peer sends a hello.
 //!
-//! If both sides dial at once, each independently keeps the link that the node with the smaller id dialed. The other
-//! link gets no new messages, and stays open for those under way. A newer process of a peer replaces the links
-//! of its older one. If the older one is still running, the node was copied: see [`PeerProcess`].
+//! If both sides dial at once, each independently keeps the link that the node with the smaller id
+//! dialed. The other link gets no new messages, and stays open for those under way. A newer process
+//! of a peer replaces the links of its older one. If the older one is still running, the node was
+//! copied: see [`PeerProcess`].
 
 use super::hello::{Goodbye, Hello};
 use super::{Duplicate, Link, LinkState};
@@ -19,7 +21,8 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::{
-    DIAL_PAUSE_MS, DIAL_RECHECK_MS, DIAL_STAGGER_MS, LINK_TICK_MS, PEER_ADDR_BYTES_MAX, PEER_ADDRS_MAX,
+    DIAL_PAUSE_MS, DIAL_RECHECK_MS, DIAL_STAGGER_MS, LINK_TICK_MS, PEER_ADDR_BYTES_MAX,
+    PEER_ADDRS_MAX,
 };
 use troupe_base::probation::Probation;
 
@@ -30,7 +33,8 @@ pub enum AddrSource {
     Gossip,
     /// The peer advertised it. It supersedes gossip, and what the peer advertised before.
     Hello,
-    /// `node connect`. It may work where the advertised address does not, so only the next such call supersedes it.
+    /// `node connect`. It may work where the advertised address does not, so only the next such
+    /// call supersedes it.
     Operator,
     /// `bootstrap_peers`. Nothing supersedes it.
     Configuration,
@@ -76,8 +80,9 @@ pub(crate) struct EstablishedLink {
     pub(crate) run: u64,
 }
 
-/// A process with a peer's key, as described by its hello. Two that run at once are a node and its copy, and the one
-/// that has run longer stays. Every peer that sees both reaches the same decision independently.
+/// A process with a peer's key, as described by its hello. Two that run at once are a node and its
+/// copy, and the one that has run longer stays. Every peer that sees both reaches the same decision
+/// independently.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct PeerProcess {
     /// The process's random id.
@@ -100,20 +105,36 @@ impl PeerProcess {
             None => from.to_string(),
         };
         let uptime = Duration::from_micros(hello.uptime_us);
-        PeerProcess { id: hello.run, location, seen_at: now, uptime }
+        PeerProcess {
+            id: hello.run,
+            location,
+            seen_at: now,
+            uptime,
+        }
     }
 
     /// Whether this process has run longer than `other`.
     pub(crate) fn is_older_than(&self, other: &PeerProcess) -> bool {
         let now = self.seen_at.max(other.seen_at);
-        let age = |run: &PeerProcess| run.uptime.saturating_add(now.saturating_duration_since(run.seen_at));
+        let age = |run: &PeerProcess| {
+            run.uptime
+                .saturating_add(now.saturating_duration_since(run.seen_at))
+        };
         (age(self), self.id) > (age(other), other.id)
     }
 
     /// The report about this process and `other` as duplicates of `node`.
     pub(crate) fn duplicate_with(&self, node: NodeId, other: &PeerProcess) -> Duplicate {
-        let (older, newer) = if self.is_older_than(other) { (self, other) } else { (other, self) };
-        Duplicate { node, older: older.location.clone(), newer: newer.location.clone() }
+        let (older, newer) = if self.is_older_than(other) {
+            (self, other)
+        } else {
+            (other, self)
+        };
+        Duplicate {
+            node,
+            older: older.location.clone(),
+            newer: newer.location.clone(),
+        }
     }
 }
 
@@ -165,7 +186,8 @@ enum DialStage {
     Idle,
     /// Name resolution, TCP and TLS.
     Connecting,
-    /// The hellos. Two at once could reach the two sides in different orders, and each would end the other's link.
+    /// The hellos. Two at once could reach the two sides in different orders, and each would end
+    /// the other's link.
     Greeting,
 }
 
@@ -181,8 +203,9 @@ impl DialTarget {
 
     /// The node and the kinds of link for which hellos are being exchanged.
     fn greetings(&self) -> impl Iterator<Item = (NodeId, Link)> {
-        let links =
-            Link::ALL.into_iter().filter(|link| self.attempts[*link as usize].stage == DialStage::Greeting);
+        let links = Link::ALL
+            .into_iter()
+            .filter(|link| self.attempts[*link as usize].stage == DialStage::Greeting);
         links.filter_map(|link| Some((self.node()?, link)))
     }
 }
@@ -212,10 +235,16 @@ pub(crate) struct Roster {
 impl Roster {
     /// The roster of node `own`, which refuses the nodes in `removed`.
     pub(crate) fn new(own: NodeId, removed: BTreeSet<NodeId>) -> Roster {
-        Roster { own, targets: BTreeMap::new(), peers: BTreeMap::new(), removed }
+        Roster {
+            own,
+            targets: BTreeMap::new(),
+            peers: BTreeMap::new(),
+            removed,
+        }
     }
 
-    /// Adds an address to dial, with the node last seen there if known. Returns whether the address was new.
+    /// Adds an address to dial, with the node last seen there if known. Returns whether the address
+    /// was new.
     pub(crate) fn learn(
         &mut self,
         now: Instant,
@@ -236,7 +265,11 @@ impl Roster {
         if !is_usable || !has_room {
             return false;
         }
-        let attempt = Attempt { stage: DialStage::Idle, failures: 0, due: now };
+        let attempt = Attempt {
+            stage: DialStage::Idle,
+            failures: 0,
+            due: now,
+        };
         let target = DialTarget {
             pinned: None,
             learned: node,
@@ -247,23 +280,33 @@ impl Roster {
         };
         self.targets.insert(addr.to_owned(), target);
         if let Some(node) = node {
-            self.peers.entry(node).or_default().state.addr.get_or_insert_with(|| addr.to_owned());
+            self.peers
+                .entry(node)
+                .or_default()
+                .state
+                .addr
+                .get_or_insert_with(|| addr.to_owned());
         }
         true
     }
 
-    /// Records the address that `node` advertises in its hello, and forgets those that it supersedes.
+    /// Records the address that `node` advertises in its hello, and forgets those that it
+    /// supersedes.
     pub(crate) fn advertised(&mut self, now: Instant, node: NodeId, addr: &str) {
         self.supersede(node, addr, AddrSource::Hello);
         self.learn(now, addr, Some(node), AddrSource::Hello);
         self.note(node, |state| state.addr = Some(addr.to_owned()));
     }
 
-    /// Records the address that gossip names for `node`, unless a linked node's own hello says more about either.
-    /// Returns whether the address was new.
+    /// Records the address that gossip names for `node`, unless a linked node's own hello says more
+    /// about either. Returns whether the address was new.
     pub(crate) fn gossiped(&mut self, now: Instant, node: NodeId, addr: &str) -> bool {
-        let owner = self.targets.get(addr).and_then(|target| self.peers.get(&target.node()?));
-        let is_taken = owner.is_some_and(|owner| owner.is_up() && owner.state.addr.as_deref() == Some(addr));
+        let owner = self
+            .targets
+            .get(addr)
+            .and_then(|target| self.peers.get(&target.node()?));
+        let is_taken =
+            owner.is_some_and(|owner| owner.is_up() && owner.state.addr.as_deref() == Some(addr));
         if is_taken || self.is_up(node) {
             return false;
         }
@@ -274,15 +317,18 @@ impl Roster {
         is_new
     }
 
-    /// Forgets the addresses of `node` that `addr` from `source` supersedes, except one that is just being greeted.
+    /// Forgets the addresses of `node` that `addr` from `source` supersedes, except one that is
+    /// just being greeted.
     pub(crate) fn supersede(&mut self, node: NodeId, addr: &str, source: AddrSource) {
         self.targets.retain(|other, target| {
-            let is_older = other != addr && target.node() == Some(node) && source.supersedes(target.source);
+            let is_older =
+                other != addr && target.node() == Some(node) && source.supersedes(target.source);
             !is_older || target.greetings().next().is_some()
         });
     }
 
-    /// Accepts only `node` at the known address `addr`, or any node for `None`. Returns the previous pin.
+    /// Accepts only `node` at the known address `addr`, or any node for `None`. Returns the
+    /// previous pin.
     pub(crate) fn pin(&mut self, addr: &str, node: Option<NodeId>) -> Option<NodeId> {
         let target = self.targets.get_mut(addr)?;
         std::mem::replace(&mut target.pinned, node)
@@ -292,7 +338,8 @@ impl Roster {
     pub(crate) fn forget_addr(&mut self, addr: &str) {
         self.targets.remove(addr);
         let named: BTreeSet<NodeId> = self.targets.values().filter_map(DialTarget::node).collect();
-        self.peers.retain(|node, peer| peer.run.is_some() || named.contains(node));
+        self.peers
+            .retain(|node, peer| peer.run.is_some() || named.contains(node));
     }
 
     /// Dials `addr` as soon as possible, and clears its last error.
@@ -306,21 +353,25 @@ impl Roster {
         }
     }
 
-    /// The result of dialing `addr`: the linked node or an error. `None` until a node answers there.
+    /// The result of dialing `addr`: the linked node or an error. `None` until a node answers
+    /// there.
     pub(crate) fn outcome(&self, addr: &str) -> Option<Result<NodeId, String>> {
         let Some(target) = self.targets.get(addr) else {
             return Some(Err(
-                "the address is refused: it is too long, or this node knows too many addresses".to_owned(),
+                "the address is refused: it is too long, or this node knows too many addresses"
+                    .to_owned(),
             ));
         };
         if let Some(problem) = &target.problem {
-            // A closed port, a silent one and another service must look alike, also in time: callers could scan ports.
+            // A closed port, a silent one and another service must look alike, also in time:
+            // callers could scan ports.
             return problem.is_from_node.then(|| Err(problem.text.clone()));
         }
         let node = target.node()?;
         if node == self.own {
             // While a dial is in progress, a copy of this node may still answer.
-            return (target.attempts[Link::Request as usize].stage == DialStage::Idle).then_some(Ok(node));
+            return (target.attempts[Link::Request as usize].stage == DialStage::Idle)
+                .then_some(Ok(node));
         }
         if self.removed.contains(&node) {
             let text = format!(
@@ -343,21 +394,33 @@ impl Roster {
     /// Refuses `node` from now on. The caller must end its links.
     pub(crate) fn remove(&mut self, node: NodeId) {
         self.removed.insert(node);
-        self.targets.retain(|_, target| target.node() != Some(node) || target.is_for_any_node());
+        self.targets
+            .retain(|_, target| target.node() != Some(node) || target.is_for_any_node());
         // Its successor may get the same name.
-        for target in self.targets.values_mut().filter(|target| target.learned == Some(node)) {
+        for target in self
+            .targets
+            .values_mut()
+            .filter(|target| target.learned == Some(node))
+        {
             target.learned = None;
         }
     }
 
     /// The dials that are due. Each must be followed by [`Roster::dialed`] or [`Roster::failed`].
     pub(crate) fn due(&mut self, now: Instant) -> Vec<Dial> {
-        let greetings: BTreeSet<_> = self.targets.values().flat_map(DialTarget::greetings).collect();
-        let is_any_peer_missing =
-            self.peers.iter().any(|(node, peer)| !peer.is_up() && !self.removed.contains(node));
+        let greetings: BTreeSet<_> = self
+            .targets
+            .values()
+            .flat_map(DialTarget::greetings)
+            .collect();
+        let is_any_peer_missing = self
+            .peers
+            .iter()
+            .any(|(node, peer)| !peer.is_up() && !self.removed.contains(node));
         let mut dials = Vec::new();
         for (addr, target) in &mut self.targets {
-            // The missing peer may have taken over a name or an address at which another node was found.
+            // The missing peer may have taken over a name or an address at which another node was
+            // found.
             let is_recheck_due = is_any_peer_missing
                 && target.is_for_any_node()
                 && now >= target.dialed_at + Duration::from_millis(DIAL_RECHECK_MS);
@@ -367,7 +430,10 @@ impl Roster {
                     Some(_) if is_recheck_due && link == Link::Request => true,
                     Some(node) if node == self.own || self.removed.contains(&node) => false,
                     Some(node) => {
-                        let links = self.peers.get(&node).map_or([None, None], |peer| peer.links);
+                        let links = self
+                            .peers
+                            .get(&node)
+                            .map_or([None, None], |peer| peer.links);
                         is_missing(self.own, &links, link)
                     }
                     None => link == Link::Request,
@@ -392,19 +458,34 @@ impl Roster {
     pub(crate) fn until_due(&self, now: Instant) -> Duration {
         let attempts = self.targets.values().flat_map(|target| &target.attempts);
         let pauses = attempts.filter_map(|attempt| match attempt.stage == DialStage::Idle {
-            true => attempt.due.checked_duration_since(now).filter(|pause| !pause.is_zero()),
+            true => attempt
+                .due
+                .checked_duration_since(now)
+                .filter(|pause| !pause.is_zero()),
             false => Some(Duration::from_millis(LINK_TICK_MS)),
         });
         pauses.fold(Duration::from_millis(*DIAL_PAUSE_MS.end()), Duration::min)
     }
 
-    /// Records that `peer` answered at the address of `dial`. Returns whether this connection is to become the link.
+    /// Records that `peer` answered at the address of `dial`. Returns whether this connection is to
+    /// become the link.
     pub(crate) fn found(&mut self, dial: &Dial, peer: NodeId) -> bool {
-        debug_assert!(dial.expects.is_none_or(|expected| expected == peer), "another node was accepted");
-        let is_linked = self.peers.get(&peer).is_some_and(|peer| peer.links[dial.link as usize].is_some());
-        let is_greeted =
-            self.targets.values().flat_map(DialTarget::greetings).any(|greeted| greeted == (peer, dial.link));
-        let Some(target) = self.targets.get_mut(&dial.addr) else { return false };
+        debug_assert!(
+            dial.expects.is_none_or(|expected| expected == peer),
+            "another node was accepted"
+        );
+        let is_linked = self
+            .peers
+            .get(&peer)
+            .is_some_and(|peer| peer.links[dial.link as usize].is_some());
+        let is_greeted = self
+            .targets
+            .values()
+            .flat_map(DialTarget::greetings)
+            .any(|greeted| greeted == (peer, dial.link));
+        let Some(target) = self.targets.get_mut(&dial.addr) else {
+            return false;
+        };
         target.learned = Some(peer);
         if is_linked || is_greeted || peer == self.own || self.removed.contains(&peer) {
             return false;
@@ -423,9 +504,18 @@ impl Roster {
         }
     }
 
-    /// Records a failed dial and schedules a retry, with `jitter` as jitter. Returns whether the problem is new.
-    pub(crate) fn failed(&mut self, now: Instant, dial: &Dial, problem: DialError, jitter: u32) -> bool {
-        let Some(target) = self.targets.get_mut(&dial.addr) else { return false };
+    /// Records a failed dial and schedules a retry, with `jitter` as jitter. Returns whether the
+    /// problem is new.
+    pub(crate) fn failed(
+        &mut self,
+        now: Instant,
+        dial: &Dial,
+        problem: DialError,
+        jitter: u32,
+    ) -> bool {
+        let Some(target) = self.targets.get_mut(&dial.addr) else {
+            return false;
+        };
         let attempt = &mut target.attempts[dial.link as usize];
         attempt.stage = DialStage::Idle;
         attempt.due = now + pause(attempt.failures, jitter);
@@ -437,9 +527,13 @@ impl Roster {
 
     /// The addresses at which a node rejected this one, with the reason.
     pub(crate) fn rejections(&self) -> Vec<(String, Goodbye)> {
-        let apart =
-            self.targets.iter().filter(|(_, target)| !target.node().is_some_and(|node| self.is_up(node)));
-        apart.filter_map(|(addr, target)| Some((addr.clone(), target.problem.as_ref()?.goodbye?))).collect()
+        let apart = self
+            .targets
+            .iter()
+            .filter(|(_, target)| !target.node().is_some_and(|node| self.is_up(node)));
+        apart
+            .filter_map(|(addr, target)| Some((addr.clone(), target.problem.as_ref()?.goodbye?)))
+            .collect()
     }
 
     /// The process that the links to `peer` lead to.
@@ -447,8 +541,8 @@ impl Roster {
         self.peers.get(&peer)?.run.clone()
     }
 
-    /// Registers a link that has completed its handshake. Any other linked process of `peer` must be known to be dead
-    /// or newer.
+    /// Registers a link that has completed its handshake. Any other linked process of `peer` must
+    /// be known to be dead or newer.
     ///
     /// # Errors
     /// The reason for rejecting the link.
@@ -459,29 +553,44 @@ impl Roster {
         up: EstablishedLink,
     ) -> Result<LinkConflict, Goodbye> {
         debug_assert_ne!(peer, self.own, "a node has no link to itself");
-        debug_assert!(up.dialer == self.own || up.dialer == peer, "one of the two ends has dialed");
+        debug_assert!(
+            up.dialer == self.own || up.dialer == peer,
+            "one of the two ends has dialed"
+        );
         if self.removed.contains(&peer) {
             return Err(Goodbye::Removed);
         }
         let present = &mut self.peers.entry(peer).or_default().links[link as usize];
-        debug_assert!(present.is_none_or(|present| present.serial < up.serial), "serials ascend");
-        let conflict =
-            present.map_or(LinkConflict::First, |present| resolve_conflict(self.own, peer, present, up));
+        debug_assert!(
+            present.is_none_or(|present| present.serial < up.serial),
+            "serials ascend"
+        );
+        let conflict = present.map_or(LinkConflict::First, |present| {
+            resolve_conflict(self.own, peer, present, up)
+        });
         if conflict != LinkConflict::Loses {
             *present = Some(up);
         }
         Ok(conflict)
     }
 
-    /// Records the process that an accepted link to `peer` leads to. `new` is its kind, unless it has crossed another. Returns
-    /// whether the peer is on probation.
+    /// Records the process that an accepted link to `peer` leads to. `new` is its kind, unless it
+    /// has crossed another. Returns whether the peer is on probation.
     ///
-    /// A new request link to the same process means that one has failed. A new bulk link only prolongs a probation. A new
-    /// process cannot know of one, and so has none.
-    pub(crate) fn set_process(&mut self, peer: NodeId, run: PeerProcess, new: Option<Link>) -> bool {
+    /// A new request link to the same process means that one has failed. A new bulk link only
+    /// prolongs a probation. A new process cannot know of one, and so has none.
+    pub(crate) fn set_process(
+        &mut self,
+        peer: NodeId,
+        run: PeerProcess,
+        new: Option<Link>,
+    ) -> bool {
         let now = run.seen_at;
-        let KnownPeer { run: known, state: LinkState { probation, .. }, .. } =
-            self.peers.entry(peer).or_default();
+        let KnownPeer {
+            run: known,
+            state: LinkState { probation, .. },
+            ..
+        } = self.peers.entry(peer).or_default();
         if known.as_ref().is_none_or(|known| known.id != run.id) {
             *probation = Probation::default();
         } else if new.is_some_and(|link| link == Link::Request || probation.failures(now) > 0) {
@@ -492,8 +601,16 @@ impl Roster {
     }
 
     /// Records that a link ended. Returns whether it was the current one.
-    pub(crate) fn link_down(&mut self, now: Instant, peer: NodeId, link: Link, serial: u64) -> bool {
-        let Some(entry) = self.peers.get_mut(&peer) else { return false };
+    pub(crate) fn link_down(
+        &mut self,
+        now: Instant,
+        peer: NodeId,
+        link: Link,
+        serial: u64,
+    ) -> bool {
+        let Some(entry) = self.peers.get_mut(&peer) else {
+            return false;
+        };
         let present = &mut entry.links[link as usize];
         if present.is_none_or(|present| present.serial != serial) {
             return false;
@@ -501,7 +618,11 @@ impl Roster {
         *present = None;
         let stagger_ms = if peer < self.own { DIAL_STAGGER_MS } else { 0 };
         let due = now + Duration::from_millis(stagger_ms);
-        for target in self.targets.values_mut().filter(|target| target.node() == Some(peer)) {
+        for target in self
+            .targets
+            .values_mut()
+            .filter(|target| target.node() == Some(peer))
+        {
             let attempt = &mut target.attempts[link as usize];
             attempt.due = attempt.due.max(due);
         }
@@ -517,15 +638,32 @@ impl Roster {
 
     /// The published state of every peer.
     pub(crate) fn states(&self) -> BTreeMap<NodeId, LinkState> {
-        let peers = self.peers.iter().filter(|(node, _)| !self.removed.contains(node));
-        peers.map(|(node, peer)| (*node, LinkState { is_up: peer.is_up(), ..peer.state.clone() })).collect()
+        let peers = self
+            .peers
+            .iter()
+            .filter(|(node, _)| !self.removed.contains(node));
+        peers
+            .map(|(node, peer)| {
+                (
+                    *node,
+                    LinkState {
+                        is_up: peer.is_up(),
+                        ..peer.state.clone()
+                    },
+                )
+            })
+            .collect()
     }
 
     /// The addresses whose node is known.
     pub(crate) fn addrs(&self) -> Vec<KnownAddr> {
         let known = self.targets.iter().filter_map(|(addr, target)| {
             let node = target.node().filter(|node| *node != self.own)?;
-            Some(KnownAddr { node, addr: addr.clone(), source: target.source })
+            Some(KnownAddr {
+                node,
+                addr: addr.clone(),
+                source: target.source,
+            })
         });
         known.collect()
     }
@@ -536,8 +674,8 @@ impl Roster {
     }
 }
 
-/// Whether node `own` should dial `link`, given the existing `links`. The node that dialed the request link also dials
-/// the bulk link, as it is known to get through.
+/// Whether node `own` should dial `link`, given the existing `links`. The node that dialed the
+/// request link also dials the bulk link, as it is known to get through.
 fn is_missing(own: NodeId, links: &[Option<EstablishedLink>; 2], link: Link) -> bool {
     let is_ready = match link {
         Link::Request => true,

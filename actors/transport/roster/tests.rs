@@ -15,19 +15,37 @@ fn roster(own: NodeId) -> Roster {
 }
 
 fn dial(addr: &str, expects: Option<NodeId>, link: Link) -> Dial {
-    Dial { addr: addr.to_owned(), expects, link, failures: 0 }
+    Dial {
+        addr: addr.to_owned(),
+        expects,
+        link,
+        failures: 0,
+    }
 }
 
 fn up(serial: u64, dialer: NodeId) -> EstablishedLink {
-    EstablishedLink { serial, dialer, run: 1 }
+    EstablishedLink {
+        serial,
+        dialer,
+        run: 1,
+    }
 }
 
 fn addrs_of(roster: &Roster, node: NodeId) -> Vec<String> {
-    roster.addrs().into_iter().filter(|known| known.node == node).map(|known| known.addr).collect()
+    roster
+        .addrs()
+        .into_iter()
+        .filter(|known| known.node == node)
+        .map(|known| known.addr)
+        .collect()
 }
 
 fn refused() -> DialError {
-    DialError { text: "refused".to_owned(), goodbye: None, is_from_node: true }
+    DialError {
+        text: "refused".to_owned(),
+        goodbye: None,
+        is_from_node: true,
+    }
 }
 
 #[test]
@@ -41,14 +59,24 @@ fn a_peer_gets_its_request_link_first_and_its_bulk_link_from_the_same_side() {
     assert_eq!(roster.due(now), std::slice::from_ref(&request));
     assert_eq!(roster.due(now), [], "it is under way");
     assert!(roster.found(&request, B));
-    assert_eq!(roster.link_up(B, Link::Request, up(1, A)), Ok(LinkConflict::First));
+    assert_eq!(
+        roster.link_up(B, Link::Request, up(1, A)),
+        Ok(LinkConflict::First)
+    );
     roster.dialed(&request);
     assert_eq!(roster.due(now), [dial("b:1", Some(B), Link::Bulk)]);
 
     let mut other = self::roster(B);
     other.learn(now, "a:1", Some(A), Hello);
-    assert_eq!(other.link_up(A, Link::Request, up(1, A)), Ok(LinkConflict::First));
-    assert_eq!(other.due(now), [], "the side that connected makes the other link");
+    assert_eq!(
+        other.link_up(A, Link::Request, up(1, A)),
+        Ok(LinkConflict::First)
+    );
+    assert_eq!(
+        other.due(now),
+        [],
+        "the side that connected makes the other link"
+    );
 }
 
 #[test]
@@ -60,7 +88,13 @@ fn failures_are_retried_later_and_later_and_named_once() {
     let mut pauses_ms = Vec::new();
     for attempt in 0..8 {
         let due = roster.due(now);
-        assert_eq!(due, [Dial { failures: attempt, ..dial("b:1", None, Link::Request) }]);
+        assert_eq!(
+            due,
+            [Dial {
+                failures: attempt,
+                ..dial("b:1", None, Link::Request)
+            }]
+        );
         assert_eq!(roster.failed(now, &due[0], refused(), 0), attempt == 0);
         let failed = now;
         while roster.due(now).is_empty() {
@@ -68,8 +102,11 @@ fn failures_are_retried_later_and_later_and_named_once() {
         }
         pauses_ms.push(now.duration_since(failed).as_millis());
         roster.failed(now, &due[0], refused(), 0);
-        roster.targets.get_mut("b:1").unwrap().attempts[0] =
-            Attempt { stage: DialStage::Idle, failures: attempt + 1, due: now };
+        roster.targets.get_mut("b:1").unwrap().attempts[0] = Attempt {
+            stage: DialStage::Idle,
+            failures: attempt + 1,
+            due: now,
+        };
     }
     assert_eq!(pauses_ms, [200, 400, 800, 1600, 2000, 2000, 2000, 2000]);
     assert!((200..300).contains(&pause(0, u32::MAX).as_millis()));
@@ -83,10 +120,21 @@ fn of_two_links_made_at_once_both_sides_keep_that_of_the_smaller_id() {
             let mut roster = roster(own);
             let peer = if own == A { B } else { A };
             let (first, second) = if first_is_of_a { (A, B) } else { (B, A) };
-            assert_eq!(roster.link_up(peer, Link::Request, up(1, first)), Ok(LinkConflict::First));
+            assert_eq!(
+                roster.link_up(peer, Link::Request, up(1, first)),
+                Ok(LinkConflict::First)
+            );
             let outcome = roster.link_up(peer, Link::Request, up(2, second));
-            let expected = if first_is_of_a { LinkConflict::Loses } else { LinkConflict::Wins };
-            assert_eq!(outcome, Ok(expected), "own {own}, first of A: {first_is_of_a}");
+            let expected = if first_is_of_a {
+                LinkConflict::Loses
+            } else {
+                LinkConflict::Wins
+            };
+            assert_eq!(
+                outcome,
+                Ok(expected),
+                "own {own}, first of A: {first_is_of_a}"
+            );
             let (stays, retires) = if first_is_of_a { (1, 2) } else { (2, 1) };
             assert!(!roster.link_down(now(), peer, Link::Request, retires));
             assert!(roster.link_down(now(), peer, Link::Request, stays));
@@ -98,20 +146,39 @@ fn of_two_links_made_at_once_both_sides_keep_that_of_the_smaller_id() {
 fn another_process_of_a_peer_replaces_what_is_left_of_the_one_before() {
     let mut roster = roster(A);
     let now = now();
-    assert_eq!(roster.link_up(B, Link::Request, up(1, A)), Ok(LinkConflict::First));
+    assert_eq!(
+        roster.link_up(B, Link::Request, up(1, A)),
+        Ok(LinkConflict::First)
+    );
     roster.set_process(B, run(1, "b:1", now, 0), Some(Link::Request));
     assert_eq!(roster.process(B), Some(run(1, "b:1", now, 0)));
-    let restarted = EstablishedLink { serial: 2, dialer: B, run: 2 };
-    assert_eq!(roster.link_up(B, Link::Request, restarted), Ok(LinkConflict::Replaces));
-    assert!(!roster.link_down(now, B, Link::Request, 1), "that one was replaced");
+    let restarted = EstablishedLink {
+        serial: 2,
+        dialer: B,
+        run: 2,
+    };
+    assert_eq!(
+        roster.link_up(B, Link::Request, restarted),
+        Ok(LinkConflict::Replaces)
+    );
+    assert!(
+        !roster.link_down(now, B, Link::Request, 1),
+        "that one was replaced"
+    );
     assert!(roster.link_down(now, B, Link::Request, 2));
 }
 
 fn run(id: u64, location: &str, seen_at: Instant, uptime_s: u64) -> PeerProcess {
-    PeerProcess { id, location: location.to_owned(), seen_at, uptime: Duration::from_secs(uptime_s) }
+    PeerProcess {
+        id,
+        location: location.to_owned(),
+        seen_at,
+        uptime: Duration::from_secs(uptime_s),
+    }
 }
 
-/// Every peer that sees both decides alike, regardless of when each hello arrived and of the machines' clocks.
+/// Every peer that sees both decides alike, regardless of when each hello arrived and of the
+/// machines' clocks.
 #[test]
 fn of_two_processes_with_one_key_the_one_that_has_run_longer_stays() {
     let start = now();
@@ -121,11 +188,19 @@ fn of_two_processes_with_one_key_the_one_that_has_run_longer_stays() {
     // The original was partitioned, and reaches a peer that has long known the copy.
     let returned = run(1, "b:1", start + 500 * SECOND, 600);
     assert!(returned.is_older_than(&copy) && !copy.is_older_than(&returned));
-    let duplicate = Duplicate { node: B, older: "b:1".to_owned(), newer: "c:1".to_owned() };
+    let duplicate = Duplicate {
+        node: B,
+        older: "b:1".to_owned(),
+        newer: "c:1".to_owned(),
+    };
     assert_eq!(copy.duplicate_with(B, &original), duplicate);
     assert_eq!(returned.duplicate_with(B, &copy), duplicate);
     let twin = run(3, "d:1", start, 100);
-    assert_ne!(original.is_older_than(&twin), twin.is_older_than(&original), "one of them ends in any case");
+    assert_ne!(
+        original.is_older_than(&twin),
+        twin.is_older_than(&original),
+        "one of them ends in any case"
+    );
 }
 
 #[test]
@@ -149,10 +224,16 @@ fn a_rejection_is_reported_until_there_is_a_link() {
     let now = now();
     roster.learn(now, "b:1", Some(B), Hello);
     let dial = roster.due(now).remove(0);
-    let problem =
-        DialError { text: "no".to_owned(), goodbye: Some(Goodbye::WrongSecret), is_from_node: true };
+    let problem = DialError {
+        text: "no".to_owned(),
+        goodbye: Some(Goodbye::WrongSecret),
+        is_from_node: true,
+    };
     roster.failed(now, &dial, problem, 0);
-    assert_eq!(roster.rejections(), [("b:1".to_owned(), Goodbye::WrongSecret)]);
+    assert_eq!(
+        roster.rejections(),
+        [("b:1".to_owned(), Goodbye::WrongSecret)]
+    );
     roster.link_up(B, Link::Request, up(1, B)).unwrap();
     assert_eq!(roster.rejections(), []);
 }
@@ -160,8 +241,14 @@ fn a_rejection_is_reported_until_there_is_a_link() {
 #[test]
 fn a_second_link_from_the_same_dialer_replaces_the_first() {
     let mut roster = roster(A);
-    assert_eq!(roster.link_up(B, Link::Bulk, up(1, B)), Ok(LinkConflict::First));
-    assert_eq!(roster.link_up(B, Link::Bulk, up(2, B)), Ok(LinkConflict::Replaces));
+    assert_eq!(
+        roster.link_up(B, Link::Bulk, up(1, B)),
+        Ok(LinkConflict::First)
+    );
+    assert_eq!(
+        roster.link_up(B, Link::Bulk, up(2, B)),
+        Ok(LinkConflict::Replaces)
+    );
 }
 
 #[test]
@@ -186,7 +273,14 @@ fn dead_addresses_of_a_peer_do_not_delay_the_one_that_works() {
     let live = dial("live:1", None, Link::Request);
     assert!(roster.due(now).contains(&live));
     roster.failed(now, &live, refused(), 0);
-    assert_eq!(roster.due(now + SECOND), [Dial { failures: 1, ..live }], "the others still hang");
+    assert_eq!(
+        roster.due(now + SECOND),
+        [Dial {
+            failures: 1,
+            ..live
+        }],
+        "the others still hang"
+    );
 }
 
 #[test]
@@ -219,10 +313,16 @@ fn a_node_that_keeps_moving_leaves_one_address_of_each_source() {
     }
     assert!(roster.gossiped(now, B, "gossiped:4"));
     assert!(roster.gossiped(now, C, "c:1"));
-    assert_eq!(addrs_of(&roster, B), ["advertised:3", "configured:1", "given:3", "gossiped:4"]);
+    assert_eq!(
+        addrs_of(&roster, B),
+        ["advertised:3", "configured:1", "given:3", "gossiped:4"]
+    );
     roster.advertised(now, B, "configured:1");
     roster.advertised(now, B, "advertised:4");
-    assert_eq!(addrs_of(&roster, B), ["advertised:4", "configured:1", "given:3"]);
+    assert_eq!(
+        addrs_of(&roster, B),
+        ["advertised:4", "configured:1", "given:3"]
+    );
     assert_eq!(addrs_of(&roster, C), ["c:1"]);
 }
 
@@ -328,12 +428,18 @@ fn a_removed_node_is_rejected_until_it_is_readmitted() {
     roster.link_up(B, Link::Bulk, up(2, B)).unwrap();
     roster.remove(B);
     assert_eq!(roster.due(now), []);
-    assert_eq!(roster.link_up(B, Link::Request, up(3, B)), Err(Goodbye::Removed));
+    assert_eq!(
+        roster.link_up(B, Link::Request, up(3, B)),
+        Err(Goodbye::Removed)
+    );
     assert_eq!(roster.states(), BTreeMap::new());
     assert_eq!(roster.removed().len(), 1);
     assert!(roster.link_down(now, B, Link::Request, 1) && roster.link_down(now, B, Link::Bulk, 2));
     roster.readmit(B);
-    assert_eq!(roster.link_up(B, Link::Request, up(4, B)), Ok(LinkConflict::First));
+    assert_eq!(
+        roster.link_up(B, Link::Request, up(4, B)),
+        Ok(LinkConflict::First)
+    );
 }
 
 #[test]
@@ -341,7 +447,8 @@ fn addresses_are_bounded_in_length_and_number() {
     let mut roster = roster(A);
     let now = now();
     assert!(!roster.learn(now, &"x".repeat(PEER_ADDR_BYTES_MAX + 1), None, Hello));
-    (0..PEER_ADDRS_MAX).for_each(|number| assert!(roster.learn(now, &format!("x:{number}"), None, Hello)));
+    (0..PEER_ADDRS_MAX)
+        .for_each(|number| assert!(roster.learn(now, &format!("x:{number}"), None, Hello)));
     assert!(!roster.learn(now, "one:more", None, Hello));
     assert!(roster.learn(now, "one:more", None, Configuration));
 }
@@ -355,9 +462,17 @@ fn a_link_that_keeps_failing_is_distrusted_for_a_growing_time_and_a_new_process_
         let at = start + second * SECOND;
         roster.set_process(B, run(process, "b:1", at, 0), Some(Link::Request));
         let probation = roster.states()[&B].probation;
-        ((0..).find(|after| probation.failures(at + *after * SECOND) == 0).unwrap(), probation.failures(at))
+        (
+            (0..)
+                .find(|after| probation.failures(at + *after * SECOND) == 0)
+                .unwrap(),
+            probation.failures(at),
+        )
     };
-    assert_eq!([0, 5, 10, 15].map(|second| returns(1, second)), [(0, 0), (10, 1), (10, 2), (10, 3)]);
+    assert_eq!(
+        [0, 5, 10, 15].map(|second| returns(1, second)),
+        [(0, 0), (10, 1), (10, 2), (10, 3)]
+    );
     let relapses = [30, 60, 110, 200, 400, 800, 1500].map(|second| returns(1, second).0);
     assert_eq!(relapses, [20, 40, 80, 160, 320, 600, 600]);
     assert_eq!(returns(1, 2700), (10, 1), "a long calm ends the growth");

@@ -7,7 +7,8 @@ use troupe_base::limits::FRAME_BYTES_MAX;
 /// The initial buffer size, which suffices for most reads of most links.
 const FIRST_BYTES: usize = 16 << 10;
 
-/// Received bytes that are not consumed yet: at most the longest frame and the bytes read along with it.
+/// Received bytes that are not consumed yet: at most the longest frame and the bytes read along
+/// with it.
 #[derive(Default)]
 pub(super) struct Incoming {
     buffer: Vec<u8>,
@@ -30,7 +31,8 @@ impl Incoming {
         }
     }
 
-    /// Reads more and returns the count, which is 0 at the end of the stream. Complete frames must be consumed first.
+    /// Reads more and returns the count, which is 0 at the end of the stream. Complete frames must
+    /// be consumed first.
     pub(super) fn poll_read<S: AsyncRead + Unpin>(
         &mut self,
         stream: &mut S,
@@ -53,7 +55,8 @@ impl Incoming {
             self.end -= self.start;
             self.start = 0;
         }
-        // A frame that fills the buffer is not whole, so the buffer is shorter than the longest frame.
+        // A frame that fills the buffer is not whole, so the buffer is shorter than the longest
+        // frame.
         if self.end * 2 > self.buffer.len() || self.buffer.is_empty() {
             let longer_bytes = (self.buffer.len() * 2).clamp(FIRST_BYTES, 2 * FRAME_BYTES_MAX);
             self.buffer.resize(longer_bytes, 0);

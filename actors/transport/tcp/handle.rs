@@ -26,7 +26,8 @@ pub(super) struct LinkHandle {
 pub(super) enum LinkSignal {
     /// Nothing that comes over the link is processed any more.
     End,
-    /// It ends once its requests are answered, because another link between the same processes is kept.
+    /// It ends once its requests are answered, because another link between the same processes is
+    /// kept.
     Retire,
     /// It is a bulk link, and the request link was lost.
     Doubt,
@@ -81,7 +82,8 @@ impl LinkHandle {
 
     /// Records that the probes up to `number` are answered.
     pub(super) fn probe_answered(&self, number: u64) {
-        self.probes.send_modify(|probes| probes.answered = number.max(probes.answered));
+        self.probes
+            .send_modify(|probes| probes.answered = number.max(probes.answered));
     }
 
     pub(super) fn serial(&self) -> u64 {

@@ -51,7 +51,9 @@ impl HandshakeError {
     /// The reason, if either side rejected the other.
     pub(super) fn goodbye(&self) -> Option<Goodbye> {
         match self {
-            HandshakeError::Rejected(goodbye) | HandshakeError::NotAdmitted(goodbye) => Some(*goodbye),
+            HandshakeError::Rejected(goodbye) | HandshakeError::NotAdmitted(goodbye) => {
+                Some(*goodbye)
+            }
             HandshakeError::Io(_)
             | HandshakeError::NoHost
             | HandshakeError::TooSlow
@@ -117,23 +119,35 @@ impl Handshake {
             if !self.hub.roster().found(dial, peer) && peer != self.hub.own() {
                 return Ok(None);
             }
-            let mut opened = TlsSession { stream, incoming: Incoming::default() };
-            let own = self.hub.hello(peer, ConnectionSide::Dialer, &session, dial.link);
+            let mut opened = TlsSession {
+                stream,
+                incoming: Incoming::default(),
+            };
+            let own = self
+                .hub
+                .hello(peer, ConnectionSide::Dialer, &session, dial.link);
             opened.send(&Head::Hello(Box::new(own))).await?;
             let hello = match opened.receive_hello().await? {
                 Ok(hello) if hello.link == dial.link => hello,
                 Ok(_) => return Err(HandshakeError::NoNode),
                 Err(Goodbye::OtherVersion(theirs)) => {
-                    return Err(HandshakeError::Rejected(Goodbye::OtherVersion(theirs.reversed())));
+                    return Err(HandshakeError::Rejected(Goodbye::OtherVersion(
+                        theirs.reversed(),
+                    )));
                 }
                 Err(Goodbye::Oneself) => return Ok(None),
                 Err(goodbye) => return Err(HandshakeError::Rejected(goodbye)),
             };
-            let version = self.hub.hello_check(session).admit(peer, ConnectionSide::Listener, &hello);
+            let version =
+                self.hub
+                    .hello_check(session)
+                    .admit(peer, ConnectionSide::Listener, &hello);
             let version = version.map_err(HandshakeError::NotAdmitted)?;
             self.check_not_reverted(peer, &hello)?;
-            if let Some(duplicate) =
-                hello.duplicate.as_deref().filter(|duplicate| duplicate.node == self.hub.own())
+            if let Some(duplicate) = hello
+                .duplicate
+                .as_deref()
+                .filter(|duplicate| duplicate.node == self.hub.own())
             {
                 // A peer without a role must not be able to stop this node.
                 if peer == self.hub.own() || self.services.trusts(peer) {
@@ -143,9 +157,18 @@ impl Handshake {
             }
             self.settle(peer, &hello, there).await?;
             let run = PeerProcess::of(clock::monotonic_now(), &hello, there);
-            let handle = self.hub.link_up(&self.services, peer, ConnectionSide::Dialer, &hello, run);
+            let handle =
+                self.hub
+                    .link_up(&self.services, peer, ConnectionSide::Dialer, &hello, run);
             let handle = handle.map_err(HandshakeError::NotAdmitted)?;
-            Ok(Some(self.link(opened, peer, dial.link, version, handle, Unsent::default())))
+            Ok(Some(self.link(
+                opened,
+                peer,
+                dial.link,
+                version,
+                handle,
+                Unsent::default(),
+            )))
         })
         .await
     }
@@ -155,19 +178,48 @@ impl Handshake {
         minimise_delay(&tcp)?;
         let from = tcp.peer_addr()?;
         let (stream, peer, session) = self.tls.handshake(ConnectionSide::Listener, tcp).await?;
-        let mut opened = TlsSession { stream, incoming: Incoming::default() };
-        let Head::Hello(hello) = opened.receive().await? else { return Err(HandshakeError::NoNode) };
-        let own = self.hub.hello(peer, ConnectionSide::Listener, &session, hello.link);
-        let version = match self.hub.hello_check(session).admit(peer, ConnectionSide::Dialer, &hello) {
-            Ok(version) => version,
-            Err(goodbye) => return Err(opened.reject(goodbye).await),
+        let mut opened = TlsSession {
+            stream,
+            incoming: Incoming::default(),
         };
-        Ok(ProvenConnection { from, opened, peer, hello, own, version })
+        let Head::Hello(hello) = opened.receive().await? else {
+            return Err(HandshakeError::NoNode);
+        };
+        let own = self
+            .hub
+            .hello(peer, ConnectionSide::Listener, &session, hello.link);
+        let version =
+            match self
+                .hub
+                .hello_check(session)
+                .admit(peer, ConnectionSide::Dialer, &hello)
+            {
+                Ok(version) => version,
+                Err(goodbye) => return Err(opened.reject(goodbye).await),
+            };
+        Ok(ProvenConnection {
+            from,
+            opened,
+            peer,
+            hello,
+            own,
+            version,
+        })
     }
 
     /// Turns an authenticated connection into a link. Runs on the transport's thread.
-    pub(super) async fn answer(&self, proven: ProvenConnection) -> Result<LinkTask, HandshakeError> {
-        let ProvenConnection { from, mut opened, peer, hello, own, version } = proven;
+    pub(super) async fn answer(
+        &self,
+        proven: ProvenConnection,
+    ) -> Result<LinkTask, HandshakeError> {
+        let ProvenConnection {
+            from,
+            mut opened,
+            peer,
+            hello,
+            own,
+            version,
+        } = proven;
         let there = from.ip();
         self.check_not_reverted(peer, &hello)?;
         opened.move_to_this_thread()?;
@@ -178,19 +230,32 @@ impl Handshake {
             }
             match self.settle(peer, &hello, there).await {
                 Err(HandshakeError::Duplicate(duplicate)) => {
-                    let rejection = Hello { duplicate: Some(Box::new(duplicate.clone())), ..own };
+                    let rejection = Hello {
+                        duplicate: Some(Box::new(duplicate.clone())),
+                        ..own
+                    };
                     opened.send(&Head::Hello(Box::new(rejection))).await?;
                     return Err(HandshakeError::Duplicate(duplicate));
                 }
-                Err(HandshakeError::NotAdmitted(goodbye)) => return Err(opened.reject(goodbye).await),
+                Err(HandshakeError::NotAdmitted(goodbye)) => {
+                    return Err(opened.reject(goodbye).await);
+                }
                 outcome => outcome?,
             }
             let run = PeerProcess::of(clock::monotonic_now(), &hello, there);
-            match self.hub.link_up(&self.services, peer, ConnectionSide::Listener, &hello, run) {
+            match self
+                .hub
+                .link_up(&self.services, peer, ConnectionSide::Listener, &hello, run)
+            {
                 Ok(handle) => {
                     // The hello must precede every message queued for the link.
                     let mut unsent = Unsent::default();
-                    frame::write(unsent.next(), HANDSHAKE_VERSION, &Head::Hello(Box::new(own)), b"");
+                    frame::write(
+                        unsent.next(),
+                        HANDSHAKE_VERSION,
+                        &Head::Hello(Box::new(own)),
+                        b"",
+                    );
                     Ok(self.link(opened, peer, hello.link, version, handle, unsent))
                 }
                 Err(goodbye) => Err(opened.reject(goodbye).await),
@@ -199,7 +264,8 @@ impl Handshake {
         .await
     }
 
-    /// Refuses the link if `hello` proves that this process was reverted, before anything is sent or served over it.
+    /// Refuses the link if `hello` proves that this process was reverted, before anything is sent
+    /// or served over it.
     fn check_not_reverted(&self, peer: NodeId, hello: &Hello) -> Result<(), HandshakeError> {
         if !self.hub.ping_counts().is_reverted(peer, &hello.ping_counts) {
             return Ok(());
@@ -211,19 +277,31 @@ impl Handshake {
         Err(HandshakeError::Reverted)
     }
 
-    /// Resolves a conflict between the sender of `hello`, which is known to be running, and another process with the
-    /// key of `peer`. The older process stays. If that is the sender, the links to the other one end.
+    /// Resolves a conflict between the sender of `hello`, which is known to be running, and another
+    /// process with the key of `peer`. The older process stays. If that is the sender, the links to
+    /// the other one end.
     ///
     /// # Errors
-    /// [`HandshakeError::Duplicate`] if the sender must exit, [`HandshakeError::NotAdmitted`] if this process must.
-    async fn settle(&self, peer: NodeId, hello: &Hello, there: IpAddr) -> Result<(), HandshakeError> {
+    /// [`HandshakeError::Duplicate`] if the sender must exit, [`HandshakeError::NotAdmitted`] if
+    /// this process must.
+    async fn settle(
+        &self,
+        peer: NodeId,
+        hello: &Hello,
+        there: IpAddr,
+    ) -> Result<(), HandshakeError> {
         let hub = &self.hub;
         let newcomer = PeerProcess::of(clock::monotonic_now(), hello, there);
         let rival = if peer == hub.own() {
             hub.own_run()
         } else {
-            let Some((rival, handle)) = hub.rival(peer, hello.run) else { return Ok(()) };
-            if !handle.is_answered_within(Duration::from_millis(RIVAL_ANSWER_MS_MAX)).await {
+            let Some((rival, handle)) = hub.rival(peer, hello.run) else {
+                return Ok(());
+            };
+            if !handle
+                .is_answered_within(Duration::from_millis(RIVAL_ANSWER_MS_MAX))
+                .await
+            {
                 hub.end_links(peer, Some(hello.run));
                 return Ok(());
             }
@@ -252,8 +330,20 @@ impl Handshake {
         handle: Arc<LinkHandle>,
         unsent: Unsent,
     ) -> LinkTask {
-        let socket = LinkSocket { stream: opened.stream, incoming: opened.incoming, unsent };
-        LinkTask::new(Arc::clone(&self.hub), self.services.clone(), peer, link, version, handle, socket)
+        let socket = LinkSocket {
+            stream: opened.stream,
+            incoming: opened.incoming,
+            unsent,
+        };
+        LinkTask::new(
+            Arc::clone(&self.hub),
+            self.services.clone(),
+            peer,
+            link,
+            version,
+            handle,
+            socket,
+        )
     }
 }
 
@@ -264,8 +354,8 @@ struct TlsSession {
 }
 
 impl TlsSession {
-    /// Registers the socket with the current runtime. Otherwise the thread that accepted it would deliver all of its
-    /// events.
+    /// Registers the socket with the current runtime. Otherwise the thread that accepted it would
+    /// deliver all of its events.
     fn move_to_this_thread(&mut self) -> io::Result<()> {
         let (tcp, _) = self.stream.get_mut();
         *tcp = TcpStream::from_std(tcp.as_fd().try_clone_to_owned()?.into())?;
@@ -289,7 +379,12 @@ impl TlsSession {
     /// Pings the peer, and returns once it has proven that its process is running.
     async fn probe_peer(&mut self) -> Result<(), HandshakeError> {
         let condition = NodeCondition::default();
-        self.send(&Head::Ping { sent_us: 0, cluster: None, condition }).await?;
+        self.send(&Head::Ping {
+            sent_us: 0,
+            cluster: None,
+            condition,
+        })
+        .await?;
         match self.receive().await? {
             Head::Pong { .. } => Ok(()),
             _ => Err(HandshakeError::NoNode),
@@ -339,7 +434,8 @@ pub(super) async fn in_time<T>(
 fn minimise_delay(tcp: &TcpStream) -> io::Result<()> {
     // Some sandboxes lack the option. Links work without it.
     #[cfg(target_os = "linux")]
-    let _ = socket2::SockRef::from(tcp).set_tcp_notsent_lowat(troupe_base::limits::SOCKET_UNSENT_BYTES_MAX);
+    let _ = socket2::SockRef::from(tcp)
+        .set_tcp_notsent_lowat(troupe_base::limits::SOCKET_UNSENT_BYTES_MAX);
     tcp.set_nodelay(true)
 }
 
@@ -353,10 +449,12 @@ async fn resolve(addr: &str) -> io::Result<Vec<SocketAddr>> {
     found.unwrap_or_else(|error| Err(io::Error::other(error)))
 }
 
-/// Connects to whichever of `addrs` accepts first. Each has a head start over the next, as in RFC 8305.
+/// Connects to whichever of `addrs` accepts first. Each has a head start over the next, as in
+/// RFC 8305.
 async fn connect(addrs: Vec<SocketAddr>) -> Result<TcpStream, HandshakeError> {
     // The last one must still have time for its handshake.
-    let head_start_ms = DIAL_HEAD_START_MS.min(HANDSHAKE_MS_MAX.div_ceil(2 * addrs.len().max(1) as u64));
+    let head_start_ms =
+        DIAL_HEAD_START_MS.min(HANDSHAKE_MS_MAX.div_ceil(2 * addrs.len().max(1) as u64));
     let mut addrs = addrs.into_iter();
     let mut connecting = FuturesUnordered::new();
     let mut failure = HandshakeError::NoHost;
@@ -380,7 +478,8 @@ mod tests {
     async fn a_name_is_reached_although_its_first_addresses_drop_packets() {
         // The system drops the packets to a listener whose backlog is full.
         let full = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-        full.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
+        full.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into())
+            .unwrap();
         full.listen(0).unwrap();
         let dead = full.local_addr().unwrap().as_socket().unwrap();
         let _waiting = TcpStream::connect(dead).await.unwrap();
@@ -389,7 +488,13 @@ mod tests {
         let tcp = in_time(connect(vec![dead, dead, live])).await.unwrap();
         assert_eq!(tcp.peer_addr().unwrap(), live);
         drop(listener);
-        assert!(matches!(connect(vec![live]).await, Err(HandshakeError::Io(_))));
-        assert!(matches!(connect(Vec::new()).await, Err(HandshakeError::NoHost)));
+        assert!(matches!(
+            connect(vec![live]).await,
+            Err(HandshakeError::Io(_))
+        ));
+        assert!(matches!(
+            connect(Vec::new()).await,
+            Err(HandshakeError::NoHost)
+        ));
     }
 }

@@ -7,8 +7,8 @@ use crate::outbox::OutgoingMessage;
 use crate::ping_counts::PingCounts;
 use crate::roster::{EstablishedLink, LinkConflict, PeerProcess, Roster};
 use crate::{
-    AddrSource, DiskState, Duplicate, Link, LinkState, LinkTimeouts, NodeCondition, NotSent, RpcSecret,
-    Services,
+    AddrSource, DiskState, Duplicate, Link, LinkState, LinkTimeouts, NodeCondition, NotSent,
+    RpcSecret, Services,
 };
 use arc_swap::ArcSwap;
 use std::collections::BTreeMap;
@@ -19,7 +19,9 @@ use tokio::sync::{Notify, watch};
 use troupe_base::clock;
 use troupe_base::format::{FormatVersion, SUPPORTED};
 use troupe_base::ids::{ClusterId, NodeId};
-use troupe_base::limits::{DUPLICATE_REPORTED_MS, DUPLICATES_REPORTED_MAX, LARGE_PACKET_BYTES, LINK_TICK_MS};
+use troupe_base::limits::{
+    DUPLICATE_REPORTED_MS, DUPLICATES_REPORTED_MAX, LARGE_PACKET_BYTES, LINK_TICK_MS,
+};
 use troupe_base::lock;
 
 type PeerLinks = [Option<Arc<LinkHandle>>; 2];
@@ -122,8 +124,12 @@ impl Hub {
     /// See [`crate::Transport::time_left`].
     pub(super) fn time_left(&self, waited: Duration, limit: Duration) -> Duration {
         let backlog = *lock(&self.backlog);
-        let since_backlog = backlog.map_or(waited, |at| clock::monotonic_now().saturating_duration_since(at));
-        let excused = waited.saturating_sub(since_backlog).min(self.timeouts.transfer);
+        let since_backlog = backlog.map_or(waited, |at| {
+            clock::monotonic_now().saturating_duration_since(at)
+        });
+        let excused = waited
+            .saturating_sub(since_backlog)
+            .min(self.timeouts.transfer);
         (limit + excused).saturating_sub(waited)
     }
 
@@ -157,7 +163,11 @@ impl Hub {
 
     /// The health that this node reports to its peers.
     pub(super) fn condition(&self, commit_ms: u64) -> NodeCondition {
-        NodeCondition { disk: (self.disk)(), duplicates: self.duplicates(), commit_ms }
+        NodeCondition {
+            disk: (self.disk)(),
+            duplicates: self.duplicates(),
+            commit_ms,
+        }
     }
 
     /// The duplicate nodes that this node saw in the last minutes.
@@ -166,7 +176,9 @@ impl Hub {
         let mut seen = lock(&self.duplicates);
         let reported_for = Duration::from_millis(DUPLICATE_REPORTED_MS);
         seen.retain(|_, (_, at)| now.saturating_duration_since(*at) < reported_for);
-        seen.values().map(|(duplicate, _)| duplicate.clone()).collect()
+        seen.values()
+            .map(|(duplicate, _)| duplicate.clone())
+            .collect()
     }
 
     /// Records a duplicate node, and logs it unless it is already reported.
@@ -187,18 +199,29 @@ impl Hub {
 
     /// This process, as its hello describes it.
     pub(super) fn own_run(&self) -> PeerProcess {
-        let location = self.public_addr.clone().unwrap_or_else(|| "an unknown address".to_owned());
-        PeerProcess { id: self.run, location, seen_at: clock::monotonic_now(), uptime: self.uptime() }
+        let location = self
+            .public_addr
+            .clone()
+            .unwrap_or_else(|| "an unknown address".to_owned());
+        PeerProcess {
+            id: self.run,
+            location,
+            seen_at: clock::monotonic_now(),
+            uptime: self.uptime(),
+        }
     }
 
     /// A linked process of `peer` other than `run`, and its link.
     pub(super) fn rival(&self, peer: NodeId, run: u64) -> Option<(PeerProcess, Arc<LinkHandle>)> {
-        self.roster().process(peer).zip(self.handles(peer, Some(run)).next())
+        self.roster()
+            .process(peer)
+            .zip(self.handles(peer, Some(run)).next())
     }
 
     /// Ends the links to `peer`, except those to the process `spared`.
     pub(super) fn end_links(&self, peer: NodeId, spared: Option<u64>) {
-        self.handles(peer, spared).for_each(|handle| handle.signal(LinkSignal::End));
+        self.handles(peer, spared)
+            .for_each(|handle| handle.signal(LinkSignal::End));
     }
 
     pub(super) fn is_stopping(&self) -> bool {
@@ -227,7 +250,9 @@ impl Hub {
     /// Records that this process was reverted. All links end at once, and no new one comes up.
     pub(super) fn stop_as_reverted(&self) {
         self.stop();
-        self.all_handles().iter().for_each(|handle| handle.signal(LinkSignal::End));
+        self.all_handles()
+            .iter()
+            .for_each(|handle| handle.signal(LinkSignal::End));
         self.is_reverted.send_replace(true);
     }
 
@@ -240,7 +265,13 @@ impl Hub {
     }
 
     fn all_handles(&self) -> Vec<Arc<LinkHandle>> {
-        self.routes.load().values().flatten().flatten().cloned().collect()
+        self.routes
+            .load()
+            .values()
+            .flatten()
+            .flatten()
+            .cloned()
+            .collect()
     }
 
     /// Notifies the subscribers of the roster.
@@ -275,7 +306,13 @@ impl Hub {
     }
 
     /// This node's hello to `peer` in a session.
-    pub(super) fn hello(&self, peer: NodeId, side: ConnectionSide, session: &[u8; 32], link: Link) -> Hello {
+    pub(super) fn hello(
+        &self,
+        peer: NodeId,
+        side: ConnectionSide,
+        session: &[u8; 32],
+        link: Link,
+    ) -> Hello {
         Hello {
             program: SUPPORTED,
             format: self.format(),
@@ -295,8 +332,16 @@ impl Hub {
     /// The link to `peer`.
     pub(super) fn route(&self, peer: NodeId, link: Link) -> Result<Arc<LinkHandle>, NotSent> {
         let routes = self.routes.load();
-        let handle = routes.get(&peer).and_then(|route| route[link as usize].clone());
-        handle.ok_or_else(|| if self.is_stopping() { NotSent::Stopping } else { NotSent::NoLink })
+        let handle = routes
+            .get(&peer)
+            .and_then(|route| route[link as usize].clone());
+        handle.ok_or_else(|| {
+            if self.is_stopping() {
+                NotSent::Stopping
+            } else {
+                NotSent::NoLink
+            }
+        })
     }
 
     /// The states of the links, at most a tick old. The caller must not hold the roster.
@@ -306,15 +351,16 @@ impl Hub {
             if now_ms >= self.publish_at_ms.load(Ordering::Relaxed)
                 && self.is_stale.swap(false, Ordering::Relaxed)
             {
-                self.publish_at_ms.store(now_ms + LINK_TICK_MS, Ordering::Relaxed);
+                self.publish_at_ms
+                    .store(now_ms + LINK_TICK_MS, Ordering::Relaxed);
                 self.publish(&self.roster());
             }
         }
         self.states.load_full()
     }
 
-    /// Registers a link that has completed its handshake. This method and its callbacks run only on the transport's
-    /// thread.
+    /// Registers a link that has completed its handshake. This method and its callbacks run only on
+    /// the transport's thread.
     pub(super) fn link_up(
         &self,
         services: &Services,
@@ -334,12 +380,23 @@ impl Hub {
         let link = hello.link;
         let handle = Arc::new(LinkHandle::new(serial, hello.run, hello.program));
         let mut roster = self.roster();
-        let conflict = roster.link_up(peer, link, EstablishedLink { serial, dialer, run: hello.run })?;
+        let conflict = roster.link_up(
+            peer,
+            link,
+            EstablishedLink {
+                serial,
+                dialer,
+                run: hello.run,
+            },
+        )?;
         let new = matches!(conflict, LinkConflict::First | LinkConflict::Replaces).then_some(link);
         if roster.set_process(peer, run, new) && link == Link::Bulk {
-            // No subsystem receives this. If large packets are lost, the link fails again, and no request with it.
-            let _ =
-                handle.send(OutgoingMessage::Tell { subsystem: 0, body: vec![0; LARGE_PACKET_BYTES].into() });
+            // No subsystem receives this. If large packets are lost, the link fails again, and no
+            // request with it.
+            let _ = handle.send(OutgoingMessage::Tell {
+                subsystem: 0,
+                body: vec![0; LARGE_PACKET_BYTES].into(),
+            });
         }
         roster.note(peer, |state| {
             state.boot = hello.boot;
@@ -390,9 +447,16 @@ impl Hub {
     }
 
     /// The current links to `peer`, except those to the process `spared`.
-    fn handles(&self, peer: NodeId, spared: Option<u64>) -> impl Iterator<Item = Arc<LinkHandle>> + use<> {
+    fn handles(
+        &self,
+        peer: NodeId,
+        spared: Option<u64>,
+    ) -> impl Iterator<Item = Arc<LinkHandle>> + use<> {
         let links = self.routes.load().get(&peer).cloned().unwrap_or_default();
-        links.into_iter().flatten().filter(move |handle| Some(handle.run()) != spared)
+        links
+            .into_iter()
+            .flatten()
+            .filter(move |handle| Some(handle.run()) != spared)
     }
 
     /// The roster is locked meanwhile, so that routes change in the order in which links do.

@@ -1,5 +1,5 @@
-//! The task of one link, which reads, serves requests and writes. A message passes through no channel and wakes no
-//! other task. All messages queued since the last poll go out in one write.
+//! The task of one link, which reads, serves requests and writes. A message passes through no
+//! channel and wakes no other task. All messages queued since the last poll go out in one write.
 
 use super::buffers::{Incoming, Unsent};
 use super::handle::{LinkHandle, LinkSignal};
@@ -8,7 +8,9 @@ use crate::connection::{Effect, LATE, LinkError, LinkProtocol, not_understood};
 use crate::frame::{self, Head, Read};
 use crate::hello::{Goodbye, agree};
 use crate::outbox::OutgoingMessage;
-use crate::{Link, NotSent, OnOutcome, PendingAnswer, PingCount, Refusal, Services, UnknownOutcome};
+use crate::{
+    Link, NotSent, OnOutcome, PendingAnswer, PingCount, Refusal, Services, UnknownOutcome,
+};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -98,9 +100,19 @@ impl LinkTask {
         handle: Arc<LinkHandle>,
         socket: LinkSocket,
     ) -> LinkTask {
-        let LinkSocket { stream, incoming, unsent } = socket;
+        let LinkSocket {
+            stream,
+            incoming,
+            unsent,
+        } = socket;
         let is_leading = hub.own() < peer;
-        let connection = LinkProtocol::new(clock::monotonic_now(), version, hub.timeouts(), link, is_leading);
+        let connection = LinkProtocol::new(
+            clock::monotonic_now(),
+            version,
+            hub.timeouts(),
+            link,
+            is_leading,
+        );
         LinkTask {
             hub,
             services,
@@ -139,14 +151,16 @@ impl LinkTask {
         }
         self.write(cx)?;
         // The goodbye is short, and would overtake the pieces of a long answer.
-        let is_done = || self.serving.is_empty() && self.unsent.is_empty() && self.handle.outbox().is_empty();
+        let is_done =
+            || self.serving.is_empty() && self.unsent.is_empty() && self.handle.outbox().is_empty();
         if self.is_closing()
             && self.closes.is_none()
             && is_done()
             && (self.hub.is_stopping() || !self.connection.pending().is_any_waiting())
         {
-            // This tells the peer that its requests on the wire are not executed. The peer closes the link: closing a
-            // socket with unread bytes here would reset it, and could discard the last answers.
+            // This tells the peer that its requests on the wire are not executed. The peer closes
+            // the link: closing a socket with unread bytes here would reset it, and could discard
+            // the last answers.
             self.send(OutgoingMessage::Link(Head::Goodbye(Goodbye::Stopping)));
             self.closes = Some(Instant::now() + Duration::from_millis(PING_INTERVAL_MS));
             self.write(cx)?;
@@ -160,7 +174,11 @@ impl LinkTask {
     }
 
     fn is_current(&self) -> Result<(), LinkEnd> {
-        if self.handle.take(LinkSignal::End) { Err(LinkEnd::Replaced) } else { Ok(()) }
+        if self.handle.take(LinkSignal::End) {
+            Err(LinkEnd::Replaced)
+        } else {
+            Ok(())
+        }
     }
 
     /// Sends a ping if a liveness probe is waiting.
@@ -178,7 +196,11 @@ impl LinkTask {
         let cluster = self.hub.cluster().filter(|_| !self.has_named_cluster);
         self.has_named_cluster |= cluster.is_some();
         let condition = self.hub.condition(self.services.commit_ms());
-        self.send(OutgoingMessage::Link(Head::Ping { sent_us, cluster, condition }));
+        self.send(OutgoingMessage::Link(Head::Ping {
+            sent_us,
+            cluster,
+            condition,
+        }));
     }
 
     fn run_timers(&mut self, cx: &mut Context<'_>) -> Result<(), LinkEnd> {
@@ -211,7 +233,10 @@ impl LinkTask {
                 self.hub.publish_soon();
             }
             let allowance = self.connection.allowance();
-            if self.closes.is_some_and(|end| end + allowance <= Instant::now()) {
+            if self
+                .closes
+                .is_some_and(|end| end + allowance <= Instant::now())
+            {
                 return Err(LinkEnd::Replaced);
             }
             self.report_bytes();
@@ -221,7 +246,8 @@ impl LinkTask {
         Ok(())
     }
 
-    /// Moves the next tick forward, because a request with a deadline is pending or a backlog may begin.
+    /// Moves the next tick forward, because a request with a deadline is pending or a backlog may
+    /// begin.
     fn tick_soon(&mut self) {
         let soon = Instant::now() + Duration::from_millis(LINK_TICK_MS);
         if self.tick.deadline() > soon {
@@ -277,7 +303,8 @@ impl LinkTask {
                 self.run(effect)?;
             }
         }
-        self.connection.set_within_frame(!incoming.bytes().is_empty());
+        self.connection
+            .set_within_frame(!incoming.bytes().is_empty());
         let taken_bytes = unread_bytes - incoming.bytes().len();
         let mut traffic = self.hub.traffic();
         traffic.frames_received += frames;
@@ -289,7 +316,13 @@ impl LinkTask {
 
     fn run(&mut self, effect: Effect<OnOutcome>) -> Result<(), LinkEnd> {
         match effect {
-            Effect::Serve { id, subsystem, body, deadline, origin } => {
+            Effect::Serve {
+                id,
+                subsystem,
+                body,
+                deadline,
+                origin,
+            } => {
                 let body_bytes = body.len();
                 let started = match self.is_closing() {
                     true => Err(Refusal::Stopping),
@@ -303,7 +336,11 @@ impl LinkTask {
             Effect::Tell { subsystem, body } => self.services.on_tell(self.peer, subsystem, body),
             Effect::Ended { recipient, outcome } => recipient(outcome),
             Effect::Reply(message) => self.send(message),
-            Effect::Pinged { sent_us, cluster, condition } => {
+            Effect::Pinged {
+                sent_us,
+                cluster,
+                condition,
+            } => {
                 if let (Some(own), Some(other)) = (self.hub.cluster(), cluster)
                     && own != other
                 {
@@ -314,11 +351,19 @@ impl LinkTask {
                 if let Some(own_us) = self.connection.ping_with_pong(clock::monotonic_now()) {
                     self.ping(own_us);
                 }
-                self.hub.roster().note(self.peer, |state| state.condition = condition);
+                self.hub
+                    .roster()
+                    .note(self.peer, |state| state.condition = condition);
                 self.hub.publish_soon();
             }
             Effect::Measured { sent_us, pings } => {
-                self.hub.ping_counts().record(self.peer, PingCount { run: self.handle.run(), pings });
+                self.hub.ping_counts().record(
+                    self.peer,
+                    PingCount {
+                        run: self.handle.run(),
+                        pings,
+                    },
+                );
                 let (number, asked_us) = self.probe;
                 if sent_us >= asked_us {
                     self.handle.probe_answered(number);
@@ -338,7 +383,10 @@ impl LinkTask {
                 self.hub.publish_soon();
             }
             Effect::NotUnderstood { kind } => {
-                log::warn!("node {} does not understand frames of kind {kind}", self.peer);
+                log::warn!(
+                    "node {} does not understand frames of kind {kind}",
+                    self.peer
+                );
             }
         }
         Ok(())
@@ -351,8 +399,8 @@ impl LinkTask {
         });
     }
 
-    /// A request that finishes at once needs no slot and no timer. Another one is polled again in this same poll of the
-    /// task, which registers the waker.
+    /// A request that finishes at once needs no slot and no timer. Another one is polled again in
+    /// this same poll of the task, which registers the waker.
     fn serve(&mut self, id: u64, body_bytes: usize, deadline: Duration, mut answer: PendingAnswer) {
         if let Some(answer) = (&mut answer).now_or_never() {
             return self.answer((id, body_bytes, Some(answer)));
@@ -377,7 +425,8 @@ impl LinkTask {
 
     fn write(&mut self, cx: &mut Context<'_>) -> Result<(), LinkEnd> {
         let is_blocked = loop {
-            // Nothing is encoded before the socket has taken the last round, so that later messages can still pass.
+            // Nothing is encoded before the socket has taken the last round, so that later messages
+            // can still pass.
             if self.unsent.poll_write(&mut self.stream, cx)?.is_pending() {
                 break true;
             }
@@ -398,12 +447,19 @@ impl LinkTask {
 
     fn encode_round(&mut self) -> Result<(), LinkEnd> {
         let connection = &mut self.connection;
-        let cluster = self.hub.format().max(Some(FormatVersion(connection.version())));
+        let cluster = self
+            .hub
+            .format()
+            .max(Some(FormatVersion(connection.version())));
         let FormatVersion(version) = agree(cluster, SUPPORTED, self.handle.program())
             .map_err(|mismatch| LinkError::Goodbye(Goodbye::OtherVersion(mismatch)))?;
         let frames = self.unsent.next();
-        let encoded =
-            self.handle.outbox().fill(clock::monotonic_now(), version, connection.pending(), frames);
+        let encoded = self.handle.outbox().fill(
+            clock::monotonic_now(),
+            version,
+            connection.pending(),
+            frames,
+        );
         connection.record_encoded(&encoded);
         if encoded.frames > 0 {
             let mut traffic = self.hub.traffic();
@@ -412,7 +468,10 @@ impl LinkTask {
             traffic.writes += 1;
             self.sent_bytes += frames.len() as u64;
         }
-        encoded.late.into_iter().for_each(|recipient| recipient(Err(LATE)));
+        encoded
+            .late
+            .into_iter()
+            .for_each(|recipient| recipient(Err(LATE)));
         Ok(())
     }
 }
@@ -420,17 +479,25 @@ impl LinkTask {
 impl Drop for LinkTask {
     fn drop(&mut self) {
         self.handle.mark_closed();
-        let why = if self.hub.is_stopping() { NotSent::Stopping } else { NotSent::NoLink };
+        let why = if self.hub.is_stopping() {
+            NotSent::Stopping
+        } else {
+            NotSent::NoLink
+        };
         let queued = self.handle.outbox().close(why);
-        queued.into_iter().for_each(|recipient| recipient(Err(why.into())));
+        queued
+            .into_iter()
+            .for_each(|recipient| recipient(Err(why.into())));
         let (recipients, error) = self.connection.close();
         recipients.for_each(|recipient| recipient(Err(error)));
         self.report_bytes();
-        self.hub.link_down(&self.services, self.peer, self.link, self.handle.serial());
+        self.hub
+            .link_down(&self.services, self.peer, self.link, self.handle.serial());
     }
 }
 
-/// The id of a peer's request, the bytes of its body, and its answer unless the deadline has passed first.
+/// The id of a peer's request, the bytes of its body, and its answer unless the deadline has passed
+/// first.
 type FinishedRequest = (u64, usize, Option<Result<Bytes, Refusal>>);
 
 /// A request may wait for other peers in turn, as a forwarded write does.

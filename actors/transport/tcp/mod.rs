@@ -23,8 +23,8 @@ pub use hub::Traffic;
 
 use super::outbox::OutgoingMessage;
 use super::{
-    AddrSource, DiskState, Duplicate, Goodbye, KnownAddr, Link, LinkState, LinkTimeouts, NotSent, OnOutcome,
-    PingCount, RpcSecret, Services, Subsystem, Transport,
+    AddrSource, DiskState, Duplicate, Goodbye, KnownAddr, Link, LinkState, LinkTimeouts, NotSent,
+    OnOutcome, PingCount, RpcSecret, Services, Subsystem, Transport,
 };
 use bytes::Bytes;
 use handshake::Handshake;
@@ -110,16 +110,23 @@ impl Tcp {
         listener.set_nonblocking(true)?;
         let tls = Tls::new(options.node, &options.key)?;
         let port = Mutex::new(Some((tls, listener)));
-        Ok(Arc::new(Tcp { hub: Arc::new(Hub::new(options)), port, stopped: watch::Sender::new(true) }))
+        Ok(Arc::new(Tcp {
+            hub: Arc::new(Hub::new(options)),
+            port,
+            stopped: watch::Sender::new(true),
+        }))
     }
 
-    /// Serves peers with `services` and connects to them, on threads of its own. A second call changes nothing.
+    /// Serves peers with `services` and connects to them, on threads of its own. A second call
+    /// changes nothing.
     ///
     /// # Errors
     /// If a thread cannot be started.
     pub fn start(self: &Arc<Self>, services: Services) -> io::Result<()> {
         let port = lock(&self.port).take();
-        let Some((tls, listener)) = port else { return Ok(()) };
+        let Some((tls, listener)) = port else {
+            return Ok(());
+        };
         let handshake = Handshake::new(Arc::clone(&self.hub), services, tls);
         self.stopped.send_replace(false);
         let stopped = Arc::new(Stopped(Arc::clone(self)));
@@ -132,8 +139,8 @@ impl Tcp {
         spawn_thread("transport", stopped, run::run(handshake, proven))
     }
 
-    /// Connects to a peer and stays connected, also to one that was removed. Returns once there is a link, or after
-    /// [`CONNECT_MS_MAX`]. This node itself is always connected.
+    /// Connects to a peer and stays connected, also to one that was removed. Returns once there is
+    /// a link, or after [`CONNECT_MS_MAX`]. This node itself is always connected.
     ///
     /// # Errors
     /// A message for the operator. An address that was new is dropped again.
@@ -150,7 +157,9 @@ impl Tcp {
                 roster.readmit(node);
             }
             let is_new = roster.learn(now, &peer.addr, peer.node, AddrSource::Operator);
-            let expected = peer.node.and_then(|node| roster.pin(&peer.addr, Some(node)));
+            let expected = peer
+                .node
+                .and_then(|node| roster.pin(&peer.addr, Some(node)));
             roster.retry_now(now, &peer.addr);
             (is_new, expected)
         };
@@ -159,13 +168,16 @@ impl Tcp {
         let timeout = Duration::from_millis(CONNECT_MS_MAX);
         let outcome = tokio::time::timeout(timeout, self.outcome_at(&peer.addr, changes)).await;
         let outcome = outcome.unwrap_or_else(|_| {
-            Err(format!("no node answers there within {timeout:?}: this node's log has the reason"))
+            Err(format!(
+                "no node answers there within {timeout:?}: this node's log has the reason"
+            ))
         });
         let mut roster = hub.roster();
         match &outcome {
             Ok(node) => {
                 roster.supersede(*node, &peer.addr, AddrSource::Operator);
-                // Only the configuration reserves an address for good. Another node may be given this one later.
+                // Only the configuration reserves an address for good. Another node may be given
+                // this one later.
                 if peer.node.is_some() && expected.is_none() {
                     roster.pin(&peer.addr, None);
                 }
@@ -180,16 +192,24 @@ impl Tcp {
         outcome
     }
 
-    /// Whether `peer`, one of [`TcpOptions::peers`], is this node itself. Waits until a node answers there.
+    /// Whether `peer`, one of [`TcpOptions::peers`], is this node itself. Waits until a node
+    /// answers there.
     pub async fn is_self(&self, peer: &PeerAddr) -> bool {
         let node = match peer.node {
             Some(node) => Ok(node),
-            None => self.outcome_at(&peer.addr, self.hub.subscribe_changes()).await,
+            None => {
+                self.outcome_at(&peer.addr, self.hub.subscribe_changes())
+                    .await
+            }
         };
         node == Ok(self.hub.own())
     }
 
-    async fn outcome_at(&self, addr: &str, mut changes: watch::Receiver<u64>) -> Result<NodeId, String> {
+    async fn outcome_at(
+        &self,
+        addr: &str,
+        mut changes: watch::Receiver<u64>,
+    ) -> Result<NodeId, String> {
         loop {
             if let Some(outcome) = self.hub.roster().outcome(addr) {
                 return outcome;
@@ -200,20 +220,29 @@ impl Tcp {
         }
     }
 
-    /// Returns once a peer reports that an older process with this node's key is running. This process must then exit.
+    /// Returns once a peer reports that an older process with this node's key is running. This
+    /// process must then exit.
     pub async fn superseded(&self) -> Duplicate {
         let mut superseded = self.hub.subscribe_superseded();
-        match superseded.wait_for(Option::is_some).await.map(|duplicate| duplicate.clone()) {
+        match superseded
+            .wait_for(Option::is_some)
+            .await
+            .map(|duplicate| duplicate.clone())
+        {
             Ok(Some(duplicate)) => duplicate,
             Ok(None) | Err(_) => std::future::pending().await,
         }
     }
 
-    /// Returns once a peer has proven that this process continues from a snapshot of its memory. The transport has then
-    /// stopped, and the process must exit.
+    /// Returns once a peer has proven that this process continues from a snapshot of its memory.
+    /// The transport has then stopped, and the process must exit.
     pub async fn reverted(&self) {
         // The hub keeps the sender.
-        let _ = self.hub.subscribe_reverted().wait_for(|is_reverted| *is_reverted).await;
+        let _ = self
+            .hub
+            .subscribe_reverted()
+            .wait_for(|is_reverted| *is_reverted)
+            .await;
     }
 
     /// The duplicate nodes that this node saw in the last minutes.
@@ -226,9 +255,14 @@ impl Tcp {
         self.hub.roster().rejections()
     }
 
-    /// Dials `node` also at `addr`, which another node has passed on, and no longer at the last such address.
+    /// Dials `node` also at `addr`, which another node has passed on, and no longer at the last
+    /// such address.
     pub fn learn(&self, node: NodeId, addr: &str) {
-        if self.hub.roster().gossiped(clock::monotonic_now(), node, addr) {
+        if self
+            .hub
+            .roster()
+            .gossiped(clock::monotonic_now(), node, addr)
+        {
             self.hub.changed();
             self.hub.want_dial();
         }
@@ -254,7 +288,8 @@ impl Tcp {
         self.hub.set_cluster(cluster);
     }
 
-    /// Speaks this format version from now on, also on the links that are up. Peers that do not support it are rejected.
+    /// Speaks this format version from now on, also on the links that are up. Peers that do not
+    /// support it are rejected.
     pub fn raise_format(&self, version: FormatVersion) {
         self.hub.raise_format(version);
     }
@@ -262,7 +297,11 @@ impl Tcp {
     pub fn known(&self) -> KnownPeers {
         let ping_counts = self.hub.ping_counts().records();
         let roster = self.hub.roster();
-        KnownPeers { addrs: roster.addrs(), removed: roster.removed().clone(), ping_counts }
+        KnownPeers {
+            addrs: roster.addrs(),
+            removed: roster.removed().clone(),
+            ping_counts,
+        }
     }
 
     /// The traffic on all links since the start.
@@ -270,7 +309,8 @@ impl Tcp {
         *self.hub.traffic()
     }
 
-    /// Subscribes to changes of [`Tcp::known`], except its ping counts. Spurious notifications are possible.
+    /// Subscribes to changes of [`Tcp::known`], except its ping counts. Spurious notifications are
+    /// possible.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.hub.subscribe_changes()
     }
@@ -293,20 +333,28 @@ fn spawn_thread(
     work: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
     let (made, is_made) = std::sync::mpsc::channel();
-    std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-        // Dropped last, also after a panic.
-        let _stopped = stopped;
-        // Built on the new thread: if the spawn failed, the caller's async context could not drop a runtime.
-        let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-            Ok(runtime) => runtime,
-            Err(error) => return drop(made.send(Err(error))),
-        };
-        drop(made.send(Ok(())));
-        runtime.block_on(work);
-        // Closes the connections that are left.
-        drop(runtime);
-    })?;
-    is_made.recv().unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))
+    std::thread::Builder::new()
+        .name(name.to_owned())
+        .spawn(move || {
+            // Dropped last, also after a panic.
+            let _stopped = stopped;
+            // Built on the new thread: if the spawn failed, the caller's async context could not
+            // drop a runtime.
+            let runtime = match tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()
+            {
+                Ok(runtime) => runtime,
+                Err(error) => return drop(made.send(Err(error))),
+            };
+            drop(made.send(Ok(())));
+            runtime.block_on(work);
+            // Closes the connections that are left.
+            drop(runtime);
+        })?;
+    is_made
+        .recv()
+        .unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))
 }
 
 /// Signals on drop that the transport's threads have ended.
@@ -332,12 +380,22 @@ impl Transport for Tcp {
         let deadline = deadline.min(Duration::from_millis(REQUEST_DEADLINE_MS_MAX));
         let subsystem = subsystem as u8;
         let origin = RequestOrigin::current();
-        let request = OutgoingMessage::Request { subsystem, body, asked, deadline, recipient, origin };
+        let request = OutgoingMessage::Request {
+            subsystem,
+            body,
+            asked,
+            deadline,
+            recipient,
+            origin,
+        };
         self.hub.route(to, link)?.send(request)
     }
 
     fn tell(&self, to: NodeId, subsystem: Subsystem, body: Bytes) -> Result<(), NotSent> {
-        let message = OutgoingMessage::Tell { subsystem: subsystem as u8, body };
+        let message = OutgoingMessage::Tell {
+            subsystem: subsystem as u8,
+            body,
+        };
         self.hub.route(to, Link::Request)?.send(message)
     }
 
@@ -350,7 +408,8 @@ impl Transport for Tcp {
     }
 }
 
-/// A peer's address: `<node id>@<host>:<port>`. Without the id, any node that knows `rpc_secret` is accepted.
+/// A peer's address: `<node id>@<host>:<port>`. Without the id, any node that knows `rpc_secret` is
+/// accepted.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct PeerAddr {
     /// The node that must answer there.
@@ -377,16 +436,23 @@ impl FromStr for PeerAddr {
         let (node, addr) = match text.split_once('@') {
             None => (None, text),
             Some((node, addr)) => {
-                let node = node.parse().map_err(|_| NotAPeerAddr::NodeId(node.to_owned()))?;
+                let node = node
+                    .parse()
+                    .map_err(|_| NotAPeerAddr::NodeId(node.to_owned()))?;
                 (Some(node), addr)
             }
         };
         let is_addr = addr.len() <= PEER_ADDR_BYTES_MAX
-            && addr.rsplit_once(':').is_some_and(|(host, port)| is_host(host) && is_port(port));
+            && addr
+                .rsplit_once(':')
+                .is_some_and(|(host, port)| is_host(host) && is_port(port));
         if !is_addr {
             return Err(NotAPeerAddr::HostAndPort(addr.to_owned()));
         }
-        Ok(PeerAddr { node, addr: addr.to_owned() })
+        Ok(PeerAddr {
+            node,
+            addr: addr.to_owned(),
+        })
     }
 }
 

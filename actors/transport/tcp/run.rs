@@ -76,11 +76,22 @@ async fn dial_and_run(handshake: Handshake, dial: Dial) {
             let now = clock::monotonic_now();
             let goodbye = error.goodbye();
             let is_from_node = goodbye.is_some()
-                || matches!(error, HandshakeError::OtherNode(_) | HandshakeError::Duplicate(_));
-            let problem = DialError { text: error.to_string(), goodbye, is_from_node };
+                || matches!(
+                    error,
+                    HandshakeError::OtherNode(_) | HandshakeError::Duplicate(_)
+                );
+            let problem = DialError {
+                text: error.to_string(),
+                goodbye,
+                is_from_node,
+            };
             let is_new = hub.roster().failed(now, &dial, problem, jitter());
             hub.changed();
-            let level = if is_new { log::Level::Warn } else { log::Level::Debug };
+            let level = if is_new {
+                log::Level::Warn
+            } else {
+                log::Level::Debug
+            };
             log::log!(level, "no link to the peer at {}: {error}", dial.addr);
         }
     }
@@ -96,11 +107,13 @@ async fn answer_all(handshake: Handshake, mut proven: Receiver<ProvenConnection>
             Err(error) => log_rejection(&error, from),
         }
     };
-    stream::poll_fn(|cx| proven.poll_recv(cx)).for_each_concurrent(HANDSHAKES_MAX, answer).await;
+    stream::poll_fn(|cx| proven.poll_recv(cx))
+        .for_each_concurrent(HANDSHAKES_MAX, answer)
+        .await;
 }
 
-/// Logs a rejected connection. Only nodes with the right secret cause a warning, as anyone can cause the other errors
-/// in bulk.
+/// Logs a rejected connection. Only nodes with the right secret cause a warning, as anyone can
+/// cause the other errors in bulk.
 fn log_rejection(error: &HandshakeError, from: std::net::SocketAddr) {
     let level = match error {
         HandshakeError::NotAdmitted(Goodbye::OtherCluster | Goodbye::OtherVersion(_) | Goodbye::Removed)
@@ -126,7 +139,11 @@ fn log_rejection(error: &HandshakeError, from: std::net::SocketAddr) {
 async fn run_link(task: LinkTask) {
     let peer = task.peer();
     let link = task.link();
-    let level = if link == Link::Request { log::Level::Info } else { log::Level::Debug };
+    let level = if link == Link::Request {
+        log::Level::Info
+    } else {
+        log::Level::Debug
+    };
     log::log!(level, "linked with node {peer} ({link:?})");
     match task.await {
         LinkEnd::Replaced => log::debug!("a link with node {peer} ({link:?}) was replaced"),
@@ -148,9 +165,11 @@ pub(super) fn jitter() -> u32 {
     rand::rng().next_u32()
 }
 
-// The thread `handshakes`: accepts connections, and hands those that prove the secret to the transport's thread.
+// The thread `handshakes`: accepts connections, and hands those that prove the secret to the
+// transport's thread.
 //
-// All work that an unauthenticated client can cause is done here, at a bounded rate, so that it delays no link.
+// All work that an unauthenticated client can cause is done here, at a bounded rate, so that it
+// delays no link.
 
 /// How long to wait when no connection can be accepted, as when all file descriptors are in use.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -163,11 +182,17 @@ pub(super) async fn accept_links(
 ) {
     let listener = match TcpListener::from_std(listener) {
         Ok(listener) => listener,
-        Err(error) => return log::error!("the RPC port accepts no connections, restart the node: {error}"),
+        Err(error) => {
+            return log::error!("the RPC port accepts no connections, restart the node: {error}");
+        }
     };
     let mut turns = tokio::time::interval(Duration::from_secs(1) / HANDSHAKES_PER_SECOND_MAX);
     turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let acceptor = Arc::new(HandshakeAcceptor { handshake, turns: Mutex::new(turns), hand_over });
+    let acceptor = Arc::new(HandshakeAcceptor {
+        handshake,
+        turns: Mutex::new(turns),
+        hand_over,
+    });
     tokio::select! {
         () = acceptor.hand_over.closed() => {}
         () = acceptor.accept_all(listener) => {}
@@ -206,7 +231,10 @@ impl HandshakeAcceptor {
                 let (_, task) = pending.remove(to_evict(&connections, jitter()));
                 task.abort();
             }
-            let unproven = Arc::new(UnprovenConnection { from, is_silent: AtomicBool::new(true) });
+            let unproven = Arc::new(UnprovenConnection {
+                from,
+                is_silent: AtomicBool::new(true),
+            });
             let task = tokio::spawn(Arc::clone(self).verify(tcp, Arc::clone(&unproven)));
             pending.push((unproven, task.abort_handle()));
             // The evicted task closes its socket, and the new one looks for its first byte.
@@ -243,18 +271,27 @@ impl UnprovenConnection {
 
 /// Chooses which of `pending` (oldest first, not empty) to evict.
 ///
-/// The sources with the most connections lose one: the oldest that has sent nothing, or else a random one. Age alone
-/// would always select the most distant node. The newest connection does not count as silent, as its first bytes may be
-/// about to arrive.
+/// The sources with the most connections lose one: the oldest that has sent nothing, or else a
+/// random one. Age alone would always select the most distant node. The newest connection does not
+/// count as silent, as its first bytes may be about to arrive.
 fn to_evict(pending: &[&UnprovenConnection], random: u32) -> usize {
     let mut by_source: BTreeMap<IpAddr, usize> = BTreeMap::new();
-    pending.iter().for_each(|unproven| *by_source.entry(unproven.source()).or_default() += 1);
+    pending
+        .iter()
+        .for_each(|unproven| *by_source.entry(unproven.source()).or_default() += 1);
     // A node dials all of its links at once, and must not stand out for that.
     let weight = |at: usize| by_source[&pending[at].source()].max(Link::ALL.len());
     let most = (0..pending.len()).map(weight).max();
-    let candidates: Vec<usize> = (0..pending.len()).filter(|at| Some(weight(*at)) == most).collect();
-    let is_silent = |at: &usize| at + 1 < pending.len() && pending[*at].is_silent.load(Ordering::Relaxed);
-    candidates.iter().copied().find(is_silent).unwrap_or(candidates[random as usize % candidates.len()])
+    let candidates: Vec<usize> = (0..pending.len())
+        .filter(|at| Some(weight(*at)) == most)
+        .collect();
+    let is_silent =
+        |at: &usize| at + 1 < pending.len() && pending[*at].is_silent.load(Ordering::Relaxed);
+    candidates
+        .iter()
+        .copied()
+        .find(is_silent)
+        .unwrap_or(candidates[random as usize % candidates.len()])
 }
 
 #[cfg(test)]
@@ -270,7 +307,11 @@ mod tests {
         };
         let pending: Vec<UnprovenConnection> = pending.iter().map(unproven).collect();
         let pending: Vec<&UnprovenConnection> = pending.iter().collect();
-        (0..100).map(|random| to_evict(&pending, random)).collect::<BTreeSet<_>>().into_iter().collect()
+        (0..100)
+            .map(|random| to_evict(&pending, random))
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .collect()
     }
 
     #[test]
@@ -278,13 +319,24 @@ mod tests {
         let node = "10.0.0.1";
         let one = "10.0.0.2";
         let other = "10.0.0.3";
-        assert_eq!(evictable(&[(node, false), (one, true), (one, true), (other, false)]), [1]);
-        assert_eq!(evictable(&[(node, false), (node, false), (one, false), (other, true)]), [0, 1, 2, 3]);
+        assert_eq!(
+            evictable(&[(node, false), (one, true), (one, true), (other, false)]),
+            [1]
+        );
+        assert_eq!(
+            evictable(&[(node, false), (node, false), (one, false), (other, true)]),
+            [0, 1, 2, 3]
+        );
     }
 
     #[test]
     fn a_flood_evicts_only_connections_of_its_own_network() {
-        let pending = [("10.0.0.1", true), ("fd00::1", false), ("fd00::2", false), ("fd00::3", false)];
+        let pending = [
+            ("10.0.0.1", true),
+            ("fd00::1", false),
+            ("fd00::2", false),
+            ("fd00::3", false),
+        ];
         assert_eq!(evictable(&pending), [1, 2, 3]);
     }
 }

@@ -1,5 +1,6 @@
-//! TLS 1.3 between nodes. Each side presents a raw Ed25519 public key (RFC 7250), which is its node id, and proves that
-//! it has the secret key. There are no certificates, as nothing but the key would be read from them.
+//! TLS 1.3 between nodes. Each side presents a raw Ed25519 public key (RFC 7250), which is its node
+//! id, and proves that it has the secret key. There are no certificates, as nothing but the key
+//! would be read from them.
 
 use super::TcpError;
 use crate::hello::ConnectionSide;
@@ -7,14 +8,16 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
 use rustls::crypto::ring::{cipher_suite, default_provider, kx_group, sign};
 use rustls::crypto::{CryptoProvider, verify_tls13_signature_with_raw_key};
-use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::pki_types::{
+    CertificateDer, PrivatePkcs8KeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime,
+};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{AlwaysResolvesServerRawPublicKeys, NoServerSessionStorage};
 use rustls::sign::CertifiedKey;
 use rustls::version::TLS13;
 use rustls::{
-    CertificateError, ClientConfig, ConnectionCommon, DigitallySignedStruct, DistinguishedName, Error,
-    PeerIncompatible, ServerConfig, SideData, SignatureScheme,
+    CertificateError, ClientConfig, ConnectionCommon, DigitallySignedStruct, DistinguishedName,
+    Error, PeerIncompatible, ServerConfig, SideData, SignatureScheme,
 };
 use std::io;
 use std::ops::Deref;
@@ -23,12 +26,17 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use troupe_base::ids::NodeId;
 
-/// `SubjectPublicKeyInfo { algorithm: id-Ed25519, subjectPublicKey: 32 bytes }` up to the key (RFC 8410, section 4).
-const PUBLIC_KEY_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
+/// `SubjectPublicKeyInfo { algorithm: id-Ed25519, subjectPublicKey: 32 bytes }` up to the key (RFC
+/// 8410, section 4).
+const PUBLIC_KEY_PREFIX: [u8; 12] = [
+    0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00,
+];
 
-/// `PrivateKeyInfo { version: 0, algorithm: id-Ed25519, privateKey: 32 bytes }` up to the key (RFC 8410, section 7).
-const PRIVATE_KEY_PREFIX: [u8; 16] =
-    [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
+/// `PrivateKeyInfo { version: 0, algorithm: id-Ed25519, privateKey: 32 bytes }` up to the key (RFC
+/// 8410, section 7).
+const PRIVATE_KEY_PREFIX: [u8; 16] = [
+    0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
+];
 
 /// The exporter label for the proofs of `rpc_secret`.
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-troupe-rpc-secret";
@@ -45,8 +53,10 @@ impl Tls {
     pub(super) fn new(node: NodeId, key: &[u8; 32]) -> Result<Tls, TcpError> {
         let mut provider = default_provider();
         // The shorter AES key is the faster one, and no weaker than the other keys here.
-        provider.cipher_suites =
-            vec![cipher_suite::TLS13_AES_128_GCM_SHA256, cipher_suite::TLS13_CHACHA20_POLY1305_SHA256];
+        provider.cipher_suites = vec![
+            cipher_suite::TLS13_AES_128_GCM_SHA256,
+            cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
+        ];
         // The dialer chooses the group, and an attacker would choose the most expensive one.
         provider.kx_groups = vec![kx_group::X25519];
         let provider = Arc::new(provider);
@@ -60,9 +70,9 @@ impl Tls {
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(Arc::clone(&verifier) as _)
-            .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(Arc::clone(
-                &certified,
-            ))));
+            .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(
+                Arc::clone(&certified),
+            )));
         client.resumption = Resumption::disabled();
         client.enable_sni = false;
         let mut server = ServerConfig::builder_with_provider(provider)
@@ -77,7 +87,8 @@ impl Tls {
         })
     }
 
-    /// Runs the TLS handshake. Returns the stream, the peer's id, and the exported keying material for proofs.
+    /// Runs the TLS handshake. Returns the stream, the peer's id, and the exported keying material
+    /// for proofs.
     pub(super) async fn handshake(
         &self,
         side: ConnectionSide,
@@ -88,7 +99,8 @@ impl Tls {
                 // The name is not checked: a node is identified by its key.
                 let name = ServerName::try_from("node.invalid").map_err(io::Error::other)?;
                 let mut stream = self.connector.connect(name, tcp).await?;
-                // A link bounds its writes itself. The default limit would split each into several system calls.
+                // A link bounds its writes itself. The default limit would split each into several
+                // system calls.
                 stream.get_mut().1.set_buffer_limit(None);
                 let (node, session) = peer_identity(stream.get_ref().1)?;
                 Ok((TlsStream::Client(stream), node, session))
@@ -109,8 +121,12 @@ where
     S: SideData,
 {
     let presented = session.peer_certificates().and_then(<[_]>::first);
-    let node = presented.and_then(node_of).ok_or_else(|| io::Error::other("the peer presented no key"))?;
-    let export = session.export_keying_material([0; 32], EXPORTER_LABEL, None).map_err(io::Error::other)?;
+    let node = presented
+        .and_then(node_of)
+        .ok_or_else(|| io::Error::other("the peer presented no key"))?;
+    let export = session
+        .export_keying_material([0; 32], EXPORTER_LABEL, None)
+        .map_err(io::Error::other)?;
     Ok((node, export))
 }
 
@@ -119,13 +135,16 @@ fn node_of(presented: &CertificateDer<'_>) -> Option<NodeId> {
     key.try_into().ok().map(NodeId)
 }
 
-/// Accepts every peer that proves its key. The hello decides afterwards whether that node is admitted.
+/// Accepts every peer that proves its key. The hello decides afterwards whether that node is
+/// admitted.
 #[derive(Debug)]
 struct AnyNode(Arc<CryptoProvider>);
 
 impl AnyNode {
     fn is_node(presented: &CertificateDer<'_>) -> Result<(), Error> {
-        node_of(presented).map(|_| ()).ok_or(Error::InvalidCertificate(CertificateError::BadEncoding))
+        node_of(presented)
+            .map(|_| ())
+            .ok_or(Error::InvalidCertificate(CertificateError::BadEncoding))
     }
 
     fn verify(

@@ -41,10 +41,16 @@ async fn a_request_is_answered_over_either_link_and_both_ways(mut world: impl Wo
     let mut b = world.start(2, 6).await;
     for link in Link::ALL {
         let body = Bytes::from_static(b"hello");
-        let answer = a.peers.request(b.id, link, Subsystem::Merge, body.clone(), TIMEOUT).await;
+        let answer = a
+            .peers
+            .request(b.id, link, Subsystem::Merge, body.clone(), TIMEOUT)
+            .await;
         assert_eq!(answer, Ok(body.clone()));
         while b.next_message().await != Call::Request(a.id, body.clone()) {}
-        let answer = b.peers.request(a.id, link, Subsystem::Merge, body.clone(), TIMEOUT).await;
+        let answer = b
+            .peers
+            .request(a.id, link, Subsystem::Merge, body.clone(), TIMEOUT)
+            .await;
         assert_eq!(answer, Ok(body.clone()));
         while a.next_message().await != Call::Request(b.id, body.clone()) {}
     }
@@ -62,7 +68,10 @@ async fn bodies_of_all_lengths_arrive_as_they_are(mut world: impl World) {
     let b = world.start(2, 1).await;
     for length in [0, 1, 1000, 65_535, 65_536, 65_537, 1 << 20, 9 << 20] {
         let body: Bytes = (0..=250).cycle().take(length).collect();
-        let answer = a.peers.request(b.id, Link::Bulk, Subsystem::Merge, body.clone(), TIMEOUT).await;
+        let answer = a
+            .peers
+            .request(b.id, Link::Bulk, Subsystem::Merge, body.clone(), TIMEOUT)
+            .await;
         assert!(answer == Ok(body), "{length} bytes come back as they were");
     }
 }
@@ -70,15 +79,29 @@ async fn bodies_of_all_lengths_arrive_as_they_are(mut world: impl World) {
 async fn a_refusal_carries_its_reason(mut world: impl World) {
     let a = world.start(1, 1).await;
     let b = world.start(2, 1).await;
-    assert_eq!(a.ask(b.id, "refuse").await, Err(RequestError::Refused(Refusal::Busy)));
-    let answer = a.peers.request(b.id, Link::Request, Subsystem::Control, Bytes::new(), TIMEOUT).await;
+    assert_eq!(
+        a.ask(b.id, "refuse").await,
+        Err(RequestError::Refused(Refusal::Busy))
+    );
+    let answer = a
+        .peers
+        .request(
+            b.id,
+            Link::Request,
+            Subsystem::Control,
+            Bytes::new(),
+            TIMEOUT,
+        )
+        .await;
     assert_eq!(answer, Err(RequestError::Refused(Refusal::NotServed)));
 }
 
 async fn a_one_way_message_arrives_with_its_sender(mut world: impl World) {
     let a = world.start(1, 1).await;
     let mut b = world.start(2, 1).await;
-    a.peers.tell(b.id, Subsystem::Merge, Bytes::from_static(b"news")).expect("it is sent");
+    a.peers
+        .tell(b.id, Subsystem::Merge, Bytes::from_static(b"news"))
+        .expect("it is sent");
     while b.next_message().await != Call::Tell(a.id, Bytes::from_static(b"news")) {}
 }
 
@@ -88,7 +111,10 @@ async fn an_unanswered_request_ends_at_its_deadline(mut world: impl World) {
     let deadline = Duration::from_millis(300);
     let before = monotonic_now();
     let body = Bytes::from_static(b"never");
-    let outcome = a.peers.request(b.id, Link::Request, Subsystem::Merge, body, deadline).await;
+    let outcome = a
+        .peers
+        .request(b.id, Link::Request, Subsystem::Merge, body, deadline)
+        .await;
     assert_eq!(outcome, Err(UnknownOutcome::Deadline.into()));
     assert!(before.elapsed() >= deadline);
 }
@@ -124,10 +150,20 @@ async fn what_cannot_be_sent_is_not_sent(mut world: impl World) {
     let b = world.start(2, 1).await;
     let stranger = NodeId([99; 32]);
     assert_eq!(a.ask(stranger, "x").await, Err(NotSent::NoLink.into()));
-    assert_eq!(a.ask(a.id, "x").await, Err(NotSent::NoLink.into()), "a node has no link to itself");
+    assert_eq!(
+        a.ask(a.id, "x").await,
+        Err(NotSent::NoLink.into()),
+        "a node has no link to itself"
+    );
     let body = Bytes::from(vec![0; MESSAGE_BYTES_MAX + 1]);
-    assert_eq!(a.peers.tell(b.id, Subsystem::Merge, body.clone()), Err(NotSent::TooLong));
-    let outcome = a.peers.request(b.id, Link::Bulk, Subsystem::Merge, body, TIMEOUT).await;
+    assert_eq!(
+        a.peers.tell(b.id, Subsystem::Merge, body.clone()),
+        Err(NotSent::TooLong)
+    );
+    let outcome = a
+        .peers
+        .request(b.id, Link::Bulk, Subsystem::Merge, body, TIMEOUT)
+        .await;
     assert_eq!(outcome, Err(NotSent::TooLong.into()));
 }
 
@@ -149,11 +185,13 @@ async fn requests_of_many_threads_are_answered_each_by_its_own_answer(mut world:
         let peers = a.peers.clone();
         let to = b.id;
         tokio::task::spawn_blocking(move || {
-            let runtime =
-                tokio::runtime::Builder::new_current_thread().build().expect("a runtime can be built");
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .build()
+                .expect("a runtime can be built");
             let requests = (0..500u32).map(|number| {
                 let body = Bytes::from([thread.to_be_bytes(), number.to_be_bytes()].concat());
-                let outcome = peers.request(to, Link::Request, Subsystem::Merge, body.clone(), TIMEOUT);
+                let outcome =
+                    peers.request(to, Link::Request, Subsystem::Merge, body.clone(), TIMEOUT);
                 (body, outcome)
             });
             for (body, outcome) in requests.collect::<Vec<_>>() {

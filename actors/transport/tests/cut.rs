@@ -10,8 +10,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use troupe_base::clock::monotonic_now;
 use troupe_transport::{
-    Link, LinkTimeouts, NotSent, PeerAddr, Refusal, RequestError, Subsystem, Transport, UnknownOutcome,
-    wait_for_peers,
+    Link, LinkTimeouts, NotSent, PeerAddr, Refusal, RequestError, Subsystem, Transport,
+    UnknownOutcome, wait_for_peers,
 };
 
 /// The directions in which traffic is dropped.
@@ -34,7 +34,9 @@ struct Network {
 impl Network {
     /// Each 4 KiB take at least `pause`.
     async fn to(server: String, pause: Duration) -> Network {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+        let listener = TcpListener::bind("127.0.0.1:0")
+            .await
+            .expect("a port is free");
         let addr = listener.local_addr().expect("it is bound").to_string();
         let (dropped, watched) = watch::channel(Dropped::Nothing);
         tokio::spawn(async move {
@@ -63,7 +65,8 @@ impl Network {
     }
 }
 
-/// Forwards bytes in one direction. Once that direction is cut, nothing more is forwarded, not even the close.
+/// Forwards bytes in one direction. Once that direction is cut, nothing more is forwarded, not even
+/// the close.
 async fn carry(
     from: Arc<TcpStream>,
     to: Arc<TcpStream>,
@@ -108,10 +111,20 @@ async fn carry(
 
 /// Both nodes notice a cut within seconds, and are linked again soon after it ends.
 async fn check_cut(dropped: Dropped) {
-    let mut server = TcpNode::start(NodeConfig { advertises_addr: false, ..NodeConfig::of(1) });
+    let mut server = TcpNode::start(NodeConfig {
+        advertises_addr: false,
+        ..NodeConfig::of(1)
+    });
     let network = Network::to(server.addr.clone(), Duration::ZERO).await;
-    let peers = vec![PeerAddr { node: None, addr: network.addr.clone() }];
-    let mut dialer = TcpNode::start(NodeConfig { advertises_addr: false, peers, ..NodeConfig::of(2) });
+    let peers = vec![PeerAddr {
+        node: None,
+        addr: network.addr.clone(),
+    }];
+    let mut dialer = TcpNode::start(NodeConfig {
+        advertises_addr: false,
+        peers,
+        ..NodeConfig::of(2)
+    });
     dialer.node.wait_for_link(server.node.id, true).await;
     server.node.wait_for_link(dialer.node.id, true).await;
     dialer.reaches(server.node.id).await;
@@ -120,31 +133,70 @@ async fn check_cut(dropped: Dropped) {
     let begun = monotonic_now();
     let tcp = Arc::clone(&dialer.tcp);
     let id = server.node.id;
-    let ask = || tcp.request(id, Link::Request, Subsystem::Merge, Bytes::from_static(b"x"), TIMEOUT);
-    assert_eq!(ask().await, Err(RequestError::Unknown(UnknownOutcome::LinkLost)), "{dropped:?}");
+    let ask = || {
+        tcp.request(
+            id,
+            Link::Request,
+            Subsystem::Merge,
+            Bytes::from_static(b"x"),
+            TIMEOUT,
+        )
+    };
+    assert_eq!(
+        ask().await,
+        Err(RequestError::Unknown(UnknownOutcome::LinkLost)),
+        "{dropped:?}"
+    );
     dialer.node.wait_for_link(server.node.id, false).await;
     server.node.wait_for_link(dialer.node.id, false).await;
-    assert!(begun.elapsed() < Duration::from_secs(12), "{dropped:?}: noticed after {:?}", begun.elapsed());
+    assert!(
+        begun.elapsed() < Duration::from_secs(12),
+        "{dropped:?}: noticed after {:?}",
+        begun.elapsed()
+    );
     assert_eq!(ask().await, Err(NotSent::NoLink.into()), "{dropped:?}");
 
     network.dropped.send_replace(Dropped::Nothing);
     let begun = monotonic_now();
     dialer.node.wait_for_link(server.node.id, true).await;
     server.node.wait_for_link(dialer.node.id, true).await;
-    assert!(begun.elapsed() < Duration::from_secs(10), "{dropped:?}: back after {:?}", begun.elapsed());
+    assert!(
+        begun.elapsed() < Duration::from_secs(10),
+        "{dropped:?}: back after {:?}",
+        begun.elapsed()
+    );
     assert_eq!(ask().await, Ok("x".into()));
 }
 
 /// The bulk link rests, so no ping of its own notices the cut.
 #[tokio::test]
 async fn a_request_is_not_lost_on_a_bulk_link_from_before_a_cut() {
-    let server = TcpNode::start(NodeConfig { advertises_addr: false, ..NodeConfig::of(1) });
+    let server = TcpNode::start(NodeConfig {
+        advertises_addr: false,
+        ..NodeConfig::of(1)
+    });
     let network = Network::to(server.addr.clone(), Duration::ZERO).await;
-    let peers = vec![PeerAddr { node: None, addr: network.addr.clone() }];
-    let mut dialer = TcpNode::start(NodeConfig { advertises_addr: false, peers, ..NodeConfig::of(2) });
+    let peers = vec![PeerAddr {
+        node: None,
+        addr: network.addr.clone(),
+    }];
+    let mut dialer = TcpNode::start(NodeConfig {
+        advertises_addr: false,
+        peers,
+        ..NodeConfig::of(2)
+    });
     let tcp = Arc::clone(&dialer.tcp);
     let ask = async || loop {
-        match tcp.request(server.node.id, Link::Bulk, Subsystem::Merge, "x".into(), TIMEOUT).await {
+        match tcp
+            .request(
+                server.node.id,
+                Link::Bulk,
+                Subsystem::Merge,
+                "x".into(),
+                TIMEOUT,
+            )
+            .await
+        {
             Err(RequestError::NotSent(_)) => tokio::time::sleep(Duration::from_millis(10)).await,
             outcome => return outcome,
         }
@@ -156,9 +208,18 @@ async fn a_request_is_not_lost_on_a_bulk_link_from_before_a_cut() {
 
     network.dropped.send_replace(Dropped::Both);
     dialer.node.wait_for_link(server.node.id, false).await;
-    // Both links have their tasks on one thread, so the bulk link has had its turn after a further ping's time.
+    // Both links have their tasks on one thread, so the bulk link has had its turn after a further
+    // ping's time.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let during = tcp.request(server.node.id, Link::Bulk, Subsystem::Merge, "x".into(), TIMEOUT).await;
+    let during = tcp
+        .request(
+            server.node.id,
+            Link::Bulk,
+            Subsystem::Merge,
+            "x".into(),
+            TIMEOUT,
+        )
+        .await;
     assert_eq!(during, Err(NotSent::NoLink.into()));
     network.dropped.send_replace(Dropped::Nothing);
     assert_eq!(ask().await, Ok("x".into()));
@@ -174,21 +235,40 @@ async fn a_network_that_carries_nothing_to_one_side_is_noticed_by_both() {
     tokio::join!(check_cut(Dropped::ToServer), check_cut(Dropped::ToDialer));
 }
 
-/// At 200 kB/s at most, the two long requests take several times as long as their deadlines and the wait for them.
+/// At 200 kB/s at most, the two long requests take several times as long as their deadlines and the
+/// wait for them.
 #[tokio::test]
 async fn on_a_thin_link_long_requests_outlast_their_deadlines_and_a_small_one_passes_them() {
-    let timeouts = LinkTimeouts { transfer: 3 * TIMEOUT, ..LinkTimeouts::default() };
-    let config = |number| NodeConfig { advertises_addr: false, timeouts, ..NodeConfig::of(number) };
+    let timeouts = LinkTimeouts {
+        transfer: 3 * TIMEOUT,
+        ..LinkTimeouts::default()
+    };
+    let config = |number| NodeConfig {
+        advertises_addr: false,
+        timeouts,
+        ..NodeConfig::of(number)
+    };
     let server = TcpNode::start(config(1));
     let network = Network::to(server.addr.clone(), Duration::from_millis(20)).await;
-    let dialer =
-        TcpNode::start(NodeConfig { peers: vec![PeerAddr { node: None, addr: network.addr }], ..config(2) });
+    let dialer = TcpNode::start(NodeConfig {
+        peers: vec![PeerAddr {
+            node: None,
+            addr: network.addr,
+        }],
+        ..config(2)
+    });
     dialer.reaches(server.node.id).await;
 
     // The subsystem is not served, so that the reply is short.
     let ask = |bytes| {
         let deadline = Duration::from_secs(1);
-        dialer.tcp.request(server.node.id, Link::Request, Subsystem::Control, vec![0; bytes].into(), deadline)
+        dialer.tcp.request(
+            server.node.id,
+            Link::Request,
+            Subsystem::Control,
+            vec![0; bytes].into(),
+            deadline,
+        )
     };
     let refused = Err(RequestError::Refused(Refusal::NotServed));
     let mut first = ask(1 << 20);
@@ -197,32 +277,65 @@ async fn on_a_thin_link_long_requests_outlast_their_deadlines_and_a_small_one_pa
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     assert_eq!(ask(1).await, refused);
-    assert_eq!((&mut first).now_or_never(), None, "the small request has passed");
-    assert_eq!(wait_for_peers(&*dialer.tcp, Duration::from_secs(3), first).await, Some(refused.clone()));
+    assert_eq!(
+        (&mut first).now_or_never(),
+        None,
+        "the small request has passed"
+    );
+    assert_eq!(
+        wait_for_peers(&*dialer.tcp, Duration::from_secs(3), first).await,
+        Some(refused.clone())
+    );
     assert_eq!(second.await, refused);
-    assert_eq!(dialer.tcp.time_left(5 * TIMEOUT, TIMEOUT), Duration::ZERO, "a backlog excuses only so much");
+    assert_eq!(
+        dialer.tcp.time_left(5 * TIMEOUT, TIMEOUT),
+        Duration::ZERO,
+        "a backlog excuses only so much"
+    );
 }
 
 /// Regression: the link returned after each large request, and was trusted with the next one.
 #[tokio::test]
 #[ignore = "slow: run `.ci/run`"]
 async fn a_link_that_loses_large_packets_stays_on_probation_and_carries_small_requests() {
-    let timeouts = LinkTimeouts { ping: Duration::from_secs(1), ..LinkTimeouts::default() };
-    let config = |number| NodeConfig { advertises_addr: false, timeouts, ..NodeConfig::of(number) };
+    let timeouts = LinkTimeouts {
+        ping: Duration::from_secs(1),
+        ..LinkTimeouts::default()
+    };
+    let config = |number| NodeConfig {
+        advertises_addr: false,
+        timeouts,
+        ..NodeConfig::of(number)
+    };
     let server = TcpNode::start(config(1));
     let network = Network::to(server.addr.clone(), Duration::ZERO).await;
-    let peers = vec![PeerAddr { node: None, addr: network.addr.clone() }];
+    let peers = vec![PeerAddr {
+        node: None,
+        addr: network.addr.clone(),
+    }];
     let dialer = TcpNode::start(NodeConfig { peers, ..config(2) });
     let id = server.node.id;
     dialer.reaches(id).await;
     network.dropped.send_replace(Dropped::LargePackets);
-    let large = dialer.tcp.request(id, Link::Request, Subsystem::Merge, vec![0; 3000].into(), TIMEOUT);
+    let large = dialer.tcp.request(
+        id,
+        Link::Request,
+        Subsystem::Merge,
+        vec![0; 3000].into(),
+        TIMEOUT,
+    );
     assert_eq!(large.await, Err(UnknownOutcome::LinkLost.into()));
-    let failures = || server.tcp.links()[&dialer.node.id].probation.failures(monotonic_now());
+    let failures = || {
+        server.tcp.links()[&dialer.node.id]
+            .probation
+            .failures(monotonic_now())
+    };
     let keeps_failing = async {
         while failures() < 4 || dialer.node.ask(id, "small").await.is_err() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    tokio::time::timeout(6 * TIMEOUT, keeps_failing).await.expect("the bulk link tries a large packet");
+    tokio::time::timeout(6 * TIMEOUT, keeps_failing)
+        .await
+        .expect("the bulk link tries a large packet");
 }

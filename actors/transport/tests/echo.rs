@@ -16,7 +16,8 @@ pub(crate) enum Call {
     Link(NodeId, bool),
 }
 
-/// Echoes the request's body. It refuses `refuse`, answers `wait` after `go_on` is notified, and never answers `never`.
+/// Echoes the request's body. It refuses `refuse`, answers `wait` after `go_on` is notified, and
+/// never answers `never`.
 pub(crate) struct Echo {
     calls: mpsc::UnboundedSender<Call>,
     pub(crate) go_on: Arc<Notify>,
@@ -25,7 +26,13 @@ pub(crate) struct Echo {
 impl Echo {
     pub(crate) fn new() -> (Arc<Echo>, mpsc::UnboundedReceiver<Call>) {
         let (calls, receiver) = mpsc::unbounded_channel();
-        (Arc::new(Echo { calls, go_on: Arc::default() }), receiver)
+        (
+            Arc::new(Echo {
+                calls,
+                go_on: Arc::default(),
+            }),
+            receiver,
+        )
     }
 
     fn record(&self, call: Call) {

@@ -5,7 +5,9 @@ use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 use troupe_base::ids::NodeId;
 use troupe_test_kit::network::{MemoryNetwork, MemoryNode};
-use troupe_transport::{Link, NotSent, RequestError, Services, Subsystem, Transport, UnknownOutcome};
+use troupe_transport::{
+    Link, NotSent, RequestError, Services, Subsystem, Transport, UnknownOutcome,
+};
 
 const A: NodeId = NodeId([1; 32]);
 const B: NodeId = NodeId([2; 32]);
@@ -13,15 +15,28 @@ const DEADLINE: Duration = Duration::from_secs(5);
 
 type Outcome = Result<Bytes, RequestError>;
 
-fn start(network: &MemoryNetwork, id: NodeId) -> (Arc<MemoryNode>, Arc<Echo>, UnboundedReceiver<Call>) {
+fn start(
+    network: &MemoryNetwork,
+    id: NodeId,
+) -> (Arc<MemoryNode>, Arc<Echo>, UnboundedReceiver<Call>) {
     let node = network.node(id);
     let (echo, calls) = Echo::new();
-    network.start(id, 1, Services::default().with(Subsystem::Merge, echo.clone()));
+    network.start(
+        id,
+        1,
+        Services::default().with(Subsystem::Merge, echo.clone()),
+    );
     (node, echo, calls)
 }
 
 fn ask(node: &MemoryNode, to: NodeId, body: &'static str) -> impl Future<Output = Outcome> + use<> {
-    node.request(to, Link::Request, Subsystem::Merge, Bytes::from_static(body.as_bytes()), DEADLINE)
+    node.request(
+        to,
+        Link::Request,
+        Subsystem::Merge,
+        Bytes::from_static(body.as_bytes()),
+        DEADLINE,
+    )
 }
 
 #[tokio::test(start_paused = true)]
@@ -32,10 +47,13 @@ async fn a_message_that_is_lost_on_either_way_ends_at_its_deadline() {
     for (from, to, is_received) in [(A, B, false), (B, A, true)] {
         network.lose_next(from, to, 1);
         let before = tokio::time::Instant::now();
-        assert_eq!(ask(&a, B, "lost").await, Err(UnknownOutcome::Deadline.into()));
+        assert_eq!(
+            ask(&a, B, "lost").await,
+            Err(UnknownOutcome::Deadline.into())
+        );
         assert_eq!(before.elapsed().as_secs(), DEADLINE.as_secs());
-        let asked =
-            std::iter::from_fn(|| calls.try_recv().ok()).any(|call| matches!(call, Call::Request(..)));
+        let asked = std::iter::from_fn(|| calls.try_recv().ok())
+            .any(|call| matches!(call, Call::Request(..)));
         assert_eq!(asked, is_received);
         assert_eq!(ask(&a, B, "next").await, Ok("next".into()));
         while calls.try_recv().is_ok() {}

@@ -12,8 +12,8 @@ use troupe_base::ids::{ClusterId, NodeId};
 use troupe_test_kit::network::MemoryNetwork;
 use troupe_transport::tcp::{Tcp, TcpOptions};
 use troupe_transport::{
-    DiskState, KnownAddr, Link, LinkTimeouts, PeerAddr, Peers, RequestError, RpcSecret, Services, Subsystem,
-    Transport,
+    DiskState, KnownAddr, Link, LinkTimeouts, PeerAddr, Peers, RequestError, RpcSecret, Services,
+    Subsystem, Transport,
 };
 
 /// A timeout that no expected event reaches.
@@ -30,9 +30,14 @@ pub(crate) struct Node {
 pub(crate) type Outcome = Result<Bytes, RequestError>;
 
 impl Node {
-    pub(crate) fn ask(&self, to: NodeId, body: &'static str) -> impl Future<Output = Outcome> + use<> {
+    pub(crate) fn ask(
+        &self,
+        to: NodeId,
+        body: &'static str,
+    ) -> impl Future<Output = Outcome> + use<> {
         let body = Bytes::from_static(body.as_bytes());
-        self.peers.request(to, Link::Request, Subsystem::Merge, body, TIMEOUT)
+        self.peers
+            .request(to, Link::Request, Subsystem::Merge, body, TIMEOUT)
     }
 
     /// The next request or one-way message.
@@ -52,7 +57,8 @@ impl Node {
 
     async fn next(&mut self) -> Call {
         let call = tokio::time::timeout(TIMEOUT, self.calls.recv()).await;
-        call.expect("the call arrives in time").expect("the node lives")
+        call.expect("the call arrives in time")
+            .expect("the node lives")
     }
 }
 
@@ -77,8 +83,17 @@ impl World for InMemory {
         let id = NodeId([number; 32]);
         let (echo, calls) = Echo::new();
         let peers = self.0.node(id);
-        self.0.start(id, boot, Services::default().with(Subsystem::Merge, echo.clone()));
-        Node { id, peers, echo, calls }
+        self.0.start(
+            id,
+            boot,
+            Services::default().with(Subsystem::Merge, echo.clone()),
+        );
+        Node {
+            id,
+            peers,
+            echo,
+            calls,
+        }
     }
 
     async fn stop(&mut self, node: &Node) {
@@ -129,7 +144,11 @@ pub(crate) struct TcpNode {
 
 /// The id of node `number`: the public key of the secret key `[number; 32]`.
 pub(crate) fn id_of(number: u8) -> NodeId {
-    NodeId(ed25519_dalek::SigningKey::from_bytes(&[number; 32]).verifying_key().to_bytes())
+    NodeId(
+        ed25519_dalek::SigningKey::from_bytes(&[number; 32])
+            .verifying_key()
+            .to_bytes(),
+    )
 }
 
 impl TcpNode {
@@ -159,23 +178,37 @@ impl TcpNode {
         let tcp = Tcp::new(options, listener).expect("the key is one");
         let (echo, calls) = Echo::new();
         let services = Services::default().trusting(move |_| config.trusts_peers);
-        tcp.start(services.with(Subsystem::Merge, echo.clone())).expect("a thread is free");
-        let node = Node { id: id_of(number), peers: tcp.clone(), echo, calls };
+        tcp.start(services.with(Subsystem::Merge, echo.clone()))
+            .expect("a thread is free");
+        let node = Node {
+            id: id_of(number),
+            peers: tcp.clone(),
+            echo,
+            calls,
+        };
         TcpNode { node, tcp, addr }
     }
 
     pub(crate) fn at(&self) -> PeerAddr {
-        PeerAddr { node: Some(self.node.id), addr: self.addr.clone() }
+        PeerAddr {
+            node: Some(self.node.id),
+            addr: self.addr.clone(),
+        }
     }
 
     /// Waits until a request gets through to `peer`, over either link.
     pub(crate) async fn reaches(&self, peer: NodeId) {
         for link in Link::ALL {
             let mut changes = self.tcp.changes();
-            let ask = || self.tcp.request(peer, link, Subsystem::Merge, Bytes::new(), TIMEOUT);
+            let ask = || {
+                self.tcp
+                    .request(peer, link, Subsystem::Merge, Bytes::new(), TIMEOUT)
+            };
             while matches!(ask().await, Err(RequestError::NotSent(_))) {
                 let changed = tokio::time::timeout(TIMEOUT, changes.changed()).await;
-                changed.expect("it is linked in time").expect("the node lives");
+                changed
+                    .expect("it is linked in time")
+                    .expect("the node lives");
             }
         }
     }
@@ -190,13 +223,30 @@ pub(crate) struct OverTcp {
 impl World for OverTcp {
     async fn start(&mut self, number: u8, boot: u64) -> Node {
         let peers: Vec<PeerAddr> = self.running.values().map(|(_, at)| at.clone()).collect();
-        let started = TcpNode::start(NodeConfig { boot, peers: peers.clone(), ..NodeConfig::of(number) });
+        let started = TcpNode::start(NodeConfig {
+            boot,
+            peers: peers.clone(),
+            ..NodeConfig::of(number)
+        });
         for peer in peers {
             started.reaches(peer.node.expect("it was given")).await;
         }
         let mut node = started.node;
-        while node.calls.try_recv().is_ok_and(|call| !matches!(call, Call::Link(..))) {}
-        self.running.insert(node.id, (started.tcp, PeerAddr { node: Some(node.id), addr: started.addr }));
+        while node
+            .calls
+            .try_recv()
+            .is_ok_and(|call| !matches!(call, Call::Link(..)))
+        {}
+        self.running.insert(
+            node.id,
+            (
+                started.tcp,
+                PeerAddr {
+                    node: Some(node.id),
+                    addr: started.addr,
+                },
+            ),
+        );
         node
     }
 

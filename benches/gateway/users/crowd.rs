@@ -1,4 +1,5 @@
-//! The connections of the other users. One thread sends their requests, which are signed beforehand.
+//! The connections of the other users. One thread sends their requests, which are signed
+//! beforehand.
 
 use super::{Outcomes, listing, user, watch};
 use crate::response::Protocol;
@@ -45,25 +46,35 @@ impl Crowd {
         user: &Client,
         requests: impl IntoIterator<Item = Request>,
     ) -> Crowd {
-        let requests: Requests = requests.into_iter().map(|request| user.sign(request).to_bytes()).collect();
-        self.0.extend(std::iter::repeat_n((habit, requests), connections));
+        let requests: Requests = requests
+            .into_iter()
+            .map(|request| user.sign(request).to_bytes())
+            .collect();
+        self.0
+            .extend(std::iter::repeat_n((habit, requests), connections));
         self
     }
 
-    /// One user for each connection of `hostile`. It watches where that one does, and otherwise writes, reads and lists
-    /// a small item without a pause.
+    /// One user for each connection of `hostile`. It watches where that one does, and otherwise
+    /// writes, reads and lists a small item without a pause.
     pub(super) fn honest_like(hostile: &Crowd, key: &Client) -> Crowd {
-        hostile.0.iter().enumerate().fold(Crowd::default(), |crowd, (number, (habit, _))| {
-            let prefix = format!("u/{number}/");
-            let user = user(key, &prefix, None);
-            if *habit == Habit::Watching {
-                return crowd.with(1, Habit::Watching, &user, [watch(&user, &prefix)]);
-            }
-            key.put(&prefix, "note", None, "text").expect(204);
-            let put = user.put_request(&prefix, "note", None, "text").with("if-match", "*");
-            let get = user.request("GET", Some(&prefix), &[("sort_key", "note")]);
-            crowd.with(1, Habit::Busy, &user, [put, get, listing(&user, &prefix)])
-        })
+        hostile
+            .0
+            .iter()
+            .enumerate()
+            .fold(Crowd::default(), |crowd, (number, (habit, _))| {
+                let prefix = format!("u/{number}/");
+                let user = user(key, &prefix, None);
+                if *habit == Habit::Watching {
+                    return crowd.with(1, Habit::Watching, &user, [watch(&user, &prefix)]);
+                }
+                key.put(&prefix, "note", None, "text").expect(204);
+                let put = user
+                    .put_request(&prefix, "note", None, "text")
+                    .with("if-match", "*");
+                let get = user.request("GET", Some(&prefix), &[("sort_key", "note")]);
+                crowd.with(1, Habit::Busy, &user, [put, get, listing(&user, &prefix)])
+            })
     }
 
     pub(super) fn connections(&self) -> usize {
@@ -71,8 +82,15 @@ impl Crowd {
     }
 
     /// Keeps the connections at work during `measure`. Also returns the statuses that they got.
-    pub(super) fn beside<T>(&self, address: SocketAddr, measure: impl FnOnce() -> T) -> (T, Outcomes) {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    pub(super) fn beside<T>(
+        &self,
+        address: SocketAddr,
+        measure: impl FnOnce() -> T,
+    ) -> (T, Outcomes) {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .expect("a runtime");
         let statuses = Arc::<Mutex<Outcomes>>::default();
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
         for (habit, requests) in &self.0 {
@@ -94,7 +112,10 @@ impl Crowd {
         let measured = measure();
         drop(stop);
         thread.join().expect("the connections do not panic");
-        (measured, statuses.lock().expect("they do not panic").clone())
+        (
+            measured,
+            statuses.lock().expect("they do not panic").clone(),
+        )
     }
 }
 
@@ -120,7 +141,11 @@ async fn converse(
         answer.resize(STATUS_END, 0);
         stream.read_exact(&mut answer).await?;
         let status = String::from_utf8_lossy(&answer[STATUS_END - 3..]).into_owned();
-        *statuses.lock().expect("no connection panics").entry(status).or_default() += 1;
+        *statuses
+            .lock()
+            .expect("no connection panics")
+            .entry(status)
+            .or_default() += 1;
         while habit != Habit::Busy || Protocol::Http.parse(&answer).is_none() {
             match habit {
                 Habit::Busy => {}

@@ -1,4 +1,5 @@
-//! What one user of a key notices of another's attack, beside an honest load of as many connections.
+//! What one user of a key notices of another's attack, beside an honest load of as many
+//! connections.
 
 mod attack;
 mod crowd;
@@ -38,13 +39,23 @@ struct Experience {
 /// Prints a row for each attack. Each has new nodes.
 pub(crate) fn print(options: &Options) {
     let files = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files })
-        .expect("a soft limit can be raised");
+    setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: files.maximum,
+            ..files
+        },
+    )
+    .expect("a soft limit can be raised");
     println!(
         "| attack | connections | victim's requests | failed | p50 ms | p99 ms | slowest ms | honest p99 ms \
          | p99 ÷ honest | answers to the attacker |\n|---|---|---|---|---|---|---|---|---|---|"
     );
-    for attack in options.attacks.as_deref().unwrap_or(Attack::value_variants()) {
+    for attack in options
+        .attacks
+        .as_deref()
+        .unwrap_or(Attack::value_variants())
+    {
         let node = match options.cluster {
             Some(nodes) => node::start_cluster(&options.program, nodes.get()),
             None => node::start(Home::for_build(&options.program)),
@@ -69,7 +80,10 @@ pub(crate) fn print(options: &Options) {
         };
         println!(
             "| {} | {} | {} | {} | {p50:.2} | {p99:.2} | {slowest:.0} | {honest_p99:.2}{remark} | {:.2} | {} |",
-            attack.to_possible_value().expect("none is skipped").get_name(),
+            attack
+                .to_possible_value()
+                .expect("none is skipped")
+                .get_name(),
             hostile.connections(),
             attacked.latencies.len(),
             listed(&attacked.failures),
@@ -96,13 +110,18 @@ fn watch(user: &Client, prefix: &str) -> Request {
 
 /// The first items of a partition.
 fn listing(user: &Client, partition: &str) -> Request {
-    user.request("SEARCH", None, &[]).with_body(json!([{"partitionKey": partition, "limit": 10}]).to_string())
+    user.request("SEARCH", None, &[])
+        .with_body(json!([{"partitionKey": partition, "limit": 10}]).to_string())
 }
 
-/// Reads, writes with and without a condition, lists and reads the index, one after the other. A watch is open meanwhile.
+/// Reads, writes with and without a condition, lists and reads the index, one after the other. A
+/// watch is open meanwhile.
 fn experience(victim: &Client, span: Duration) -> Experience {
     let watching = victim.begin(watch(victim, "u/ann/")).into_reader();
-    let socket = watching.get_ref().try_clone().expect("a descriptor is free");
+    let socket = watching
+        .get_ref()
+        .try_clone()
+        .expect("a descriptor is free");
     let watcher = thread::spawn(move || {
         let mut lines = watching.lines().map_while(Result::ok);
         let refusal = lines.next().filter(|status| !status.contains(" 200"));
@@ -123,14 +142,22 @@ fn experience(victim: &Client, span: Duration) -> Experience {
         let put = || victim.put_request(NOTES, &unique("note"), None, "note");
         let get = victim.request("GET", Some(NOTES), &[("sort_key", "first")]);
         let index = victim.request("GET", None, &[]);
-        for request in [get, put(), put().with("if-none-match", "*"), listing(victim, NOTES), index] {
+        for request in [
+            get,
+            put(),
+            put().with("if-none-match", "*"),
+            listing(victim, NOTES),
+            index,
+        ] {
             let request = victim.sign(request);
             let began = Instant::now();
             let status = call(victim, &mut connection, &request);
             latencies.push(began.elapsed());
             if !matches!(status, Ok(200 | 204)) {
-                let failure =
-                    status.map_or_else(|error| error.kind().to_string(), |status| status.to_string());
+                let failure = status.map_or_else(
+                    |error| error.kind().to_string(),
+                    |status| status.to_string(),
+                );
                 *failures.entry(failure).or_default() += 1;
             }
             thread::sleep(PAUSE);
@@ -138,15 +165,25 @@ fn experience(victim: &Client, span: Duration) -> Experience {
     }
     let closed = watcher.is_finished().then(|| "closed".to_owned());
     let _ = socket.shutdown(Shutdown::Both);
-    failures
-        .extend(watcher.join().expect("it only reads").or(closed).map(|why| (format!("watch ({why})"), 1)));
+    failures.extend(
+        watcher
+            .join()
+            .expect("it only reads")
+            .or(closed)
+            .map(|why| (format!("watch ({why})"), 1)),
+    );
     latencies.sort_unstable();
-    Experience { latencies, failures }
+    Experience {
+        latencies,
+        failures,
+    }
 }
 
 /// Unlike the harness, it does not repeat a request whose connection broke.
 fn call(victim: &Client, kept: &mut Option<Connection>, request: &Request) -> io::Result<u16> {
-    let mut connection = kept.take().map_or_else(|| Connection::open_at(victim.addr), Ok)?;
+    let mut connection = kept
+        .take()
+        .map_or_else(|| Connection::open_at(victim.addr), Ok)?;
     let response = connection.call(request)?;
     *kept = (!response.is_closing()).then_some(connection);
     Ok(response.status)
@@ -159,6 +196,13 @@ impl Experience {
 }
 
 fn listed(outcomes: &Outcomes) -> String {
-    let counts: Vec<_> = outcomes.iter().map(|(outcome, count)| format!("{count} × {outcome}")).collect();
-    if counts.is_empty() { "0".to_owned() } else { counts.join(", ") }
+    let counts: Vec<_> = outcomes
+        .iter()
+        .map(|(outcome, count)| format!("{count} × {outcome}"))
+        .collect();
+    if counts.is_empty() {
+        "0".to_owned()
+    } else {
+        counts.join(", ")
+    }
 }

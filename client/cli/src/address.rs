@@ -6,7 +6,11 @@ use clap::Args;
 #[derive(Debug, Args)]
 pub(crate) struct ItemAddress {
     /// The partition key
-    #[arg(value_name = "PK", required_unless_present = "partition", requires = "sk")]
+    #[arg(
+        value_name = "PK",
+        required_unless_present = "partition",
+        requires = "sk"
+    )]
     pk: Option<String>,
     /// The sort key
     #[arg(value_name = "SK", required_unless_present = "sort_key")]
@@ -21,11 +25,17 @@ pub(crate) struct ItemAddress {
 
 impl ItemAddress {
     pub(crate) fn pk(&self) -> &str {
-        self.pk.as_deref().or(self.partition.as_deref()).unwrap_or_default()
+        self.pk
+            .as_deref()
+            .or(self.partition.as_deref())
+            .unwrap_or_default()
     }
 
     pub(crate) fn sk(&self) -> &str {
-        self.sk.as_deref().or(self.sort_key.as_deref()).unwrap_or_default()
+        self.sk
+            .as_deref()
+            .or(self.sort_key.as_deref())
+            .unwrap_or_default()
     }
 }
 
@@ -42,6 +52,9 @@ pub(crate) struct PartitionAddress {
 
 impl PartitionAddress {
     pub(crate) fn pk(&self) -> &str {
-        self.pk.as_deref().or(self.partition.as_deref()).unwrap_or_default()
+        self.pk
+            .as_deref()
+            .or(self.partition.as_deref())
+            .unwrap_or_default()
     }
 }

@@ -1,8 +1,9 @@
 //! The command line: the global options and the commands.
 //!
-//! Scripts for Garage's older `k2v-cli` use short options in two places. Before the command, `-b`, `-e`, `-k`, `-r` and
-//! `-s` are connection options. After it, the same letters mean something else. So the short forms belong to the root
-//! command alone, and the long forms are accepted on either side.
+//! Scripts for Garage's older `k2v-cli` use short options in two places. Before the command, `-b`,
+//! `-e`, `-k`, `-r` and `-s` are connection options. After it, the same letters mean something
+//! else. So the short forms belong to the root command alone, and the long forms are accepted on
+//! either side.
 
 use crate::session::Globals;
 use crate::{help, interactive, manual, scripting};
@@ -34,7 +35,12 @@ Where the server is:
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     // The variable is for a source tree without its history.
     let commit = option_env!("TROUPE_COMMIT").unwrap_or(git_version!(
-        args = ["--always", "--abbrev=12", "--exclude=*", "--dirty=-modified"],
+        args = [
+            "--always",
+            "--abbrev=12",
+            "--exclude=*",
+            "--dirty=-modified"
+        ],
         fallback = "unknown"
     ));
     format!("{} (commit {commit})", env!("CARGO_PKG_VERSION"))
@@ -99,10 +105,14 @@ pub(crate) enum Command {
 }
 
 pub(crate) fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
-    let mut words = arguments.iter().take_while(|word| *word != "--").map(|word| word.to_string_lossy());
+    let mut words = arguments
+        .iter()
+        .take_while(|word| *word != "--")
+        .map(|word| word.to_string_lossy());
     if words.any(|word| word.contains("k2v://") || word.contains("k2vs://")) {
         // Any other error would repeat it, with its secret.
-        let message = "a connection URL is no argument: put it into K2V_URL, or after -- if it is data";
+        let message =
+            "a connection URL is no argument: put it into K2V_URL, or after -- if it is data";
         return Err(command().error(clap::error::ErrorKind::InvalidValue, message));
     }
     let mut matches = help::with_groups(command())
@@ -112,14 +122,16 @@ pub(crate) fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
     Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command()))
 }
 
-/// The definition of the command line. Options that a command ignores are hidden from its help but still accepted, so
-/// that a shell alias with options works with every command.
+/// The definition of the command line. Options that a command ignores are hidden from its help but
+/// still accepted, so that a shell alias with options works with every command.
 pub(crate) fn command() -> clap::Command {
     let command = help::with_examples(Cli::command());
     let globals: Vec<Arg> = command.get_arguments().cloned().collect();
     // A command's own option overrides the global option of the same name.
     let hide = |subcommand: clap::Command, useless: &[&str]| {
-        let hidden = globals.iter().filter(|arg| useless.contains(&arg.get_id().as_str()));
+        let hidden = globals
+            .iter()
+            .filter(|arg| useless.contains(&arg.get_id().as_str()));
         subcommand.args(hidden.map(|arg| arg.clone().hide(true)))
     };
     command.mut_subcommands(|subcommand| match subcommand.get_name() {
@@ -133,36 +145,56 @@ pub(crate) fn command() -> clap::Command {
 }
 
 /// The ids of the connection options.
-const CONNECTION: [&str; 8] =
-    ["profile", "endpoint", "region", "key_id", "secret", "bucket", "ca_file", "request_timeout"];
+const CONNECTION: [&str; 8] = [
+    "profile",
+    "endpoint",
+    "region",
+    "key_id",
+    "secret",
+    "bucket",
+    "ca_file",
+    "request_timeout",
+];
 
 /// Whether arguments that could not be parsed ask for JSON.
 pub(crate) fn ask_for_json(arguments: &[OsString]) -> bool {
-    let texts: Vec<_> = arguments.iter().map(|argument| argument.to_string_lossy()).collect();
+    let texts: Vec<_> = arguments
+        .iter()
+        .map(|argument| argument.to_string_lossy())
+        .collect();
     let is_json = |format: &str| matches!(format, "json" | "jsonl");
     let joined = |text: &str| {
-        let format = text.strip_prefix("--output=").or_else(|| text.strip_prefix("-o"));
+        let format = text
+            .strip_prefix("--output=")
+            .or_else(|| text.strip_prefix("-o"));
         format.is_some_and(|format| is_json(format.trim_start_matches('=')))
     };
     texts.iter().any(|text| joined(text))
-        || texts.windows(2).any(|pair| matches!(&*pair[0], "-o" | "--output") && is_json(&pair[1]))
+        || texts
+            .windows(2)
+            .any(|pair| matches!(&*pair[0], "-o" | "--output") && is_json(&pair[1]))
 }
 
 /// The first paragraph of clap's error, without its label.
 pub(crate) fn sentence(error: &clap::Error) -> String {
     let text = error.to_string();
     let text = text.strip_prefix("error: ").unwrap_or(&text);
-    text.split("\n\n").next().unwrap_or(text).split_whitespace().collect::<Vec<_>>().join(" ")
+    text.split("\n\n")
+        .next()
+        .unwrap_or(text)
+        .split_whitespace()
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 // Detects mistyped options that the parser would accept as data.
 //
-// A value may start with a dash: `put temps oslo -5`. But a mistyped option must not become a value and overwrite the
-// item: `put carts ann --blnd`. So a word that looks like an option is data only after `--`, or after the `=` of an
-// option.
+// A value may start with a dash: `put temps oslo -5`. But a mistyped option must not become a value
+// and overwrite the item: `put carts ann --blnd`. So a word that looks like an option is data only
+// after `--`, or after the `=` of an option.
 //
-// Before the command, `-e` is the endpoint and `-s` the secret. After it they are bounds, and a command that deletes must
-// not take a misplaced endpoint or secret for one.
+// Before the command, `-e` is the endpoint and `-s` the secret. After it they are bounds, and a
+// command that deletes must not take a misplaced endpoint or secret for one.
 
 /// The arguments that hold a value to write.
 const VALUES: [&str; 4] = ["value", "text", "b64", "base64"];
@@ -179,7 +211,10 @@ pub(crate) fn check(
     matches: &ArgMatches,
     arguments: &[OsString],
 ) -> Result<(), Error> {
-    let words = arguments.split(|word| word == "--").next().unwrap_or(arguments);
+    let words = arguments
+        .split(|word| word == "--")
+        .next()
+        .unwrap_or(arguments);
     let mut subcommand = command;
     let mut matches = matches;
     while let Some((name, inner)) = matches.subcommand()
@@ -194,7 +229,12 @@ pub(crate) fn check(
         return Err(command.clone().error(ErrorKind::ValueValidation, complaint));
     }
     for arg in subcommand.get_arguments() {
-        let values = matches.try_get_raw(arg.get_id().as_str()).ok().flatten().into_iter().flatten();
+        let values = matches
+            .try_get_raw(arg.get_id().as_str())
+            .ok()
+            .flatten()
+            .into_iter()
+            .flatten();
         for value in values.filter(|value| words.iter().any(|word| word == value)) {
             if let Some(complaint) = complaint(arg, &value.to_string_lossy()) {
                 if arg.is_positional() {
@@ -208,21 +248,27 @@ pub(crate) fn check(
     Ok(())
 }
 
-/// Improves the error for an extra argument: if a mistyped option precedes it (`--flie PATH`), the error names that
-/// option.
+/// Improves the error for an extra argument: if a mistyped option precedes it (`--flie PATH`), the
+/// error names that option.
 pub(crate) fn explain(error: Error, command: clap::Command, arguments: &[OsString]) -> Error {
     if error.kind() != ErrorKind::UnknownArgument {
         return error;
     }
     let named = strict(command).try_get_matches_from(arguments).err();
-    named.filter(|named| named.kind() == ErrorKind::UnknownArgument).unwrap_or(error)
+    named
+        .filter(|named| named.kind() == ErrorKind::UnknownArgument)
+        .unwrap_or(error)
 }
 
-/// The reason to refuse a bound that was given in its short form, if any. It does not repeat the value: that may be a secret.
+/// The reason to refuse a bound that was given in its short form, if any. It does not repeat the
+/// value: that may be a secret.
 fn misplaced_connection_option(matches: &ArgMatches, words: &[OsString]) -> Option<&'static str> {
     let short = |id: &str| {
-        let is_long = |word: &OsString| word.to_string_lossy().split('=').next() == Some(&format!("--{id}"));
-        matches.get_one::<String>(id).filter(|_| !words.iter().any(is_long))
+        let is_long =
+            |word: &OsString| word.to_string_lossy().split('=').next() == Some(&format!("--{id}"));
+        matches
+            .get_one::<String>(id)
+            .filter(|_| !words.iter().any(is_long))
     };
     let is_secret = |key: &String| {
         // An imported secret may look like any sort key.
@@ -246,10 +292,14 @@ fn misplaced_connection_option(matches: &ArgMatches, words: &[OsString]) -> Opti
 fn complaint(arg: &Arg, word: &str) -> Option<String> {
     let id = arg.get_id().as_str();
     if arg.is_positional() && looks_like_option(word, &TYPOGRAPHIC_DASHES) {
-        return Some(format!("'{word}' begins with a typographic dash: options begin with '-'"));
+        return Some(format!(
+            "'{word}' begins with a typographic dash: options begin with '-'"
+        ));
     }
     if arg.is_positional() && VALUES.contains(&id) && word == "-" {
-        return Some("'-' is not a value: --file - reads the standard input, -- - writes a dash".to_owned());
+        return Some(
+            "'-' is not a value: --file - reads the standard input, -- - writes a dash".to_owned(),
+        );
     }
     if !VALUES.contains(&id) || !looks_like_option(word, &['-']) {
         return None;
@@ -264,21 +314,28 @@ fn complaint(arg: &Arg, word: &str) -> Option<String> {
     })
 }
 
-/// Whether a word is one or two dashes, a name that starts with a letter, and optionally `=` and a value.
+/// Whether a word is one or two dashes, a name that starts with a letter, and optionally `=` and a
+/// value.
 fn looks_like_option(word: &str, dashes: &[char]) -> bool {
     let name = word.trim_start_matches(dashes);
     let count = word.chars().count() - name.chars().count();
     let name = name.split('=').next().unwrap_or_default();
     (1..=2).contains(&count)
         && name.starts_with(|c: char| c.is_ascii_alphabetic())
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'))
+        && name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'))
 }
 
 /// The same command, but a word with a leading dash is always an option and never a value.
 fn strict(command: clap::Command) -> clap::Command {
     let refuse = |arg: Arg| {
         let is_value = VALUES.contains(&arg.get_id().as_str());
-        if is_value { arg.allow_hyphen_values(false).allow_negative_numbers(true) } else { arg }
+        if is_value {
+            arg.allow_hyphen_values(false).allow_negative_numbers(true)
+        } else {
+            arg
+        }
     };
     command.mut_args(refuse).mut_subcommands(strict)
 }
@@ -293,7 +350,9 @@ mod tests {
     }
 
     fn check(line: &str) -> Globals {
-        parse(line).unwrap_or_else(|error| panic!("{line}: {error}")).globals
+        parse(line)
+            .unwrap_or_else(|error| panic!("{line}: {error}"))
+            .globals
     }
 
     fn check_refused(line: &str, expected: ErrorKind) {
@@ -313,7 +372,9 @@ mod tests {
         let mut command = command();
         command.build();
         let mut help = |name: &str| {
-            let subcommand = command.get_subcommands_mut().find(|command| command.get_name() == name);
+            let subcommand = command
+                .get_subcommands_mut()
+                .find(|command| command.get_name() == name);
             subcommand.unwrap().render_long_help().to_string()
         };
         for (name, option) in [
@@ -327,18 +388,29 @@ mod tests {
             assert!(!help(name).contains(option), "{}", help(name));
         }
         assert!(help("read-range").contains("--tombstones") && help("get").contains("--endpoint"));
-        let globals = check("k2v-cli --bucket b man --endpoint http://h:1 --request-timeout 5 directory");
+        let globals =
+            check("k2v-cli --bucket b man --endpoint http://h:1 --request-timeout 5 directory");
         assert_eq!(globals.options.bucket.as_deref(), Some("b"));
         assert_eq!(
-            (globals.options.endpoint.as_deref(), globals.options.request_timeout),
+            (
+                globals.options.endpoint.as_deref(),
+                globals.options.request_timeout
+            ),
             (Some("http://h:1"), Some(5))
         );
     }
 
     #[test]
     fn json_is_asked_for_in_every_form() {
-        let asks = |line: &str| ask_for_json(&line.split(' ').map(OsString::from).collect::<Vec<_>>());
-        for line in ["-o json x", "x -ojsonl", "x --output json", "--output=json", "-o=json"] {
+        let asks =
+            |line: &str| ask_for_json(&line.split(' ').map(OsString::from).collect::<Vec<_>>());
+        for line in [
+            "-o json x",
+            "x -ojsonl",
+            "x --output json",
+            "--output=json",
+            "-o=json",
+        ] {
             assert!(asks(line), "{line}");
         }
         assert!(!asks("put json -o raw --output table"));
@@ -380,18 +452,51 @@ mod tests {
 
     #[test]
     fn an_unknown_option_never_becomes_data() {
-        for option in ["--blnd", "--forse", "--yes", "--version", "--dry-run", "-y", "-blind", "--flie=x"] {
-            check_refused(&format!("k2v-cli put carts ann {option}"), ErrorKind::UnknownArgument);
-            check_refused(&format!("k2v-cli put carts {option} ann"), ErrorKind::UnknownArgument);
-            check_refused(&format!("k2v-cli put --blind carts ann {option}"), ErrorKind::UnknownArgument);
-            check_refused(&format!("k2v-cli insert carts ann -t {option}"), ErrorKind::UnknownArgument);
-            check_refused(&format!("k2v-cli insert carts ann --value {option}"), ErrorKind::UnknownArgument);
-            check_refused(&format!("k2v-cli resolve carts ann --value {option}"), ErrorKind::UnknownArgument);
+        for option in [
+            "--blnd",
+            "--forse",
+            "--yes",
+            "--version",
+            "--dry-run",
+            "-y",
+            "-blind",
+            "--flie=x",
+        ] {
+            check_refused(
+                &format!("k2v-cli put carts ann {option}"),
+                ErrorKind::UnknownArgument,
+            );
+            check_refused(
+                &format!("k2v-cli put carts {option} ann"),
+                ErrorKind::UnknownArgument,
+            );
+            check_refused(
+                &format!("k2v-cli put --blind carts ann {option}"),
+                ErrorKind::UnknownArgument,
+            );
+            check_refused(
+                &format!("k2v-cli insert carts ann -t {option}"),
+                ErrorKind::UnknownArgument,
+            );
+            check_refused(
+                &format!("k2v-cli insert carts ann --value {option}"),
+                ErrorKind::UnknownArgument,
+            );
+            check_refused(
+                &format!("k2v-cli resolve carts ann --value {option}"),
+                ErrorKind::UnknownArgument,
+            );
             check(&format!("k2v-cli put carts ann -- {option}"));
             check(&format!("k2v-cli insert carts ann --text={option}"));
         }
-        check_refused("k2v-cli put carts ann \u{2014}blind", ErrorKind::UnknownArgument);
-        check_refused("k2v-cli put \u{2013}blind carts ann", ErrorKind::UnknownArgument);
+        check_refused(
+            "k2v-cli put carts ann \u{2014}blind",
+            ErrorKind::UnknownArgument,
+        );
+        check_refused(
+            "k2v-cli put \u{2013}blind carts ann",
+            ErrorKind::UnknownArgument,
+        );
         check_refused("k2v-cli put carts ann -", ErrorKind::UnknownArgument);
         for line in [
             "put temps oslo -5",
@@ -401,30 +506,64 @@ mod tests {
         ] {
             check(&format!("k2v-cli {line}"));
         }
-        let error = parse("k2v-cli put carts ann --blnd").unwrap_err().to_string();
+        let error = parse("k2v-cli put carts ann --blnd")
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("'--blind'"), "{error}");
-        let error = parse("k2v-cli put carts ann --flie path").unwrap_err().to_string();
-        assert!(error.contains("'--flie'") && error.contains("'--file'"), "{error}");
+        let error = parse("k2v-cli put carts ann --flie path")
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.contains("'--flie'") && error.contains("'--file'"),
+            "{error}"
+        );
     }
 
     #[test]
     fn contradictory_arguments_are_a_usage_error() {
         check_refused("k2v-cli read pk", ErrorKind::MissingRequiredArgument);
-        check_refused("k2v-cli read pk sk --partition p --sort-key s", ErrorKind::ArgumentConflict);
-        check_refused("k2v-cli read --partition p", ErrorKind::MissingRequiredArgument);
+        check_refused(
+            "k2v-cli read pk sk --partition p --sort-key s",
+            ErrorKind::ArgumentConflict,
+        );
+        check_refused(
+            "k2v-cli read --partition p",
+            ErrorKind::MissingRequiredArgument,
+        );
         check_refused("k2v-cli read pk sk -b -r", ErrorKind::ArgumentConflict);
         check_refused("k2v-cli insert pk sk", ErrorKind::MissingRequiredArgument);
-        check_refused("k2v-cli insert pk sk -t a --value b", ErrorKind::ArgumentConflict);
+        check_refused(
+            "k2v-cli insert pk sk -t a --value b",
+            ErrorKind::ArgumentConflict,
+        );
         check_refused("k2v-cli read-range pk -a -p x", ErrorKind::ArgumentConflict);
-        check_refused("k2v-cli resolve pk sk --keep 1 --delete", ErrorKind::ArgumentConflict);
+        check_refused(
+            "k2v-cli resolve pk sk --keep 1 --delete",
+            ErrorKind::ArgumentConflict,
+        );
         check_refused("k2v-cli resolve pk", ErrorKind::MissingRequiredArgument);
         check_refused("k2v-cli resolve --all", ErrorKind::MissingRequiredArgument);
         check("k2v-cli resolve --all pk --keep 1");
-        check_refused("k2v-cli put pk sk v -c token --blind", ErrorKind::ArgumentConflict);
-        check_refused("k2v-cli set pk sk v --if-match e --if-absent", ErrorKind::ArgumentConflict);
-        check_refused("k2v-cli put pk sk v --force -c token", ErrorKind::ArgumentConflict);
-        check_refused("k2v-cli take pk --first --limit 2", ErrorKind::ArgumentConflict);
-        check_refused("k2v-cli rm pk --all --if-match e", ErrorKind::ArgumentConflict);
+        check_refused(
+            "k2v-cli put pk sk v -c token --blind",
+            ErrorKind::ArgumentConflict,
+        );
+        check_refused(
+            "k2v-cli set pk sk v --if-match e --if-absent",
+            ErrorKind::ArgumentConflict,
+        );
+        check_refused(
+            "k2v-cli put pk sk v --force -c token",
+            ErrorKind::ArgumentConflict,
+        );
+        check_refused(
+            "k2v-cli take pk --first --limit 2",
+            ErrorKind::ArgumentConflict,
+        );
+        check_refused(
+            "k2v-cli rm pk --all --if-match e",
+            ErrorKind::ArgumentConflict,
+        );
         check("k2v-cli put pk sk v --force --ttl 5m");
     }
 
@@ -433,8 +572,17 @@ mod tests {
         for word in ["--blnd", "--force", "-y", "-yes", "--flie=a b", "--dry-run"] {
             assert!(looks_like_option(word, &['-']), "{word}");
         }
-        for word in ["-5", "-5 degrees", "- milk", "-----BEGIN KEY-----", "-", "--", "-v is short", "a-b", ""]
-        {
+        for word in [
+            "-5",
+            "-5 degrees",
+            "- milk",
+            "-----BEGIN KEY-----",
+            "-",
+            "--",
+            "-v is short",
+            "a-b",
+            "",
+        ] {
             assert!(!looks_like_option(word, &['-']), "{word}");
         }
         assert!(looks_like_option("\u{2013}blind", &TYPOGRAPHIC_DASHES));

@@ -20,7 +20,9 @@ pub(crate) fn foreign(start: &[u8]) -> Option<&'static str> {
             "UTF-16, as some shells write it (PowerShell's `>`): `iconv -f UTF-16 -t UTF-8 OLD > NEW` makes a file that can be read",
         ),
         [0x1f, 0x8b, ..] => Some("compressed: `gunzip -c OLD > NEW` makes a file that can be read"),
-        [0x28, 0xb5, 0x2f, 0xfd, ..] => Some("compressed: `unzstd OLD -o NEW` makes a file that can be read"),
+        [0x28, 0xb5, 0x2f, 0xfd, ..] => {
+            Some("compressed: `unzstd OLD -o NEW` makes a file that can be read")
+        }
         _ => None,
     }
 }
@@ -33,10 +35,14 @@ pub(crate) fn read_text(path: &Path) -> io::Result<String> {
 /// Bytes as text, without a byte order mark.
 pub(crate) fn text_of(bytes: &[u8]) -> io::Result<String> {
     if let Some(foreign) = foreign(bytes) {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("it is {foreign}")));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("it is {foreign}"),
+        ));
     }
     let text = std::str::from_utf8(without_mark(bytes));
-    text.map(str::to_owned).map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it is not UTF-8"))
+    text.map(str::to_owned)
+        .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it is not UTF-8"))
 }
 
 #[cfg(test)]
@@ -49,9 +55,22 @@ mod tests {
         assert_eq!(text_of(b"hush").unwrap(), "hush");
         assert_eq!(text_of(b"").unwrap(), "");
         for utf_16 in [&b"\xff\xfe{\0"[..], b"\xfe\xff\0{", b"{\0\"\0", b"\0{\0\""] {
-            assert!(text_of(utf_16).unwrap_err().to_string().contains("UTF-16"), "{utf_16:?}");
+            assert!(
+                text_of(utf_16).unwrap_err().to_string().contains("UTF-16"),
+                "{utf_16:?}"
+            );
         }
-        assert!(text_of(b"\x1f\x8b\x08").unwrap_err().to_string().contains("gunzip"));
-        assert!(text_of(b"a\xff").unwrap_err().to_string().contains("not UTF-8"));
+        assert!(
+            text_of(b"\x1f\x8b\x08")
+                .unwrap_err()
+                .to_string()
+                .contains("gunzip")
+        );
+        assert!(
+            text_of(b"a\xff")
+                .unwrap_err()
+                .to_string()
+                .contains("not UTF-8")
+        );
     }
 }

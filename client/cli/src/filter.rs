@@ -1,4 +1,5 @@
-//! The options that select keys: FILTER of the scripting commands, and the subset that the other commands use.
+//! The options that select keys: FILTER of the scripting commands, and the subset that the other
+//! commands use.
 
 use clap::Args;
 use k2v_client::{BatchDelete, BatchRead, KeyRange, PollRange};
@@ -26,10 +27,18 @@ impl Span {
         self.prefix.is_none() && self.start.is_none() && self.end.is_none()
     }
 
-    /// For a command that deletes: a script with an empty variable must not delete more than was meant.
+    /// For a command that deletes: a script with an empty variable must not delete more than was
+    /// meant.
     pub(crate) fn refuse_empty_bounds(&self) -> Result<(), Failure> {
-        let bounds = [("--prefix", &self.prefix), ("--start", &self.start), ("--end", &self.end)];
-        match bounds.into_iter().find(|(_, bound)| bound.as_deref() == Some("")) {
+        let bounds = [
+            ("--prefix", &self.prefix),
+            ("--start", &self.start),
+            ("--end", &self.end),
+        ];
+        match bounds
+            .into_iter()
+            .find(|(_, bound)| bound.as_deref() == Some(""))
+        {
             Some((option, _)) => Err(Failure::usage(format!(
                 "{option} is empty, so nothing was deleted: check the variable that it comes from, or leave it out"
             ))),
@@ -48,7 +57,12 @@ impl Span {
 
     pub(crate) fn poll_range(&self) -> PollRange {
         let Self { prefix, start, end } = self.clone();
-        PollRange { prefix, start, end, etags: false }
+        PollRange {
+            prefix,
+            start,
+            end,
+            etags: false,
+        }
     }
 
     pub(crate) fn batch_delete(&self, pk: &str) -> BatchDelete {
@@ -91,7 +105,11 @@ impl Paged {
     }
 
     pub(crate) fn key_range(&self) -> KeyRange {
-        KeyRange { limit: self.limit, reverse: self.reverse, ..self.keys.span.key_range() }
+        KeyRange {
+            limit: self.limit,
+            reverse: self.reverse,
+            ..self.keys.span.key_range()
+        }
     }
 }
 

@@ -7,15 +7,30 @@ use clap::{Arg, ArgAction, Command};
 
 /// The commands, grouped by purpose.
 const GROUPS: [(&str, &[&str]); 7] = [
-    ("Items", &["get", "set", "rm", "pop", "incr", "touch", "ls", "du", "watch"]),
-    ("Several items in one step", &["get-many", "set-many", "take", "transact"]),
+    (
+        "Items",
+        &[
+            "get", "set", "rm", "pop", "incr", "touch", "ls", "du", "watch",
+        ],
+    ),
+    (
+        "Several items in one step",
+        &["get-many", "set-many", "take", "transact"],
+    ),
     (
         "Coordination",
-        if cfg!(unix) { &["lock", "enqueue", "work", "queue", "rate-limit"] } else { &["rate-limit"] },
+        if cfg!(unix) {
+            &["lock", "enqueue", "work", "queue", "rate-limit"]
+        } else {
+            &["rate-limit"]
+        },
     ),
     ("Concurrent values", &["put", "conflicts", "resolve"]),
     ("Whole buckets", &["export", "import", "copy"]),
-    ("This program and its server", &["doctor", "profile", "completions", "man", "help"]),
+    (
+        "This program and its server",
+        &["doctor", "profile", "completions", "man", "help"],
+    ),
     (
         "Scripts, with the output of Garage's k2v-cli",
         &[
@@ -36,17 +51,50 @@ const GROUPS: [(&str, &[&str]); 7] = [
 const EXAMPLES: [(&str, [&str; 2]); 41] = [
     (
         "set",
-        ["k2v-cli set carts ann '2 apples'", "k2v-cli set photos ann --file ann.jpg --if-absent --ttl 7d"],
+        [
+            "k2v-cli set carts ann '2 apples'",
+            "k2v-cli set photos ann --file ann.jpg --if-absent --ttl 7d",
+        ],
     ),
-    ("put", ["k2v-cli put carts ann '3 apples'", "k2v-cli put carts bob '1 pear' --blind"]),
+    (
+        "put",
+        [
+            "k2v-cli put carts ann '3 apples'",
+            "k2v-cli put carts bob '1 pear' --blind",
+        ],
+    ),
     (
         "set-many",
-        ["k2v-cli set-many stock apples 10 pears 4", "k2v-cli set-many codes ann 17 bob 42 --ttl 10m"],
+        [
+            "k2v-cli set-many stock apples 10 pears 4",
+            "k2v-cli set-many codes ann 17 bob 42 --ttl 10m",
+        ],
     ),
-    ("get-many", ["k2v-cli get-many stock apples pears", "k2v-cli get-many codes ann bob -o json"]),
-    ("incr", ["k2v-cli incr visits today --ttl 1d", "k2v-cli incr stock apples --by -3 --min 0"]),
-    ("touch", ["k2v-cli touch codes ann --ttl 1h", "k2v-cli touch photos ann --never-expires"]),
-    ("pop", ["k2v-cli pop codes ann", "k2v-cli pop codes bob -o json"]),
+    (
+        "get-many",
+        [
+            "k2v-cli get-many stock apples pears",
+            "k2v-cli get-many codes ann bob -o json",
+        ],
+    ),
+    (
+        "incr",
+        [
+            "k2v-cli incr visits today --ttl 1d",
+            "k2v-cli incr stock apples --by -3 --min 0",
+        ],
+    ),
+    (
+        "touch",
+        [
+            "k2v-cli touch codes ann --ttl 1h",
+            "k2v-cli touch photos ann --never-expires",
+        ],
+    ),
+    (
+        "pop",
+        ["k2v-cli pop codes ann", "k2v-cli pop codes bob -o json"],
+    ),
     (
         "transact",
         [
@@ -61,7 +109,13 @@ const EXAMPLES: [(&str, [&str; 2]); 41] = [
             "k2v-cli lock locks cron --wait 0 -- printenv K2V_FENCE",
         ],
     ),
-    ("enqueue", ["k2v-cli enqueue mail 'welcome ann'", "k2v-cli enqueue mail 'remind ann' --delay 1d"]),
+    (
+        "enqueue",
+        [
+            "k2v-cli enqueue mail 'welcome ann'",
+            "k2v-cli enqueue mail 'remind ann' --delay 1d",
+        ],
+    ),
     (
         "work",
         [
@@ -69,7 +123,13 @@ const EXAMPLES: [(&str, [&str; 2]); 41] = [
             "k2v-cli work mail --wait 1s --max-attempts 5 --dead-letter failed -- cat",
         ],
     ),
-    ("queue", ["k2v-cli queue mail", "k2v-cli queue mail --dead-letter failed -o json"]),
+    (
+        "queue",
+        [
+            "k2v-cli queue mail",
+            "k2v-cli queue mail --dead-letter failed -o json",
+        ],
+    ),
     (
         "rate-limit",
         [
@@ -77,22 +137,58 @@ const EXAMPLES: [(&str, [&str; 2]); 41] = [
             "k2v-cli rate-limit pages ann 100 1d --cost 12",
         ],
     ),
-    ("get", ["k2v-cli get carts ann", "k2v-cli get photos ann > copy.jpg"]),
+    (
+        "get",
+        ["k2v-cli get carts ann", "k2v-cli get photos ann > copy.jpg"],
+    ),
     ("ls", ["k2v-cli ls", "k2v-cli ls carts --prefix a"]),
-    ("du", ["k2v-cli du --sort bytes", "k2v-cli du --prefix photo --bytes"]),
+    (
+        "du",
+        [
+            "k2v-cli du --sort bytes",
+            "k2v-cli du --prefix photo --bytes",
+        ],
+    ),
     (
         "watch",
-        ["k2v-cli watch carts --prefix a", "k2v-cli watch carts --exec 'echo \"$K2V_SORT_KEY\" changed'"],
+        [
+            "k2v-cli watch carts --prefix a",
+            "k2v-cli watch carts --exec 'echo \"$K2V_SORT_KEY\" changed'",
+        ],
     ),
-    ("conflicts", ["k2v-cli conflicts ls", "k2v-cli conflicts ls carts -o json"]),
-    ("conflicts ls", ["k2v-cli conflicts ls", "k2v-cli conflicts ls carts"]),
-    ("resolve", ["k2v-cli resolve carts bob --keep 2", "k2v-cli resolve --all carts --keep 1"]),
-    ("export", ["k2v-cli export --file bucket.jsonl", "k2v-cli export carts photos | gzip > some.jsonl.gz"]),
+    (
+        "conflicts",
+        ["k2v-cli conflicts ls", "k2v-cli conflicts ls carts -o json"],
+    ),
+    (
+        "conflicts ls",
+        ["k2v-cli conflicts ls", "k2v-cli conflicts ls carts"],
+    ),
+    (
+        "resolve",
+        [
+            "k2v-cli resolve carts bob --keep 2",
+            "k2v-cli resolve --all carts --keep 1",
+        ],
+    ),
+    (
+        "export",
+        [
+            "k2v-cli export --file bucket.jsonl",
+            "k2v-cli export carts photos | gzip > some.jsonl.gz",
+        ],
+    ),
     (
         "import",
-        ["k2v-cli import bucket.jsonl", "gunzip -c some.jsonl.gz | k2v-cli import --existing missing"],
+        [
+            "k2v-cli import bucket.jsonl",
+            "gunzip -c some.jsonl.gz | k2v-cli import --existing missing",
+        ],
     ),
-    ("profile", ["k2v-cli profile add home", "k2v-cli --profile home ls"]),
+    (
+        "profile",
+        ["k2v-cli profile add home", "k2v-cli --profile home ls"],
+    ),
     (
         "profile add",
         [
@@ -100,10 +196,28 @@ const EXAMPLES: [(&str, [&str; 2]); 41] = [
             "k2v-cli profile add old --secret-file old.secret --bucket archive",
         ],
     ),
-    ("profile ls", ["k2v-cli profile ls", "k2v-cli profile ls -o raw"]),
-    ("profile use", ["k2v-cli profile use work", "k2v-cli profile use home"]),
-    ("copy", ["k2v-cli copy --to-bucket archive", "k2v-cli copy --to-profile old --prefix cart --dry-run"]),
-    ("doctor", ["k2v-cli doctor", "k2v-cli --profile home doctor --read-only"]),
+    (
+        "profile ls",
+        ["k2v-cli profile ls", "k2v-cli profile ls -o raw"],
+    ),
+    (
+        "profile use",
+        ["k2v-cli profile use work", "k2v-cli profile use home"],
+    ),
+    (
+        "copy",
+        [
+            "k2v-cli copy --to-bucket archive",
+            "k2v-cli copy --to-profile old --prefix cart --dry-run",
+        ],
+    ),
+    (
+        "doctor",
+        [
+            "k2v-cli doctor",
+            "k2v-cli --profile home doctor --read-only",
+        ],
+    ),
     (
         "completions",
         [
@@ -111,10 +225,31 @@ const EXAMPLES: [(&str, [&str; 2]); 41] = [
             "k2v-cli completions fish > ~/.config/fish/completions/k2v-cli.fish",
         ],
     ),
-    ("man", ["k2v-cli man ~/.local/share/man/man1", "k2v-cli man ./pages"]),
-    ("insert", ["k2v-cli insert carts eve -t '1 pear'", "k2v-cli insert photos eve -f ann.jpg"]),
-    ("read", ["k2v-cli read carts eve", "token=$(k2v-cli read carts eve -b | head -n1)"]),
-    ("list", ["k2v-cli list carts", "k2v-cli list --partition carts -o json"]),
+    (
+        "man",
+        ["k2v-cli man ~/.local/share/man/man1", "k2v-cli man ./pages"],
+    ),
+    (
+        "insert",
+        [
+            "k2v-cli insert carts eve -t '1 pear'",
+            "k2v-cli insert photos eve -f ann.jpg",
+        ],
+    ),
+    (
+        "read",
+        [
+            "k2v-cli read carts eve",
+            "token=$(k2v-cli read carts eve -b | head -n1)",
+        ],
+    ),
+    (
+        "list",
+        [
+            "k2v-cli list carts",
+            "k2v-cli list --partition carts -o json",
+        ],
+    ),
     (
         "poll-item",
         [
@@ -122,13 +257,52 @@ const EXAMPLES: [(&str, [&str; 2]); 41] = [
             "k2v-cli poll-item carts eve -c \"$token\" -T 5 -j",
         ],
     ),
-    ("poll-range", ["k2v-cli poll-range carts -a -j", "k2v-cli poll-range carts -p a -S \"$marker\" -T 60"]),
-    ("read-index", ["k2v-cli read-index -a", "k2v-cli read-index -p cart -j"]),
-    ("read-range", ["k2v-cli read-range carts -a", "k2v-cli read-range carts -s a -e f -l 10 -j"]),
-    ("delete", ["k2v-cli delete carts eve -c \"$token\"", "k2v-cli delete photos eve"]),
-    ("delete-range", ["k2v-cli delete-range carts -p a", "k2v-cli delete-range photos --all"]),
-    ("take", ["k2v-cli take carts --first --wait 5s", "k2v-cli take carts --limit 10 > taken.jsonl"]),
-    ("rm", ["k2v-cli rm carts bob", "k2v-cli rm photos --prefix a --dry-run"]),
+    (
+        "poll-range",
+        [
+            "k2v-cli poll-range carts -a -j",
+            "k2v-cli poll-range carts -p a -S \"$marker\" -T 60",
+        ],
+    ),
+    (
+        "read-index",
+        ["k2v-cli read-index -a", "k2v-cli read-index -p cart -j"],
+    ),
+    (
+        "read-range",
+        [
+            "k2v-cli read-range carts -a",
+            "k2v-cli read-range carts -s a -e f -l 10 -j",
+        ],
+    ),
+    (
+        "delete",
+        [
+            "k2v-cli delete carts eve -c \"$token\"",
+            "k2v-cli delete photos eve",
+        ],
+    ),
+    (
+        "delete-range",
+        [
+            "k2v-cli delete-range carts -p a",
+            "k2v-cli delete-range photos --all",
+        ],
+    ),
+    (
+        "take",
+        [
+            "k2v-cli take carts --first --wait 5s",
+            "k2v-cli take carts --limit 10 > taken.jsonl",
+        ],
+    ),
+    (
+        "rm",
+        [
+            "k2v-cli rm carts bob",
+            "k2v-cli rm photos --prefix a --dry-run",
+        ],
+    ),
 ];
 
 /// Adds the examples to the help of each command.
@@ -144,7 +318,9 @@ pub(crate) fn with_examples(command: Command) -> Command {
 }
 
 fn with_examples_of(name: &str, command: Command) -> Command {
-    let Some((_, examples)) = EXAMPLES.iter().find(|(of, _)| *of == name) else { return command };
+    let Some((_, examples)) = EXAMPLES.iter().find(|(of, _)| *of == name) else {
+        return command;
+    };
     let heading = command.get_styles().get_header();
     let text = format!("{heading}Examples:{heading:#}\n  {}", examples.join("\n  "));
     command.after_help(StyledStr::from(text))
@@ -155,26 +331,47 @@ pub(crate) fn with_groups(command: Command) -> Command {
     let styles = command.get_styles().clone();
     let heading = styles.get_header();
     let literal = styles.get_literal();
-    let width = GROUPS.iter().flat_map(|(_, names)| *names).map(|name| name.len()).max().unwrap_or(0);
+    let width = GROUPS
+        .iter()
+        .flat_map(|(_, names)| *names)
+        .map(|name| name.len())
+        .max()
+        .unwrap_or(0);
     let mut text = String::new();
     for (title, names) in GROUPS {
         let _ = writeln!(text, "{heading}{title}:{heading:#}");
         for name in names {
             let about = command.find_subcommand(name).and_then(Command::get_about);
-            let about = about.map_or("Print the help of a command".to_owned(), ToString::to_string);
-            let _ = writeln!(text, "  {literal}{name}{literal:#}{:1$}  {about}", "", width - name.len());
+            let about = about.map_or(
+                "Print the help of a command".to_owned(),
+                ToString::to_string,
+            );
+            let _ = writeln!(
+                text,
+                "  {literal}{name}{literal:#}{:1$}  {about}",
+                "",
+                width - name.len()
+            );
         }
         text.push('\n');
     }
     // The parser's own list would have all commands under one heading.
     let flag = |name: &'static str, short, help| {
-        Arg::new(name).long(name).short(short).action(ArgAction::SetTrue).help(help)
+        Arg::new(name)
+            .long(name)
+            .short(short)
+            .action(ArgAction::SetTrue)
+            .help(help)
     };
     let options = Command::new("options")
         .styles(styles)
         .args(command.get_arguments().cloned())
         .disable_help_flag(true)
-        .arg(flag("help", 'h', "Print this help; after a command, its own"))
+        .arg(flag(
+            "help",
+            'h',
+            "Print this help; after a command, its own",
+        ))
         .arg(flag("version", 'V', "Print the version"))
         .help_template("{all-args}")
         .render_help();
@@ -193,14 +390,25 @@ mod tests {
     fn every_command_is_in_a_group_and_has_examples() {
         let mut command = crate::args::command();
         command.build();
-        let grouped: Vec<_> = GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
+        let grouped: Vec<_> = GROUPS
+            .iter()
+            .flat_map(|(_, names)| *names)
+            .copied()
+            .collect();
         let names: Vec<_> = command.get_subcommands().map(Command::get_name).collect();
         assert_eq!(grouped.len(), names.len());
         assert!(names.iter().all(|name| grouped.contains(name)), "{names:?}");
-        for subcommand in command.get_subcommands().filter(|subcommand| subcommand.get_name() != "help") {
+        for subcommand in command
+            .get_subcommands()
+            .filter(|subcommand| subcommand.get_name() != "help")
+        {
             for found in std::iter::once(subcommand).chain(subcommand.get_subcommands()) {
                 let is_help = found.get_name() == "help";
-                assert!(is_help || found.get_after_help().is_some(), "{} has no examples", found.get_name());
+                assert!(
+                    is_help || found.get_after_help().is_some(),
+                    "{} has no examples",
+                    found.get_name()
+                );
             }
         }
     }

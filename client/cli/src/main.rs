@@ -1,7 +1,8 @@
 //! `k2v-cli`: K2V servers from the command line, for scripts and for interactive use.
 //!
-//! Each command has one file with its arguments, its help and its implementation. [`scripting`] holds the commands
-//! whose syntax and output scripts rely on. [`interactive`] holds the higher-level commands for interactive use.
+//! Each command has one file with its arguments, its help and its implementation. [`scripting`]
+//! holds the commands whose syntax and output scripts rely on. [`interactive`] holds the
+//! higher-level commands for interactive use.
 
 mod address;
 mod args;
@@ -33,7 +34,9 @@ fn main() -> ExitCode {
         Err(error) => return refuse(&error, &arguments),
     };
     let mut session = Session::new(cli.globals);
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build();
     let done = match runtime {
         Ok(runtime) => runtime.block_on(run(cli.command, &mut session)),
         Err(error) => Err(Failure::io("start")(error)),
@@ -63,7 +66,11 @@ fn refuse(error: &clap::Error, arguments: &[OsString]) -> ExitCode {
     }
     // A closed output is not an error.
     let _ = error.print();
-    if error.use_stderr() { Exit::Usage.into() } else { ExitCode::SUCCESS }
+    if error.use_stderr() {
+        Exit::Usage.into()
+    } else {
+        ExitCode::SUCCESS
+    }
 }
 
 async fn run(command: Command, session: &mut Session) -> Result<(), Failure> {

@@ -36,14 +36,20 @@ impl Completions {
             .completer(&name)
             .ok_or_else(|| Failure::usage(format!("there are no completions for {name}")))?;
         let mut script = Vec::new();
-        shell.write_registration(COMPLETE, NAME, NAME, NAME, &mut script).map_err(Failure::output)?;
+        shell
+            .write_registration(COMPLETE, NAME, NAME, NAME, &mut script)
+            .map_err(Failure::output)?;
         session.out.bytes(&script)
     }
 }
 
 /// If the script of [`Completions`] started this process, prints the candidates and exits.
 pub(crate) fn complete(command: fn() -> Command) {
-    CompleteEnv::with_factory(command).var(COMPLETE).bin(NAME).completer(NAME).complete();
+    CompleteEnv::with_factory(command)
+        .var(COMPLETE)
+        .bin(NAME)
+        .completer(NAME)
+        .complete();
 }
 
 /// Write the man pages into a directory

@@ -1,6 +1,8 @@
 //! The context of every command: the connection, the standard output and the terminal.
 
-use crate::connection::{self, Connection, ConnectionOptions, NAMES, Origin, ShortConnectionOptions};
+use crate::connection::{
+    self, Connection, ConnectionOptions, NAMES, Origin, ShortConnectionOptions,
+};
 use crate::failure::Failure;
 use crate::output::{ColorChoice, Format, Out};
 use crate::terminal::Terminal;
@@ -19,15 +21,20 @@ impl Session {
         globals.color.apply();
         let terminal = Terminal::new(globals.quiet, globals.output.is_some_and(Format::is_json));
         let out = Out::new(globals.output);
-        Self { globals, terminal, out }
+        Self {
+            globals,
+            terminal,
+            out,
+        }
     }
 
     pub(crate) fn connection(&self) -> Result<Connection, Failure> {
         let options = self.globals.options.or_short(&self.globals.short);
         let terminal = self.terminal;
-        let resolved = connection::resolve(&options, NAMES, &connection::environment, &mut |remark| {
-            terminal.remark(&remark);
-        })?;
+        let resolved =
+            connection::resolve(&options, NAMES, &connection::environment, &mut |remark| {
+                terminal.remark(&remark);
+            })?;
         refuse_empty_variables(&resolved)?;
         self.debug(&resolved);
         Ok(resolved)
@@ -39,8 +46,8 @@ impl Session {
         Ok(connection.client()?.bucket(name))
     }
 
-    /// The bucket, with a client that waits out server downtime and retries every write. For commands that compare
-    /// before they write, where a retry is harmless.
+    /// The bucket, with a client that waits out server downtime and retries every write. For
+    /// commands that compare before they write, where a retry is harmless.
     pub(crate) fn persistent_bucket(&self) -> Result<Bucket, Failure> {
         let connection = self.connection()?;
         let name = connection.bucket_name()?;
@@ -52,9 +59,14 @@ impl Session {
             return;
         }
         let line = |what: &str, value: &str, origin: Origin| {
-            self.terminal.remark(&format!("debug: {what} is {value}, {}", origin.describe()));
+            self.terminal
+                .remark(&format!("debug: {what} is {value}, {}", origin.describe()));
         };
-        line("the endpoint", &resolved.endpoint.value, resolved.endpoint.origin);
+        line(
+            "the endpoint",
+            &resolved.endpoint.value,
+            resolved.endpoint.origin,
+        );
         line("the region", &resolved.region.value, resolved.region.origin);
         line("the key id", &resolved.key_id.value, resolved.key_id.origin);
         line("the secret", "set", resolved.secret.origin);
@@ -64,16 +76,20 @@ impl Session {
     }
 }
 
-/// An empty variable counts as unset, but must not send a command to the default profile's server or bucket: in
-/// `K2V_BUCKET=$name k2v-cli rm …`, another one was meant.
+/// An empty variable counts as unset, but must not send a command to the default profile's server
+/// or bucket: in `K2V_BUCKET=$name k2v-cli rm …`, another one was meant.
 fn refuse_empty_variables(resolved: &Connection) -> Result<(), Failure> {
     let endpoint = Some(resolved.endpoint.origin);
     let bucket = resolved.bucket.as_ref().map(|bucket| bucket.origin);
-    for (name, origin) in
-        [(NAMES.profile, endpoint), (NAMES.url, endpoint), (NAMES.endpoint, endpoint), (NAMES.bucket, bucket)]
-    {
+    for (name, origin) in [
+        (NAMES.profile, endpoint),
+        (NAMES.url, endpoint),
+        (NAMES.endpoint, endpoint),
+        (NAMES.bucket, bucket),
+    ] {
         if connection::is_empty(name) && origin == Some(Origin::DefaultProfile) {
-            let message = format!("{name} is empty: give it a value, or unset it to use the default profile");
+            let message =
+                format!("{name} is empty: give it a value, or unset it to use the default profile");
             return Err(Failure::Settings(message));
         }
     }
@@ -88,9 +104,16 @@ pub(crate) struct Globals {
     #[command(flatten)]
     pub(crate) short: ShortConnectionOptions,
 
-    /// The output format [default: depends on the command]; with json and jsonl, a failure is a JSON object on the
-    /// standard error
-    #[arg(short, long, global = true, value_enum, value_name = "FORMAT", help_heading = "Output")]
+    /// The output format [default: depends on the command]; with json and jsonl, a failure is a
+    /// JSON object on the standard error
+    #[arg(
+        short,
+        long,
+        global = true,
+        value_enum,
+        value_name = "FORMAT",
+        help_heading = "Output"
+    )]
     pub(crate) output: Option<Format>,
     /// When to use colours; NO_COLOR is honoured
     #[arg(

@@ -14,8 +14,8 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Terminal {
     is_quiet: bool,
-    /// Whether a program reads the standard error. It then holds one JSON object if the command fails, and nothing
-    /// else.
+    /// Whether a program reads the standard error. It then holds one JSON object if the command
+    /// fails, and nothing else.
     is_json: bool,
     is_interactive: bool,
     has_colours: bool,
@@ -72,7 +72,11 @@ impl Terminal {
 
     /// Prints a text after its label, wrapped to the terminal's width.
     fn print_labelled(self, label: &str, style: anstyle::Style, text: &str) {
-        let head = if self.has_colours { format!("{style}{label}{style:#}") } else { label.to_owned() };
+        let head = if self.has_colours {
+            format!("{style}{label}{style:#}")
+        } else {
+            label.to_owned()
+        };
         let width = io::stderr().is_terminal().then(stderr_width);
         let text = wrap(&format!("{label}: {text}"), width).join("\n");
         self.print_line(&text.replacen(label, &head, 1));
@@ -83,19 +87,24 @@ impl Terminal {
         let _ = writeln!(io::stderr(), "{text}");
     }
 
-    /// Asks for confirmation of a destructive action. Only for a terminal that [is interactive](Self::is_interactive).
+    /// Asks for confirmation of a destructive action. Only for a terminal that [is
+    /// interactive](Self::is_interactive).
     pub(crate) fn confirm(self, question: &str) -> Result<(), Failure> {
         let answer = ask(&format!("{question} [y/N] "))?;
         match answer.to_ascii_lowercase().as_str() {
             "y" | "yes" => Ok(()),
-            _ => Err(Failure::other("nothing was done: the question was not answered with yes")),
+            _ => Err(Failure::other(
+                "nothing was done: the question was not answered with yes",
+            )),
         }
     }
 
     /// A progress bar of bytes, or a counter if their total is not known.
     pub(crate) fn byte_bar(self, total: Option<u64>) -> ProgressBar {
         let template = match total {
-            Some(_) => "{wide_bar} {binary_bytes}/{binary_total_bytes}, {binary_bytes_per_sec}, {eta} left",
+            Some(_) => {
+                "{wide_bar} {binary_bytes}/{binary_total_bytes}, {binary_bytes_per_sec}, {eta} left"
+            }
             None => "{spinner} {binary_bytes}, {binary_bytes_per_sec}, {elapsed} so far",
         };
         self.progress(total, template)
@@ -103,7 +112,10 @@ impl Terminal {
 
     /// A counter of items whose total is not known.
     pub(crate) fn counter(self) -> ProgressBar {
-        self.progress(None, "{spinner} {human_pos} items, {rate}, {elapsed} so far")
+        self.progress(
+            None,
+            "{spinner} {human_pos} items, {rate}, {elapsed} so far",
+        )
     }
 
     /// Whether a progress bar would be visible, so that it is worth computing its total.
@@ -119,9 +131,12 @@ impl Terminal {
         bar.enable_steady_tick(Duration::from_millis(250));
         if let Ok(style) = ProgressStyle::with_template(template) {
             // The library's own `per_sec` has four decimals.
-            bar.set_style(style.with_key("rate", |state: &ProgressState, out: &mut dyn fmt::Write| {
-                let _ = write!(out, "{}/s", HumanCount(state.per_sec() as u64));
-            }));
+            bar.set_style(style.with_key(
+                "rate",
+                |state: &ProgressState, out: &mut dyn fmt::Write| {
+                    let _ = write!(out, "{}/s", HumanCount(state.per_sec() as u64));
+                },
+            ));
         }
         bar
     }
@@ -130,9 +145,14 @@ impl Terminal {
 /// Asks a question and waits for a line.
 pub(crate) fn ask(question: &str) -> Result<String, Failure> {
     let mut stderr = io::stderr();
-    write!(stderr, "{question}").and_then(|()| stderr.flush()).map_err(Failure::io("ask a question"))?;
+    write!(stderr, "{question}")
+        .and_then(|()| stderr.flush())
+        .map_err(Failure::io("ask a question"))?;
     let mut answer = String::new();
-    io::stdin().lock().read_line(&mut answer).map_err(Failure::io("read an answer"))?;
+    io::stdin()
+        .lock()
+        .read_line(&mut answer)
+        .map_err(Failure::io("read an answer"))?;
     Ok(answer.trim().to_owned())
 }
 
@@ -145,21 +165,38 @@ pub(crate) async fn bar(
     if !terminal.shows_progress() {
         return Ok(ProgressBar::hidden());
     }
-    let partitions =
-        bucket.partitions().range(KeyRange { prefix: prefix.map(str::to_owned), ..KeyRange::all() });
-    let items = partitions.try_fold(0_u64, async |sum, partition| Ok(sum.saturating_add(partition.entries)));
-    Ok(terminal.progress(Some(items.await?), "{wide_bar} {human_pos}/{human_len} items, {rate}, {eta} left"))
+    let partitions = bucket.partitions().range(KeyRange {
+        prefix: prefix.map(str::to_owned),
+        ..KeyRange::all()
+    });
+    let items = partitions.try_fold(0_u64, async |sum, partition| {
+        Ok(sum.saturating_add(partition.entries))
+    });
+    Ok(terminal.progress(
+        Some(items.await?),
+        "{wide_bar} {human_pos}/{human_len} items, {rate}, {eta} left",
+    ))
 }
 
-/// The largest value that is read into memory. It exceeds any server's limit, so that the server can report its own.
+/// The largest value that is read into memory. It exceeds any server's limit, so that the server
+/// can report its own.
 const VALUE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// The content of a file, or of the standard input for `-`.
 pub(crate) fn read_input(path: &str) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
-    let doing = || if path == "-" { "read the standard input".into() } else { format!("read {path}") };
+    let doing = || {
+        if path == "-" {
+            "read the standard input".into()
+        } else {
+            format!("read {path}")
+        }
+    };
     let read = if path == "-" {
-        io::stdin().lock().take(VALUE_BYTES_MAX + 1).read_to_end(&mut bytes)
+        io::stdin()
+            .lock()
+            .take(VALUE_BYTES_MAX + 1)
+            .read_to_end(&mut bytes)
     } else {
         File::open(path).and_then(|file| file.take(VALUE_BYTES_MAX + 1).read_to_end(&mut bytes))
     };

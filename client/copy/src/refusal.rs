@@ -6,9 +6,13 @@ use k2v_client::{Error, ItemLimits};
 
 pub(crate) const EMPTY_KEY: &str = "the key is empty, which no setting admits";
 
-/// Every reason for which the target would refuse an item, with the settings that would admit it. `limits` is `None`
-/// for a server without Troupe's extensions.
-pub(crate) fn foresee((pk, sk): &Key, set: &ValueSet, limits: Option<ItemLimits>) -> Option<String> {
+/// Every reason for which the target would refuse an item, with the settings that would admit it.
+/// `limits` is `None` for a server without Troupe's extensions.
+pub(crate) fn foresee(
+    (pk, sk): &Key,
+    set: &ValueSet,
+    limits: Option<ItemLimits>,
+) -> Option<String> {
     if sk.is_empty() {
         return Some(EMPTY_KEY.into());
     }
@@ -16,17 +20,38 @@ pub(crate) fn foresee((pk, sk): &Key, set: &ValueSet, limits: Option<ItemLimits>
         let expires = set.values().iter().any(|(_, expiry)| expiry.is_some());
         return expires.then(|| "the value expires, and this server would keep it for ever".into());
     };
-    for (key, max) in [(pk, limits.partition_key_bytes_max), (sk, limits.sort_key_bytes_max)] {
+    for (key, max) in [
+        (pk, limits.partition_key_bytes_max),
+        (sk, limits.sort_key_bytes_max),
+    ] {
         if key.len() > max {
-            return Some(format!("a key has {} bytes, and no setting admits more than {max}", key.len()));
+            return Some(format!(
+                "a key has {} bytes, and no setting admits more than {max}",
+                key.len()
+            ));
         }
     }
     let siblings = set.values().len();
     let sibling_bytes = if siblings > 1 { set.lengths().sum() } else { 0 };
     let reasons: Vec<_> = [
-        (set.lengths().max().unwrap_or(0), "bytes in a value", "value_bytes_max", limits.value_bytes_max),
-        (siblings, "siblings", "concurrent_values_max", limits.concurrent_values_max.max(1)),
-        (sibling_bytes, "bytes in siblings", "item_bytes_max", limits.item_bytes_max),
+        (
+            set.lengths().max().unwrap_or(0),
+            "bytes in a value",
+            "value_bytes_max",
+            limits.value_bytes_max,
+        ),
+        (
+            siblings,
+            "siblings",
+            "concurrent_values_max",
+            limits.concurrent_values_max.max(1),
+        ),
+        (
+            sibling_bytes,
+            "bytes in siblings",
+            "item_bytes_max",
+            limits.item_bytes_max,
+        ),
     ]
     .into_iter()
     .filter(|(found, _, _, max)| found > max)
@@ -47,6 +72,8 @@ pub(crate) fn is_refusal(error: &Error) -> bool {
         | Error::InvalidArgument(_)
         | Error::ResponseTooLarge { .. } => true,
         // Garage answers 503 for a key that is too long for its LMDB.
-        _ => error.remote().is_some_and(|remote| remote.message.contains("MDB_BAD_VALSIZE")),
+        _ => error
+            .remote()
+            .is_some_and(|remote| remote.message.contains("MDB_BAD_VALSIZE")),
     }
 }

@@ -24,7 +24,8 @@ pub struct Finding {
     pub(crate) reason: Option<String>,
 }
 
-/// The result of a copy or of a plan. Except for `copied` and `deleted`, it describes the last walk.
+/// The result of a copy or of a plan. Except for `copied` and `deleted`, it describes the last
+/// walk.
 #[derive(Debug, Default)]
 pub struct Report {
     /// Items that were written, or in a plan would be.
@@ -85,12 +86,14 @@ impl Difference {
                 "set back at the target",
                 "if it was restored, it lacks later copies; --overwrite repeats them",
             ),
-            Self::Refused(Side::Source) => {
-                ("refused by the source", "such a partition is copied only up to the error")
-            }
-            Self::Refused(Side::Target) => {
-                ("refused by the target", "change the named setting, or the item at the source")
-            }
+            Self::Refused(Side::Source) => (
+                "refused by the source",
+                "such a partition is copied only up to the error",
+            ),
+            Self::Refused(Side::Target) => (
+                "refused by the target",
+                "change the named setting, or the item at the source",
+            ),
         }
     }
 }
@@ -106,6 +109,8 @@ impl fmt::Display for Finding {
             None => write!(f, "partition {}", short(&self.pk))?,
         }
         write!(f, ": {}", self.difference.words().0)?;
-        self.reason.iter().try_for_each(|reason| write!(f, ": {reason}"))
+        self.reason
+            .iter()
+            .try_for_each(|reason| write!(f, ": {reason}"))
     }
 }

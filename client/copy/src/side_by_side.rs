@@ -1,8 +1,8 @@
 //! Lists two buckets and their records side by side, in key order.
 //!
-//! An index omits a partition whose items are all deleted, and Garage's may lag. So a partition is read on both sides if
-//! either index or a record names it, and no item counts as absent because of an index. Small partitions that follow each
-//! other are read in one request.
+//! An index omits a partition whose items are all deleted, and Garage's may lag. So a partition is
+//! read on both sides if either index or a record names it, and no item counts as absent because of
+//! an index. Small partitions that follow each other are read in one request.
 
 use std::collections::BTreeMap;
 
@@ -68,7 +68,11 @@ impl<'a> SideBySide<'a> {
         prefix: &'a str,
     ) -> Result<Self, CopyError> {
         let mut records = state.begin().map_err(state.failed())?;
-        while records.next_if(|(pk, _)| pk.as_str() < prefix).map_err(state.failed())?.is_some() {}
+        while records
+            .next_if(|(pk, _)| pk.as_str() < prefix)
+            .map_err(state.failed())?
+            .is_some()
+        {}
         let source = Cursor::new(Side::Source, Some(source), prefix);
         Ok(Self {
             source,
@@ -80,7 +84,8 @@ impl<'a> SideBySide<'a> {
         })
     }
 
-    /// The next key. After [`CopyError::Refused`], the listing can continue with the next partition.
+    /// The next key. After [`CopyError::Refused`], the listing can continue with the next
+    /// partition.
     pub(crate) async fn next(&mut self) -> Result<Option<Triple>, CopyError> {
         loop {
             if let Some(pk) = self.partition.take() {
@@ -89,14 +94,31 @@ impl<'a> SideBySide<'a> {
                     self.partition = Some(pk);
                     return triple;
                 }
-                while self.records.next_if(|key| key.0 == pk).map_err(self.state.failed())?.is_some() {}
+                while self
+                    .records
+                    .next_if(|key| key.0 == pk)
+                    .map_err(self.state.failed())?
+                    .is_some()
+                {}
                 triple?;
             }
             if self.source.upcoming.is_empty() {
                 self.read_ahead().await?;
             }
-            let recorded = self.records.peek().map(|(pk, _)| pk).filter(|pk| pk.starts_with(self.prefix));
-            let Some(pk) = self.source.upcoming.keys().take(1).chain(recorded).min().cloned() else {
+            let recorded = self
+                .records
+                .peek()
+                .map(|(pk, _)| pk)
+                .filter(|pk| pk.starts_with(self.prefix));
+            let Some(pk) = self
+                .source
+                .upcoming
+                .keys()
+                .take(1)
+                .chain(recorded)
+                .min()
+                .cloned()
+            else {
                 return Ok(None);
             };
             self.source.enter(&pk);
@@ -108,38 +130,66 @@ impl<'a> SideBySide<'a> {
         }
     }
 
-    /// Takes partitions from the indexes up to the first large one, so that the small ones do not grow stale behind it.
+    /// Takes partitions from the indexes up to the first large one, so that the small ones do not
+    /// grow stale behind it.
     async fn read_ahead(&mut self) -> Result<(), CopyError> {
         let mut small = Vec::new();
         while small.len() < REQUEST_PARTITIONS_MAX {
             let (source, target) =
                 try_join(self.source.peek_partition(), self.target.peek_partition()).await?;
-            let Some(pk) = source.into_iter().chain(target).min().cloned() else { break };
+            let Some(pk) = source.into_iter().chain(target).min().cloned() else {
+                break;
+            };
             if [self.source.announce(&pk), self.target.announce(&pk)].contains(&false) {
                 break;
             }
-            small.push(BatchRead::range(pk, KeyRange::all().limit(SMALL_PARTITION_ITEMS)).tombstones());
+            small.push(
+                BatchRead::range(pk, KeyRange::all().limit(SMALL_PARTITION_ITEMS)).tombstones(),
+            );
         }
-        try_join(self.source.read_small(&small), self.target.read_small(&small)).await.map(drop)
+        try_join(
+            self.source.read_small(&small),
+            self.target.read_small(&small),
+        )
+        .await
+        .map(drop)
     }
 
     async fn next_in(&mut self, pk: &str) -> Result<Option<Triple>, CopyError> {
         let (source, target) = join(self.source.peek_item(pk), self.target.peek_item(pk)).await;
-        let recorded = self.records.peek().filter(|key| key.0 == pk).map(|(_, sk)| sk);
-        let Some(sk) = [source?, target?, recorded].into_iter().flatten().min() else { return Ok(None) };
+        let recorded = self
+            .records
+            .peek()
+            .filter(|key| key.0 == pk)
+            .map(|(_, sk)| sk);
+        let Some(sk) = [source?, target?, recorded].into_iter().flatten().min() else {
+            return Ok(None);
+        };
         let key = (pk.to_owned(), sk.clone());
-        let row = self.records.next_if(|next| *next == key).map_err(self.state.failed())?;
+        let row = self
+            .records
+            .next_if(|next| *next == key)
+            .map_err(self.state.failed())?;
         let source = self.source.take(&key.1);
         let target = self.target.take(&key.1);
-        Ok(Some(Triple { key, source, target, record: row.map(|(_, record)| record).unwrap_or_default() }))
+        Ok(Some(Triple {
+            key,
+            source,
+            target,
+            record: row.map(|(_, record)| record).unwrap_or_default(),
+        }))
     }
 }
 
 impl<'a> Cursor<'a> {
     fn new(side: Side, bucket: Option<&'a Bucket>, prefix: &str) -> Self {
-        let partitions = bucket
-            .map(Bucket::partitions)
-            .map(|all| if prefix.is_empty() { all } else { all.prefix(prefix) });
+        let partitions = bucket.map(Bucket::partitions).map(|all| {
+            if prefix.is_empty() {
+                all
+            } else {
+                all.prefix(prefix)
+            }
+        });
         Self {
             side,
             bucket,
@@ -150,39 +200,61 @@ impl<'a> Cursor<'a> {
     }
 
     async fn peek_partition(&mut self) -> Result<Option<&String>, CopyError> {
-        Ok(self.partitions.peek().await.map_err(self.side.failed())?.map(|next| &next.partition_key))
+        Ok(self
+            .partitions
+            .peek()
+            .await
+            .map_err(self.side.failed())?
+            .map(|next| &next.partition_key))
     }
 
     /// Makes a partition upcoming, and returns whether it is small on this side.
     fn announce(&mut self, pk: &str) -> bool {
-        let counts = self.partitions.next.take_if(|next| next.partition_key == pk);
+        let counts = self
+            .partitions
+            .next
+            .take_if(|next| next.partition_key == pk);
         let (items, bytes) = counts.map_or((0, 0), |counts| (counts.entries, counts.bytes));
         // Garage bounds a page only by its number of items, so that number follows their mean size.
         let page_size = REQUEST_BYTES_MAX as u64 / (bytes / items.max(1)).max(1);
-        self.upcoming.insert(pk.into(), Upcoming::Paged(page_size.clamp(1, PAGE_SIZE)));
+        self.upcoming
+            .insert(pk.into(), Upcoming::Paged(page_size.clamp(1, PAGE_SIZE)));
         items < SMALL_PARTITION_ITEMS && bytes < (REQUEST_BYTES_MAX / REQUEST_PARTITIONS_MAX) as u64
     }
 
     /// Partitions that do not come whole, or beside a refused one, stay paged.
     async fn read_small(&mut self, queries: &[BatchRead]) -> Result<(), CopyError> {
-        let Some(bucket) = self.bucket.filter(|_| queries.len() > 1) else { return Ok(()) };
+        let Some(bucket) = self.bucket.filter(|_| queries.len() > 1) else {
+            return Ok(());
+        };
         let pages = match bucket.read_batch(queries).await {
             Err(error) if is_refusal(&error) => Vec::new(),
             pages => pages.map_err(self.side.failed())?,
         };
-        for (query, page) in queries.iter().zip(pages).filter(|(_, page)| page.next_start.is_none()) {
-            self.upcoming.insert(query.partition_key.clone(), Upcoming::Read(page.items));
+        for (query, page) in queries
+            .iter()
+            .zip(pages)
+            .filter(|(_, page)| page.next_start.is_none())
+        {
+            self.upcoming
+                .insert(query.partition_key.clone(), Upcoming::Read(page.items));
         }
         Ok(())
     }
 
     fn enter(&mut self, pk: &str) {
-        self.items = Lookahead::new(match self.upcoming.remove(pk).unwrap_or(Upcoming::Paged(PAGE_SIZE)) {
-            Upcoming::Read(items) => Some(stream::iter(items).map(Ok).boxed()),
-            Upcoming::Paged(size) => {
-                self.bucket.map(|bucket| bucket.items(pk).tombstones().page_size(size).boxed())
-            }
-        });
+        self.items = Lookahead::new(
+            match self
+                .upcoming
+                .remove(pk)
+                .unwrap_or(Upcoming::Paged(PAGE_SIZE))
+            {
+                Upcoming::Read(items) => Some(stream::iter(items).map(Ok).boxed()),
+                Upcoming::Paged(size) => self
+                    .bucket
+                    .map(|bucket| bucket.items(pk).tombstones().page_size(size).boxed()),
+            },
+        );
     }
 
     async fn peek_item(&mut self, pk: &str) -> Result<Option<&String>, CopyError> {
@@ -194,7 +266,10 @@ impl<'a> Cursor<'a> {
     }
 
     fn take(&mut self, sk: &str) -> Option<Item> {
-        self.items.next.take_if(|next| next.sort_key == sk).map(|entry| entry.item)
+        self.items
+            .next
+            .take_if(|next| next.sort_key == sk)
+            .map(|entry| entry.item)
     }
 }
 

@@ -1,5 +1,5 @@
-//! The records of one pair of buckets, on disk. They are only read and written in key order, so memory does not grow with
-//! their number.
+//! The records of one pair of buckets, on disk. They are only read and written in key order, so
+//! memory does not grow with their number.
 //!
 //! ```text
 //! lock         locked by the running copy
@@ -7,9 +7,9 @@
 //! journal-v1   a line [number, [[[pk, sk], record], …]] for each batch of the last walk
 //! ```
 //!
-//! A batch is journaled with its intents before it is written, and again under the same number afterwards. Each line is
-//! synced, so a crash can tear only the last one. The next walk first folds the journal into the records, which is
-//! idempotent.
+//! A batch is journaled with its intents before it is written, and again under the same number
+//! afterwards. Each line is synced, so a crash can tear only the last one. The next walk first
+//! folds the journal into the records, which is idempotent.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Write};
@@ -47,8 +47,14 @@ impl State {
         // The records hold the items' keys.
         #[cfg(unix)]
         std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-        let lock = builder.recursive(true).create(&folder).and_then(|()| File::create(folder.join("lock")));
-        match lock.map_err(TryLockError::Error).and_then(|lock| lock.try_lock().map(|()| lock)) {
+        let lock = builder
+            .recursive(true)
+            .create(&folder)
+            .and_then(|()| File::create(folder.join("lock")));
+        match lock
+            .map_err(TryLockError::Error)
+            .and_then(|lock| lock.try_lock().map(|()| lock))
+        {
             Ok(_lock) => Ok(Self { folder, _lock }),
             Err(TryLockError::WouldBlock) => Err(CopyError::Busy),
             Err(TryLockError::Error(error)) => Err(CopyError::State(folder, error)),
@@ -76,9 +82,14 @@ impl State {
         Records::open(&self.folder.join(RECORDS))
     }
 
-    /// Stores a batch durably. Its keys ascend, and follow those of lower numbers. An empty record removes the row.
+    /// Stores a batch durably. Its keys ascend, and follow those of lower numbers. An empty record
+    /// removes the row.
     pub(crate) fn journal(&self, number: u64, rows: &[Row]) -> io::Result<()> {
-        let mut file = BufWriter::new(File::options().append(true).open(self.folder.join(JOURNAL))?);
+        let mut file = BufWriter::new(
+            File::options()
+                .append(true)
+                .open(self.folder.join(JOURNAL))?,
+        );
         write_line(&mut file, &(number, rows))?;
         file.into_inner()?.sync_data()
     }
@@ -91,7 +102,10 @@ impl State {
         let mut next = read_batch(&mut journal)?;
         while let Some((number, rows)) = next {
             next = read_batch(&mut journal)?;
-            if next.as_ref().is_some_and(|(following, _)| *following == number) {
+            if next
+                .as_ref()
+                .is_some_and(|(following, _)| *following == number)
+            {
                 continue;
             }
             for row in rows {
@@ -114,26 +128,44 @@ impl State {
     }
 
     fn sync_folder(&self) -> io::Result<()> {
-        if cfg!(unix) { File::open(&self.folder)?.sync_all() } else { Ok(()) }
+        if cfg!(unix) {
+            File::open(&self.folder)?.sync_all()
+        } else {
+            Ok(())
+        }
     }
 }
 
 impl Records {
     fn open(path: &Path) -> io::Result<Self> {
-        let Some(mut file) = open_if_present(path)? else { return Ok(Self::default()) };
-        Ok(Self { next: read_line(&mut file)?, file: Some(file) })
+        let Some(mut file) = open_if_present(path)? else {
+            return Ok(Self::default());
+        };
+        Ok(Self {
+            next: read_line(&mut file)?,
+            file: Some(file),
+        })
     }
 
     pub(crate) fn peek(&self) -> Option<&Key> {
         self.next.as_ref().map(|(key, _)| key)
     }
 
-    pub(crate) fn next_if(&mut self, is_wanted: impl FnOnce(&Key) -> bool) -> io::Result<Option<Row>> {
-        let (Some(file), Some(row)) = (&mut self.file, self.next.take_if(|(key, _)| is_wanted(key))) else {
+    pub(crate) fn next_if(
+        &mut self,
+        is_wanted: impl FnOnce(&Key) -> bool,
+    ) -> io::Result<Option<Row>> {
+        let (Some(file), Some(row)) =
+            (&mut self.file, self.next.take_if(|(key, _)| is_wanted(key)))
+        else {
             return Ok(None);
         };
         self.next = read_line(file)?;
-        if self.peek().is_some_and(|next| *next <= row.0) { Err(damaged()) } else { Ok(Some(row)) }
+        if self.peek().is_some_and(|next| *next <= row.0) {
+            Err(damaged())
+        } else {
+            Ok(Some(row))
+        }
     }
 }
 
@@ -147,7 +179,9 @@ fn open_if_present(path: &Path) -> io::Result<Option<BufReader<File>>> {
 /// `None` at the end of the journal, and for a torn last line.
 fn read_batch(journal: &mut BufReader<File>) -> io::Result<Option<(u64, Vec<Row>)>> {
     match read_line(journal) {
-        Err(error) if error.kind() == ErrorKind::InvalidData && journal.fill_buf()?.is_empty() => Ok(None),
+        Err(error) if error.kind() == ErrorKind::InvalidData && journal.fill_buf()?.is_empty() => {
+            Ok(None)
+        }
         batch => batch.map(Some),
     }
 }
@@ -164,7 +198,10 @@ fn write_line(file: &mut BufWriter<File>, value: &impl Serialize) -> io::Result<
 }
 
 fn damaged() -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, "they are damaged; remove the folder to go on without them")
+    io::Error::new(
+        ErrorKind::InvalidData,
+        "they are damaged; remove the folder to go on without them",
+    )
 }
 
 #[cfg(test)]
@@ -177,12 +214,17 @@ mod tests {
     );
 
     fn row(sk: &str) -> Row {
-        (("p".into(), sk.into()), serde_json::from_str::<Row>(GOLDEN).unwrap().1)
+        (
+            ("p".into(), sk.into()),
+            serde_json::from_str::<Row>(GOLDEN).unwrap().1,
+        )
     }
 
     fn sort_keys(state: &State) -> io::Result<String> {
         let mut records = state.begin()?;
-        std::iter::from_fn(|| records.next_if(|_| true).transpose()).map(|row| Ok(row?.0.1)).collect()
+        std::iter::from_fn(|| records.next_if(|_| true).transpose())
+            .map(|row| Ok(row?.0.1))
+            .collect()
     }
 
     fn state_of(rows: &[Row]) -> (tempfile::TempDir, State) {
@@ -198,9 +240,12 @@ mod tests {
     fn a_journal_that_is_torn_anywhere_yields_its_whole_batches() {
         let (folder, state) = state_of(&[row("b"), row("d"), row("f")]);
         state.journal(0, &[row("a"), row("b")]).unwrap();
-        state.journal(0, &[row("a"), (row("b").0, Record::default())]).unwrap();
+        state
+            .journal(0, &[row("a"), (row("b").0, Record::default())])
+            .unwrap();
         state.journal(1, &[row("e")]).unwrap();
-        let [records, journal] = [RECORDS, JOURNAL].map(|name| fs::read(folder.path().join(name)).unwrap());
+        let [records, journal] =
+            [RECORDS, JOURNAL].map(|name| fs::read(folder.path().join(name)).unwrap());
         let mut seen = Vec::new();
         for length in (0..=journal.len()).rev().step_by(23) {
             fs::write(folder.path().join(RECORDS), &records).unwrap();
@@ -215,16 +260,29 @@ mod tests {
     fn records_keep_their_format_and_damage_is_an_error() {
         let (folder, state) = state_of(&[row("a")]);
         let path = folder.path().join(RECORDS);
-        assert_eq!(fs::read_to_string(&path).unwrap(), format!("{GOLDEN}\nnull\n"));
-        for damaged in [String::new(), format!("{GOLDEN}\n"), format!("{GOLDEN}\n{GOLDEN}\nnull\n")] {
+        assert_eq!(
+            fs::read_to_string(&path).unwrap(),
+            format!("{GOLDEN}\nnull\n")
+        );
+        for damaged in [
+            String::new(),
+            format!("{GOLDEN}\n"),
+            format!("{GOLDEN}\n{GOLDEN}\nnull\n"),
+        ] {
             fs::write(&path, damaged).unwrap();
-            assert_eq!(sort_keys(&state).unwrap_err().kind(), ErrorKind::InvalidData);
+            assert_eq!(
+                sort_keys(&state).unwrap_err().kind(),
+                ErrorKind::InvalidData
+            );
         }
     }
 
     #[test]
     fn two_copies_never_share_the_records() {
         let (folder, _state) = state_of(&[]);
-        assert!(matches!(State::open(folder.path().into()), Err(CopyError::Busy)));
+        assert!(matches!(
+            State::open(folder.path().into()),
+            Err(CopyError::Busy)
+        ));
     }
 }

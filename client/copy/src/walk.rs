@@ -1,7 +1,9 @@
-//! One walk through both buckets. It carries out the decisions in batches: journal the intents, write, read back, and
-//! journal the result.
+//! One walk through both buckets. It carries out the decisions in batches: journal the intents,
+//! write, read back, and journal the result.
 
-use crate::decision::{Decision, Difference, Digest, Observation, Options, Record, Side, ValueSet, decide};
+use crate::decision::{
+    Decision, Difference, Digest, Observation, Options, Record, Side, ValueSet, decide,
+};
 use crate::error::CopyError;
 use crate::limits::{
     ATTEMPTS_MAX, BATCH_ITEMS_MAX, INDEX_LAG, REQUEST_BYTES_MAX, RESEND_PAUSE, SENDS_MAX, WALKS_MAX,
@@ -13,15 +15,16 @@ use crate::state::{Key, Row, State};
 use crate::writer::{Change, OnRefusal, WriteFailure, Writer};
 use futures_util::future::BoxFuture;
 use k2v_client::{
-    BatchInsert, BatchRead, Bucket, Entry, Error, ItemLimits, KeyRange, Page, RepeatWrites, RetryPolicy,
-    Value,
+    BatchInsert, BatchRead, Bucket, Entry, Error, ItemLimits, KeyRange, Page, RepeatWrites,
+    RetryPolicy, Value,
 };
 use std::path::PathBuf;
 use std::time::UNIX_EPOCH;
 use tokio::time::{Instant, sleep_until};
 
 impl Copier<'_> {
-    /// Finds what [`run`](Self::run) would do, and writes to neither bucket. `target` is `None` if it does not exist yet.
+    /// Finds what [`run`](Self::run) would do, and writes to neither bucket. `target` is `None` if
+    /// it does not exist yet.
     pub async fn plan(
         &self,
         target: Option<&Bucket>,
@@ -30,11 +33,14 @@ impl Copier<'_> {
         let state = self.prepare(target).await?;
         let triples = SideBySide::new(self.source, target, &state, self.prefix)?;
         let report = Walk::new(self, &state, None, progress).run(triples).await?;
-        Ok(Report { copied: report.rest, ..report })
+        Ok(Report {
+            copied: report.rest,
+            ..report
+        })
     }
 
-    /// Walks through both buckets until a walk writes nothing, which verifies the copy, or until it is clear that the
-    /// source keeps changing. The future may be dropped at any time.
+    /// Walks through both buckets until a walk writes nothing, which verifies the copy, or until it
+    /// is clear that the source keeps changing. The future may be dropped at any time.
     pub async fn run(
         &self,
         target: &Bucket,
@@ -44,9 +50,14 @@ impl Copier<'_> {
         let mut report = Report::default();
         for _ in 0..WALKS_MAX {
             let triples = SideBySide::new(self.source, Some(target), &state, self.prefix)?;
-            let walk = Walk::new(self, &state, Some(target), progress).run(triples).await?;
-            report =
-                Report { copied: report.copied + walk.rest, deleted: report.deleted + walk.deleted, ..walk };
+            let walk = Walk::new(self, &state, Some(target), progress)
+                .run(triples)
+                .await?;
+            report = Report {
+                copied: report.copied + walk.rest,
+                deleted: report.deleted + walk.deleted,
+                ..walk
+            };
             if report.rest == 0 {
                 break;
             }
@@ -90,7 +101,14 @@ impl<'a> Walk<'a> {
         target: Option<&'a Bucket>,
         progress: &'a mut dyn FnMut(Progress<'_>),
     ) -> Self {
-        Self { copier, state, target, progress, report: Report::default(), batch: Batch::default() }
+        Self {
+            copier,
+            state,
+            target,
+            progress,
+            report: Report::default(),
+            batch: Batch::default(),
+        }
     }
 
     async fn run(mut self, mut triples: SideBySide<'_>) -> Result<Report, CopyError> {
@@ -120,20 +138,28 @@ impl<'a> Walk<'a> {
                 record = record.equal(source, target);
             }
             Decision::Keep(difference) => {
-                let is_unrecorded = difference == Difference::Conflict && record == Record::default();
-                let reason =
-                    is_unrecorded.then(|| "no earlier copy between these bucket names has it".into());
+                let is_unrecorded =
+                    difference == Difference::Conflict && record == Record::default();
+                let reason = is_unrecorded
+                    .then(|| "no earlier copy between these bucket names has it".into());
                 self.found(finding(&triple.key, difference, reason));
             }
             Decision::Write => match self.stage(&triple, target) {
                 Ok(()) => {
                     self.report.deleted += u64::from(target.is_live() && !source.is_live());
-                    return self.batch.rows.push((triple.key, record.intend(source, target, now_s)));
+                    return self
+                        .batch
+                        .rows
+                        .push((triple.key, record.intend(source, target, now_s)));
                 }
                 // Deleting a refused item at the source settles it.
                 Err(_) if !source.is_live() && !target.is_live() => self.report.equal += 1,
                 Err(reason) => {
-                    self.found(finding(&triple.key, Difference::Refused(Side::Target), Some(reason)));
+                    self.found(finding(
+                        &triple.key,
+                        Difference::Refused(Side::Target),
+                        Some(reason),
+                    ));
                 }
             },
         }
@@ -145,7 +171,12 @@ impl<'a> Walk<'a> {
     /// Adds the writes for the next row to the batch, or returns why the target would refuse them.
     fn stage(
         &mut self,
-        Triple { key, source, target, .. }: &Triple,
+        Triple {
+            key,
+            source,
+            target,
+            ..
+        }: &Triple,
         replaces: Observation,
     ) -> Result<(), String> {
         let set = match source {
@@ -154,8 +185,15 @@ impl<'a> Walk<'a> {
         };
         foresee(key, &set, self.copier.limits).map_or(Ok(()), Err)?;
         let writes = set.writes(&key.0, &key.1, target.as_ref().map(|item| &item.token));
-        self.batch.bytes += set.lengths().map(|length| length + key.0.len() + key.1.len()).sum::<usize>();
-        self.batch.transfers.push(Transfer { row: self.batch.rows.len(), replaces, writes });
+        self.batch.bytes += set
+            .lengths()
+            .map(|length| length + key.0.len() + key.1.len())
+            .sum::<usize>();
+        self.batch.transfers.push(Transfer {
+            row: self.batch.rows.len(),
+            replaces,
+            writes,
+        });
         self.report.rest += 1;
         Ok(())
     }
@@ -189,48 +227,74 @@ impl<'a> Walk<'a> {
                 }
             }
         }
-        self.batch = Batch { number: self.batch.number + 1, ..Batch::default() };
+        self.batch = Batch {
+            number: self.batch.number + 1,
+            ..Batch::default()
+        };
         Ok(())
     }
 
     fn journal(&self) -> Result<(), CopyError> {
-        self.state.journal(self.batch.number, &self.batch.rows).map_err(self.state.failed())
+        self.state
+            .journal(self.batch.number, &self.batch.rows)
+            .map_err(self.state.failed())
     }
 
-    /// Writes the batch and reads it back. If a write fails, this returns its error, and leaves in the batch only the
-    /// items that are unchanged at the target. Those can be sent again.
+    /// Writes the batch and reads it back. If a write fails, this returns its error, and leaves in
+    /// the batch only the items that are unchanged at the target. Those can be sent again.
     async fn send(&mut self, target: &Bucket) -> Result<Option<Error>, CopyError> {
         let mut transfers = std::mem::take(&mut self.batch.transfers);
         let mut writer = Writer::new(target.clone(), OnRefusal::Continue);
-        let failure = write(&mut writer, &transfers).await.err().map(WriteFailure::into_error);
+        let failure = write(&mut writer, &transfers)
+            .await
+            .err()
+            .map(WriteFailure::into_error);
         let is_open = matches!(failure, Some(Error::OutcomeUnknown(_)));
         if is_open {
             tokio::time::sleep(RESEND_PAUSE).await;
         }
         for refusal in writer.refused {
-            let Some(at) = transfers.iter().position(|transfer| transfer.row as u64 == refusal.number) else {
+            let Some(at) = transfers
+                .iter()
+                .position(|transfer| transfer.row as u64 == refusal.number)
+            else {
                 continue;
             };
             let transfer = transfers.remove(at);
             let (key, record) = &mut self.batch.rows[transfer.row];
             *record = record.withdraw();
             self.report.rest -= 1;
-            if !transfer.replaces.is_live() && transfer.writes.iter().all(|write| write.value.is_tombstone())
+            if !transfer.replaces.is_live()
+                && transfer
+                    .writes
+                    .iter()
+                    .all(|write| write.value.is_tombstone())
             {
                 self.report.equal += 1;
                 continue;
             }
-            let reason =
-                refusal.error.remote().map_or_else(|| refusal.error.to_string(), ToString::to_string);
+            let reason = refusal
+                .error
+                .remote()
+                .map_or_else(|| refusal.error.to_string(), ToString::to_string);
             let finding = finding(key, Difference::Refused(Side::Target), Some(reason));
             self.found(finding);
         }
-        let keys = transfers.iter().map(|transfer| &self.batch.rows[transfer.row].0);
-        let queries: Vec<_> = keys.map(|(pk, sk)| BatchRead::item(pk, sk).tombstones()).collect();
-        let pages = read_all(target, &queries).await.map_err(Side::Target.failed())?;
+        let keys = transfers
+            .iter()
+            .map(|transfer| &self.batch.rows[transfer.row].0);
+        let queries: Vec<_> = keys
+            .map(|(pk, sk)| BatchRead::item(pk, sk).tombstones())
+            .collect();
+        let pages = read_all(target, &queries)
+            .await
+            .map_err(Side::Target.failed())?;
         for ((position, transfer), page) in (0..).zip(transfers).zip(pages) {
             let page = page.map_err(Side::Target.failed())?;
-            let seen = Observation::new(self.copier.to.0, page.items.first().map(|entry| &entry.item));
+            let seen = Observation::new(
+                self.copier.to.0,
+                page.items.first().map(|entry| &entry.item),
+            );
             let record = &mut self.batch.rows[transfer.row].1;
             if position < writer.acknowledged {
                 *record = record.acknowledge(seen);
@@ -248,17 +312,28 @@ impl<'a> Walk<'a> {
 
 async fn write(writer: &mut Writer, transfers: &[Transfer]) -> Result<(), WriteFailure> {
     for transfer in transfers {
-        writer.push(Change { number: transfer.row as u64, writes: transfer.writes.clone() }).await?;
+        writer
+            .push(Change {
+                number: transfer.row as u64,
+                writes: transfer.writes.clone(),
+            })
+            .await?;
     }
     writer.flush().await
 }
 
 fn finding((pk, sk): &Key, difference: Difference, reason: Option<String>) -> Finding {
-    Finding { pk: pk.clone(), sk: Some(sk.clone()), difference, reason }
+    Finding {
+        pk: pk.clone(),
+        sk: Some(sk.clone()),
+        difference,
+        reason,
+    }
 }
 
-/// The policy that a copy's clients need. They wait out a restart or a rate limit, but never repeat a write that may
-/// have been applied: it would revive a value that a client has deleted in between.
+/// The policy that a copy's clients need. They wait out a restart or a rate limit, but never repeat
+/// a write that may have been applied: it would revive a value that a client has deleted in
+/// between.
 pub fn retry_policy() -> RetryPolicy {
     RetryPolicy {
         repeat_writes: RepeatWrites::Never,
@@ -276,12 +351,19 @@ impl Location {
     /// The bucket of this name at this endpoint.
     pub fn new(endpoint: &str, bucket: &str) -> Self {
         let endpoint = endpoint.trim_end_matches('/').to_ascii_lowercase();
-        Self(Digest::of([endpoint.replace("//localhost:", "//127.0.0.1:").as_str(), bucket]))
+        Self(Digest::of([
+            endpoint.replace("//localhost:", "//127.0.0.1:").as_str(),
+            bucket,
+        ]))
     }
 
     /// The folder for the records of copies between two buckets, in either direction.
     pub fn folder(self, other: Self, options: &Options) -> Option<PathBuf> {
-        Some(options.state_folder()?.join(format!("{:032x}", self.0.0 ^ other.0.0)))
+        Some(
+            options
+                .state_folder()?
+                .join(format!("{:032x}", self.0.0 ^ other.0.0)),
+        )
     }
 }
 
@@ -298,7 +380,8 @@ pub struct Copier<'a> {
     pub limits: Option<ItemLimits>,
     /// Only partitions whose key begins with this are copied.
     pub prefix: &'a str,
-    /// Whether the target was made for this source. Its gaps may then be deletes even if the two share no key.
+    /// Whether the target was made for this source. Its gaps may then be deletes even if the two
+    /// share no key.
     pub is_dedicated: bool,
     /// What the user allows.
     pub options: &'a Options,
@@ -311,25 +394,47 @@ impl Copier<'_> {
     pub(crate) fn observe(&self, triple: &Triple) -> (Observation, Observation, Record) {
         let source = Observation::new(self.from.0, triple.source.as_ref());
         let target = Observation::new(self.to.0, triple.target.as_ref());
-        (source, target, triple.record.observe(source).observe(target))
+        (
+            source,
+            target,
+            triple.record.observe(source).observe(target),
+        )
     }
 
     async fn prepare(&self, target: Option<&Bucket>) -> Result<State, CopyError> {
-        let state = State::open(self.from.folder(self.to, self.options).ok_or(CopyError::NoStateFolder)?)?;
-        let is_troupe = self.source.client().item_limits().await.map_err(Side::Source.failed())?.is_some();
+        let state = State::open(
+            self.from
+                .folder(self.to, self.options)
+                .ok_or(CopyError::NoStateFolder)?,
+        )?;
+        let is_troupe = self
+            .source
+            .client()
+            .item_limits()
+            .await
+            .map_err(Side::Source.failed())?
+            .is_some();
         if !is_troupe {
             sleep_until(self.started + INDEX_LAG).await;
         }
-        if let Some(target) = target.filter(|_| !self.options.add_missing && !self.options.overwrite) {
+        if let Some(target) =
+            target.filter(|_| !self.options.add_missing && !self.options.overwrite)
+        {
             self.check_records(target, &state).await?;
         }
         Ok(state)
     }
 
-    /// Refuses to fill the gaps of a target that shares keys with the source, if no record fits these buckets. The records
-    /// of an earlier copy are then lost, and the gaps may be deletes. Usually the first item ends this check.
+    /// Refuses to fill the gaps of a target that shares keys with the source, if no record fits
+    /// these buckets. The records of an earlier copy are then lost, and the gaps may be deletes.
+    /// Usually the first item ends this check.
     async fn check_records(&self, target: &Bucket, state: &State) -> Result<(), CopyError> {
-        if target.read_index(&KeyRange::all().limit(1)).await.map_err(Side::Target.failed())?.items.is_empty()
+        if target
+            .read_index(&KeyRange::all().limit(1))
+            .await
+            .map_err(Side::Target.failed())?
+            .items
+            .is_empty()
         {
             return Ok(());
         }
@@ -345,12 +450,16 @@ impl Copier<'_> {
             if record.is_base(source) || record.is_base(target) {
                 return Ok(());
             }
-            shares_keys |= source.is_present() && target.is_present() && record == Record::default();
+            shares_keys |=
+                source.is_present() && target.is_present() && record == Record::default();
             has_records |= record != Record::default();
             absent += u64::from(source.is_live() && !target.is_present());
         }
         if (shares_keys || self.is_dedicated && !has_records) && absent > 0 {
-            return Err(CopyError::Unrecorded { absent, folder: state.folder().into() });
+            return Err(CopyError::Unrecorded {
+                absent,
+                folder: state.folder().into(),
+            });
         }
         Ok(())
     }
@@ -359,7 +468,8 @@ impl Copier<'_> {
 /// The result of reading one item: a page that may be empty, or the error for its key.
 type ReadResult = Result<Page<Entry>, Error>;
 
-/// Reads items. The request is split in half if the response is too large or the server refuses a key.
+/// Reads items. The request is split in half if the response is too large or the server refuses a
+/// key.
 pub fn read_all<'a>(
     bucket: &'a Bucket,
     queries: &'a [BatchRead],
@@ -396,5 +506,8 @@ async fn read_alone(bucket: &Bucket, query: &BatchRead) -> Result<ReadResult, Er
         }
         Err(error) => return Err(error),
     };
-    Ok(Ok(Page { items, next_start: None }))
+    Ok(Ok(Page {
+        items,
+        next_start: None,
+    }))
 }

@@ -88,7 +88,12 @@ impl Writer {
 
     /// Adds a change, after sending the earlier ones if their request is full.
     pub async fn push(&mut self, change: Change) -> Result<(), WriteFailure> {
-        let bytes: usize = change.writes.iter().filter_map(|write| write.value.data()).map(Bytes::len).sum();
+        let bytes: usize = change
+            .writes
+            .iter()
+            .filter_map(|write| write.value.data())
+            .map(Bytes::len)
+            .sum();
         let is_full = self.waiting_writes + change.writes.len() > REQUEST_WRITES_MAX
             || self.waiting_bytes + bytes > REQUEST_BYTES_MAX;
         if is_full {
@@ -100,14 +105,19 @@ impl Writer {
         Ok(())
     }
 
-    /// Sends the pending changes. A refused request is split in half repeatedly until the offending item is found. This
-    /// is safe because servers validate a whole batch before they apply any of it.
+    /// Sends the pending changes. A refused request is split in half repeatedly until the offending
+    /// item is found. This is safe because servers validate a whole batch before they apply any of
+    /// it.
     pub async fn flush(&mut self) -> Result<(), WriteFailure> {
         let mut size = self.waiting.len();
         while !self.waiting.is_empty() {
             size = size.clamp(1, self.waiting.len());
-            let writes: Vec<_> =
-                self.waiting.iter().take(size).flat_map(|change| change.writes.iter().cloned()).collect();
+            let writes: Vec<_> = self
+                .waiting
+                .iter()
+                .take(size)
+                .flat_map(|change| change.writes.iter().cloned())
+                .collect();
             match self.send(&writes).await {
                 Ok(()) => {
                     self.waiting.drain(..size);
@@ -124,17 +134,28 @@ impl Writer {
         Ok(())
     }
 
-    /// Sends writes in one request. A single value is sent raw: in a batch's JSON it would be a third longer, and could
-    /// exceed the server's request limit although it is within the value limit.
+    /// Sends writes in one request. A single value is sent raw: in a batch's JSON it would be a
+    /// third longer, and could exceed the server's request limit although it is within the value
+    /// limit.
     async fn send(&self, writes: &[BatchInsert]) -> Result<(), Error> {
-        let [BatchInsert { partition_key, sort_key, token, value: Value::Data(data), condition, expiry }] =
-            writes
+        let [
+            BatchInsert {
+                partition_key,
+                sort_key,
+                token,
+                value: Value::Data(data),
+                condition,
+                expiry,
+            },
+        ] = writes
         else {
             return self.bucket.insert_batch(writes).await;
         };
         match expiry {
             None if condition.is_none() => {
-                self.bucket.insert_item(partition_key, sort_key, data, token.as_ref()).await
+                self.bucket
+                    .insert_item(partition_key, sort_key, data, token.as_ref())
+                    .await
             }
             Some(Expiry::At(time)) => {
                 let partition = self.bucket.partition(partition_key);
@@ -148,10 +169,12 @@ impl Writer {
         }
     }
 
-    /// Retries the first pending item after a refusal, one value per request, because its values together may have been
-    /// too large.
+    /// Retries the first pending item after a refusal, one value per request, because its values
+    /// together may have been too large.
     async fn send_separately(&mut self, mut error: Error) -> Result<(), WriteFailure> {
-        let Some(change) = self.waiting.front() else { return Ok(()) };
+        let Some(change) = self.waiting.front() else {
+            return Ok(());
+        };
         if change.writes.len() > 1 && matches!(error, Error::TooLarge(_)) {
             let mut refused = None;
             for write in &change.writes {
@@ -170,9 +193,18 @@ impl Writer {
                 Some(refusal) => error = refusal,
             }
         }
-        let Some(Change { number, writes }) = self.waiting.pop_front() else { return Ok(()) };
-        let Some(write) = writes.into_iter().next() else { return Ok(()) };
-        self.refuse(Refusal { number, pk: write.partition_key, sk: write.sort_key, error })
+        let Some(Change { number, writes }) = self.waiting.pop_front() else {
+            return Ok(());
+        };
+        let Some(write) = writes.into_iter().next() else {
+            return Ok(());
+        };
+        self.refuse(Refusal {
+            number,
+            pk: write.partition_key,
+            sk: write.sort_key,
+            error,
+        })
     }
 
     /// Records a refusal, or fails with it.
@@ -186,7 +218,8 @@ impl Writer {
         }
     }
 
-    /// The numbers that were pushed but neither acknowledged nor refused. Empty unless a flush has failed.
+    /// The numbers that were pushed but neither acknowledged nor refused. Empty unless a flush has
+    /// failed.
     pub fn unacknowledged(&self) -> Vec<u64> {
         self.waiting.iter().map(|change| change.number).collect()
     }

@@ -49,7 +49,14 @@ impl BatchInsert {
     pub fn new(pk: impl Into<String>, sk: impl Into<String>, value: impl Into<Value>) -> Self {
         let partition_key = pk.into();
         let sort_key = sk.into();
-        Self { partition_key, sort_key, token: None, value: value.into(), condition: None, expiry: None }
+        Self {
+            partition_key,
+            sort_key,
+            token: None,
+            value: value.into(),
+            condition: None,
+            expiry: None,
+        }
     }
 
     /// Deletes what `token` covers.
@@ -102,7 +109,10 @@ impl BatchRead {
 
     /// One item. If there is none, or it is deleted, the page is empty.
     pub fn item(pk: impl Into<String>, sk: impl Into<String>) -> Self {
-        Self { single_item: true, ..Self::range(pk, KeyRange::all().start(sk)) }
+        Self {
+            single_item: true,
+            ..Self::range(pk, KeyRange::all().start(sk))
+        }
     }
 
     /// Leaves out items that hold a single value.
@@ -149,12 +159,22 @@ pub struct BatchDelete {
 impl BatchDelete {
     /// Every item of a partition.
     pub fn all(pk: impl Into<String>) -> Self {
-        Self { partition_key: pk.into(), prefix: None, start: None, end: None, single_item: false }
+        Self {
+            partition_key: pk.into(),
+            prefix: None,
+            start: None,
+            end: None,
+            single_item: false,
+        }
     }
 
     /// One item.
     pub fn item(pk: impl Into<String>, sk: impl Into<String>) -> Self {
-        Self { start: Some(sk.into()), single_item: true, ..Self::all(pk) }
+        Self {
+            start: Some(sk.into()),
+            single_item: true,
+            ..Self::all(pk)
+        }
     }
 
     bound_methods!();
@@ -185,7 +205,11 @@ pub(crate) fn parse_pages(body: &[u8], sent: usize) -> Result<Vec<Page<Entry>>, 
         .into_iter()
         .map(|page| {
             Ok(Page {
-                items: page.items.into_iter().map(Entry::try_from).collect::<Result<_, _>>()?,
+                items: page
+                    .items
+                    .into_iter()
+                    .map(Entry::try_from)
+                    .collect::<Result<_, _>>()?,
                 next_start: next_start(page.more, page.next_start)?,
             })
         })
@@ -200,17 +224,26 @@ pub(crate) fn parse_keys(body: &[u8]) -> Result<Page<String>, InvalidResponse> {
     }
     let [page]: [WirePage<WireKey>; 1] = serde_json::from_slice(body)?;
     let items = page.items.into_iter().map(|key| key.sk).collect();
-    Ok(Page { items, next_start: next_start(page.more, page.next_start)? })
+    Ok(Page {
+        items,
+        next_start: next_start(page.more, page.next_start)?,
+    })
 }
 
 /// One count of deleted items for each of `sent` delete queries.
 pub(crate) fn parse_deleted(body: &[u8], sent: usize) -> Result<Vec<u64>, InvalidResponse> {
     let results: Vec<WireDeleted> = serde_json::from_slice(body)?;
     check_count(sent, results.len())?;
-    Ok(results.into_iter().map(|result| result.deleted_items).collect())
+    Ok(results
+        .into_iter()
+        .map(|result| result.deleted_items)
+        .collect())
 }
 
-pub(crate) fn next_start(more: bool, next_start: Option<String>) -> Result<Option<String>, InvalidResponse> {
+pub(crate) fn next_start(
+    more: bool,
+    next_start: Option<String>,
+) -> Result<Option<String>, InvalidResponse> {
     match (more, next_start) {
         (false, _) => Ok(None),
         (true, Some(start)) => Ok(Some(start)),
@@ -219,7 +252,11 @@ pub(crate) fn next_start(more: bool, next_start: Option<String>) -> Result<Optio
 }
 
 pub(crate) fn check_count(sent: usize, received: usize) -> Result<(), InvalidResponse> {
-    if sent == received { Ok(()) } else { Err(InvalidResponse::ResultCount { sent, received }) }
+    if sent == received {
+        Ok(())
+    } else {
+        Err(InvalidResponse::ResultCount { sent, received })
+    }
 }
 
 /// A partition, as [`read_index`](crate::Bucket::read_index) lists it.
@@ -249,7 +286,10 @@ struct WireIndex {
 
 pub(crate) fn parse(body: &[u8]) -> Result<Page<PartitionCounts>, InvalidResponse> {
     let index: WireIndex = serde_json::from_slice(body)?;
-    Ok(Page { items: index.partition_keys, next_start: next_start(index.more, index.next_start)? })
+    Ok(Page {
+        items: index.partition_keys,
+        next_start: next_start(index.more, index.next_start)?,
+    })
 }
 
 #[cfg(test)]
@@ -263,17 +303,23 @@ mod tests {
 
     #[test]
     fn queries_use_the_field_names_of_the_protocol() {
-        check_json(&BatchInsert::new("p", "s", "hello"), r#"{"pk":"p","sk":"s","ct":null,"v":"aGVsbG8="}"#);
+        check_json(
+            &BatchInsert::new("p", "s", "hello"),
+            r#"{"pk":"p","sk":"s","ct":null,"v":"aGVsbG8="}"#,
+        );
         check_json(
             &BatchInsert::delete("p", "s", &"tok".into()),
             r#"{"pk":"p","sk":"s","ct":"tok","v":null}"#,
         );
         check_json(
-            &BatchInsert::new("p", "s", "").if_absent().expires_in(std::time::Duration::from_millis(1_500)),
+            &BatchInsert::new("p", "s", "")
+                .if_absent()
+                .expires_in(std::time::Duration::from_millis(1_500)),
             r#"{"pk":"p","sk":"s","ct":null,"v":"","if":"absent","ttl":1.5}"#,
         );
         check_json(
-            &BatchRead::range("p", KeyRange::all().prefix("x").end("y").limit(3).reverse()).tombstones(),
+            &BatchRead::range("p", KeyRange::all().prefix("x").end("y").limit(3).reverse())
+                .tombstones(),
             r#"{"partitionKey":"p","prefix":"x","end":"y","limit":3,"reverse":true,"singleItem":false,"conflictsOnly":false,"tombstones":true}"#,
         );
         check_json(
@@ -298,30 +344,56 @@ mod tests {
             etag: None,
             expires: Vec::new(),
         };
-        let entry = Entry { sort_key: "a\"é".into(), item };
-        assert_eq!(pages, [Page { items: vec![entry], next_start: Some("b".into()) }]);
+        let entry = Entry {
+            sort_key: "a\"é".into(),
+            item,
+        };
+        assert_eq!(
+            pages,
+            [Page {
+                items: vec![entry],
+                next_start: Some("b".into())
+            }]
+        );
     }
 
     #[test]
     fn a_wrong_number_of_results_is_an_error() {
         assert!(matches!(
             parse_deleted(br#"[{"deletedItems":3}]"#, 2),
-            Err(InvalidResponse::ResultCount { sent: 2, received: 1 })
+            Err(InvalidResponse::ResultCount {
+                sent: 2,
+                received: 1
+            })
         ));
         assert_eq!(parse_deleted(br#"[{"deletedItems":3}]"#, 1).unwrap(), [3]);
     }
 
     #[test]
     fn more_without_a_start_is_an_error_as_paging_would_never_end() {
-        assert!(matches!(next_start(true, None), Err(InvalidResponse::NoNextStart)));
+        assert!(matches!(
+            next_start(true, None),
+            Err(InvalidResponse::NoNextStart)
+        ));
     }
 
     #[test]
     fn partitions_are_read_with_their_counts() {
         let body = br#"{"prefix":null,"start":null,"end":null,"limit":null,"reverse":false,
             "partitionKeys":[{"pk":"k","entries":3,"conflicts":1,"values":4,"bytes":9}],"more":false,"nextStart":null}"#;
-        let expected =
-            PartitionCounts { partition_key: "k".into(), entries: 3, conflicts: 1, values: 4, bytes: 9 };
-        assert_eq!(parse(body).unwrap(), Page { items: vec![expected], next_start: None });
+        let expected = PartitionCounts {
+            partition_key: "k".into(),
+            entries: 3,
+            conflicts: 1,
+            values: 4,
+            bytes: 9,
+        };
+        assert_eq!(
+            parse(body).unwrap(),
+            Page {
+                items: vec![expected],
+                next_start: None
+            }
+        );
     }
 }

@@ -1,6 +1,8 @@
 //! A handle on one bucket: the nine calls.
 
-use crate::batch::{self, BatchDelete, BatchInsert, BatchRead, PartitionCounts, parse_deleted, parse_pages};
+use crate::batch::{
+    self, BatchDelete, BatchInsert, BatchRead, PartitionCounts, parse_deleted, parse_pages,
+};
 use crate::call::Call;
 use crate::client::{CallResponse, K2vClient};
 use crate::error::Error;
@@ -12,12 +14,13 @@ use crate::setting::cleaned;
 use crate::token::{CausalityToken, SeenMarker};
 use std::time::Duration;
 
-/// One bucket of a server, with the calls of the protocol. Most applications use its [partitions](Self::partition).
-/// Clones are cheap.
+/// One bucket of a server, with the calls of the protocol. Most applications use its
+/// [partitions](Self::partition). Clones are cheap.
 ///
-/// Besides the errors that each call names, every call can fail with an access error ([`Error::AccessDenied`],
-/// [`Error::NoSuchBucket`], …) or a transport error ([`Error::Connect`], [`Error::Timeout`], [`Error::Unavailable`],
-/// …). A write that may have been applied despite its failure returns [`Error::OutcomeUnknown`].
+/// Besides the errors that each call names, every call can fail with an access error
+/// ([`Error::AccessDenied`], [`Error::NoSuchBucket`], …) or a transport error ([`Error::Connect`],
+/// [`Error::Timeout`], [`Error::Unavailable`], …). A write that may have been applied despite its
+/// failure returns [`Error::OutcomeUnknown`].
 #[derive(Clone, Debug)]
 pub struct Bucket {
     pub(crate) client: K2vClient,
@@ -25,10 +28,14 @@ pub struct Bucket {
 }
 
 impl K2vClient {
-    /// A handle on one bucket. Surrounding white space is removed from the name, as from the other settings.
+    /// A handle on one bucket. Surrounding white space is removed from the name, as from the other
+    /// settings.
     #[must_use]
     pub fn bucket(&self, name: impl Into<String>) -> Bucket {
-        Bucket { client: self.clone(), name: cleaned(&name.into()).to_owned() }
+        Bucket {
+            client: self.clone(),
+            name: cleaned(&name.into()).to_owned(),
+        }
     }
 
     /// [`Bucket::read_item`] in one step, as Garage's guide calls it.
@@ -50,7 +57,9 @@ impl K2vClient {
         value: impl IntoData,
         token: Option<&CausalityToken>,
     ) -> Result<(), Error> {
-        self.bucket(bucket.as_ref()).insert_item(pk, sk, value, token).await
+        self.bucket(bucket.as_ref())
+            .insert_item(pk, sk, value, token)
+            .await
     }
 }
 
@@ -67,7 +76,8 @@ impl Bucket {
         &self.client
     }
 
-    /// Reads an item: its values and the token that covers them. A deleted item reads as a tombstone.
+    /// Reads an item: its values and the token that covers them. A deleted item reads as a
+    /// tombstone.
     ///
     /// # Errors
     /// [`Error::NoSuchKey`] if the item was never written.
@@ -89,9 +99,9 @@ impl Bucket {
         self.client.send(&call).await?.item()
     }
 
-    /// Waits until an item has a value that the token does not cover, and reads it. Returns at once if it already has
-    /// one. Returns `None` if nothing changed within the timeout (300 s if `None`; servers hold a poll for 600 s at
-    /// most).
+    /// Waits until an item has a value that the token does not cover, and reads it. Returns at once
+    /// if it already has one. Returns `None` if nothing changed within the timeout (300 s if
+    /// `None`; servers hold a poll for 600 s at most).
     ///
     /// ```no_run
     /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
@@ -112,14 +122,20 @@ impl Bucket {
         timeout: Option<Duration>,
     ) -> Result<Option<Item>, Error> {
         let call = Call::poll_item(&self.name, pk.as_ref(), sk.as_ref(), token, timeout)?;
-        self.client.send(&call).await?.unless_unchanged().map(CallResponse::item).transpose()
+        self.client
+            .send(&call)
+            .await?
+            .unless_unchanged()
+            .map(CallResponse::item)
+            .transpose()
     }
 
-    /// Writes a value. With a token, it replaces the values that the token covers. Without one, it is added as a
-    /// concurrent value.
+    /// Writes a value. With a token, it replaces the values that the token covers. Without one, it
+    /// is added as a concurrent value.
     ///
-    /// If the response is lost, a write with a token is retried and one without is not, unless the [retry
-    /// policy](crate::RetryPolicy) says otherwise. A retry can store the same value twice, but readers see it once.
+    /// If the response is lost, a write with a token is retried and one without is not, unless the
+    /// [retry policy](crate::RetryPolicy) says otherwise. A retry can store the same value twice,
+    /// but readers see it once.
     ///
     /// # Errors
     /// [`Error::Conflict`] if the item holds too many concurrent values to take one more;
@@ -144,7 +160,8 @@ impl Bucket {
         self.client.write(&call, CallResponse::nothing).await
     }
 
-    /// Deletes what the token covers. A value that the token does not cover stays, beside a tombstone.
+    /// Deletes what the token covers. A value that the token does not cover stays, beside a
+    /// tombstone.
     ///
     /// # Errors
     /// [`Error::InvalidToken`].
@@ -166,8 +183,8 @@ impl Bucket {
         self.client.write(&call, CallResponse::nothing).await
     }
 
-    /// Lists the partitions that hold at least one value, with their counts. Without a limit, the server returns all of
-    /// them. [`partitions`](Self::partitions) lists them page by page.
+    /// Lists the partitions that hold at least one value, with their counts. Without a limit, the
+    /// server returns all of them. [`partitions`](Self::partitions) lists them page by page.
     ///
     /// ```no_run
     /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
@@ -186,8 +203,9 @@ impl Bucket {
 
     /// Writes several values, of any partitions. All of them are checked before any is written.
     ///
-    /// It is retried like [`insert_item`](Self::insert_item). A batch counts as a write with a token if each of its
-    /// operations has one. A batch with a condition or an expiry is a [`write_batch`](Self::write_batch).
+    /// It is retried like [`insert_item`](Self::insert_item). A batch counts as a write with a
+    /// token if each of its operations has one. A batch with a condition or an expiry is a
+    /// [`write_batch`](Self::write_batch).
     ///
     /// # Errors
     /// As [`insert_item`](Self::insert_item).
@@ -202,15 +220,19 @@ impl Bucket {
     /// # }
     /// ```
     pub async fn insert_batch(&self, ops: &[BatchInsert]) -> Result<(), Error> {
-        if ops.iter().any(|op| op.condition.is_some() || op.expiry.and_then(Expiry::parameter).is_some()) {
+        if ops
+            .iter()
+            .any(|op| op.condition.is_some() || op.expiry.and_then(Expiry::parameter).is_some())
+        {
             return self.write_batch(ops).await.map(drop);
         }
         let call = Call::insert_batch(&self.name, ops)?;
         self.client.write(&call, CallResponse::nothing).await
     }
 
-    /// Reads several ranges or items, of any partitions, and returns one page for each query. Without a limit, the
-    /// server returns all items. [`items`](Self::items) reads a range page by page.
+    /// Reads several ranges or items, of any partitions, and returns one page for each query.
+    /// Without a limit, the server returns all items. [`items`](Self::items) reads a range page by
+    /// page.
     ///
     /// ```no_run
     /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
@@ -227,17 +249,22 @@ impl Bucket {
     /// ```
     pub async fn read_batch(&self, queries: &[BatchRead]) -> Result<Vec<Page<Entry>>, Error> {
         let call = Call::read_batch(&self.name, queries)?;
-        self.client.send(&call).await?.json(|body| parse_pages(body, queries.len()))
+        self.client
+            .send(&call)
+            .await?
+            .json(|body| parse_pages(body, queries.len()))
     }
 
-    /// Deletes several ranges or items, of any partitions, and returns the number of deleted items for each query.
+    /// Deletes several ranges or items, of any partitions, and returns the number of deleted items
+    /// for each query.
     ///
     /// It is not retried once the server may have received it, except with
-    /// [`RepeatWrites::Always`](crate::RepeatWrites). A retry would return other counts, and would also delete items
-    /// that were written in between.
+    /// [`RepeatWrites::Always`](crate::RepeatWrites). A retry would return other counts, and would
+    /// also delete items that were written in between.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if a prefix, start or end is empty. [`BatchDelete::all`] alone is a whole partition.
+    /// [`Error::InvalidArgument`] if a prefix, start or end is empty. [`BatchDelete::all`] alone is
+    /// a whole partition.
     ///
     /// ```no_run
     /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
@@ -255,14 +282,22 @@ impl Bucket {
     }
 
     /// Accepts empty bounds, as the protocol does.
-    pub(crate) async fn delete_batch_unchecked(&self, queries: &[BatchDelete]) -> Result<Vec<u64>, Error> {
+    pub(crate) async fn delete_batch_unchecked(
+        &self,
+        queries: &[BatchDelete],
+    ) -> Result<Vec<u64>, Error> {
         let call = Call::delete_batch(&self.name, queries)?;
-        self.client.write(&call, |answer| answer.json(|body| parse_deleted(body, queries.len()))).await
+        self.client
+            .write(&call, |answer| {
+                answer.json(|body| parse_deleted(body, queries.len()))
+            })
+            .await
     }
 
-    /// Waits for changes in a range of one partition. Without a marker, it returns the whole range at once, tombstones
-    /// included. With a marker, it returns the changes since that marker as soon as there are any, or `None` if nothing
-    /// changed within the timeout (300 s if `None`). [`watch`](Self::watch) calls this in a loop.
+    /// Waits for changes in a range of one partition. Without a marker, it returns the whole range
+    /// at once, tombstones included. With a marker, it returns the changes since that marker as
+    /// soon as there are any, or `None` if nothing changed within the timeout (300 s if `None`).
+    /// [`watch`](Self::watch) calls this in a loop.
     ///
     /// # Errors
     /// [`Error::InvalidToken`] or [`Error::InvalidRequest`] if the server does not know the marker.
@@ -288,6 +323,9 @@ impl Bucket {
         let call = Call::poll_range(&self.name, pk.as_ref(), range, seen, timeout)?;
         let answer = self.client.send(&call).await?;
         let parse = |body: &[u8]| poll::parse(body, seen.is_none());
-        answer.unless_unchanged().map(|answer| answer.json(parse)).transpose()
+        answer
+            .unless_unchanged()
+            .map(|answer| answer.json(parse))
+            .transpose()
     }
 }

@@ -21,8 +21,8 @@ pub(crate) const CAUSALITY_TOKEN: HeaderName = HeaderName::from_static("x-garage
 
 /// A call that can be signed and sent any number of times.
 ///
-/// [`K2vClient`](crate::K2vClient) builds, signs and sends calls itself. This type is for programs that send the signed
-/// request by other means, such as a test of a server.
+/// [`K2vClient`](crate::K2vClient) builds, signs and sends calls itself. This type is for programs
+/// that send the signed request by other means, such as a test of a server.
 ///
 /// ```
 /// use k2v_client::{Call, K2vClient};
@@ -56,7 +56,8 @@ pub struct Call {
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const OCTET_STREAM: HeaderValue = HeaderValue::from_static("application/octet-stream");
 /// A single value is returned as raw bytes, and several as a list.
-const ANY_VALUES: HeaderValue = HeaderValue::from_static("application/octet-stream, application/json");
+const ANY_VALUES: HeaderValue =
+    HeaderValue::from_static("application/octet-stream, application/json");
 
 /// The partition key and sort key of the item that probes read. It need not exist.
 pub(crate) const PROBE_KEY: &str = "k2v-client-trial";
@@ -84,8 +85,8 @@ impl Call {
         Ok(call)
     }
 
-    /// Waits until an item has a value that the token does not cover. Without a timeout, the server waits for 300
-    /// seconds.
+    /// Waits until an item has a value that the token does not cover. Without a timeout, the server
+    /// waits for 300 seconds.
     pub fn poll_item(
         bucket: &str,
         pk: &str,
@@ -96,15 +97,19 @@ impl Call {
         let mut call = Self::read_item(bucket, pk, sk)?;
         let seconds = timeout.map(|timeout| whole_seconds(timeout).to_string());
         call.query = query(
-            [("causality_token", token_text(token)?), ("sort_key", sort_key(sk)?)]
-                .into_iter()
-                .chain(seconds.as_deref().map(|seconds| ("timeout", seconds))),
+            [
+                ("causality_token", token_text(token)?),
+                ("sort_key", sort_key(sk)?),
+            ]
+            .into_iter()
+            .chain(seconds.as_deref().map(|seconds| ("timeout", seconds))),
         );
         call.held = Some(timeout.unwrap_or(limits::POLL_TIMEOUT_DEFAULT));
         Ok(call)
     }
 
-    /// Writes one value, which replaces the values that the token covers, or is added as a concurrent value.
+    /// Writes one value, which replaces the values that the token covers, or is added as a
+    /// concurrent value.
     pub fn insert_item(
         bucket: &str,
         pk: &str,
@@ -112,7 +117,13 @@ impl Call {
         value: impl IntoData,
         token: Option<&CausalityToken>,
     ) -> Result<Self, InvalidArgument> {
-        Self::write(bucket, &BatchInsert { token: token.cloned(), ..BatchInsert::new(pk, sk, value) })
+        Self::write(
+            bucket,
+            &BatchInsert {
+                token: token.cloned(),
+                ..BatchInsert::new(pk, sk, value)
+            },
+        )
     }
 
     /// Deletes what the token covers.
@@ -127,18 +138,34 @@ impl Call {
 
     /// Writes or deletes one item, with the token, condition and expiry of `op`.
     ///
-    /// With a condition it is a batch of one write, which is a `POST`. A proxy may repeat a `PUT` or `DELETE` whose
-    /// answer was lost, and the repetition would be refused because of the first attempt.
+    /// With a condition it is a batch of one write, which is a `POST`. A proxy may repeat a `PUT`
+    /// or `DELETE` whose answer was lost, and the repetition would be refused because of the first
+    /// attempt.
     pub fn write(bucket: &str, op: &BatchInsert) -> Result<Self, InvalidArgument> {
         if op.condition.is_some() {
             return Ok(Self::insert_batch(bucket, std::slice::from_ref(op))?.asking_for_tokens());
         }
         check_options(op)?;
-        let method = if op.value.is_tombstone() { Method::DELETE } else { Method::PUT };
-        let mut call = Self::new(method, partition_path(bucket, &op.partition_key)?, write_safety([op]));
-        let expiry = op.expiry.and_then(Expiry::parameter).map(|(name, seconds)| (name, seconds.to_string()));
+        let method = if op.value.is_tombstone() {
+            Method::DELETE
+        } else {
+            Method::PUT
+        };
+        let mut call = Self::new(
+            method,
+            partition_path(bucket, &op.partition_key)?,
+            write_safety([op]),
+        );
+        let expiry = op
+            .expiry
+            .and_then(Expiry::parameter)
+            .map(|(name, seconds)| (name, seconds.to_string()));
         let mut pairs = vec![("sort_key", sort_key(&op.sort_key)?)];
-        pairs.extend(expiry.as_ref().map(|(name, seconds)| (*name, seconds.as_str())));
+        pairs.extend(
+            expiry
+                .as_ref()
+                .map(|(name, seconds)| (*name, seconds.as_str())),
+        );
         pairs.sort_unstable();
         call.query = query(pairs);
         call.token = op.token.as_ref().map(token_header).transpose()?;
@@ -206,10 +233,15 @@ impl Call {
     ) -> Result<Self, InvalidArgument> {
         let mut call = Self::post(partition_path(bucket, pk)?, "poll_range", Safety::Read);
         call.held = Some(timeout.unwrap_or(limits::POLL_TIMEOUT_DEFAULT));
-        call.with_json(&WireQuery { range, timeout: timeout.map(whole_seconds), seen_marker: seen })
+        call.with_json(&WireQuery {
+            range,
+            timeout: timeout.map(whole_seconds),
+            seen_marker: seen,
+        })
     }
 
-    /// How long the body may take to reach the server. Buffers on the way hide its progress from the client.
+    /// How long the body may take to reach the server. Buffers on the way hide its progress from
+    /// the client.
     pub(crate) fn upload_time(&self) -> Duration {
         Duration::from_secs(self.body.len() as u64 / limits::UPLOAD_BYTES_PER_S_MIN)
     }
@@ -228,8 +260,16 @@ impl Call {
     }
 
     /// Reads and deletes items of one partition.
-    pub(crate) fn take(bucket: &str, pk: &str, take: &WireTake<'_>) -> Result<Self, InvalidArgument> {
-        let mut call = Self::post(partition_path(bucket, pk)?, "take", Safety::ConditionalWrite);
+    pub(crate) fn take(
+        bucket: &str,
+        pk: &str,
+        take: &WireTake<'_>,
+    ) -> Result<Self, InvalidArgument> {
+        let mut call = Self::post(
+            partition_path(bucket, pk)?,
+            "take",
+            Safety::ConditionalWrite,
+        );
         call.held = take.wait.map(Seconds::duration);
         call.with_json(take)
     }
@@ -242,7 +282,11 @@ impl Call {
         for op in ops {
             sort_key(op.sort_key())?;
         }
-        let safety = if ops.iter().all(Op::is_read) { Safety::Read } else { Safety::ConditionalWrite };
+        let safety = if ops.iter().all(Op::is_read) {
+            Safety::Read
+        } else {
+            Safety::ConditionalWrite
+        };
         Self::post(partition_path(bucket, pk)?, "transact", safety).with_json(&WireTransact { ops })
     }
 
@@ -253,19 +297,24 @@ impl Call {
         Self::read_batch(bucket, std::slice::from_ref(search))?.with_json(&[keys_only])
     }
 
-    /// A copy with a request id. It becomes the first field of a body that is an object. The body of a batch is a list,
-    /// so there it becomes the first query parameter.
+    /// A copy with a request id. It becomes the first field of a body that is an object. The body
+    /// of a batch is a list, so there it becomes the first query parameter.
     pub(crate) fn with_id(&self, id: &str) -> Self {
         let mut copy = self.clone();
         match self.body.strip_prefix(b"{") {
             Some(b"}") => copy.body = format!(r#"{{"id":"{id}"}}"#).into(),
-            Some(fields) => copy.body = [format!(r#"{{"id":"{id}","#).as_bytes(), fields].concat().into(),
+            Some(fields) => {
+                copy.body = [format!(r#"{{"id":"{id}","#).as_bytes(), fields]
+                    .concat()
+                    .into()
+            }
             None => copy.query = format!("id={id}&{}", self.query),
         }
         copy
     }
 
-    /// Opens or resumes a stream of events. Keys and id are in the body, because together they may not fit in a URL.
+    /// Opens or resumes a stream of events. Keys and id are in the body, because together they may
+    /// not fit in a URL.
     pub(crate) fn watch(bucket: &str, watch: &WireWatch) -> Result<Self, InvalidArgument> {
         if watch.prefix.as_deref() == Some("") {
             return Err(InvalidArgument::EmptyPrefix);
@@ -273,10 +322,13 @@ impl Call {
         Self::post(bucket_path(bucket)?, "watch", Safety::Read).with_json(watch)
     }
 
-    /// Revokes temporary credentials. A repetition at worst revokes those that were issued during the call.
+    /// Revokes temporary credentials. A repetition at worst revokes those that were issued during
+    /// the call.
     pub(crate) fn revoke(bucket: &str, prefix: &str, now_ms: u64) -> Result<Self, InvalidArgument> {
         if prefix.is_empty() {
-            return Err(InvalidArgument::EmptySetting { what: "prefix to revoke" });
+            return Err(InvalidArgument::EmptySetting {
+                what: "prefix to revoke",
+            });
         }
         Self::post(bucket_path(bucket)?, "revoke", Safety::CoveredWrite)
             .with_json(&json!({ "prefix": prefix, "now": now_ms }))
@@ -284,12 +336,18 @@ impl Call {
 
     /// Makes an InsertBatch answer with the token and ETag of each write.
     pub(crate) fn asking_for_tokens(self) -> Self {
-        Self { query: query([("tokens", "")]), ..self }
+        Self {
+            query: query([("tokens", "")]),
+            ..self
+        }
     }
 
     /// A `POST` whose query names the action.
     fn post(path: String, action: &'static str, safety: Safety) -> Self {
-        Self { query: query([(action, "")]), ..Self::new(Method::POST, path, safety) }
+        Self {
+            query: query([(action, "")]),
+            ..Self::new(Method::POST, path, safety)
+        }
     }
 
     fn new(method: Method, path: String, safety: Safety) -> Self {
@@ -308,8 +366,11 @@ impl Call {
     }
 
     fn with_json(mut self, body: &impl Serialize) -> Result<Self, InvalidArgument> {
-        // Queries hold only strings, numbers and lists, so serialising them cannot fail in practice.
-        self.body = serde_json::to_vec(body).map_err(InvalidArgument::Json)?.into();
+        // Queries hold only strings, numbers and lists, so serialising them cannot fail in
+        // practice.
+        self.body = serde_json::to_vec(body)
+            .map_err(InvalidArgument::Json)?
+            .into();
         self.content_type = Some(JSON);
         Ok(self)
     }
@@ -322,7 +383,10 @@ fn write_safety<'a>(ops: impl IntoIterator<Item = &'a BatchInsert>) -> Safety {
         (None, None) => Safety::BlindWrite,
         (None, Some(_)) => Safety::CoveredWrite,
     };
-    ops.into_iter().map(safety).max().unwrap_or(Safety::CoveredWrite)
+    ops.into_iter()
+        .map(safety)
+        .max()
+        .unwrap_or(Safety::CoveredWrite)
 }
 
 fn check_options(op: &BatchInsert) -> Result<(), InvalidArgument> {
@@ -346,23 +410,35 @@ fn bucket_path(bucket: &str) -> Result<String, InvalidArgument> {
 }
 
 fn partition_path(bucket: &str, pk: &str) -> Result<String, InvalidArgument> {
-    Ok(format!("{}/{}", bucket_path(bucket)?, sign::encoded_segment(partition_key(pk)?)))
+    Ok(format!(
+        "{}/{}",
+        bucket_path(bucket)?,
+        sign::encoded_segment(partition_key(pk)?)
+    ))
 }
 
 fn partition_key(pk: &str) -> Result<&str, InvalidArgument> {
-    if pk.is_empty() { Err(InvalidArgument::EmptyPartitionKey) } else { Ok(pk) }
+    if pk.is_empty() {
+        Err(InvalidArgument::EmptyPartitionKey)
+    } else {
+        Ok(pk)
+    }
 }
 
 fn sort_key(sk: &str) -> Result<&str, InvalidArgument> {
-    if sk.is_empty() { Err(InvalidArgument::EmptySortKey) } else { Ok(sk) }
+    if sk.is_empty() {
+        Err(InvalidArgument::EmptySortKey)
+    } else {
+        Ok(sk)
+    }
 }
 
 fn token_header(token: &CausalityToken) -> Result<HeaderValue, InvalidArgument> {
     HeaderValue::from_str(token_text(token)?).map_err(InvalidArgument::Token)
 }
 
-/// Refuses an empty token, which usually comes from a failed read. A server could treat it as absent, and the write
-/// would then replace nothing.
+/// Refuses an empty token, which usually comes from a failed read. A server could treat it as
+/// absent, and the write would then replace nothing.
 fn token_text(token: &CausalityToken) -> Result<&str, InvalidArgument> {
     match token.as_str() {
         "" => Err(InvalidArgument::EmptyToken),
@@ -372,7 +448,9 @@ fn token_text(token: &CausalityToken) -> Result<&str, InvalidArgument> {
 
 /// Encodes a query. The pairs must be sorted by name, so that the sent query equals the signed one.
 fn query<'a>(pairs: impl IntoIterator<Item = (&'static str, &'a str)>) -> String {
-    let pairs = pairs.into_iter().map(|(name, value)| format!("{name}={}", sign::encoded(value)));
+    let pairs = pairs
+        .into_iter()
+        .map(|(name, value)| format!("{name}={}", sign::encoded(value)));
     pairs.collect::<Vec<_>>().join("&")
 }
 
@@ -382,7 +460,11 @@ mod tests {
 
     fn check(call: Result<Call, InvalidArgument>, method: &str, target: &str, body: &str) {
         let call = call.unwrap();
-        let found = if call.query.is_empty() { call.path } else { format!("{}?{}", call.path, call.query) };
+        let found = if call.query.is_empty() {
+            call.path
+        } else {
+            format!("{}?{}", call.path, call.query)
+        };
         assert_eq!(found, target);
         assert_eq!(call.method, method);
         assert_eq!(call.body, body.as_bytes());
@@ -401,18 +483,44 @@ mod tests {
             "/b/p?causality_token=tok&sort_key=s&timeout=60",
             "",
         );
-        check(Call::poll_item("b", "p", "s", &token, None), "GET", "/b/p?causality_token=tok&sort_key=s", "");
-        check(Call::insert_item("b", "p", "s", "v", None), "PUT", "/b/p?sort_key=s", "v");
-        check(Call::delete_item("b", "p", "s", &token), "DELETE", "/b/p?sort_key=s", "");
         check(
-            Call::write("b", &BatchInsert::new("p", "s", Value::Tombstone).if_exists()),
+            Call::poll_item("b", "p", "s", &token, None),
+            "GET",
+            "/b/p?causality_token=tok&sort_key=s",
+            "",
+        );
+        check(
+            Call::insert_item("b", "p", "s", "v", None),
+            "PUT",
+            "/b/p?sort_key=s",
+            "v",
+        );
+        check(
+            Call::delete_item("b", "p", "s", &token),
+            "DELETE",
+            "/b/p?sort_key=s",
+            "",
+        );
+        check(
+            Call::write(
+                "b",
+                &BatchInsert::new("p", "s", Value::Tombstone).if_exists(),
+            ),
             "POST",
             "/b?tokens=",
             r#"[{"pk":"p","sk":"s","ct":null,"v":null,"if":"exists"}]"#,
         );
         check(Call::read_index("b", &KeyRange::all()), "GET", "/b", "");
         check(
-            Call::read_index("b", &KeyRange::all().prefix("p/").start("p/1").end("").limit(0).reverse()),
+            Call::read_index(
+                "b",
+                &KeyRange::all()
+                    .prefix("p/")
+                    .start("p/1")
+                    .end("")
+                    .limit(0)
+                    .reverse(),
+            ),
             "GET",
             "/b?end=&limit=0&prefix=p%2F&reverse=true&start=p%2F1",
             "",
@@ -430,12 +538,18 @@ mod tests {
 
     #[test]
     fn a_probe_reads_one_item_of_the_same_bucket() {
-        for call in
-            [Call::read_index("a b", &KeyRange::all()), Call::insert_item("a b", "p/q", "s", "v", None)]
-        {
+        for call in [
+            Call::read_index("a b", &KeyRange::all()),
+            Call::insert_item("a b", "p/q", "s", "v", None),
+        ] {
             let probe = call.unwrap().probe();
             assert_eq!(probe.safety, Safety::Read);
-            check(Ok(probe), "GET", "/a%20b/k2v-client-trial?sort_key=k2v-client-trial", "");
+            check(
+                Ok(probe),
+                "GET",
+                "/a%20b/k2v-client-trial?sort_key=k2v-client-trial",
+                "",
+            );
         }
     }
 
@@ -444,16 +558,37 @@ mod tests {
         let token = CausalityToken::from("tok");
         let safety = |call: Result<Call, InvalidArgument>| call.unwrap().safety;
         assert_eq!(safety(Call::read_item("b", "p", "s")), Safety::Read);
-        assert_eq!(safety(Call::insert_item("b", "p", "s", "v", None)), Safety::BlindWrite);
-        assert_eq!(safety(Call::insert_item("b", "p", "s", "v", Some(&token))), Safety::CoveredWrite);
-        assert_eq!(safety(Call::delete_item("b", "p", "s", &token)), Safety::CoveredWrite);
+        assert_eq!(
+            safety(Call::insert_item("b", "p", "s", "v", None)),
+            Safety::BlindWrite
+        );
+        assert_eq!(
+            safety(Call::insert_item("b", "p", "s", "v", Some(&token))),
+            Safety::CoveredWrite
+        );
+        assert_eq!(
+            safety(Call::delete_item("b", "p", "s", &token)),
+            Safety::CoveredWrite
+        );
         let covered = BatchInsert::delete("p", "s", &token);
         let blind = BatchInsert::new("p", "s", "v");
-        assert_eq!(safety(Call::insert_batch("b", std::slice::from_ref(&covered))), Safety::CoveredWrite);
-        assert_eq!(safety(Call::insert_batch("b", &[covered.clone(), blind])), Safety::BlindWrite);
+        assert_eq!(
+            safety(Call::insert_batch("b", std::slice::from_ref(&covered))),
+            Safety::CoveredWrite
+        );
+        assert_eq!(
+            safety(Call::insert_batch("b", &[covered.clone(), blind])),
+            Safety::BlindWrite
+        );
         let conditional = BatchInsert::new("p", "s", "v").if_exists();
-        assert_eq!(safety(Call::write("b", &conditional)), Safety::ConditionalWrite);
-        assert_eq!(safety(Call::insert_batch("b", &[conditional, covered])), Safety::ConditionalWrite);
+        assert_eq!(
+            safety(Call::write("b", &conditional)),
+            Safety::ConditionalWrite
+        );
+        assert_eq!(
+            safety(Call::insert_batch("b", &[conditional, covered])),
+            Safety::ConditionalWrite
+        );
     }
 
     #[test]
@@ -461,10 +596,16 @@ mod tests {
         let deletion = BatchInsert::delete("p", "s", &"tok".into());
         let refusals = |op: BatchInsert| [Call::write("b", &op), Call::insert_batch("b", &[op])];
         for call in refusals(deletion.clone().if_exists()) {
-            assert!(matches!(call, Err(InvalidArgument::TokenAndCondition)), "{call:?}");
+            assert!(
+                matches!(call, Err(InvalidArgument::TokenAndCondition)),
+                "{call:?}"
+            );
         }
         for call in refusals(deletion.expires_in(Duration::from_secs(1))) {
-            assert!(matches!(call, Err(InvalidArgument::ExpiringDeletion)), "{call:?}");
+            assert!(
+                matches!(call, Err(InvalidArgument::ExpiringDeletion)),
+                "{call:?}"
+            );
         }
     }
 
@@ -472,12 +613,27 @@ mod tests {
     fn invalid_arguments_are_refused_before_sending() {
         let token = CausalityToken::from("a\nb");
         let refused = |call: Result<Call, InvalidArgument>| call.unwrap_err();
-        assert!(matches!(refused(Call::read_item("", "p", "s")), InvalidArgument::EmptyBucket));
-        assert!(matches!(refused(Call::read_item("b", "", "s")), InvalidArgument::EmptyPartitionKey));
-        assert!(matches!(refused(Call::read_item("b", "p", "")), InvalidArgument::EmptySortKey));
-        assert!(matches!(refused(Call::delete_item("b", "p", "s", &token)), InvalidArgument::Token(_)));
+        assert!(matches!(
+            refused(Call::read_item("", "p", "s")),
+            InvalidArgument::EmptyBucket
+        ));
+        assert!(matches!(
+            refused(Call::read_item("b", "", "s")),
+            InvalidArgument::EmptyPartitionKey
+        ));
+        assert!(matches!(
+            refused(Call::read_item("b", "p", "")),
+            InvalidArgument::EmptySortKey
+        ));
+        assert!(matches!(
+            refused(Call::delete_item("b", "p", "s", &token)),
+            InvalidArgument::Token(_)
+        ));
         let op = BatchInsert::new("p", "", "v");
-        assert!(matches!(refused(Call::insert_batch("b", &[op])), InvalidArgument::EmptySortKey));
+        assert!(matches!(
+            refused(Call::insert_batch("b", &[op])),
+            InvalidArgument::EmptySortKey
+        ));
         let none = CausalityToken::from("");
         let op = BatchInsert::new("p", "s", "v").token(&none);
         for call in [

@@ -20,7 +20,8 @@ use crate::error::{Error, InvalidArgument};
 use crate::expiry::unix_seconds;
 use crate::expiry::whole_seconds;
 
-/// What temporary credentials allow. They never allow more than their key does at the time of a request.
+/// What temporary credentials allow. They never allow more than their key does at the time of a
+/// request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delegation {
     /// How long they are valid from now, rounded up to whole seconds.
@@ -35,14 +36,16 @@ pub struct Delegation {
     pub requests_per_second: Option<NonZeroU64>,
     /// The bytes a second that they may send and receive. Calls beyond it wait too.
     pub bytes_per_second: Option<NonZeroU64>,
-    /// How much may be stored within the scope. Writes beyond it fail with [`Error::QuotaExceeded`].
+    /// How much may be stored within the scope. Writes beyond it fail with
+    /// [`Error::QuotaExceeded`].
     pub stored_bytes: Option<NonZeroU64>,
 }
 
 /// The partitions that temporary credentials open.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// Those whose keys begin with this, which must not be empty. End it with a separator: `u/ann` opens `u/anna` too.
+    /// Those whose keys begin with this, which must not be empty. End it with a separator: `u/ann`
+    /// opens `u/anna` too.
     Prefix(String),
     /// The whole bucket.
     AllPartitions,
@@ -66,11 +69,15 @@ impl Delegation {
     /// Reads and writes within `scope`.
     #[must_use]
     pub fn read_write(scope: Scope, expires_in: Duration) -> Self {
-        Self { write: true, ..Self::read(scope, expires_in) }
+        Self {
+            write: true,
+            ..Self::read(scope, expires_in)
+        }
     }
 }
 
-/// Credentials for another program: see [`ClientBuilder::session_token`](crate::ClientBuilder::session_token).
+/// Credentials for another program: see
+/// [`ClientBuilder::session_token`](crate::ClientBuilder::session_token).
 #[derive(Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TemporaryCredentials {
@@ -113,12 +120,13 @@ struct Policy<'a> {
 }
 
 impl Bucket {
-    /// Derives temporary credentials for this bucket from the client's key. Nothing is sent. They end at their time,
-    /// with the key's permission, or when they are [revoked](Self::revoke). Their time is counted from
-    /// [`K2vClient::now`](crate::K2vClient::now).
+    /// Derives temporary credentials for this bucket from the client's key. Nothing is sent. They
+    /// end at their time, with the key's permission, or when they are [revoked](Self::revoke).
+    /// Their time is counted from [`K2vClient::now`](crate::K2vClient::now).
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if the prefix is empty, or if the client's own credentials are temporary.
+    /// [`Error::InvalidArgument`] if the prefix is empty, or if the client's own credentials are
+    /// temporary.
     ///
     /// ```
     /// use std::time::Duration;
@@ -136,7 +144,9 @@ impl Bucket {
     /// ```
     pub fn delegate(&self, delegation: &Delegation) -> Result<TemporaryCredentials, Error> {
         let prefix = match &delegation.scope {
-            Scope::Prefix(prefix) if prefix.is_empty() => return Err(InvalidArgument::EmptyPrefix.into()),
+            Scope::Prefix(prefix) if prefix.is_empty() => {
+                return Err(InvalidArgument::EmptyPrefix.into());
+            }
             Scope::Prefix(prefix) => Some(prefix.as_str()),
             Scope::AllPartitions => None,
         };
@@ -156,7 +166,8 @@ impl Bucket {
         let session_token =
             URL_SAFE_NO_PAD.encode(serde_json::to_vec(&policy).map_err(InvalidArgument::Json)?);
         let signer = self.client.signer();
-        let secret_access_key = signer.derive_secret(&format!("troupe-delegation-v1\n{session_token}"))?;
+        let secret_access_key =
+            signer.derive_secret(&format!("troupe-delegation-v1\n{session_token}"))?;
         Ok(TemporaryCredentials {
             access_key_id: signer.key_id().to_owned(),
             secret_access_key,
@@ -164,12 +175,12 @@ impl Bucket {
         })
     }
 
-    /// Ends the temporary credentials that the client's key has issued so far for this bucket and exactly this prefix.
-    /// Later ones work.
+    /// Ends the temporary credentials that the client's key has issued so far for this bucket and
+    /// exactly this prefix. Later ones work.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if the prefix is empty. [`Error::AccessDenied`] if the client's own credentials are
-    /// temporary.
+    /// [`Error::InvalidArgument`] if the prefix is empty. [`Error::AccessDenied`] if the client's
+    /// own credentials are temporary.
     pub async fn revoke(&self, prefix: impl AsRef<str>) -> Result<(), Error> {
         let call = Call::revoke(&self.name, prefix.as_ref(), unix_millis(self.client.now()))?;
         self.client.write(&call, CallResponse::nothing).await
@@ -177,5 +188,9 @@ impl Bucket {
 }
 
 fn unix_millis(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis().try_into().unwrap_or(u64::MAX)
+    time.duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_millis()
+        .try_into()
+        .unwrap_or(u64::MAX)
 }

@@ -27,9 +27,15 @@ pub(crate) struct ChosenEndpoint<'a> {
 impl EndpointPool {
     /// One URL, or several with commas between them.
     pub(crate) fn parse(list: &str) -> Result<Self, InvalidArgument> {
-        let all: Vec<_> =
-            cleaned(list).split(',').map(|text| Endpoint::parse(cleaned(text))).collect::<Result<_, _>>()?;
-        Ok(Self { health: Mutex::new(Health::new(all.len())), all, probe: tokio::sync::Mutex::new(()) })
+        let all: Vec<_> = cleaned(list)
+            .split(',')
+            .map(|text| Endpoint::parse(cleaned(text)))
+            .collect::<Result<_, _>>()?;
+        Ok(Self {
+            health: Mutex::new(Health::new(all.len())),
+            all,
+            probe: tokio::sync::Mutex::new(()),
+        })
     }
 
     pub(crate) fn is_any_tls(&self) -> bool {
@@ -53,21 +59,32 @@ impl EndpointPool {
 
     /// For an attempt that starts now.
     pub(crate) fn at(&self, index: usize) -> ChosenEndpoint<'_> {
-        ChosenEndpoint { endpoint: &self.all[index], index, since: Instant::now() }
+        ChosenEndpoint {
+            endpoint: &self.all[index],
+            index,
+            since: Instant::now(),
+        }
     }
 
     /// All endpoints: `first`, the preferred one, the other healthy ones, and the rest.
     pub(crate) fn probing_order(&self, first: Option<usize>) -> Vec<usize> {
         let health = self.health();
         let mut indices: Vec<_> = (0..self.all.len()).collect();
-        indices
-            .sort_by_key(|&index| (Some(index) != first, !health.is_healthy(index), index != health.nearest));
+        indices.sort_by_key(|&index| {
+            (
+                Some(index) != first,
+                !health.is_healthy(index),
+                index != health.nearest,
+            )
+        });
         indices
     }
 
     /// All endpoints in the order of the list, if it is time to seek the nearest.
     pub(crate) fn due_survey(&self) -> Option<Vec<usize>> {
-        self.health().is_survey_due(Instant::now()).then(|| (0..self.all.len()).collect())
+        self.health()
+            .is_survey_due(Instant::now())
+            .then(|| (0..self.all.len()).collect())
     }
 
     pub(crate) fn set_nearest(&self, index: usize) {
@@ -78,7 +95,8 @@ impl EndpointPool {
     pub(crate) fn is_answering(&self) -> bool {
         let health = self.health();
         let last_answer = health.last_answer(health.preferred());
-        health.is_any_healthy() && last_answer.is_some_and(|answer| answer.elapsed() < limits::SILENCE_MAX)
+        health.is_any_healthy()
+            && last_answer.is_some_and(|answer| answer.elapsed() < limits::SILENCE_MAX)
     }
 
     pub(crate) fn last_answer(&self, index: usize) -> Option<Instant> {
@@ -121,7 +139,8 @@ impl EndpointPool {
     }
 }
 
-/// Scheme, host and port of a server. There is no path: a signature covers the path as the server sees it.
+/// Scheme, host and port of a server. There is no path: a signature covers the path as the server
+/// sees it.
 #[derive(Clone, Debug)]
 pub(crate) struct Endpoint {
     /// `http://host:port`, without a slash at the end.
@@ -165,14 +184,16 @@ impl Endpoint {
     /// The full URI of an encoded path and query.
     pub(crate) fn uri(&self, path: &str, query: &str) -> Result<Uri, InvalidArgument> {
         let separator = if query.is_empty() { "" } else { "?" };
-        Uri::try_from(format!("{}{path}{separator}{query}", self.base)).map_err(InvalidArgument::Url)
+        Uri::try_from(format!("{}{path}{separator}{query}", self.base))
+            .map_err(InvalidArgument::Url)
     }
 }
 
 // Endpoint selection: a core without a clock, driven by `endpoint_pool.rs` and `client/probe.rs`.
 //
-// Calls go to the nearest endpoint if it is healthy, and otherwise to the first healthy one. An endpoint that has failed is
-// down until it responds, or until the next *survey* has found the nearest one that does.
+// Calls go to the nearest endpoint if it is healthy, and otherwise to the first healthy one. An
+// endpoint that has failed is down until it responds, or until the next *survey* has found the
+// nearest one that does.
 
 /// The health of each endpoint, in list order.
 #[derive(Debug)]
@@ -198,7 +219,13 @@ impl Health {
     /// All `count` endpoints count as healthy until they fail.
     fn new(count: usize) -> Self {
         let endpoints = vec![EndpointHealth::default(); count];
-        Self { endpoints, attempts: 0, nearest: 0, surveys: 0, surveyed_at: None }
+        Self {
+            endpoints,
+            attempts: 0,
+            nearest: 0,
+            surveys: 0,
+            surveyed_at: None,
+        }
     }
 
     /// The endpoint for a call.
@@ -212,7 +239,9 @@ impl Health {
     /// The others may be back too. They get no calls while the nearest one responds.
     fn set_nearest(&mut self, index: usize) {
         self.nearest = index;
-        self.endpoints.iter_mut().for_each(|endpoint| endpoint.is_down = false);
+        self.endpoints
+            .iter_mut()
+            .for_each(|endpoint| endpoint.is_down = false);
     }
 
     /// The first survey is due a pause after the first call, so a short-lived client makes none.
@@ -228,9 +257,12 @@ impl Health {
 
     /// The nearest or the first healthy endpoint, or else the least recently used one.
     fn preferred(&self) -> usize {
-        let healthy =
-            [self.nearest].into_iter().chain(0..self.endpoints.len()).find(|&index| self.is_healthy(index));
-        let other = || (0..self.endpoints.len()).min_by_key(|&index| self.endpoints[index].last_attempt);
+        let healthy = [self.nearest]
+            .into_iter()
+            .chain(0..self.endpoints.len())
+            .find(|&index| self.is_healthy(index));
+        let other =
+            || (0..self.endpoints.len()).min_by_key(|&index| self.endpoints[index].last_attempt);
         healthy.or_else(other).unwrap_or(0)
     }
 
@@ -259,16 +291,16 @@ impl Health {
         self.endpoints[index].is_down = false;
     }
 
-    /// Records the timeout of a call that was sent at `since`. If the endpoint has responded to other calls since then,
-    /// only this call is slow and the endpoint stays healthy.
+    /// Records the timeout of a call that was sent at `since`. If the endpoint has responded to
+    /// other calls since then, only this call is slow and the endpoint stays healthy.
     fn timed_out(&mut self, index: usize, since: Instant) {
         if self.last_answer(index).is_none_or(|answer| answer < since) {
             self.failed(index);
         }
     }
 
-    /// Records that the endpoint was unreachable, did not respond or could not serve. If calls went to it, surveys
-    /// become frequent again.
+    /// Records that the endpoint was unreachable, did not respond or could not serve. If calls went
+    /// to it, surveys become frequent again.
     fn failed(&mut self, index: usize) {
         if index == self.nearest {
             self.surveys = 0;
@@ -285,35 +317,67 @@ mod tests {
     fn a_list_has_commas_between_urls() {
         let hosts = |list| {
             let endpoints = EndpointPool::parse(list).unwrap();
-            endpoints.all.iter().map(|endpoint| endpoint.as_str().to_owned()).collect::<Vec<_>>()
+            endpoints
+                .all
+                .iter()
+                .map(|endpoint| endpoint.as_str().to_owned())
+                .collect::<Vec<_>>()
         };
         assert_eq!(hosts("http://a:1"), ["http://a:1"]);
         assert_eq!(
             hosts("\"http://a:1, https://b,http://c:3\"\n"),
             ["http://a:1", "https://b", "http://c:3"]
         );
-        assert!(EndpointPool::parse("http://a:1,https://b").unwrap().is_any_tls());
-        for list in ["", ",", "http://a:1,", "http://a:1 http://b:2", "http://a:1,b:2"] {
+        assert!(
+            EndpointPool::parse("http://a:1,https://b")
+                .unwrap()
+                .is_any_tls()
+        );
+        for list in [
+            "",
+            ",",
+            "http://a:1,",
+            "http://a:1 http://b:2",
+            "http://a:1,b:2",
+        ] {
             assert!(EndpointPool::parse(list).is_err(), "{list:?}");
         }
     }
 
     fn check(text: &str, base: &str, host: &str) {
         let endpoint = Endpoint::parse(text).unwrap();
-        assert_eq!((endpoint.base.as_str(), endpoint.host.to_str().unwrap()), (base, host));
+        assert_eq!(
+            (endpoint.base.as_str(), endpoint.host.to_str().unwrap()),
+            (base, host)
+        );
     }
 
     fn check_refused(text: &str, expected: &str) {
         let refused = Endpoint::parse(text).unwrap_err();
-        assert!(refused.to_string().contains(expected), "{text:?}: {refused}");
+        assert!(
+            refused.to_string().contains(expected),
+            "{text:?}: {refused}"
+        );
     }
 
     #[test]
     fn the_host_header_leaves_out_the_implied_port() {
-        check("http://localhost:3902", "http://localhost:3902", "localhost:3902");
+        check(
+            "http://localhost:3902",
+            "http://localhost:3902",
+            "localhost:3902",
+        );
         check("http://localhost:80/", "http://localhost", "localhost");
-        check("https://k2v.example:443", "https://k2v.example", "k2v.example");
-        check("https://k2v.example:80", "https://k2v.example:80", "k2v.example:80");
+        check(
+            "https://k2v.example:443",
+            "https://k2v.example",
+            "k2v.example",
+        );
+        check(
+            "https://k2v.example:80",
+            "https://k2v.example:80",
+            "k2v.example:80",
+        );
         check("http://[::1]:3902", "http://[::1]:3902", "[::1]:3902");
     }
 
@@ -354,13 +418,17 @@ mod tests {
             health.failed(usize::from(*second != 100));
             health.is_survey_due(start + SURVEY_PAUSE_BASE * *second)
         };
-        assert_eq!(Vec::from_iter((0..105).filter(is_due)), [1, 3, 7, 15, 31, 61, 91, 100, 102]);
+        assert_eq!(
+            Vec::from_iter((0..105).filter(is_due)),
+            [1, 3, 7, 15, 31, 61, 91, 100, 102]
+        );
     }
 
     #[test]
     fn one_slow_call_does_not_mark_a_responsive_endpoint_as_down() {
         let mut health = Health::new(2);
-        let [sent, answered, later] = [0, 1, 2].map(|seconds| Instant::now() + SURVEY_PAUSE_BASE * seconds);
+        let [sent, answered, later] =
+            [0, 1, 2].map(|seconds| Instant::now() + SURVEY_PAUSE_BASE * seconds);
         health.answered(0, answered);
         health.timed_out(0, sent);
         assert_eq!(health.choose(), 0);

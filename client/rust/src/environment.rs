@@ -13,9 +13,9 @@ use crate::url::ConnectionUrl;
 type Read<'a> = &'a dyn Fn(&str) -> Result<String, VarError>;
 
 impl K2vClient {
-    /// A client for the [URL](ConnectionUrl) in `K2V_URL`. Without that, it reads `K2V_ENDPOINT` (URLs with commas between
-    /// them), `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, and optionally `AWS_REGION` and `AWS_SESSION_TOKEN`.
-    /// `troupe dev` prints them.
+    /// A client for the [URL](ConnectionUrl) in `K2V_URL`. Without that, it reads `K2V_ENDPOINT`
+    /// (URLs with commas between them), `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, and
+    /// optionally `AWS_REGION` and `AWS_SESSION_TOKEN`. `troupe dev` prints them.
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), k2v_client::Error> {
@@ -26,7 +26,8 @@ impl K2vClient {
     /// ```
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if a variable is not set, not UTF-8 or contradicts `K2V_URL`, or as [`new`](Self::new).
+    /// [`Error::InvalidArgument`] if a variable is not set, not UTF-8 or contradicts `K2V_URL`, or
+    /// as [`new`](Self::new).
     pub fn from_env() -> Result<Self, Error> {
         ClientBuilder::from_env()?.build()
     }
@@ -41,10 +42,12 @@ impl ClientBuilder {
         Ok(Self::from_url(&settings(&|name| env::var(name))?))
     }
 
-    /// A builder for the servers and the access key of a URL. It [adopts the server's region](Self::adopt_region).
+    /// A builder for the servers and the access key of a URL. It [adopts the server's
+    /// region](Self::adopt_region).
     #[must_use]
     pub fn from_url(url: &ConnectionUrl) -> Self {
-        let builder = Self::new(&url.region, &url.endpoint, &url.key_id, &url.secret).adopt_region();
+        let builder =
+            Self::new(&url.region, &url.endpoint, &url.key_id, &url.secret).adopt_region();
         match &url.session_token {
             Some(token) => builder.session_token(token),
             None => builder,
@@ -53,35 +56,55 @@ impl ClientBuilder {
 }
 
 impl Bucket {
-    /// The bucket that `K2V_URL` names, or else `K2V_BUCKET`, at the server of [`K2vClient::from_env`].
+    /// The bucket that `K2V_URL` names, or else `K2V_BUCKET`, at the server of
+    /// [`K2vClient::from_env`].
     ///
     /// # Errors
     /// As [`K2vClient::from_env`].
     pub fn from_env() -> Result<Self, Error> {
         let url = settings(&|name| env::var(name))?;
-        let named = || required(&|name| env::var(name), "K2V_BUCKET", "the name of the bucket");
-        Ok(ClientBuilder::from_url(&url).build()?.bucket(url.bucket.map_or_else(named, Ok)?))
+        let named = || {
+            required(
+                &|name| env::var(name),
+                "K2V_BUCKET",
+                "the name of the bucket",
+            )
+        };
+        Ok(ClientBuilder::from_url(&url)
+            .build()?
+            .bucket(url.bucket.map_or_else(named, Ok)?))
     }
 
     /// The bucket of a [connection URL](ConnectionUrl). Nothing is sent yet.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if the URL is malformed or names no bucket, or as [`K2vClient::new`].
+    /// [`Error::InvalidArgument`] if the URL is malformed or names no bucket, or as
+    /// [`K2vClient::new`].
     pub fn from_url(url: &str) -> Result<Self, Error> {
         let url = url.parse()?;
-        Ok(ClientBuilder::from_url(&url).build()?.bucket(url.bucket.ok_or(InvalidArgument::EmptyBucket)?))
+        Ok(ClientBuilder::from_url(&url)
+            .build()?
+            .bucket(url.bucket.ok_or(InvalidArgument::EmptyBucket)?))
     }
 }
 
 fn settings(read: Read<'_>) -> Result<ConnectionUrl, InvalidArgument> {
     if let Some(url) = optional(read, "K2V_URL")? {
         let url: ConnectionUrl = url.parse()?;
-        let contradiction = |other, what| InvalidArgument::Contradiction { url: "K2V_URL", other, what };
-        if optional(read, "K2V_ENDPOINT")?.is_some_and(|endpoints| !url.shares_a_node_with(&endpoints)) {
+        let contradiction = |other, what| InvalidArgument::Contradiction {
+            url: "K2V_URL",
+            other,
+            what,
+        };
+        if optional(read, "K2V_ENDPOINT")?
+            .is_some_and(|endpoints| !url.shares_a_node_with(&endpoints))
+        {
             return Err(contradiction("K2V_ENDPOINT", "servers"));
         }
         return match (&url.bucket, optional(read, "K2V_BUCKET")?) {
-            (Some(own), Some(other)) if *own != other => Err(contradiction("K2V_BUCKET", "buckets")),
+            (Some(own), Some(other)) if *own != other => {
+                Err(contradiction("K2V_BUCKET", "buckets"))
+            }
             _ => Ok(url),
         };
     }
@@ -93,13 +116,21 @@ fn settings(read: Read<'_>) -> Result<ConnectionUrl, InvalidArgument> {
         )?,
         region: optional(read, "AWS_REGION")?.unwrap_or_else(|| "garage".to_owned()),
         key_id: required(read, "AWS_ACCESS_KEY_ID", "the id of the access key")?,
-        secret: required(read, "AWS_SECRET_ACCESS_KEY", "the secret of the access key")?,
+        secret: required(
+            read,
+            "AWS_SECRET_ACCESS_KEY",
+            "the secret of the access key",
+        )?,
         session_token: optional(read, "AWS_SESSION_TOKEN")?,
         bucket: None,
     })
 }
 
-fn required(read: Read<'_>, name: &'static str, meaning: &'static str) -> Result<String, InvalidArgument> {
+fn required(
+    read: Read<'_>,
+    name: &'static str,
+    meaning: &'static str,
+) -> Result<String, InvalidArgument> {
     optional(read, name)?.ok_or(InvalidArgument::MissingVariable { name, meaning })
 }
 
@@ -126,7 +157,9 @@ mod tests {
     fn built(variables: &[(&str, &str)]) -> Result<K2vClient, Error> {
         let url = settings(&|name| {
             let found = variables.iter().find(|(known, _)| *known == name);
-            found.map(|(_, value)| (*value).to_owned()).ok_or(VarError::NotPresent)
+            found
+                .map(|(_, value)| (*value).to_owned())
+                .ok_or(VarError::NotPresent)
         })?;
         ClientBuilder::from_url(&url).build()
     }
@@ -143,50 +176,83 @@ mod tests {
     fn a_client_is_configured_from_the_environment() {
         let client = built(&COMPLETE).unwrap();
         assert!(scope(&client).starts_with("GK1/") && scope(&client).contains("/elsewhere/k2v/"));
-        let without_region: Vec<_> = COMPLETE.into_iter().filter(|(name, _)| *name != "AWS_REGION").collect();
+        let without_region: Vec<_> = COMPLETE
+            .into_iter()
+            .filter(|(name, _)| *name != "AWS_REGION")
+            .collect();
         assert!(scope(&built(&without_region).unwrap()).contains("/garage/k2v/"));
-        let with_url =
-            scope(&built(&[&COMPLETE[..], &[("K2V_URL", "k2v://GK2:s@localhost:1")]].concat()).unwrap());
+        let with_url = scope(
+            &built(&[&COMPLETE[..], &[("K2V_URL", "k2v://GK2:s@localhost:1")]].concat()).unwrap(),
+        );
         assert!(with_url.starts_with("GK2/") && with_url.contains("/garage/k2v/"));
     }
 
     #[test]
     fn a_variable_that_contradicts_the_url_is_refused() {
         for other in [("K2V_ENDPOINT", "http://h:1"), ("K2V_BUCKET", "c")] {
-            let refused = built(&[("K2V_URL", "k2v://GK2:s@h/b"), other]).unwrap_err().to_string();
-            assert!(refused.contains(&format!("{} name different", other.0)), "{refused}");
+            let refused = built(&[("K2V_URL", "k2v://GK2:s@h/b"), other])
+                .unwrap_err()
+                .to_string();
+            assert!(
+                refused.contains(&format!("{} name different", other.0)),
+                "{refused}"
+            );
         }
     }
 
     #[test]
     fn a_session_token_is_sent_and_signed() {
-        let client = built(&[&COMPLETE[..], &[("AWS_SESSION_TOKEN", "policy\n")]].concat()).unwrap();
-        let request = client.signed_request(&crate::Call::read_item("b", "p", "s").unwrap()).unwrap();
+        let client =
+            built(&[&COMPLETE[..], &[("AWS_SESSION_TOKEN", "policy\n")]].concat()).unwrap();
+        let request = client
+            .signed_request(&crate::Call::read_item("b", "p", "s").unwrap())
+            .unwrap();
         assert_eq!(request.headers()["x-amz-security-token"], "policy");
-        assert!(request.headers()["authorization"].to_str().unwrap().contains(";x-amz-security-token"));
+        assert!(
+            request.headers()["authorization"]
+                .to_str()
+                .unwrap()
+                .contains(";x-amz-security-token")
+        );
     }
 
     #[test]
     fn line_ends_and_quotes_are_removed_from_variables() {
         let client = built(&COMPLETE).unwrap();
-        let untidy: Vec<_> =
-            COMPLETE.iter().map(|(name, value)| (*name, format!("\"{value}\"\r\n"))).collect();
-        let untidy: Vec<_> = untidy.iter().map(|(name, value)| (*name, value.as_str())).collect();
+        let untidy: Vec<_> = COMPLETE
+            .iter()
+            .map(|(name, value)| (*name, format!("\"{value}\"\r\n")))
+            .collect();
+        let untidy: Vec<_> = untidy
+            .iter()
+            .map(|(name, value)| (*name, value.as_str()))
+            .collect();
         let untidy = built(&untidy).unwrap();
         let call = crate::Call::read_item("b", "p", "s").unwrap();
-        let signed = |client: &K2vClient| client.signed_request_at(&call, std::time::UNIX_EPOCH).unwrap();
+        let signed = |client: &K2vClient| {
+            client
+                .signed_request_at(&call, std::time::UNIX_EPOCH)
+                .unwrap()
+        };
         assert_eq!(signed(&client).headers(), signed(&untidy).headers());
     }
 
     #[test]
     fn a_variable_that_is_missing_or_empty_is_named() {
         for missing in ["K2V_ENDPOINT", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"] {
-            let without: Vec<_> = COMPLETE.into_iter().filter(|(name, _)| *name != missing).collect();
-            let empty: Vec<_> =
-                COMPLETE.map(|(name, value)| (name, if name == missing { "" } else { value })).to_vec();
+            let without: Vec<_> = COMPLETE
+                .into_iter()
+                .filter(|(name, _)| *name != missing)
+                .collect();
+            let empty: Vec<_> = COMPLETE
+                .map(|(name, value)| (name, if name == missing { "" } else { value }))
+                .to_vec();
             for variables in [without, empty] {
                 let refused = built(&variables).unwrap_err().to_string();
-                assert!(refused.contains(&format!("{missing} is not set")), "{refused}");
+                assert!(
+                    refused.contains(&format!("{missing} is not set")),
+                    "{refused}"
+                );
             }
         }
     }

@@ -12,30 +12,33 @@ use std::time::{Duration, SystemTime};
 
 /// A call that failed.
 ///
-/// A write that fails with [`OutcomeUnknown`](Self::OutcomeUnknown) may have been applied. After any other error it
-/// was not. [`class`](Self::class) groups the errors by what a caller can do.
+/// A write that fails with [`OutcomeUnknown`](Self::OutcomeUnknown) may have been applied. After
+/// any other error it was not. [`class`](Self::class) groups the errors by what a caller can do.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// There is no such item; it was never written.
     #[error("there is no such item ({0})")]
     NoSuchKey(Box<RemoteError>),
-    /// There is no such bucket. Troupe reveals this only to keys that may create buckets. Others get
-    /// [`Error::AccessDenied`].
+    /// There is no such bucket. Troupe reveals this only to keys that may create buckets. Others
+    /// get [`Error::AccessDenied`].
     #[error("there is no such bucket ({0})")]
     NoSuchBucket(Box<RemoteError>),
-    /// The access key is unknown, the secret is wrong, the key lacks the permission, or temporary credentials have
-    /// expired or were revoked (the codes `ExpiredToken` and `RevokedToken`: get new ones).
+    /// The access key is unknown, the secret is wrong, the key lacks the permission, or temporary
+    /// credentials have expired or were revoked (the codes `ExpiredToken` and `RevokedToken`: get
+    /// new ones).
     #[error("access denied ({0})")]
     AccessDenied(Box<RemoteError>),
-    /// The client's clock and the server's are too far apart. If the server names its time, as Troupe does, the client
-    /// first [adopts it](crate::K2vClient::now) and sends the request once more.
+    /// The client's clock and the server's are too far apart. If the server names its time, as
+    /// Troupe does, the client first [adopts it](crate::K2vClient::now) and sends the request once
+    /// more.
     #[error("the clocks of client and server are too far apart ({0})")]
     ClockSkew(Box<RemoteError>),
     /// The request was signed for another region or service than the server's.
     #[error("the server does not accept this signature's region or service ({0})")]
     WrongRegion(Box<RemoteError>),
-    /// A condition does not hold, or an addition was refused. The error lists the [`failed`](RemoteError::failed) items.
+    /// A condition does not hold, or an addition was refused. The error lists the
+    /// [`failed`](RemoteError::failed) items.
     #[error("the condition does not hold, and nothing was written ({0})")]
     PreconditionFailed(Box<RemoteError>),
     /// The item holds too many concurrent values: read it, and write with its token.
@@ -44,8 +47,8 @@ pub enum Error {
     /// The causality token or seen marker was not issued by this server.
     #[error("the server does not know this causality token or seen marker ({0})")]
     InvalidToken(Box<RemoteError>),
-    /// The server has collected tombstones since this seen marker. Poll without one, and treat the result as the
-    /// complete content of the range.
+    /// The server has collected tombstones since this seen marker. Poll without one, and treat the
+    /// result as the complete content of the range.
     #[error("the seen marker is too old: poll without one, and start again ({0})")]
     MarkerExpired(Box<RemoteError>),
     /// Like [`Error::MarkerExpired`], but see [`ResetReason::Lost`](crate::ResetReason::Lost).
@@ -60,8 +63,8 @@ pub enum Error {
     /// The server is temporarily unavailable.
     #[error("the server is not available now ({0})")]
     Unavailable(Box<RemoteError>),
-    /// The credentials are beyond their rate, and the [pause](Self::retry_after) that the server asks for does not fit
-    /// into the call's [deadline](crate::RetryPolicy::deadline).
+    /// The credentials are beyond their rate, and the [pause](Self::retry_after) that the server
+    /// asks for does not fit into the call's [deadline](crate::RetryPolicy::deadline).
     #[error("over the rate limit: try again in {} s ({})", .0.pause().as_secs(), .0)]
     SlowDown(Box<RemoteError>),
     /// The server has no space left. The write was not applied.
@@ -98,13 +101,17 @@ pub enum Error {
         #[source]
         source: Source,
     },
-    /// The connection broke before the response was complete. Has the [request id](Self::request_id), if that arrived.
+    /// The connection broke before the response was complete. Has the [request
+    /// id](Self::request_id), if that arrived.
     #[error("the connection broke before the answer was complete{}", suffix(.1.as_deref()))]
     Disconnected(#[source] Source, Option<String>),
     /// The response exceeds the client's size limit.
-    #[error("the answer is longer than {bytes_max} bytes: ask for less, or raise `response_bytes_max`")]
+    #[error(
+        "the answer is longer than {bytes_max} bytes: ask for less, or raise `response_bytes_max`"
+    )]
     ResponseTooLarge {
-        /// The limit, set by [`ClientBuilder::response_bytes_max`](crate::ClientBuilder::response_bytes_max).
+        /// The limit, set by
+        /// [`ClientBuilder::response_bytes_max`](crate::ClientBuilder::response_bytes_max).
         bytes_max: usize,
     },
     /// The response is not a valid K2V response. Has its [request id](Self::request_id), if any.
@@ -113,17 +120,19 @@ pub enum Error {
     /// The arguments are invalid. Nothing was sent.
     #[error(transparent)]
     InvalidArgument(#[from] InvalidArgument),
-    /// The write may or may not have been applied, and may still be applied later. The cause is inside.
+    /// The write may or may not have been applied, and may still be applied later. The cause is
+    /// inside.
     #[error("the outcome of the write is unknown{}", suffix(.0.request_id()))]
     OutcomeUnknown(#[source] Box<Error>),
-    /// Other writers were faster in every round of an update, or kept adding values while siblings were resolved.
+    /// Other writers were faster in every round of an update, or kept adding values while siblings
+    /// were resolved.
     #[error("other writers changed the item in each of {rounds} rounds")]
     StillConflicting {
         /// How often the item was read and written.
         rounds: u32,
     },
-    /// The lease of a lock ended while work ran under it, or the lock was deleted. Another client may hold it.
-    /// The source is the last error since the lease was renewed.
+    /// The lease of a lock ended while work ran under it, or the lock was deleted. Another client
+    /// may hold it. The source is the last error since the lease was renewed.
     #[error("the lock was lost before the work was done")]
     LockLost(#[source] Option<Box<Error>>),
     /// The item has several live values, where one is needed.
@@ -135,7 +144,8 @@ pub enum Error {
     /// A value is not the JSON of the wanted type, or has no JSON form.
     #[error("the value cannot be converted from or to JSON")]
     Json(#[source] serde_json::Error),
-    /// The server lacks Troupe's extensions of K2V: it sent no ETag, or no stream of events. Nothing was written.
+    /// The server lacks Troupe's extensions of K2V: it sent no ETag, or no stream of events.
+    /// Nothing was written.
     #[error("the server supports neither transactions, nor conditions, nor expiry, nor events")]
     Unsupported,
 }
@@ -202,7 +212,8 @@ impl Error {
         }
     }
 
-    /// The `x-amz-request-id` of the answer that caused the error. The servers' logs name the request by it.
+    /// The `x-amz-request-id` of the answer that caused the error. The servers' logs name the
+    /// request by it.
     #[must_use]
     pub fn request_id(&self) -> Option<&str> {
         match self {
@@ -215,7 +226,9 @@ impl Error {
     /// How long to wait after [`SlowDown`](Self::SlowDown). `None` for every other error.
     #[must_use]
     pub fn retry_after(&self) -> Option<Duration> {
-        let Self::SlowDown(remote) = self else { return None };
+        let Self::SlowDown(remote) = self else {
+            return None;
+        };
         Some(remote.pause())
     }
 
@@ -236,9 +249,10 @@ impl Error {
             | Self::Siblings { .. }
             | Self::Json(_)
             | Self::Unsupported => ErrorClass::InvalidRequest,
-            Self::AccessDenied(_) | Self::ClockSkew(_) | Self::WrongRegion(_) | Self::QuotaExceeded(_) => {
-                ErrorClass::Denied
-            }
+            Self::AccessDenied(_)
+            | Self::ClockSkew(_)
+            | Self::WrongRegion(_)
+            | Self::QuotaExceeded(_) => ErrorClass::Denied,
             Self::PreconditionFailed(_) | Self::StillConflicting { .. } | Self::LockLost(_) => {
                 ErrorClass::PreconditionFailed
             }
@@ -292,7 +306,8 @@ impl Error {
         self.failure() != Failure::Final
     }
 
-    /// Whether the error is transient: caused by the server and not by the request, so that waiting can help.
+    /// Whether the error is transient: caused by the server and not by the request, so that waiting
+    /// can help.
     pub(crate) fn is_transient(&self) -> bool {
         matches!(
             self,
@@ -325,7 +340,8 @@ pub struct RemoteError {
     pub failed: Vec<FailedCondition>,
     /// Whether nothing was stored, as `x-troupe-applied: no` or the status says.
     pub is_unapplied: bool,
-    /// The server's time in Unix seconds, if it refused the request because the clocks are too far apart.
+    /// The server's time in Unix seconds, if it refused the request because the clocks are too far
+    /// apart.
     pub server_time: Option<u64>,
     /// The server's region; empty if the response had none.
     pub region: String,
@@ -336,14 +352,17 @@ pub struct RemoteError {
 }
 
 impl RemoteError {
-    /// Whether the answer is not a K2V server's, but that of a proxy or a captive portal: it has no code.
+    /// Whether the answer is not a K2V server's, but that of a proxy or a captive portal: it has no
+    /// code.
     #[must_use]
     pub fn is_foreign(&self) -> bool {
         self.code.is_empty()
     }
 
     pub(super) fn pause(&self) -> Duration {
-        self.retry_after.unwrap_or_default().clamp(limits::RETRY_AFTER_MIN, limits::RETRY_AFTER_MAX)
+        self.retry_after
+            .unwrap_or_default()
+            .clamp(limits::RETRY_AFTER_MIN, limits::RETRY_AFTER_MAX)
     }
 }
 
@@ -402,7 +421,11 @@ impl fmt::Display for RemoteError {
         write!(
             f,
             " {}",
-            if self.is_foreign() { "from something that is no K2V server" } else { &self.code }
+            if self.is_foreign() {
+                "from something that is no K2V server"
+            } else {
+                &self.code
+            }
         )?;
         if !self.message.is_empty() {
             write!(f, ": {}", self.message)?;
@@ -413,7 +436,8 @@ impl fmt::Display for RemoteError {
 
 impl std::error::Error for RemoteError {}
 
-/// Classifies an error response. A foreign one is an outage, unless it names the request's size or rate.
+/// Classifies an error response. A foreign one is an outage, unless it names the request's size or
+/// rate.
 impl From<RemoteError> for Error {
     fn from(remote: RemoteError) -> Self {
         let kind = match (remote.status.as_u16(), remote.code.as_str()) {
@@ -449,8 +473,11 @@ pub enum InvalidResponse {
     /// The causality token is missing or not text.
     #[error("the answer carries no causality token")]
     NoToken,
-    /// The answer to a write has no ETag, so the server has ignored the write's condition and expiry.
-    #[error("the answer carries no ETag: the server has stored a plain write, without condition or expiry")]
+    /// The answer to a write has no ETag, so the server has ignored the write's condition and
+    /// expiry.
+    #[error(
+        "the answer carries no ETag: the server has stored a plain write, without condition or expiry"
+    )]
     NoETag,
     /// The result of an operation lacks a field.
     #[error("the result of an operation has no `{0}`")]
@@ -519,7 +546,8 @@ pub enum InvalidArgument {
         /// A description of its expected value.
         meaning: &'static str,
     },
-    /// An environment variable is not UTF-8. The source error is omitted, because it would reveal the secret.
+    /// An environment variable is not UTF-8. The source error is omitted, because it would reveal
+    /// the secret.
     #[error("the environment variable {name} is not UTF-8")]
     VariableNotUnicode {
         /// The variable.
@@ -531,8 +559,8 @@ pub enum InvalidArgument {
         /// The name of the setting.
         what: &'static str,
     },
-    /// The region, the id or the secret of the access key contains a line end or another control character. The source
-    /// error is omitted, because it would reveal the secret.
+    /// The region, the id or the secret of the access key contains a line end or another control
+    /// character. The source error is omitted, because it would reveal the secret.
     #[error(
         "the {what} holds a line end or another control character: is there more in its file or variable?"
     )]
@@ -558,7 +586,8 @@ pub enum InvalidArgument {
     /// A sort key is empty.
     #[error("the sort key is empty")]
     EmptySortKey,
-    /// A bound of a range to delete or to take from is empty, which usually comes from a variable that was not set.
+    /// A bound of a range to delete or to take from is empty, which usually comes from a variable
+    /// that was not set.
     #[error("the {name} of the range is empty: leave it out if the range has none")]
     EmptyBound {
         /// `prefix`, `start` or `end`.
@@ -579,7 +608,9 @@ pub enum InvalidArgument {
     #[error("the ETag is empty or malformed: the read that it should come from may have failed")]
     ETag,
     /// A write has both a causality token and a condition.
-    #[error("a write takes a causality token or a condition, not both: a condition replaces all values")]
+    #[error(
+        "a write takes a causality token or a condition, not both: a condition replaces all values"
+    )]
     TokenAndCondition,
     /// A deletion has an expiry.
     #[error("a deletion takes no expiry: to delete later, write the value with one")]
@@ -603,7 +634,9 @@ pub enum InvalidArgument {
     #[error("a presigned URL is valid for seven days at most")]
     PresignedValidity,
     /// The client's credentials are temporary, and were asked to delegate.
-    #[error("temporary credentials cannot be delegated further: use the access key that they come from")]
+    #[error(
+        "temporary credentials cannot be delegated further: use the access key that they come from"
+    )]
     AlreadyDelegated,
     /// No root certificate could be loaded from the system.
     #[error("the system has no usable root certificate: pass one with `root_certificates_pem`")]

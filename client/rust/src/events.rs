@@ -1,4 +1,5 @@
-//! Follows several partitions, or a whole bucket, on one connection of server-sent events, or a range by polls.
+//! Follows several partitions, or a whole bucket, on one connection of server-sent events, or a
+//! range by polls.
 
 use crate::bucket::Bucket;
 use crate::call::{Call, PROBE_KEY, WireWatch};
@@ -56,7 +57,8 @@ pub enum ResetReason {
     New,
     /// Its cursor was too old. What the listing lacks was deleted.
     Expired,
-    /// The store may have lost writes, as by a restore. Your copy may be the last of what the listing lacks.
+    /// The store may have lost writes, as by a restore. Your copy may be the last of what the
+    /// listing lacks.
     #[serde(other)]
     Lost,
 }
@@ -72,16 +74,20 @@ pub struct Prune {
 }
 
 impl Prune {
-    /// Whether the key is in the range, and its item does not exist. Ask for each item that you hold.
+    /// Whether the key is in the range, and its item does not exist. Ask for each item that you
+    /// hold.
     pub fn is_deleted(&self, sort_key: &str) -> bool {
         let fnv1a = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
         self.after.as_deref().is_none_or(|after| after < sort_key)
             && self.upto.as_deref().is_none_or(|upto| sort_key <= upto)
-            && !self.keep.contains(&sort_key.bytes().fold(0xcbf2_9ce4_8422_2325, fnv1a))
+            && !self
+                .keep
+                .contains(&sort_key.bytes().fold(0xcbf2_9ce4_8422_2325, fnv1a))
     }
 }
 
-/// The stream of [`Bucket::watch_partitions`] and its variants. Its options are fixed when it is first polled.
+/// The stream of [`Bucket::watch_partitions`] and its variants. Its options are fixed when it is
+/// first polled.
 #[must_use = "a stream does nothing until it is polled"]
 pub struct Events {
     unstarted: Option<Follower>,
@@ -94,7 +100,8 @@ impl Events {
         self.with(|follower| follower.request.last_event_id = Some(cursor))
     }
 
-    /// For a list of partitions: an expired cursor brings only the changed items and [`Event::Prune`]s, and no reset.
+    /// For a list of partitions: an expired cursor brings only the changed items and
+    /// [`Event::Prune`]s, and no reset.
     pub fn prune(self) -> Self {
         self.with(|follower| follower.request.prune = true)
     }
@@ -117,7 +124,9 @@ impl Stream for Events {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if let Some(follower) = self.unstarted.take() {
-            let next = |mut follower: Follower| async move { Ok(Some((follower.next().await?, follower))) };
+            let next = |mut follower: Follower| async move {
+                Ok(Some((follower.next().await?, follower)))
+            };
             self.started = stream::try_unfold(follower, next).boxed();
         }
         self.started.poll_next_unpin(cx)
@@ -131,16 +140,19 @@ impl std::fmt::Debug for Events {
 }
 
 impl Bucket {
-    /// Like [`watch_partitions`](Self::watch_partitions), for a range of one partition, and with any K2V server. It polls,
-    /// so a listing includes tombstones, and begins again if it is interrupted.
+    /// Like [`watch_partitions`](Self::watch_partitions), for a range of one partition, and with
+    /// any K2V server. It polls, so a listing includes tombstones, and begins again if it is
+    /// interrupted.
     pub fn watch(&self, pk: impl Into<String>, range: PollRange) -> Events {
-        self.events(WireWatch::default()).with(|follower| follower.polled = Some((pk.into(), range)))
+        self.events(WireWatch::default())
+            .with(|follower| follower.polled = Some((pk.into(), range)))
     }
 
-    /// Watches these partitions on one connection: first their content, then every change. It needs a Troupe server.
+    /// Watches these partitions on one connection: first their content, then every change. It needs
+    /// a Troupe server.
     ///
-    /// The stream resumes after lost connections, also through another node, and misses no change. It ends only on a
-    /// permanent error, or if the first connection cannot be made.
+    /// The stream resumes after lost connections, also through another node, and misses no change.
+    /// It ends only on a permanent error, or if the first connection cannot be made.
     ///
     /// ```no_run
     /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
@@ -155,15 +167,24 @@ impl Bucket {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn watch_partitions(&self, partition_keys: impl IntoIterator<Item = impl Into<String>>) -> Events {
+    pub fn watch_partitions(
+        &self,
+        partition_keys: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Events {
         let partitions = Some(partition_keys.into_iter().map(Into::into).collect());
-        self.events(WireWatch { partitions, ..WireWatch::default() })
+        self.events(WireWatch {
+            partitions,
+            ..WireWatch::default()
+        })
     }
 
-    /// Like [`watch_partitions`](Self::watch_partitions), for all partitions whose keys begin with `prefix`. The stream
-    /// fails with [`Error::InvalidArgument`] if that is empty.
+    /// Like [`watch_partitions`](Self::watch_partitions), for all partitions whose keys begin with
+    /// `prefix`. The stream fails with [`Error::InvalidArgument`] if that is empty.
     pub fn watch_prefix(&self, prefix: impl Into<String>) -> Events {
-        self.events(WireWatch { prefix: Some(prefix.into()), ..WireWatch::default() })
+        self.events(WireWatch {
+            prefix: Some(prefix.into()),
+            ..WireWatch::default()
+        })
     }
 
     /// Like [`watch_partitions`](Self::watch_partitions), for the whole bucket.
@@ -183,7 +204,10 @@ impl Bucket {
             owed: VecDeque::new(),
             on_interruption: Box::new(|_| {}),
         };
-        Events { unstarted: Some(follower), started: stream::empty().boxed() }
+        Events {
+            unstarted: Some(follower),
+            started: stream::empty().boxed(),
+        }
     }
 }
 
@@ -192,7 +216,8 @@ struct Follower {
     bucket: Bucket,
     request: WireWatch,
     connection: Option<EventConnection>,
-    /// Whether any event has arrived. Before that, a failure may mean a wrong address, and attempts are limited.
+    /// Whether any event has arrived. Before that, a failure may mean a wrong address, and attempts
+    /// are limited.
     is_established: bool,
     failures_in_a_row: u32,
     /// What is polled, instead of a connection.
@@ -215,7 +240,11 @@ struct EventConnection {
 impl EventConnection {
     async fn open(bucket: &Bucket, request: &WireWatch) -> Result<Self, Error> {
         let pool = bucket.client.http_client().for_waiting_call();
-        match bucket.client.open_events(&pool, &Call::watch(&bucket.name, request)?).await {
+        match bucket
+            .client
+            .open_events(&pool, &Call::watch(&bucket.name, request)?)
+            .await
+        {
             Ok(response) => Ok(Self {
                 request_id: trace::request_id(response.headers()),
                 body: response.into_body(),
@@ -223,7 +252,8 @@ impl EventConnection {
                 _pool: pool,
             }),
             // A server without events takes the request for a malformed InsertBatch.
-            Err(refusal @ Error::InvalidRequest(_)) => match bucket.get(PROBE_KEY, PROBE_KEY).await {
+            Err(refusal @ Error::InvalidRequest(_)) => match bucket.get(PROBE_KEY, PROBE_KEY).await
+            {
                 Err(Error::Unsupported) => Err(Error::Unsupported),
                 Ok(_) | Err(_) => Err(refusal),
             },
@@ -248,11 +278,14 @@ impl Follower {
             if matches!(error, Error::SlowDown(_)) {
                 (self.on_interruption)(&error);
             }
-            let Err(error) = throttle.wait_out(error, Duration::ZERO).await else { continue };
+            let Err(error) = throttle.wait_out(error, Duration::ZERO).await else {
+                continue;
+            };
             self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
             let policy = self.bucket.client.retry_policy();
             // A poll has made its attempts already.
-            let is_exhausted = self.polled.is_some() || self.failures_in_a_row >= policy.attempts_max;
+            let is_exhausted =
+                self.polled.is_some() || self.failures_in_a_row >= policy.attempts_max;
             if !error.is_transient() || (!self.is_established && is_exhausted) {
                 return Err(error);
             }
@@ -263,26 +296,46 @@ impl Follower {
 
     async fn poll(&mut self, pk: String, range: &PollRange) -> Result<(), Error> {
         let seen = &mut self.request.last_event_id;
-        let changes =
-            match self.bucket.poll_range(&pk, range, seen.as_ref(), Some(limits::WATCH_POLL_TIMEOUT)).await {
-                Err(error @ (Error::MarkerExpired(_) | Error::MarkerLost(_))) if seen.is_some() => {
-                    let is_lost = matches!(error, Error::MarkerLost(_));
-                    self.reason = if is_lost { ResetReason::Lost } else { ResetReason::Expired };
-                    *seen = None;
-                    return Ok(());
-                }
-                changes => changes?,
-            };
+        let changes = match self
+            .bucket
+            .poll_range(&pk, range, seen.as_ref(), Some(limits::WATCH_POLL_TIMEOUT))
+            .await
+        {
+            Err(error @ (Error::MarkerExpired(_) | Error::MarkerLost(_))) if seen.is_some() => {
+                let is_lost = matches!(error, Error::MarkerLost(_));
+                self.reason = if is_lost {
+                    ResetReason::Lost
+                } else {
+                    ResetReason::Expired
+                };
+                *seen = None;
+                return Ok(());
+            }
+            changes => changes?,
+        };
         let is_first = !std::mem::replace(&mut self.is_established, true);
         self.failures_in_a_row = 0;
-        let Some(Changes { items, marker, is_whole }) = changes else {
+        let Some(Changes {
+            items,
+            marker,
+            is_whole,
+        }) = changes
+        else {
             self.owed.extend(is_first.then_some(Event::Ready));
             return Ok(());
         };
-        self.owed.extend(is_whole.then_some(Event::Reset { partition_key: None, reason: self.reason }));
-        self.owed.extend(items.into_iter().map(|entry| Event::Item { partition_key: pk.clone(), entry }));
-        self.owed.extend((is_whole || is_first).then_some(Event::Ready));
-        self.owed.push_back(Event::Cursor(seen.insert(marker).clone()));
+        self.owed.extend(is_whole.then_some(Event::Reset {
+            partition_key: None,
+            reason: self.reason,
+        }));
+        self.owed.extend(items.into_iter().map(|entry| Event::Item {
+            partition_key: pk.clone(),
+            entry,
+        }));
+        self.owed
+            .extend((is_whole || is_first).then_some(Event::Ready));
+        self.owed
+            .push_back(Event::Cursor(seen.insert(marker).clone()));
         Ok(())
     }
 
@@ -301,10 +354,15 @@ impl Follower {
             return Err(Error::ResponseTooLarge { bytes_max });
         }
         let after = limits::EVENTS_SILENCE_MAX;
-        let frame = timeout(after, body.frame()).await.map_err(|_| Error::Timeout { after })?;
-        let frame =
-            frame.ok_or_else(|| Error::Disconnected("the server has ended the stream".into(), None))?;
-        if let Some(chunk) = frame.map_err(|error| Error::Disconnected(error.into(), None))?.data_ref() {
+        let frame = timeout(after, body.frame())
+            .await
+            .map_err(|_| Error::Timeout { after })?;
+        let frame = frame
+            .ok_or_else(|| Error::Disconnected("the server has ended the stream".into(), None))?;
+        if let Some(chunk) = frame
+            .map_err(|error| Error::Disconnected(error.into(), None))?
+            .data_ref()
+        {
             parser.push(chunk);
         }
         Ok(())
@@ -312,18 +370,25 @@ impl Follower {
 
     fn on_event(&mut self, raw: RawEvent) -> Result<(), Error> {
         self.is_established = true;
-        // The event has no status. If its cause is permanent, the next connection is refused with one.
+        // The event has no status. If its cause is permanent, the next connection is refused with
+        // one.
         if raw.name == "error" {
-            return Err(Error::Disconnected(String::from_utf8_lossy(&raw.data).trim().into(), None));
+            return Err(Error::Disconnected(
+                String::from_utf8_lossy(&raw.data).trim().into(),
+                None,
+            ));
         }
         let event = parse(&raw)?;
-        let has_advanced = raw.id.is_some() && matches!(event, Some(Event::Item { .. } | Event::Prune(_)));
+        let has_advanced =
+            raw.id.is_some() && matches!(event, Some(Event::Item { .. } | Event::Prune(_)));
         if has_advanced || event == Some(Event::Ready) {
             self.failures_in_a_row = 0;
         }
         self.owed.extend(event);
         if let Some(id) = raw.id {
-            self.owed.push_back(Event::Cursor(self.request.last_event_id.insert(id.into()).clone()));
+            self.owed.push_back(Event::Cursor(
+                self.request.last_event_id.insert(id.into()).clone(),
+            ));
         }
         Ok(())
     }
@@ -355,17 +420,40 @@ fn parse(raw: &RawEvent) -> Result<Option<Event>, InvalidResponse> {
     Ok(match raw.name.as_str() {
         "item" => {
             let WireItem { pk, entry } = serde_json::from_slice(&raw.data)?;
-            Some(Event::Item { partition_key: pk, entry: entry.try_into()? })
+            Some(Event::Item {
+                partition_key: pk,
+                entry: entry.try_into()?,
+            })
         }
         "reset" => {
             let WireReset { pk, reason } = serde_json::from_slice(&raw.data)?;
-            Some(Event::Reset { partition_key: pk, reason })
+            Some(Event::Reset {
+                partition_key: pk,
+                reason,
+            })
         }
         "prune" => {
-            let WirePrune { pk, after, upto, keep } = serde_json::from_slice(&raw.data)?;
-            let keep = STANDARD.decode(keep).map_err(<serde_json::Error as serde::de::Error>::custom)?;
-            let keep = keep.as_chunks().0.iter().map(|hash| u64::from_be_bytes(*hash)).collect();
-            Some(Event::Prune(Prune { partition_key: pk, after, upto, keep }))
+            let WirePrune {
+                pk,
+                after,
+                upto,
+                keep,
+            } = serde_json::from_slice(&raw.data)?;
+            let keep = STANDARD
+                .decode(keep)
+                .map_err(<serde_json::Error as serde::de::Error>::custom)?;
+            let keep = keep
+                .as_chunks()
+                .0
+                .iter()
+                .map(|hash| u64::from_be_bytes(*hash))
+                .collect();
+            Some(Event::Prune(Prune {
+                partition_key: pk,
+                after,
+                upto,
+                keep,
+            }))
         }
         "ready" => Some(Event::Ready),
         _ => None,
@@ -401,8 +489,13 @@ impl EventParser {
 
     /// The next complete event, if there is one.
     fn pop(&mut self) -> Option<RawEvent> {
-        while let Some(found) = self.unparsed[self.searched..].iter().position(|&byte| byte == b'\n') {
-            let line = self.unparsed.split_to(std::mem::take(&mut self.searched) + found + 1);
+        while let Some(found) = self.unparsed[self.searched..]
+            .iter()
+            .position(|&byte| byte == b'\n')
+        {
+            let line = self
+                .unparsed
+                .split_to(std::mem::take(&mut self.searched) + found + 1);
             let line = &line[..line.len() - 1];
             match line.strip_suffix(b"\r").unwrap_or(line) {
                 [] => return Some(std::mem::take(&mut self.event)),
@@ -446,8 +539,21 @@ mod tests {
                 parser.push(chunk);
                 events.extend(std::iter::from_fn(|| parser.pop()));
             }
-            let item = RawEvent { name: "item".into(), data: b"{\n}\n".into(), id: Some("a:1".into()) };
-            assert_eq!(events, [item, RawEvent { id: Some("2".into()), ..RawEvent::default() }]);
+            let item = RawEvent {
+                name: "item".into(),
+                data: b"{\n}\n".into(),
+                id: Some("a:1".into()),
+            };
+            assert_eq!(
+                events,
+                [
+                    item,
+                    RawEvent {
+                        id: Some("2".into()),
+                        ..RawEvent::default()
+                    }
+                ]
+            );
         }
     }
 }

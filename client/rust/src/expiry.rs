@@ -12,7 +12,8 @@ use crate::seconds::Seconds;
 pub enum Expiry {
     /// This long after the write, by the server's clock. Rounded up to milliseconds, at least one.
     In(Duration),
-    /// At this time, rounded up to a millisecond. A time in the past writes a value that has already expired.
+    /// At this time, rounded up to a millisecond. A time in the past writes a value that has
+    /// already expired.
     At(SystemTime),
     /// The value stays until it is replaced or deleted.
     Never,
@@ -62,7 +63,8 @@ pub(crate) use expiry_methods;
 
 /// Whole seconds since 1970; 0 for an earlier time.
 pub(crate) fn unix_seconds(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
+    time.duration_since(UNIX_EPOCH)
+        .map_or(0, |since| since.as_secs())
 }
 
 /// The times of expiry of `values` values. `seconds` is empty if none of them expires.
@@ -74,7 +76,10 @@ pub(crate) fn times(
         return Err(InvalidResponse::Expiry);
     }
     let time = |seconds: Seconds| seconds.time().ok_or(InvalidResponse::Expiry);
-    seconds.iter().map(|seconds| seconds.map(time).transpose()).collect()
+    seconds
+        .iter()
+        .map(|seconds| seconds.map(time).transpose())
+        .collect()
 }
 
 /// Parses `x-troupe-expires`: Unix seconds or `never` for each value, separated by commas.
@@ -82,14 +87,18 @@ pub(crate) fn parse_header(header: &[u8]) -> Result<Vec<Option<Seconds>>, Invali
     let text = str::from_utf8(header).map_err(|_| InvalidResponse::Expiry)?;
     let parse = |word: &str| match word.trim() {
         "never" => Ok(None),
-        seconds => Seconds::parse(seconds).map(Some).ok_or(InvalidResponse::Expiry),
+        seconds => Seconds::parse(seconds)
+            .map(Some)
+            .ok_or(InvalidResponse::Expiry),
     };
     text.split(',').map(parse).collect()
 }
 
 /// A duration in the whole seconds that polls and credentials count, rounded up, at least one.
 pub(crate) fn whole_seconds(timeout: Duration) -> u64 {
-    let seconds = timeout.as_secs().saturating_add(u64::from(timeout.subsec_nanos() > 0));
+    let seconds = timeout
+        .as_secs()
+        .saturating_add(u64::from(timeout.subsec_nanos() > 0));
     seconds.max(1)
 }
 

@@ -32,8 +32,9 @@ pub struct HttpClient {
     waiting: Option<Arc<WaitingPools>>,
 }
 
-/// The pools for polls and watches. A hyper client opens one HTTP/2 connection to a server, and queues the calls that
-/// exceed the server's limit of streams. So calls that wait have other pools than the rest, and as many as they need.
+/// The pools for polls and watches. A hyper client opens one HTTP/2 connection to a server, and
+/// queues the calls that exceed the server's limit of streams. So calls that wait have other pools
+/// than the rest, and as many as they need.
 struct WaitingPools {
     builder: legacy::Builder,
     connector: TimeoutConnector,
@@ -50,13 +51,15 @@ impl WaitingPools {
         if let Some(pool) = pools.iter().find(has_room) {
             return Arc::clone(pool);
         }
-        let pool: Arc<dyn Transport> = Arc::new(self.builder.build::<_, Full<Bytes>>(self.connector.clone()));
+        let pool: Arc<dyn Transport> =
+            Arc::new(self.builder.build::<_, Full<Bytes>>(self.connector.clone()));
         pools.push(Arc::clone(&pool));
         pool
     }
 }
 
-type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Incoming>, legacy::Error>> + Send>>;
+type ResponseFuture =
+    Pin<Box<dyn Future<Output = Result<Response<Incoming>, legacy::Error>> + Send>>;
 
 /// An HTTP client with its connector type erased.
 trait Transport: Send + Sync {
@@ -73,19 +76,29 @@ where
 }
 
 impl HttpClient {
-    /// Uses a hyper client, over whichever connector it has. All calls then share its pool. With HTTP/2, that is one
-    /// connection to each server, and a hundred polls or watches make every other call wait.
+    /// Uses a hyper client, over whichever connector it has. All calls then share its pool. With
+    /// HTTP/2, that is one connection to each server, and a hundred polls or watches make every
+    /// other call wait.
     pub fn from_hyper<C>(client: legacy::Client<C, Full<Bytes>>) -> Self
     where
         C: Connect + Clone + Send + Sync + 'static,
     {
-        Self { transport: Arc::new(client), waiting: None }
+        Self {
+            transport: Arc::new(client),
+            waiting: None,
+        }
     }
 
     /// A client for one poll or watch. Keep it until the response has ended.
     pub(crate) fn for_waiting_call(&self) -> Self {
         let pool = self.waiting.as_deref().map(WaitingPools::one_with_room);
-        pool.map_or_else(|| self.clone(), |transport| Self { transport, waiting: None })
+        pool.map_or_else(
+            || self.clone(),
+            |transport| Self {
+                transport,
+                waiting: None,
+            },
+        )
     }
 
     /// Sends a request as it is: no retry, no timeout, nothing signed.
@@ -126,7 +139,11 @@ pub(crate) enum Roots {
 impl Connecting {
     /// A client for `http` and, if `is_tls`, `https`: only then are root certificates loaded.
     pub(crate) fn client(&self, is_tls: bool) -> Result<HttpClient, InvalidArgument> {
-        let roots = if is_tls { self.roots.load()? } else { RootCertStore::empty() };
+        let roots = if is_tls {
+            self.roots.load()?
+        } else {
+            RootCertStore::empty()
+        };
         let mut builder = legacy::Client::builder(TokioExecutor::new());
         builder
             .pool_timer(TokioTimer::new())
@@ -137,14 +154,22 @@ impl Connecting {
             .http2_only(self.http2_only);
         let connector = self.connector(roots)?;
         let transport = Arc::new(builder.build::<_, Full<Bytes>>(connector.clone()));
-        // Each stream has its own share of the connection's window, so a watch that is not read stops no other.
+        // Each stream has its own share of the connection's window, so a watch that is not read
+        // stops no other.
         builder
             .http2_initial_stream_window_size(limits::WAITING_WINDOW_BYTES)
             .http2_initial_connection_window_size(
                 limits::WAITING_WINDOW_BYTES * u32::from(limits::WAITING_CALLS_PER_POOL),
             );
-        let waiting = WaitingPools { builder, connector, pools: Mutex::default() };
-        Ok(HttpClient { transport, waiting: Some(Arc::new(waiting)) })
+        let waiting = WaitingPools {
+            builder,
+            connector,
+            pools: Mutex::default(),
+        };
+        Ok(HttpClient {
+            transport,
+            waiting: Some(Arc::new(waiting)),
+        })
     }
 
     fn connector(&self, roots: RootCertStore) -> Result<TimeoutConnector, InvalidArgument> {
@@ -159,18 +184,23 @@ impl Connecting {
             .map_err(InvalidArgument::TlsVersions)?
             .with_root_certificates(roots)
             .with_no_client_auth();
-        let builder = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http();
+        let builder = HttpsConnectorBuilder::new()
+            .with_tls_config(tls)
+            .https_or_http();
         let connector = if self.http2_only {
             builder.enable_http2().wrap_connector(tcp)
         } else {
             builder.enable_all_versions().wrap_connector(tcp)
         };
-        Ok(TimeoutConnector { connector, timeout: self.connect_timeout })
+        Ok(TimeoutConnector {
+            connector,
+            timeout: self.connect_timeout,
+        })
     }
 }
 
-/// A connector with a timeout for the whole connection setup. A hanging server still accepts TCP connections but never
-/// completes the TLS handshake.
+/// A connector with a timeout for the whole connection setup. A hanging server still accepts TCP
+/// connections but never completes the TLS handshake.
 #[derive(Clone)]
 struct TimeoutConnector {
     connector: HttpsConnector<HttpConnector>,
@@ -193,7 +223,9 @@ impl Service<Uri> for TimeoutConnector {
         let timeout = self.timeout;
         Box::pin(async move {
             let silent = || Source::from(format!("no connection within {timeout:?}"));
-            tokio::time::timeout(timeout, connecting).await.unwrap_or_else(|_| Err(silent()))
+            tokio::time::timeout(timeout, connecting)
+                .await
+                .unwrap_or_else(|_| Err(silent()))
         })
     }
 }
@@ -203,11 +235,18 @@ impl Roots {
         let (certificates, none) = match self {
             Self::System => {
                 let mut loaded = rustls_native_certs::load_native_certs();
-                (loaded.certs, InvalidArgument::NoSystemRoots(loaded.errors.pop()))
+                (
+                    loaded.certs,
+                    InvalidArgument::NoSystemRoots(loaded.errors.pop()),
+                )
             }
             Self::Pem(pem) => {
-                let certificates = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
-                (certificates.map_err(InvalidArgument::Pem)?, InvalidArgument::NoCertificate)
+                let certificates =
+                    CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
+                (
+                    certificates.map_err(InvalidArgument::Pem)?,
+                    InvalidArgument::NoCertificate,
+                )
             }
         };
         let mut roots = RootCertStore::empty();

@@ -25,8 +25,8 @@ pub struct Item {
 }
 
 impl Item {
-    /// The only live value, or `None` if there is none. Tombstones are skipped, so a value wins over a concurrent
-    /// deletion.
+    /// The only live value, or `None` if there is none. Tombstones are skipped, so a value wins
+    /// over a concurrent deletion.
     ///
     /// # Errors
     /// [`Error::Siblings`] if there are several different ones.
@@ -36,7 +36,9 @@ impl Item {
         if live().skip(1).all(|other| Some(other) == first) {
             Ok(first)
         } else {
-            Err(Error::Siblings { count: live().count() })
+            Err(Error::Siblings {
+                count: live().count(),
+            })
         }
     }
 
@@ -45,7 +47,9 @@ impl Item {
     /// # Errors
     /// As [`value`](Self::value), and [`Error::Json`] if it is not a `T`.
     pub fn json<T: DeserializeOwned>(&self) -> Result<Option<T>, Error> {
-        self.value()?.map(|data| serde_json::from_slice(data).map_err(Error::Json)).transpose()
+        self.value()?
+            .map(|data| serde_json::from_slice(data).map_err(Error::Json))
+            .transpose()
     }
 
     /// The ETag, for a write that requires the item to be unchanged.
@@ -59,8 +63,13 @@ impl Item {
     /// When the last live value expires. `None` if one of them never does, or if there is none.
     #[must_use]
     pub fn expires_at(&self) -> Option<SystemTime> {
-        let live = self.values.iter().zip(&self.expires).filter(|(value, _)| !value.is_tombstone());
-        live.map(|(_, time)| *time).reduce(|one, other| Some(one?.max(other?)))?
+        let live = self
+            .values
+            .iter()
+            .zip(&self.expires)
+            .filter(|(value, _)| !value.is_tombstone());
+        live.map(|(_, time)| *time)
+            .reduce(|one, other| Some(one?.max(other?)))?
     }
 
     /// Whether the item holds several concurrent values.
@@ -131,7 +140,12 @@ impl TryFrom<WireEntry> for Entry {
         let expires = expiry::times(&wire.expires, wire.v.len())?;
         Ok(Self {
             sort_key: wire.sk,
-            item: Item { token: wire.ct, values: wire.v, etag: wire.etag, expires },
+            item: Item {
+                token: wire.ct,
+                values: wire.v,
+                etag: wire.etag,
+                expires,
+            },
         })
     }
 }
@@ -223,26 +237,47 @@ mod tests {
     #[test]
     fn values_are_base64_or_null() {
         let values = parse_values(br#"["aGVsbG8=", null, ""]"#).unwrap();
-        assert_eq!(values, [Value::from("hello"), Value::Tombstone, Value::from("")]);
+        assert_eq!(
+            values,
+            [Value::from("hello"), Value::Tombstone, Value::from("")]
+        );
     }
 
     fn item(values: &str, expires: &str) -> Item {
         let json = format!(r#"{{"sk":"s","ct":"t","v":[{values}],"expires":[{expires}]}}"#);
-        Entry::try_from(serde_json::from_str::<WireEntry>(&json).unwrap()).unwrap().item
+        Entry::try_from(serde_json::from_str::<WireEntry>(&json).unwrap())
+            .unwrap()
+            .item
     }
 
     #[test]
     fn the_value_is_the_only_live_one() {
         assert_eq!(item("null", "").json::<u8>().unwrap(), None);
-        assert_eq!(item(r#"null,"Nw==","Nw==""#, "").json::<u8>().unwrap(), Some(7));
-        assert!(matches!(item(r#""Nw==",null,"OA==""#, "").value(), Err(Error::Siblings { count: 2 })));
-        assert!(matches!(item(r#""Nw==""#, "").json::<String>(), Err(Error::Json(_))));
+        assert_eq!(
+            item(r#"null,"Nw==","Nw==""#, "").json::<u8>().unwrap(),
+            Some(7)
+        );
+        assert!(matches!(
+            item(r#""Nw==",null,"OA==""#, "").value(),
+            Err(Error::Siblings { count: 2 })
+        ));
+        assert!(matches!(
+            item(r#""Nw==""#, "").json::<String>(),
+            Err(Error::Json(_))
+        ));
     }
 
     #[test]
     fn an_item_expires_with_its_last_live_value() {
-        let seconds = |expires| item(r#""Nw==",null,"OA==""#, expires).expires_at().map(expiry::unix_seconds);
-        assert_eq!([seconds("9,null,5"), seconds("9,null,null"), seconds("")], [Some(9), None, None]);
+        let seconds = |expires| {
+            item(r#""Nw==",null,"OA==""#, expires)
+                .expires_at()
+                .map(expiry::unix_seconds)
+        };
+        assert_eq!(
+            [seconds("9,null,5"), seconds("9,null,null"), seconds("")],
+            [Some(9), None, None]
+        );
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! A client for K2V servers: Troupe, Garage and any other implementation of the protocol.
 //!
-//! A [`Partition`] has the calls that most applications need. Each of these writes is one request, is applied exactly
-//! once, and needs Troupe. [`Lock`], [`Queue`] and [`RateLimit`] are built on them.
+//! A [`Partition`] has the calls that most applications need. Each of these writes is one request,
+//! is applied exactly once, and needs Troupe. [`Lock`], [`Queue`] and [`RateLimit`] are built on
+//! them.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), k2v_client::Error> {
@@ -19,8 +20,8 @@
 //!
 //! # The calls of K2V
 //!
-//! [`Bucket`] has the nine calls of the protocol, which work with every server. The two of Garage's guide can also name
-//! their bucket:
+//! [`Bucket`] has the nine calls of the protocol, which work with every server. The two of Garage's
+//! guide can also name their bucket:
 //!
 //! ```no_run
 //! use k2v_client::K2vClient;
@@ -56,10 +57,10 @@
 //!
 //! # Items, values and tokens
 //!
-//! A bucket holds items, each under a partition key and a sort key. An [`Item`] usually holds one [`Value`], and
-//! several after concurrent plain writes. Nothing is lost then: the next writer reads all values and decides how to merge
-//! them. Every read returns a [`CausalityToken`], and a write that carries it replaces exactly the values that were
-//! read.
+//! A bucket holds items, each under a partition key and a sort key. An [`Item`] usually holds one
+//! [`Value`], and several after concurrent plain writes. Nothing is lost then: the next writer
+//! reads all values and decides how to merge them. Every read returns a [`CausalityToken`], and a
+//! write that carries it replaces exactly the values that were read.
 //!
 //! ```no_run
 //! # async fn example(client: k2v_client::K2vClient) -> Result<(), k2v_client::Error> {
@@ -71,10 +72,10 @@
 //! ```
 //!
 //! # Many items
-//! [`Bucket::items`] and [`Bucket::partitions`] are streams that fetch page by page; [`Bucket::watch`] is a
-//! stream of what changes, and [`Bucket::watch_partitions`] follows many partitions on one connection.
-//! [`Bucket::insert_batch`], [`Bucket::read_batch`] and [`Bucket::delete_batch`] do
-//! many things in one request.
+//! [`Bucket::items`] and [`Bucket::partitions`] are streams that fetch page by page;
+//! [`Bucket::watch`] is a stream of what changes, and [`Bucket::watch_partitions`] follows many
+//! partitions on one connection. [`Bucket::insert_batch`], [`Bucket::read_batch`] and
+//! [`Bucket::delete_batch`] do many things in one request.
 //!
 //! ```no_run
 //! # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
@@ -89,29 +90,31 @@
 //!
 //! # When things go wrong
 //!
-//! [`Error`] distinguishes a missing item ([`Error::NoSuchKey`]) from a missing bucket ([`Error::NoSuchBucket`]), and a
-//! refusal from an unavailable server; [`Error::class`] groups the errors. A failed write was not applied, unless the
-//! error is [`Error::OutcomeUnknown`].
+//! [`Error`] distinguishes a missing item ([`Error::NoSuchKey`]) from a missing bucket
+//! ([`Error::NoSuchBucket`]), and a refusal from an unavailable server; [`Error::class`] groups the
+//! errors. A failed write was not applied, unless the error is [`Error::OutcomeUnknown`].
 //!
-//! Transactions, takes and conditional writes carry a request id, so the cluster applies them once. They are repeated
-//! until their [deadline](RetryPolicy::deadline).
+//! Transactions, takes and conditional writes carry a request id, so the cluster applies them once.
+//! They are repeated until their [deadline](RetryPolicy::deadline).
 //!
-//! Reads are retried, after pauses with jitter, when the server returns 503 or the connection fails. So are writes with
-//! a token: at worst a retry stores the same value twice, readers see it once, and the next write replaces both. Other
-//! writes are retried only if they certainly had no effect. [`RetryPolicy`] and [`RepeatWrites`] change this.
+//! Reads are retried, after pauses with jitter, when the server returns 503 or the connection
+//! fails. So are writes with a token: at worst a retry stores the same value twice, readers see it
+//! once, and the next write replaces both. Other writes are retried only if they certainly had no
+//! effect. [`RetryPolicy`] and [`RepeatWrites`] change this.
 //!
-//! Beyond the rate that its credentials allow, every call waits as the server asks, within its deadline, and otherwise
-//! fails with [`Error::SlowDown`]. [`Error::request_id`] and [`ClientBuilder::traceparent`] find a call in the servers'
-//! logs.
+//! Beyond the rate that its credentials allow, every call waits as the server asks, within its
+//! deadline, and otherwise fails with [`Error::SlowDown`]. [`Error::request_id`] and
+//! [`ClientBuilder::traceparent`] find a call in the servers' logs.
 //!
-//! A client can have several nodes of one cluster ([`ClientBuilder::also_at`]). It uses the nearest healthy one, and
-//! calls that may be retried fail over to the next one at once.
+//! A client can have several nodes of one cluster ([`ClientBuilder::also_at`]). It uses the nearest
+//! healthy one, and calls that may be retried fail over to the next one at once.
 //!
-//! Every attempt has a timeout, and every response a size limit ([`limits`]). [`ClientBuilder`] changes both.
+//! Every attempt has a timeout, and every response a size limit ([`limits`]). [`ClientBuilder`]
+//! changes both.
 //!
 //! # Keys
-//! Keys are any non-empty text: `a//b`, `a/../b`, `%2F`, quotes, line feeds. They are encoded so that nothing
-//! on the way changes them.
+//! Keys are any non-empty text: `a//b`, `a/../b`, `%2F`, quotes, line feeds. They are encoded so
+//! that nothing on the way changes them.
 
 #![warn(missing_docs)]
 
@@ -159,7 +162,8 @@ pub use call::Call;
 pub use client::{ClientBuilder, K2vClient};
 pub use delegation::{Delegation, Scope, TemporaryCredentials};
 pub use error::{
-    Error, ErrorClass, FailedCondition, FailureReason, InvalidArgument, InvalidResponse, RemoteError, Source,
+    Error, ErrorClass, FailedCondition, FailureReason, InvalidArgument, InvalidResponse,
+    RemoteError, Source,
 };
 pub use events::{Event, Events, Prune, ResetReason};
 pub use expiry::Expiry;

@@ -16,11 +16,12 @@ use crate::partition::Partition;
 use crate::token::ETag;
 use crate::transact::written;
 
-/// A lock that one client holds at a time. It passes on when its holder releases it or stops renewing its lease. It is
-/// neither fair nor reentrant.
+/// A lock that one client holds at a time. It passes on when its holder releases it or stops
+/// renewing its lease. It is neither fair nor reentrant.
 ///
-/// A paused holder may act after its lease has ended, and a lease ends early if the cluster's clocks jump ahead. So pass
-/// the [fencing number](HeldLock::fence) to what the lock protects, and have that refuse lower ones.
+/// A paused holder may act after its lease has ended, and a lease ends early if the cluster's
+/// clocks jump ahead. So pass the [fencing number](HeldLock::fence) to what the lock protects, and
+/// have that refuse lower ones.
 ///
 /// ```no_run
 /// # async fn back_up(_: u64) {}
@@ -50,17 +51,22 @@ impl Lock {
         }
     }
 
-    /// How long the lock is held without a renewal. Below 10 seconds, the fault of one node can cost it.
+    /// How long the lock is held without a renewal. Below 10 seconds, the fault of one node can
+    /// cost it.
     pub fn lease(self, lease: Duration) -> Self {
         Self { lease, ..self }
     }
 
     /// Calls `report` with each error that a wait outlasts, instead of logging a warning.
     pub fn on_interruption(self, report: impl Fn(&Error) + Send + Sync + 'static) -> Self {
-        Self { reporter: Reporter(Arc::new(report)), ..self }
+        Self {
+            reporter: Reporter(Arc::new(report)),
+            ..self
+        }
     }
 
-    /// Waits for the lock, also through an outage. If the future is dropped, the lock may stay taken for one lease.
+    /// Waits for the lock, also through an outage. If the future is dropped, the lock may stay
+    /// taken for one lease.
     pub async fn acquire(&self) -> Result<HeldLock, Error> {
         loop {
             if let Some(held) = self.try_acquire(Duration::MAX).await? {
@@ -69,7 +75,8 @@ impl Lock {
         }
     }
 
-    /// Tries at least once. `None` if another client still holds the lock after `wait`. See [`limits::WAIT_GRACE`].
+    /// Tries at least once. `None` if another client still holds the lock after `wait`. See
+    /// [`limits::WAIT_GRACE`].
     pub async fn try_acquire(&self, wait: Duration) -> Result<Option<HeldLock>, Error> {
         if self.lease.is_zero() {
             return Err(InvalidArgument::ZeroDuration { name: "lease" }.into());
@@ -80,7 +87,9 @@ impl Lock {
     async fn claim(&self, wait: Duration) -> Result<Option<HeldLock>, Error> {
         let started = Instant::now();
         loop {
-            let claim = Op::set(&self.name, nonce()).if_absent().expiry(Expiry::In(self.lease));
+            let claim = Op::set(&self.name, nonce())
+                .if_absent()
+                .expiry(Expiry::In(self.lease));
             let since = (Instant::now(), SystemTime::now());
             match self.partition.transact(&[claim]).await {
                 Ok(results) => {
@@ -91,11 +100,14 @@ impl Lock {
                     }
                 }
                 Err(Error::PreconditionFailed(refusal)) if !refusal.failed.is_empty() => {
-                    // A release wakes the poll, and so does the end of the lease. If the poll fails, the next claim
-                    // waits for the cluster.
+                    // A release wakes the poll, and so does the end of the lease. If the poll
+                    // fails, the next claim waits for the cluster.
                     let token = &refusal.failed[0].token;
-                    let poll = self.partition.poll(&self.name, token, limits::WATCH_POLL_TIMEOUT);
-                    if let Ok(Err(error)) = timeout(wait.saturating_sub(started.elapsed()), poll).await
+                    let poll = self
+                        .partition
+                        .poll(&self.name, token, limits::WATCH_POLL_TIMEOUT);
+                    if let Ok(Err(error)) =
+                        timeout(wait.saturating_sub(started.elapsed()), poll).await
                         && !error.is_transient()
                     {
                         return Err(error);
@@ -109,10 +121,24 @@ impl Lock {
         }
     }
 
-    fn held(&self, claim: &OpResult, since: (Instant, SystemTime)) -> Result<HeldLock, InvalidResponse> {
-        let etag = claim.etag.clone().ok_or(InvalidResponse::MissingField("etag"))?;
-        let fence = claim.revision.ok_or(InvalidResponse::MissingField("revision"))?;
-        Ok(HeldLock { lock: self.clone(), etag, fence, since: Some(since) })
+    fn held(
+        &self,
+        claim: &OpResult,
+        since: (Instant, SystemTime),
+    ) -> Result<HeldLock, InvalidResponse> {
+        let etag = claim
+            .etag
+            .clone()
+            .ok_or(InvalidResponse::MissingField("etag"))?;
+        let fence = claim
+            .revision
+            .ok_or(InvalidResponse::MissingField("revision"))?;
+        Ok(HeldLock {
+            lock: self.clone(),
+            etag,
+            fence,
+            since: Some(since),
+        })
     }
 }
 
@@ -123,13 +149,14 @@ pub struct HeldLock {
     lock: Lock,
     etag: ETag,
     fence: u64,
-    /// From before the request that began the lease, so it ends here first. `None` after a refused renewal.
-    /// Only the wall clock counts a suspension.
+    /// From before the request that began the lease, so it ends here first. `None` after a refused
+    /// renewal. Only the wall clock counts a suspension.
     since: Option<(Instant, SystemTime)>,
 }
 
 impl HeldLock {
-    /// A number that is higher than that of every earlier holder: the [revision](OpResult::revision) of the claim.
+    /// A number that is higher than that of every earlier holder: the
+    /// [revision](OpResult::revision) of the claim.
     #[must_use]
     pub fn fence(&self) -> u64 {
         self.fence
@@ -143,12 +170,23 @@ impl HeldLock {
 
     /// Begins the lease again. False if the lock is lost.
     pub async fn renew(&mut self) -> Result<bool, Error> {
-        let Lock { partition, name, lease, .. } = &self.lock;
+        let Lock {
+            partition,
+            name,
+            lease,
+            ..
+        } = &self.lock;
         let since = (Instant::now(), SystemTime::now());
         let touch = partition.write(Op::touch(name, Expiry::In(*lease)), written);
-        // A 429 that outlasts the lease is returned, so that the holder learns why it loses the lock.
+        // A 429 that outlasts the lease is returned, so that the holder learns why it loses the
+        // lock.
         let patience = self.is_held().then(|| self.time_left() / 4 * 3);
-        match touch.patience(patience).if_match(&self.etag).unless_refused().await? {
+        match touch
+            .patience(patience)
+            .if_match(&self.etag)
+            .unless_refused()
+            .await?
+        {
             Some(renewed) => {
                 self.etag = renewed.etag;
                 self.since = Some(since);
@@ -160,15 +198,21 @@ impl HeldLock {
 
     /// Lets the next client have the lock. False if it was lost before.
     pub async fn release(self) -> Result<bool, Error> {
-        let deletion = self.lock.partition.delete(&self.lock.name).if_match(&self.etag);
+        let deletion = self
+            .lock
+            .partition
+            .delete(&self.lock.name)
+            .if_match(&self.etag);
         Ok(deletion.unless_refused().await?.is_some())
     }
 
-    /// Runs `work`, which gets the fencing number, while a task renews the lease. The lock is released afterwards, and
-    /// also if this future is dropped. If the release fails, the lock passes on at the end of the lease.
+    /// Runs `work`, which gets the fencing number, while a task renews the lease. The lock is
+    /// released afterwards, and also if this future is dropped. If the release fails, the lock
+    /// passes on at the end of the lease.
     ///
     /// # Errors
-    /// [`Error::LockLost`] if the lease ended or the lock was deleted. Unfinished work is dropped at that moment.
+    /// [`Error::LockLost`] if the lease ended or the lock was deleted. Unfinished work is dropped
+    /// at that moment.
     pub async fn run<F: Future>(self, work: impl FnOnce(u64) -> F) -> Result<F::Output, Error> {
         if !self.is_held() {
             return Err(Error::LockLost(None));
@@ -182,7 +226,10 @@ impl HeldLock {
             output = work(fence) => output,
         };
         drop(working);
-        keeper.await.unwrap_or(Err(Error::LockLost(None))).map(|()| output)
+        keeper
+            .await
+            .unwrap_or(Err(Error::LockLost(None)))
+            .map(|()| output)
     }
 
     /// Renews until `done`, then releases. Fails as soon as the lock is lost.
@@ -193,20 +240,37 @@ impl HeldLock {
             match timeout(self.time_left(), self.renew()).await {
                 Ok(Ok(true)) => cause = None,
                 Ok(Err(error)) => {
-                    sleep(error.retry_after().unwrap_or(limits::RENEWAL_PAUSE).min(self.time_left())).await;
+                    sleep(
+                        error
+                            .retry_after()
+                            .unwrap_or(limits::RENEWAL_PAUSE)
+                            .min(self.time_left()),
+                    )
+                    .await;
                     cause = Some(Box::new(error));
                 }
                 Ok(Ok(false)) | Err(_) => {}
             }
         }
-        let was_held =
-            self.is_held() && !matches!(timeout(self.time_left(), self.release()).await, Ok(Ok(false)));
-        if was_held { Ok(()) } else { Err(Error::LockLost(cause)) }
+        let was_held = self.is_held()
+            && !matches!(
+                timeout(self.time_left(), self.release()).await,
+                Ok(Ok(false))
+            );
+        if was_held {
+            Ok(())
+        } else {
+            Err(Error::LockLost(cause))
+        }
     }
 
     fn time_left(&self) -> Duration {
-        let Some((monotonic, wall)) = self.since else { return Duration::ZERO };
-        self.lock.lease.saturating_sub(monotonic.elapsed().max(wall.elapsed().unwrap_or_default()))
+        let Some((monotonic, wall)) = self.since else {
+            return Duration::ZERO;
+        };
+        self.lock
+            .lease
+            .saturating_sub(monotonic.elapsed().max(wall.elapsed().unwrap_or_default()))
     }
 
     /// A renewal is due after a third of the lease, which leaves it time to fail over.

@@ -13,8 +13,8 @@ use std::time::{Duration, SystemTime};
 
 /// One operation of a [transaction](crate::Partition::transact).
 ///
-/// It is the protocol's JSON object, and converts from and to that. The server refuses an option that does not fit the
-/// action, such as a deletion with an expiry.
+/// It is the protocol's JSON object, and converts from and to that. The server refuses an option
+/// that does not fit the action, such as a deletion with an expiry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 #[must_use]
@@ -56,7 +56,8 @@ impl Op {
         Self::on(name).with("enqueue", Value::from(value))
     }
 
-    /// Makes the job with this [key](crate::Job::key) due again, and fails if it is gone. The result has its new key.
+    /// Makes the job with this [key](crate::Job::key) due again, and fails if it is gone. The
+    /// result has its new key.
     pub fn requeue(key: impl Into<String>) -> Self {
         Self::on(key).with("requeue", true)
     }
@@ -103,7 +104,8 @@ impl Op {
 
     /// When the value expires. An addition applies it only if it creates the item.
     pub fn expiry(mut self, expiry: Expiry) -> Self {
-        self.0.retain(|field, _| field != "ttl" && field != "expires");
+        self.0
+            .retain(|field, _| field != "ttl" && field != "expires");
         match expiry.parameter() {
             Some((field, seconds)) => self.with(field, seconds),
             None if self.0.contains_key("touch") => self.with("expires", "never"),
@@ -120,7 +122,9 @@ impl Op {
     }
 
     pub(crate) fn is_read(&self) -> bool {
-        self.0.keys().all(|field| matches!(field.as_str(), "sk" | "if" | "get"))
+        self.0
+            .keys()
+            .all(|field| matches!(field.as_str(), "sk" | "if" | "get"))
     }
 
     fn on(sk: impl Into<String>) -> Self {
@@ -174,7 +178,8 @@ impl OpResult {
 /// What an item must be for a write to happen. Otherwise the write fails with
 /// [`Error::PreconditionFailed`](crate::Error::PreconditionFailed).
 ///
-/// A write with a condition replaces all values of the item. It needs the permissions to read and to write.
+/// A write with a condition replaces all values of the item. It needs the permissions to read and
+/// to write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// The item has no live value: it was never written, is deleted, or has expired.
@@ -188,7 +193,9 @@ pub enum Condition {
 impl Condition {
     /// Refuses an ETag that no server has issued, which usually comes from a failed read.
     pub(crate) fn check(&self) -> Result<(), InvalidArgument> {
-        let Self::Matches(etag) = self else { return Ok(()) };
+        let Self::Matches(etag) = self else {
+            return Ok(());
+        };
         let bare = etag.as_str().trim_matches('"');
         if bare.is_empty() || bare.contains(|c: char| c == '"' || c.is_control()) {
             return Err(InvalidArgument::ETag);
@@ -197,8 +204,8 @@ impl Condition {
     }
 }
 
-/// The field `if` of an entry of a batch. An ETag gets back the quotes that a shell may have removed. They keep `exists`
-/// and `absent` from becoming other conditions.
+/// The field `if` of an entry of a batch. An ETag gets back the quotes that a shell may have
+/// removed. They keep `exists` and `absent` from becoming other conditions.
 impl Serialize for Condition {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
@@ -235,8 +242,8 @@ macro_rules! condition_methods {
 }
 pub(crate) use condition_methods;
 
-/// An item that [`take`](crate::Partition::take) or [`pop`](crate::Partition::pop) removed. No other client
-/// took these values.
+/// An item that [`take`](crate::Partition::take) or [`pop`](crate::Partition::pop) removed. No
+/// other client took these values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Taken {
     /// The sort key.
@@ -254,7 +261,11 @@ impl Taken {
         expires: &[Option<Seconds>],
     ) -> Result<Self, InvalidResponse> {
         let values: Vec<Bytes> = values.iter().filter_map(Value::data).cloned().collect();
-        Ok(Self { sort_key, expires: expiry::times(expires, values.len())?, values })
+        Ok(Self {
+            sort_key,
+            expires: expiry::times(expires, values.len())?,
+            values,
+        })
     }
 }
 
@@ -284,7 +295,10 @@ struct WireTaken {
 
 pub(crate) fn parse_taken(body: &[u8]) -> Result<Vec<Taken>, InvalidResponse> {
     let page: WirePage<WireTaken> = serde_json::from_slice(body)?;
-    page.items.into_iter().map(|wire| Taken::new(wire.sk, &wire.v, &wire.expires)).collect()
+    page.items
+        .into_iter()
+        .map(|wire| Taken::new(wire.sk, &wire.v, &wire.expires))
+        .collect()
 }
 
 #[cfg(test)]
@@ -295,9 +309,15 @@ mod tests {
     fn an_etag_never_becomes_another_condition() {
         let matches = |etag: &str| Condition::Matches(etag.into());
         assert_eq!(serde_json::to_value(matches("\"3f\"")).unwrap(), "\"3f\"");
-        assert_eq!(serde_json::to_value(matches("absent")).unwrap(), "\"absent\"");
+        assert_eq!(
+            serde_json::to_value(matches("absent")).unwrap(),
+            "\"absent\""
+        );
         for etag in ["", "\"\"", "\"a\", \"b\"", "a\nb"] {
-            assert!(matches!(matches(etag).check(), Err(InvalidArgument::ETag)), "{etag:?}");
+            assert!(
+                matches!(matches(etag).check(), Err(InvalidArgument::ETag)),
+                "{etag:?}"
+            );
         }
     }
 }

@@ -39,7 +39,8 @@ impl Reporter {
         Ok(())
     }
 
-    /// Repeats `attempt`, which gets the time that is left of `wait`, after each error that may pass within it.
+    /// Repeats `attempt`, which gets the time that is left of `wait`, after each error that may
+    /// pass within it.
     pub(crate) async fn outlast<T, F: Future<Output = Result<T, Error>>>(
         &self,
         wait: Duration,
@@ -59,9 +60,16 @@ impl Reporter {
                     CAUSE.with(Cell::take).unwrap_or(Error::Timeout { after }),
                 )))
             };
-            let bounded =
-                CAUSE.scope(Cell::default(), select(Box::pin(attempt(time_left())), Box::pin(overdue)));
-            let error = match END.scope(Cell::new(started), bounded).await.factor_first().0 {
+            let bounded = CAUSE.scope(
+                Cell::default(),
+                select(Box::pin(attempt(time_left())), Box::pin(overdue)),
+            );
+            let error = match END
+                .scope(Cell::new(started), bounded)
+                .await
+                .factor_first()
+                .0
+            {
                 Ok(outcome) => return Ok(outcome),
                 Err(error) => error,
             };
@@ -79,7 +87,9 @@ impl Reporter {
 
 impl Default for Reporter {
     fn default() -> Self {
-        Self(Arc::new(|error| log::warn!("going on after an error: {error}")))
+        Self(Arc::new(|error| {
+            log::warn!("going on after an error: {error}")
+        }))
     }
 }
 

@@ -17,16 +17,24 @@ use std::task::{Context, Poll};
 struct Pages<T>(BoxStream<'static, Result<T, Error>>);
 
 impl<T: Send + 'static> Pages<T> {
-    fn new<F>(range: KeyRange, page_size: u64, fetch: impl Fn(KeyRange) -> F + Send + 'static) -> Self
+    fn new<F>(
+        range: KeyRange,
+        page_size: u64,
+        fetch: impl Fn(KeyRange) -> F + Send + 'static,
+    ) -> Self
     where
         F: Future<Output = Result<Page<T>, Error>> + Send + 'static,
     {
         let pages = stream::try_unfold(Cursor::new(range, page_size), move |mut cursor| {
             let fetching = cursor.next_page().map(&fetch);
             async move {
-                let Some(fetching) = fetching else { return Ok(None) };
+                let Some(fetching) = fetching else {
+                    return Ok(None);
+                };
                 let items = match fetching.await {
-                    Ok(page) => cursor.advance(page.items.len(), page.next_start).map(|()| page.items)?,
+                    Ok(page) => cursor
+                        .advance(page.items.len(), page.next_start)
+                        .map(|()| page.items)?,
                     Err(Error::ResponseTooLarge { .. }) if cursor.shrink() => Vec::new(),
                     Err(error) => return Err(error),
                 };
@@ -82,7 +90,8 @@ macro_rules! range_methods {
         }
 
         /// The number of results per request (default 1,000). If a page exceeds
-        /// [`response_bytes_max`](crate::ClientBuilder::response_bytes_max), the size is halved until it fits.
+        /// [`response_bytes_max`](crate::ClientBuilder::response_bytes_max), the size is halved
+        /// until it fits.
         pub fn page_size(mut self, page_size: u64) -> Self {
             self.page_size = page_size;
             self
@@ -92,7 +101,8 @@ macro_rules! range_methods {
 
 /// The items of a partition, as a stream; made by [`Bucket::items`].
 ///
-/// Set the range first: it is fixed when the stream is first polled. The stream ends after an error.
+/// Set the range first: it is fixed when the stream is first polled. The stream ends after an
+/// error.
 #[derive(Debug)]
 #[must_use = "a stream does nothing until it is polled"]
 pub struct Items {
@@ -125,9 +135,20 @@ impl Items {
 
     /// Only the sort keys, from the start of the range. Troupe then sends no values.
     pub fn keys(self) -> BoxStream<'static, Result<String, Error>> {
-        let Self { bucket, query, page_size, .. } = self;
+        let Self {
+            bucket,
+            query,
+            page_size,
+            ..
+        } = self;
         let pages = Pages::new(query.range.clone(), page_size, move |range| {
-            let call = Call::read_keys(&bucket.name, &BatchRead { range, ..query.clone() });
+            let call = Call::read_keys(
+                &bucket.name,
+                &BatchRead {
+                    range,
+                    ..query.clone()
+                },
+            );
             let client = bucket.client.clone();
             async move { client.send(&call?).await?.json(parse_keys) }
         });
@@ -139,7 +160,10 @@ impl Items {
         let query = self.query.clone();
         Pages::new(query.range.clone(), self.page_size, move |range| {
             let bucket = bucket.clone();
-            let query = BatchRead { range, ..query.clone() };
+            let query = BatchRead {
+                range,
+                ..query.clone()
+            };
             async move { Ok(bucket.read_batch(&[query]).await?.remove(0)) }
         })
     }
@@ -156,7 +180,8 @@ impl Stream for Items {
 
 /// The partitions of a bucket, as a stream; made by [`Bucket::partitions`].
 ///
-/// Set the range first: it is fixed when the stream is first polled. The stream ends after an error.
+/// Set the range first: it is fixed when the stream is first polled. The stream ends after an
+/// error.
 #[derive(Debug)]
 #[must_use = "a stream does nothing until it is polled"]
 pub struct Partitions {
@@ -209,7 +234,8 @@ impl Bucket {
         }
     }
 
-    /// The partitions of the bucket that hold at least one value, in key order, fetched page by page.
+    /// The partitions of the bucket that hold at least one value, in key order, fetched page by
+    /// page.
     ///
     /// ```no_run
     /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
@@ -223,13 +249,19 @@ impl Bucket {
     /// # }
     /// ```
     pub fn partitions(&self) -> Partitions {
-        Partitions { bucket: self.clone(), range: KeyRange::all(), page_size: limits::PAGE_SIZE, pages: None }
+        Partitions {
+            bucket: self.clone(),
+            range: KeyRange::all(),
+            page_size: limits::PAGE_SIZE,
+            pages: None,
+        }
     }
 }
 
 /// The position of a listing, which determines its next page.
 ///
-/// The range advances with each page: `start` is the next key, and `limit` the number of results still wanted.
+/// The range advances with each page: `start` is the next key, and `limit` the number of results
+/// still wanted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Cursor {
     rest: KeyRange,
@@ -240,7 +272,11 @@ struct Cursor {
 impl Cursor {
     fn new(range: KeyRange, page_size: u64) -> Self {
         let is_at_end = range.limit == Some(0);
-        Self { rest: range, page_size: page_size.max(1), is_at_end }
+        Self {
+            rest: range,
+            page_size: page_size.max(1),
+            is_at_end,
+        }
     }
 
     /// The range of the next page; `None` at the end.
@@ -248,20 +284,38 @@ impl Cursor {
         if self.is_at_end {
             return None;
         }
-        let limit = self.rest.limit.map_or(self.page_size, |wanted| wanted.min(self.page_size));
-        Some(KeyRange { limit: Some(limit), ..self.rest.clone() })
+        let limit = self
+            .rest
+            .limit
+            .map_or(self.page_size, |wanted| wanted.min(self.page_size));
+        Some(KeyRange {
+            limit: Some(limit),
+            ..self.rest.clone()
+        })
     }
 
-    /// Advances past a page. Fails if the next page does not start beyond it, because the listing would never end.
-    fn advance(&mut self, received: usize, next_start: Option<String>) -> Result<(), InvalidResponse> {
+    /// Advances past a page. Fails if the next page does not start beyond it, because the listing
+    /// would never end.
+    fn advance(
+        &mut self,
+        received: usize,
+        next_start: Option<String>,
+    ) -> Result<(), InvalidResponse> {
         if let (Some(start), Some(next)) = (&self.rest.start, &next_start) {
-            let moves_on = if self.rest.reverse { next < start } else { next > start };
+            let moves_on = if self.rest.reverse {
+                next < start
+            } else {
+                next > start
+            };
             if !moves_on {
                 return Err(InvalidResponse::NoProgress);
             }
         }
         let received = u64::try_from(received).unwrap_or(u64::MAX);
-        self.rest.limit = self.rest.limit.map(|wanted| wanted.saturating_sub(received));
+        self.rest.limit = self
+            .rest
+            .limit
+            .map(|wanted| wanted.saturating_sub(received));
         self.is_at_end = next_start.is_none() || self.rest.limit == Some(0);
         self.rest.start = next_start.or_else(|| self.rest.start.take());
         Ok(())
@@ -284,11 +338,20 @@ mod tests {
     #[test]
     fn pages_follow_each_other_until_the_limit() {
         let mut cursor = Cursor::new(KeyRange::all().prefix("p").limit(25), 10);
-        assert_eq!(cursor.next_page(), Some(KeyRange::all().prefix("p").limit(10)));
+        assert_eq!(
+            cursor.next_page(),
+            Some(KeyRange::all().prefix("p").limit(10))
+        );
         cursor.advance(10, Some("p1".into())).unwrap();
-        assert_eq!(cursor.next_page(), Some(KeyRange::all().prefix("p").start("p1").limit(10)));
+        assert_eq!(
+            cursor.next_page(),
+            Some(KeyRange::all().prefix("p").start("p1").limit(10))
+        );
         cursor.advance(10, Some("p2".into())).unwrap();
-        assert_eq!(cursor.next_page(), Some(KeyRange::all().prefix("p").start("p2").limit(5)));
+        assert_eq!(
+            cursor.next_page(),
+            Some(KeyRange::all().prefix("p").start("p2").limit(5))
+        );
         cursor.advance(5, Some("p3".into())).unwrap();
         assert_eq!(cursor.next_page(), None);
     }
@@ -316,24 +379,44 @@ mod tests {
             (from_b.reverse(), "c"),
         ] {
             let advanced = Cursor::new(range, 10).advance(1, Some(next_start.into()));
-            assert!(matches!(advanced, Err(InvalidResponse::NoProgress)), "{next_start}");
+            assert!(
+                matches!(advanced, Err(InvalidResponse::NoProgress)),
+                "{next_start}"
+            );
         }
     }
 
     /// Lists `keys` as a server would.
     fn serve(keys: &BTreeSet<String>, range: &KeyRange) -> (Vec<String>, Option<String>) {
-        let (low, high) = if range.reverse { (&range.end, &range.start) } else { (&range.start, &range.end) };
+        let (low, high) = if range.reverse {
+            (&range.end, &range.start)
+        } else {
+            (&range.start, &range.end)
+        };
         let is_held = |key: &&String| {
-            let above = low.as_ref().is_none_or(|low| if range.reverse { *key > low } else { *key >= low });
-            let below =
-                high.as_ref().is_none_or(|high| if range.reverse { *key <= high } else { *key < high });
+            let above = low.as_ref().is_none_or(|low| {
+                if range.reverse {
+                    *key > low
+                } else {
+                    *key >= low
+                }
+            });
+            let below = high.as_ref().is_none_or(|high| {
+                if range.reverse {
+                    *key <= high
+                } else {
+                    *key < high
+                }
+            });
             above && below
         };
         let mut listed: Vec<String> = keys.iter().filter(is_held).cloned().collect();
         if range.reverse {
             listed.reverse();
         }
-        let limit = range.limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap());
+        let limit = range
+            .limit
+            .map_or(usize::MAX, |limit| usize::try_from(limit).unwrap());
         let rest = listed.split_off(limit.min(listed.len()));
         (listed, rest.into_iter().next())
     }

@@ -19,9 +19,9 @@ use std::time::{Duration, Instant};
 
 /// One partition of a bucket, whose items are named by their sort keys.
 ///
-/// The calls rely on Troupe's extensions of K2V: transactions, expiry, and tokens on writes and missing items. With
-/// another server they fail with [`Error::Unsupported`] before they write. The calls of [`Bucket`] work with every
-/// server, and so does [`resolve`](Self::resolve).
+/// The calls rely on Troupe's extensions of K2V: transactions, expiry, and tokens on writes and
+/// missing items. With another server they fail with [`Error::Unsupported`] before they write. The
+/// calls of [`Bucket`] work with every server, and so does [`resolve`](Self::resolve).
 ///
 /// ```no_run
 /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
@@ -48,7 +48,10 @@ impl Bucket {
     /// A handle on one partition. Nothing is sent yet.
     #[must_use]
     pub fn partition(&self, pk: impl Into<String>) -> Partition {
-        Partition { bucket: self.clone(), key: pk.into() }
+        Partition {
+            bucket: self.clone(),
+            key: pk.into(),
+        }
     }
 
     /// Reads an item, also one that was never written.
@@ -64,65 +67,83 @@ impl Partition {
         &self.key
     }
 
-    /// Reads an item. One that was never written has no values, but a token and an ETag like any other.
+    /// Reads an item. One that was never written has no values, but a token and an ETag like any
+    /// other.
     pub async fn get(&self, sk: impl AsRef<str>) -> Result<Item, Error> {
         self.bucket.get(&self.key, sk.as_ref()).await
     }
 
-    /// K2V's plain write. It replaces the values that its [token](Insert::token) covers, and all others become its
-    /// siblings. [`set`](Self::set) leaves none.
+    /// K2V's plain write. It replaces the values that its [token](Insert::token) covers, and all
+    /// others become its siblings. [`set`](Self::set) leaves none.
     pub fn insert(&self, sk: impl Into<String>, value: impl IntoData) -> Insert<'_> {
-        Insert { bucket: &self.bucket, op: BatchInsert::new(&self.key, sk, value) }
+        Insert {
+            bucket: &self.bucket,
+            op: BatchInsert::new(&self.key, sk, value),
+        }
     }
 
-    /// Deletes the items whose sort keys begin with `prefix`, and returns their number. For other ranges and the whole
-    /// partition, see [`Bucket::delete_batch`].
+    /// Deletes the items whose sort keys begin with `prefix`, and returns their number. For other
+    /// ranges and the whole partition, see [`Bucket::delete_batch`].
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if the prefix is empty.
     pub async fn delete_prefix(&self, prefix: impl Into<String>) -> Result<u64, Error> {
-        let deleted = self.bucket.delete_batch(&[BatchDelete::all(&self.key).prefix(prefix)]).await?;
+        let deleted = self
+            .bucket
+            .delete_batch(&[BatchDelete::all(&self.key).prefix(prefix)])
+            .await?;
         Ok(deleted.into_iter().sum())
     }
 
-    /// Reads and deletes the first items of a range in one step, so that each value goes to at most one client.
+    /// Reads and deletes the first items of a range in one step, so that each value goes to at most
+    /// one client.
     ///
-    /// It takes one item unless the range has a limit (at most 1,000). It may return fewer, but none only if the range
-    /// is empty.
+    /// It takes one item unless the range has a limit (at most 1,000). It may return fewer, but
+    /// none only if the range is empty.
     ///
     /// # Errors
-    /// After [`Error::OutcomeUnknown`], or if the future is dropped, items may be deleted that no client has received.
-    /// A [`Queue`](crate::Queue) loses none.
-    /// [`Error::InvalidArgument`] if the prefix, start or end of the range is empty.
+    /// After [`Error::OutcomeUnknown`], or if the future is dropped, items may be deleted that no
+    /// client has received. A [`Queue`](crate::Queue) loses none. [`Error::InvalidArgument`] if the
+    /// prefix, start or end of the range is empty.
     pub async fn take(&self, range: &KeyRange) -> Result<Vec<Taken>, Error> {
         self.take_waiting(range, Duration::ZERO).await
     }
 
     /// Like [`take`](Self::take), but waits up to `wait` for the range to have an item.
-    pub async fn take_waiting(&self, range: &KeyRange, wait: Duration) -> Result<Vec<Taken>, Error> {
+    pub async fn take_waiting(
+        &self,
+        range: &KeyRange,
+        wait: Duration,
+    ) -> Result<Vec<Taken>, Error> {
         check_bounds([&range.prefix, &range.start, &range.end])?;
         self.send_take(range, None, wait, op::parse_taken).await
     }
 
-    /// Waits until the item differs from the read or write that returned `token`, and reads it. `None` if nothing
-    /// changed within the timeout (1 to 600 s).
+    /// Waits until the item differs from the read or write that returned `token`, and reads it.
+    /// `None` if nothing changed within the timeout (1 to 600 s).
     pub async fn poll(
         &self,
         sk: impl AsRef<str>,
         token: &CausalityToken,
         timeout: Duration,
     ) -> Result<Option<Item>, Error> {
-        let polled = self.bucket.poll_item(&self.key, sk, token, Some(timeout)).await;
+        let polled = self
+            .bucket
+            .poll_item(&self.key, sk, token, Some(timeout))
+            .await;
         polled.or_else(|error| never_written(error).map(Some))
     }
 
-    /// Waits until the item has a live value, and reads it. The item need not exist yet. To give up, drop the future,
-    /// as `tokio::time::timeout` does.
+    /// Waits until the item has a live value, and reads it. The item need not exist yet. To give
+    /// up, drop the future, as `tokio::time::timeout` does.
     pub async fn wait_for(&self, sk: impl AsRef<str>) -> Result<Item, Error> {
         let sk = sk.as_ref();
         let mut item = self.get(sk).await?;
         while item.is_tombstone() {
-            item = self.poll(sk, &item.token, limits::WATCH_POLL_TIMEOUT).await?.unwrap_or(item);
+            item = self
+                .poll(sk, &item.token, limits::WATCH_POLL_TIMEOUT)
+                .await?
+                .unwrap_or(item);
         }
         Ok(item)
     }
@@ -150,8 +171,8 @@ impl Partition {
         self.presign(Method::GET, sk.as_ref(), valid_for)
     }
 
-    /// A URL at which any HTTP client can `PUT` any value without credentials. The client may add the header of a
-    /// token. Nothing is sent.
+    /// A URL at which any HTTP client can `PUT` any value without credentials. The client may add
+    /// the header of a token. Nothing is sent.
     ///
     /// # Errors
     /// As [`presign_get`](Self::presign_get).
@@ -169,14 +190,21 @@ impl Partition {
         let started = Instant::now();
         let mut throttle = Throttle::within(wait);
         loop {
-            let part = wait.saturating_sub(started.elapsed()).min(limits::TAKE_WAIT_MAX);
+            let part = wait
+                .saturating_sub(started.elapsed())
+                .min(limits::TAKE_WAIT_MAX);
             let take = WireTake {
                 range,
                 lease: lease.map(Into::into),
                 wait: (!part.is_zero()).then(|| part.into()),
             };
             let call = Call::take(&self.bucket.name, &self.key, &take)?;
-            let error = match self.bucket.client.write(&call, |answer| answer.json(&parse)).await {
+            let error = match self
+                .bucket
+                .client
+                .write(&call, |answer| answer.json(&parse))
+                .await
+            {
                 Ok(taken) if taken.is_empty() && started.elapsed() < wait => continue,
                 Ok(taken) => return Ok(taken),
                 Err(error) => error,
@@ -186,14 +214,24 @@ impl Partition {
     }
 
     fn presign(&self, method: Method, sk: &str, valid_for: Duration) -> Result<String, Error> {
-        let call = Call { method, ..Call::read_item(&self.bucket.name, &self.key, sk)? };
+        let call = Call {
+            method,
+            ..Call::read_item(&self.bucket.name, &self.key, sk)?
+        };
         self.bucket.client.presign(&call, valid_for)
     }
 }
 
 /// Turns the error for an item that was never written into an item without values.
 fn never_written(error: Error) -> Result<Item, Error> {
-    let Error::NoSuchKey(remote) = error else { return Err(error) };
+    let Error::NoSuchKey(remote) = error else {
+        return Err(error);
+    };
     let token = remote.token.ok_or(Error::Unsupported)?;
-    Ok(Item { token, values: Vec::new(), etag: remote.etag, expires: Vec::new() })
+    Ok(Item {
+        token,
+        values: Vec::new(),
+        etag: remote.etag,
+        expires: Vec::new(),
+    })
 }

@@ -41,7 +41,8 @@ pub struct Changes {
     pub items: Vec<Entry>,
     /// Pass it to the next poll to get only later changes.
     pub marker: SeenMarker,
-    /// Whether `items` is the complete content of the range instead of its changes, because the poll had no marker.
+    /// Whether `items` is the complete content of the range instead of its changes, because the
+    /// poll had no marker.
     pub is_whole: bool,
 }
 
@@ -67,8 +68,16 @@ struct WireChanges {
 /// Parses the response to a poll. A poll without a marker returns the whole range.
 pub(crate) fn parse(body: &[u8], is_whole: bool) -> Result<Changes, InvalidResponse> {
     let changes: WireChanges = serde_json::from_slice(body)?;
-    let items = changes.items.into_iter().map(Entry::try_from).collect::<Result<_, _>>()?;
-    Ok(Changes { items, marker: changes.seen_marker, is_whole })
+    let items = changes
+        .items
+        .into_iter()
+        .map(Entry::try_from)
+        .collect::<Result<_, _>>()?;
+    Ok(Changes {
+        items,
+        marker: changes.seen_marker,
+        is_whole,
+    })
 }
 
 #[cfg(test)]
@@ -79,11 +88,22 @@ mod tests {
     fn a_query_names_only_what_is_asked_for() {
         let json = |query: &WireQuery<'_>| serde_json::to_string(query).unwrap();
         let all = PollRange::all();
-        assert_eq!(json(&WireQuery { range: &all, timeout: None, seen_marker: None }), "{}");
+        assert_eq!(
+            json(&WireQuery {
+                range: &all,
+                timeout: None,
+                seen_marker: None
+            }),
+            "{}"
+        );
         let some = PollRange::all().prefix("p");
         let marker = SeenMarker::from("m");
         assert_eq!(
-            json(&WireQuery { range: &some, timeout: Some(5), seen_marker: Some(&marker) }),
+            json(&WireQuery {
+                range: &some,
+                timeout: Some(5),
+                seen_marker: Some(&marker)
+            }),
             r#"{"prefix":"p","timeout":5,"seenMarker":"m"}"#
         );
     }

@@ -20,7 +20,8 @@ use tokio::time::{Instant, timeout};
 
 /// The jobs of a partition, in the order in which they become due.
 ///
-/// A job that is taken comes back after its lease unless it is acknowledged. So no job is lost, and one may run twice.
+/// A job that is taken comes back after its lease unless it is acknowledged. So no job is lost, and
+/// one may run twice.
 ///
 /// ```no_run
 /// # async fn example(mail: k2v_client::Partition) -> Result<(), k2v_client::Error> {
@@ -60,15 +61,22 @@ impl Queue {
         Self { lease, ..self }
     }
 
-    /// A job that has failed `max_attempts` times moves to the queue of another partition. A worker that crashes
-    /// during the move may leave it there twice.
+    /// A job that has failed `max_attempts` times moves to the queue of another partition. A worker
+    /// that crashes during the move may leave it there twice.
     pub fn dead_letter(self, max_attempts: u32, partition: &Partition) -> Self {
-        Self { dead_letter: Some((max_attempts, partition.clone())), ..self }
+        Self {
+            dead_letter: Some((max_attempts, partition.clone())),
+            ..self
+        }
     }
 
-    /// Calls `report` with each error that a wait or a [kept](Job::keep) job outlasts, instead of logging a warning.
+    /// Calls `report` with each error that a wait or a [kept](Job::keep) job outlasts, instead of
+    /// logging a warning.
     pub fn on_interruption(self, report: impl Fn(&Error) + Send + Sync + 'static) -> Self {
-        Self { reporter: Reporter(Arc::new(report)), ..self }
+        Self {
+            reporter: Reporter(Arc::new(report)),
+            ..self
+        }
     }
 
     /// Adds a job, and returns its random name.
@@ -77,19 +85,27 @@ impl Queue {
     }
 
     /// Adds a job that is due after `delay`, and returns its random name.
-    pub async fn put_delayed(&self, value: impl IntoData, delay: Duration) -> Result<String, Error> {
+    pub async fn put_delayed(
+        &self,
+        value: impl IntoData,
+        delay: Duration,
+    ) -> Result<String, Error> {
         let name = nonce();
-        self.partition.transact(&[Op::enqueue(&name, value).delay(delay)]).await?;
+        self.partition
+            .transact(&[Op::enqueue(&name, value).delay(delay)])
+            .await?;
         Ok(name)
     }
 
-    /// Leases up to `limit` jobs (at most 1,000). Returns none if no job becomes due within `wait`, which outlasts an
-    /// outage. Each job spends an attempt, so one that was taken before, or has only one attempt, comes alone.
+    /// Leases up to `limit` jobs (at most 1,000). Returns none if no job becomes due within `wait`,
+    /// which outlasts an outage. Each job spends an attempt, so one that was taken before, or has
+    /// only one attempt, comes alone.
     pub async fn take(&self, wait: Duration, limit: u64) -> Result<Vec<Job>, Error> {
         self.take_reporting(wait, limit, drop).await
     }
 
-    /// Like [`take`](Self::take). `on_moved` gets the name of each job that it moves to the dead letters.
+    /// Like [`take`](Self::take). `on_moved` gets the name of each job that it moves to the dead
+    /// letters.
     pub async fn take_reporting(
         &self,
         wait: Duration,
@@ -97,19 +113,30 @@ impl Queue {
         on_moved: impl Fn(String),
     ) -> Result<Vec<Job>, Error> {
         self.check()?;
-        let limit = if matches!(self.dead_letter, Some((1, _))) { limit.min(1) } else { limit };
+        let limit = if matches!(self.dead_letter, Some((1, _))) {
+            limit.min(1)
+        } else {
+            limit
+        };
         let range = KeyRange::all().limit(limit);
-        self.reporter.outlast(wait, |wait| self.take_live(&range, wait, &on_moved)).await
+        self.reporter
+            .outlast(wait, |wait| self.take_live(&range, wait, &on_moved))
+            .await
     }
 
-    /// The jobs, without end. Each is taken only when it is asked for, and is [kept](Job::keep). An outage is no error.
-    /// To stop at a signal after the running job, use `StreamExt::take_until`.
+    /// The jobs, without end. Each is taken only when it is asked for, and is [kept](Job::keep). An
+    /// outage is no error. To stop at a signal after the running job, use `StreamExt::take_until`.
     pub fn jobs(&self) -> BoxStream<'_, Result<Job, Error>> {
         let takes = stream::repeat(()).then(|()| self.take(Duration::MAX, 1));
-        takes.map_ok(|jobs| stream::iter(jobs).map(Ok)).try_flatten().map_ok(Job::keep).boxed()
+        takes
+            .map_ok(|jobs| stream::iter(jobs).map(Ok))
+            .try_flatten()
+            .map_ok(Job::keep)
+            .boxed()
     }
 
-    /// Counts the jobs, with one request for each thousand. A job that moves meanwhile may count twice, or not at all.
+    /// Counts the jobs, with one request for each thousand. A job that moves meanwhile may count
+    /// twice, or not at all.
     pub async fn stats(&self) -> Result<QueueStats, Error> {
         let mut stats = count(&self.partition).await?;
         if let Some((_, target)) = &self.dead_letter {
@@ -126,19 +153,29 @@ impl Queue {
         on_moved: &impl Fn(String),
     ) -> Result<Vec<Job>, Error> {
         let started = Instant::now();
-        // The first dead letter that could not be moved. It stays leased, and must not hide the jobs behind it.
+        // The first dead letter that could not be moved. It stays leased, and must not hide the
+        // jobs behind it.
         let mut stuck: Option<(String, Error)> = None;
         loop {
-            let wait = if stuck.is_some() { Duration::ZERO } else { wait.saturating_sub(started.elapsed()) };
-            let jobs =
-                self.partition.send_take(range, Some(self.lease), wait, |body| self.parse(body)).await?;
-            let Some(job) =
-                jobs.first().filter(|job| stuck.as_ref().is_none_or(|(name, _)| job.name != *name))
+            let wait = if stuck.is_some() {
+                Duration::ZERO
+            } else {
+                wait.saturating_sub(started.elapsed())
+            };
+            let jobs = self
+                .partition
+                .send_take(range, Some(self.lease), wait, |body| self.parse(body))
+                .await?;
+            let Some(job) = jobs
+                .first()
+                .filter(|job| stuck.as_ref().is_none_or(|(name, _)| job.name != *name))
             else {
                 return stuck.map_or(Ok(jobs), |(_, error)| Err(error));
             };
-            let Some((_, target)) =
-                self.dead_letter.as_ref().filter(|(max_attempts, _)| job.attempts > *max_attempts)
+            let Some((_, target)) = self
+                .dead_letter
+                .as_ref()
+                .filter(|(max_attempts, _)| job.attempts > *max_attempts)
             else {
                 return Ok(jobs);
             };
@@ -163,8 +200,17 @@ impl Queue {
     }
 
     fn parse(&self, body: &[u8]) -> Result<Vec<Job>, InvalidResponse> {
-        let job = |WireJob { sk, name, attempts, v }| {
-            let value = v.iter().find_map(Value::data).ok_or(InvalidResponse::NoValues)?.clone();
+        let job = |WireJob {
+                       sk,
+                       name,
+                       attempts,
+                       v,
+                   }| {
+            let value = v
+                .iter()
+                .find_map(Value::data)
+                .ok_or(InvalidResponse::NoValues)?
+                .clone();
             let lease = JobLease {
                 partition: self.partition.clone(),
                 key: sk,
@@ -180,7 +226,11 @@ impl Queue {
                 queue: self.clone(),
             })
         };
-        serde_json::from_slice::<WirePage<WireJob>>(body)?.items.into_iter().map(job).collect()
+        serde_json::from_slice::<WirePage<WireJob>>(body)?
+            .items
+            .into_iter()
+            .map(job)
+            .collect()
     }
 }
 
@@ -203,8 +253,13 @@ async fn count(partition: &Partition) -> Result<QueueStats, Error> {
     let mut stats = QueueStats::default();
     let mut keys = partition.keys(KeyRange::all().prefix("~job/"));
     while let Some(key) = keys.try_next().await? {
-        let Some((due, is_leased)) = parse_job_key(&key) else { continue };
-        match Seconds::from(partition.bucket.client.node_time()).duration().checked_sub(due) {
+        let Some((due, is_leased)) = parse_job_key(&key) else {
+            continue;
+        };
+        match Seconds::from(partition.bucket.client.node_time())
+            .duration()
+            .checked_sub(due)
+        {
             Some(age) => {
                 stats.due += 1;
                 stats.oldest_age = stats.oldest_age.max(age);
@@ -216,17 +271,28 @@ async fn count(partition: &Partition) -> Result<QueueStats, Error> {
     Ok(stats)
 }
 
-/// A job's due time, and whether it is leased. `None` for a key that a node does not take for a job.
+/// A job's due time, and whether it is leased. `None` for a key that a node does not take for a
+/// job.
 fn parse_job_key(key: &str) -> Option<(Duration, bool)> {
     const NAME_BYTES_MAX: usize = 960;
-    let [_, due, serial, attempts, name] = key.splitn(5, '/').collect::<Vec<_>>()[..] else { return None };
+    let [_, due, serial, attempts, name] = key.splitn(5, '/').collect::<Vec<_>>()[..] else {
+        return None;
+    };
     u64::from_str_radix(serial, 16).ok()?;
-    attempts.strip_suffix('L').unwrap_or(attempts).parse::<u32>().ok()?;
+    attempts
+        .strip_suffix('L')
+        .unwrap_or(attempts)
+        .parse::<u32>()
+        .ok()?;
     let is_job = due.len() == 13 && (1..=NAME_BYTES_MAX).contains(&name.len());
-    is_job.then_some((Duration::from_millis(due.parse().ok()?), attempts.ends_with('L')))
+    is_job.then_some((
+        Duration::from_millis(due.parse().ok()?),
+        attempts.ends_with('L'),
+    ))
 }
 
-/// A leased job. Its calls return false if the lease has ended and another worker has taken the job.
+/// A leased job. Its calls return false if the lease has ended and another worker has taken the
+/// job.
 #[derive(Debug)]
 pub struct Job {
     /// What was put.
@@ -243,25 +309,37 @@ pub struct Job {
 }
 
 impl Job {
-    /// The present sort key. With `Op::delete(key).if_exists()`, a transaction on the queue's partition acknowledges the
-    /// job and stores its result, exactly once. A renewal changes the key: [`extend`](Self::extend) a kept job first.
+    /// The present sort key. With `Op::delete(key).if_exists()`, a transaction on the queue's
+    /// partition acknowledges the job and stores its result, exactly once. A renewal changes the
+    /// key: [`extend`](Self::extend) a kept job first.
     pub async fn key(&self) -> String {
         self.lease.lock().await.key.clone()
     }
 
-    /// Renews the lease in a task, whenever a third of it has passed, until the job is dropped. In an outage, `ack` and
-    /// `retry` then [report](Queue::on_interruption) their error and return false.
+    /// Renews the lease in a task, whenever a third of it has passed, until the job is dropped. In
+    /// an outage, `ack` and `retry` then [report](Queue::on_interruption) their error and return
+    /// false.
     #[must_use]
     pub fn keep(self) -> Self {
         let (keeper, done) = oneshot::channel();
-        tokio::spawn(renew_until(done, Arc::clone(&self.lease), self.queue.clone()));
-        Self { keeper: Some(keeper), ..self }
+        tokio::spawn(renew_until(
+            done,
+            Arc::clone(&self.lease),
+            self.queue.clone(),
+        ));
+        Self {
+            keeper: Some(keeper),
+            ..self
+        }
     }
 
     /// Whether the job goes to the [dead letters](Queue::dead_letter) unless this attempt succeeds.
     #[must_use]
     pub fn is_last_attempt(&self) -> bool {
-        self.queue.dead_letter.as_ref().is_some_and(|(max_attempts, _)| self.attempts >= *max_attempts)
+        self.queue
+            .dead_letter
+            .as_ref()
+            .is_some_and(|(max_attempts, _)| self.attempts >= *max_attempts)
     }
 
     /// Deletes the job, because it is done.
@@ -270,12 +348,21 @@ impl Job {
         self.excused(self.queue.partition.delete(&lease.key).await)
     }
 
-    /// Gives the job back. It is due again after `delay`. After its last attempt it moves to the dead letters at once.
+    /// Gives the job back. It is due again after `delay`. After its last attempt it moves to the
+    /// dead letters at once.
     pub async fn retry(self, delay: Duration) -> Result<bool, Error> {
         let mut lease = self.lease.lock().await;
-        let outcome = match self.queue.dead_letter.as_ref().filter(|_| self.is_last_attempt()) {
+        let outcome = match self
+            .queue
+            .dead_letter
+            .as_ref()
+            .filter(|_| self.is_last_attempt())
+        {
             // The new key is dropped, so that a late renewal does not lease the job again.
-            None => lease.requeue(|op| op.delay(delay)).await.map(|key| key.is_some()),
+            None => lease
+                .requeue(|op| op.delay(delay))
+                .await
+                .map(|key| key.is_some()),
             // The extension shows that no other worker has moved the job, and keeps them from it.
             Some((_, target)) => match lease.extend(self.queue.lease).await {
                 Ok(true) => self.move_to(target, &lease.key).await.map(|()| true),
@@ -292,14 +379,18 @@ impl Job {
 
     fn excused(&self, outcome: Result<bool, Error>) -> Result<bool, Error> {
         match outcome {
-            Err(error) if self.keeper.is_some() => self.queue.reporter.excuse(error).map(|()| false),
+            Err(error) if self.keeper.is_some() => {
+                self.queue.reporter.excuse(error).map(|()| false)
+            }
             outcome => outcome,
         }
     }
 
     /// In this order, a crash doubles the job instead of losing it.
     async fn move_to(&self, target: &Partition, key: &str) -> Result<(), Error> {
-        target.transact(&[Op::enqueue(&self.name, &self.value)]).await?;
+        target
+            .transact(&[Op::enqueue(&self.name, &self.value)])
+            .await?;
         self.queue.partition.delete(key).await.map(drop)
     }
 }
@@ -315,7 +406,9 @@ struct JobLease {
 impl JobLease {
     async fn extend(&mut self, length: Duration) -> Result<bool, Error> {
         let since = Instant::now();
-        let Some(key) = self.requeue(|op| op.lease(length)).await? else { return Ok(false) };
+        let Some(key) = self.requeue(|op| op.lease(length)).await? else {
+            return Ok(false);
+        };
         self.key = key;
         self.length = length;
         self.since = since;
@@ -337,10 +430,17 @@ impl JobLease {
 
 async fn renew_until(mut done: oneshot::Receiver<()>, lease: Arc<Mutex<JobLease>>, queue: Queue) {
     let mut pause = lease.lock().await.until_renewal();
-    while timeout(pause.min(queue.lease / 3), &mut done).await.is_err() {
+    while timeout(pause.min(queue.lease / 3), &mut done)
+        .await
+        .is_err()
+    {
         let mut lease = lease.lock().await;
         let is_due = lease.until_renewal().is_zero();
-        let outcome = if is_due { lease.extend(queue.lease).await } else { Ok(true) };
+        let outcome = if is_due {
+            lease.extend(queue.lease).await
+        } else {
+            Ok(true)
+        };
         pause = match outcome {
             Ok(true) => lease.until_renewal(),
             Ok(false) => return,

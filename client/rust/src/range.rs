@@ -31,10 +31,11 @@ macro_rules! bound_methods {
 }
 pub(crate) use bound_methods;
 
-/// Which keys to list: those with a prefix, from a start (inclusive) to an end (exclusive), up to a limit.
+/// Which keys to list: those with a prefix, from a start (inclusive) to an end (exclusive), up to a
+/// limit.
 ///
-/// In reverse, keys come from the highest down: `start` is then the highest key wanted, and `end` must lie
-/// below it. With a prefix, `start` must begin with it.
+/// In reverse, keys come from the highest down: `start` is then the highest key wanted, and `end`
+/// must lie below it. With a prefix, `start` must begin with it.
 ///
 /// ```
 /// use k2v_client::KeyRange;
@@ -84,7 +85,8 @@ impl KeyRange {
     }
 }
 
-/// Refuses an empty prefix, start or end of a range whose items will be deleted. It could select more than was meant.
+/// Refuses an empty prefix, start or end of a range whose items will be deleted. It could select
+/// more than was meant.
 pub(crate) fn check_bounds(bounds: [&Option<String>; 3]) -> Result<(), InvalidArgument> {
     let mut named = ["prefix", "start", "end"].into_iter().zip(bounds);
     match named.find(|(_, bound)| bound.as_deref() == Some("")) {

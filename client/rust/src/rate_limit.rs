@@ -8,8 +8,8 @@ use crate::seconds::Seconds;
 use serde::Deserialize;
 use std::time::Duration;
 
-/// Allows each key `limit` hits in a window, which begins with the key's first hit. Around the end of a window, up to
-/// twice the limit can pass in a short time.
+/// Allows each key `limit` hits in a window, which begins with the key's first hit. Around the end
+/// of a window, up to twice the limit can pass in a short time.
 ///
 /// ```no_run
 /// # async fn example(logins: k2v_client::Partition) -> Result<(), k2v_client::Error> {
@@ -42,32 +42,53 @@ pub struct Hit {
 }
 
 impl RateLimit {
-    /// A limit whose counters are the items `KEY/LIMIT/WINDOW_MS` of a partition. Nothing is sent yet.
+    /// A limit whose counters are the items `KEY/LIMIT/WINDOW_MS` of a partition. Nothing is sent
+    /// yet.
     pub fn new(partition: &Partition, limit: u32, window: Duration) -> Self {
-        Self { partition: partition.clone(), limit, window }
+        Self {
+            partition: partition.clone(),
+            limit,
+            window,
+        }
     }
 
     /// Counts `cost` hits for a key, unless that would exceed the limit.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if the key is empty, the window is zero, or the cost is not from 1 to the limit.
+    /// [`Error::InvalidArgument`] if the key is empty, the window is zero, or the cost is not from
+    /// 1 to the limit.
     pub async fn hit(&self, key: impl Into<String>, cost: u32) -> Result<Hit, Error> {
         let counter = self.counter(&key.into())?;
         if !(1..=self.limit).contains(&cost) {
             return Err(InvalidArgument::Cost { limit: self.limit }.into());
         }
-        match self.partition.incr(counter, cost.into()).max(self.limit.into()).expires_in(self.window).await {
+        match self
+            .partition
+            .incr(counter, cost.into())
+            .max(self.limit.into())
+            .expires_in(self.window)
+            .await
+        {
             Ok(sum) => {
                 let remaining = self.limit.saturating_sub(sum.try_into().unwrap_or(0));
-                Ok(Hit { allowed: true, remaining, retry_after: Duration::ZERO })
+                Ok(Hit {
+                    allowed: true,
+                    remaining,
+                    retry_after: Duration::ZERO,
+                })
             }
             Err(Error::PreconditionFailed(refusal)) if matches!(&refusal.failed[..], [only] if only.reason == FailureReason::AboveMax) =>
             {
                 let now = self.partition.bucket.client.node_time();
-                let left =
-                    refusal.failed[0].expires_at().map(|end| end.duration_since(now).unwrap_or_default());
+                let left = refusal.failed[0]
+                    .expires_at()
+                    .map(|end| end.duration_since(now).unwrap_or_default());
                 let retry_after = left.map_or(self.window, |left| left.min(self.window));
-                Ok(Hit { allowed: false, remaining: 0, retry_after })
+                Ok(Hit {
+                    allowed: false,
+                    remaining: 0,
+                    retry_after,
+                })
             }
             Err(error) => Err(error),
         }
@@ -75,7 +96,10 @@ impl RateLimit {
 
     /// Forgets the hits of a key. Its next hit begins a new window.
     pub async fn reset(&self, key: impl Into<String>) -> Result<(), Error> {
-        self.partition.delete(self.counter(&key.into())?).await.map(drop)
+        self.partition
+            .delete(self.counter(&key.into())?)
+            .await
+            .map(drop)
     }
 
     /// Different limits on one key must not share a counter.
@@ -88,7 +112,8 @@ impl RateLimit {
     }
 }
 
-/// The largest item that a server accepts. The last three fields have the names of the server's settings.
+/// The largest item that a server accepts. The last three fields have the names of the server's
+/// settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ItemLimits {
@@ -105,12 +130,19 @@ pub struct ItemLimits {
 }
 
 impl K2vClient {
-    /// The limits of the node that answers. `None` if the server lacks Troupe's extensions of K2V. It needs no permission.
+    /// The limits of the node that answers. `None` if the server lacks Troupe's extensions of K2V.
+    /// It needs no permission.
     pub async fn item_limits(&self) -> Result<Option<ItemLimits>, Error> {
         match self.send(&Call::item_limits()).await {
             Ok(answer) => answer.json(|body| Ok(Some(serde_json::from_slice(body)?))),
             Err(error @ Error::SlowDown(_)) => Err(error),
-            Err(error) if error.remote().is_some_and(|remote| remote.status.is_client_error()) => Ok(None),
+            Err(error)
+                if error
+                    .remote()
+                    .is_some_and(|remote| remote.status.is_client_error()) =>
+            {
+                Ok(None)
+            }
             Err(error) => Err(error),
         }
     }

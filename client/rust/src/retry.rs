@@ -1,18 +1,19 @@
 //! When a failed call is retried, and after which pause.
 //!
-//! The policy depends on what a retry can do to the data. A read is always safe to retry. A write with an unknown
-//! outcome (503, or a connection that broke after the request was sent) may have been applied, so a retry may add the
-//! *same* value again as a sibling. Readers see identical siblings once, and the next write with a token replaces both.
-//! A write *without* a token usually comes from a client that never reads. Nothing would remove its duplicates, which
-//! count against the server's limit of concurrent values, so by default it is not retried.
+//! The policy depends on what a retry can do to the data. A read is always safe to retry. A write
+//! with an unknown outcome (503, or a connection that broke after the request was sent) may have
+//! been applied, so a retry may add the *same* value again as a sibling. Readers see identical
+//! siblings once, and the next write with a token replaces both. A write *without* a token usually
+//! comes from a client that never reads. Nothing would remove its duplicates, which count against
+//! the server's limit of concurrent values, so by default it is not retried.
 //!
-//! Every call is retried if it certainly had no effect: it was not sent, or the server's 503 has the header
-//! `x-troupe-applied: no`. Writes with a request id have their own rules, in `client/once.rs`, and so has
-//! a 429, in `throttle.rs`.
+//! Every call is retried if it certainly had no effect: it was not sent, or the server's 503 has
+//! the header `x-troupe-applied: no`. Writes with a request id have their own rules, in
+//! `client/once.rs`, and so has a 429, in `throttle.rs`.
 //!
-//! A retry is visible in one case: if another client read the first copy and overwrote it in between, the late copy
-//! reappears beside the newer value. Nothing is lost, but there is a conflict to resolve. [`RepeatWrites::Never`]
-//! avoids that too.
+//! A retry is visible in one case: if another client read the first copy and overwrote it in
+//! between, the late copy reappears beside the newer value. Nothing is lost, but there is a
+//! conflict to resolve. [`RepeatWrites::Never`] avoids that too.
 
 use std::time::Duration;
 
@@ -26,24 +27,28 @@ pub enum RepeatWrites {
     /// Writes with a causality token, and batches in which every operation has one.
     #[default]
     WithToken,
-    /// Every plain write. A write without a token may then leave a hidden duplicate of itself; a repeated
-    /// [`delete_batch`](crate::Bucket::delete_batch) counts only what the last attempt found.
+    /// Every plain write. A write without a token may then leave a hidden duplicate of itself; a
+    /// repeated [`delete_batch`](crate::Bucket::delete_batch) counts only what the last attempt
+    /// found.
     Always,
 }
 
 /// How often, and after which pauses, a failed call is retried.
 ///
-/// The maximum pause starts at [`backoff_base`](Self::backoff_base) and doubles each time. Each pause is random between
-/// zero and that maximum ("full jitter"), so clients that failed together do not retry together.
+/// The maximum pause starts at [`backoff_base`](Self::backoff_base) and doubles each time. Each
+/// pause is random between zero and that maximum ("full jitter"), so clients that failed together
+/// do not retry together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RetryPolicy {
     /// The total number of attempts; 1 means no retries of any call.
     pub attempts_max: u32,
-    /// How long a transaction, take or conditional write may last, besides the time that it was asked to wait: by
-    /// default a minute, and at most ten. These carry a request id. They are repeated until this deadline, beyond
-    /// `attempts_max`, unless no copy can be sent and the client has never had an answer.
+    /// How long a transaction, take or conditional write may last, besides the time that it was
+    /// asked to wait: by default a minute, and at most ten. These carry a request id. They are
+    /// repeated until this deadline, beyond `attempts_max`, unless no copy can be sent and the
+    /// client has never had an answer.
     ///
-    /// It also bounds how long any call waits when it is told to [slow down](crate::Error::SlowDown).
+    /// It also bounds how long any call waits when it is told to [slow
+    /// down](crate::Error::SlowDown).
     pub deadline: Duration,
     /// The longest pause before the first retry.
     pub backoff_base: Duration,
@@ -57,7 +62,10 @@ impl RetryPolicy {
     /// A policy that never retries.
     #[must_use]
     pub fn none() -> Self {
-        Self { attempts_max: 1, ..Self::default() }
+        Self {
+            attempts_max: 1,
+            ..Self::default()
+        }
     }
 
     /// What to do after an attempt failed. `jitter` is drawn from 0…1.
@@ -98,10 +106,18 @@ impl RetryPolicy {
     }
 }
 
-/// The fraction `jitter` of a bound that starts at `base` and doubles with each failure, up to `max`.
-pub(crate) fn jittered_pause(base: Duration, max: Duration, failures: u32, jitter: f64) -> Duration {
+/// The fraction `jitter` of a bound that starts at `base` and doubles with each failure, up to
+/// `max`.
+pub(crate) fn jittered_pause(
+    base: Duration,
+    max: Duration,
+    failures: u32,
+    jitter: f64,
+) -> Duration {
     let doublings = failures.saturating_sub(1).min(20);
-    base.saturating_mul(1 << doublings).min(max).mul_f64(jitter.clamp(0.0, 1.0))
+    base.saturating_mul(1 << doublings)
+        .min(max)
+        .mul_f64(jitter.clamp(0.0, 1.0))
 }
 
 impl Default for RetryPolicy {
@@ -125,7 +141,8 @@ pub(crate) enum Safety {
     CoveredWrite,
     /// A retry may leave a concurrent value behind.
     BlindWrite,
-    /// Its effect depends on the item's state, so it gets a request id, and a retry changes nothing.
+    /// Its effect depends on the item's state, so it gets a request id, and a retry changes
+    /// nothing.
     ConditionalWrite,
 }
 
@@ -185,11 +202,17 @@ mod tests {
     const ALL_SAFETIES: [Safety; 3] = [Safety::Read, Safety::CoveredWrite, Safety::BlindWrite];
 
     fn at_the_same_server(made: u32) -> Attempts {
-        Attempts { made, elsewhere: false }
+        Attempts {
+            made,
+            elsewhere: false,
+        }
     }
 
     fn check(repeat_writes: RepeatWrites, failure: Failure, repeated: &[Safety]) {
-        let policy = RetryPolicy { repeat_writes, ..RetryPolicy::default() };
+        let policy = RetryPolicy {
+            repeat_writes,
+            ..RetryPolicy::default()
+        };
         for safety in ALL_SAFETIES {
             let verdict = policy.verdict(at_the_same_server(1), safety, failure, 0.5);
             let expected = if repeated.contains(&safety) {
@@ -197,20 +220,31 @@ mod tests {
             } else {
                 Verdict::GiveUp
             };
-            assert_eq!(verdict, expected, "{safety:?} after {failure:?} under {repeat_writes:?}");
+            assert_eq!(
+                verdict, expected,
+                "{safety:?} after {failure:?} under {repeat_writes:?}"
+            );
         }
     }
 
     #[test]
     fn an_unsent_request_is_always_retried() {
-        for writes in [RepeatWrites::Never, RepeatWrites::WithToken, RepeatWrites::Always] {
+        for writes in [
+            RepeatWrites::Never,
+            RepeatWrites::WithToken,
+            RepeatWrites::Always,
+        ] {
             check(writes, Failure::NotSent, &ALL_SAFETIES);
         }
     }
 
     #[test]
     fn a_permanent_failure_is_never_retried() {
-        for writes in [RepeatWrites::Never, RepeatWrites::WithToken, RepeatWrites::Always] {
+        for writes in [
+            RepeatWrites::Never,
+            RepeatWrites::WithToken,
+            RepeatWrites::Always,
+        ] {
             for failure in [Failure::Final, Failure::Untrusted, Failure::TimedOut] {
                 check(writes, failure, &[]);
             }
@@ -221,8 +255,12 @@ mod tests {
     fn a_safe_retry_fails_over_without_a_pause() {
         let policy = RetryPolicy::default();
         let repeated = |failure| {
-            let attempts = Attempts { made: 1, elsewhere: true };
-            let verdicts = ALL_SAFETIES.map(|safety| policy.verdict(attempts, safety, failure, 0.5));
+            let attempts = Attempts {
+                made: 1,
+                elsewhere: true,
+            };
+            let verdicts =
+                ALL_SAFETIES.map(|safety| policy.verdict(attempts, safety, failure, 0.5));
             verdicts.map(|verdict| verdict == Verdict::RepeatAfter(Duration::ZERO))
         };
         assert_eq!(repeated(Failure::NotSent), [true; 3]);
@@ -234,16 +272,34 @@ mod tests {
 
     #[test]
     fn a_write_of_unknown_outcome_is_repeated_as_the_policy_says() {
-        check(RepeatWrites::Never, Failure::OutcomeUnknown, &[Safety::Read]);
-        check(RepeatWrites::WithToken, Failure::OutcomeUnknown, &[Safety::Read, Safety::CoveredWrite]);
+        check(
+            RepeatWrites::Never,
+            Failure::OutcomeUnknown,
+            &[Safety::Read],
+        );
+        check(
+            RepeatWrites::WithToken,
+            Failure::OutcomeUnknown,
+            &[Safety::Read, Safety::CoveredWrite],
+        );
         check(RepeatWrites::Always, Failure::OutcomeUnknown, &ALL_SAFETIES);
     }
 
     #[test]
     fn attempts_are_counted_and_end() {
-        let policy = RetryPolicy { attempts_max: 3, ..RetryPolicy::default() };
+        let policy = RetryPolicy {
+            attempts_max: 3,
+            ..RetryPolicy::default()
+        };
         let verdicts: Vec<_> = (1..=3)
-            .map(|made| policy.verdict(at_the_same_server(made), Safety::Read, Failure::NotSent, 1.0))
+            .map(|made| {
+                policy.verdict(
+                    at_the_same_server(made),
+                    Safety::Read,
+                    Failure::NotSent,
+                    1.0,
+                )
+            })
             .collect();
         assert_eq!(
             verdicts,

@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A duration, or a time since 1970, in seconds with up to three decimals. Finer fractions round up. In text and in
-/// JSON, whole seconds have no fraction.
+/// A duration, or a time since 1970, in seconds with up to three decimals. Finer fractions round
+/// up. In text and in JSON, whole seconds have no fraction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Seconds {
     millis: u64,
@@ -17,13 +17,16 @@ impl Seconds {
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
-        let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
+        let is_digits =
+            |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
         if !is_digits(whole) || !is_digits(fraction) {
             return None;
         }
         let millis: u64 = format!("{whole}{fraction:0<3.3}").parse().ok()?;
         let is_finer = fraction.bytes().skip(3).any(|digit| digit != b'0');
-        Some(Self { millis: millis.checked_add(is_finer.into())? })
+        Some(Self {
+            millis: millis.checked_add(is_finer.into())?,
+        })
     }
 
     /// In milliseconds.
@@ -47,7 +50,13 @@ impl Seconds {
 
 impl From<Duration> for Seconds {
     fn from(duration: Duration) -> Self {
-        Self { millis: duration.as_nanos().div_ceil(1_000_000).try_into().unwrap_or(u64::MAX) }
+        Self {
+            millis: duration
+                .as_nanos()
+                .div_ceil(1_000_000)
+                .try_into()
+                .unwrap_or(u64::MAX),
+        }
     }
 }
 
@@ -77,7 +86,8 @@ impl Serialize for Seconds {
     }
 }
 
-/// Through the shortest decimal text of the number: multiplying by 1,000 would round some times up by a millisecond.
+/// Through the shortest decimal text of the number: multiplying by 1,000 would round some times up
+/// by a millisecond.
 impl<'de> Deserialize<'de> for Seconds {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Self::parse(&f64::deserialize(deserializer)?.to_string())
@@ -94,8 +104,24 @@ mod tests {
     #[test]
     fn finer_fractions_round_up_and_other_notations_are_refused() {
         let millis = |text| Seconds::parse(text).map(|seconds| seconds.millis);
-        assert_eq!(["7", "0.25", "0.0001", "1.0010"].map(millis), [7_000, 250, 1, 1_001].map(Some));
-        assert_eq!(["", ".5", "5.", "-1", "+1", "1e3", "1.é", "99999999999999999"].map(millis), [None; 8]);
+        assert_eq!(
+            ["7", "0.25", "0.0001", "1.0010"].map(millis),
+            [7_000, 250, 1, 1_001].map(Some)
+        );
+        assert_eq!(
+            [
+                "",
+                ".5",
+                "5.",
+                "-1",
+                "+1",
+                "1e3",
+                "1.é",
+                "99999999999999999"
+            ]
+            .map(millis),
+            [None; 8]
+        );
         assert_eq!(Seconds::from(Duration::from_nanos(1)).millis, 1);
     }
 

@@ -12,11 +12,12 @@ use tower_sessions_core::session_store::{self, Error as StoreError, SessionStore
 /// The sort key of a session's only item.
 const DATA: &str = "data";
 
-/// Keeps the sessions of `tower-sessions` in a bucket, where they expire by themselves. Needs the feature of that name.
+/// Keeps the sessions of `tower-sessions` in a bucket, where they expire by themselves. Needs the
+/// feature of that name.
 ///
-/// Each session has a partition, `sessions/` and the SHA-256 of its id. So sessions spread over the cluster, and
-/// neither logs nor backups hold a cookie. Saving a session that was deleted or has expired does nothing: a slow
-/// request cannot undo a logout.
+/// Each session has a partition, `sessions/` and the SHA-256 of its id. So sessions spread over the
+/// cluster, and neither logs nor backups hold a cookie. Saving a session that was deleted or has
+/// expired does nothing: a slow request cannot undo a logout.
 #[derive(Clone, Debug)]
 pub struct TroupeStore {
     bucket: Bucket,
@@ -30,7 +31,10 @@ impl TroupeStore {
     }
 
     fn partition(&self, id: &Id) -> Partition {
-        self.bucket.partition(format!("sessions/{}", hex::encode(Sha256::digest(id.to_string()))))
+        self.bucket.partition(format!(
+            "sessions/{}",
+            hex::encode(Sha256::digest(id.to_string()))
+        ))
     }
 
     /// False if a new session exists already, or an old one no longer does.
@@ -38,8 +42,14 @@ impl TroupeStore {
         let value = to_json(&(&record.data, record.expiry_date));
         let value = value.map_err(|error| StoreError::Encode(error.to_string()))?;
         let partition = self.partition(&record.id);
-        let write = partition.set(DATA, value).expires_at(record.expiry_date.into());
-        let write = if is_new { write.if_absent() } else { write.if_exists() };
+        let write = partition
+            .set(DATA, value)
+            .expires_at(record.expiry_date.into());
+        let write = if is_new {
+            write.if_absent()
+        } else {
+            write.if_exists()
+        };
         Ok(write.unless_refused().await?.is_some())
     }
 }
@@ -59,7 +69,11 @@ impl SessionStore for TroupeStore {
 
     async fn load(&self, id: &Id) -> session_store::Result<Option<Record>> {
         let stored = self.partition(id).get(DATA).await?.json()?;
-        Ok(stored.map(|(data, expiry_date)| Record { id: *id, data, expiry_date }))
+        Ok(stored.map(|(data, expiry_date)| Record {
+            id: *id,
+            data,
+            expiry_date,
+        }))
     }
 
     async fn delete(&self, id: &Id) -> session_store::Result<()> {

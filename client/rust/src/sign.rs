@@ -1,7 +1,7 @@
 //! AWS Signature Version 4, in a header or in a presigned URL, for service `k2v`.
 //!
-//! The signature covers `host`, every `x-amz-*` and `x-garage-*` header, and the digest of the payload. The canonical
-//! URI is the path as sent, percent-encoded once more and never normalised.
+//! The signature covers `host`, every `x-amz-*` and `x-garage-*` header, and the digest of the
+//! payload. The canonical URI is the path as sent, percent-encoded once more and never normalised.
 
 use crate::error::InvalidArgument;
 use crate::expiry::{unix_seconds, whole_seconds};
@@ -21,8 +21,8 @@ const X_AMZ_DATE: HeaderName = HeaderName::from_static("x-amz-date");
 const X_AMZ_CONTENT_SHA256: HeaderName = HeaderName::from_static("x-amz-content-sha256");
 const X_AMZ_SECURITY_TOKEN: HeaderName = HeaderName::from_static("x-amz-security-token");
 
-/// The parts of a request that a signature covers. `path` is encoded; `query` is encoded, sorted, and has a
-/// `=` in every pair.
+/// The parts of a request that a signature covers. `path` is encoded; `query` is encoded, sorted,
+/// and has a `=` in every pair.
 pub(crate) struct ToSign<'a> {
     pub(crate) method: &'a Method,
     pub(crate) path: &'a str,
@@ -51,7 +51,8 @@ impl Signer {
         }
     }
 
-    /// Rejects credentials that no server could accept, which a server would report only as a wrong signature.
+    /// Rejects credentials that no server could accept, which a server would report only as a wrong
+    /// signature.
     pub(crate) fn check(&self) -> Result<(), InvalidArgument> {
         for (what, text) in [
             ("region", &self.region),
@@ -68,8 +69,8 @@ impl Signer {
         Ok(())
     }
 
-    /// Adds date, digest and authorization to `headers`, which must already hold `host` and everything
-    /// else that is to be signed.
+    /// Adds date, digest and authorization to `headers`, which must already hold `host` and
+    /// everything else that is to be signed.
     pub(crate) fn sign(
         &self,
         request: &ToSign<'_>,
@@ -93,8 +94,8 @@ impl Signer {
         Ok(())
     }
 
-    /// The query of a presigned URL, which allows any body. The names in `request.query` must be in lower case, so
-    /// that they sort after those of the signature.
+    /// The query of a presigned URL, which allows any body. The names in `request.query` must be in
+    /// lower case, so that they sort after those of the signature.
     pub(crate) fn presign(
         &self,
         request: &ToSign<'_>,
@@ -108,19 +109,28 @@ impl Signer {
         let date_time = timestamp(now);
         let credential = encoded(&format!("{}/{}", self.key_id, self.scope(&date_time)));
         let mut query = format!("X-Amz-Algorithm={ALGORITHM}&X-Amz-Credential={credential}");
-        query.push_str(&format!("&X-Amz-Date={date_time}&X-Amz-Expires={}", whole_seconds(valid_for)));
+        query.push_str(&format!(
+            "&X-Amz-Date={date_time}&X-Amz-Expires={}",
+            whole_seconds(valid_for)
+        ));
         if let Some(token) = &self.session_token {
             query.push_str(&format!("&X-Amz-Security-Token={}", encoded(token)));
         }
         query.push_str(&format!("&X-Amz-SignedHeaders=host&{}", request.query));
         let headers = HeaderMap::from_iter([(HOST, host.clone())]);
-        let request = ToSign { query: &query, ..*request };
+        let request = ToSign {
+            query: &query,
+            ..*request
+        };
         let (signature, _) = self.signature(&request, &headers, "UNSIGNED-PAYLOAD", &date_time);
         Ok(format!("{query}&X-Amz-Signature={signature}"))
     }
 
     fn region(&self) -> &str {
-        self.adopted_region.as_ref().and_then(OnceLock::get).unwrap_or(&self.region)
+        self.adopted_region
+            .as_ref()
+            .and_then(OnceLock::get)
+            .unwrap_or(&self.region)
     }
 
     pub(crate) fn key_id(&self) -> &str {
@@ -132,7 +142,10 @@ impl Signer {
         if self.session_token.is_some() {
             return Err(InvalidArgument::AlreadyDelegated);
         }
-        Ok(hex::encode(hmac(self.secret.as_bytes(), message.as_bytes())))
+        Ok(hex::encode(hmac(
+            self.secret.as_bytes(),
+            message.as_bytes(),
+        )))
     }
 
     /// The signature in hex, and the list of the headers that it covers.
@@ -151,12 +164,25 @@ impl Signer {
             request.query,
         );
         let request_hash = hex::encode(Sha256::digest(canonical_request.as_bytes()));
-        let string_to_sign = format!("{ALGORITHM}\n{date_time}\n{}\n{request_hash}", self.scope(date_time));
-        (hex::encode(hmac(&self.signing_key(&date_time[..8]), string_to_sign.as_bytes())), signed_names)
+        let string_to_sign = format!(
+            "{ALGORITHM}\n{date_time}\n{}\n{request_hash}",
+            self.scope(date_time)
+        );
+        (
+            hex::encode(hmac(
+                &self.signing_key(&date_time[..8]),
+                string_to_sign.as_bytes(),
+            )),
+            signed_names,
+        )
     }
 
     fn scope(&self, date_time: &str) -> String {
-        format!("{}/{}/{SERVICE}/aws4_request", &date_time[..8], self.region())
+        format!(
+            "{}/{}/{SERVICE}/aws4_request",
+            &date_time[..8],
+            self.region()
+        )
     }
 
     fn signing_key(&self, date: &str) -> [u8; 32] {
@@ -180,8 +206,11 @@ impl fmt::Debug for Signer {
 
 /// The block of canonical headers, each line ended, and the list of their names.
 fn canonical_headers(headers: &HeaderMap) -> (String, String) {
-    let mut names: Vec<_> =
-        headers.keys().filter(|name| must_be_signed(name)).map(HeaderName::as_str).collect();
+    let mut names: Vec<_> = headers
+        .keys()
+        .filter(|name| must_be_signed(name))
+        .map(HeaderName::as_str)
+        .collect();
     names.sort_unstable();
     let line = |name: &&str| {
         let values: Vec<_> = headers.get_all(*name).iter().map(collapsed).collect();
@@ -197,12 +226,15 @@ fn must_be_signed(name: &HeaderName) -> bool {
 /// A header value, trimmed and with runs of spaces collapsed.
 fn collapsed(value: &HeaderValue) -> String {
     let text = String::from_utf8_lossy(value.as_bytes());
-    text.split([' ', '\t']).filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ")
+    text.split([' ', '\t'])
+        .filter(|word| !word.is_empty())
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 fn hmac(key: &[u8], message: &[u8]) -> [u8; 32] {
-    // RFC 2104: a key is padded to one block, and a longer one is hashed first. Doing that here makes the constructor
-    // infallible.
+    // RFC 2104: a key is padded to one block, and a longer one is hashed first. Doing that here
+    // makes the constructor infallible.
     let mut block_key = [0; 64];
     if key.len() <= block_key.len() {
         block_key[..key.len()].copy_from_slice(key);
@@ -230,28 +262,37 @@ fn timestamp(now: SystemTime) -> String {
 
 /// Year, month and day of a count of days since 1970-01-01.
 ///
-/// The calendar repeats every 400 years (146,097 days). Counting years from March puts the leap day last, so
-/// the months before any month have (153 m + 2) / 5 days.
+/// The calendar repeats every 400 years (146,097 days). Counting years from March puts the leap day
+/// last, so the months before any month have (153 m + 2) / 5 days.
 fn civil_from_days(days_since_1970: u64) -> (u64, u64, u64) {
     const DAYS_0000_03_01_TO_1970: u64 = 719_468;
     let days = days_since_1970 + DAYS_0000_03_01_TO_1970;
     let era = days / 146_097;
     let day_of_era = days % 146_097;
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+    let year_of_era =
+        (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     let month_from_march = (5 * day_of_year + 2) / 153;
     let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
+    let month = if month_from_march < 10 {
+        month_from_march + 3
+    } else {
+        month_from_march - 9
+    };
     let year = era * 400 + year_of_era + u64::from(month <= 2);
     (year, month, day)
 }
 
 // Percent-encoding of keys, so that every key survives every hop.
 //
-// Every byte outside RFC 3986's unreserved set is encoded, including `/`. A partition key is therefore always one path
-// segment, and proxies find nothing in it to normalise.
+// Every byte outside RFC 3986's unreserved set is encoded, including `/`. A partition key is
+// therefore always one path segment, and proxies find nothing in it to normalise.
 
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
 const ESCAPED_AGAIN: &AsciiSet = &ESCAPED.remove(b'/');
 
 /// `text` with every byte but the unreserved ones as `%XX`.
@@ -262,12 +303,16 @@ pub(crate) fn encoded(text: &str) -> String {
 /// One path segment. A key of one or two dots would be a *dot segment*, which proxies remove
 /// from a path, so there the dots are encoded as well.
 pub(crate) fn encoded_segment(segment: &str) -> String {
-    let escaped = if segment == "." || segment == ".." { NON_ALPHANUMERIC } else { ESCAPED };
+    let escaped = if segment == "." || segment == ".." {
+        NON_ALPHANUMERIC
+    } else {
+        ESCAPED
+    };
     utf8_percent_encode(segment, escaped).to_string()
 }
 
-/// Encodes a path that is already encoded once more, as SigV4's canonical URI asks: `/` stays, `%` becomes
-/// `%25`.
+/// Encodes a path that is already encoded once more, as SigV4's canonical URI asks: `/` stays, `%`
+/// becomes `%25`.
 fn encode_path_again(path: &str) -> String {
     utf8_percent_encode(path, ESCAPED_AGAIN).to_string()
 }
@@ -296,13 +341,19 @@ mod tests {
     #[test]
     fn headers_are_sorted_trimmed_and_joined() {
         let mut headers = HeaderMap::new();
-        headers.append("x-garage-causality-token", HeaderValue::from_static("  a   b "));
+        headers.append(
+            "x-garage-causality-token",
+            HeaderValue::from_static("  a   b "),
+        );
         headers.append("x-amz-two", HeaderValue::from_static("1"));
         headers.append("x-amz-two", HeaderValue::from_static("2"));
         headers.append("host", HeaderValue::from_static("localhost:3902"));
         headers.append("accept", HeaderValue::from_static("*/*"));
         let (block, names) = canonical_headers(&headers);
-        assert_eq!(block, "host:localhost:3902\nx-amz-two:1,2\nx-garage-causality-token:a b\n");
+        assert_eq!(
+            block,
+            "host:localhost:3902\nx-amz-two:1,2\nx-garage-causality-token:a b\n"
+        );
         assert_eq!(names, "host;x-amz-two;x-garage-causality-token");
     }
 
@@ -313,7 +364,10 @@ mod tests {
             "5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843"
         );
         assert_eq!(
-            hex::encode(hmac(&[0xaa; 131], b"Test Using Larger Than Block-Size Key - Hash Key First")),
+            hex::encode(hmac(
+                &[0xaa; 131],
+                b"Test Using Larger Than Block-Size Key - Hash Key First"
+            )),
             "60e431591ee0b67f0d8a26aacbf5b77f8e0bc6213728c5140546040f0ee37f54"
         );
     }
@@ -328,9 +382,14 @@ mod tests {
     fn malformed_credentials_are_reported_before_sending() {
         let check = |region, key, secret| Signer::new(region, key, secret).check();
         assert!(check("garage", "GK1", "hush").is_ok());
-        assert!(matches!(check("garage", "", "hush"), Err(InvalidArgument::EmptySetting { .. })));
+        assert!(matches!(
+            check("garage", "", "hush"),
+            Err(InvalidArgument::EmptySetting { .. })
+        ));
         let refused = check("garage", "GK1", "GK1\nhush").unwrap_err().to_string();
-        assert!(refused.starts_with("the secret of the access key holds") && !refused.contains("hush"));
+        assert!(
+            refused.starts_with("the secret of the access key holds") && !refused.contains("hush")
+        );
     }
 
     proptest! {
@@ -346,7 +405,10 @@ mod tests {
     }
 
     fn decode(text: &str) -> String {
-        percent_encoding::percent_decode_str(text).decode_utf8().unwrap().into_owned()
+        percent_encoding::percent_decode_str(text)
+            .decode_utf8()
+            .unwrap()
+            .into_owned()
     }
 
     fn check_segment(key: &str, expected: &str) {

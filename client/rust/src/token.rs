@@ -1,4 +1,5 @@
-//! The opaque strings that a server issues: causality tokens and ETags for items, and seen markers for ranges.
+//! The opaque strings that a server issues: causality tokens and ETags for items, and seen markers
+//! for ranges.
 
 use std::fmt;
 
@@ -52,21 +53,21 @@ macro_rules! opaque_string {
 }
 
 opaque_string! {
-    /// Identifies the values of an item that a read returned. A write that carries it replaces exactly those values. A
-    /// write without one adds a concurrent value.
+    /// Identifies the values of an item that a read returned. A write that carries it replaces
+    /// exactly those values. A write without one adds a concurrent value.
     ///
     /// It is opaque: store it and send it back unchanged.
     CausalityToken
 }
 
 opaque_string! {
-    /// Identifies the live values of an item, for a [condition](crate::Condition). It includes its quotes. All items
-    /// without a live value have the same ETag.
+    /// Identifies the live values of an item, for a [condition](crate::Condition). It includes its
+    /// quotes. All items without a live value have the same ETag.
     ETag
 }
 
 opaque_string! {
-    /// Identifies the state of a range that a poll returned. The next [`poll_range`](crate::Bucket::poll_range) that
-    /// carries it returns the changes since then.
+    /// Identifies the state of a range that a poll returned. The next
+    /// [`poll_range`](crate::Bucket::poll_range) that carries it returns the changes since then.
     SeenMarker
 }

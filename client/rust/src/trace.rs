@@ -29,5 +29,7 @@ pub(crate) fn request_id(headers: &HeaderMap) -> Option<String> {
 
 /// The end of an error's message.
 pub(crate) fn suffix(request_id: Option<&str>) -> String {
-    request_id.map(|id| format!(" [request {id}]")).unwrap_or_default()
+    request_id
+        .map(|id| format!(" [request {id}]"))
+        .unwrap_or_default()
 }

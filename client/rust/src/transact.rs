@@ -16,17 +16,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 impl Partition {
-    /// Reads, checks and writes up to 1,000 items, of 16 MiB together, in one step: all operations happen or none does.
-    /// Each item may be named once. Returns one result for each operation, in order.
+    /// Reads, checks and writes up to 1,000 items, of 16 MiB together, in one step: all operations
+    /// happen or none does. Each item may be named once. Returns one result for each operation, in
+    /// order.
     ///
-    /// The step is ordered with the partition's other transactions, takes and conditional writes. A concurrent plain
-    /// [`insert`](Self::insert) becomes a sibling. The request is repeated until its
-    /// [deadline](crate::RetryPolicy::deadline), and applied once.
+    /// The step is ordered with the partition's other transactions, takes and conditional writes. A
+    /// concurrent plain [`insert`](Self::insert) becomes a sibling. The request is repeated until
+    /// its [deadline](crate::RetryPolicy::deadline), and applied once.
     ///
     /// # Errors
-    /// [`Error::PreconditionFailed`], whose [`failed`](crate::RemoteError::failed) names the items and the reasons.
-    /// [`Error::OutcomeUnknown`] if the cluster stayed away until the deadline. A transaction whose future is dropped
-    /// may be applied too.
+    /// [`Error::PreconditionFailed`], whose [`failed`](crate::RemoteError::failed) names the items
+    /// and the reasons. [`Error::OutcomeUnknown`] if the cluster stayed away until the deadline. A
+    /// transaction whose future is dropped may be applied too.
     ///
     /// ```no_run
     /// # async fn example(accounts: k2v_client::Partition) -> Result<(), k2v_client::Error> {
@@ -39,7 +40,8 @@ impl Partition {
         self.transact_into(ops, None, Ok).await
     }
 
-    /// Writes a value in place of all that the item has, and of its expiry. Concurrent calls leave no siblings.
+    /// Writes a value in place of all that the item has, and of its expiry. Concurrent calls leave
+    /// no siblings.
     pub fn set(&self, sk: impl Into<String>, value: impl IntoData) -> Write<'_, Written> {
         self.write(Op::set(sk, value), written)
     }
@@ -50,12 +52,17 @@ impl Partition {
     }
 
     /// Writes a value only if the item is unchanged since the read or write that returned `etag`.
-    pub fn replace(&self, sk: impl Into<String>, value: impl IntoData, etag: &ETag) -> Write<'_, Written> {
+    pub fn replace(
+        &self,
+        sk: impl Into<String>,
+        value: impl IntoData,
+        etag: &ETag,
+    ) -> Write<'_, Written> {
         self.set(sk, value).if_match(etag)
     }
 
-    /// Deletes an item, and returns whether it existed: always false for an access key that may not read.
-    /// [`Bucket::delete_item`](crate::Bucket::delete_item) deletes only what a token covers.
+    /// Deletes an item, and returns whether it existed: always false for an access key that may not
+    /// read. [`Bucket::delete_item`](crate::Bucket::delete_item) deletes only what a token covers.
     pub fn delete(&self, sk: impl Into<String>) -> Write<'_, bool> {
         self.write(Op::delete(sk), |result| Ok(result.existed == Some(true)))
     }
@@ -69,32 +76,42 @@ impl Partition {
         })
     }
 
-    /// Adds to a value that is a decimal integer, and returns the sum. A missing item counts as 0, and only then does
-    /// the write's expiry apply.
+    /// Adds to a value that is a decimal integer, and returns the sum. A missing item counts as 0,
+    /// and only then does the write's expiry apply.
     ///
     /// # Errors
-    /// [`Error::PreconditionFailed`] if the item is not one integer, or if the sum would leave 64 bits or its bounds.
+    /// [`Error::PreconditionFailed`] if the item is not one integer, or if the sum would leave 64
+    /// bits or its bounds.
     pub fn incr(&self, sk: impl Into<String>, by: i64) -> Write<'_, i64> {
-        self.write(Op::incr(sk, by), |result| result.sum.ok_or(InvalidResponse::MissingField("sum")))
+        self.write(Op::incr(sk, by), |result| {
+            result.sum.ok_or(InvalidResponse::MissingField("sum"))
+        })
     }
 
-    /// Changes the expiry of an item, and returns whether it existed. The value stays, and gets a new ETag.
+    /// Changes the expiry of an item, and returns whether it existed. The value stays, and gets a
+    /// new ETag.
     pub fn touch(&self, sk: impl Into<String>, expiry: Expiry) -> Write<'_, bool> {
-        self.write(Op::touch(sk, expiry), |result| Ok(result.existed == Some(true)))
+        self.write(Op::touch(sk, expiry), |result| {
+            Ok(result.existed == Some(true))
+        })
     }
 
-    /// Sets several items, all or none. More than one [transaction](Self::transact) holds is an error.
+    /// Sets several items, all or none. More than one [transaction](Self::transact) holds is an
+    /// error.
     pub async fn set_many(
         &self,
         items: impl IntoIterator<Item = (impl Into<String>, impl IntoData)>,
         expiry: Expiry,
     ) -> Result<Vec<Written>, Error> {
-        let ops: Vec<_> = items.into_iter().map(|(sk, value)| Op::set(sk, value).expiry(expiry)).collect();
+        let ops: Vec<_> = items
+            .into_iter()
+            .map(|(sk, value)| Op::set(sk, value).expiry(expiry))
+            .collect();
         self.transact_into(&ops, None, written).await
     }
 
-    /// Reads several items at one instant, and returns each under its sort key. A missing item has no values. More than
-    /// one [transaction](Self::transact) holds is an error.
+    /// Reads several items at one instant, and returns each under its sort key. A missing item has
+    /// no values. More than one [transaction](Self::transact) holds is an error.
     pub async fn get_many(
         &self,
         keys: impl IntoIterator<Item = impl Into<String>>,
@@ -105,13 +122,28 @@ impl Partition {
             let values = result.values.ok_or(InvalidResponse::MissingField("v"))?;
             let expires = expiry::times(&result.values_expire, values.len())?;
             let token = result.token.ok_or(InvalidResponse::NoToken)?;
-            Ok((result.sort_key, Item { token, values, etag: result.etag, expires }))
+            Ok((
+                result.sort_key,
+                Item {
+                    token,
+                    values,
+                    etag: result.etag,
+                    expires,
+                },
+            ))
         });
         Ok(entries.await?.into_iter().collect())
     }
 
     pub(crate) fn write<T>(&self, op: Op, convert: Convert<T>) -> Write<'_, T> {
-        Write { partition: self, op, condition: None, expiry: None, patience: None, convert }
+        Write {
+            partition: self,
+            op,
+            condition: None,
+            expiry: None,
+            patience: None,
+            convert,
+        }
     }
 
     async fn transact_into<T>(
@@ -120,7 +152,9 @@ impl Partition {
         patience: Option<Duration>,
         convert: Convert<T>,
     ) -> Result<Vec<T>, Error> {
-        let Some(first) = ops.first() else { return Ok(Vec::new()) };
+        let Some(first) = ops.first() else {
+            return Ok(Vec::new());
+        };
         let client = &self.bucket.client;
         let mut call = Call::transact(&self.bucket.name, &self.key, ops)?;
         call.patience = patience;
@@ -130,10 +164,15 @@ impl Partition {
             results.into_iter().map(convert).collect()
         };
         let outcome = match call.safety {
-            Safety::Read => client.send(&call).await.and_then(|answer| answer.json(parse)),
+            Safety::Read => client
+                .send(&call)
+                .await
+                .and_then(|answer| answer.json(parse)),
             _ => client.write(&call, |answer| answer.json(parse)).await,
         };
-        let Err(Error::InvalidRequest(refusal)) = outcome else { return outcome };
+        let Err(Error::InvalidRequest(refusal)) = outcome else {
+            return outcome;
+        };
         // A server without transactions refuses them like any malformed request.
         match self.bucket.require_etags(&self.key, first.sort_key()).await {
             Err(Error::Unsupported) => Err(Error::Unsupported),
@@ -142,7 +181,8 @@ impl Partition {
     }
 }
 
-/// A [transaction](Partition::transact) of one operation, with the result `T`. Set its options, then await it.
+/// A [transaction](Partition::transact) of one operation, with the result `T`. Set its options,
+/// then await it.
 #[derive(Debug)]
 #[must_use = "a write does nothing until it is awaited"]
 pub struct Write<'a, T> {
@@ -163,12 +203,18 @@ impl Write<'_, i64> {
 
     /// Only if the sum is at least this.
     pub fn min(self, min: i64) -> Self {
-        Self { op: self.op.min(min), ..self }
+        Self {
+            op: self.op.min(min),
+            ..self
+        }
     }
 
     /// Only if the sum is at most this.
     pub fn max(self, max: i64) -> Self {
-        Self { op: self.op.max(max), ..self }
+        Self {
+            op: self.op.max(max),
+            ..self
+        }
     }
 }
 
@@ -197,7 +243,11 @@ impl<T> Write<'_, T> {
         if let Some(expiry) = self.expiry {
             op = op.expiry(expiry);
         }
-        Ok(self.partition.transact_into(&[op], self.patience, self.convert).await?.remove(0))
+        Ok(self
+            .partition
+            .transact_into(&[op], self.patience, self.convert)
+            .await?
+            .remove(0))
     }
 }
 

@@ -21,10 +21,13 @@ type Change<'a, T> = Box<dyn FnMut(&Item) -> Result<(Value, T), Error> + Send + 
 
 /// The expiry of a value that is computed from an item: the given one, or else the item's.
 fn new_expiry(given: Option<Expiry>, replaced: &Item) -> Expiry {
-    given.or(replaced.expires_at().map(Expiry::At)).unwrap_or(Expiry::Never)
+    given
+        .or(replaced.expires_at().map(Expiry::At))
+        .unwrap_or(Expiry::Never)
 }
 
-/// An update of one item, made by [`Partition::update`] or [`Partition::update_json`]. Set its options, then await it.
+/// An update of one item, made by [`Partition::update`] or [`Partition::update_json`]. Set its
+/// options, then await it.
 ///
 /// The new value expires when the old one would have, unless an option says otherwise.
 #[must_use = "an update does nothing until it is awaited"]
@@ -50,13 +53,15 @@ impl<T> Update<'_, T> {
             };
             match self.partition.transact(&[op.if_match(etag)]).await {
                 Ok(_) => return Ok(result),
-                // Only this error proves that another writer was faster. After an unknown outcome, another round could
-                // apply the change to its own result.
+                // Only this error proves that another writer was faster. After an unknown outcome,
+                // another round could apply the change to its own result.
                 Err(Error::PreconditionFailed(_)) => {}
                 Err(error) => return Err(error),
             }
         }
-        Err(Error::StillConflicting { rounds: limits::UPDATE_ROUNDS_MAX })
+        Err(Error::StillConflicting {
+            rounds: limits::UPDATE_ROUNDS_MAX,
+        })
     }
 }
 
@@ -78,10 +83,12 @@ impl<T> fmt::Debug for Update<'_, T> {
     }
 }
 
-/// A merge of the concurrent values of one item, made by [`Partition::resolve`]. Set its options, then await it.
+/// A merge of the concurrent values of one item, made by [`Partition::resolve`]. Set its options,
+/// then await it.
 ///
-/// The merged value expires with the last of the values that it replaces, and never if one of them is permanent, unless
-/// an option says otherwise. An item without a conflict is not written, so it keeps its expiry.
+/// The merged value expires with the last of the values that it replaces, and never if one of them
+/// is permanent, unless an option says otherwise. An item without a conflict is not written, so it
+/// keeps its expiry.
 #[must_use = "a merge does nothing until it is awaited"]
 pub struct Resolve<'a> {
     partition: &'a Partition,
@@ -104,12 +111,14 @@ impl Resolve<'_> {
                 return Ok(item.values.pop().unwrap_or(Value::Tombstone));
             }
             pause_before(round).await;
-            let mut merged =
-                BatchInsert::new(key, &self.sk, self.resolver.resolve(&item.values)).token(&item.token);
+            let mut merged = BatchInsert::new(key, &self.sk, self.resolver.resolve(&item.values))
+                .token(&item.token);
             merged.expiry = merged.value.data().map(|_| new_expiry(self.expiry, &item));
             bucket.insert_batch(&[merged]).await?;
         }
-        Err(Error::StillConflicting { rounds: limits::UPDATE_ROUNDS_MAX })
+        Err(Error::StillConflicting {
+            rounds: limits::UPDATE_ROUNDS_MAX,
+        })
     }
 }
 
@@ -132,14 +141,16 @@ impl fmt::Debug for Resolve<'_> {
 }
 
 impl Partition {
-    /// Changes an item exactly once: reads it, calls `change` with its [value](Item::value), and writes the result if
-    /// the item is still unchanged. Otherwise it starts again after a random pause. So `change` may be called several
-    /// times, but only its last result is stored and returned. Only a [`Value::Tombstone`] deletes.
+    /// Changes an item exactly once: reads it, calls `change` with its [value](Item::value), and
+    /// writes the result if the item is still unchanged. Otherwise it starts again after a random
+    /// pause. So `change` may be called several times, but only its last result is stored and
+    /// returned. Only a [`Value::Tombstone`] deletes.
     ///
     /// # Errors
-    /// After [`Error::OutcomeUnknown`], the change was applied once or not at all. After any other error it was not
-    /// applied: [`Error::Siblings`] if plain writes have left several values, which [`resolve`](Self::resolve) merges;
-    /// [`Error::StillConflicting`] if other writers were faster [64 times](limits::UPDATE_ROUNDS_MAX).
+    /// After [`Error::OutcomeUnknown`], the change was applied once or not at all. After any other
+    /// error it was not applied: [`Error::Siblings`] if plain writes have left several values,
+    /// which [`resolve`](Self::resolve) merges; [`Error::StillConflicting`] if other writers were
+    /// faster [64 times](limits::UPDATE_ROUNDS_MAX).
     ///
     /// ```no_run
     /// # async fn example(carts: k2v_client::Partition) -> Result<(), k2v_client::Error> {
@@ -156,7 +167,12 @@ impl Partition {
             let value: Value = change(item.value()?).into();
             Ok((value.clone(), value))
         });
-        Update { partition: self, sk: sk.into(), change, expiry: None }
+        Update {
+            partition: self,
+            sk: sk.into(),
+            change,
+            expiry: None,
+        }
     }
 
     /// Like [`update`](Self::update), for a value in JSON.
@@ -179,15 +195,21 @@ impl Partition {
             let changed = change(item.json()?);
             Ok((Value::Data(to_json(&changed)?), changed))
         });
-        Update { partition: self, sk: sk.into(), change, expiry: None }
+        Update {
+            partition: self,
+            sk: sk.into(),
+            change,
+            expiry: None,
+        }
     }
 
-    /// Merges an item's concurrent values, if it has several, and returns its final value. This works with every
-    /// K2V server.
+    /// Merges an item's concurrent values, if it has several, and returns its final value. This
+    /// works with every K2V server.
     ///
     /// # Errors
-    /// [`Error::StillConflicting`] if other writers keep adding values for [64 rounds](limits::UPDATE_ROUNDS_MAX).
-    /// The item is read again after each merge, so a merge may be stored whatever the error is.
+    /// [`Error::StillConflicting`] if other writers keep adding values for [64
+    /// rounds](limits::UPDATE_ROUNDS_MAX). The item is read again after each merge, so a merge may
+    /// be stored whatever the error is.
     ///
     /// ```no_run
     /// # async fn example(notes: k2v_client::Partition) -> Result<(), k2v_client::Error> {
@@ -196,24 +218,37 @@ impl Partition {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn resolve<'a>(&'a self, sk: impl Into<String>, resolver: &'a (impl Resolver + Sync)) -> Resolve<'a> {
-        Resolve { partition: self, sk: sk.into(), resolver, expiry: None }
+    pub fn resolve<'a>(
+        &'a self,
+        sk: impl Into<String>,
+        resolver: &'a (impl Resolver + Sync),
+    ) -> Resolve<'a> {
+        Resolve {
+            partition: self,
+            sk: sk.into(),
+            resolver,
+            expiry: None,
+        }
     }
 }
 
 /// Pauses before every round but the first, so that writers who collided do not collide again.
 async fn pause_before(round: u32) {
     if round > 0 {
-        let pause =
-            jittered_pause(limits::UPDATE_PAUSE_BASE, limits::UPDATE_PAUSE_MAX, round, rand::random());
+        let pause = jittered_pause(
+            limits::UPDATE_PAUSE_BASE,
+            limits::UPDATE_PAUSE_MAX,
+            round,
+            rand::random(),
+        );
         tokio::time::sleep(pause).await;
     }
 }
 
 /// Merges the concurrent values of an item into one.
 ///
-/// The result must not depend on the order of the siblings or on how often they are merged. Two clients may resolve the
-/// same conflict at once, and a third then resolves their results.
+/// The result must not depend on the order of the siblings or on how often they are merged. Two
+/// clients may resolve the same conflict at once, and a third then resolves their results.
 ///
 /// A plain function is a resolver:
 ///
@@ -235,8 +270,8 @@ impl<F: Fn(&[Value]) -> Value> Resolver for F {
     }
 }
 
-/// Keeps the value with the greatest key, such as a timestamp within the value. Ties go to the greater bytes. Any value
-/// wins over a tombstone.
+/// Keeps the value with the greatest key, such as a timestamp within the value. Ties go to the
+/// greater bytes. Any value wins over a tombstone.
 ///
 /// ```
 /// use k2v_client::{LastBy, Resolver};
@@ -251,7 +286,11 @@ pub struct LastBy<F>(pub F);
 impl<K: Ord, F: Fn(&[u8]) -> K> Resolver for LastBy<F> {
     fn resolve(&self, siblings: &[Value]) -> Value {
         let rank = |value: &&Value| value.data().map(|data| ((self.0)(data), data.clone()));
-        siblings.iter().max_by_key(rank).cloned().unwrap_or(Value::Tombstone)
+        siblings
+            .iter()
+            .max_by_key(rank)
+            .cloned()
+            .unwrap_or(Value::Tombstone)
     }
 }
 
@@ -261,10 +300,11 @@ impl<F> fmt::Debug for LastBy<F> {
     }
 }
 
-/// Reads each value as a set and keeps their union. Tombstones add nothing, and if all values are tombstones, so is the
-/// result.
+/// Reads each value as a set and keeps their union. Tombstones add nothing, and if all values are
+/// tombstones, so is the result.
 ///
-/// An element that one side removed comes back if the other side still has it, because values do not record removals.
+/// An element that one side removed comes back if the other side still has it, because values do
+/// not record removals.
 ///
 /// ```
 /// use k2v_client::{Resolver, Union};
@@ -294,7 +334,10 @@ impl Union<Vec<u8>> {
     /// A union of lines, written in order, each with its line feed.
     #[must_use]
     pub fn lines() -> Self {
-        Self { decode: split_lines, encode: join_lines }
+        Self {
+            decode: split_lines,
+            encode: join_lines,
+        }
     }
 }
 
@@ -303,17 +346,28 @@ fn split_lines(data: &[u8]) -> BTreeSet<Vec<u8>> {
     if data.is_empty() {
         return BTreeSet::new();
     }
-    lines.split(|&byte| byte == b'\n').map(<[u8]>::to_vec).collect()
+    lines
+        .split(|&byte| byte == b'\n')
+        .map(<[u8]>::to_vec)
+        .collect()
 }
 
 fn join_lines(lines: BTreeSet<Vec<u8>>) -> Bytes {
-    lines.into_iter().flat_map(|line| line.into_iter().chain([b'\n'])).collect()
+    lines
+        .into_iter()
+        .flat_map(|line| line.into_iter().chain([b'\n']))
+        .collect()
 }
 
 impl<T: Ord> Resolver for Union<T> {
     fn resolve(&self, siblings: &[Value]) -> Value {
-        let mut sets = siblings.iter().filter_map(Value::data).map(|data| (self.decode)(data));
-        let Some(mut union) = sets.next() else { return Value::Tombstone };
+        let mut sets = siblings
+            .iter()
+            .filter_map(Value::data)
+            .map(|data| (self.decode)(data));
+        let Some(mut union) = sets.next() else {
+            return Value::Tombstone;
+        };
         union.extend(sets.flatten());
         Value::Data((self.encode)(union))
     }
@@ -328,7 +382,8 @@ impl<T> fmt::Debug for Union<T> {
 /// A value in JSON, for any write. [`Item::json`](crate::Item::json) reads it.
 ///
 /// # Errors
-/// [`Error::Json`] if `value` has no JSON form: it holds a NaN, an infinity, or a map whose keys are not strings.
+/// [`Error::Json`] if `value` has no JSON form: it holds a NaN, an infinity, or a map whose keys
+/// are not strings.
 pub fn to_json(value: &(impl Serialize + ?Sized)) -> Result<Bytes, Error> {
     value
         .serialize(FiniteCheck)
@@ -337,8 +392,8 @@ pub fn to_json(value: &(impl Serialize + ?Sized)) -> Result<Bytes, Error> {
         .map_err(Error::Json)
 }
 
-/// Visits a value, and fails at a number that is not finite. `serde_json` writes those as `null`, and has no option
-/// against that.
+/// Visits a value, and fails at a number that is not finite. `serde_json` writes those as `null`,
+/// and has no option against that.
 #[derive(Clone, Copy)]
 struct FiniteCheck;
 
@@ -437,11 +492,20 @@ mod tests {
     /// The laws that make it harmless when several clients resolve the same conflict.
     fn check_laws(resolver: &impl Resolver, a: &Value, b: &Value, c: &Value) {
         let merge = |values: &[&Value]| {
-            resolver.resolve(&values.iter().map(|&value| value.clone()).collect::<Vec<_>>())
+            resolver.resolve(
+                &values
+                    .iter()
+                    .map(|&value| value.clone())
+                    .collect::<Vec<_>>(),
+            )
         };
         let all = merge(&[a, b, c]);
         assert_eq!(merge(&[c, a, b]), all, "the order does not matter");
-        assert_eq!(merge(&[&merge(&[a, b]), c]), all, "nor does what is merged first");
+        assert_eq!(
+            merge(&[&merge(&[a, b]), c]),
+            all,
+            "nor does what is merged first"
+        );
         assert_eq!(merge(&[&all, a]), all, "nor merging again");
     }
 
@@ -458,7 +522,10 @@ mod tests {
         let alone = [Value::Tombstone, Value::Tombstone];
         assert_eq!(Union::lines().resolve(&alone), Value::Tombstone);
         assert_eq!(LastBy(<[u8]>::len).resolve(&alone), Value::Tombstone);
-        assert_eq!(LastBy(<[u8]>::len).resolve(&[Value::Tombstone, "".into()]), "".into());
+        assert_eq!(
+            LastBy(<[u8]>::len).resolve(&[Value::Tombstone, "".into()]),
+            "".into()
+        );
     }
 
     proptest! {

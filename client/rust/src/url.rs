@@ -8,10 +8,12 @@ use percent_encoding::percent_decode_str;
 use std::fmt;
 use std::str::FromStr;
 
-/// The parts of `k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET?region=REGION&session_token=TOKEN`, or of `k2vs://…` for TLS.
+/// The parts of
+/// `k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET?region=REGION&session_token=TOKEN`, or of `k2vs://…`
+/// for TLS.
 ///
-/// The bucket and the query are optional. All parts but the hosts are percent-encoded. Neither `Debug` nor an error shows
-/// a secret.
+/// The bucket and the query are optional. All parts but the hosts are percent-encoded. Neither
+/// `Debug` nor an error shows a secret.
 #[derive(Clone)]
 pub struct ConnectionUrl {
     /// `http` or `https` URLs, with commas between them.
@@ -32,12 +34,23 @@ impl ConnectionUrl {
     /// The URL, with its secret.
     #[must_use]
     pub fn reveal(&self) -> String {
-        let scheme = if self.endpoint.starts_with("https:") { "k2vs" } else { "k2v" };
+        let scheme = if self.endpoint.starts_with("https:") {
+            "k2vs"
+        } else {
+            "k2v"
+        };
         let hosts = self.endpoint.replace("https://", "").replace("http://", "");
-        let mut url = format!("{scheme}://{}:{}@{hosts}/", encoded(&self.key_id), encoded(&self.secret));
+        let mut url = format!(
+            "{scheme}://{}:{}@{hosts}/",
+            encoded(&self.key_id),
+            encoded(&self.secret)
+        );
         url += &encoded(self.bucket.as_deref().unwrap_or_default());
         let region = Some(&self.region).filter(|region| *region != "garage");
-        for (name, value) in [("region", region), ("session_token", self.session_token.as_ref())] {
+        for (name, value) in [
+            ("region", region),
+            ("session_token", self.session_token.as_ref()),
+        ] {
             let separator = if url.contains('?') { '&' } else { '?' };
             url.extend(value.map(|value| format!("{separator}{name}={}", encoded(value))));
         }
@@ -47,14 +60,22 @@ impl ConnectionUrl {
     /// Whether one of these endpoints, with commas between them, is among the URL's.
     #[must_use]
     pub fn shares_a_node_with(&self, endpoints: &str) -> bool {
-        let parsed = |list| cleaned(list).split(',').filter_map(|text| Endpoint::parse(cleaned(text)).ok());
-        parsed(endpoints).any(|other| parsed(&self.endpoint).any(|own| own.as_str() == other.as_str()))
+        let parsed = |list| {
+            cleaned(list)
+                .split(',')
+                .filter_map(|text| Endpoint::parse(cleaned(text)).ok())
+        };
+        parsed(endpoints)
+            .any(|other| parsed(&self.endpoint).any(|own| own.as_str() == other.as_str()))
     }
 
-    /// Whether a text holds a URL of any scheme with a user and a secret, so that no message may repeat it.
+    /// Whether a text holds a URL of any scheme with a user and a secret, so that no message may
+    /// repeat it.
     #[must_use]
     pub fn is_secret_in(text: &str) -> bool {
-        let user = text.split_once("://").and_then(|(_, rest)| rest.split_once('@')?.0.split_once(':'));
+        let user = text
+            .split_once("://")
+            .and_then(|(_, rest)| rest.split_once('@')?.0.split_once(':'));
         user.is_some_and(|(name, _)| !name.contains('/'))
     }
 
@@ -69,17 +90,24 @@ impl ConnectionUrl {
         let (key, hosts) = rest.split_once('@')?;
         let (key_id, secret) = key.split_once(':')?;
         let is_host = |host: &str| {
-            host.chars().all(|c| c.is_ascii_alphanumeric() || "_.:[]-".contains(c))
+            host.chars()
+                .all(|c| c.is_ascii_alphanumeric() || "_.:[]-".contains(c))
                 && Endpoint::parse(&format!("{scheme}://{host}")).is_ok()
         };
-        let endpoints = hosts.split(',').map(|host| is_host(host).then(|| format!("{scheme}://{host}")));
+        let endpoints = hosts
+            .split(',')
+            .map(|host| is_host(host).then(|| format!("{scheme}://{host}")));
         let mut url = Self {
             endpoint: endpoints.collect::<Option<Vec<_>>>()?.join(","),
             region: "garage".to_owned(),
             key_id: decoded(key_id)?,
             secret: decoded(secret)?,
             session_token: None,
-            bucket: if bucket.is_empty() { None } else { Some(decoded(bucket)?) },
+            bucket: if bucket.is_empty() {
+                None
+            } else {
+                Some(decoded(bucket)?)
+            },
         };
         for option in query.split('&').filter(|option| !option.is_empty()) {
             match option.split_once('=')? {
@@ -102,13 +130,18 @@ impl FromStr for ConnectionUrl {
 
 impl fmt::Debug for ConnectionUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ConnectionUrl").field("endpoint", &self.endpoint).finish_non_exhaustive()
+        f.debug_struct("ConnectionUrl")
+            .field("endpoint", &self.endpoint)
+            .finish_non_exhaustive()
     }
 }
 
 /// `None` if the part is empty, or is not encoded as it must be.
 fn decoded(part: &str) -> Option<String> {
-    let is_escape = |rest: &str| rest.get(..2).is_some_and(|digits| hex::decode(digits).is_ok());
+    let is_escape = |rest: &str| {
+        rest.get(..2)
+            .is_some_and(|digits| hex::decode(digits).is_ok())
+    };
     let is_reserved = |c: char| c.is_whitespace() || "@/?#".contains(c);
     if part.is_empty() || part.contains(is_reserved) || !part.split('%').skip(1).all(is_escape) {
         return None;

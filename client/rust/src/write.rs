@@ -1,8 +1,8 @@
 //! K2V's own writes, when they return their token and ETag, and may have a condition or an expiry.
 //!
-//! A server without these extensions, such as Garage, ignores them and stores a plain write. Such a server sends no
-//! ETags. So a client that has not yet seen an ETag reads the item before it writes, and refuses the write if the
-//! answer has none. The answer to the write is checked too.
+//! A server without these extensions, such as Garage, ignores them and stores a plain write. Such a
+//! server sends no ETags. So a client that has not yet seen an ETag reads the item before it
+//! writes, and refuses the write if the answer has none. The answer to the write is checked too.
 
 use futures_util::future::BoxFuture;
 use serde::Deserialize;
@@ -27,7 +27,8 @@ pub struct Written {
     pub etag: ETag,
 }
 
-/// A plain write, made by [`Partition::insert`](crate::Partition::insert). Set its options, then await it.
+/// A plain write, made by [`Partition::insert`](crate::Partition::insert). Set its options, then
+/// await it.
 ///
 /// # Errors
 /// [`Error::OutcomeUnknown`] if the answer was lost and the write is not one that may be
@@ -50,7 +51,9 @@ impl Insert<'_> {
 
     async fn send(self) -> Result<Written, Error> {
         let call = Call::write(&self.bucket.name, &self.op)?;
-        self.bucket.require_extensions(std::slice::from_ref(&self.op)).await?;
+        self.bucket
+            .require_extensions(std::slice::from_ref(&self.op))
+            .await?;
         self.bucket.client.write(&call, CallResponse::written).await
     }
 }
@@ -65,14 +68,16 @@ impl<'a> IntoFuture for Insert<'a> {
 }
 
 impl Bucket {
-    /// Writes several values like [`insert_batch`](Self::insert_batch), and returns the result of each, in order.
+    /// Writes several values like [`insert_batch`](Self::insert_batch), and returns the result of
+    /// each, in order.
     ///
-    /// If any write has a condition, the batch must name one partition, each item once, and at most 1,000 items. It is
-    /// then applied wholly or not at all, and exactly once.
+    /// If any write has a condition, the batch must name one partition, each item once, and at most
+    /// 1,000 items. It is then applied wholly or not at all, and exactly once.
     ///
     /// # Errors
     /// [`Error::PreconditionFailed`], whose [`failed`](crate::RemoteError::failed) names the items.
-    /// [`Error::Unsupported`] if the server has no conditions. Otherwise as [`insert_item`](Self::insert_item).
+    /// [`Error::Unsupported`] if the server has no conditions. Otherwise as
+    /// [`insert_item`](Self::insert_item).
     ///
     /// ```no_run
     /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
@@ -98,15 +103,22 @@ impl Bucket {
 
     /// Fails if a read of the first item shows that the server lacks the extensions.
     async fn require_extensions(&self, ops: &[BatchInsert]) -> Result<(), Error> {
-        let Some(first) = ops.first() else { return Ok(()) };
-        match self.require_etags(&first.partition_key, &first.sort_key).await {
-            // A key that may only write can set an expiry, but no condition. The answer to the write is checked anyway.
+        let Some(first) = ops.first() else {
+            return Ok(());
+        };
+        match self
+            .require_etags(&first.partition_key, &first.sort_key)
+            .await
+        {
+            // A key that may only write can set an expiry, but no condition. The answer to the
+            // write is checked anyway.
             Err(Error::AccessDenied(_)) if ops.iter().all(|op| op.condition.is_none()) => Ok(()),
             checked => checked,
         }
     }
 
-    /// Fails with [`Error::Unsupported`] unless the server has sent an ETag before, or sends one for this item.
+    /// Fails with [`Error::Unsupported`] unless the server has sent an ETag before, or sends one
+    /// for this item.
     pub(crate) async fn require_etags(&self, pk: &str, sk: &str) -> Result<(), Error> {
         if self.client.has_seen_etag() {
             return Ok(());

@@ -14,30 +14,43 @@ use troupe_gateway::http::ApiError;
 /// The path of the first page, and the prefix of all others.
 pub(super) const ROOT: &str = "/console";
 
-/// The fields of a query string or a form. An empty field is the same as a missing one. A field `NAME_hex` is the
-/// field `NAME` in hex, for text that a form would change.
+/// The fields of a query string or a form. An empty field is the same as a missing one. A field
+/// `NAME_hex` is the field `NAME` in hex, for text that a form would change.
 #[derive(Debug, Default)]
 pub(super) struct Fields(BTreeMap<String, String>);
 
 impl Fields {
     pub(super) fn parse(encoded: &[u8]) -> Fields {
-        let fields = form_urlencoded::parse(encoded).into_owned().take(FIELDS_MAX);
+        let fields = form_urlencoded::parse(encoded)
+            .into_owned()
+            .take(FIELDS_MAX);
         let decode = |(name, value): (String, String)| match name.strip_suffix("_hex") {
-            Some(name) => Some((name.to_owned(), String::from_utf8(hex::decode(value).ok()?).ok()?)),
+            Some(name) => Some((
+                name.to_owned(),
+                String::from_utf8(hex::decode(value).ok()?).ok()?,
+            )),
             None => Some((name, value)),
         };
         Fields(fields.filter_map(decode).collect())
     }
 
-    pub(super) async fn read(payload: web::Payload, bytes_max: usize) -> Result<Fields, CallFailure> {
+    pub(super) async fn read(
+        payload: web::Payload,
+        bytes_max: usize,
+    ) -> Result<Fields, CallFailure> {
         match tokio::time::timeout(FORM_TIMEOUT, payload.to_bytes_limited(bytes_max)).await {
             Ok(Ok(Ok(body))) => Ok(Fields::parse(&body)),
-            Ok(Ok(Err(_))) => Err(invalid("the form ended before it was complete: nothing was done")),
+            Ok(Ok(Err(_))) => Err(invalid(
+                "the form ended before it was complete: nothing was done",
+            )),
             Ok(Err(_)) => Err(failure(
                 StatusCode::PAYLOAD_TOO_LARGE,
                 format!("a form may have at most {bytes_max} bytes"),
             )),
-            Err(_) => Err(failure(StatusCode::REQUEST_TIMEOUT, "the form came too slowly: nothing was done")),
+            Err(_) => Err(failure(
+                StatusCode::REQUEST_TIMEOUT,
+                "the form came too slowly: nothing was done",
+            )),
         }
     }
 
@@ -54,47 +67,80 @@ impl Fields {
     }
 
     /// Parses an optional field. `expected` completes the sentence "… must be".
-    pub(super) fn parsed<T: FromStr>(&self, name: &str, expected: &str) -> Result<Option<T>, CallFailure> {
-        let parse =
-            |text: &str| text.trim().parse().map_err(|_| invalid(format!("`{name}` must be {expected}")));
+    pub(super) fn parsed<T: FromStr>(
+        &self,
+        name: &str,
+        expected: &str,
+    ) -> Result<Option<T>, CallFailure> {
+        let parse = |text: &str| {
+            text.trim()
+                .parse()
+                .map_err(|_| invalid(format!("`{name}` must be {expected}")))
+        };
         self.get(name).map(parse).transpose()
     }
 
     /// The field `expires`: a date, or a time from now. `None` means never.
     pub(super) fn expiry(&self) -> Result<Option<Timestamp>, CallFailure> {
         let from_now = |text: &str| {
-            let span = text.parse::<Span>().ok().filter(|span| span.is_positive())?;
+            let span = text
+                .parse::<Span>()
+                .ok()
+                .filter(|span| span.is_positive())?;
             let now = Timestamp::from_millisecond(i64::try_from(cluster_now().0).ok()?).ok()?;
-            Some(now.to_zoned(TimeZone::UTC).checked_add(span).ok()?.timestamp())
+            Some(
+                now.to_zoned(TimeZone::UTC)
+                    .checked_add(span)
+                    .ok()?
+                    .timestamp(),
+            )
         };
         let parse = |text: &str| {
             let expected = "the expiry must be a time from now such as 12h or 30d, or a date such as 2030-01-31T12:00:00Z";
-            text.parse().ok().or_else(|| from_now(text)).ok_or_else(|| invalid(expected))
+            text.parse()
+                .ok()
+                .or_else(|| from_now(text))
+                .ok_or_else(|| invalid(expected))
         };
         self.get("expires").map(str::trim).map(parse).transpose()
     }
 
-    /// The URL of a page with these of the fields, and then `changes`, which replace fields of the same name.
+    /// The URL of a page with these of the fields, and then `changes`, which replace fields of the
+    /// same name.
     pub(super) fn url(&self, path: &str, kept: &[&str], changes: &[(&str, &str)]) -> String {
-        let kept = kept.iter().filter(|name| changes.iter().all(|(changed, _)| changed != *name));
+        let kept = kept
+            .iter()
+            .filter(|name| changes.iter().all(|(changed, _)| changed != *name));
         url(
             path,
-            &kept.map(|name| (*name, self.text(name))).chain(changes.iter().copied()).collect::<Vec<_>>(),
+            &kept
+                .map(|name| (*name, self.text(name)))
+                .chain(changes.iter().copied())
+                .collect::<Vec<_>>(),
         )
     }
 }
 
-/// The URL of a page. Keys travel in the query, because browsers normalise paths and the line ends of form fields.
+/// The URL of a page. Keys travel in the query, because browsers normalise paths and the line ends
+/// of form fields.
 pub(super) fn url(path: &str, query: &[(&str, &str)]) -> String {
     let query = query.iter().filter(|(_, value)| !value.is_empty());
-    let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(query).finish();
-    format!("{ROOT}{path}{}{query}", if query.is_empty() { "" } else { "?" })
+    let query = form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(query)
+        .finish();
+    format!(
+        "{ROOT}{path}{}{query}",
+        if query.is_empty() { "" } else { "?" }
+    )
 }
 
 // Why a page or a form failed.
 
 pub(super) fn failure(status: StatusCode, message: impl Into<String>) -> CallFailure {
-    CallFailure { status, message: message.into() }
+    CallFailure {
+        status,
+        message: message.into(),
+    }
 }
 
 /// The failure for a mistake in a query or a form.
@@ -117,14 +163,20 @@ mod tests {
     fn any_key_survives_a_url() {
         let key = "../a+b &=#%41\r\n\0ع";
         let url = url("/item", &[("pk", key), ("sk", "")]);
-        assert_eq!(Fields::parse(url.strip_prefix("/console/item?").unwrap().as_bytes()).text("pk"), key);
+        assert_eq!(
+            Fields::parse(url.strip_prefix("/console/item?").unwrap().as_bytes()).text("pk"),
+            key
+        );
     }
 
     #[test]
     fn an_expiry_is_never_a_date_or_a_positive_time() {
         let expiry = |text: &str| Fields::parse(format!("expires={text}").as_bytes()).expiry();
         assert_eq!(expiry(""), Ok(None));
-        assert_eq!(expiry("1970-01-01T00:01:00Z").unwrap().unwrap().as_second(), 60);
+        assert_eq!(
+            expiry("1970-01-01T00:01:00Z").unwrap().unwrap().as_second(),
+            60
+        );
         assert!(expiry("30d").unwrap() > expiry("1h").unwrap());
         for text in ["30", "-3d", "soon", "19000y"] {
             assert!(expiry(text).is_err(), "{text}");

@@ -16,23 +16,67 @@ use std::sync::LazyLock;
 
 /// The path, the type and the content of each file.
 const ASSETS: [(&str, &str, &str); 3] = [
-    ("/console.css", "text/css; charset=utf-8", include_str!("assets/console.css")),
-    ("/console.js", "text/javascript; charset=utf-8", include_str!("assets/console.js")),
-    ("/icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
+    (
+        "/console.css",
+        "text/css; charset=utf-8",
+        include_str!("assets/console.css"),
+    ),
+    (
+        "/console.js",
+        "text/javascript; charset=utf-8",
+        include_str!("assets/console.js"),
+    ),
+    (
+        "/icon.svg",
+        "image/svg+xml",
+        include_str!("assets/icon.svg"),
+    ),
 ];
 
 /// Part of the files' URLs, so that browsers may cache them for good.
-static ASSETS_VERSION: LazyLock<String> =
-    LazyLock::new(|| hex::encode(&Sha256::digest(ASSETS.map(|(_, _, content)| content).concat())[..6]));
+static ASSETS_VERSION: LazyLock<String> = LazyLock::new(|| {
+    hex::encode(&Sha256::digest(ASSETS.map(|(_, _, content)| content).concat())[..6])
+});
 
-/// The title, the path, the scope that it needs, and the outline of the icon of each part of the console.
+/// The title, the path, the scope that it needs, and the outline of the icon of each part of the
+/// console.
 const SECTIONS: [(&str, &str, &str, &str); 6] = [
-    ("Overview", "", "GetCurrentAdminTokenInfo", "M4 4h6v8H4zM14 4h6v4h-6zM14 12h6v8h-6zM4 16h6v4H4z"),
-    ("Layout", "/layout", "GetClusterLayout", "M9 3h6v5H9zM3 16h6v5H3zM15 16h6v5h-6zM12 8v4M6 16v-4h12v4"),
-    ("Buckets", "/buckets", "ListBuckets", "M4 6c0-4 16-4 16 0S4 10 4 6l2 13c1 3 11 3 12 0l2-13"),
-    ("Browse", "/browse", READ_ITEMS, "M17 10.5a6.5 6.5 0 1 1-13 0 6.5 6.5 0 0 1 13 0zM15.5 15.5 21 21"),
-    ("Keys", "/keys", "ListKeys", "M12 16a4.5 4.5 0 1 1-9 0 4.5 4.5 0 0 1 9 0zM11 13l9-9M16 8l3 3"),
-    ("Activity", "/activity", "ListRecentRequests", "M3 12h4l3-8 4 16 3-8h4"),
+    (
+        "Overview",
+        "",
+        "GetCurrentAdminTokenInfo",
+        "M4 4h6v8H4zM14 4h6v4h-6zM14 12h6v8h-6zM4 16h6v4H4z",
+    ),
+    (
+        "Layout",
+        "/layout",
+        "GetClusterLayout",
+        "M9 3h6v5H9zM3 16h6v5H3zM15 16h6v5h-6zM12 8v4M6 16v-4h12v4",
+    ),
+    (
+        "Buckets",
+        "/buckets",
+        "ListBuckets",
+        "M4 6c0-4 16-4 16 0S4 10 4 6l2 13c1 3 11 3 12 0l2-13",
+    ),
+    (
+        "Browse",
+        "/browse",
+        READ_ITEMS,
+        "M17 10.5a6.5 6.5 0 1 1-13 0 6.5 6.5 0 0 1 13 0zM15.5 15.5 21 21",
+    ),
+    (
+        "Keys",
+        "/keys",
+        "ListKeys",
+        "M12 16a4.5 4.5 0 1 1-9 0 4.5 4.5 0 0 1 9 0zM11 13l9-9M16 8l3 3",
+    ),
+    (
+        "Activity",
+        "/activity",
+        "ListRecentRequests",
+        "M3 12h4l3-8 4 16 3-8h4",
+    ),
 ];
 
 /// The content of a page.
@@ -56,14 +100,20 @@ pub(super) enum Updates {
     Never,
     /// It fetches the page every few seconds.
     Periodic,
-    /// It fetches the page with this value as `seen`, and the server answers when the page has changed.
+    /// It fetches the page with this value as `seen`, and the server answers when the page has
+    /// changed.
     OnChange(u64),
 }
 
 impl Page {
     /// The first page of a section.
     pub(super) fn of(section: &'static str, body: Markup) -> Page {
-        Page { section, title: section.to_owned(), body, ..Page::default() }
+        Page {
+            section,
+            title: section.to_owned(),
+            body,
+            ..Page::default()
+        }
     }
 
     pub(super) fn respond(&self, visit: &Visit<'_>) -> HttpResponse {
@@ -94,14 +144,22 @@ impl Page {
 }
 
 pub(super) fn error_page(visit: &Visit<'_>, failure: &CallFailure) -> HttpResponse {
-    let body =
-        html! { (alert(failure)) p.hint { "Use the browser's back button to return to where you were." } };
-    let title = failure.status.canonical_reason().unwrap_or("Error").to_owned();
-    let page = Page { title, body, ..Page::default() };
+    let body = html! { (alert(failure)) p.hint { "Use the browser's back button to return to where you were." } };
+    let title = failure
+        .status
+        .canonical_reason()
+        .unwrap_or("Error")
+        .to_owned();
+    let page = Page {
+        title,
+        body,
+        ..Page::default()
+    };
     document(failure.status, &page.title, &page.markup(visit))
 }
 
-/// The sign-in page. Fetching a link does not use it up, so a preview in a chat does no harm: its form does.
+/// The sign-in page. Fetching a link does not use it up, so a preview in a chat does no harm: its
+/// form does.
 pub(super) fn login_page(code: &str, failure: Option<&CallFailure>) -> HttpResponse {
     let content = html! {
         main.login {
@@ -122,7 +180,11 @@ pub(super) fn login_page(code: &str, failure: Option<&CallFailure>) -> HttpRespo
             }
         }
     };
-    document(failure.map_or(StatusCode::OK, |failure| failure.status), "Sign in", &content)
+    document(
+        failure.map_or(StatusCode::OK, |failure| failure.status),
+        "Sign in",
+        &content,
+    )
 }
 
 fn document(status: StatusCode, title: &str, content: &Markup) -> HttpResponse {
@@ -141,7 +203,9 @@ fn document(status: StatusCode, title: &str, content: &Markup) -> HttpResponse {
             body { (content) }
         }
     };
-    HttpResponse::build(status).content_type("text/html; charset=utf-8").body(markup.into_string())
+    HttpResponse::build(status)
+        .content_type("text/html; charset=utf-8")
+        .body(markup.into_string())
 }
 
 /// The file at this path, if there is one.

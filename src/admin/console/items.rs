@@ -1,5 +1,6 @@
-//! The console's reads and writes of items. They follow the rules of the K2V calls, but a session takes the place of the
-//! access key, and a listing scans a bounded part of the store. The caller has checked the permission.
+//! The console's reads and writes of items. They follow the rules of the K2V calls, but a session
+//! takes the place of the access key, and a listing scans a bounded part of the store. The caller
+//! has checked the permission.
 
 use super::limits::{ITEMS_BYTES_MAX, SCANNED_PAGES_MAX};
 use actix_web::HttpResponse;
@@ -9,7 +10,9 @@ use troupe_base::limits::PAGE_BYTES_MAX;
 use troupe_causality::{ETag, Expiry, Item, Value};
 use troupe_control::Control;
 use troupe_gateway::budget::Share;
-use troupe_gateway::http::k2v::rules::{check_layout, check_serving, check_still_open, checked_value};
+use troupe_gateway::http::k2v::rules::{
+    check_layout, check_serving, check_still_open, checked_value,
+};
 use troupe_gateway::http::k2v::{Listing, Seconds, requested_expiry, set_if, transaction_of};
 use troupe_gateway::http::{ApiError, ResponseBudget, settle_any};
 use troupe_quorum::index::IndexEntry;
@@ -60,7 +63,9 @@ pub(super) struct ValueView {
 impl Hash for ItemView {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         self.etag.0.hash(hasher);
-        self.values.iter().for_each(|value| value.bytes.is_some().hash(hasher));
+        self.values
+            .iter()
+            .for_each(|value| value.bytes.is_some().hash(hasher));
     }
 }
 
@@ -75,12 +80,21 @@ impl ConsoleItems {
     /// Values may have up to `value_bytes_max` bytes.
     pub fn new(replicas: Replicas, control: Control, value_bytes_max: usize) -> ConsoleItems {
         let memory = ResponseBudget::separate(ITEMS_BYTES_MAX);
-        ConsoleItems { replicas, control, value_bytes_max, memory }
+        ConsoleItems {
+            replicas,
+            control,
+            value_bytes_max,
+            memory,
+        }
     }
 
     /// The bucket with this global alias or id.
     pub(super) fn bucket(&self, name: &str) -> Result<BucketId, ApiError> {
-        self.control.snapshot().resolve_global(name).map(|bucket| bucket.id).ok_or(ApiError::NoSuchBucket)
+        self.control
+            .snapshot()
+            .resolve_global(name)
+            .map(|bucket| bucket.id)
+            .ok_or(ApiError::NoSuchBucket)
     }
 
     /// ReadIndex. `listing` must have a limit.
@@ -100,8 +114,9 @@ impl ConsoleItems {
         }
     }
 
-    /// One query of a ReadBatch, of which only the summary of each item is kept. `listing` must have a limit. The page
-    /// ends early, and may be empty, if `summary` accepts few items or they are large.
+    /// One query of a ReadBatch, of which only the summary of each item is kept. `listing` must
+    /// have a limit. The page ends early, and may be empty, if `summary` accepts few items or they
+    /// are large.
     pub(super) async fn items<T: Send>(
         &self,
         partition: &Partition,
@@ -110,9 +125,15 @@ impl ConsoleItems {
         summary: impl Fn(&Item<'_>) -> Option<T> + Sync,
     ) -> Result<ListingPage<T>, ApiError> {
         self.admit(partition.bucket)?;
-        let filter = ItemFilter { with_tombstones, ..ItemFilter::default() };
+        let filter = ItemFilter {
+            with_tombstones,
+            ..ItemFilter::default()
+        };
         let mut reader = ItemsReader::new(Selection::Range(listing.range()?), filter, None);
-        let mut page = ListingPage { rows: Vec::new(), next: None };
+        let mut page = ListingPage {
+            rows: Vec::new(),
+            next: None,
+        };
         let mut pages = 0;
         while page.next.is_none() {
             pages += 1;
@@ -121,12 +142,22 @@ impl ConsoleItems {
                     if Some(page.rows.len() as u64) == listing.limit || pages > SCANNED_PAGES_MAX {
                         page.next.get_or_insert_with(|| sort_key.to_owned());
                     } else {
-                        page.rows.extend(summary(item).map(|row| (sort_key.to_owned(), row)));
+                        page.rows
+                            .extend(summary(item).map(|row| (sort_key.to_owned(), row)));
                     }
                 };
-                let limits = PageLimits { item_bytes_max, ..PageLimits::default() };
+                let limits = PageLimits {
+                    item_bytes_max,
+                    ..PageLimits::default()
+                };
                 self.replicas
-                    .read_range(partition, &mut reader, limits, &mut PageBudget::new(limits), &mut emit)
+                    .read_range(
+                        partition,
+                        &mut reader,
+                        limits,
+                        &mut PageBudget::new(limits),
+                        &mut emit,
+                    )
                     .await
             };
             if self.memory.read(PAGE_BYTES_MAX, read).await?.0 != ReadProgress::More {
@@ -138,9 +169,16 @@ impl ConsoleItems {
     }
 
     /// ReadItem.
-    pub(super) async fn read(&self, partition: &Partition, sort_key: &SortKey) -> Result<ItemView, ApiError> {
+    pub(super) async fn read(
+        &self,
+        partition: &Partition,
+        sort_key: &SortKey,
+    ) -> Result<ItemView, ApiError> {
         self.admit(partition.bucket)?;
-        let key = ItemKey { partition: partition.hash, sort_key: sort_key.clone() };
+        let key = ItemKey {
+            partition: partition.hash,
+            sort_key: sort_key.clone(),
+        };
         let render = |item: &Item<'_>| {
             let view = |value: &Value<'_>| ValueView {
                 bytes: value.bytes().map(<[u8]>::to_vec),
@@ -148,12 +186,19 @@ impl ConsoleItems {
             };
             (item.values().into_iter().map(view).collect(), item.etag())
         };
-        let (((values, etag), _), share) =
-            self.memory.read_item(&self.replicas, partition, &key, render).await?;
-        Ok(ItemView { values, etag, share })
+        let (((values, etag), _), share) = self
+            .memory
+            .read_item(&self.replicas, partition, &key, render)
+            .await?;
+        Ok(ItemView {
+            values,
+            etag,
+            share,
+        })
     }
 
-    /// InsertItem, or DeleteItem if the value is a tombstone. It takes effect only if the item still has `etag`.
+    /// InsertItem, or DeleteItem if the value is a tombstone. It takes effect only if the item
+    /// still has `etag`.
     pub(super) async fn write(
         &self,
         partition: &Partition,
@@ -163,12 +208,14 @@ impl ConsoleItems {
     ) -> Result<(), ApiError> {
         self.admit(partition.bucket)?;
         let expiry = requested_expiry(None, value.expires.map(Seconds::from_ms), Default::default)?;
-        let value = value
-            .bytes
-            .map_or(Ok(Value::Tombstone), |bytes| checked_value(bytes, expiry, self.value_bytes_max))?;
+        let value = value.bytes.map_or(Ok(Value::Tombstone), |bytes| {
+            checked_value(bytes, expiry, self.value_bytes_max)
+        })?;
         check_still_open(&self.control, partition.bucket).map_err(|_| ApiError::BucketClosing)?;
         let write = set_if(sort_key.clone(), Condition::Matches(etag), value);
-        self.replicas.transact(transaction_of(partition.clone(), None, vec![write])).await?;
+        self.replicas
+            .transact(transaction_of(partition.clone(), None, vec![write]))
+            .await?;
         check_still_open(&self.control, partition.bucket)
     }
 
@@ -179,7 +226,10 @@ impl ConsoleItems {
         listing: &Listing,
     ) -> Result<QuorumSubscription, ApiError> {
         self.admit(partition.bucket)?;
-        Ok(self.replicas.subscribe(Watched::Range(partition.hash, listing.range()?)).await?)
+        Ok(self
+            .replicas
+            .subscribe(Watched::Range(partition.hash, listing.range()?))
+            .await?)
     }
 
     fn admit(&self, bucket: BucketId) -> Result<(), ApiError> {

@@ -20,14 +20,15 @@ pub(super) const COOKIES_MAX: usize = 4;
 /// How long a browser may take to send a form. After that: 408.
 pub(super) const FORM_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Bytes of markup for an item's values and its editor together. A value that does not fit into the editor can be
-/// downloaded, replaced and deleted.
+/// Bytes of markup for an item's values and its editor together. A value that does not fit into the
+/// editor can be downloaded, replaced and deleted.
 pub(super) const EDITING_BYTES_MAX: usize = 80_000;
 
 /// Rows of one page of a list. A link leads to the next page.
 pub(super) const ROWS_MAX: usize = 50;
 
-/// Bytes of markup in the main list of a page. At the limit, the list ends with a link or a command for the rest.
+/// Bytes of markup in the main list of a page. At the limit, the list ends with a link or a command
+/// for the rest.
 pub(super) const LIST_BYTES_MAX: usize = 40_000;
 
 /// The same for each of the lists that share a page.
@@ -42,7 +43,8 @@ pub(super) const LINE_BYTES_MAX: usize = 2_000;
 /// Bytes of markup that the values of an item share. A link leads to each whole value.
 pub(super) const VALUES_BYTES_MAX: usize = 24_000;
 
-/// Bytes of markup for the commands to copy. They are left out beyond it, which takes long keys of control characters.
+/// Bytes of markup for the commands to copy. They are left out beyond it, which takes long keys of
+/// control characters.
 pub(super) const SNIPPETS_BYTES_MAX: usize = 12_000;
 
 /// Siblings on one page of an item. A link leads to the next page.
@@ -54,20 +56,25 @@ pub(super) const INDENT_LEVELS_MAX: usize = 16;
 /// Names that a field suggests. Other names can be typed.
 pub(super) const SUGGESTIONS_MAX: usize = 100;
 
-/// Partitions that the page of a bucket scans for the largest. A link scans as many as the admin API allows.
+/// Partitions that the page of a bucket scans for the largest. A link scans as many as the admin
+/// API allows.
 pub(super) const PARTITIONS_SCANNED: u64 = 2_000;
 
-/// How long a page waits for a change before it answers unchanged. Proxies end requests that are silent for much longer.
+/// How long a page waits for a change before it answers unchanged. Proxies end requests that are
+/// silent for much longer.
 pub(super) const WATCH_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How often a waiting page checks whether the node is stopping.
 pub(super) const WATCH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Bytes of large items that the console may hold at once: five items of the default maximum. At the limit, a page waits.
+/// Bytes of large items that the console may hold at once: five items of the default maximum. At
+/// the limit, a page waits.
 pub(super) const ITEMS_BYTES_MAX: usize = 64 << 20;
 
-/// Pages of the store that one listing of the console scans. At the limit, it ends with a link to the rest.
+/// Pages of the store that one listing of the console scans. At the limit, it ends with a link to
+/// the rest.
 pub(super) const SCANNED_PAGES_MAX: usize = 16;
 
-/// Jobs that the page of a queue counts, the earliest first. Beyond that, it names the command that counts all.
+/// Jobs that the page of a queue counts, the earliest first. Beyond that, it names the command that
+/// counts all.
 pub(super) const JOBS_COUNTED_MAX: u64 = 10_000;

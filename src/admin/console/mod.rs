@@ -5,8 +5,9 @@
 //! POST ─▶ same origin ─▶ session ─▶ form token ─▶ admin call, K2V write ─▶ 303 to a page
 //! ```
 //!
-//! The console has no rights of its own: each call is checked against the scope of the session's admin token. Every
-//! page works without its script, which only fetches the same pages again and replaces parts of them.
+//! The console has no rights of its own: each call is checked against the scope of the session's
+//! admin token. Every page works without its script, which only fetches the same pages again and
+//! replaces parts of them.
 
 mod fields;
 mod frame;
@@ -36,13 +37,25 @@ const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src '
 impl Console {
     /// Adds the console to the application of the admin port.
     pub fn configure(&self, app: &mut web::ServiceConfig) {
-        app.service(web::scope(ROOT).app_data(web::Data::new(self.clone())).default_service(web::to(answer)));
+        app.service(
+            web::scope(ROOT)
+                .app_data(web::Data::new(self.clone()))
+                .default_service(web::to(answer)),
+        );
     }
 }
 
-async fn answer(request: HttpRequest, payload: web::Payload, console: web::Data<Console>) -> HttpResponse {
+async fn answer(
+    request: HttpRequest,
+    payload: web::Payload,
+    console: web::Data<Console>,
+) -> HttpResponse {
     let started = monotonic_now();
-    let path = request.path().strip_prefix(ROOT).unwrap_or_default().trim_end_matches('/');
+    let path = request
+        .path()
+        .strip_prefix(ROOT)
+        .unwrap_or_default()
+        .trim_end_matches('/');
     let answered = route(&console, &request, path, payload).await;
     let mut response = answered.unwrap_or_else(|failure| frame::login_page("", Some(&failure)));
     let headers = response.headers_mut();
@@ -76,19 +89,26 @@ async fn route(
     if is_post {
         session::check_origin(request)?;
     } else if request.method() != Method::GET && request.method() != Method::HEAD {
-        return Err(failure(StatusCode::METHOD_NOT_ALLOWED, "the console takes GET, HEAD and POST"));
+        return Err(failure(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "the console takes GET, HEAD and POST",
+        ));
     } else if let Some(asset) = frame::asset(path) {
         return Ok(asset);
     }
     if path == "/login" {
         return match is_post {
             true => {
-                let cookie = console.sessions.sign_in(&console.admin, request, payload).await?;
+                let cookie = console
+                    .sessions
+                    .sign_in(&console.admin, request, payload)
+                    .await?;
                 Ok(with_cookie(see_other(request, ROOT), cookie))
             }
-            false => {
-                Ok(frame::login_page(Fields::parse(request.query_string().as_bytes()).text("code"), None))
-            }
+            false => Ok(frame::login_page(
+                Fields::parse(request.query_string().as_bytes()).text("code"),
+                None,
+            )),
         };
     }
     let Some(visit) = Visit::begin(console, request).await? else {
@@ -100,28 +120,47 @@ async fn route(
             false => Ok(see_other(request, &fields::url("/login", &[]))),
         };
     };
-    let answered = if is_post { act(&visit, path, payload).await } else { pages::show(&visit, path).await };
+    let answered = if is_post {
+        act(&visit, path, payload).await
+    } else {
+        pages::show(&visit, path).await
+    };
     visit.finish_audit(answered.as_ref().err());
     Ok(answered.unwrap_or_else(|failure| frame::error_page(&visit, &failure)))
 }
 
-async fn act(visit: &Visit<'_>, path: &str, payload: web::Payload) -> Result<HttpResponse, CallFailure> {
+async fn act(
+    visit: &Visit<'_>,
+    path: &str,
+    payload: web::Payload,
+) -> Result<HttpResponse, CallFailure> {
     let form = Fields::read(payload, FORM_BYTES_MAX).await?;
     visit.check_form_token(&form)?;
     if path == "/logout" {
         let cookie = visit.console.sessions.sign_out(visit.request);
-        return Ok(with_cookie(see_other(visit.request, &fields::url("/login", &[])), cookie));
+        return Ok(with_cookie(
+            see_other(visit.request, &fields::url("/login", &[])),
+            cookie,
+        ));
     }
     let Done { next, notice } = pages::act(visit, path, &form).await?;
     visit.leave(notice);
     Ok(see_other(visit.request, &next))
 }
 
-/// Sends the browser to a page. The script cannot read a redirect, so its forms get the location with a 204.
+/// Sends the browser to a page. The script cannot read a redirect, so its forms get the location
+/// with a 204.
 fn see_other(request: &HttpRequest, location: &str) -> HttpResponse {
-    let is_script_form = request.method() == Method::POST && request.headers().contains_key(SCRIPT_HEADER);
-    let status = if is_script_form { StatusCode::NO_CONTENT } else { StatusCode::SEE_OTHER };
-    HttpResponse::build(status).insert_header((header::LOCATION, location)).finish()
+    let is_script_form =
+        request.method() == Method::POST && request.headers().contains_key(SCRIPT_HEADER);
+    let status = if is_script_form {
+        StatusCode::NO_CONTENT
+    } else {
+        StatusCode::SEE_OTHER
+    };
+    HttpResponse::build(status)
+        .insert_header((header::LOCATION, location))
+        .finish()
 }
 
 fn with_cookie(mut response: HttpResponse, cookie: HeaderValue) -> HttpResponse {

@@ -16,7 +16,8 @@ use troupe_base::ids::NodeId;
 
 pub(super) struct Sessions {
     pub(super) tickets: Tickets<Session>,
-    /// It names the node, because cookies do not distinguish ports, and several nodes may share a host.
+    /// It names the node, because cookies do not distinguish ports, and several nodes may share a
+    /// host.
     cookie_name: String,
     is_tls: bool,
 }
@@ -40,18 +41,27 @@ impl Sessions {
     /// The sessions of a node that has just started.
     pub(super) fn new(node: NodeId, is_tls: bool) -> Sessions {
         let cookie_name = format!("troupe-{}", hex::encode(&node.0[..8]));
-        Sessions { tickets: Tickets::new(SESSION_LIFETIME), cookie_name, is_tls }
+        Sessions {
+            tickets: Tickets::new(SESSION_LIFETIME),
+            cookie_name,
+            is_tls,
+        }
     }
 
-    /// The secrets in the request's cookies. There can be several, because other servers of the host can set cookies too.
+    /// The secrets in the request's cookies. There can be several, because other servers of the
+    /// host can set cookies too.
     pub(super) fn secrets<'r>(&self, request: &'r HttpRequest) -> impl Iterator<Item = &'r str> {
         // The header is split as bytes, because a foreign cookie may hold anything.
         let cookies = request
             .headers()
             .get_all(COOKIE)
             .flat_map(|header| header.as_bytes().split(|byte| *byte == b';'));
-        let cookies = cookies.filter_map(|cookie| str::from_utf8(cookie).ok()?.trim().split_once('='));
-        cookies.filter(|(found, _)| *found == self.cookie_name).map(|(_, secret)| secret).take(COOKIES_MAX)
+        let cookies =
+            cookies.filter_map(|cookie| str::from_utf8(cookie).ok()?.trim().split_once('='));
+        cookies
+            .filter(|(found, _)| *found == self.cookie_name)
+            .map(|(_, secret)| secret)
+            .take(COOKIES_MAX)
     }
 
     /// Exchanges the code of a link, or an admin token, for a session. Returns its cookie.
@@ -64,8 +74,10 @@ impl Sessions {
         let form = Fields::read(payload, LOGIN_BYTES_MAX).await?;
         let login = match form.get("code") {
             Some(code) => {
-                let login =
-                    admin.console.as_ref().and_then(|entrance| entrance.links.take(code, lease_now()));
+                let login = admin
+                    .console
+                    .as_ref()
+                    .and_then(|entrance| entrance.links.take(code, lease_now()));
                 login.ok_or(
                     "this link was used before, has expired, or is for another node: \
                      run `troupe console` again",
@@ -74,7 +86,9 @@ impl Sessions {
             None => {
                 let token = form.text("token").trim();
                 admin.screen(request, Some(token)).await?;
-                let login = admin.tokens.identify(token, &admin.control.snapshot(), cluster_now());
+                let login = admin
+                    .tokens
+                    .identify(token, &admin.control.snapshot(), cluster_now());
                 login.ok_or("the token is unknown or has expired")
             }
         };
@@ -86,7 +100,10 @@ impl Sessions {
         line.note("withLink", form.has("code"));
         audit::finish(&line, None);
         self.end(request);
-        let session = Session { form_token: random_secret(), notice: None };
+        let session = Session {
+            form_token: random_secret(),
+            notice: None,
+        };
         let secret = self.tickets.issue(login, session, lease_now());
         Ok(self.cookie(request, &secret, SESSION_LIFETIME.as_secs()))
     }
@@ -104,31 +121,50 @@ impl Sessions {
     }
 
     fn cookie(&self, request: &HttpRequest, secret: &str, seconds: u64) -> HeaderValue {
-        let is_proxied_tls =
-            request.headers().get(ORIGIN).is_some_and(|origin| origin.as_bytes().starts_with(b"https:"));
-        let secure = if self.is_tls || is_proxied_tls { "; Secure" } else { "" };
+        let is_proxied_tls = request
+            .headers()
+            .get(ORIGIN)
+            .is_some_and(|origin| origin.as_bytes().starts_with(b"https:"));
+        let secure = if self.is_tls || is_proxied_tls {
+            "; Secure"
+        } else {
+            ""
+        };
         let name = &self.cookie_name;
-        let cookie =
-            format!("{name}={secret}; Path={ROOT}; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}");
+        let cookie = format!(
+            "{name}={secret}; Path={ROOT}; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}"
+        );
         HeaderValue::try_from(cookie).expect("the cookie is visible ASCII")
     }
 }
 
-/// Refuses a form that the browser attributes to another origin. Another port of the same host is another origin.
+/// Refuses a form that the browser attributes to another origin. Another port of the same host is
+/// another origin.
 pub(super) fn check_origin(request: &HttpRequest) -> Result<(), CallFailure> {
-    let text = |name: &str| request.headers().get(name).map(|value| value.to_str().unwrap_or_default());
+    let text = |name: &str| {
+        request
+            .headers()
+            .get(name)
+            .map(|value| value.to_str().unwrap_or_default())
+    };
     // Browsers send `Sec-Fetch-Site` only with HTTPS and to their own machine.
     let is_own = match (text("sec-fetch-site"), text(ORIGIN.as_str())) {
         (Some(site), _) => site == "same-origin",
         (None, Some(origin)) => {
-            let host = text(HOST.as_str()).or_else(|| request.uri().authority().map(Authority::as_str));
-            origin.split_once("://").is_some_and(|(_, origin)| Some(origin) == host)
+            let host =
+                text(HOST.as_str()).or_else(|| request.uri().authority().map(Authority::as_str));
+            origin
+                .split_once("://")
+                .is_some_and(|(_, origin)| Some(origin) == host)
         }
         (None, None) => true,
     };
-    let refusal =
-        "this form came from another site, or through a proxy that replaces `Host`: nothing was done";
-    if is_own { Ok(()) } else { Err(failure(StatusCode::FORBIDDEN, refusal)) }
+    let refusal = "this form came from another site, or through a proxy that replaces `Host`: nothing was done";
+    if is_own {
+        Ok(())
+    } else {
+        Err(failure(StatusCode::FORBIDDEN, refusal))
+    }
 }
 
 #[derive(Clone)]
@@ -144,7 +180,12 @@ impl Console {
     /// A console without sessions. `is_tls` says whether its listener uses TLS.
     pub fn new(admin: Admin, items: ConsoleItems, is_tls: bool, logs_keys: bool) -> Console {
         let sessions = Arc::new(Sessions::new(admin.identity.node, is_tls));
-        Console { admin, items, sessions, logs_keys }
+        Console {
+            admin,
+            items,
+            sessions,
+            logs_keys,
+        }
     }
 }
 
@@ -158,10 +199,22 @@ mod tests {
     fn a_session_ends_after_twelve_hours_although_it_is_in_use() {
         let sessions = Sessions::new(NodeId([0; 32]), false).tickets;
         let signed_in = lease_now();
-        let secret =
-            sessions.issue(Login::Operator, Session { form_token: String::new(), notice: None }, signed_in);
-        let is_valid =
-            |seconds| sessions.with(&secret, signed_in + Duration::from_secs(seconds), |_, _| ()).is_some();
-        assert_eq!([0, 12 * 3600 - 1, 12 * 3600].map(is_valid), [true, true, false]);
+        let secret = sessions.issue(
+            Login::Operator,
+            Session {
+                form_token: String::new(),
+                notice: None,
+            },
+            signed_in,
+        );
+        let is_valid = |seconds| {
+            sessions
+                .with(&secret, signed_in + Duration::from_secs(seconds), |_, _| ())
+                .is_some()
+        };
+        assert_eq!(
+            [0, 12 * 3600 - 1, 12 * 3600].map(is_valid),
+            [true, true, false]
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! Keys, names and values as markup. Tenants choose them, so they are hostile: they must not become markup, reorder or
-//! hide the text around them, pass for another key, or make a page long.
+//! Keys, names and values as markup. Tenants choose them, so they are hostile: they must not become
+//! markup, reorder or hide the text around them, pass for another key, or make a page long.
 
 use super::limits::{CELL_BYTES_MAX, INDENT_LEVELS_MAX, LINE_BYTES_MAX};
 use maud::{Markup, PreEscaped, Render, html};
@@ -16,11 +16,14 @@ pub(super) enum ValueFormat {
 impl ValueFormat {
     /// The format that was asked for if the value has it, and otherwise the most readable one.
     pub(super) fn of(bytes: &[u8], asked: &str) -> ValueFormat {
-        let is_json = || serde_json::from_slice::<IgnoredAny>(bytes).is_ok() && str::from_utf8(bytes).is_ok();
+        let is_json =
+            || serde_json::from_slice::<IgnoredAny>(bytes).is_ok() && str::from_utf8(bytes).is_ok();
         match asked {
             "hex" => ValueFormat::Hex,
             "text" => ValueFormat::Text,
-            _ if is_json() && (asked == "json" || matches!(bytes.trim_ascii_start(), [b'{' | b'[', ..])) => {
+            _ if is_json()
+                && (asked == "json" || matches!(bytes.trim_ascii_start(), [b'{' | b'[', ..])) =>
+            {
                 ValueFormat::Json
             }
             _ if str::from_utf8(bytes).is_ok() && !bytes.contains(&0) => ValueFormat::Text,
@@ -54,7 +57,16 @@ pub(super) fn line(text: &str) -> Markup {
 
 /// Text for places that take no markup, such as the title of a document.
 pub(super) fn plain(text: &str) -> String {
-    text.chars().take(80).map(|c| if is_invisible(c) { char::REPLACEMENT_CHARACTER } else { c }).collect()
+    text.chars()
+        .take(80)
+        .map(|c| {
+            if is_invisible(c) {
+                char::REPLACEMENT_CHARACTER
+            } else {
+                c
+            }
+        })
+        .collect()
 }
 
 /// The beginning of a value on one line. `bytes` may end within a character.
@@ -69,7 +81,8 @@ pub(super) fn preview(bytes: &[u8]) -> Markup {
     }
 }
 
-/// A value from its byte `from` on, in about `bytes_max` bytes of markup. If it was cut, also the byte that comes next.
+/// A value from its byte `from` on, in about `bytes_max` bytes of markup. If it was cut, also the
+/// byte that comes next.
 pub(super) fn value(
     bytes: &[u8],
     format: ValueFormat,
@@ -77,7 +90,10 @@ pub(super) fn value(
     bytes_max: usize,
 ) -> (Markup, Option<usize>) {
     let from = from.min(bytes.len());
-    let mut out = Clipped { at: from, ..Clipped::new(bytes_max) };
+    let mut out = Clipped {
+        at: from,
+        ..Clipped::new(bytes_max)
+    };
     match format {
         ValueFormat::Text => out.bytes(&bytes[from..]),
         ValueFormat::Json => out.json(str::from_utf8(bytes).unwrap_or_default()),
@@ -93,7 +109,8 @@ pub(super) fn is_invisible(c: char) -> bool {
         || (c.is_whitespace() && c != ' ')
         || matches!(
             c,
-            '\u{ad}' | '\u{34f}' | '\u{61c}' | '\u{115f}' | '\u{1160}' | '\u{180e}' | '\u{200b}'..='\u{200f}'
+            '\u{ad}' | '\u{34f}' | '\u{61c}' | '\u{115f}' | '\u{1160}' | '\u{180e}' | '\u{200b}'
+                ..='\u{200f}'
         )
         || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{3164}' | '\u{feff}' | '\u{ffa0}')
         || matches!(c, '\u{fff9}'..='\u{fffb}' | '\u{e0000}'..='\u{e0fff}')
@@ -121,7 +138,12 @@ struct Clipped {
 
 impl Clipped {
     fn new(bytes_max: usize) -> Clipped {
-        Clipped { markup: String::new(), bytes_max, is_cut: false, at: 0 }
+        Clipped {
+            markup: String::new(),
+            bytes_max,
+            is_cut: false,
+            at: 0,
+        }
     }
 
     fn has_room(&mut self) -> bool {
@@ -155,8 +177,12 @@ impl Clipped {
 
     /// Appends text of several lines. The joiners of Persian and of emoji are part of such text.
     fn text(&mut self, text: &str) -> bool {
-        text.chars()
-            .all(|c| self.char(c, is_invisible(c) && !matches!(c, '\n' | '\t' | '\u{200c}' | '\u{200d}')))
+        text.chars().all(|c| {
+            self.char(
+                c,
+                is_invisible(c) && !matches!(c, '\n' | '\t' | '\u{200c}' | '\u{200d}'),
+            )
+        })
     }
 
     fn bytes(&mut self, bytes: &[u8]) {
@@ -164,7 +190,10 @@ impl Clipped {
             if !self.text(chunk.valid()) || (!chunk.invalid().is_empty() && !self.has_room()) {
                 return;
             }
-            chunk.invalid().iter().for_each(|byte| self.mark(format_args!("\\x{byte:02x}")));
+            chunk
+                .invalid()
+                .iter()
+                .for_each(|byte| self.mark(format_args!("\\x{byte:02x}")));
             self.at += chunk.invalid().len();
         }
     }
@@ -175,14 +204,23 @@ impl Clipped {
                 return;
             }
             let digits: String = bytes.iter().map(|byte| format!("{byte:02x} ")).collect();
-            let ascii: String =
-                bytes.iter().map(|b| if b.is_ascii_graphic() { char::from(*b) } else { '.' }).collect();
+            let ascii: String = bytes
+                .iter()
+                .map(|b| {
+                    if b.is_ascii_graphic() {
+                        char::from(*b)
+                    } else {
+                        '.'
+                    }
+                })
+                .collect();
             format!("{:06x}  {digits:48} {ascii}\n", self.at).render_to(&mut self.markup);
             self.at += bytes.len();
         }
     }
 
-    /// Indents valid JSON. Its tokens are copied, so the order of fields and the digits of numbers stay as they are.
+    /// Indents valid JSON. Its tokens are copied, so the order of fields and the digits of numbers
+    /// stay as they are.
     fn json(&mut self, json: &str) {
         let mut rest = json;
         let mut depth = 0usize;
@@ -208,7 +246,8 @@ impl Clipped {
             self.at = start + skipped;
             if begins_line && skipped == 0 {
                 self.markup.push('\n');
-                self.markup.push_str(&"  ".repeat(depth.min(INDENT_LEVELS_MAX)));
+                self.markup
+                    .push_str(&"  ".repeat(depth.min(INDENT_LEVELS_MAX)));
             }
             let (open, close) = match token {
                 ":" => ("", " "),
@@ -238,7 +277,9 @@ fn token_length(json: &str) -> usize {
         return 1;
     }
     if !json.starts_with('"') {
-        return json.find(|c: char| is_punctuation(c) || c.is_ascii_whitespace()).unwrap_or(json.len());
+        return json
+            .find(|c: char| is_punctuation(c) || c.is_ascii_whitespace())
+            .unwrap_or(json.len());
     }
     let mut is_escaped = false;
     let end = json.bytes().skip(1).position(|byte| {
@@ -255,14 +296,23 @@ mod tests {
     use proptest::prelude::*;
 
     fn without_own_tags(markup: &Markup) -> String {
-        let tags =
-            ["<bdi>", "<bdi class=n>", "<bdi class=s>", "<bdi class=l>", "</bdi>", "<mark>", "</mark>"];
-        tags.iter().fold(markup.0.clone(), |text, tag| text.replace(tag, ""))
+        let tags = [
+            "<bdi>",
+            "<bdi class=n>",
+            "<bdi class=s>",
+            "<bdi class=l>",
+            "</bdi>",
+            "<mark>",
+            "</mark>",
+        ];
+        tags.iter()
+            .fold(markup.0.clone(), |text, tag| text.replace(tag, ""))
     }
 
     #[test]
     fn a_key_shows_what_would_be_invisible() {
-        let expected = r"<bdi><mark>␣</mark>a b<mark>\u{202e}</mark>&lt;ع<mark>\n</mark><mark>␣</mark></bdi>";
+        let expected =
+            r"<bdi><mark>␣</mark>a b<mark>\u{202e}</mark>&lt;ع<mark>\n</mark><mark>␣</mark></bdi>";
         assert_eq!(cell(" a b\u{202e}<ع\n ").0, expected);
     }
 
@@ -270,7 +320,10 @@ mod tests {
     fn json_is_indented_and_keeps_its_order_and_its_digits() {
         let json = br#"{"z":[1.10,{},"a\"],\\"], "a":123456789012345678901234567890}"#;
         let expected = "{\n  \"z\": [\n    1.10,\n    {},\n    \"a\\\"],\\\\\"\n  ],\n  \"a\": 123456789012345678901234567890\n}";
-        assert_eq!(without_own_tags(&value(json, ValueFormat::of(json, ""), 0, 1000).0), expected);
+        assert_eq!(
+            without_own_tags(&value(json, ValueFormat::of(json, ""), 0, 1000).0),
+            expected
+        );
     }
 
     proptest! {

@@ -43,7 +43,13 @@ pub(super) struct Done {
 
 impl Done {
     pub(super) fn new(next: String, text: impl Into<String>) -> Done {
-        Done { next, notice: Notice { text: text.into(), credentials: None } }
+        Done {
+            next,
+            notice: Notice {
+                text: text.into(),
+                credentials: None,
+            },
+        }
     }
 }
 
@@ -57,15 +63,26 @@ impl<'r> Visit<'r> {
             console
                 .sessions
                 .tickets
-                .with(secret, lease_now(), |login, session| (secret, login, session.form_token.clone()))
+                .with(secret, lease_now(), |login, session| {
+                    (secret, login, session.form_token.clone())
+                })
         });
-        let Some((secret, login, form_token)) = found else { return Ok(None) };
+        let Some((secret, login, form_token)) = found else {
+            return Ok(None);
+        };
         let api = InProcessClient::new(&console.admin, login, request)?;
-        let Ok(token) = api.get::<GetAdminTokenInfoResponse>("GetCurrentAdminTokenInfo", &[]).await else {
+        let Ok(token) = api
+            .get::<GetAdminTokenInfoResponse>("GetCurrentAdminTokenInfo", &[])
+            .await
+        else {
             console.sessions.tickets.take(secret, lease_now());
             return Ok(None);
         };
-        let login_name = if login == Login::Operator { "Operator".to_owned() } else { token.name };
+        let login_name = if login == Login::Operator {
+            "Operator".to_owned()
+        } else {
+            token.name
+        };
         let query = Fields::parse(request.query_string().as_bytes());
         Ok(Some(Visit {
             console,
@@ -79,13 +96,18 @@ impl<'r> Visit<'r> {
         }))
     }
 
-    /// The items of all buckets, if the scope has this name. The request gets a line in the audit log.
+    /// The items of all buckets, if the scope has this name. The request gets a line in the audit
+    /// log.
     pub(super) fn items(&self, scope: &'static str) -> Result<&ConsoleItems, CallFailure> {
         self.items_for(scope, &self.query)
     }
 
     /// Like [`Visit::items`], if `form` has the keys that the query lacks.
-    pub(super) fn items_for(&self, scope: &'static str, form: &Fields) -> Result<&ConsoleItems, CallFailure> {
+    pub(super) fn items_for(
+        &self,
+        scope: &'static str,
+        form: &Fields,
+    ) -> Result<&ConsoleItems, CallFailure> {
         self.audit.get_or_init(|| self.begin_audit(scope, form));
         self.api.require(scope).map(|()| &self.console.items)
     }
@@ -93,11 +115,16 @@ impl<'r> Visit<'r> {
     fn begin_audit(&self, action: &'static str, form: &Fields) -> AuditLine {
         let line = self.api.audit(action);
         line.note("page", self.request.path());
-        let Ok(bucket) = self.console.items.bucket(self.query.text("bucket")) else { return line };
+        let Ok(bucket) = self.console.items.bucket(self.query.text("bucket")) else {
+            return line;
+        };
         line.note("bucketId", bucket.to_string());
         let key = |name| self.query.get(name).or(form.get(name));
         let partition = key("pk").and_then(|key| PartitionKey::new(key).ok());
-        line.note("partition", partition.map(|key| partition_digest(&Partition::new(bucket, key))));
+        line.note(
+            "partition",
+            partition.map(|key| partition_digest(&Partition::new(bucket, key))),
+        );
         if self.console.logs_keys {
             line.note("partitionKey", key("pk"));
             line.note("sortKey", key("sk"));
@@ -118,7 +145,11 @@ impl<'r> Visit<'r> {
     }
 
     pub(super) fn check_form_token(&self, form: &Fields) -> Result<(), CallFailure> {
-        if bool::from(form.text("form_token").as_bytes().ct_eq(self.form_token.as_bytes())) {
+        if bool::from(
+            form.text("form_token")
+                .as_bytes()
+                .ct_eq(self.form_token.as_bytes()),
+        ) {
             return Ok(());
         }
         Err(failure(
@@ -132,14 +163,21 @@ impl<'r> Visit<'r> {
         self.console
             .sessions
             .tickets
-            .with(self.secret, lease_now(), |_, session| session.notice = Some(notice));
+            .with(self.secret, lease_now(), |_, session| {
+                session.notice = Some(notice)
+            });
     }
 
     /// Removes the notice from the session, unless this response will not be displayed as a page.
     pub(super) fn take_notice(&self) -> Option<Notice> {
-        if self.request.method() != Method::GET || self.request.headers().contains_key(SCRIPT_HEADER) {
+        if self.request.method() != Method::GET
+            || self.request.headers().contains_key(SCRIPT_HEADER)
+        {
             return None;
         }
-        self.console.sessions.tickets.with(self.secret, lease_now(), |_, session| session.notice.take())?
+        self.console
+            .sessions
+            .tickets
+            .with(self.secret, lease_now(), |_, session| session.notice.take())?
     }
 }

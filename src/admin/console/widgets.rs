@@ -66,9 +66,14 @@ pub(super) fn empty(title: &str, hint: &str) -> Markup {
 /// A message of the admin API as a sentence. Its `commands` become code.
 pub(super) fn sentence(message: &str) -> Markup {
     let mut chars = message.chars().take(LINE_BYTES_MAX);
-    let text: String =
-        chars.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(chars).collect();
-    let part = |part: &str| stored_text::value(part.as_bytes(), ValueFormat::Text, 0, LINE_BYTES_MAX).0;
+    let text: String = chars
+        .next()
+        .map(|first| first.to_ascii_uppercase())
+        .into_iter()
+        .chain(chars)
+        .collect();
+    let part =
+        |part: &str| stored_text::value(part.as_bytes(), ValueFormat::Text, 0, LINE_BYTES_MAX).0;
     html! {
         @for (at, text) in text.split('`').enumerate() {
             @if at % 2 == 1 { code { (line(text)) } } @else { (part(text)) }
@@ -84,8 +89,15 @@ pub(super) fn alert(failure: &CallFailure) -> Markup {
 /// A part of a page, or the reason why it is missing. The rest of the page is still of use.
 pub(super) fn or_reason(title: &str, part: Result<Markup, CallFailure>) -> Markup {
     part.unwrap_or_else(|failure| {
-        let class = if failure.status == StatusCode::FORBIDDEN { "hint" } else { "note bad" };
-        card(title, &html! { p class=(class) { (sentence(&failure.message)) } })
+        let class = if failure.status == StatusCode::FORBIDDEN {
+            "hint"
+        } else {
+            "note bad"
+        };
+        card(
+            title,
+            &html! { p class=(class) { (sentence(&failure.message)) } },
+        )
     })
 }
 
@@ -94,7 +106,8 @@ pub(super) fn copyable(text: &str) -> Markup {
     html! { div.copyable { pre { (text) } } }
 }
 
-/// Renders at most `rows_max` rows, until they fill `bytes_max`. Also returns the first row that was left out.
+/// Renders at most `rows_max` rows, until they fill `bytes_max`. Also returns the first row that
+/// was left out.
 pub(super) fn fit<T>(
     rows: impl IntoIterator<Item = T>,
     (rows_max, bytes_max): (usize, usize),
@@ -110,7 +123,8 @@ pub(super) fn fit<T>(
     (PreEscaped(markup), None)
 }
 
-/// The label and the classes of a column: `num` aligns to the right, and `wide` is hidden on narrow screens.
+/// The label and the classes of a column: `num` aligns to the right, and `wide` is hidden on narrow
+/// screens.
 pub(super) type Column<'a> = (&'a str, &'a str);
 
 pub(super) fn table(columns: &[Column<'_>], rows: &Markup) -> Markup {
@@ -138,7 +152,8 @@ pub(super) fn more(command: &str) -> Markup {
     html! { p.hint { "There are more. " code { (command) } " lists them all." } }
 }
 
-/// A table of one page of `rows`, from the row that the query's `from` names. `link` makes the URL for another `from`.
+/// A table of one page of `rows`, from the row that the query's `from` names. `link` makes the URL
+/// for another `from`.
 pub(super) fn paged_table<T>(
     visit: &Visit<'_>,
     (columns, bytes_max): (&[Column<'_>], usize),
@@ -146,12 +161,27 @@ pub(super) fn paged_table<T>(
     render: impl Fn(&T) -> Markup,
     link: impl Fn(&str) -> String,
 ) -> Markup {
-    let from = visit.query.text("from").parse().ok().filter(|from| *from < rows.len()).unwrap_or(0usize);
-    let (markup, next) =
-        fit(rows.iter().enumerate().skip(from), (ROWS_MAX, bytes_max), |(_, row)| render(row));
+    let from = visit
+        .query
+        .text("from")
+        .parse()
+        .ok()
+        .filter(|from| *from < rows.len())
+        .unwrap_or(0usize);
+    let (markup, next) = fit(
+        rows.iter().enumerate().skip(from),
+        (ROWS_MAX, bytes_max),
+        |(_, row)| render(row),
+    );
     let next = next.map(|(at, _)| at);
-    let position = format!("{} to {} of {}", from + 1, next.unwrap_or(rows.len()), count(rows.len() as u64));
-    let previous = (from > 0).then(|| ("Previous", link(&from.saturating_sub(ROWS_MAX).to_string())));
+    let position = format!(
+        "{} to {} of {}",
+        from + 1,
+        next.unwrap_or(rows.len()),
+        count(rows.len() as u64)
+    );
+    let previous =
+        (from > 0).then(|| ("Previous", link(&from.saturating_sub(ROWS_MAX).to_string())));
     html! { (table(columns, &markup)) (pager(&position, previous, next.map(|at| link(&at.to_string())))) }
 }
 
@@ -195,7 +225,12 @@ pub(super) fn confirmed(
     action: &str,
     warning: &Markup,
 ) -> Markup {
-    popup(visit, (label, "danger"), action, &html! { (warning) button.destroy { (confirmation) } })
+    popup(
+        visit,
+        (label, "danger"),
+        action,
+        &html! { (warning) button.destroy { (confirmation) } },
+    )
 }
 
 /// A text field. `example` is its placeholder.
@@ -228,7 +263,11 @@ pub(super) fn count(number: u64) -> String {
 
 /// A number with its noun, which takes an `s` in the plural.
 pub(super) fn counted(number: u64, noun: &str) -> String {
-    format!("{} {noun}{}", count(number), if number == 1 { "" } else { "s" })
+    format!(
+        "{} {noun}{}",
+        count(number),
+        if number == 1 { "" } else { "s" }
+    )
 }
 
 pub(super) fn size(bytes: u64) -> String {
@@ -245,7 +284,9 @@ pub(super) fn latency(microseconds: f64) -> String {
 
 /// A date in RFC 3339, relative to now. The date itself is the tooltip.
 pub(super) fn when(date: &str) -> Markup {
-    let Ok(time) = date.parse::<Timestamp>() else { return html! { "unknown" } };
+    let Ok(time) = date.parse::<Timestamp>() else {
+        return html! { "unknown" };
+    };
     let ahead = time.as_second() - i64::try_from(cluster_now().0 / 1000).unwrap_or(0);
     let span = duration(ahead.unsigned_abs());
     let exact = format!("{time:.0}");
@@ -257,11 +298,18 @@ pub(super) fn short_id(id: &str) -> String {
     id.chars().take(16).collect()
 }
 
-/// A message with each whole id shortened. Commands accept the beginning of an id, except before `@`.
+/// A message with each whole id shortened. Commands accept the beginning of an id, except before
+/// `@`.
 pub(super) fn with_short_ids(message: &str) -> String {
     let shorten = |word: &str| match word.split_at_checked(64) {
-        Some((id, rest)) if hex::decode(id).is_ok() && !rest.starts_with('@') => short_id(id) + rest,
+        Some((id, rest)) if hex::decode(id).is_ok() && !rest.starts_with('@') => {
+            short_id(id) + rest
+        }
         _ => word.to_owned(),
     };
-    message.split(' ').map(shorten).collect::<Vec<_>>().join(" ")
+    message
+        .split(' ')
+        .map(shorten)
+        .collect::<Vec<_>>()
+        .join(" ")
 }

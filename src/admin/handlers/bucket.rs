@@ -19,7 +19,9 @@ use troupe_audit::Initiator;
 use troupe_base::cluster_time::cluster_time;
 use troupe_base::ids::BucketId;
 use troupe_base::job;
-use troupe_control::{Alias, Bucket, Command, Control, ControlError, ControlSnapshot, KeyId, Stamp};
+use troupe_control::{
+    Alias, Bucket, Command, Control, ControlError, ControlSnapshot, KeyId, Stamp,
+};
 use troupe_quorum::ReadError;
 use troupe_quorum::message::transaction::OutcomePool;
 
@@ -42,8 +44,14 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
             "A bucket, its usage and its access keys",
         )
         .accepts("id", "The full id; or give `search`")
-        .accepts("globalAlias", "An exact global alias; or give `id` or `search`")
-        .accepts("search", "A name, or the beginning of an id; or give `id` or `globalAlias`"),
+        .accepts(
+            "globalAlias",
+            "An exact global alias; or give `id` or `search`",
+        )
+        .accepts(
+            "search",
+            "A name, or the beginning of an id; or give `id` or `globalAlias`",
+        ),
         Endpoint::post::<GetBucketInfoResponse>("CreateBucket", create, "Create a bucket")
             .may_take::<CreateBucketRequest>(),
         Endpoint::post::<GetBucketInfoResponse>("UpdateBucket", update, "Change a bucket")
@@ -63,9 +71,16 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
         )
         .extension()
         .by_id()
-        .accepts("globalAlias", "A new name, if another bucket has taken an old one"),
-        Endpoint::post::<GetBucketInfoResponse>(ADD_ALIAS, change_alias, "Add an alias to a bucket")
-            .takes::<BucketAliasRequest>(),
+        .accepts(
+            "globalAlias",
+            "A new name, if another bucket has taken an old one",
+        ),
+        Endpoint::post::<GetBucketInfoResponse>(
+            ADD_ALIAS,
+            change_alias,
+            "Add an alias to a bucket",
+        )
+        .takes::<BucketAliasRequest>(),
         Endpoint::post::<GetBucketInfoResponse>(
             "RemoveBucketAlias",
             change_alias,
@@ -78,7 +93,10 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
 async fn list(admin: &Admin, call: &AdminCall) -> AdminResult {
     let mut totals = BTreeMap::new();
     if call.flag("totals")? {
-        let buckets = page(&admin.control.snapshot(), call)?.iter().map(|bucket| bucket.id).collect();
+        let buckets = page(&admin.control.snapshot(), call)?
+            .iter()
+            .map(|bucket| bucket.id)
+            .collect();
         totals = admin.data.usage_by_bucket(buckets).await;
     }
     let item = |bucket: &Bucket| ListBucketsResponseItem {
@@ -88,42 +106,71 @@ async fn list(admin: &Admin, call: &AdminCall) -> AdminResult {
         local_aliases: bucket
             .local_aliases
             .iter()
-            .map(|(key, alias)| BucketLocalAlias { access_key_id: key.to_string(), alias: alias.to_string() })
+            .map(|(key, alias)| BucketLocalAlias {
+                access_key_id: key.to_string(),
+                alias: alias.to_string(),
+            })
             .collect(),
         totals: totals.get(&bucket.id).copied(),
     };
-    json(&page(&admin.control.snapshot(), call)?.into_iter().map(item).collect::<Vec<_>>())
+    json(
+        &page(&admin.control.snapshot(), call)?
+            .into_iter()
+            .map(item)
+            .collect::<Vec<_>>(),
+    )
 }
 
 async fn list_info(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let ids = page(&admin.control.snapshot(), call)?.iter().map(|bucket| bucket.id).collect();
+    let ids = page(&admin.control.snapshot(), call)?
+        .iter()
+        .map(|bucket| bucket.id)
+        .collect();
     let usage = admin.data.usage_by_bucket(ids).await;
     let count = |id| async move { (id, admin.data.outcome_bytes(OutcomePool::Bucket(id)).await) };
     let counts: Vec<_> = usage.keys().copied().map(count).collect();
-    let outcome_bytes: BTreeMap<_, _> =
-        stream::iter(counts).buffer_unordered(OUTCOME_COUNTS_MAX).collect().await;
-    // A bucket without usage lacks a replica, or has just joined the page. Leaving it out would cut the list.
+    let outcome_bytes: BTreeMap<_, _> = stream::iter(counts)
+        .buffer_unordered(OUTCOME_COUNTS_MAX)
+        .collect()
+        .await;
+    // A bucket without usage lacks a replica, or has just joined the page. Leaving it out would cut
+    // the list.
     let snapshot = admin.control.snapshot();
     let item = |bucket: &Bucket| {
-        Some(describe(&snapshot, bucket, *usage.get(&bucket.id)?, *outcome_bytes.get(&bucket.id)?))
+        Some(describe(
+            &snapshot,
+            bucket,
+            *usage.get(&bucket.id)?,
+            *outcome_bytes.get(&bucket.id)?,
+        ))
     };
     let items: Option<Vec<_>> = page(&snapshot, call)?.into_iter().map(item).collect();
     json(&items.ok_or(ReadError::Unavailable)?)
 }
 
-fn page<'s>(snapshot: &'s ControlSnapshot, call: &AdminCall) -> Result<Vec<&'s Bucket>, AdminError> {
+fn page<'s>(
+    snapshot: &'s ControlSnapshot,
+    call: &AdminCall,
+) -> Result<Vec<&'s Bucket>, AdminError> {
     call.page(snapshot.buckets(), |bucket| bucket.id.to_string())
 }
 
 async fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
     let snapshot = admin.control.snapshot();
-    let asked = (call.parameter("id"), call.parameter("globalAlias"), call.parameter("search"));
+    let asked = (
+        call.parameter("id"),
+        call.parameter("globalAlias"),
+        call.parameter("search"),
+    );
     let bucket = match asked {
         (Some(id), None, None) => existing(&snapshot, id)?,
         (None, Some(alias), None) => {
             let bucket = snapshot.resolve_global(alias);
-            let is_alias = |bucket: &&Bucket| bucket.global_aliases.iter().any(|a| a.as_str() == alias);
-            bucket.filter(is_alias).ok_or_else(|| AdminError::NoBucketFound(alias.to_owned()))?
+            let is_alias =
+                |bucket: &&Bucket| bucket.global_aliases.iter().any(|a| a.as_str() == alias);
+            bucket
+                .filter(is_alias)
+                .ok_or_else(|| AdminError::NoBucketFound(alias.to_owned()))?
         }
         (None, None, Some(text)) => search::bucket(&snapshot, text)?,
         _ => return Err(AdminError::OneOf("`id`, `globalAlias` and `search`")),
@@ -139,13 +186,24 @@ async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
     call.audit.note("id", id.to_string());
     let global_alias = asked.global_alias.map(|alias| alias.parse()).transpose()?;
     let local_alias = match asked.local_alias {
-        Some(local) => {
-            Some((search::key_id(&local.access_key_id)?, local.alias.parse()?, local.allow.into()))
-        }
+        Some(local) => Some((
+            search::key_id(&local.access_key_id)?,
+            local.alias.parse()?,
+            local.allow.into(),
+        )),
         None => None,
     };
-    call.change(admin, Command::CreateBucket { id, global_alias, local_alias }).await?;
-    // The new bucket is empty, so no replica is queried, and the call succeeds even if some are down.
+    call.change(
+        admin,
+        Command::CreateBucket {
+            id,
+            global_alias,
+            local_alias,
+        },
+    )
+    .await?;
+    // The new bucket is empty, so no replica is queried, and the call succeeds even if some are
+    // down.
     info_with(admin, id, BucketUsage::default(), 0)
 }
 
@@ -153,8 +211,16 @@ async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
 async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
     let id = by_id(admin, call)?;
     let asked: UpdateBucketRequestBody = call.body()?;
-    let refuse = |reason| Err(AdminError::NotOffered { endpoint: "this change of a bucket", reason });
-    if asked.website_access.is_some_and(|website| !website.is_empty()) {
+    let refuse = |reason| {
+        Err(AdminError::NotOffered {
+            endpoint: "this change of a bucket",
+            reason,
+        })
+    };
+    if asked
+        .website_access
+        .is_some_and(|website| !website.is_empty())
+    {
         return refuse("Troupe serves no websites");
     }
     if asked.lifecycle_rules.is_some_and(|rules| !rules.is_empty()) {
@@ -162,10 +228,18 @@ async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
     }
     if let Some(rules) = asked.cors_rules {
         let rules = rules.into_iter().map(Into::into).collect();
-        call.change(admin, Command::SetCorsRules { id, rules }).await?;
+        call.change(admin, Command::SetCorsRules { id, rules })
+            .await?;
     }
     if let Some(quotas) = asked.quotas {
-        call.change(admin, Command::SetQuotas { id, quotas: quotas.into() }).await?;
+        call.change(
+            admin,
+            Command::SetQuotas {
+                id,
+                quotas: quotas.into(),
+            },
+        )
+        .await?;
     }
     info(admin, id).await
 }
@@ -175,8 +249,8 @@ async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult {
     let id = by_id(admin, call)?;
     // The day in which it can be undeleted begins now.
     cluster_time().latest?;
-    // Close the bucket first, so that no write lands between the emptiness check and the deletion. If this call stops
-    // here, another node finishes the deletion.
+    // Close the bucket first, so that no write lands between the emptiness check and the deletion.
+    // If this call stops here, another node finishes the deletion.
     call.change(admin, Command::CloseBucket { id }).await?;
     if !finish_deletion(&admin.control, admin.data.as_ref(), id).await? {
         return Err(AdminError::BucketNotEmpty(id));
@@ -187,8 +261,10 @@ async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult {
 async fn list_deleted(admin: &Admin, call: &AdminCall) -> AdminResult {
     let mut buckets = admin.control.snapshot().deleted_buckets.clone();
     buckets.sort_by_key(|bucket| bucket.deleted_ms);
-    let buckets =
-        buckets.iter().filter(|bucket| bucket.can_return(call.now.0)).map(|bucket| DeletedBucketResp {
+    let buckets = buckets
+        .iter()
+        .filter(|bucket| bucket.can_return(call.now.0))
+        .map(|bucket| DeletedBucketResp {
             id: bucket.id.to_string(),
             deleted: rfc3339(bucket.deleted_ms),
             global_aliases: bucket.names.global.iter().map(Alias::to_string).collect(),
@@ -198,9 +274,12 @@ async fn list_deleted(admin: &Admin, call: &AdminCall) -> AdminResult {
 
 async fn undelete(admin: &Admin, call: &AdminCall) -> AdminResult {
     let id = call.needed("id")?;
-    let id = id.parse().map_err(|_| AdminError::NoBucketFound(id.to_owned()))?;
+    let id = id
+        .parse()
+        .map_err(|_| AdminError::NoBucketFound(id.to_owned()))?;
     let alias = call.parameter("globalAlias").map(str::parse).transpose()?;
-    call.change(admin, Command::UndeleteBucket { id, alias }).await?;
+    call.change(admin, Command::UndeleteBucket { id, alias })
+        .await?;
     info(admin, id).await
 }
 
@@ -210,7 +289,11 @@ async fn change_alias(admin: &Admin, call: &AdminCall) -> AdminResult {
     let (key, alias) = match (asked.global_alias, asked.local_alias, asked.access_key_id) {
         (Some(alias), None, None) => (None, alias.parse()?),
         (None, Some(alias), Some(key)) => (Some(search::key_id(&key)?), alias.parse()?),
-        _ => return Err(AdminError::OneOf("`globalAlias`, and `localAlias` with `accessKeyId`")),
+        _ => {
+            return Err(AdminError::OneOf(
+                "`globalAlias`, and `localAlias` with `accessKeyId`",
+            ));
+        }
     };
     let command = match (call.endpoint, key) {
         (ADD_ALIAS, None) => Command::AddGlobalAlias { id, alias },
@@ -228,21 +311,29 @@ pub(super) fn by_id(admin: &Admin, call: &AdminCall) -> Result<BucketId, AdminEr
 }
 
 /// The bucket with exactly this id.
-pub(super) fn existing<'s>(snapshot: &'s ControlSnapshot, id: &str) -> Result<&'s Bucket, AdminError> {
+pub(super) fn existing<'s>(
+    snapshot: &'s ControlSnapshot,
+    id: &str,
+) -> Result<&'s Bucket, AdminError> {
     let bucket = id.parse().ok().and_then(|id| snapshot.bucket(id));
     bucket.ok_or_else(|| AdminError::NoBucketFound(id.to_owned()))
 }
 
 /// The description of a bucket, which is also the response to every change of it.
 pub(super) async fn info(admin: &Admin, id: BucketId) -> AdminResult {
-    let (usage, outcome_bytes) =
-        join(admin.data.usage(id), admin.data.outcome_bytes(OutcomePool::Bucket(id))).await;
+    let (usage, outcome_bytes) = join(
+        admin.data.usage(id),
+        admin.data.outcome_bytes(OutcomePool::Bucket(id)),
+    )
+    .await;
     info_with(admin, id, usage?, outcome_bytes)
 }
 
 fn info_with(admin: &Admin, id: BucketId, usage: BucketUsage, outcome_bytes: u64) -> AdminResult {
     let snapshot = admin.control.snapshot();
-    let bucket = snapshot.bucket(id).ok_or_else(|| AdminError::NoBucketFound(id.to_string()))?;
+    let bucket = snapshot
+        .bucket(id)
+        .ok_or_else(|| AdminError::NoBucketFound(id.to_string()))?;
     json(&describe(&snapshot, bucket, usage, outcome_bytes))
 }
 
@@ -276,41 +367,70 @@ fn describe(
 }
 
 fn keys_of(snapshot: &ControlSnapshot, bucket: &Bucket) -> Vec<GetBucketInfoKey> {
-    let ids: BTreeSet<_> =
-        bucket.keys.iter().chain(bucket.local_aliases.iter().map(|(key, _)| key)).copied().collect();
+    let ids: BTreeSet<_> = bucket
+        .keys
+        .iter()
+        .chain(bucket.local_aliases.iter().map(|(key, _)| key))
+        .copied()
+        .collect();
     let keys = ids.into_iter().filter_map(|id| snapshot.key_by_id(id));
     keys.map(|key| GetBucketInfoKey {
         access_key_id: key.id.to_string(),
         name: key.name.to_string(),
         permissions: key.permissions(bucket.id).into(),
-        read_prefix: key.prefixes(bucket.id).read.as_ref().map(|prefix| prefix.as_str().to_owned()),
-        write_prefix: key.prefixes(bucket.id).write.as_ref().map(|prefix| prefix.as_str().to_owned()),
+        read_prefix: key
+            .prefixes(bucket.id)
+            .read
+            .as_ref()
+            .map(|prefix| prefix.as_str().to_owned()),
+        write_prefix: key
+            .prefixes(bucket.id)
+            .write
+            .as_ref()
+            .map(|prefix| prefix.as_str().to_owned()),
         bucket_local_aliases: local_aliases(bucket, key.id),
     })
     .collect()
 }
 
 pub(super) fn local_aliases(bucket: &Bucket, key: KeyId) -> Vec<String> {
-    let own = bucket.local_aliases.iter().filter(|(owner, _)| *owner == key);
+    let own = bucket
+        .local_aliases
+        .iter()
+        .filter(|(owner, _)| *owner == key);
     own.map(|(_, alias)| alias.to_string()).collect()
 }
 
-// Bucket deletion, in three steps: close the bucket to writes, check that it is empty, then delete it or reopen it. If
-// the coordinating node dies in between, the bucket stays closed and any other node finishes the deletion.
+// Bucket deletion, in three steps: close the bucket to writes, check that it is empty, then delete
+// it or reopen it. If the coordinating node dies in between, the bucket stays closed and any other
+// node finishes the deletion.
 
 /// How often a node checks for closed buckets.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long a bucket stays closed before other nodes finish its deletion: longer than a command takes.
+/// How long a bucket stays closed before other nodes finish its deletion: longer than a command
+/// takes.
 const ABANDONED_AFTER: Duration = Duration::from_secs(30);
 
-/// Deletes a closed bucket if it is empty, and reopens it otherwise. Returns whether it was deleted.
-async fn finish_deletion(control: &Control, data: &dyn StoredData, id: BucketId) -> Result<bool, AdminError> {
-    let Some(closed) = control.snapshot().bucket(id).map(|bucket| bucket.closed) else { return Ok(true) };
-    let Some(closed) = closed else { return Ok(false) };
+/// Deletes a closed bucket if it is empty, and reopens it otherwise. Returns whether it was
+/// deleted.
+async fn finish_deletion(
+    control: &Control,
+    data: &dyn StoredData,
+    id: BucketId,
+) -> Result<bool, AdminError> {
+    let Some(closed) = control.snapshot().bucket(id).map(|bucket| bucket.closed) else {
+        return Ok(true);
+    };
+    let Some(closed) = closed else {
+        return Ok(false);
+    };
     let is_empty = data.is_empty(id).await;
     let command = match is_empty {
-        Ok(true) => Command::DeleteBucket { id, closed: Some(closed) },
+        Ok(true) => Command::DeleteBucket {
+            id,
+            closed: Some(closed),
+        },
         Ok(false) | Err(_) => Command::ReopenBucket { id, closed },
     };
     match control.change(command).await {

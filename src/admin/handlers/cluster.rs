@@ -5,11 +5,13 @@ use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
 use crate::health;
 use crate::model::{
-    ConnectNodeResponse, FinalizeUpgradeRequest, FindingResp, FreeSpaceResp, GetClusterHealthResponse,
-    GetClusterStatisticsResponse, GetClusterStatusResponse, GetUpgradeStatusResponse, NodeResp,
+    ConnectNodeResponse, FinalizeUpgradeRequest, FindingResp, FreeSpaceResp,
+    GetClusterHealthResponse, GetClusterStatisticsResponse, GetClusterStatusResponse,
+    GetUpgradeStatusResponse, NodeResp,
 };
 use crate::{
-    Admin, BucketUsage, LocalAnswer, LocalCall, PeerInfo, PeerLiveness, findings, hostname, local, upgrade,
+    Admin, BucketUsage, LocalAnswer, LocalCall, PeerInfo, PeerLiveness, findings, hostname, local,
+    upgrade,
 };
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
@@ -27,8 +29,9 @@ use troupe_transport::PeerAddr;
 /// Nodes that one call may connect to, because the call waits for each. At the limit: 400.
 const CONNECTS_MAX: usize = 100;
 
-/// How long other nodes have to report their free space, memory and totals. The rest of the status does not depend on them,
-/// so this follows the operator's patience. It is nine round trips between distant sites.
+/// How long other nodes have to report their free space, memory and totals. The rest of the status
+/// does not depend on them, so this follows the operator's patience. It is nine round trips between
+/// distant sites.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
@@ -71,14 +74,21 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
 }
 
 async fn status(admin: &Admin, _: &AdminCall) -> AdminResult {
-    let (space, memory) =
-        tokio::join!(ask_all(admin, &LocalCall::GetFreeSpace), ask_all(admin, &LocalCall::GetMemory));
+    let (space, memory) = tokio::join!(
+        ask_all(admin, &LocalCall::GetFreeSpace),
+        ask_all(admin, &LocalCall::GetMemory)
+    );
     let findings = findings::all(admin).await;
     let snapshot = admin.control.snapshot();
     let roles = &snapshot.layout.version().roles;
     let peers = admin.node.peers();
     let held = snapshot.layout.nodes();
-    let nodes = roles.keys().chain(&held).chain(peers.keys()).copied().chain([admin.identity.node]);
+    let nodes = roles
+        .keys()
+        .chain(&held)
+        .chain(peers.keys())
+        .copied()
+        .chain([admin.identity.node]);
     let nodes: BTreeSet<NodeId> = nodes.collect();
     let version = snapshot.layout.version();
     json(&GetClusterStatusResponse {
@@ -91,20 +101,37 @@ async fn status(admin: &Admin, _: &AdminCall) -> AdminResult {
                 let space = space.get(&node).copied();
                 let memory = memory.get(&node).copied();
                 let node = node_resp(admin, node, roles.get(&node), peers.get(&node));
-                NodeResp { draining, data_partition: space, metadata_partition: space, memory, ..node }
+                NodeResp {
+                    draining,
+                    data_partition: space,
+                    metadata_partition: space,
+                    memory,
+                    ..node
+                }
             })
             .collect(),
     })
 }
 
-fn node_resp(admin: &Admin, node: NodeId, role: Option<&NodeRole>, peer: Option<&PeerInfo>) -> NodeResp {
+fn node_resp(
+    admin: &Admin,
+    node: NodeId,
+    role: Option<&NodeRole>,
+    peer: Option<&PeerInfo>,
+) -> NodeResp {
     let is_self = node == admin.identity.node;
     let own = |text| is_self.then_some(text);
     let (garage_version, addr, hostname) = match peer {
-        Some(peer) => (peer.version.clone(), peer.addr.clone(), peer.hostname.clone()),
-        None => {
-            (own(admin.identity.program.to_string()), own(admin.identity.rpc_addr.clone()), own(hostname()))
-        }
+        Some(peer) => (
+            peer.version.clone(),
+            peer.addr.clone(),
+            peer.hostname.clone(),
+        ),
+        None => (
+            own(admin.identity.program.to_string()),
+            own(admin.identity.rpc_addr.clone()),
+            own(hostname()),
+        ),
     };
     NodeResp {
         id: node.to_string(),
@@ -112,8 +139,14 @@ fn node_resp(admin: &Admin, node: NodeId, role: Option<&NodeRole>, peer: Option<
         addr,
         hostname,
         is_up: is_self || peer.is_some_and(|peer| peer.state.is_up()),
-        last_seen_secs_ago: peer.filter(|peer| !peer.state.is_up()).and_then(|peer| peer.since_s),
-        state: if is_self { Some("up".to_owned()) } else { peer.map(|peer| peer.state.word().to_owned()) },
+        last_seen_secs_ago: peer
+            .filter(|peer| !peer.state.is_up())
+            .and_then(|peer| peer.since_s),
+        state: if is_self {
+            Some("up".to_owned())
+        } else {
+            peer.map(|peer| peer.state.word().to_owned())
+        },
         state_secs: peer.and_then(|peer| peer.since_s),
         role: role.map(assigned),
         draining: false,
@@ -128,14 +161,19 @@ fn node_resp(admin: &Admin, node: NodeId, role: Option<&NodeRole>, peer: Option<
 async fn connect(admin: &Admin, call: &AdminCall) -> AdminResult {
     let peers: Vec<String> = call.body()?;
     if peers.len() > CONNECTS_MAX {
-        return Err(AdminError::Body(format!("it names more than {CONNECTS_MAX} nodes")));
+        return Err(AdminError::Body(format!(
+            "it names more than {CONNECTS_MAX} nodes"
+        )));
     }
     let outcomes = peers.iter().map(|peer| async move {
         let outcome = match peer.parse::<PeerAddr>() {
             Ok(peer) => admin.node.connect(peer).await.map(|_| ()),
             Err(error) => Err(error.to_string()),
         };
-        ConnectNodeResponse { success: outcome.is_ok(), error: outcome.err() }
+        ConnectNodeResponse {
+            success: outcome.is_ok(),
+            error: outcome.err(),
+        }
     });
     let outcomes = join_all(outcomes).await;
     let failed: Vec<_> = peers
@@ -151,16 +189,30 @@ async fn connect(admin: &Admin, call: &AdminCall) -> AdminResult {
 
 /// The answers of this node and of the nodes that respond in time.
 async fn ask_all<T: DeserializeOwned>(admin: &Admin, call: &LocalCall) -> BTreeMap<NodeId, T> {
-    let peers = admin.node.peers().into_iter().filter(|(_, peer)| peer.state == PeerLiveness::Up);
+    let peers = admin
+        .node
+        .peers()
+        .into_iter()
+        .filter(|(_, peer)| peer.state == PeerLiveness::Up);
     let asked = peers.map(|(node, _)| async move {
-        Some((node, timeout(PEER_TIMEOUT, admin.node.ask(node, call.clone())).await.ok()?))
+        Some((
+            node,
+            timeout(PEER_TIMEOUT, admin.node.ask(node, call.clone()))
+                .await
+                .ok()?,
+        ))
     });
     let (of_peers, own) = tokio::join!(join_all(asked), local::answer(admin, call.clone()));
     let parsed = |(node, answer)| match answer {
         LocalAnswer::Success(value) => Some((node, serde_json::from_value(value).ok()?)),
         LocalAnswer::Error(_) => None,
     };
-    of_peers.into_iter().flatten().chain([(admin.identity.node, own)]).filter_map(parsed).collect()
+    of_peers
+        .into_iter()
+        .flatten()
+        .chain([(admin.identity.node, own)])
+        .filter_map(parsed)
+        .collect()
 }
 
 /// Statistics of the whole cluster, as lines and as numbers.
@@ -181,10 +233,25 @@ async fn statistics(admin: &Admin, _: &AdminCall) -> AdminResult {
     let room = room.min().map(whole);
     let lines = [
         ("layout_version", version.number.to_string()),
-        ("storage_nodes", format!("{} ({} up)", health.storage_nodes, health.storage_nodes_ok)),
-        ("shards", format!("{} ({} served)", health.partitions, health.partitions_quorum)),
-        ("replicas_of_each", version.parameters.replication_factor.to_string()),
-        ("usable_capacity", Bytes(whole(shard_bytes(version))).to_string()),
+        (
+            "storage_nodes",
+            format!("{} ({} up)", health.storage_nodes, health.storage_nodes_ok),
+        ),
+        (
+            "shards",
+            format!(
+                "{} ({} served)",
+                health.partitions, health.partitions_quorum
+            ),
+        ),
+        (
+            "replicas_of_each",
+            version.parameters.replication_factor.to_string(),
+        ),
+        (
+            "usable_capacity",
+            Bytes(whole(shard_bytes(version))).to_string(),
+        ),
         (
             "room_until_a_disk_is_full",
             room.map_or_else(|| "unknown".to_owned(), |room| Bytes(room).to_string()),
@@ -192,23 +259,43 @@ async fn statistics(admin: &Admin, _: &AdminCall) -> AdminResult {
         ("buckets", snapshot.buckets().len().to_string()),
         ("access_keys", snapshot.keys().len().to_string()),
     ];
-    let freeform = lines.iter().map(|(name, value)| format!("{name:<32} {value}\n")).collect();
+    let freeform = lines
+        .iter()
+        .map(|(name, value)| format!("{name:<32} {value}\n"))
+        .collect();
     json(&GetClusterStatisticsResponse {
         freeform,
         bucket_count: Some(snapshot.buckets().len() as u64),
-        total_object_count: usage.as_ref().map(|usage| usage.values().map(|bucket| bucket.entries).sum()),
-        total_object_bytes: usage.as_ref().map(|usage| usage.values().map(|bucket| bucket.bytes).sum()),
+        total_object_count: usage
+            .as_ref()
+            .map(|usage| usage.values().map(|bucket| bucket.entries).sum()),
+        total_object_bytes: usage
+            .as_ref()
+            .map(|usage| usage.values().map(|bucket| bucket.bytes).sum()),
         data_avail: room,
         metadata_avail: room,
-        incomplete_avail_info: Some(version.storage_nodes().iter().any(|node| !space.contains_key(node))),
+        incomplete_avail_info: Some(
+            version
+                .storage_nodes()
+                .iter()
+                .any(|node| !space.contains_key(node)),
+        ),
     })
 }
 
 /// The usage of every bucket; `None` if a part is missing.
 async fn usage_of_all(admin: &Admin) -> Option<BTreeMap<BucketId, BucketUsage>> {
-    let buckets: Vec<_> = admin.control.snapshot().buckets().iter().map(|bucket| bucket.id).collect();
+    let buckets: Vec<_> = admin
+        .control
+        .snapshot()
+        .buckets()
+        .iter()
+        .map(|bucket| bucket.id)
+        .collect();
     let count = buckets.len();
-    let usage = timeout(PEER_TIMEOUT, admin.data.usage_by_bucket(buckets)).await.ok()?;
+    let usage = timeout(PEER_TIMEOUT, admin.data.usage_by_bucket(buckets))
+        .await
+        .ok()?;
     (usage.len() == count).then_some(usage)
 }
 
@@ -225,25 +312,38 @@ async fn finalize(admin: &Admin, call: &AdminCall) -> AdminResult {
     let active = admin.control.snapshot().format.active;
     // Otherwise a mistyped version would be blamed on the nodes.
     if version.0.saturating_sub(active.0) > 1 {
-        return Err(ControlError::WrongFormatVersion { given: version, active }.into());
+        return Err(ControlError::WrongFormatVersion {
+            given: version,
+            active,
+        }
+        .into());
     }
     if version == active {
         return json(&upgrade::status(admin));
     }
     check_nodes(admin, version)?;
     let mut changes = admin.control.changes();
-    call.change(admin, Command::FinalizeUpgrade { version }).await?;
+    call.change(admin, Command::FinalizeUpgrade { version })
+        .await?;
     let activated = changes.wait_for(|()| admin.control.snapshot().format.active >= version);
     // If a node holds the upgrade up, the answer has the state `finalizing`.
     let _ = timeout(Duration::from_secs(CONTROL_CONFIRM_S), activated).await;
     json(&upgrade::status(admin))
 }
 
-/// Keeps an operator from giving up the way back for an upgrade that cannot end now. Safety does not rest on this check.
+/// Keeps an operator from giving up the way back for an upgrade that cannot end now. Safety does
+/// not rest on this check.
 fn check_nodes(admin: &Admin, version: FormatVersion) -> Result<(), AdminError> {
-    let with_role = upgrade::status(admin).nodes.into_iter().filter(|node| node.has_role);
+    let with_role = upgrade::status(admin)
+        .nodes
+        .into_iter()
+        .filter(|node| node.has_role);
     let obstacles: Vec<String> = with_role
         .filter_map(|node| Some(format!("node {} is {}", node.id, node.obstacle(version.0)?)))
         .collect();
-    if obstacles.is_empty() { Ok(()) } else { Err(AdminError::UpgradeNotReady { version, obstacles }) }
+    if obstacles.is_empty() {
+        Ok(())
+    } else {
+        Err(AdminError::UpgradeNotReady { version, obstacles })
+    }
 }

@@ -12,7 +12,10 @@ use troupe_garage::{GarageError, SYNC_CALL};
 pub(super) fn endpoints() -> Vec<Endpoint> {
     let summary = "For `troupe garage`: creates keys and buckets, and can grant any permission";
     let endpoint = Endpoint::post::<()>(SYNC_CALL, serve, summary).extension();
-    vec![Endpoint { body_bytes_max: BODY_BYTES_MAX, ..endpoint.responds(SuccessResponse::Binary) }]
+    vec![Endpoint {
+        body_bytes_max: BODY_BYTES_MAX,
+        ..endpoint.responds(SuccessResponse::Binary)
+    }]
 }
 
 async fn serve(admin: &Admin, call: &AdminCall) -> AdminResult {
@@ -26,7 +29,9 @@ async fn serve(admin: &Admin, call: &AdminCall) -> AdminResult {
         Ok(answer) => {
             // Each change has a line of its own, and most requests of a follower make none.
             call.audit.discard();
-            Ok(HttpResponse::Ok().content_type(BINARY_MEDIA_TYPE).body(answer))
+            Ok(HttpResponse::Ok()
+                .content_type(BINARY_MEDIA_TYPE)
+                .body(answer))
         }
         Err(GarageError::Control(error)) => Err(error.into()),
         Err(error) => Err(AdminError::Body(error.to_string())),

@@ -36,9 +36,16 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
         )
         .extension()
         .by_id()
-        .accepts("scan", "How many partitions to scan at most: 1 to 1,000,000, the default"),
-        Endpoint::get::<GetShardMapResponse>("GetShardMap", shard_map, "Which nodes hold which shards")
-            .extension(),
+        .accepts(
+            "scan",
+            "How many partitions to scan at most: 1 to 1,000,000, the default",
+        ),
+        Endpoint::get::<GetShardMapResponse>(
+            "GetShardMap",
+            shard_map,
+            "Which nodes hold which shards",
+        )
+        .extension(),
     ]
 }
 
@@ -52,15 +59,22 @@ async fn conflicts(admin: &Admin, call: &AdminCall) -> AdminResult {
     let after = call.parameter("after").map(str::to_owned);
     let partitions = admin.data.conflicts(bucket, after).await?;
     // Only a list without `next` marks the end. The list after a full one may be empty.
-    let next = partitions.last().map(|partition| partition.partition_key.clone());
+    let next = partitions
+        .last()
+        .map(|partition| partition.partition_key.clone());
     json(&ListConflictsResponse { partitions, next })
 }
 
 async fn largest_partitions(admin: &Admin, call: &AdminCall) -> AdminResult {
     let bucket = super::bucket::by_id(admin, call)?;
-    let scan = call.parameter("scan").map_or(Some(PARTITIONS_SCANNED_MAX), |text| text.parse().ok());
+    let scan = call
+        .parameter("scan")
+        .map_or(Some(PARTITIONS_SCANNED_MAX), |text| text.parse().ok());
     let scan = scan.filter(|scan| (1..=PARTITIONS_SCANNED_MAX).contains(scan));
-    let scan = scan.ok_or(AdminError::Field { field: "scan", expected: "a number from 1 to 1000000" })?;
+    let scan = scan.ok_or(AdminError::Field {
+        field: "scan",
+        expected: "a number from 1 to 1000000",
+    })?;
     json(&admin.data.largest_partitions(bucket, scan).await?)
 }
 
@@ -70,12 +84,24 @@ async fn shard_map(admin: &Admin, _: &AdminCall) -> AdminResult {
     for shard in ShardIndex::all() {
         for (version, nodes) in snapshot.layout.live_replicas(shard) {
             let nodes = nodes.iter().map(ToString::to_string).collect();
-            by_version.entry(version).or_default().entry(nodes).or_default().push(shard.index());
+            by_version
+                .entry(version)
+                .or_default()
+                .entry(nodes)
+                .or_default()
+                .push(shard.index());
         }
     }
     let version = |(version, by_nodes): (u64, BTreeMap<Vec<String>, Vec<usize>>)| {
-        let replicas = by_nodes.into_iter().map(|(nodes, shards)| ShardMapReplicas { nodes, shards });
-        ShardMapVersion { version, replicas: replicas.collect() }
+        let replicas = by_nodes
+            .into_iter()
+            .map(|(nodes, shards)| ShardMapReplicas { nodes, shards });
+        ShardMapVersion {
+            version,
+            replicas: replicas.collect(),
+        }
     };
-    json(&GetShardMapResponse { versions: by_version.into_iter().map(version).collect() })
+    json(&GetShardMapResponse {
+        versions: by_version.into_iter().map(version).collect(),
+    })
 }

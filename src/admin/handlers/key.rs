@@ -6,7 +6,8 @@ use crate::error::{AdminError, AdminResult};
 use crate::limits::KEY_COUNT_TIMEOUT;
 use crate::model::{
     BucketKeyPermChangeRequest, GetBucketInfoResponse, GetKeyInfoResponse, ImportKeyRequest,
-    KeyInfoBucketResponse, KeyPerm, ListKeysResponseItem, RevokeCredentialsRequest, UpdateKeyRequestBody,
+    KeyInfoBucketResponse, KeyPerm, ListKeysResponseItem, RevokeCredentialsRequest,
+    UpdateKeyRequestBody,
 };
 use crate::{Admin, audit, search};
 use futures_util::future::join;
@@ -17,8 +18,8 @@ use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::cluster_time;
 use troupe_base::ids::{BucketId, PartitionKey};
 use troupe_control::{
-    AccessKey, Alias, Bucket, Command, ControlSnapshot, FreeText, KeyId, Limits, Permissions, Revocation,
-    SecretKey,
+    AccessKey, Alias, Bucket, Command, ControlSnapshot, FreeText, KeyId, Limits, Permissions,
+    Revocation, SecretKey,
 };
 use troupe_quorum::message::transaction::OutcomePool;
 
@@ -43,17 +44,29 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
         .reveals_with("showSecretKey", "`true` to include the secret key"),
         Endpoint::post::<GetKeyInfoResponse>("CreateKey", create, "Create an access key")
             .may_take::<UpdateKeyRequestBody>(),
-        Endpoint::post::<GetKeyInfoResponse>("ImportKey", import, "Import an access key from another server")
-            .takes::<ImportKeyRequest>(),
+        Endpoint::post::<GetKeyInfoResponse>(
+            "ImportKey",
+            import,
+            "Import an access key from another server",
+        )
+        .takes::<ImportKeyRequest>(),
         Endpoint::post::<GetKeyInfoResponse>("UpdateKey", update, "Change an access key")
             .by_id()
             .takes::<UpdateKeyRequestBody>(),
         Endpoint::post::<()>("DeleteKey", delete, "Delete an access key").by_id(),
-        Endpoint::post::<()>("RevokeCredentials", revoke, "Revoke the temporary credentials of one prefix")
-            .takes::<RevokeCredentialsRequest>()
-            .extension(),
-        Endpoint::post::<GetBucketInfoResponse>("AllowBucketKey", allow, "Allow a key to use a bucket")
-            .takes::<BucketKeyPermChangeRequest>(),
+        Endpoint::post::<()>(
+            "RevokeCredentials",
+            revoke,
+            "Revoke the temporary credentials of one prefix",
+        )
+        .takes::<RevokeCredentialsRequest>()
+        .extension(),
+        Endpoint::post::<GetBucketInfoResponse>(
+            "AllowBucketKey",
+            allow,
+            "Allow a key to use a bucket",
+        )
+        .takes::<BucketKeyPermChangeRequest>(),
         Endpoint::post::<GetBucketInfoResponse>(
             "DenyBucketKey",
             deny,
@@ -71,16 +84,29 @@ async fn list(admin: &Admin, call: &AdminCall) -> AdminResult {
         expiration: key.expires_ms.map(rfc3339),
         expired: key.is_expired(call.now.0),
     };
-    json(&page(&admin.control.snapshot(), call)?.into_iter().map(item).collect::<Vec<_>>())
+    json(
+        &page(&admin.control.snapshot(), call)?
+            .into_iter()
+            .map(item)
+            .collect::<Vec<_>>(),
+    )
 }
 
 async fn list_info(admin: &Admin, call: &AdminCall) -> AdminResult {
     let snapshot = admin.control.snapshot();
     let item = |key| info(&snapshot, key, call.now);
-    json(&page(&snapshot, call)?.into_iter().map(item).collect::<Vec<_>>())
+    json(
+        &page(&snapshot, call)?
+            .into_iter()
+            .map(item)
+            .collect::<Vec<_>>(),
+    )
 }
 
-fn page<'s>(snapshot: &'s ControlSnapshot, call: &AdminCall) -> Result<Vec<&'s AccessKey>, AdminError> {
+fn page<'s>(
+    snapshot: &'s ControlSnapshot,
+    call: &AdminCall,
+) -> Result<Vec<&'s AccessKey>, AdminError> {
     call.page(snapshot.keys(), |key| key.id.to_string())
 }
 
@@ -96,10 +122,17 @@ async fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
     let count = async || {
         let pool = OutcomePool::Key(Account::of_key(key.id.fingerprint()));
         let briefly = async |count| timeout(KEY_COUNT_TIMEOUT, count).await.ok();
-        join(briefly(admin.data.stored_bytes_of_key(key)), briefly(admin.data.outcome_bytes(pool))).await
+        join(
+            briefly(admin.data.stored_bytes_of_key(key)),
+            briefly(admin.data.outcome_bytes(pool)),
+        )
+        .await
     };
-    let (stored_bytes, outcome_bytes) =
-        if key.limits.stored_bytes.is_some() { count().await } else { (None, None) };
+    let (stored_bytes, outcome_bytes) = if key.limits.stored_bytes.is_some() {
+        count().await
+    } else {
+        (None, None)
+    };
     let secret_access_key = shows_secret.then(|| key.secret.reveal().to_owned());
     json(&GetKeyInfoResponse {
         secret_access_key,
@@ -124,14 +157,21 @@ async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
         limits: Limits::default().with(asked.limits.unwrap_or_default().into()),
     };
     call.change(admin, command).await?;
-    json(&GetKeyInfoResponse { secret_access_key, ..info_by_id(admin, id, call.now)? })
+    json(&GetKeyInfoResponse {
+        secret_access_key,
+        ..info_by_id(admin, id, call.now)?
+    })
 }
 
 async fn import(admin: &Admin, call: &AdminCall) -> AdminResult {
     let asked: ImportKeyRequest = call.body()?;
     let id: KeyId = asked.access_key_id.parse()?;
     // Ids are public and logged, so a secret must not become one.
-    if !id.looks_random() && asked.secret_access_key.parse().is_ok_and(|secret: KeyId| secret.looks_random())
+    if !id.looks_random()
+        && asked
+            .secret_access_key
+            .parse()
+            .is_ok_and(|secret: KeyId| secret.looks_random())
     {
         return Err(AdminError::Field {
             field: "secretAccessKey",
@@ -159,10 +199,23 @@ async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
         (false, true) => Some(false),
         (false, false) => None,
     };
-    let name = asked.name.map(|name| name_or(Some(name), NAME_DEFAULT)).transpose()?;
+    let name = asked
+        .name
+        .map(|name| name_or(Some(name), NAME_DEFAULT))
+        .transpose()?;
     let expires_ms = expiration(asked.expiration.as_deref(), asked.never_expires)?;
     let limits = asked.limits.unwrap_or_default().into();
-    call.change(admin, Command::UpdateKey { id, name, expires_ms, may_create_buckets, limits }).await?;
+    call.change(
+        admin,
+        Command::UpdateKey {
+            id,
+            name,
+            expires_ms,
+            may_create_buckets,
+            limits,
+        },
+    )
+    .await?;
     json(&info_by_id(admin, id, call.now)?)
 }
 
@@ -177,13 +230,25 @@ async fn revoke(admin: &Admin, call: &AdminCall) -> AdminResult {
     if asked.prefix.is_some() == asked.all_partitions {
         return Err(AdminError::OneOf("`prefix` and `allPartitions`"));
     }
-    let invalid =
-        |_| AdminError::Field { field: "prefix", expected: "the prefix of a policy, and not empty" };
-    let prefix = asked.prefix.as_deref().map(PartitionKey::new).transpose().map_err(invalid)?;
+    let invalid = |_| AdminError::Field {
+        field: "prefix",
+        expected: "the prefix of a policy, and not empty",
+    };
+    let prefix = asked
+        .prefix
+        .as_deref()
+        .map(PartitionKey::new)
+        .transpose()
+        .map_err(invalid)?;
     let snapshot = admin.control.snapshot();
     let key = existing(&snapshot, &asked.access_key_id)?.id;
     let now = cluster_time().current()?;
-    let revocation = Revocation::new(key, prefix, bucket::existing(&snapshot, &asked.bucket_id)?, now.0);
+    let revocation = Revocation::new(
+        key,
+        prefix,
+        bucket::existing(&snapshot, &asked.bucket_id)?,
+        now.0,
+    );
     drop(snapshot);
     admin.data.revoke(revocation).await?;
     call.audit.note(audit::APPLIED, true);
@@ -196,12 +261,17 @@ fn names_creation(permissions: Option<KeyPerm>) -> bool {
 
 /// Garage's tools send an empty name for a key that has none.
 fn name_or(name: Option<String>, default: &str) -> Result<FreeText, AdminError> {
-    Ok(name.filter(|name| !name.is_empty()).unwrap_or_else(|| default.to_owned()).parse()?)
+    Ok(name
+        .filter(|name| !name.is_empty())
+        .unwrap_or_else(|| default.to_owned())
+        .parse()?)
 }
 
 /// The key with exactly this id.
 fn existing<'s>(snapshot: &'s ControlSnapshot, id: &str) -> Result<&'s AccessKey, AdminError> {
-    snapshot.key(id).ok_or_else(|| AdminError::NoKeyFound(id.to_owned()))
+    snapshot
+        .key(id)
+        .ok_or_else(|| AdminError::NoKeyFound(id.to_owned()))
 }
 
 fn info_by_id(admin: &Admin, id: KeyId, now: WallMs) -> Result<GetKeyInfoResponse, AdminError> {
@@ -218,8 +288,16 @@ fn info(snapshot: &ControlSnapshot, key: &AccessKey, now: WallMs) -> GetKeyInfoR
         global_aliases: bucket.global_aliases.iter().map(Alias::to_string).collect(),
         local_aliases: bucket::local_aliases(bucket, key.id),
         permissions: key.permissions(bucket.id).into(),
-        read_prefix: key.prefixes(bucket.id).read.as_ref().map(|prefix| prefix.as_str().to_owned()),
-        write_prefix: key.prefixes(bucket.id).write.as_ref().map(|prefix| prefix.as_str().to_owned()),
+        read_prefix: key
+            .prefixes(bucket.id)
+            .read
+            .as_ref()
+            .map(|prefix| prefix.as_str().to_owned()),
+        write_prefix: key
+            .prefixes(bucket.id)
+            .write
+            .as_ref()
+            .map(|prefix| prefix.as_str().to_owned()),
     };
     GetKeyInfoResponse {
         access_key_id: key.id.to_string(),
@@ -228,8 +306,14 @@ fn info(snapshot: &ControlSnapshot, key: &AccessKey, now: WallMs) -> GetKeyInfoR
         expiration: key.expires_ms.map(rfc3339),
         expired: key.is_expired(now.0),
         secret_access_key: None,
-        permissions: KeyPerm { create_bucket: key.may_create_buckets },
-        buckets: ids.into_iter().filter_map(|id| snapshot.bucket(id)).map(bucket).collect(),
+        permissions: KeyPerm {
+            create_bucket: key.may_create_buckets,
+        },
+        buckets: ids
+            .into_iter()
+            .filter_map(|id| snapshot.bucket(id))
+            .map(bucket)
+            .collect(),
         limits: (key.limits != Limits::default()).then(|| key.limits.into()),
         stored_bytes: None,
         outcome_bytes: None,
@@ -240,16 +324,26 @@ fn info(snapshot: &ControlSnapshot, key: &AccessKey, now: WallMs) -> GetKeyInfoR
 async fn allow(admin: &Admin, call: &AdminCall) -> AdminResult {
     let asked: BucketKeyPermChangeRequest = call.body()?;
     let (key, id, permissions) = read(admin, &asked)?;
-    let within = |prefix| Command::AllowWithin { key, id, permissions, prefix };
+    let within = |prefix| Command::AllowWithin {
+        key,
+        id,
+        permissions,
+        prefix,
+    };
     let command = match (&asked.prefix, asked.whole_bucket) {
-        (None, false) => Command::Allow { key, id, permissions },
+        (None, false) => Command::Allow {
+            key,
+            id,
+            permissions,
+        },
         (None, true) => within(None),
         // An empty prefix is more often an unset variable than a wish for the whole bucket.
         (Some(text), false) => {
-            let expected =
-                "the beginning of a partition key, and not empty: `wholeBucket` lifts a restriction";
-            let prefix =
-                PartitionKey::new(text).map_err(|_| AdminError::Field { field: "prefix", expected })?;
+            let expected = "the beginning of a partition key, and not empty: `wholeBucket` lifts a restriction";
+            let prefix = PartitionKey::new(text).map_err(|_| AdminError::Field {
+                field: "prefix",
+                expected,
+            })?;
             within(Some(prefix))
         }
         (Some(_), true) => return Err(AdminError::OneOf("`prefix` and `wholeBucket`")),
@@ -262,10 +356,22 @@ async fn deny(admin: &Admin, call: &AdminCall) -> AdminResult {
     let asked: BucketKeyPermChangeRequest = call.body()?;
     let (key, id, permissions) = read(admin, &asked)?;
     if asked.prefix.is_some() {
-        let expected = "omitted: a permission is denied in the whole bucket, and AllowBucketKey narrows one";
-        return Err(AdminError::Field { field: "prefix", expected });
+        let expected =
+            "omitted: a permission is denied in the whole bucket, and AllowBucketKey narrows one";
+        return Err(AdminError::Field {
+            field: "prefix",
+            expected,
+        });
     }
-    call.change(admin, Command::Deny { key, id, permissions }).await?;
+    call.change(
+        admin,
+        Command::Deny {
+            key,
+            id,
+            permissions,
+        },
+    )
+    .await?;
     bucket::info(admin, id).await
 }
 
@@ -274,5 +380,9 @@ fn read(
     asked: &BucketKeyPermChangeRequest,
 ) -> Result<(KeyId, BucketId, Permissions), AdminError> {
     let id = bucket::existing(&admin.control.snapshot(), &asked.bucket_id)?.id;
-    Ok((search::key_id(&asked.access_key_id)?, id, asked.permissions.into()))
+    Ok((
+        search::key_id(&asked.access_key_id)?,
+        id,
+        asked.permissions.into(),
+    ))
 }

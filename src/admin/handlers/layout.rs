@@ -3,11 +3,12 @@ use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
 use crate::model::{
     ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, ClusterLayoutSkipDeadNodesRequest,
-    ClusterLayoutSkipDeadNodesResponse, ClusterLayoutVersion, ClusterLayoutVersionStatus, ComputationStat,
-    ComputationStatNode, ComputationStatZone, DownNode, GetClusterLayoutHistoryResponse,
-    GetClusterLayoutResponse, LayoutNodeRole, NodeAssignedRole, NodeRoleAction, NodeRoleChange,
-    NodeUpdateTrackers, PreviewClusterLayoutChangesResponse, RevertClusterLayoutRequest,
-    UpdateClusterLayoutRequest, WithdrawClusterLayoutRequest, in_words, leaders_in_words, rotation_advice,
+    ClusterLayoutSkipDeadNodesResponse, ClusterLayoutVersion, ClusterLayoutVersionStatus,
+    ComputationStat, ComputationStatNode, ComputationStatZone, DownNode,
+    GetClusterLayoutHistoryResponse, GetClusterLayoutResponse, LayoutNodeRole, NodeAssignedRole,
+    NodeRoleAction, NodeRoleChange, NodeUpdateTrackers, PreviewClusterLayoutChangesResponse,
+    RevertClusterLayoutRequest, UpdateClusterLayoutRequest, WithdrawClusterLayoutRequest, in_words,
+    leaders_in_words, rotation_advice,
 };
 use crate::{Admin, PeerInfo, PeerLiveness, search};
 use std::collections::{BTreeMap, BTreeSet};
@@ -78,11 +79,15 @@ async fn get(admin: &Admin, _: &AdminCall) -> AdminResult {
 async fn history(admin: &Admin, _: &AdminCall) -> AdminResult {
     let snapshot = admin.control.snapshot();
     let layout = &snapshot.layout;
-    // The storage nodes of an older version are needed, and vote, until the newer version has taken over.
+    // The storage nodes of an older version are needed, and vote, until the newer version has taken
+    // over.
     let oldest_needed = layout.oldest_live().min(snapshot.electorate);
     let current_version = layout.version().number;
     let roles_before = |version: &LayoutVersion| {
-        let before = snapshot.layout_history.iter().rfind(|before| before.number < version.number);
+        let before = snapshot
+            .layout_history
+            .iter()
+            .rfind(|before| before.number < version.number);
         before.into_iter().flat_map(|before| before.roles.keys())
     };
     let version = |version: &LayoutVersion| {
@@ -103,7 +108,12 @@ async fn history(admin: &Admin, _: &AdminCall) -> AdminResult {
     json(&GetClusterLayoutHistoryResponse {
         current_version,
         min_ack: oldest_needed,
-        versions: snapshot.layout_history.iter().rev().map(|v| version(v)).collect(),
+        versions: snapshot
+            .layout_history
+            .iter()
+            .rev()
+            .map(|v| version(v))
+            .collect(),
         update_trackers: trackers(layout),
     })
 }
@@ -114,25 +124,40 @@ fn trackers(layout: &Layout) -> Option<BTreeMap<String, NodeUpdateTrackers>> {
         let of = |node: NodeId| {
             let progress = layout.progress(node).cloned().unwrap_or_default();
             let has_synced = |version: &u64| {
-                ShardIndex::all()
-                    .all(|shard| !layout.is_holder(node, shard) || progress.has_synced(shard, *version))
+                ShardIndex::all().all(|shard| {
+                    !layout.is_holder(node, shard) || progress.has_synced(shard, *version)
+                })
             };
-            let numbers: Vec<u64> = layout.live_versions().map(|version| version.number).collect();
+            let numbers: Vec<u64> = layout
+                .live_versions()
+                .map(|version| version.number)
+                .collect();
             NodeUpdateTrackers {
                 ack: progress.tracker.acked.max(progress.skipped.acked),
-                sync: numbers.into_iter().rev().find(has_synced).unwrap_or(layout.oldest_live()),
+                sync: numbers
+                    .into_iter()
+                    .rev()
+                    .find(has_synced)
+                    .unwrap_or(layout.oldest_live()),
                 sync_ack: progress.tracker.released.max(progress.skipped.acked),
             }
         };
-        layout.nodes().into_iter().map(|node| (node.to_string(), of(node))).collect()
+        layout
+            .nodes()
+            .into_iter()
+            .map(|node| (node.to_string(), of(node)))
+            .collect()
     })
 }
 
 /// Running nodes are never skipped, because they report their own progress.
 async fn skip_dead_nodes(admin: &Admin, call: &AdminCall) -> AdminResult {
     let asked: ClusterLayoutSkipDeadNodesRequest = call.body()?;
-    let meant =
-        asked.nodes.map(|ids| ids.iter().map(|id| search::node(id)).collect::<Result<BTreeSet<_>, _>>());
+    let meant = asked.nodes.map(|ids| {
+        ids.iter()
+            .map(|id| search::node(id))
+            .collect::<Result<BTreeSet<_>, _>>()
+    });
     let mut nodes = admin.control.snapshot().layout.nodes();
     if let Some(meant) = meant.transpose()? {
         nodes.retain(|node| meant.contains(node));
@@ -142,21 +167,41 @@ async fn skip_dead_nodes(admin: &Admin, call: &AdminCall) -> AdminResult {
     let may_miss_data = asked.allow_missing_data;
     let ids: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
     call.audit.note("skipped", &ids);
-    call.change(admin, Command::SkipDeadNodes { nodes, version, may_miss_data }).await?;
+    call.change(
+        admin,
+        Command::SkipDeadNodes {
+            nodes,
+            version,
+            may_miss_data,
+        },
+    )
+    .await?;
     if !ids.is_empty() {
-        log::warn!("layout version {version} no longer waits for {}", ids.join(", "));
+        log::warn!(
+            "layout version {version} no longer waits for {}",
+            ids.join(", ")
+        );
     }
     json(&ClusterLayoutSkipDeadNodesResponse {
-        sync_updated: if may_miss_data { ids.clone() } else { Vec::new() },
+        sync_updated: if may_miss_data {
+            ids.clone()
+        } else {
+            Vec::new()
+        },
         ack_updated: ids,
     })
 }
 
 async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
     let asked: UpdateClusterLayoutRequest = call.body()?;
-    let roles = asked.roles.into_iter().map(staged).collect::<Result<_, _>>()?;
+    let roles = asked
+        .roles
+        .into_iter()
+        .map(staged)
+        .collect::<Result<_, _>>()?;
     let parameters = asked.parameters.map(Into::into);
-    call.change(admin, Command::StageLayout { roles, parameters }).await?;
+    call.change(admin, Command::StageLayout { roles, parameters })
+        .await?;
     get(admin, call).await
 }
 
@@ -165,11 +210,16 @@ fn staged(change: NodeRoleChange) -> Result<(NodeId, StagedRole), AdminError> {
     let staged = match change.action {
         NodeRoleAction::Remove { remove: true } => StagedRole::Remove,
         NodeRoleAction::Remove { remove: false } => {
-            return Err(AdminError::Field { field: "remove", expected: "true, or left out" });
+            return Err(AdminError::Field {
+                field: "remove",
+                expected: "true, or left out",
+            });
         }
-        NodeRoleAction::Assign(role) => {
-            StagedRole::Assign(NodeRole { zone: role.zone, capacity_bytes: role.capacity, tags: role.tags })
-        }
+        NodeRoleAction::Assign(role) => StagedRole::Assign(NodeRole {
+            zone: role.zone,
+            capacity_bytes: role.capacity,
+            tags: role.tags,
+        }),
     };
     Ok((node, staged))
 }
@@ -184,8 +234,10 @@ async fn preview(admin: &Admin, call: &AdminCall) -> AdminResult {
         let (node, change) = staged(change)?;
         roles.insert(node, change);
     }
-    let parameters =
-        snapshot.staged_parameters.clone().then(asked.parameters.map(Into::into).unwrap_or_default());
+    let parameters = snapshot
+        .staged_parameters
+        .clone()
+        .then(asked.parameters.map(Into::into).unwrap_or_default());
     let parameters = current.next_parameters(parameters, &admin.identity.configured);
     json(&match current.next(&roles, parameters) {
         Ok(next) => {
@@ -198,13 +250,15 @@ async fn preview(admin: &Admin, call: &AdminCall) -> AdminResult {
                 unserved_partitions,
             }
         }
-        Err(error) => PreviewClusterLayoutChangesResponse::Error { error: error.to_string() },
+        Err(error) => PreviewClusterLayoutChangesResponse::Error {
+            error: error.to_string(),
+        },
     })
 }
 
-/// Nodes that are down do not fail this call, because Garage's tools send only a version and must keep working. The
-/// response names them, and the command `troupe layout apply` refuses because of them. A node may also stop right after
-/// any check.
+/// Nodes that are down do not fail this call, because Garage's tools send only a version and must
+/// keep working. The response names them, and the command `troupe layout apply` refuses because of
+/// them. A node may also stop right after any check.
 async fn apply(admin: &Admin, call: &AdminCall) -> AdminResult {
     let ApplyClusterLayoutRequest { version } = call.body()?;
     let before = admin.control.snapshot().layout.version().clone();
@@ -221,29 +275,55 @@ async fn apply(admin: &Admin, call: &AdminCall) -> AdminResult {
         )
     }));
     let statistics = Some(of(&before, applied));
-    json(&ApplyClusterLayoutResponse { message, layout: current(admin, &snapshot), statistics })
+    json(&ApplyClusterLayoutResponse {
+        message,
+        layout: current(admin, &snapshot),
+        statistics,
+    })
 }
 
-/// Returns to the version that reads use. Does not wait for dead nodes that lose their role as a result.
+/// Returns to the version that reads use. Does not wait for dead nodes that lose their role as a
+/// result.
 async fn withdraw(admin: &Admin, call: &AdminCall) -> AdminResult {
     let WithdrawClusterLayoutRequest { version, dry_run } = call.body()?;
     let layout = admin.control.snapshot().layout.clone();
-    let (back_to, next) = layout.withdrawal(version).ok_or(ControlError::NotUnderWay(version))?;
-    let leaving: Vec<NodeId> =
-        layout.nodes().into_iter().filter(|node| !next.roles.contains_key(node)).collect();
+    let (back_to, next) = layout
+        .withdrawal(version)
+        .ok_or(ControlError::NotUnderWay(version))?;
+    let leaving: Vec<NodeId> = layout
+        .nodes()
+        .into_iter()
+        .filter(|node| !next.roles.contains_key(node))
+        .collect();
     let mut message = vec![format!(
         "Version {} goes back to the roles and shards of version {back_to}, whose replicas hold every acknowledged write.",
         next.number
     )];
     message.extend(copies_of_each(layout.version(), &next));
     drop(layout);
-    message.extend(leaving.iter().map(|node| format!("Node {node} loses its role.")));
-    message.extend(leaving.iter().map(|node| rotation_advice(&node.to_string())));
+    message.extend(
+        leaving
+            .iter()
+            .map(|node| format!("Node {node} loses its role.")),
+    );
+    message.extend(
+        leaving
+            .iter()
+            .map(|node| rotation_advice(&node.to_string())),
+    );
     let (down, _) = of_version(admin, &next);
     message.extend(down.iter().map(awaited));
     if !dry_run {
         let dead = among(admin, &leaving).await;
-        call.change(admin, Command::WithdrawLayout { version, back_to, dead }).await?;
+        call.change(
+            admin,
+            Command::WithdrawLayout {
+                version,
+                back_to,
+                dead,
+            },
+        )
+        .await?;
     }
     json(&ApplyClusterLayoutResponse {
         message,
@@ -253,12 +333,17 @@ async fn withdraw(admin: &Admin, call: &AdminCall) -> AdminResult {
 }
 
 fn awaited(node: &DownNode) -> String {
-    format!("Node {} is {}: the change cannot finish until it is back.", node.id, node.state)
+    format!(
+        "Node {} is {}: the change cannot finish until it is back.",
+        node.id, node.state
+    )
 }
 
 async fn revert(admin: &Admin, call: &AdminCall) -> AdminResult {
     let RevertClusterLayoutRequest { version } = call.body_or_default()?;
-    if version.is_some_and(|version| version != admin.control.snapshot().layout.version().number + 1) {
+    if version
+        .is_some_and(|version| version != admin.control.snapshot().layout.version().number + 1)
+    {
         return Err(AdminError::Field {
             field: "version",
             expected: "the current version plus one, or left out",
@@ -286,10 +371,17 @@ fn response(
 ) -> GetClusterLayoutResponse {
     GetClusterLayoutResponse {
         version: version.number,
-        roles: version.roles.iter().map(|(node, role)| role_of(version, *node, role)).collect(),
+        roles: version
+            .roles
+            .iter()
+            .map(|(node, role)| role_of(version, *node, role))
+            .collect(),
         parameters: version.parameters.clone().into(),
         partition_size: shard_bytes(version),
-        staged_role_changes: staged.iter().filter_map(|(node, change)| change_of(*node, change)).collect(),
+        staged_role_changes: staged
+            .iter()
+            .filter_map(|(node, change)| change_of(*node, change))
+            .collect(),
         staged_parameters: staged_parameters.map(Into::into),
     }
 }
@@ -313,27 +405,43 @@ fn change_of(node: NodeId, change: &StagedRole) -> Option<NodeRoleChange> {
         StagedRole::Remove => NodeRoleAction::Remove { remove: true },
         StagedRole::Assign(role) => NodeRoleAction::Assign(assigned(role)),
     };
-    Some(NodeRoleChange { id: node.to_string(), action })
+    Some(NodeRoleChange {
+        id: node.to_string(),
+        action,
+    })
 }
 
 pub(super) fn assigned(role: &NodeRole) -> NodeAssignedRole {
-    NodeAssignedRole { zone: role.zone.clone(), tags: role.tags.clone(), capacity: role.capacity_bytes }
+    NodeAssignedRole {
+        zone: role.zone.clone(),
+        tags: role.tags.clone(),
+        capacity: role.capacity_bytes,
+    }
 }
 
-/// The number of copies and the failures that reads and writes tolerate, before and after the change.
+/// The number of copies and the failures that reads and writes tolerate, before and after the
+/// change.
 fn copies_of_each(before: &LayoutVersion, version: &LayoutVersion) -> Vec<String> {
     let of = |version: &LayoutVersion| in_words(&version.parameters);
     if before.number == 0 || of(before) == of(version) {
         return vec![format!("{}.", of(version))];
     }
-    vec![format!("Before: {}.", of(before)), format!("After:  {}.", of(version))]
+    vec![
+        format!("Before: {}.", of(before)),
+        format!("After:  {}.", of(version)),
+    ]
 }
 
 fn explain(before: &LayoutVersion, version: &LayoutVersion) -> Vec<String> {
     let copies = version.parameters.replication_factor;
     let replicas = SHARD_COUNT * usize::from(copies);
     let moved = version.assignment.moved_since(&before.assignment);
-    let gains = version.roles.keys().chain(before.roles.keys()).copied().collect::<BTreeSet<_>>();
+    let gains = version
+        .roles
+        .keys()
+        .chain(before.roles.keys())
+        .copied()
+        .collect::<BTreeSet<_>>();
     let gains = gains.into_iter().filter_map(|node| {
         let had = before.assignment.shards_on(node);
         let has = version.assignment.shards_on(node);
@@ -346,26 +454,33 @@ fn explain(before: &LayoutVersion, version: &LayoutVersion) -> Vec<String> {
             version.number
         ),
         format!("{moved} of {replicas} replicas go to a node that does not hold them yet."),
-        format!("Usable capacity: {}.", Bytes(shard_bytes(version).saturating_mul(SHARD_COUNT as u64))),
+        format!(
+            "Usable capacity: {}.",
+            Bytes(shard_bytes(version).saturating_mul(SHARD_COUNT as u64))
+        ),
     ];
     lines.extend(copies_of_each(before, version));
     if before.parameters.leader_zones != version.parameters.leader_zones {
         lines.push(leaders_in_words(&version.parameters.leader_zones));
     }
     lines.extend(gains);
-    let removed = before.roles.keys().filter(|node| !version.roles.contains_key(node));
+    let removed = before
+        .roles
+        .keys()
+        .filter(|node| !version.roles.contains_key(node));
     lines.extend(removed.map(|node| rotation_advice(&node.to_string())));
     lines
 }
 
-/// How long the nodes may need to agree that one is down: a probe, plus the time that a suspect has to refute it.
+/// How long the nodes may need to agree that one is down: a probe, plus the time that a suspect has
+/// to refute it.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The interval between checks of the membership state.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The storage nodes of a layout version that this node is not connected to, and the number of shards that would accept
-/// no writes in that version until some of them return.
+/// The storage nodes of a layout version that this node is not connected to, and the number of
+/// shards that would accept no writes in that version until some of them return.
 fn of_version(admin: &Admin, version: &LayoutVersion) -> (Vec<DownNode>, u64) {
     let peers = admin.node.peers();
     let is_up = |node: &NodeId| liveness(admin, &peers, *node).is_up();
@@ -383,35 +498,51 @@ fn of_version(admin: &Admin, version: &LayoutVersion) -> (Vec<DownNode>, u64) {
     let layout = Layout::new(Arc::new(version.clone()));
     let has_quorum =
         |set: &ReplicaSet| set.nodes.iter().filter(|node| is_up(node)).count() >= set.write_quorum;
-    let unserved = ShardIndex::all().filter(|shard| !layout.write_sets(*shard).iter().all(has_quorum));
+    let unserved =
+        ShardIndex::all().filter(|shard| !layout.write_sets(*shard).iter().all(has_quorum));
     (down.collect(), unserved.count() as u64)
 }
 
-/// Nodes that lose their role between two versions and are not connected, so they cannot confirm that their requests
-/// have ended.
+/// Nodes that lose their role between two versions and are not connected, so they cannot confirm
+/// that their requests have ended.
 fn leaving(admin: &Admin, before: &LayoutVersion, after: &LayoutVersion) -> Vec<NodeId> {
     let peers = admin.node.peers();
-    let leaving = before.roles.keys().filter(|node| !after.roles.contains_key(node));
-    leaving.filter(|node| !liveness(admin, &peers, **node).is_up()).copied().collect()
+    let leaving = before
+        .roles
+        .keys()
+        .filter(|node| !after.roles.contains_key(node));
+    leaving
+        .filter(|node| !liveness(admin, &peers, **node).is_up())
+        .copied()
+        .collect()
 }
 
 fn liveness(admin: &Admin, peers: &BTreeMap<NodeId, PeerInfo>, node: NodeId) -> PeerLiveness {
     match node == admin.identity.node {
         true => PeerLiveness::Up,
-        false => peers.get(&node).map_or(PeerLiveness::Down, |peer| peer.state),
+        false => peers
+            .get(&node)
+            .map_or(PeerLiveness::Down, |peer| peer.state),
     }
 }
 
-/// Those of `nodes` that are down. A node that others can reach is not down, even if this node has no connection to it.
-/// Waits the few seconds that membership needs to agree on a node that has just stopped.
+/// Those of `nodes` that are down. A node that others can reach is not down, even if this node has
+/// no connection to it. Waits the few seconds that membership needs to agree on a node that has
+/// just stopped.
 async fn among(admin: &Admin, nodes: &[NodeId]) -> Vec<NodeId> {
     let began = Instant::now();
     loop {
         let peers = admin.node.peers();
         let state = |node: &NodeId| liveness(admin, &peers, *node);
-        let is_open = nodes.iter().any(|node| state(node) == PeerLiveness::NotConnected);
+        let is_open = nodes
+            .iter()
+            .any(|node| state(node) == PeerLiveness::NotConnected);
         if !is_open || began.elapsed() >= VERDICT_TIMEOUT {
-            return nodes.iter().filter(|node| state(node) == PeerLiveness::Down).copied().collect();
+            return nodes
+                .iter()
+                .filter(|node| state(node) == PeerLiveness::Down)
+                .copied()
+                .collect();
         }
         sleep(CHECK_INTERVAL).await;
     }
@@ -425,15 +556,27 @@ fn of(before: &LayoutVersion, version: &LayoutVersion) -> ComputationStat {
     let partition_size = shard_bytes(version);
     let mut members: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
     for node in version.storage_nodes() {
-        members.entry(&version.roles[&node].zone).or_default().push(node);
+        members
+            .entry(&version.roles[&node].zone)
+            .or_default()
+            .push(node);
     }
-    let any_holds = |nodes: &[NodeId], shard| nodes.iter().any(|node| version.assignment.holds(*node, shard));
+    let any_holds = |nodes: &[NodeId], shard| {
+        nodes
+            .iter()
+            .any(|node| version.assignment.holds(*node, shard))
+    };
     let zone = |(name, ids): (&&str, &Vec<NodeId>)| {
-        let nodes: Vec<_> = ids.iter().map(|id| of_node(before, version, *id, partition_size)).collect();
+        let nodes: Vec<_> = ids
+            .iter()
+            .map(|id| of_node(before, version, *id, partition_size))
+            .collect();
         ComputationStatZone {
             name: (*name).to_owned(),
             total_replicated_partitions: sum(&nodes, |node| node.stored_partitions),
-            unique_partitions: ShardIndex::all().filter(|shard| any_holds(ids, *shard)).count() as u64,
+            unique_partitions: ShardIndex::all()
+                .filter(|shard| any_holds(ids, *shard))
+                .count() as u64,
             total_capacity: sum(&nodes, |node| node.total_capacity),
             usable_capacity: sum(&nodes, |node| node.usable_capacity),
             nodes,
@@ -468,8 +611,9 @@ fn of_node(
 ) -> ComputationStatNode {
     let role = &version.roles[&id];
     let shards = version.assignment.shards_on(id) as u64;
-    let is_new =
-        |shard: &ShardIndex| version.assignment.holds(id, *shard) && !before.assignment.holds(id, *shard);
+    let is_new = |shard: &ShardIndex| {
+        version.assignment.holds(id, *shard) && !before.assignment.holds(id, *shard)
+    };
     ComputationStatNode {
         id: id.to_string(),
         tags: role.tags.clone(),

@@ -96,22 +96,36 @@ fn get<T: JsonSchema>(name: &'static str, summary: &'static str, parse: Parse) -
 }
 
 fn post<T: JsonSchema>(name: &'static str, summary: &'static str, parse: Parse) -> Endpoint {
-    Endpoint { method: Method::POST, audited: Audited::Always, ..get::<T>(name, summary, parse) }
+    Endpoint {
+        method: Method::POST,
+        audited: Audited::Always,
+        ..get::<T>(name, summary, parse)
+    }
 }
 
 fn repair(call: &AdminCall) -> Result<LocalCall, AdminError> {
     let asked: LocalLaunchRepairOperationRequest = call.body()?;
     if !asked.repair_type.is_offered() {
-        let reason = "Troupe does not offer this repair: `troupe repair --help` lists the available ones";
-        return Err(AdminError::NotOffered { endpoint: call.endpoint, reason });
+        let reason =
+            "Troupe does not offer this repair: `troupe repair --help` lists the available ones";
+        return Err(AdminError::NotOffered {
+            endpoint: call.endpoint,
+            reason,
+        });
     }
     Ok(LocalCall::LaunchRepairOperation(asked))
 }
 
 /// Garage's Kubernetes operator needs this answer. No node is asked, because it is true of all.
 async fn block_errors(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let success = asked(admin, call)?.iter().map(|node| (node.to_string(), Vec::<Value>::new())).collect();
-    json(&MultiResponse { success, error: BTreeMap::new() })
+    let success = asked(admin, call)?
+        .iter()
+        .map(|node| (node.to_string(), Vec::<Value>::new()))
+        .collect();
+    json(&MultiResponse {
+        success,
+        error: BTreeMap::new(),
+    })
 }
 
 async fn run(admin: &Admin, call: &AdminCall, local_call: LocalCall) -> AdminResult {
@@ -119,7 +133,10 @@ async fn run(admin: &Admin, call: &AdminCall, local_call: LocalCall) -> AdminRes
         let local_call = local_call.clone();
         async move { (node, ask(admin, node, local_call).await) }
     });
-    let mut response = MultiResponse::<Value> { success: BTreeMap::new(), error: BTreeMap::new() };
+    let mut response = MultiResponse::<Value> {
+        success: BTreeMap::new(),
+        error: BTreeMap::new(),
+    };
     for (node, answer) in join_all(answers).await {
         match answer {
             LocalAnswer::Success(value) => _ = response.success.insert(node.to_string(), value),
@@ -127,7 +144,8 @@ async fn run(admin: &Admin, call: &AdminCall, local_call: LocalCall) -> AdminRes
         }
     }
     if !response.error.is_empty() {
-        call.audit.note(audit::FAILED_NODES, Vec::from_iter(response.error.keys()));
+        call.audit
+            .note(audit::FAILED_NODES, Vec::from_iter(response.error.keys()));
     }
     json(&response)
 }
@@ -140,14 +158,20 @@ fn asked(admin: &Admin, call: &AdminCall) -> Result<Vec<NodeId>, AdminError> {
         Some(id) => {
             let mut known = known(admin).into_iter();
             let node = known.find(|node| node.to_string() == id);
-            node.map(|node| vec![node]).ok_or_else(|| AdminError::NoSuchNode(id.to_owned()))
+            node.map(|node| vec![node])
+                .ok_or_else(|| AdminError::NoSuchNode(id.to_owned()))
         }
     }
 }
 
 /// Nodes with a role, and those that are up.
 fn known(admin: &Admin) -> BTreeSet<NodeId> {
-    let up = admin.node.peers().into_iter().filter(|(_, peer)| peer.state.is_up()).map(|(node, _)| node);
+    let up = admin
+        .node
+        .peers()
+        .into_iter()
+        .filter(|(_, peer)| peer.state.is_up())
+        .map(|(node, _)| node);
     let snapshot = admin.control.snapshot();
     let roles = snapshot.layout.version().roles.keys().copied();
     roles.chain(up).chain([admin.identity.node]).collect()

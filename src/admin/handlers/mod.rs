@@ -1,4 +1,5 @@
-//! The calls of the admin API: one file per subject, with an [`Endpoint`] and a function for each call.
+//! The calls of the admin API: one file per subject, with an [`Endpoint`] and a function for each
+//! call.
 
 mod backup;
 pub(crate) mod bucket;
@@ -12,7 +13,9 @@ mod node;
 mod token;
 
 use super::access::Audience;
-use super::endpoint::{BINARY_MEDIA_TYPE, Endpoint, READ_ITEMS, RequestBody, SuccessResponse, WRITE_ITEMS};
+use super::endpoint::{
+    BINARY_MEDIA_TYPE, Endpoint, READ_ITEMS, RequestBody, SuccessResponse, WRITE_ITEMS,
+};
 use super::model::ErrorBody;
 use actix_web::http::Method;
 use schemars::SchemaGenerator;
@@ -39,9 +42,12 @@ pub fn path_of(name: &str) -> &'static str {
 }
 
 pub fn json_calls() -> impl Iterator<Item = &'static Endpoint> {
-    ENDPOINTS
-        .iter()
-        .filter(|endpoint| !matches!(endpoint.response, SuccessResponse::Text | SuccessResponse::Binary))
+    ENDPOINTS.iter().filter(|endpoint| {
+        !matches!(
+            endpoint.response,
+            SuccessResponse::Text | SuccessResponse::Binary
+        )
+    })
 }
 
 /// Whether this name in a scope allows anything.
@@ -70,7 +76,12 @@ fn endpoints() -> Vec<Endpoint> {
 fn not_offered() -> Vec<Endpoint> {
     let of_objects = |name, method| {
         let summary = "A call of Garage that does not apply to a K2V store";
-        Endpoint::not_offered(name, method, summary, "Troupe keeps K2V items, no objects and no blocks")
+        Endpoint::not_offered(
+            name,
+            method,
+            summary,
+            "Troupe keeps K2V items, no objects and no blocks",
+        )
     };
     let about_domains = "Whether a website is served under a domain";
     vec![
@@ -79,14 +90,19 @@ fn not_offered() -> Vec<Endpoint> {
         of_objects("GetBlockInfo", Method::POST),
         of_objects("PurgeBlocks", Method::POST),
         of_objects("RetryBlockResync", Method::POST),
-        Endpoint::not_offered("CheckDomain", Method::GET, about_domains, "Troupe serves no websites")
-            .at("/check", Audience::Public)
-            .needs("domain", "A domain name"),
+        Endpoint::not_offered(
+            "CheckDomain",
+            Method::GET,
+            about_domains,
+            "Troupe serves no websites",
+        )
+        .at("/check", Audience::Public)
+        .needs("domain", "A domain name"),
     ]
 }
 
-// The OpenAPI description of the admin API. It is generated from each [`Endpoint`] and the types of its bodies. Nodes
-// serve it, and `docs/openapi.json` is a copy.
+// The OpenAPI description of the admin API. It is generated from each [`Endpoint`] and the types of
+// its bodies. Nodes serve it, and `docs/openapi.json` is a copy.
 
 /// Builds the OpenAPI document.
 pub(super) fn document(endpoints: &[Endpoint]) -> Value {
@@ -98,7 +114,10 @@ pub(super) fn document(endpoints: &[Endpoint]) -> Value {
     let mut paths = Map::new();
     for endpoint in endpoints {
         let described = describe(endpoint, &mut generator);
-        paths.insert(endpoint.path.clone(), json!({ endpoint.method.as_str().to_lowercase(): described }));
+        paths.insert(
+            endpoint.path.clone(),
+            json!({ endpoint.method.as_str().to_lowercase(): described }),
+        );
     }
     let error = generator.subschema_for::<ErrorBody>();
     json!({
@@ -141,7 +160,11 @@ fn describe(endpoint: &Endpoint, generator: &mut SchemaGenerator) -> Value {
     if endpoint.audience.is_open() {
         described["security"] = json!([]);
     }
-    if let Some(RequestBody { schema, is_required }) = endpoint.request_body {
+    if let Some(RequestBody {
+        schema,
+        is_required,
+    }) = endpoint.request_body
+    {
         let content = json!({ "application/json": { "schema": schema(generator) } });
         described["requestBody"] = json!({ "required": is_required, "content": content });
     }
@@ -154,9 +177,10 @@ fn describe(endpoint: &Endpoint, generator: &mut SchemaGenerator) -> Value {
             let content = json!({ "text/plain": { "schema": { "type": "string" } } });
             ("200", json!({ "description": "Yes", "content": content }))
         }
-        SuccessResponse::Binary => {
-            ("200", json!({ "description": "Done", "content": { BINARY_MEDIA_TYPE: {} } }))
-        }
+        SuccessResponse::Binary => (
+            "200",
+            json!({ "description": "Done", "content": { BINARY_MEDIA_TYPE: {} } }),
+        ),
         SuccessResponse::NotOffered(reason) => ("501", json!({ "description": reason })),
     };
     described["responses"][status] = answer;
@@ -171,8 +195,13 @@ mod tests {
     fn every_call_is_documented() {
         let page = include_str!("../../../docs/reference/admin-api.md");
         for Endpoint { path, .. } in ENDPOINTS.iter() {
-            let place = path.trim_start_matches("/v2/").trim_start_matches("/troupe/v1/");
-            assert!(page.contains(place), "the reference of the admin API does not name {place}");
+            let place = path
+                .trim_start_matches("/v2/")
+                .trim_start_matches("/troupe/v1/");
+            assert!(
+                page.contains(place),
+                "the reference of the admin API does not name {place}"
+            );
         }
     }
 }

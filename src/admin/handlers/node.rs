@@ -50,18 +50,22 @@ async fn health(admin: &Admin, _: &AdminCall) -> AdminResult {
 }
 
 fn probed(is_ok: bool, text: String) -> AdminResult {
-    let mut answer = if is_ok { HttpResponse::Ok() } else { HttpResponse::ServiceUnavailable() };
+    let mut answer = if is_ok {
+        HttpResponse::Ok()
+    } else {
+        HttpResponse::ServiceUnavailable()
+    };
     Ok(answer.content_type(ContentType::plaintext()).body(text))
 }
 
-/// For orchestrators: 200 if the process responds. It does not check whether the node can serve, because a restart
-/// would not help with that.
+/// For orchestrators: 200 if the process responds. It does not check whether the node can serve,
+/// because a restart would not help with that.
 async fn live(_: &Admin, _: &AdminCall) -> AdminResult {
     probed(true, "live\n".to_owned())
 }
 
-/// For load balancers and orchestrators: 200 while a read and a write through this node would succeed (with `readOnly`,
-/// a read), and the node counts as a replica of its shards.
+/// For load balancers and orchestrators: 200 while a read and a write through this node would
+/// succeed (with `readOnly`, a read), and the node counts as a replica of its shards.
 async fn ready(admin: &Admin, call: &AdminCall) -> AdminResult {
     let not_ready = if call.flag("readOnly")? {
         health::not_readable(admin).await
@@ -74,11 +78,15 @@ async fn ready(admin: &Admin, call: &AdminCall) -> AdminResult {
     }
 }
 
-/// Metrics in Prometheus' text format. Cluster metrics reflect this node's view and have Garage's names.
+/// Metrics in Prometheus' text format. Cluster metrics reflect this node's view and have Garage's
+/// names.
 async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
     let health = health::of(admin).await;
-    let (findings, space, _) =
-        tokio::join!(findings::all(admin), admin.node.free_space(), admin.node.memory());
+    let (findings, space, _) = tokio::join!(
+        findings::all(admin),
+        admin.node.free_space(),
+        admin.node.memory()
+    );
     let snapshot = admin.control.snapshot();
     let mut out = Exposition::default();
     let mut cluster = |name, help, value: usize| out.gauge(name, help, value as f64);
@@ -88,25 +96,86 @@ async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
         "Whether every shard has all of its replicas.",
         usize::from(health.status == "healthy"),
     );
-    cluster("cluster_available", "Whether every shard has a quorum.", usize::from(is_available));
-    cluster("cluster_known_nodes", "Nodes known to this one.", health.known_nodes);
-    cluster("cluster_connected_nodes", "Nodes that are up, this one included.", health.connected_nodes);
-    cluster("cluster_storage_nodes", "Nodes with a capacity.", health.storage_nodes);
-    cluster("cluster_storage_nodes_ok", "Storage nodes that are up.", health.storage_nodes_ok);
+    cluster(
+        "cluster_available",
+        "Whether every shard has a quorum.",
+        usize::from(is_available),
+    );
+    cluster(
+        "cluster_known_nodes",
+        "Nodes known to this one.",
+        health.known_nodes,
+    );
+    cluster(
+        "cluster_connected_nodes",
+        "Nodes that are up, this one included.",
+        health.connected_nodes,
+    );
+    cluster(
+        "cluster_storage_nodes",
+        "Nodes with a capacity.",
+        health.storage_nodes,
+    );
+    cluster(
+        "cluster_storage_nodes_ok",
+        "Storage nodes that are up.",
+        health.storage_nodes_ok,
+    );
     cluster("cluster_partitions", "Shards.", health.partitions);
-    cluster("cluster_partitions_quorum", "Shards with a quorum of replicas.", health.partitions_quorum);
-    cluster("cluster_partitions_all_ok", "Shards with all replicas.", health.partitions_all_ok);
-    let mut gauge = |name: &str, help: &str, value: f64| out.gauge(&format!("troupe_{name}"), help, value);
-    gauge("shards_ok", "Shards that can be read and written.", health.partitions_quorum as f64);
-    gauge("layout_version", "Number of the layout in force.", snapshot.layout.version().number as f64);
-    gauge("buckets", "Buckets that exist.", snapshot.buckets().len() as f64);
-    gauge("access_keys", "Access keys that exist.", snapshot.keys().len() as f64);
+    cluster(
+        "cluster_partitions_quorum",
+        "Shards with a quorum of replicas.",
+        health.partitions_quorum,
+    );
+    cluster(
+        "cluster_partitions_all_ok",
+        "Shards with all replicas.",
+        health.partitions_all_ok,
+    );
+    let mut gauge =
+        |name: &str, help: &str, value: f64| out.gauge(&format!("troupe_{name}"), help, value);
+    gauge(
+        "shards_ok",
+        "Shards that can be read and written.",
+        health.partitions_quorum as f64,
+    );
+    gauge(
+        "layout_version",
+        "Number of the layout in force.",
+        snapshot.layout.version().number as f64,
+    );
+    gauge(
+        "buckets",
+        "Buckets that exist.",
+        snapshot.buckets().len() as f64,
+    );
+    gauge(
+        "access_keys",
+        "Access keys that exist.",
+        snapshot.keys().len() as f64,
+    );
     if let Some(space) = space {
-        gauge("disk_available_bytes", "Bytes available on the disk of metadata_dir.", space.available as f64);
-        gauge("disk_size_bytes", "The size of that disk.", space.total as f64);
+        gauge(
+            "disk_available_bytes",
+            "Bytes available on the disk of metadata_dir.",
+            space.available as f64,
+        );
+        gauge(
+            "disk_size_bytes",
+            "The size of that disk.",
+            space.total as f64,
+        );
     }
-    let peers = admin.node.peers().into_values().filter(|peer| peer.state.is_up());
-    let skew_ms = peers.filter_map(|peer| peer.clock_ahead_ms).map(i64::unsigned_abs).max().unwrap_or(0);
+    let peers = admin
+        .node
+        .peers()
+        .into_values()
+        .filter(|peer| peer.state.is_up());
+    let skew_ms = peers
+        .filter_map(|peer| peer.clock_ahead_ms)
+        .map(i64::unsigned_abs)
+        .max()
+        .unwrap_or(0);
     gauge(
         "clock_skew_seconds",
         "The largest distance to the clock of another node.",
@@ -117,7 +186,9 @@ async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
     findings::write(&findings, &mut out);
     admin.identity.program.write(&mut out);
     admin.node.write_metrics(&mut out);
-    Ok(HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(out.into_text()))
+    Ok(HttpResponse::Ok()
+        .content_type("text/plain; version=0.0.4; charset=utf-8")
+        .body(out.into_text()))
 }
 
 async fn description(_: &Admin, _: &AdminCall) -> AdminResult {
@@ -125,10 +196,15 @@ async fn description(_: &Admin, _: &AdminCall) -> AdminResult {
 }
 
 async fn k2v_description(_: &Admin, _: &AdminCall) -> AdminResult {
-    Ok(HttpResponse::Ok().content_type(ContentType::json()).body(k2v::OPENAPI_DOCUMENT))
+    Ok(HttpResponse::Ok()
+        .content_type(ContentType::json())
+        .body(k2v::OPENAPI_DOCUMENT))
 }
 
-/// Lets the node take part in read quorums again, although it was not compared with all other replicas.
+/// Lets the node take part in read quorums again, although it was not compared with all other
+/// replicas.
 async fn accept_data_loss(admin: &Admin, _: &AdminCall) -> AdminResult {
-    json(&AcceptDataLossResponse { was_waiting: admin.node.accept_data_loss(cluster_time().latest?).await? })
+    json(&AcceptDataLossResponse {
+        was_waiting: admin.node.accept_data_loss(cluster_time().latest?).await?,
+    })
 }

@@ -23,8 +23,12 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
             list,
             "All tokens of this API, without their secrets",
         ),
-        Endpoint::get::<GetAdminTokenInfoResponse>("GetAdminTokenInfo", get, "A token, without its secret")
-            .by_id_or_search(),
+        Endpoint::get::<GetAdminTokenInfoResponse>(
+            "GetAdminTokenInfo",
+            get,
+            "A token, without its secret",
+        )
+        .by_id_or_search(),
         Endpoint::get::<GetAdminTokenInfoResponse>(
             OWN_TOKEN,
             current,
@@ -41,7 +45,10 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
             .takes::<UpdateAdminTokenRequestBody>(),
         Endpoint::post::<()>("DeleteAdminToken", delete, "Delete a token")
             .by_id()
-            .accepts("withDescendants", "`true` to also delete the tokens that it created, and theirs"),
+            .accepts(
+                "withDescendants",
+                "`true` to also delete the tokens that it created, and theirs",
+            ),
         Endpoint::post::<CreateConsoleLinkResponse>(
             "CreateConsoleLink",
             create_link,
@@ -54,7 +61,12 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
 async fn list(admin: &Admin, call: &AdminCall) -> AdminResult {
     let snapshot = admin.control.snapshot();
     let stored = snapshot.admin_tokens().map(|token| info(token, call.now));
-    json(&configured(admin).into_iter().chain(stored).collect::<Vec<_>>())
+    json(
+        &configured(admin)
+            .into_iter()
+            .chain(stored)
+            .collect::<Vec<_>>(),
+    )
 }
 
 async fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
@@ -67,7 +79,10 @@ async fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
         (None, Some(text)) => search::admin_token(&snapshot, text)?,
         _ => return Err(AdminError::OneOf("`id` and `search`")),
     };
-    json(&GetAdminTokenInfoResponse { descendants: descendants(admin, token.id), ..info(token, call.now) })
+    json(&GetAdminTokenInfoResponse {
+        descendants: descendants(admin, token.id),
+        ..info(token, call.now)
+    })
 }
 
 async fn current(admin: &Admin, call: &AdminCall) -> AdminResult {
@@ -94,7 +109,10 @@ async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
         scope,
     };
     call.change(admin, command).await?;
-    json(&CreateAdminTokenResponse { secret_token, info: info_by_id(admin, id, call.now)? })
+    json(&CreateAdminTokenResponse {
+        secret_token,
+        info: info_by_id(admin, id, call.now)?,
+    })
 }
 
 async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
@@ -103,7 +121,16 @@ async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
     let name = asked.name.map(|name| name.parse()).transpose()?;
     let expires_ms = expiration(asked.expiration.as_deref(), asked.never_expires)?;
     let scope = checked_scope(asked.scope)?;
-    call.change(admin, Command::UpdateAdminToken { id, name, expires_ms, scope }).await?;
+    call.change(
+        admin,
+        Command::UpdateAdminToken {
+            id,
+            name,
+            expires_ms,
+            scope,
+        },
+    )
+    .await?;
     json(&info_by_id(admin, id, call.now)?)
 }
 
@@ -111,7 +138,14 @@ async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult {
     let id = token_id(call)?;
     let with_descendants = call.flag("withDescendants")?;
     call.audit.note("descendants", descendants(admin, id));
-    call.change(admin, Command::DeleteAdminToken { id, with_descendants }).await?;
+    call.change(
+        admin,
+        Command::DeleteAdminToken {
+            id,
+            with_descendants,
+        },
+    )
+    .await?;
     json(&())
 }
 
@@ -137,14 +171,25 @@ fn descendants(admin: &Admin, of: AdminTokenId) -> Vec<String> {
 /// A malformed id names no token.
 fn token_id(call: &AdminCall) -> Result<AdminTokenId, AdminError> {
     let id = call.needed("id")?;
-    id.parse().map_err(|_| AdminError::NoTokenFound(id.to_owned()))
+    id.parse()
+        .map_err(|_| AdminError::NoTokenFound(id.to_owned()))
 }
 
 /// The tokens of the configuration file have no id and cannot be changed here.
 fn configured(admin: &Admin) -> Vec<GetAdminTokenInfoResponse> {
     let tokens = &admin.tokens;
-    let of_admin = tokens.admin.iter().map(|_| configured_info("admin_token", "*"));
-    of_admin.chain(tokens.metrics.iter().map(|_| configured_info("metrics_token", "Metrics"))).collect()
+    let of_admin = tokens
+        .admin
+        .iter()
+        .map(|_| configured_info("admin_token", "*"));
+    of_admin
+        .chain(
+            tokens
+                .metrics
+                .iter()
+                .map(|_| configured_info("metrics_token", "Metrics")),
+        )
+        .collect()
 }
 
 fn configured_info(name: &str, scope: &str) -> GetAdminTokenInfoResponse {
@@ -160,9 +205,15 @@ fn configured_info(name: &str, scope: &str) -> GetAdminTokenInfoResponse {
     }
 }
 
-fn info_by_id(admin: &Admin, id: AdminTokenId, now: WallMs) -> Result<GetAdminTokenInfoResponse, AdminError> {
+fn info_by_id(
+    admin: &Admin,
+    id: AdminTokenId,
+    now: WallMs,
+) -> Result<GetAdminTokenInfoResponse, AdminError> {
     let snapshot = admin.control.snapshot();
-    let token = snapshot.admin_token(id).ok_or_else(|| AdminError::NoTokenFound(id.to_string()))?;
+    let token = snapshot
+        .admin_token(id)
+        .ok_or_else(|| AdminError::NoTokenFound(id.to_string()))?;
     Ok(info(token, now))
 }
 
@@ -170,7 +221,12 @@ fn info(token: &AdminToken, now: WallMs) -> GetAdminTokenInfoResponse {
     GetAdminTokenInfoResponse {
         id: Some(token.id.to_string()),
         created: Some(rfc3339(token.created_ms)),
-        created_by: Some(token.creators.first().map_or_else(|| "operator".to_owned(), ToString::to_string)),
+        created_by: Some(
+            token
+                .creators
+                .first()
+                .map_or_else(|| "operator".to_owned(), ToString::to_string),
+        ),
         descendants: Vec::new(),
         name: token.name.to_string(),
         expiration: token.expires_ms.map(rfc3339),

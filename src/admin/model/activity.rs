@@ -1,4 +1,5 @@
-//! The bodies of the calls about a node's recent requests, and about its console. All are Troupe extensions.
+//! The bodies of the calls about a node's recent requests, and about its console. All are Troupe
+//! extensions.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -7,7 +8,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TrafficResp {
-    /// The upper bounds of the buckets of `latencies`, in microseconds. The last bucket has no bound.
+    /// The upper bounds of the buckets of `latencies`, in microseconds. The last bucket has no
+    /// bound.
     pub latency_bounds_us: Vec<u64>,
     /// The minutes that had requests. The current minute is still being counted.
     pub minutes: Vec<TrafficMinute>,
@@ -31,16 +33,22 @@ impl TrafficMinute {
     pub fn add(&mut self, other: &TrafficMinute) {
         self.requests = self.requests.saturating_add(other.requests);
         self.refused = self.refused.saturating_add(other.refused);
-        self.latencies.resize(self.latencies.len().max(other.latencies.len()), 0);
+        self.latencies
+            .resize(self.latencies.len().max(other.latencies.len()), 0);
         for (sum, count) in self.latencies.iter_mut().zip(&other.latencies) {
             *sum = sum.saturating_add(*count);
         }
     }
 
-    /// The duration within which this fraction of the requests was answered, in microseconds. It is interpolated
-    /// within its bucket, and at most the last bound. `None` without requests.
+    /// The duration within which this fraction of the requests was answered, in microseconds. It is
+    /// interpolated within its bucket, and at most the last bound. `None` without requests.
     pub fn latency_us(&self, fraction: f64, bounds_us: &[u64]) -> Option<f64> {
-        let mut rank = self.latencies.iter().map(|count| *count as f64).sum::<f64>() * fraction;
+        let mut rank = self
+            .latencies
+            .iter()
+            .map(|count| *count as f64)
+            .sum::<f64>()
+            * fraction;
         let mut low = 0.0;
         for (at, count) in self.latencies.iter().map(|count| *count as f64).enumerate() {
             let high = bounds_us.get(at).map_or(low, |bound| *bound as f64);
@@ -54,10 +62,12 @@ impl TrafficMinute {
     }
 }
 
-/// The last slow and refused K2V requests of one node since its start. Each list has at most 100, the newest first.
+/// The last slow and refused K2V requests of one node since its start. Each list has at most 100,
+/// the newest first.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RecentRequestsResp {
-    /// Requests that got an error. Those with the same call, reason, bucket, key and prefix are listed once.
+    /// Requests that got an error. Those with the same call, reason, bucket, key and prefix are
+    /// listed once.
     pub refused: Vec<RecentRequest>,
     /// Requests that took longer than the node's threshold for slow requests.
     pub slow: Vec<RecentRequest>,
@@ -85,7 +95,8 @@ pub struct RecentRequest {
     pub access_key_id: Option<String>,
     /// The name of that key.
     pub key_name: Option<String>,
-    /// The prefix of temporary credentials whose signature was verified. It is empty for all partitions.
+    /// The prefix of temporary credentials whose signature was verified. It is empty for all
+    /// partitions.
     pub prefix: Option<String>,
     /// The `x-amz-request-id` of its answer, which the logs carry.
     pub request_id: Option<String>,
@@ -112,7 +123,10 @@ mod tests {
     #[test]
     fn a_latency_is_interpolated_within_its_bucket() {
         let latency = |latencies: &[u64], fraction| {
-            let minute = TrafficMinute { latencies: latencies.to_vec(), ..TrafficMinute::default() };
+            let minute = TrafficMinute {
+                latencies: latencies.to_vec(),
+                ..TrafficMinute::default()
+            };
             minute.latency_us(fraction, &[100, 200])
         };
         assert_eq!(latency(&[2, 4, 2], 0.5), Some(150.0));

@@ -17,8 +17,8 @@ pub struct ListBucketsResponseItem {
     pub global_aliases: Vec<String>,
     /// Aliases that are local to one access key.
     pub local_aliases: Vec<BucketLocalAlias>,
-    /// Troupe extension: the bucket's usage. Present only with `totals=true`, and only if a replica of every shard
-    /// responds.
+    /// Troupe extension: the bucket's usage. Present only with `totals=true`, and only if a replica
+    /// of every shard responds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub totals: Option<BucketUsage>,
 }
@@ -61,7 +61,13 @@ pub struct BucketUsage {
 
 impl From<BucketTotal> for BucketUsage {
     fn from(
-        BucketTotal { partitions, counters, stored_items, stored_bytes, tombstone_bytes }: BucketTotal,
+        BucketTotal {
+            partitions,
+            counters,
+            stored_items,
+            stored_bytes,
+            tombstone_bytes,
+        }: BucketTotal,
     ) -> BucketUsage {
         BucketUsage {
             partitions,
@@ -86,7 +92,8 @@ pub struct BucketLocalAlias {
     pub alias: String,
 }
 
-/// The details of a bucket. Counts refer to K2V: an object is an item with at least one value that is not a tombstone.
+/// The details of a bucket. Counts refer to K2V: an object is an item with at least one value that
+/// is not a tombstone.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GetBucketInfoResponse {
@@ -158,10 +165,12 @@ pub struct GetBucketInfoKey {
     pub name: String,
     /// Its permissions on the bucket.
     pub permissions: ApiBucketKeyPerm,
-    /// Troupe extension: the prefix of the partition keys that the key may read. Absent unless reading is restricted.
+    /// Troupe extension: the prefix of the partition keys that the key may read. Absent unless
+    /// reading is restricted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_prefix: Option<String>,
-    /// Troupe extension: the prefix of the partition keys that the key may write. Absent unless writing is restricted.
+    /// Troupe extension: the prefix of the partition keys that the key may write. Absent unless
+    /// writing is restricted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub write_prefix: Option<String>,
     /// Its local aliases for the bucket.
@@ -182,13 +191,19 @@ pub struct ApiBucketQuotas {
 
 impl From<Quotas> for ApiBucketQuotas {
     fn from(quotas: Quotas) -> ApiBucketQuotas {
-        ApiBucketQuotas { max_size: quotas.bytes_max, max_objects: quotas.items_max }
+        ApiBucketQuotas {
+            max_size: quotas.bytes_max,
+            max_objects: quotas.items_max,
+        }
     }
 }
 
 impl From<ApiBucketQuotas> for Quotas {
     fn from(quotas: ApiBucketQuotas) -> Quotas {
-        Quotas { bytes_max: quotas.max_size, items_max: quotas.max_objects }
+        Quotas {
+            bytes_max: quotas.max_size,
+            items_max: quotas.max_objects,
+        }
     }
 }
 
@@ -256,7 +271,11 @@ impl UpdateBucketWebsiteAccess {
     /// Whether it leaves the bucket without a website and without settings for one.
     pub(crate) fn is_empty(&self) -> bool {
         !self.enabled
-            && self.index_document.iter().chain(&self.error_document).all(String::is_empty)
+            && self
+                .index_document
+                .iter()
+                .chain(&self.error_document)
+                .all(String::is_empty)
             && self.routing_rules.as_ref().is_none_or(Vec::is_empty)
     }
 }
@@ -278,8 +297,8 @@ pub struct BucketAliasRequest {
     pub access_key_id: Option<String>,
 }
 
-/// Changes a key's permissions on a bucket. Permissions that are false or omitted stay unchanged. Unknown fields are
-/// refused: a misspelt `prefix` would open the whole bucket.
+/// Changes a key's permissions on a bucket. Permissions that are false or omitted stay unchanged.
+/// Unknown fields are refused: a misspelt `prefix` would open the whole bucket.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BucketKeyPermChangeRequest {
@@ -289,11 +308,13 @@ pub struct BucketKeyPermChangeRequest {
     pub access_key_id: String,
     /// The permissions to change.
     pub permissions: ApiBucketKeyPerm,
-    /// Troupe extension of `AllowBucketKey`: restricts the named permissions to the partition keys with this prefix, of 1
-    /// to 1,024 bytes. It replaces their former prefix. Without it or `wholeBucket`, no restriction is lifted.
+    /// Troupe extension of `AllowBucketKey`: restricts the named permissions to the partition keys
+    /// with this prefix, of 1 to 1,024 bytes. It replaces their former prefix. Without it or
+    /// `wholeBucket`, no restriction is lifted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
-    /// Troupe extension of `AllowBucketKey`: lifts the restriction of the named permissions to a prefix.
+    /// Troupe extension of `AllowBucketKey`: lifts the restriction of the named permissions to a
+    /// prefix.
     #[serde(default)]
     pub whole_bucket: bool,
 }
@@ -303,19 +324,42 @@ pub struct BucketKeyPermChangeRequest {
 #[serde(deny_unknown_fields)]
 pub struct ApiCorsRule {
     /// An optional name for the rule.
-    #[serde(default, rename = "ID", alias = "id", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        rename = "ID",
+        alias = "id",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub id: Option<String>,
     /// Origins, each with at most one `*`.
-    #[serde(rename = "AllowedOrigin", alias = "AllowedOrigins", alias = "allowedOrigins")]
+    #[serde(
+        rename = "AllowedOrigin",
+        alias = "AllowedOrigins",
+        alias = "allowedOrigins"
+    )]
     pub allowed_origins: Vec<String>,
     /// HTTP methods, in capitals.
-    #[serde(rename = "AllowedMethod", alias = "AllowedMethods", alias = "allowedMethods")]
+    #[serde(
+        rename = "AllowedMethod",
+        alias = "AllowedMethods",
+        alias = "allowedMethods"
+    )]
     pub allowed_methods: Vec<String>,
     /// Request headers, each with at most one `*`.
-    #[serde(default, rename = "AllowedHeader", alias = "AllowedHeaders", alias = "allowedHeaders")]
+    #[serde(
+        default,
+        rename = "AllowedHeader",
+        alias = "AllowedHeaders",
+        alias = "allowedHeaders"
+    )]
     pub allowed_headers: Vec<String>,
     /// Response headers that scripts may see.
-    #[serde(default, rename = "ExposeHeader", alias = "ExposeHeaders", alias = "exposeHeaders")]
+    #[serde(
+        default,
+        rename = "ExposeHeader",
+        alias = "ExposeHeaders",
+        alias = "exposeHeaders"
+    )]
     pub expose_headers: Vec<String>,
     /// How long a browser may cache the preflight response.
     #[serde(

@@ -50,7 +50,8 @@ pub struct NodeResp {
     /// Troupe extension: `up`, `suspected`, `not connected` or `down`.
     #[serde(default)]
     pub state: Option<String>,
-    /// Troupe extension: seconds in this state. Null for a node that was not seen since the responding node started.
+    /// Troupe extension: seconds in this state. Null for a node that was not seen since the
+    /// responding node started.
     #[serde(default)]
     pub state_secs: Option<u64>,
     /// Its role in the layout.
@@ -67,7 +68,8 @@ pub struct NodeResp {
     /// Troupe extension: the size of its store, and its memory.
     #[serde(default)]
     pub memory: Option<MemoryResp>,
-    /// Troupe extension: the responding node's link to it. Null for that node itself, and while there is no link.
+    /// Troupe extension: the responding node's link to it. Null for that node itself, and while
+    /// there is no link.
     #[serde(default)]
     pub link: Option<LinkResp>,
 }
@@ -78,7 +80,8 @@ pub struct NodeResp {
 pub struct LinkResp {
     /// The smoothed round trip of pings, in microseconds.
     pub round_trip_micros: u64,
-    /// Bytes of messages that the responding node has sent over it since its start, without TLS and TCP.
+    /// Bytes of messages that the responding node has sent over it since its start, without TLS and
+    /// TCP.
     pub sent_bytes: u64,
     /// The same for the messages that it has received.
     pub received_bytes: u64,
@@ -108,7 +111,8 @@ pub struct FreeSpaceResp {
 pub struct MemoryResp {
     /// Bytes of the store that are in use.
     pub store_bytes: u64,
-    /// Bytes that the process may use, page cache included: the limit of its cgroup, or the machine's memory.
+    /// Bytes that the process may use, page cache included: the limit of its cgroup, or the
+    /// machine's memory.
     pub limit_bytes: u64,
 }
 
@@ -118,7 +122,8 @@ pub struct MemoryResp {
 pub struct GetClusterHealthResponse {
     /// `healthy`, `degraded` or `unavailable`.
     pub status: String,
-    /// Troupe extension: why a read or a write through this node may fail now. Null if all would succeed.
+    /// Troupe extension: why a read or a write through this node may fail now. Null if all would
+    /// succeed.
     #[serde(default)]
     pub not_ready: Option<String>,
     /// Nodes known to this one.
@@ -244,7 +249,9 @@ pub struct UpgradeNode {
 impl UpgradeNode {
     /// Why the node cannot take `version` now: `down` or `too old`.
     pub fn obstacle(&self, version: u8) -> Option<&'static str> {
-        self.newest_format_version.map_or(Some("down"), |newest| (newest < version).then_some("too old"))
+        self.newest_format_version.map_or(Some("down"), |newest| {
+            (newest < version).then_some("too old")
+        })
     }
 }
 
@@ -252,6 +259,7 @@ impl UpgradeNode {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FinalizeUpgradeRequest {
-    /// The `targetFormatVersion` of the status, so that an operator finalises only what they have seen.
+    /// The `targetFormatVersion` of the status, so that an operator finalises only what they have
+    /// seen.
     pub format_version: u8,
 }

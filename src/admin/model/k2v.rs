@@ -57,7 +57,8 @@ pub struct ShardMapReplicas {
     pub shards: Vec<usize>,
 }
 
-/// The operations that clients sent to one node during a sample. Each list has its hundred busiest rows, in descending order.
+/// The operations that clients sent to one node during a sample. Each list has its hundred busiest
+/// rows, in descending order.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TopResp {
     /// By partition.
@@ -106,13 +107,19 @@ impl TopUser {
                 .or_insert_with(|| user.clone());
         }
         let mut users: Vec<TopUser> = sums.into_values().collect();
-        users
-            .sort_by_key(|user| Reverse(user.reads.saturating_add(user.writes).saturating_add(user.refused)));
+        users.sort_by_key(|user| {
+            Reverse(
+                user.reads
+                    .saturating_add(user.writes)
+                    .saturating_add(user.refused),
+            )
+        });
         users
     }
 }
 
-/// A node's reads from its disk, for clients and for background work. A count is null if the kernel does not report it.
+/// A node's reads from its disk, for clients and for background work. A count is null if the kernel
+/// does not report it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DiskReadsResp {
@@ -124,7 +131,8 @@ pub struct DiskReadsResp {
     pub bytes: Option<u64>,
 }
 
-/// The operations of a partition, a bucket or an access key. An operation is a call, or one element of a batch.
+/// The operations of a partition, a bucket or an access key. An operation is a call, or one element
+/// of a batch.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TopRow {
     /// The id. For a partition, the hash that identifies it in the log.

@@ -47,21 +47,22 @@ pub struct GetKeyInfoResponse {
     /// Troupe extension: the limits of the key. Absent if it has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<ApiKeyLimits>,
-    /// Troupe extension: the bytes that count towards `limits.storedBytes`. Only `GetKeyInfo` has it, for a key with that
-    /// limit. Absent while a slow count is under way.
+    /// Troupe extension: the bytes that count towards `limits.storedBytes`. Only `GetKeyInfo` has
+    /// it, for a key with that limit. Absent while a slow count is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stored_bytes: Option<u64>,
-    /// Troupe extension: the bytes of the stored outcomes of its requests with an id, and of its users'. It is present
-    /// under the same conditions. Each node counts from its start.
+    /// Troupe extension: the bytes of the stored outcomes of its requests with an id, and of its
+    /// users'. It is present under the same conditions. Each node counts from its start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome_bytes: Option<u64>,
-    /// Troupe extension: all temporary credentials that were issued up to this time are revoked, in RFC 3339. Absent
-    /// before a restore or a loss of data.
+    /// Troupe extension: all temporary credentials that were issued up to this time are revoked, in
+    /// RFC 3339. Absent before a restore or a loss of data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub all_revoked_up_to: Option<String>,
 }
 
-/// What an access key and its temporary credentials may use together. A limit that is null does not apply.
+/// What an access key and its temporary credentials may use together. A limit that is null does not
+/// apply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ApiKeyLimits {
@@ -73,18 +74,31 @@ pub struct ApiKeyLimits {
     pub stored_bytes: Option<NonZeroU64>,
 }
 
-/// Changes the limits of an access key. A limit that is omitted stays unchanged, and null removes it.
+/// Changes the limits of an access key. A limit that is omitted stays unchanged, and null removes
+/// it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ApiKeyLimitChanges {
     /// Requests a second, at each node.
-    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub requests_per_second: Option<Option<NonZeroU64>>,
     /// Bytes a second in the bodies of requests and responses, at each node.
-    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub bytes_per_second: Option<Option<NonZeroU64>>,
     /// Bytes that are stored where the key may write.
-    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub stored_bytes: Option<Option<NonZeroU64>>,
 }
 
@@ -124,10 +138,12 @@ pub struct KeyInfoBucketResponse {
     pub local_aliases: Vec<String>,
     /// The key's permissions on the bucket.
     pub permissions: ApiBucketKeyPerm,
-    /// Troupe extension: the prefix of the partition keys that the key may read. Absent unless reading is restricted.
+    /// Troupe extension: the prefix of the partition keys that the key may read. Absent unless
+    /// reading is restricted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_prefix: Option<String>,
-    /// Troupe extension: the prefix of the partition keys that the key may write. Absent unless writing is restricted.
+    /// Troupe extension: the prefix of the partition keys that the key may write. Absent unless
+    /// writing is restricted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub write_prefix: Option<String>,
 }
@@ -201,20 +217,38 @@ impl From<ApiBucketKeyPerm> for troupe_control::Permissions {
 
 impl From<Limits> for ApiKeyLimits {
     fn from(limits: Limits) -> ApiKeyLimits {
-        let Limits { requests_per_second, bytes_per_second, stored_bytes } = limits;
-        ApiKeyLimits { requests_per_second, bytes_per_second, stored_bytes }
+        let Limits {
+            requests_per_second,
+            bytes_per_second,
+            stored_bytes,
+        } = limits;
+        ApiKeyLimits {
+            requests_per_second,
+            bytes_per_second,
+            stored_bytes,
+        }
     }
 }
 
 impl From<ApiKeyLimitChanges> for LimitChanges {
     fn from(changes: ApiKeyLimitChanges) -> LimitChanges {
-        let ApiKeyLimitChanges { requests_per_second, bytes_per_second, stored_bytes } = changes;
-        LimitChanges { requests_per_second, bytes_per_second, stored_bytes }
+        let ApiKeyLimitChanges {
+            requests_per_second,
+            bytes_per_second,
+            stored_bytes,
+        } = changes;
+        LimitChanges {
+            requests_per_second,
+            bytes_per_second,
+            stored_bytes,
+        }
     }
 }
 
 /// Tells a field that is null from one that is omitted.
-fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(field: D) -> Result<Option<T>, D::Error> {
+fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    field: D,
+) -> Result<Option<T>, D::Error> {
     T::deserialize(field).map(Some)
 }
 
@@ -231,7 +265,8 @@ pub struct GetAdminTokenInfoResponse {
     /// The id of the token that created it, or `operator`. Null for a token of the configuration.
     #[serde(default)]
     pub created_by: Option<String>,
-    /// Only in `GetAdminTokenInfo`: the ids of the tokens that it created, directly or through others.
+    /// Only in `GetAdminTokenInfo`: the ids of the tokens that it created, directly or through
+    /// others.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub descendants: Vec<String>,
     /// The name of the token.

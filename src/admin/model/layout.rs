@@ -11,7 +11,8 @@ pub struct GetClusterLayoutResponse {
     pub version: u64,
     /// Every node that has a role.
     pub roles: Vec<LayoutNodeRole>,
-    /// The number of copies and their placement. Before the first version, these come from this node's configuration.
+    /// The number of copies and their placement. Before the first version, these come from this
+    /// node's configuration.
     pub parameters: ApiLayoutParameters,
     /// Bytes that one shard may grow to before a node's capacity is used up.
     pub partition_size: u64,
@@ -34,7 +35,12 @@ impl GetClusterLayoutResponse {
 
     /// The role that is staged for a node, or else its current one.
     pub fn next_role(&self, id: &str) -> Option<NodeAssignedRole> {
-        match self.staged_role_changes.iter().find(|change| change.id == id).map(|change| &change.action) {
+        match self
+            .staged_role_changes
+            .iter()
+            .find(|change| change.id == id)
+            .map(|change| &change.action)
+        {
             Some(NodeRoleAction::Assign(role)) => Some(role.clone()),
             _ => self.role(id).map(Into::into),
         }
@@ -97,7 +103,9 @@ pub struct LayoutParameterChanges {
 }
 
 /// How many replicas reads and writes need.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema, clap::ValueEnum)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema, clap::ValueEnum,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum ConsistencyMode {
     /// Every read returns every acknowledged write.
@@ -216,7 +224,11 @@ pub struct NodeAssignedRole {
 
 impl From<&LayoutNodeRole> for NodeAssignedRole {
     fn from(role: &LayoutNodeRole) -> Self {
-        Self { zone: role.zone.clone(), tags: role.tags.clone(), capacity: role.capacity }
+        Self {
+            zone: role.zone.clone(),
+            tags: role.tags.clone(),
+            capacity: role.capacity,
+        }
     }
 }
 
@@ -320,7 +332,8 @@ pub struct WithdrawClusterLayoutRequest {
 pub struct ClusterLayoutSkipDeadNodesRequest {
     /// The version up to which the nodes are skipped.
     pub version: u64,
-    /// Whether to proceed even if only the skipped nodes may hold some data. That data is then lost.
+    /// Whether to proceed even if only the skipped nodes may hold some data. That data is then
+    /// lost.
     pub allow_missing_data: bool,
     /// Troupe extension: the ids of the nodes to skip. Default: all dead nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -404,7 +417,8 @@ pub struct GetClusterStatisticsResponse {
     pub total_object_count: Option<u64>,
     /// The total length of their values. Null in the same case.
     pub total_object_bytes: Option<u64>,
-    /// The bytes that can be added before the first disk is full, counting each once for all its replicas.
+    /// The bytes that can be added before the first disk is full, counting each once for all its
+    /// replicas.
     pub data_avail: Option<u64>,
     /// The same number: a node has one store.
     pub metadata_avail: Option<u64>,
@@ -478,21 +492,29 @@ pub struct ComputationStatNode {
 
 /// The number of copies of each item, and which operations continue while nodes are down.
 pub fn in_words(parameters: &LayoutParameters) -> String {
-    let LayoutParameters { replication_factor, consistency, .. } = *parameters;
+    let LayoutParameters {
+        replication_factor,
+        consistency,
+        ..
+    } = *parameters;
     let copies = usize::from(replication_factor);
     let reads = copies.saturating_sub(consistency.read_quorum(copies));
     let writes = copies.saturating_sub(consistency.write_quorum(copies));
     let goes_on = match (reads, writes) {
         _ if copies <= 1 => "while its node is down, it can be neither read nor written".to_owned(),
         (reads, 0) => format!("reads go on without {reads} of them, writes need all"),
-        (reads, writes) if reads == writes => format!("reads and writes go on without {reads} of them"),
+        (reads, writes) if reads == writes => {
+            format!("reads and writes go on without {reads} of them")
+        }
         (reads, writes) => format!("reads go on without {reads} of them, writes without {writes}"),
     };
     let misses = match consistency {
         _ if copies <= 1 => "",
         Consistency::Consistent => "",
         Consistency::Degraded => "; a read may miss a write that was acknowledged",
-        Consistency::Dangerous => "; a write that was acknowledged may be missed, and is lost with one disk",
+        Consistency::Dangerous => {
+            "; a write that was acknowledged may be missed, and is lost with one disk"
+        }
     };
     let noun = if copies == 1 { "copy" } else { "copies" };
     format!("{copies} {noun} of each item ({consistency}): {goes_on}{misses}")
@@ -502,7 +524,10 @@ pub fn in_words(parameters: &LayoutParameters) -> String {
 pub fn leaders_in_words(zones: &BTreeSet<String>) -> String {
     match zones.is_empty() {
         true => "All zones lead transactions.".to_owned(),
-        false => format!("Transactions are led from {}.", Vec::from_iter(zones.iter().cloned()).join(", ")),
+        false => format!(
+            "Transactions are led from {}.",
+            Vec::from_iter(zones.iter().cloned()).join(", ")
+        ),
     }
 }
 
@@ -524,12 +549,16 @@ mod tests {
     use super::*;
 
     fn of(replication_factor: u8, consistency: Consistency) -> LayoutParameters {
-        LayoutParameters { consistency, ..LayoutParameters::replicated(replication_factor) }
+        LayoutParameters {
+            consistency,
+            ..LayoutParameters::replicated(replication_factor)
+        }
     }
 
     #[test]
     fn availability_is_described_for_each_number_of_copies_and_mode() {
-        let check = |copies, mode, expected: &str| assert_eq!(in_words(&of(copies, mode)), expected);
+        let check =
+            |copies, mode, expected: &str| assert_eq!(in_words(&of(copies, mode)), expected);
         let consistent = Consistency::Consistent;
         check(
             1,
@@ -541,7 +570,11 @@ mod tests {
             consistent,
             "2 copies of each item (consistent): reads go on without 1 of them, writes need all",
         );
-        check(3, consistent, "3 copies of each item (consistent): reads and writes go on without 1 of them");
+        check(
+            3,
+            consistent,
+            "3 copies of each item (consistent): reads and writes go on without 1 of them",
+        );
         check(
             4,
             consistent,

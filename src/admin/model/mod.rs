@@ -1,7 +1,8 @@
-//! The request and response bodies of the admin API. They match Garage's admin API v2 field by field, so that its tools
-//! work.
+//! The request and response bodies of the admin API. They match Garage's admin API v2 field by
+//! field, so that its tools work.
 //!
-//! Fields that Garage does not have are marked as Troupe extensions. The API and the command line use the same types.
+//! Fields that Garage does not have are marked as Troupe extensions. The API and the command line
+//! use the same types.
 
 mod activity;
 mod bucket;

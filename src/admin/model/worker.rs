@@ -62,13 +62,18 @@ impl WorkerInfoResp {
     /// The name of the worker that compares and repairs replicas.
     pub const ANTI_ENTROPY: &str = "Anti-entropy";
 
-    /// The name of the worker that receives the shards which a node gains and removes those which it loses.
+    /// The name of the worker that receives the shards which a node gains and removes those which
+    /// it loses.
     pub const HAND_OVER: &str = "Hand-over";
 
     /// Whether replicas differ or shards are moving.
     pub fn is_syncing(&self) -> bool {
-        let is_busy = matches!(self.state, WorkerStateResp::Busy | WorkerStateResp::Throttled { .. });
-        is_busy && (self.name == WorkerInfoResp::ANTI_ENTROPY || self.name == WorkerInfoResp::HAND_OVER)
+        let is_busy = matches!(
+            self.state,
+            WorkerStateResp::Busy | WorkerStateResp::Throttled { .. }
+        );
+        is_busy
+            && (self.name == WorkerInfoResp::ANTI_ENTROPY || self.name == WorkerInfoResp::HAND_OVER)
     }
 }
 
@@ -134,10 +139,11 @@ pub enum RepairType {
     Recount(ScrubCommand),
     /// Troupe extension: rewrite the stores without the free space in their files.
     Compact(ScrubCommand),
-    /// Troupe extension, named as on Garage's command line: abort the comparisons and repairs in progress and restart
-    /// them.
+    /// Troupe extension, named as on Garage's command line: abort the comparisons and repairs in
+    /// progress and restart them.
     ClearResyncQueue,
-    /// Troupe extension: confirm that the node's wall clock is right after a jump, so that values expire by it.
+    /// Troupe extension: confirm that the node's wall clock is right after a jump, so that values
+    /// expire by it.
     TrustClock,
 }
 
@@ -193,7 +199,8 @@ pub struct WorkerVariable {
     pub value: String,
 }
 
-/// A call to one node. Variants are serialised by name, so that nodes of different versions understand each other.
+/// A call to one node. Variants are serialised by name, so that nodes of different versions
+/// understand each other.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum LocalCall {
     /// The node's version and features.

@@ -9,14 +9,27 @@ const BUCKET: BucketId = BucketId([3; 32]);
 /// Closes a bucket with `entries` items and leaves its deletion to the background task.
 async fn closed_with(entries: u64) -> Control {
     let api = Api::on_socket().await;
-    api.fill_buckets(BucketUsage { entries, ..BucketUsage::default() });
+    api.fill_buckets(BucketUsage {
+        entries,
+        ..BucketUsage::default()
+    });
     let control = api.control().clone();
     let global_alias = Some("left".parse().unwrap());
-    let create = Command::CreateBucket { id: BUCKET, global_alias, local_alias: None };
+    let create = Command::CreateBucket {
+        id: BUCKET,
+        global_alias,
+        local_alias: None,
+    };
     control.change(create).await.unwrap();
-    control.change(Command::CloseBucket { id: BUCKET }).await.unwrap();
+    control
+        .change(Command::CloseBucket { id: BUCKET })
+        .await
+        .unwrap();
     assert!(control.snapshot().bucket(BUCKET).unwrap().closed.is_some());
-    let ending = actix_rt::spawn(finish_abandoned_deletions(control.clone(), api.node.clone()));
+    let ending = actix_rt::spawn(finish_abandoned_deletions(
+        control.clone(),
+        api.node.clone(),
+    ));
     tokio::time::pause();
     tokio::time::sleep(Duration::from_secs(60)).await;
     ending.abort();

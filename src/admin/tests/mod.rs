@@ -63,7 +63,10 @@ impl StoredData for FixedNode {
         Box::pin(async { Ok(*self.usage.lock().unwrap()) })
     }
 
-    fn usage_by_bucket(&self, _: Vec<BucketId>) -> LocalBoxFuture<'_, BTreeMap<BucketId, BucketUsage>> {
+    fn usage_by_bucket(
+        &self,
+        _: Vec<BucketId>,
+    ) -> LocalBoxFuture<'_, BTreeMap<BucketId, BucketUsage>> {
         Box::pin(async { BTreeMap::new() })
     }
 
@@ -71,16 +74,36 @@ impl StoredData for FixedNode {
         Box::pin(async { Ok(self.usage.lock().unwrap().entries == 0) })
     }
 
-    fn conflicts(&self, _: BucketId, after: Option<String>) -> BucketRead<'_, Vec<PartitionConflicts>> {
-        let first = PartitionConflicts { partition_key: "pk".to_owned(), conflicts: 2 };
-        Box::pin(async move { Ok(if after.is_none() { vec![first] } else { Vec::new() }) })
+    fn conflicts(
+        &self,
+        _: BucketId,
+        after: Option<String>,
+    ) -> BucketRead<'_, Vec<PartitionConflicts>> {
+        let first = PartitionConflicts {
+            partition_key: "pk".to_owned(),
+            conflicts: 2,
+        };
+        Box::pin(async move {
+            Ok(if after.is_none() {
+                vec![first]
+            } else {
+                Vec::new()
+            })
+        })
     }
 
-    fn largest_partitions(&self, _: BucketId, _: u64) -> BucketRead<'_, ListLargestPartitionsResponse> {
+    fn largest_partitions(
+        &self,
+        _: BucketId,
+        _: u64,
+    ) -> BucketRead<'_, ListLargestPartitionsResponse> {
         Box::pin(async { Ok(ListLargestPartitionsResponse::default()) })
     }
 
-    fn outcome_bytes(&self, _: troupe_quorum::message::transaction::OutcomePool) -> LocalBoxFuture<'_, u64> {
+    fn outcome_bytes(
+        &self,
+        _: troupe_quorum::message::transaction::OutcomePool,
+    ) -> LocalBoxFuture<'_, u64> {
         Box::pin(async { 0 })
     }
 
@@ -95,7 +118,10 @@ impl StoredData for FixedNode {
         Box::pin(async { Ok(()) })
     }
 
-    fn serve_backup<'a>(&'a self, _: &'a BackupRequest) -> LocalBoxFuture<'a, Result<Vec<u8>, BackupError>> {
+    fn serve_backup<'a>(
+        &'a self,
+        _: &'a BackupRequest,
+    ) -> LocalBoxFuture<'a, Result<Vec<u8>, BackupError>> {
         Box::pin(async { Ok(Vec::new()) })
     }
 }
@@ -103,8 +129,15 @@ impl StoredData for FixedNode {
 impl RunningNode for FixedNode {
     fn status(&self) -> NodeStatus {
         NodeStatus {
-            not_serving: self.is_stopping.lock().unwrap().then_some("the node is stopping"),
-            serving: LocalServing { votes: ShardIndex::all().collect(), takes_writes: true },
+            not_serving: self
+                .is_stopping
+                .lock()
+                .unwrap()
+                .then_some("the node is stopping"),
+            serving: LocalServing {
+                votes: ShardIndex::all().collect(),
+                takes_writes: true,
+            },
             disk: DiskState::Writable,
             is_removed: *self.is_removed.lock().unwrap(),
             turned_away: vec![("c:1".to_owned(), Goodbye::Removed)],
@@ -119,7 +152,9 @@ impl RunningNode for FixedNode {
         report.metric("hedges_total", "Reads that asked again.", 6.0);
         report.findings.clone_from(&self.findings.lock().unwrap());
         if !*self.is_loss_accepted.lock().unwrap() {
-            report.findings.push(FindingKind::DataLoss.found("this node lost data"));
+            report
+                .findings
+                .push(FindingKind::DataLoss.found("this node lost data"));
         }
         let worker = |id, state, consecutive_errors| WorkerInfoResp {
             id,
@@ -127,8 +162,10 @@ impl RunningNode for FixedNode {
             state,
             errors: consecutive_errors,
             consecutive_errors,
-            last_error: (consecutive_errors > 0)
-                .then(|| WorkerLastError { message: "no link".to_owned(), secs_ago: 3 }),
+            last_error: (consecutive_errors > 0).then(|| WorkerLastError {
+                message: "no link".to_owned(),
+                secs_ago: 3,
+            }),
             persistent_errors: None,
             progress: None,
             queue_length: None,
@@ -158,7 +195,11 @@ impl RunningNode for FixedNode {
             version: Some(Program::new("unknown").to_string()),
             hostname: text("host-b"),
             clock_ahead_ms: state.map(|_| -61_000),
-            disk: if *self.is_peer_full.lock().unwrap() { DiskState::Full } else { DiskState::Writable },
+            disk: if *self.is_peer_full.lock().unwrap() {
+                DiskState::Full
+            } else {
+                DiskState::Writable
+            },
             link_losses: *self.link_losses.lock().unwrap(),
             link: Some(crate::model::LinkResp {
                 round_trip_micros: 50_000,
@@ -171,23 +212,43 @@ impl RunningNode for FixedNode {
 
     fn served(&self) -> BoxFuture<'_, ShardAvailability> {
         let is_full = *self.is_peer_full.lock().unwrap();
-        let by_quorum = if *self.is_alone.lock().unwrap() { 0 } else { 1024 };
+        let by_quorum = if *self.is_alone.lock().unwrap() {
+            0
+        } else {
+            1024
+        };
         let by_all = if is_full { 0 } else { by_quorum };
-        Box::pin(std::future::ready(ShardAvailability { readable: by_quorum, by_quorum, by_all }))
+        Box::pin(std::future::ready(ShardAvailability {
+            readable: by_quorum,
+            by_quorum,
+            by_all,
+        }))
     }
 
     fn free_space(&self) -> BoxFuture<'_, Option<FreeSpaceResp>> {
         Box::pin(async {
-            self.free_space.lock().unwrap().or(Some(FreeSpaceResp { available: 30, total: 40 }))
+            self.free_space.lock().unwrap().or(Some(FreeSpaceResp {
+                available: 30,
+                total: 40,
+            }))
         })
     }
 
     fn memory(&self) -> BoxFuture<'_, Option<model::MemoryResp>> {
-        Box::pin(async { Some(model::MemoryResp { store_bytes: 50, limit_bytes: 20 }) })
+        Box::pin(async {
+            Some(model::MemoryResp {
+                store_bytes: 50,
+                limit_bytes: 20,
+            })
+        })
     }
 
     fn disk_reads(&self) -> model::DiskReadsResp {
-        model::DiskReadsResp { waits: Some(5), major_faults: Some(6), bytes: None }
+        model::DiskReadsResp {
+            waits: Some(5),
+            major_faults: Some(6),
+            bytes: None,
+        }
     }
 
     fn accept_data_loss(
@@ -203,7 +264,9 @@ impl RunningNode for FixedNode {
     }
 
     fn launch_repair(&self, repair: RepairType) -> Result<(), String> {
-        matches!(repair, RepairType::Scrub(_)).then_some(()).ok_or_else(|| "nothing to pause".to_owned())
+        matches!(repair, RepairType::Scrub(_))
+            .then_some(())
+            .ok_or_else(|| "nothing to pause".to_owned())
     }
 
     fn variables(&self) -> BTreeMap<&'static str, String> {
@@ -212,7 +275,9 @@ impl RunningNode for FixedNode {
 
     fn set_variable(&self, name: &str, value: &str) -> Result<String, VariableError> {
         if name != "rate" {
-            return Err(VariableError::Unknown { name: name.to_owned() });
+            return Err(VariableError::Unknown {
+                name: name.to_owned(),
+            });
         }
         value.clone_into(&mut self.rate.lock().unwrap());
         Ok(value.to_owned())
@@ -231,7 +296,11 @@ impl RunningNode for FixedNode {
     }
 
     fn connect(&self, peer: PeerAddr) -> BoxFuture<'_, Result<NodeId, String>> {
-        let outcome = if peer.node == Some(PEER) { Ok(PEER) } else { Err("nobody is there".to_owned()) };
+        let outcome = if peer.node == Some(PEER) {
+            Ok(PEER)
+        } else {
+            Err("nobody is there".to_owned())
+        };
         Box::pin(std::future::ready(outcome))
     }
 }
@@ -246,10 +315,23 @@ impl Api {
     /// The API of a single-node cluster.
     pub(super) async fn new(access: ListenerAuth, tokens: PortTokens) -> Api {
         let api = Api::without_layout(access, tokens).await;
-        let role = NodeRole { zone: "here".to_owned(), capacity_bytes: Some(1_000_000), tags: Vec::new() };
+        let role = NodeRole {
+            zone: "here".to_owned(),
+            capacity_bytes: Some(1_000_000),
+            tags: Vec::new(),
+        };
         let roles = vec![(NODE, StagedRole::Assign(role))];
-        api.control().change(Command::StageLayout { roles, parameters: None }).await.unwrap();
-        api.control().change(Command::ApplyLayout { version: 1 }).await.unwrap();
+        api.control()
+            .change(Command::StageLayout {
+                roles,
+                parameters: None,
+            })
+            .await
+            .unwrap();
+        api.control()
+            .change(Command::ApplyLayout { version: 1 })
+            .await
+            .unwrap();
         api
     }
 
@@ -276,7 +358,11 @@ impl Api {
             node_key: [1; 32],
         };
         let store = Arc::new(memory_store(Epoch(1)));
-        let lane = LaneActor::start_on(&Arbiter::current(), store, Box::new(|reason| panic!("{reason}")));
+        let lane = LaneActor::start_on(
+            &Arbiter::current(),
+            store,
+            Box::new(|reason| panic!("{reason}")),
+        );
         let control = Control::start(
             rows,
             LaneHandle::new(lane.recipient()),
@@ -342,9 +428,12 @@ impl Api {
         if let Some(token) = token {
             request = request.insert_header(("Authorization", format!("Bearer {token}")));
         }
-        let response = test::call_service(&app, request.set_payload(body.to_owned()).to_request()).await;
+        let response =
+            test::call_service(&app, request.set_payload(body.to_owned()).to_request()).await;
         let status = response.status();
-        let Ok(body) = to_bytes(response.into_body()).await else { panic!("the body broke off") };
+        let Ok(body) = to_bytes(response.into_body()).await else {
+            panic!("the body broke off")
+        };
         (status, String::from_utf8(body.to_vec()).unwrap())
     }
 
@@ -361,20 +450,31 @@ impl Api {
     }
 
     /// Makes a call that is refused: status, code and message.
-    pub(super) async fn refused(&self, method: &str, path: &str, body: Value) -> (u16, String, String) {
+    pub(super) async fn refused(
+        &self,
+        method: &str,
+        path: &str,
+        body: Value,
+    ) -> (u16, String, String) {
         let (status, text) = self.raw(method, path, None, &body.to_string()).await;
         let error: model::ErrorBody = serde_json::from_str(&text).unwrap();
-        assert_eq!((error.region.as_str(), error.path.as_str()), ("garage", path.split('?').next().unwrap()));
+        assert_eq!(
+            (error.region.as_str(), error.path.as_str()),
+            ("garage", path.split('?').next().unwrap())
+        );
         (status.as_u16(), error.code, error.message)
     }
 }
 
-/// Checks that an object has every `mandatory` field and otherwise only `optional` ones. The lists are copied by hand
-/// from the API's description.
+/// Checks that an object has every `mandatory` field and otherwise only `optional` ones. The lists
+/// are copied by hand from the API's description.
 pub(super) fn check_fields(object: &Value, mandatory: &[&str], optional: &[&str]) {
     let object = object.as_object().unwrap();
     for name in mandatory {
-        assert!(object.contains_key(*name), "{name} is missing in {object:?}");
+        assert!(
+            object.contains_key(*name),
+            "{name} is missing in {object:?}"
+        );
     }
     for name in object.keys() {
         assert!(

@@ -3,7 +3,9 @@
 use crate::cluster::Cluster;
 use crate::cluster::request::{Keys, Request};
 use crate::error::BackupError;
-use crate::limits::{CHANGE_PAGES_MAX, HELD_OBJECT_BYTES, HOLD_PATIENCE, LOOKUPS_MAX, OBJECT_BYTES};
+use crate::limits::{
+    CHANGE_PAGES_MAX, HELD_OBJECT_BYTES, HOLD_PATIENCE, LOOKUPS_MAX, OBJECT_BYTES,
+};
 use crate::record::Record;
 use crate::repository::Repository;
 use crate::repository::names::{Name, RunId};
@@ -19,7 +21,8 @@ use troupe_shard::LogPosition;
 /// After a hold, batches run this many times as long before the next one.
 const REST_FACTOR: u32 = 3;
 
-/// The changes of all buckets of a run. Each bucket has objects of its own, so that damage stays within it.
+/// The changes of all buckets of a run. Each bucket has objects of its own, so that damage stays
+/// within it.
 pub(super) struct ChangeWriter<'a> {
     repository: &'a Repository,
     run: RunId,
@@ -42,7 +45,8 @@ pub(super) struct Follower {
     pub(super) next_hold: Instant,
     /// Since when holds have failed without counting as a setback.
     failing_since: Option<Instant>,
-    /// How often changes may have been missed. A scan counts only if it began after the last gap. So is a start without positions.
+    /// How often changes may have been missed. A scan counts only if it began after the last gap.
+    /// So is a start without positions.
     pub(super) gaps: u64,
     /// Gaps, and times of [`HOLD_PATIENCE`] in which all holds failed. The run resets it.
     pub(super) setbacks: u32,
@@ -53,12 +57,24 @@ pub(super) struct Follower {
 impl<'a> ChangeWriter<'a> {
     pub(super) fn new(repository: &'a Repository, run: RunId) -> ChangeWriter<'a> {
         let (pending, pending_bytes, next_numbers, objects, foundation) = Default::default();
-        ChangeWriter { repository, run, pending, pending_bytes, next_numbers, objects, foundation }
+        ChangeWriter {
+            repository,
+            run,
+            pending,
+            pending_bytes,
+            next_numbers,
+            objects,
+            foundation,
+        }
     }
 
     /// The number of the object that takes the bucket's next change.
     pub(super) fn next_number(&self, bucket: BucketId) -> u64 {
-        *self.next_numbers.borrow_mut().entry(bucket).or_insert(self.objects.get())
+        *self
+            .next_numbers
+            .borrow_mut()
+            .entry(bucket)
+            .or_insert(self.objects.get())
     }
 
     /// Forgets a bucket that was deleted.
@@ -80,14 +96,26 @@ impl<'a> ChangeWriter<'a> {
             self.objects.set(self.objects.get() + 1);
             objects.push((Name::Changes(self.run, bucket, number), records));
         }
-        self.foundation.borrow_mut().extend(objects.iter().map(|(name, _)| *name));
-        let uploads = objects.iter().map(|(name, records)| self.repository.put_private(*name, records));
-        stream::iter(uploads).buffer_unordered(LOOKUPS_MAX).try_collect().await
+        self.foundation
+            .borrow_mut()
+            .extend(objects.iter().map(|(name, _)| *name));
+        let uploads = objects
+            .iter()
+            .map(|(name, records)| self.repository.put_private(*name, records));
+        stream::iter(uploads)
+            .buffer_unordered(LOOKUPS_MAX)
+            .try_collect()
+            .await
     }
 
     fn push(&self, bucket: BucketId, record: Record) {
-        self.pending_bytes.set(self.pending_bytes.get() + record.weight());
-        self.pending.borrow_mut().entry(bucket).or_default().push(record);
+        self.pending_bytes
+            .set(self.pending_bytes.get() + record.weight());
+        self.pending
+            .borrow_mut()
+            .entry(bucket)
+            .or_default()
+            .push(record);
     }
 }
 
@@ -107,7 +135,8 @@ impl Follower {
         }
     }
 
-    /// Stores changes. Returns whether they include every write that was acknowledged before the call.
+    /// Stores changes. Returns whether they include every write that was acknowledged before the
+    /// call.
     pub(super) async fn catch_up(
         &mut self,
         cluster: Cluster<'_>,
@@ -116,7 +145,8 @@ impl Follower {
         self.follow(cluster, writer, OBJECT_BYTES).await
     }
 
-    /// Like [`Follower::catch_up`], and the changes also include each acknowledged batch whole or not at all.
+    /// Like [`Follower::catch_up`], and the changes also include each acknowledged batch whole or
+    /// not at all.
     pub(super) async fn settle(
         &mut self,
         cluster: Cluster<'_>,
@@ -140,11 +170,20 @@ impl Follower {
         };
         let has_lasted = cluster.ask(Request::Release { bucket, hold }).await;
         self.is_settled = is_caught_up? && has_lasted?;
-        self.failing_since = self.failing_since.or(Some(began)).filter(|_| !self.is_settled);
-        self.setbacks +=
-            u32::from(self.failing_since.take_if(|since| since.elapsed() > HOLD_PATIENCE).is_some());
-        self.next_hold =
-            Instant::now() + began.elapsed().min(troupe_transactions::batch_gate::BATCH_HOLD) * REST_FACTOR;
+        self.failing_since = self
+            .failing_since
+            .or(Some(began))
+            .filter(|_| !self.is_settled);
+        self.setbacks += u32::from(
+            self.failing_since
+                .take_if(|since| since.elapsed() > HOLD_PATIENCE)
+                .is_some(),
+        );
+        self.next_hold = Instant::now()
+            + began
+                .elapsed()
+                .min(troupe_transactions::batch_gate::BATCH_HOLD)
+                * REST_FACTOR;
         Ok(self.is_settled)
     }
 
@@ -157,8 +196,12 @@ impl Follower {
         let bucket = self.bucket;
         for _ in 0..CHANGE_PAGES_MAX {
             let positions = self.positions.values().copied().collect();
-            let LoggedChanges { is_continuous, is_caught_up, keys, mut positions } =
-                cluster.ask(Request::Changes { bucket, positions }).await?;
+            let LoggedChanges {
+                is_continuous,
+                is_caught_up,
+                keys,
+                mut positions,
+            } = cluster.ask(Request::Changes { bucket, positions }).await?;
             if !is_continuous {
                 // They would override the next scan, and what has replaced them may be in the gap.
                 writer.pending.borrow_mut().remove(&bucket);
@@ -173,7 +216,8 @@ impl Follower {
             for (partition, keys) in keys {
                 let keys = Vec::from_iter(keys);
                 reads.extend(
-                    keys.chunks(PAGE_ITEMS_MAX).map(|keys| (partition.clone(), Keys::Logged(keys.to_vec()))),
+                    keys.chunks(PAGE_ITEMS_MAX)
+                        .map(|keys| (partition.clone(), Keys::Logged(keys.to_vec()))),
                 );
             }
             let store = async |record: Record, _| {
@@ -182,7 +226,8 @@ impl Follower {
                 writer.flush_above(object_bytes).await
             };
             let unread = cluster.read(bucket, &reads, store).await?;
-            // A log proves nothing about items that were not read at its replica. The other logs must suffice.
+            // A log proves nothing about items that were not read at its replica. The other logs
+            // must suffice.
             let has_lost_a_log = unread.iter().any(|node| self.positions.contains_key(node));
             positions.retain(|node, _| !unread.contains(node));
             self.positions = positions;

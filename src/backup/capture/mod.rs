@@ -1,10 +1,12 @@
 //! Takes backups.
 //!
-//! A scan of a large bucket takes long, so its *base* shows no single moment. A run therefore follows the bucket's change
-//! logs from before the scan, and stores the present state of each item that they name. It reads the last changes while the
-//! bucket's batches are held, and then writes a manifest. This is the pre-copy of Clark et al., "Live Migration of Virtual
-//! Machines", 2005. A single backup ends with its first manifest, and a continuous one goes on. The next
-//! continuous run takes up the newest manifest, and scans only the buckets whose logs no longer reach back to it.
+//! A scan of a large bucket takes long, so its *base* shows no single moment. A run therefore
+//! follows the bucket's change logs from before the scan, and stores the present state of each item
+//! that they name. It reads the last changes while the bucket's batches are held, and then writes a
+//! manifest. This is the pre-copy of Clark et al., "Live Migration of Virtual Machines", 2005. A
+//! single backup ends with its first manifest, and a continuous one goes on. The next continuous
+//! run takes up the newest manifest, and scans only the buckets whose logs no longer reach back to
+//! it.
 
 mod changes;
 mod scan;
@@ -72,7 +74,8 @@ pub struct CreatedBackup {
 /// Takes one backup.
 ///
 /// # Errors
-/// [`BackupError`]. The repository then has no new backup, and the next one reuses what was uploaded.
+/// [`BackupError`]. The repository then has no new backup, and the next one reuses what was
+/// uploaded.
 pub fn create<'a>(
     cluster: Cluster<'a>,
     repository: &'a Repository,
@@ -80,14 +83,27 @@ pub fn create<'a>(
     meter: &'a Meter,
 ) -> LocalBoxFuture<'a, Result<CreatedBackup, BackupError>> {
     Box::pin(async move {
-        let Description { cluster: id, catalog, .. } = cluster.describe(false).await?;
+        let Description {
+            cluster: id,
+            catalog,
+            ..
+        } = cluster.describe(false).await?;
         selected(&catalog, options)?;
         history::claim(cluster, id, repository, None, options.is_repository_new).await?;
         history::check(cluster, repository).await?;
         let leases = Leases::new(repository);
-        let run =
-            Run { cluster, id, leases: &leases, options, meter, interval: Duration::ZERO, shipper: None };
-        leases.keep_during(run.capture(&mut ControlFlow::Break)).await
+        let run = Run {
+            cluster,
+            id,
+            leases: &leases,
+            options,
+            meter,
+            interval: Duration::ZERO,
+            shipper: None,
+        };
+        leases
+            .keep_during(run.capture(&mut ControlFlow::Break))
+            .await
     })
 }
 
@@ -140,7 +156,8 @@ struct ScanOrder {
 }
 
 impl<'a> Run<'a> {
-    /// Takes backups until `on_backup` ends the run. It is not called for backups that omit a bucket.
+    /// Takes backups until `on_backup` ends the run. It is not called for backups that omit a
+    /// bucket.
     pub(crate) async fn capture(
         self,
         on_backup: &mut dyn FnMut(CreatedBackup) -> ControlFlow<CreatedBackup>,
@@ -148,7 +165,11 @@ impl<'a> Run<'a> {
         // A prune must see the run before its first object.
         self.leases.take(Purpose::Scan).await?;
         let writer = ChangeWriter::new(self.leases.repository, self.leases.run);
-        let buckets = if self.shipper.is_some() { self.resume(&writer).await? } else { BTreeMap::new() };
+        let buckets = if self.shipper.is_some() {
+            self.resume(&writer).await?
+        } else {
+            BTreeMap::new()
+        };
         let mut state = RunState {
             run: self,
             writer,
@@ -200,25 +221,43 @@ impl<'a> Run<'a> {
     }
 
     /// The buckets of the newest continuous backup, unless that lacks an object.
-    async fn resume(self, writer: &ChangeWriter<'_>) -> Result<BTreeMap<BucketId, BucketState>, BackupError> {
+    async fn resume(
+        self,
+        writer: &ChangeWriter<'_>,
+    ) -> Result<BTreeMap<BucketId, BucketState>, BackupError> {
         let repository = self.leases.repository;
         self.exclude_prunes().await?;
-        let newest = repository.newest_shipped(BackupTime(self.cluster.ask(Request::Now).await?)).await?;
-        let newest = newest.filter(|newest| newest.contents.is_encrypted == repository.recipient.is_some());
+        let newest = repository
+            .newest_shipped(BackupTime(self.cluster.ask(Request::Now).await?))
+            .await?;
+        let newest =
+            newest.filter(|newest| newest.contents.is_encrypted == repository.recipient.is_some());
         let mut buckets = BTreeMap::new();
         if let Some(newest) = newest
             && intact(repository.check_complete(newest.manifest).await)?.is_some()
         {
-            writer.foundation.replace(vec![Name::Manifest(newest.manifest)]);
+            writer
+                .foundation
+                .replace(vec![Name::Manifest(newest.manifest)]);
             for bucket in newest.buckets() {
-                buckets.insert(bucket.id, BucketState::resumed(bucket, writer.next_number(bucket.id)));
+                buckets.insert(
+                    bucket.id,
+                    BucketState::resumed(bucket, writer.next_number(bucket.id)),
+                );
             }
         }
         Ok(buckets)
     }
 
     async fn exclude_prunes(self) -> Result<(), BackupError> {
-        while self.leases.take(Purpose::Scan).await?.1.iter().any(|lease| lease.purpose == Purpose::Prune) {
+        while self
+            .leases
+            .take(Purpose::Scan)
+            .await?
+            .1
+            .iter()
+            .any(|lease| lease.purpose == Purpose::Prune)
+        {
             self.meter.begin("Waiting for a prune to end", 0);
             sleep(RETRY_PAUSE).await;
         }
@@ -229,14 +268,35 @@ impl<'a> Run<'a> {
         self.leases.repository.recipient.is_some() || self.options.has_plain_secrets
     }
 
-    async fn scan_all(self, orders: Vec<ScanOrder>, turns: &[Semaphore; 2]) -> Result<(), BackupError> {
-        let Run { cluster, leases, meter, .. } = self;
+    async fn scan_all(
+        self,
+        orders: Vec<ScanOrder>,
+        turns: &[Semaphore; 2],
+    ) -> Result<(), BackupError> {
+        let Run {
+            cluster,
+            leases,
+            meter,
+            ..
+        } = self;
         self.exclude_prunes().await?;
         let buckets = orders.iter().map(|order| order.bucket).collect();
         meter.begin("Reading items", cluster.ask(Request::Count(buckets)).await?);
-        for ScanOrder { bucket, day, first_changes, is_urgent, mut done } in orders {
+        for ScanOrder {
+            bucket,
+            day,
+            first_changes,
+            is_urgent,
+            mut done,
+        } in orders
+        {
             let _turn = turns[usize::from(is_urgent)].acquire().await;
-            let scanner = Scanner { cluster, repository: leases.repository, meter, bucket };
+            let scanner = Scanner {
+                cluster,
+                repository: leases.repository,
+                meter,
+                bucket,
+            };
             tokio::select! {
                 biased;
                 () = done.closed() => {}
@@ -249,44 +309,79 @@ impl<'a> Run<'a> {
 }
 
 impl RunState<'_> {
-    /// Stores the changes of all buckets, and completes a backup if one is due. Also returns the pause after it.
+    /// Stores the changes of all buckets, and completes a backup if one is due. Also returns the
+    /// pause after it.
     async fn round(&mut self) -> Result<(Option<CreatedBackup>, Duration), BackupError> {
-        let Run { cluster, options, interval, .. } = self.run;
+        let Run {
+            cluster,
+            options,
+            interval,
+            ..
+        } = self.run;
         let began = Instant::now();
-        let Description { cluster: id, now_ms, mut catalog } =
-            cluster.describe(self.run.has_secrets()).await?;
+        let Description {
+            cluster: id,
+            now_ms,
+            mut catalog,
+        } = cluster.describe(self.run.has_secrets()).await?;
         if id != self.run.id {
-            return Err(BackupError::Refused("the node has joined another cluster meanwhile".to_owned()));
+            return Err(BackupError::Refused(
+                "the node has joined another cluster meanwhile".to_owned(),
+            ));
         }
         let ids = selected(&catalog, options)?;
         if !options.buckets.is_empty() {
             catalog.narrow_to(&ids);
         }
         let mut known = std::mem::take(&mut self.buckets);
-        self.buckets =
-            ids.iter().map(|id| (*id, known.remove(id).unwrap_or_else(|| BucketState::new(*id)))).collect();
-        known.into_keys().for_each(|deleted| self.writer.forget(deleted));
+        self.buckets = ids
+            .iter()
+            .map(|id| {
+                (
+                    *id,
+                    known.remove(id).unwrap_or_else(|| BucketState::new(*id)),
+                )
+            })
+            .collect();
+        known
+            .into_keys()
+            .for_each(|deleted| self.writer.forget(deleted));
         self.day = BackupTime(now_ms).day();
         // A scan must have ended before the hold, or it may have read a part of a later batch.
-        self.buckets.values_mut().for_each(BucketState::receive_scan);
-        let is_ready = |bucket: &BucketState| bucket.scan.is_some() && began >= bucket.follower.next_hold;
+        self.buckets
+            .values_mut()
+            .for_each(BucketState::receive_scan);
+        let is_ready =
+            |bucket: &BucketState| bucket.scan.is_some() && began >= bucket.follower.next_hold;
         // One bucket that cannot be followed must not cost the others their backups.
         let may_omit = !interval.is_zero() && self.all_settled.elapsed() > interval + OMIT_AFTER;
-        let is_due = self.settled.is_none_or(|settled| began >= settled + interval)
+        let is_due = self
+            .settled
+            .is_none_or(|settled| began >= settled + interval)
             && (may_omit || self.buckets.values().all(is_ready));
         let rounds = self.buckets.iter_mut().map(async |(id, bucket)| {
-            let (is_settled, bytes) =
-                bucket.follow(cluster, &self.writer, is_due && is_ready(bucket)).await?;
+            let (is_settled, bytes) = bucket
+                .follow(cluster, &self.writer, is_due && is_ready(bucket))
+                .await?;
             Ok::<_, BackupError>((is_settled.then_some(*id), bytes))
         });
-        let outcomes: Vec<_> = stream::iter(rounds).buffer_unordered(REQUESTS_MAX).try_collect().await?;
+        let outcomes: Vec<_> = stream::iter(rounds)
+            .buffer_unordered(REQUESTS_MAX)
+            .try_collect()
+            .await?;
         let settled: Vec<BucketId> = outcomes.iter().filter_map(|(id, _)| *id).collect();
         let mut backup = None;
         if is_due && settled.len() == ids.len() {
             backup = Some(self.complete(catalog, BackupTime(now_ms), began).await?);
             self.all_settled = began;
-            self.buckets.values_mut().for_each(|bucket| bucket.follower.setbacks = 0);
-            if self.buckets.values().all(|bucket| bucket.scanning.is_none()) {
+            self.buckets
+                .values_mut()
+                .for_each(|bucket| bucket.follower.setbacks = 0);
+            if self
+                .buckets
+                .values()
+                .all(|bucket| bucket.scanning.is_none())
+            {
                 self.run.leases.release(Purpose::Scan).await;
             }
         } else {
@@ -296,21 +391,35 @@ impl RunState<'_> {
                 self.complete(catalog, BackupTime(now_ms), began).await?;
             }
         }
-        let is_busy = outcomes.iter().any(|(_, bytes)| *bytes > 2 * OBJECT_BYTES as u64);
-        let until_due =
-            self.settled.and_then(|settled| (settled + interval).checked_duration_since(Instant::now()));
+        let is_busy = outcomes
+            .iter()
+            .any(|(_, bytes)| *bytes > 2 * OBJECT_BYTES as u64);
+        let until_due = self
+            .settled
+            .and_then(|settled| (settled + interval).checked_duration_since(Instant::now()));
         Ok((
             backup,
-            if is_busy { Duration::ZERO } else { until_due.unwrap_or(RETRY_PAUSE).min(FOLLOW_PAUSE) },
+            if is_busy {
+                Duration::ZERO
+            } else {
+                until_due.unwrap_or(RETRY_PAUSE).min(FOLLOW_PAUSE)
+            },
         ))
     }
 
     /// A single backup gives up, and a continuous one keeps trying.
     fn report_setbacks(&mut self, catalog: &Catalog) -> Result<(), BackupError> {
-        for (id, bucket) in
-            self.buckets.iter_mut().filter(|(_, bucket)| bucket.follower.setbacks > SETBACKS_MAX)
+        for (id, bucket) in self
+            .buckets
+            .iter_mut()
+            .filter(|(_, bucket)| bucket.follower.setbacks > SETBACKS_MAX)
         {
-            let error = BackupError::Outpaced(catalog.bucket(*id).map(BucketEntry::name).unwrap_or_default());
+            let error = BackupError::Outpaced(
+                catalog
+                    .bucket(*id)
+                    .map(BucketEntry::name)
+                    .unwrap_or_default(),
+            );
             if self.run.interval.is_zero() {
                 return Err(error);
             }
@@ -320,21 +429,31 @@ impl RunState<'_> {
         Ok(())
     }
 
-    /// Writes a manifest of the buckets of `catalog`, for a round that `began` before the cluster's time was `complete_until`.
+    /// Writes a manifest of the buckets of `catalog`, for a round that `began` before the cluster's
+    /// time was `complete_until`.
     async fn complete(
         &mut self,
         catalog: Catalog,
         complete_until: BackupTime,
         began: Instant,
     ) -> Result<CreatedBackup, BackupError> {
-        let Run { cluster, leases, options, interval, shipper, .. } = self.run;
+        let Run {
+            cluster,
+            leases,
+            options,
+            interval,
+            shipper,
+            ..
+        } = self.run;
         let repository = leases.repository;
         // The clock was rounded down.
         let time = BackupTime(cluster.ask(Request::Now).await?).plus(Duration::from_millis(1));
         let last = self.written.as_ref().map(|(last, _)| last);
         // The backups of a run ascend in time, which `list`, `verify` and `prune` rely on.
         if time <= complete_until || last.is_some_and(|last| time <= last.manifest.time) {
-            return Err(BackupError::Refused("the cluster's time has gone back: try again".to_owned()));
+            return Err(BackupError::Refused(
+                "the cluster's time has gone back: try again".to_owned(),
+            ));
         }
         self.writer.flush_above(0).await?;
         let scan = |bucket: &BucketEntry| Some((bucket.id, self.buckets[&bucket.id].scan.clone()?));
@@ -346,19 +465,32 @@ impl RunState<'_> {
             buckets: catalog.buckets.iter().filter_map(scan).collect(),
         };
         let followed = contents.buckets.keys().map(|id| {
-            let Follower { bytes, positions, .. } = &self.buckets[id].follower;
-            Followed { changes: self.writer.next_number(*id), bytes: *bytes, positions: positions.clone() }
+            let Follower {
+                bytes, positions, ..
+            } = &self.buckets[id].follower;
+            Followed {
+                changes: self.writer.next_number(*id),
+                bytes: *bytes,
+                positions: positions.clone(),
+            }
         });
-        let mut body =
-            ManifestBody { noted: last.map_or(0, |last| last.body.noted), buckets: followed.collect() };
-        let is_in_time =
-            self.settled.replace(began).is_some_and(|settled| settled.elapsed() < interval + SPAN_GAP);
+        let mut body = ManifestBody {
+            noted: last.map_or(0, |last| last.body.noted),
+            buckets: followed.collect(),
+        };
+        let is_in_time = self
+            .settled
+            .replace(began)
+            .is_some_and(|settled| settled.elapsed() < interval + SPAN_GAP);
         let in_span = last.filter(|last| is_in_time && last.contents.is_whole == contents.is_whole);
-        let is_known =
-            self.written.as_ref().is_some_and(|(last, known)| last.contents == contents && *known == catalog);
+        let is_known = self
+            .written
+            .as_ref()
+            .is_some_and(|(last, known)| last.contents == contents && *known == catalog);
         let manifest = Manifest {
-            complete_until: last
-                .map_or(complete_until, |last| last.manifest.complete_until.max(complete_until)),
+            complete_until: last.map_or(complete_until, |last| {
+                last.manifest.complete_until.max(complete_until)
+            }),
             time,
             run: leases.run,
             position: in_span.map_or(0, |last| last.manifest.position + 1),
@@ -368,17 +500,38 @@ impl RunState<'_> {
         if !is_known {
             self.describe(manifest, &catalog, &contents).await?;
         }
-        repository.check_present(self.writer.foundation.clone().take()).await?;
+        repository
+            .check_present(self.writer.foundation.clone().take())
+            .await?;
         let buckets = contents.buckets.len();
         let items = contents.buckets.values().map(|scan| scan.items).sum();
-        let Contents { is_encrypted: encrypted, has_secrets: secrets, .. } = contents;
+        let Contents {
+            is_encrypted: encrypted,
+            has_secrets: secrets,
+            ..
+        } = contents;
         let is_idle = is_known && in_span.is_some_and(|last| last.body.buckets == body.buckets);
         if !is_idle || last.is_some_and(|last| time.since(last.manifest.time) >= HEARTBEAT) {
             self.publish(manifest, &mut body, is_idle).await?;
-            self.written = Some((Backup { manifest, body, contents }, catalog));
+            self.written = Some((
+                Backup {
+                    manifest,
+                    body,
+                    contents,
+                },
+                catalog,
+            ));
         }
         let uploaded_bytes = repository.uploaded_bytes.get();
-        Ok(CreatedBackup { complete_until, time, buckets, items, uploaded_bytes, encrypted, secrets })
+        Ok(CreatedBackup {
+            complete_until,
+            time,
+            buckets,
+            items,
+            uploaded_bytes,
+            encrypted,
+            secrets,
+        })
     }
 
     async fn describe(
@@ -388,9 +541,13 @@ impl RunState<'_> {
         contents: &Contents,
     ) -> Result<(), BackupError> {
         let repository = self.run.leases.repository;
-        let names = [Name::Catalog, Name::Contents].map(|name| name(manifest.run, manifest.contents));
+        let names =
+            [Name::Catalog, Name::Contents].map(|name| name(manifest.run, manifest.contents));
         let bases = contents.buckets.values().map(|scan| Name::Items(scan.base));
-        self.writer.foundation.borrow_mut().extend(bases.chain(names));
+        self.writer
+            .foundation
+            .borrow_mut()
+            .extend(bases.chain(names));
         repository.put_private(names[0], catalog).await?;
         repository.put(names[1], contents).await
     }
@@ -401,7 +558,9 @@ impl RunState<'_> {
         body: &mut ManifestBody,
         is_idle: bool,
     ) -> Result<(), BackupError> {
-        let Run { cluster, leases, .. } = self.run;
+        let Run {
+            cluster, leases, ..
+        } = self.run;
         if Instant::now() >= self.next_check {
             // The pauses grow, so that two copies that have begun together soon see each other.
             self.next_check = Instant::now() + self.started.elapsed().min(HEARTBEAT);
@@ -415,34 +574,50 @@ impl RunState<'_> {
         leases.check()?;
         let name = Name::Manifest(manifest);
         leases.repository.put(name, &*body).await?;
-        // The disk may have been swapped meanwhile, or a prune may have overlooked both the lease and the manifest.
-        let present = leases.repository.check_present(self.writer.foundation.replace(vec![name])).await;
+        // The disk may have been swapped meanwhile, or a prune may have overlooked both the lease
+        // and the manifest.
+        let present = leases
+            .repository
+            .check_present(self.writer.foundation.replace(vec![name]))
+            .await;
         if let Err(error) = leases.check().and(present) {
             return leases.repository.delete(&[name]).await.and(Err(error));
         }
         leases.repository.put(Name::Receipt(manifest), &()).await
     }
 
-    /// The urgent ones come first. All buckets are scanned when a day begins, so that one backup a day needs few changes.
+    /// The urgent ones come first. All buckets are scanned when a day begins, so that one backup a
+    /// day needs few changes.
     fn order_scans(&mut self) -> Vec<ScanOrder> {
         let day = self.day;
         let is_continuous = self.written.is_some();
         let due = self.buckets.iter_mut().filter(|(_, bucket)| {
             let is_old = |scan: &Scan| {
-                let base_bytes =
-                    scan.bytes.saturating_add(scan.items.saturating_mul(ITEM_BYTES_FIXED as u64));
+                let base_bytes = scan
+                    .bytes
+                    .saturating_add(scan.items.saturating_mul(ITEM_BYTES_FIXED as u64));
                 scan.day != day
                     || scan.inherited.len() >= INHERITED_RUNS_MAX
                     || bucket.follower.bytes > base_bytes.max(RESCAN_BYTES_MIN)
             };
-            bucket.scanning.is_none() && bucket.scan.as_ref().is_none_or(|scan| is_continuous && is_old(scan))
+            bucket.scanning.is_none()
+                && bucket
+                    .scan
+                    .as_ref()
+                    .is_none_or(|scan| is_continuous && is_old(scan))
         });
         let order = |(id, bucket): (&BucketId, &mut BucketState)| {
             let (done, scanning) = oneshot::channel();
             bucket.scanning = Some(scanning);
             bucket.follower.bytes = 0;
             let first_changes = self.writer.next_number(*id);
-            ScanOrder { bucket: *id, day, first_changes, is_urgent: bucket.scan.is_none(), done }
+            ScanOrder {
+                bucket: *id,
+                day,
+                first_changes,
+                is_urgent: bucket.scan.is_none(),
+                done,
+            }
         };
         let mut orders: Vec<ScanOrder> = due.map(order).collect();
         orders.sort_by_key(|order| !order.is_urgent);
@@ -452,15 +627,27 @@ impl RunState<'_> {
 
 impl BucketState {
     fn new(id: BucketId) -> BucketState {
-        BucketState { follower: Follower::new(id), scan: None, scanning: None }
+        BucketState {
+            follower: Follower::new(id),
+            scan: None,
+            scanning: None,
+        }
     }
 
     fn resumed(bucket: BucketBackup<'_>, first_changes: u64) -> BucketState {
         let mut follower = Follower::new(bucket.id);
         follower.positions.clone_from(&bucket.followed.positions);
         follower.bytes = bucket.followed.bytes.min(u64::MAX / 2);
-        let scan = Scan { inherited: bucket.ranges().collect(), first_changes, ..*bucket.scan };
-        BucketState { follower, scan: Some(scan), scanning: None }
+        let scan = Scan {
+            inherited: bucket.ranges().collect(),
+            first_changes,
+            ..*bucket.scan
+        };
+        BucketState {
+            follower,
+            scan: Some(scan),
+            scanning: None,
+        }
     }
 
     fn receive_scan(&mut self) {
@@ -494,10 +681,15 @@ impl BucketState {
 }
 
 /// Fails when the `newest` backup of a run has lost an object. The next run then scans.
-async fn audit(repository: &Repository, newest: &Cell<Option<Manifest>>) -> Result<Infallible, BackupError> {
+async fn audit(
+    repository: &Repository,
+    newest: &Cell<Option<Manifest>>,
+) -> Result<Infallible, BackupError> {
     loop {
         sleep(HEARTBEAT).await;
-        let Some(manifest) = newest.get() else { continue };
+        let Some(manifest) = newest.get() else {
+            continue;
+        };
         match repository.check_complete(manifest).await {
             Ok(objects) => sleep(AUDIT_PAUSE.mul_f64(objects as f64)).await,
             Err(error) if repository.has(Name::Manifest(manifest)).await? => return Err(error),
@@ -508,8 +700,19 @@ async fn audit(repository: &Repository, newest: &Cell<Option<Manifest>>) -> Resu
 }
 
 fn selected(catalog: &Catalog, options: &BackupOptions) -> Result<Vec<BucketId>, BackupError> {
-    let named = |name: &String| catalog.named(name).ok_or_else(|| BackupError::NoSuchBucket(name.clone()));
-    let named = options.buckets.iter().map(named).collect::<Result<Vec<_>, _>>()?;
-    let buckets = catalog.buckets.iter().filter(|bucket| named.is_empty() || named.contains(bucket));
+    let named = |name: &String| {
+        catalog
+            .named(name)
+            .ok_or_else(|| BackupError::NoSuchBucket(name.clone()))
+    };
+    let named = options
+        .buckets
+        .iter()
+        .map(named)
+        .collect::<Result<Vec<_>, _>>()?;
+    let buckets = catalog
+        .buckets
+        .iter()
+        .filter(|bucket| named.is_empty() || named.contains(bucket));
     Ok(buckets.map(|bucket| bucket.id).collect())
 }

@@ -1,9 +1,10 @@
 //! Stores the items of a bucket as chunks, and reads only those that the repository lacks.
 //!
-//! Consecutive partitions form a *group*. The hash of a key decides where a group ends, so a change moves no distant
-//! boundary (Muthitacharoen et al., "A Low-bandwidth Network File System", 2001). A group's id is a hash of its partitions'
-//! keys and digests, which the index has. So a scan finds a stored group without its items, without an earlier manifest and
-//! without the private key. A large partition is split in the same way, and its id names the list of its chunks.
+//! Consecutive partitions form a *group*. The hash of a key decides where a group ends, so a change
+//! moves no distant boundary (Muthitacharoen et al., "A Low-bandwidth Network File System", 2001).
+//! A group's id is a hash of its partitions' keys and digests, which the index has. So a scan finds
+//! a stored group without its items, without an earlier manifest and without the private key. A
+//! large partition is split in the same way, and its id names the list of its chunks.
 
 use crate::cluster::Cluster;
 use crate::cluster::request::{Keys, ListedPartition};
@@ -57,9 +58,17 @@ impl Scanner<'_> {
             base.lists.extend(part.lists);
         }
         let id = self.put_ids(self.id("base", &base), &base).await?;
-        // The disk may have been swapped during the scan. From here on, the base stands for its chunks.
+        // The disk may have been swapped during the scan. From here on, the base stands for its
+        // chunks.
         self.check_present(&base.chunks).await?;
-        Ok(Scan { base: id, day, inherited: Vec::new(), first_changes, items, bytes })
+        Ok(Scan {
+            base: id,
+            day,
+            inherited: Vec::new(),
+            first_changes,
+            items,
+            bytes,
+        })
     }
 
     fn groups(&self) -> impl Stream<Item = Result<Vec<ListedPartition>, BackupError>> {
@@ -75,8 +84,8 @@ impl Scanner<'_> {
                     return Ok(Some((group, (partitions, Some(partition)))));
                 }
                 bytes += weight(&partition);
-                let is_last =
-                    bytes >= GROUP_BYTES_MAX || is_boundary(partition.key.as_str(), weight(&partition));
+                let is_last = bytes >= GROUP_BYTES_MAX
+                    || is_boundary(partition.key.as_str(), weight(&partition));
                 group.push(partition);
                 if is_last {
                     break;
@@ -88,35 +97,53 @@ impl Scanner<'_> {
 
     /// The objects of a group, if the repository has all of them.
     async fn find(&self, group: &[ListedPartition]) -> Result<Option<Base>, BackupError> {
-        let version =
-            |partition: &ListedPartition| Some((partition.key.clone(), partition.digest?, partition.items));
+        let version = |partition: &ListedPartition| {
+            Some((partition.key.clone(), partition.digest?, partition.items))
+        };
         let Some(versions) = group.iter().map(version).collect::<Option<Vec<Version>>>() else {
             return Ok(None);
         };
         let chunk = self.id("group", &versions);
         let list = self.id("list", &versions);
         let found = if self.repository.has(Name::Items(chunk)).await? {
-            Base { chunks: vec![chunk], lists: Vec::new() }
-        } else if let Some(chunks) = self.repository.get_if_intact::<Vec<ObjectId>>(Name::Items(list)).await?
+            Base {
+                chunks: vec![chunk],
+                lists: Vec::new(),
+            }
+        } else if let Some(chunks) = self
+            .repository
+            .get_if_intact::<Vec<ObjectId>>(Name::Items(list))
+            .await?
             && intact(self.check_present(&chunks).await)?.is_some()
         {
-            Base { chunks, lists: vec![list] }
+            Base {
+                chunks,
+                lists: vec![list],
+            }
         } else {
             return Ok(None);
         };
-        self.meter.advance(group.iter().map(|partition| partition.items).sum());
+        self.meter
+            .advance(group.iter().map(|partition| partition.items).sum());
         Ok(Some(found))
     }
 
     async fn check_present(&self, chunks: &[ObjectId]) -> Result<(), BackupError> {
-        self.repository.check_present(chunks.iter().copied().map(Name::Items)).await
+        self.repository
+            .check_present(chunks.iter().copied().map(Name::Items))
+            .await
     }
 
-    /// Reads and stores a group. Its id is computed from the items that were read, which may be newer than the index.
+    /// Reads and stores a group. Its id is computed from the items that were read, which may be
+    /// newer than the index.
     async fn store(&self, group: &[ListedPartition]) -> Result<Base, BackupError> {
-        let is_large = group.iter().any(|partition| weight(partition) >= GROUP_BYTES_MAX);
-        let reads: Vec<_> =
-            group.iter().map(|partition| (partition.key.clone(), Keys::After(None))).collect();
+        let is_large = group
+            .iter()
+            .any(|partition| weight(partition) >= GROUP_BYTES_MAX);
+        let reads: Vec<_> = group
+            .iter()
+            .map(|partition| (partition.key.clone(), Keys::After(None)))
+            .collect();
         let mut versions = Vec::<Version>::new();
         let mut chunks = Vec::new();
         let mut records = Vec::new();
@@ -124,7 +151,10 @@ impl Scanner<'_> {
         let mut bytes = 0;
         let add = async |record: Record, digest: u64| {
             let items = u64::from(!record.is_deleted());
-            match versions.last_mut().filter(|last| last.0 == record.partition) {
+            match versions
+                .last_mut()
+                .filter(|last| last.0 == record.partition)
+            {
                 Some(last) => {
                     last.1 ^= digest;
                     last.2 += items;
@@ -149,7 +179,11 @@ impl Scanner<'_> {
         self.cluster.read(self.bucket, &reads, add).await?;
         let is_split = !chunks.is_empty();
         if !records.is_empty() {
-            let id = if is_split { self.id("part", &digests) } else { self.id("group", &versions) };
+            let id = if is_split {
+                self.id("part", &digests)
+            } else {
+                self.id("group", &versions)
+            };
             chunks.push(self.put_chunk(id, &records).await?);
         }
         let lists = if is_split {
@@ -162,7 +196,9 @@ impl Scanner<'_> {
 
     async fn put_chunk(&self, id: ObjectId, records: &[Record]) -> Result<ObjectId, BackupError> {
         if !self.repository.has(Name::Items(id)).await? {
-            self.repository.put_private(Name::Items(id), &records).await?;
+            self.repository
+                .put_private(Name::Items(id), &records)
+                .await?;
         }
         Ok(id)
     }
@@ -174,8 +210,8 @@ impl Scanner<'_> {
         Ok(id)
     }
 
-    /// The recipient is part of an id, so that a backup never needs an earlier key. Digests are hashes of dots and not of
-    /// values, so an id confirms no guess of a value.
+    /// The recipient is part of an id, so that a backup never needs an earlier key. Digests are
+    /// hashes of dots and not of values, so an id confirms no guess of a value.
     fn id(&self, kind: &str, versions: &impl Serialize) -> ObjectId {
         ObjectId::of(&(
             kind,

@@ -19,7 +19,10 @@ use troupe_base::limits::PAGE_ITEMS_MAX;
 /// Carries requests to a node's [`super::BackupService`].
 pub trait ClusterAccess {
     /// Returns the encoded answer. After [`BackupError::Unavailable`] the request is repeated.
-    fn call<'a>(&'a self, request: &'a BackupRequest) -> LocalBoxFuture<'a, Result<Vec<u8>, BackupError>>;
+    fn call<'a>(
+        &'a self,
+        request: &'a BackupRequest,
+    ) -> LocalBoxFuture<'a, Result<Vec<u8>, BackupError>>;
 }
 
 /// The cluster that is backed up or restored.
@@ -31,9 +34,15 @@ impl<'a> Cluster<'a> {
         let request = BackupRequest(request);
         let began = Instant::now();
         loop {
-            let silent =
-                |_| Err(BackupError::Unavailable("the node does not answer: try another one".to_owned()));
-            match timeout(REQUEST_TIMEOUT, self.0.call(&request)).await.unwrap_or_else(silent) {
+            let silent = |_| {
+                Err(BackupError::Unavailable(
+                    "the node does not answer: try another one".to_owned(),
+                ))
+            };
+            match timeout(REQUEST_TIMEOUT, self.0.call(&request))
+                .await
+                .unwrap_or_else(silent)
+            {
                 Err(BackupError::Unavailable(_)) if began.elapsed() < CLUSTER_PATIENCE => {
                     sleep(RETRY_PAUSE).await;
                 }
@@ -53,16 +62,23 @@ impl<'a> Cluster<'a> {
         prefix: &'a str,
     ) -> impl Stream<Item = Result<ListedPartition, BackupError>> + Unpin + 'a {
         let pages = stream::try_unfold(None, move |after| async move {
-            let page: Vec<ListedPartition> =
-                self.ask(Request::Partitions { bucket, prefix: prefix.to_owned(), after }).await?;
+            let page: Vec<ListedPartition> = self
+                .ask(Request::Partitions {
+                    bucket,
+                    prefix: prefix.to_owned(),
+                    after,
+                })
+                .await?;
             let last = page.last().map(|last| last.key.clone());
-            Ok::<_, BackupError>(last.map(|last| (stream::iter(page.into_iter().map(Ok)), Some(last))))
+            Ok::<_, BackupError>(
+                last.map(|last| (stream::iter(page.into_iter().map(Ok)), Some(last))),
+            )
         });
         Box::pin(pages.try_flatten())
     }
 
-    /// Passes the items of `reads` to `emit`, in order, each with its digest. A logged key without a row is passed as
-    /// deleted. Returns the replicas that were not read for some logged key.
+    /// Passes the items of `reads` to `emit`, in order, each with its digest. A logged key without
+    /// a row is passed as deleted. Returns the replicas that were not read for some logged key.
     pub(crate) async fn read(
         self,
         bucket: BucketId,
@@ -71,7 +87,10 @@ impl<'a> Cluster<'a> {
     ) -> Result<BTreeSet<NodeId>, BackupError> {
         let mut unread = BTreeSet::new();
         while !reads.is_empty() {
-            for mut page in self.pages(bucket, reads.iter().take(PAGE_ITEMS_MAX).cloned().collect()).await? {
+            for mut page in self
+                .pages(bucket, reads.iter().take(PAGE_ITEMS_MAX).cloned().collect())
+                .await?
+            {
                 let (partition, keys) = reads.split_off_first().ok_or(BackupError::Protocol)?;
                 let (mut last, mut awaited): (_, &[SortKey]) = match keys {
                     Keys::After(last) => (last.clone(), &[]),
@@ -85,8 +104,9 @@ impl<'a> Cluster<'a> {
                 loop {
                     unread.append(&mut page.unread);
                     for (record, digest) in page.items {
-                        while let Some(gone) =
-                            awaited.split_off_first().filter(|key| **key != record.sort_key)
+                        while let Some(gone) = awaited
+                            .split_off_first()
+                            .filter(|key| **key != record.sort_key)
                         {
                             emit(deleted(gone), 0).await?;
                         }
@@ -98,7 +118,10 @@ impl<'a> Cluster<'a> {
                         Keys::After(_) => Keys::After(last.clone()),
                         Keys::Logged(_) => Keys::Logged(awaited.to_vec()),
                     };
-                    page = self.pages(bucket, vec![(partition.clone(), rest)]).await?.swap_remove(0);
+                    page = self
+                        .pages(bucket, vec![(partition.clone(), rest)])
+                        .await?
+                        .swap_remove(0);
                 }
                 for gone in awaited {
                     emit(deleted(gone), 0).await?;
@@ -115,6 +138,10 @@ impl<'a> Cluster<'a> {
         reads: Vec<(PartitionKey, Keys)>,
     ) -> Result<Vec<ItemsPage>, BackupError> {
         let pages: Vec<ItemsPage> = self.ask(Request::Items { bucket, reads }).await?;
-        if pages.is_empty() { Err(BackupError::Protocol) } else { Ok(pages) }
+        if pages.is_empty() {
+            Err(BackupError::Protocol)
+        } else {
+            Ok(pages)
+        }
     }
 }

@@ -1,11 +1,15 @@
 //! The node's side of the requests. It reads and writes through [`Replicas`], as the gateway does.
 
 use super::ClusterAccess;
-use super::request::{BackupRequest, Description, ItemsPage, Keys, ListedPartition, Request, RestoreMode};
+use super::request::{
+    BackupRequest, Description, ItemsPage, Keys, ListedPartition, Request, RestoreMode,
+};
 use super::write::{self, reader_of, values_of};
 use crate::catalog::{BucketEntry, Catalog, GrantEntry, KeyEntry};
 use crate::error::BackupError;
-use crate::limits::{ITEM_BYTES_FIXED, MESSAGE_BYTES, NOTE_PATIENCE, OWN_CLOCK_MS_MAX, PARTITION_READS_MAX};
+use crate::limits::{
+    ITEM_BYTES_FIXED, MESSAGE_BYTES, NOTE_PATIENCE, OWN_CLOCK_MS_MAX, PARTITION_READS_MAX,
+};
 use crate::record::{BackupTime, Record, RecordValue, decode, encode};
 use crate::repository::names::RunId;
 use futures_util::future::LocalBoxFuture;
@@ -17,8 +21,8 @@ use troupe_base::ids::{BucketId, ClusterId, NodeId, Partition, PartitionKey, Sor
 use troupe_base::limits::{CLOCK_OFF_MS, PAGE_BYTES_MAX, PAGE_ITEMS_MAX};
 use troupe_causality::Item;
 use troupe_control::{
-    Command, Control, ControlError, ImportChange, Imported, LimitChanges, NameError, Permissions, Quotas,
-    Trusted,
+    Command, Control, ControlError, ImportChange, Imported, LimitChanges, NameError, Permissions,
+    Quotas, Trusted,
 };
 use troupe_quorum::ReadError;
 use troupe_quorum::index::IndexEntry;
@@ -38,7 +42,10 @@ pub struct BackupService {
 }
 
 impl ClusterAccess for BackupService {
-    fn call<'a>(&'a self, request: &'a BackupRequest) -> LocalBoxFuture<'a, Result<Vec<u8>, BackupError>> {
+    fn call<'a>(
+        &'a self,
+        request: &'a BackupRequest,
+    ) -> LocalBoxFuture<'a, Result<Vec<u8>, BackupError>> {
         Box::pin(self.answer(&request.0))
     }
 }
@@ -64,37 +71,70 @@ impl BackupService {
     }
 
     async fn answer(&self, request: &Request) -> Result<Vec<u8>, BackupError> {
-        let BackupService { replicas, control, .. } = self;
+        let BackupService {
+            replicas, control, ..
+        } = self;
         let (cluster, nodes) = self.membership()?;
-        let latest =
-            || replicas.time().now().latest.map_err(|unknown| BackupError::Unavailable(unknown.to_string()));
+        let latest = || {
+            replicas
+                .time()
+                .now()
+                .latest
+                .map_err(|unknown| BackupError::Unavailable(unknown.to_string()))
+        };
         Ok(match request {
             Request::Describe { with_secrets } => {
                 latest()?;
                 let earliest = self.now().0;
-                let now_ms = wall_now().0.clamp(earliest.saturating_sub(OWN_CLOCK_MS_MAX), earliest);
+                let now_ms = wall_now()
+                    .0
+                    .clamp(earliest.saturating_sub(OWN_CLOCK_MS_MAX), earliest);
                 let catalog = Catalog::of(&control.snapshot(), *with_secrets);
-                encode(&Description { cluster, now_ms, catalog })
+                encode(&Description {
+                    cluster,
+                    now_ms,
+                    catalog,
+                })
             }
             Request::Now => encode(&latest()?.0),
             Request::Count(buckets) => {
                 let totals = replicas.bucket_totals(buckets).await.held;
-                encode(&totals.values().map(|total| total.counters.entries).sum::<u64>())
+                encode(
+                    &totals
+                        .values()
+                        .map(|total| total.counters.entries)
+                        .sum::<u64>(),
+                )
             }
-            Request::Partitions { bucket, prefix, after } => {
-                encode(&self.partitions(*bucket, prefix, after.as_ref()).await?)
-            }
+            Request::Partitions {
+                bucket,
+                prefix,
+                after,
+            } => encode(&self.partitions(*bucket, prefix, after.as_ref()).await?),
             Request::Items { bucket, reads } => encode(&self.pages(*bucket, reads).await?),
-            Request::Changes { bucket, positions } => {
-                encode(&replicas.logged_changes(*bucket, positions, MESSAGE_BYTES).await?)
+            Request::Changes { bucket, positions } => encode(
+                &replicas
+                    .logged_changes(*bucket, positions, MESSAGE_BYTES)
+                    .await?,
+            ),
+            Request::Hold { bucket, hold } => {
+                encode(&replicas.hold_batches(&nodes, *bucket, *hold).await)
             }
-            Request::Hold { bucket, hold } => encode(&replicas.hold_batches(&nodes, *bucket, *hold).await),
             Request::Release { bucket, hold } => {
                 encode(&replicas.release_batches(&nodes, *bucket, *hold).await)
             }
-            Request::Write { bucket, mode, is_dry_run, records } => {
-                let is_open =
-                    || control.snapshot().bucket(*bucket).is_some_and(|bucket| bucket.closed.is_none());
+            Request::Write {
+                bucket,
+                mode,
+                is_dry_run,
+                records,
+            } => {
+                let is_open = || {
+                    control
+                        .snapshot()
+                        .bucket(*bucket)
+                        .is_some_and(|bucket| bucket.closed.is_none())
+                };
                 let (counts, mut changed, writes) =
                     write::plan(replicas, *bucket, is_open(), *mode, records).await?;
                 match is_dry_run {
@@ -110,9 +150,10 @@ impl BackupService {
             Request::RestrictKey(key) => encode(&restrict_key(control, key, latest()?.0).await?),
             Request::Configure(bucket) => encode(&configure(control, bucket).await?),
             Request::FormerGrants(bucket) => encode(&former_grants(control, bucket)),
-            Request::Note { run, time } => {
-                encode(&matches!(timeout(NOTE_PATIENCE, self.note(*run, *time)).await, Ok(Ok(()))))
-            }
+            Request::Note { run, time } => encode(&matches!(
+                timeout(NOTE_PATIENCE, self.note(*run, *time)).await,
+                Ok(Ok(()))
+            )),
             Request::IsTimeTrusted => {
                 let time = replicas.time().now();
                 encode(&(time.earliest.0 <= time.agreed.0 + CLOCK_OFF_MS))
@@ -123,19 +164,42 @@ impl BackupService {
 
     async fn note(&self, run: RunId, time: u64) -> Result<(), BackupError> {
         let (partition, sort_key) = note_key(run).ok_or(BackupError::Protocol)?;
-        let values = vec![Some(RecordValue { bytes: encode(&time), expires_ms: None })];
-        let records = [Record { partition, sort_key, values }];
-        let (_, _, writes) =
-            write::plan(&self.replicas, BACKUP_NOTES, true, RestoreMode::Replace, &records).await?;
+        let values = vec![Some(RecordValue {
+            bytes: encode(&time),
+            expires_ms: None,
+        })];
+        let records = [Record {
+            partition,
+            sort_key,
+            values,
+        }];
+        let (_, _, writes) = write::plan(
+            &self.replicas,
+            BACKUP_NOTES,
+            true,
+            RestoreMode::Replace,
+            &records,
+        )
+        .await?;
         write::store(&self.replicas, writes).await
     }
 
     async fn noted(&self, run: RunId) -> Result<Option<u64>, BackupError> {
         let (key, sort_key) = note_key(run).ok_or(BackupError::Protocol)?;
         let partition = Partition::new(BACKUP_NOTES, key);
-        let write_quorum = self.replicas.layout().read_set(partition.shard()).write_quorum;
-        let page = self.page(partition, &Keys::Logged(vec![sort_key]), true).await?;
-        let values = page.items.iter().flat_map(|(record, _)| &record.values).flatten();
+        let write_quorum = self
+            .replicas
+            .layout()
+            .read_set(partition.shard())
+            .write_quorum;
+        let page = self
+            .page(partition, &Keys::Logged(vec![sort_key]), true)
+            .await?;
+        let values = page
+            .items
+            .iter()
+            .flat_map(|(record, _)| &record.values)
+            .flatten();
         let latest = values.filter_map(|value| decode(&value.bytes)).max();
         Ok((page.unread.len() < write_quorum).then_some(latest.unwrap_or(0)))
     }
@@ -156,7 +220,12 @@ impl BackupService {
         {
             bytes += ITEM_BYTES_FIXED + key.len();
             let key = PartitionKey::new(&key).map_err(|_| BackupError::Protocol)?;
-            page.push(ListedPartition { key, items: counters.entries, bytes: counters.bytes, digest });
+            page.push(ListedPartition {
+                key,
+                items: counters.entries,
+                bytes: counters.bytes,
+                digest,
+            });
         }
         Ok(page)
     }
@@ -166,23 +235,27 @@ impl BackupService {
         bucket: BucketId,
         reads: &[(PartitionKey, Keys)],
     ) -> Result<Vec<ItemsPage>, BackupError> {
-        let read = reads
-            .iter()
-            .take(PAGE_ITEMS_MAX)
-            .map(|(key, keys)| self.page(Partition::new(bucket, key.clone()), keys, reads.len() == 1));
+        let read = reads.iter().take(PAGE_ITEMS_MAX).map(|(key, keys)| {
+            self.page(Partition::new(bucket, key.clone()), keys, reads.len() == 1)
+        });
         let mut read = stream::iter(read).buffered(PARTITION_READS_MAX);
         let mut pages = Vec::new();
         let mut bytes = 0;
         while bytes < MESSAGE_BYTES
             && let Some(page) = read.try_next().await?
         {
-            bytes += page.items.iter().map(|(record, _)| record.weight()).sum::<usize>();
+            bytes += page
+                .items
+                .iter()
+                .map(|(record, _)| record.weight())
+                .sum::<usize>();
             pages.push(page);
         }
         Ok(pages)
     }
 
-    /// Only a read that `is_alone` gets large items and a long page, which bounds the memory of concurrent reads.
+    /// Only a read that `is_alone` gets large items and a long page, which bounds the memory of
+    /// concurrent reads.
     async fn page(
         &self,
         partition: Partition,
@@ -197,22 +270,41 @@ impl BackupService {
             }
             Keys::Logged(keys) => Selection::Keys(keys.clone()),
         })?;
-        let (bytes_max, item_bytes_max) =
-            if is_alone { (MESSAGE_BYTES, usize::MAX) } else { (2 * PAGE_BYTES_MAX, PAGE_BYTES_MAX) };
-        let limits = PageLimits { item_bytes_max, ..PageLimits::default() };
+        let (bytes_max, item_bytes_max) = if is_alone {
+            (MESSAGE_BYTES, usize::MAX)
+        } else {
+            (2 * PAGE_BYTES_MAX, PAGE_BYTES_MAX)
+        };
+        let limits = PageLimits {
+            item_bytes_max,
+            ..PageLimits::default()
+        };
         let mut page = ItemsPage::default();
         let mut bytes = 0;
         while !page.is_last && bytes < bytes_max {
             let emit = &mut |key: &str, item: &Item<'_>| {
-                let Ok(sort_key) = SortKey::new(key) else { return };
-                let record = Record { partition: partition.key.clone(), sort_key, values: values_of(item) };
+                let Ok(sort_key) = SortKey::new(key) else {
+                    return;
+                };
+                let record = Record {
+                    partition: partition.key.clone(),
+                    sort_key,
+                    values: values_of(item),
+                };
                 bytes += record.weight();
-                page.items.push((record, item_digest(partition.hash, key, item)));
+                page.items
+                    .push((record, item_digest(partition.hash, key, item)));
             };
             let progress = match keys {
-                Keys::After(_) => self.replicas.read_page(&partition, &mut reader, limits, emit).await,
+                Keys::After(_) => {
+                    self.replicas
+                        .read_page(&partition, &mut reader, limits, emit)
+                        .await
+                }
                 Keys::Logged(_) => {
-                    self.replicas.read_logged(&partition, &mut reader, limits, &mut page.unread, emit).await
+                    self.replicas
+                        .read_logged(&partition, &mut reader, limits, &mut page.unread, emit)
+                        .await
                 }
             };
             match progress {
@@ -226,21 +318,36 @@ impl BackupService {
 
 /// The item that holds a run's latest noted time, in postcard.
 fn note_key(run: RunId) -> Option<(PartitionKey, SortKey)> {
-    PartitionKey::new("runs").ok().zip(SortKey::new(&run.to_string()).ok())
+    PartitionKey::new("runs")
+        .ok()
+        .zip(SortKey::new(&run.to_string()).ok())
 }
 
 fn former_grants(control: &Control, bucket: &BucketEntry) -> Option<Vec<GrantEntry>> {
     let control = control.snapshot();
-    let used =
-        [bucket.id].into_iter().chain(bucket.successors()).take_while(|id| control.bucket_ids.contains(id));
+    let used = [bucket.id]
+        .into_iter()
+        .chain(bucket.successors())
+        .take_while(|id| control.bucket_ids.contains(id));
     let deleted = used.filter(|id| control.bucket(*id).is_none()).last()?;
     let grants = control.former_grants.get(&deleted).into_iter().flatten();
-    Some(grants.map(|(key, grant)| GrantEntry::new(key.to_string(), grant.clone())).collect())
+    Some(
+        grants
+            .map(|(key, grant)| GrantEntry::new(key.to_string(), grant.clone()))
+            .collect(),
+    )
 }
 
 /// Returns whether the bucket exists now.
 async fn create_bucket(control: &Control, id: BucketId) -> Result<bool, BackupError> {
-    match control.change(Command::CreateBucket { id, global_alias: None, local_alias: None }).await {
+    match control
+        .change(Command::CreateBucket {
+            id,
+            global_alias: None,
+            local_alias: None,
+        })
+        .await
+    {
         Err(ControlError::BucketIdTaken(_)) => Ok(control.snapshot().bucket(id).is_some()),
         created => Ok(created.map(|()| true)?),
     }
@@ -251,14 +358,35 @@ async fn create_key(control: &Control, key: &KeyEntry) -> Result<bool, BackupErr
     let id = key.id.parse()?;
     let name = key.name.parse()?;
     let secret = key.secret.as_ref().ok_or(BackupError::Protocol)?.parse()?;
-    let KeyEntry { expires_ms, may_create_buckets, limits, .. } = *key;
+    let KeyEntry {
+        expires_ms,
+        may_create_buckets,
+        limits,
+        ..
+    } = *key;
     let snapshot = control.snapshot();
     // An import would update a key that exists, which a follower may have revoked meanwhile.
     let command = if key.is_imported && snapshot.key_by_id(id).is_none() {
-        let changes = vec![ImportChange::Key { id, secret, name, expires_ms, may_create_buckets }];
-        Command::Import { revision: snapshot.import_revision, changes }
+        let changes = vec![ImportChange::Key {
+            id,
+            secret,
+            name,
+            expires_ms,
+            may_create_buckets,
+        }];
+        Command::Import {
+            revision: snapshot.import_revision,
+            changes,
+        }
     } else {
-        Command::CreateKey { id, secret, name, expires_ms, may_create_buckets, limits }
+        Command::CreateKey {
+            id,
+            secret,
+            name,
+            expires_ms,
+            may_create_buckets,
+            limits,
+        }
     };
     drop(snapshot);
     match control.change(command).await {
@@ -269,7 +397,9 @@ async fn create_key(control: &Control, key: &KeyEntry) -> Result<bool, BackupErr
 
 /// Adds the restrictions that a key lacks, and lifts none. Returns whether the key exists.
 async fn restrict_key(control: &Control, key: &KeyEntry, now_ms: u64) -> Result<bool, BackupError> {
-    let Some(commands) = restrictions(control, key, now_ms) else { return Ok(false) };
+    let Some(commands) = restrictions(control, key, now_ms) else {
+        return Ok(false);
+    };
     for command in commands {
         control.change(command).await?;
     }
@@ -290,22 +420,37 @@ fn restrictions(control: &Control, key: &KeyEntry, now_ms: u64) -> Option<Vec<Co
             expires_ms: present.expires_ms,
             may_create_buckets: present.may_create_buckets,
         }];
-        commands.push(Command::Import { revision: control.import_revision, changes });
+        commands.push(Command::Import {
+            revision: control.import_revision,
+            changes,
+        });
     }
     let lacking = |present: Option<NonZeroU64>, wanted: Option<NonZeroU64>| {
         wanted.filter(|_| present.is_none()).map(Some)
     };
     let limits = LimitChanges {
-        requests_per_second: lacking(present.limits.requests_per_second, key.limits.requests_per_second),
+        requests_per_second: lacking(
+            present.limits.requests_per_second,
+            key.limits.requests_per_second,
+        ),
         bytes_per_second: lacking(present.limits.bytes_per_second, key.limits.bytes_per_second),
         stored_bytes: lacking(present.limits.stored_bytes, key.limits.stored_bytes),
     };
     let expires_ms = key.expiry_before(present.expires_ms).map(Some);
     if expires_ms.is_some() || limits != LimitChanges::default() {
-        commands.push(Command::UpdateKey { id, name: None, expires_ms, may_create_buckets: None, limits });
+        commands.push(Command::UpdateKey {
+            id,
+            name: None,
+            expires_ms,
+            may_create_buckets: None,
+            limits,
+        });
     }
     // No backup can know which users have signed out since.
-    commands.push(Command::RevokeAll { key: Some(id), up_to_ms: now_ms });
+    commands.push(Command::RevokeAll {
+        key: Some(id),
+        up_to_ms: now_ms,
+    });
     Some(commands)
 }
 
@@ -336,19 +481,44 @@ fn commands(control: &Control, wanted: &BucketEntry) -> Result<Vec<Command>, Bac
         commands.push(Command::SetQuotas { id, quotas });
     }
     if present.cors_rules.is_empty() && !wanted.cors_rules.is_empty() {
-        commands.push(Command::SetCorsRules { id, rules: wanted.cors_rules.clone() });
+        commands.push(Command::SetCorsRules {
+            id,
+            rules: wanted.cors_rules.clone(),
+        });
     }
     for grant in &wanted.grants {
-        let Some(key) = control.key(&grant.key) else { continue };
+        let Some(key) = control.key(&grant.key) else {
+            continue;
+        };
         let held = key.permissions(id);
         let wanted = grant.permissions;
         let none = Permissions::default();
         let parts = [
-            (Permissions { read: wanted.read && !held.read, ..none }, grant.read_prefix.clone()),
-            (Permissions { write: wanted.write && !held.write, ..none }, grant.write_prefix.clone()),
-            (Permissions { owner: wanted.owner && !held.owner, ..none }, None),
+            (
+                Permissions {
+                    read: wanted.read && !held.read,
+                    ..none
+                },
+                grant.read_prefix.clone(),
+            ),
+            (
+                Permissions {
+                    write: wanted.write && !held.write,
+                    ..none
+                },
+                grant.write_prefix.clone(),
+            ),
+            (
+                Permissions {
+                    owner: wanted.owner && !held.owner,
+                    ..none
+                },
+                None,
+            ),
         ];
-        let parts = parts.into_iter().filter(|(permissions, _)| permissions.any());
+        let parts = parts
+            .into_iter()
+            .filter(|(permissions, _)| permissions.any());
         commands.extend(parts.map(|(permissions, prefix)| Command::AllowWithin {
             key: key.id,
             id,
@@ -359,7 +529,11 @@ fn commands(control: &Control, wanted: &BucketEntry) -> Result<Vec<Command>, Bac
     for (key, alias) in &wanted.local_aliases {
         let name = (key.parse()?, alias.parse()?);
         if !present.local_aliases.contains(&name) {
-            commands.push(Command::AddLocalAlias { id, key: name.0, alias: name.1 });
+            commands.push(Command::AddLocalAlias {
+                id,
+                key: name.0,
+                alias: name.1,
+            });
         }
     }
     for alias in &wanted.aliases {

@@ -1,4 +1,5 @@
-//! What a backup or a restore asks of a node. A node keeps no state between two requests, except for a hold and a note.
+//! What a backup or a restore asks of a node. A node keeps no state between two requests, except
+//! for a hold and a note.
 //!
 //! ```text
 //! request  version u8 ‖ postcard(Request)
@@ -28,30 +29,50 @@ pub(crate) enum Request {
     /// About how many items these buckets hold: a `u64`.
     Count(Vec<BucketId>),
     /// The next [`ListedPartition`]s; none at the end.
-    Partitions { bucket: BucketId, prefix: String, after: Option<PartitionKey> },
+    Partitions {
+        bucket: BucketId,
+        prefix: String,
+        after: Option<PartitionKey>,
+    },
     /// An [`ItemsPage`] for each of the first reads, and at least for one.
-    Items { bucket: BucketId, reads: Vec<(PartitionKey, Keys)> },
+    Items {
+        bucket: BucketId,
+        reads: Vec<(PartitionKey, Keys)>,
+    },
     /// Answered by a [`troupe_polls::bucket_watch::LoggedChanges`].
-    Changes { bucket: BucketId, positions: Vec<LogPosition> },
+    Changes {
+        bucket: BucketId,
+        positions: Vec<LogPosition>,
+    },
     /// See [`troupe_replication::Replicas::hold_batches`]. Answered by a `bool`.
     Hold { bucket: BucketId, hold: u64 },
     /// See [`troupe_replication::Replicas::release_batches`]. Answered by a `bool`.
     Release { bucket: BucketId, hold: u64 },
-    /// Restores records, which are sorted. Answered by [`RestoreCounts`] and, in a dry run, the [`ChangedItem`]s.
-    Write { bucket: BucketId, mode: RestoreMode, is_dry_run: bool, records: Vec<Record> },
+    /// Restores records, which are sorted. Answered by [`RestoreCounts`] and, in a dry run, the
+    /// [`ChangedItem`]s.
+    Write {
+        bucket: BucketId,
+        mode: RestoreMode,
+        is_dry_run: bool,
+        records: Vec<Record>,
+    },
     /// Creates a bucket without a name. Answered by `false` if a deleted bucket had the id.
     CreateBucket(BucketId),
     /// Creates a key. Answered by `false` if a deleted key had the id.
     CreateKey(KeyEntry),
-    /// Gives a bucket the settings that it lacks, and its names last. Answered by the names that are taken.
+    /// Gives a bucket the settings that it lacks, and its names last. Answered by the names that
+    /// are taken.
     Configure(BucketEntry),
     /// Gives a key the restrictions that it lacks. The answer is whether the key exists.
     RestrictKey(KeyEntry),
-    /// The grants that a bucket, or its last successor, had when it was deleted: `Option<Vec<GrantEntry>>`.
+    /// The grants that a bucket, or its last successor, had when it was deleted:
+    /// `Option<Vec<GrantEntry>>`.
     FormerGrants(BucketEntry),
-    /// Notes the time of a run's next manifest. Answered by whether a write quorum has it, a `bool`.
+    /// Notes the time of a run's next manifest. Answered by whether a write quorum has it, a
+    /// `bool`.
     Note { run: RunId, time: u64 },
-    /// The latest time that was noted for a run, or zero: `Option<u64>`. `None` if too few replicas can tell.
+    /// The latest time that was noted for a run, or zero: `Option<u64>`. `None` if too few replicas
+    /// can tell.
     Noted(RunId),
     /// Whether a majority of the nodes trust their clocks: a `bool`.
     IsTimeTrusted,
@@ -183,7 +204,8 @@ impl BackupRequest {
         }
     }
 
-    /// What it does, for the audit log; `None` if it changes nothing and reveals no key, item or secret.
+    /// What it does, for the audit log; `None` if it changes nothing and reveals no key, item or
+    /// secret.
     pub fn summary(&self) -> Option<String> {
         Some(match &self.0 {
             Request::Now
@@ -193,15 +215,26 @@ impl BackupRequest {
             | Request::Note { .. }
             | Request::Noted(_)
             | Request::IsTimeTrusted => return None,
-            Request::Describe { with_secrets: true } => "read all buckets and keys, with secrets".to_owned(),
-            Request::Describe { with_secrets: false } => "read all buckets and keys".to_owned(),
+            Request::Describe { with_secrets: true } => {
+                "read all buckets and keys, with secrets".to_owned()
+            }
+            Request::Describe {
+                with_secrets: false,
+            } => "read all buckets and keys".to_owned(),
             Request::Partitions { bucket, .. } | Request::Changes { bucket, .. } => {
                 format!("list bucket {bucket}")
             }
-            Request::Items { bucket, .. } | Request::Write { bucket, is_dry_run: true, .. } => {
+            Request::Items { bucket, .. }
+            | Request::Write {
+                bucket,
+                is_dry_run: true,
+                ..
+            } => {
                 format!("read items of bucket {bucket}")
             }
-            Request::Write { bucket, records, .. } => {
+            Request::Write {
+                bucket, records, ..
+            } => {
                 format!("restore {} items of bucket {bucket}", records.len())
             }
             Request::FormerGrants(bucket) => format!("read the grants of bucket {}", bucket.id),
@@ -209,7 +242,10 @@ impl BackupRequest {
             Request::CreateKey(key) => format!("create key {}", key.id),
             Request::RestrictKey(key) => format!("restore the restrictions of key {}", key.id),
             Request::Configure(bucket) => {
-                format!("restore the names, grants and settings of bucket {}", bucket.id)
+                format!(
+                    "restore the names, grants and settings of bucket {}",
+                    bucket.id
+                )
             }
         })
     }
@@ -223,6 +259,10 @@ impl BackupRequest {
     /// # Errors
     /// [`BackupError::Protocol`].
     pub fn decode(bytes: &[u8]) -> Result<BackupRequest, BackupError> {
-        bytes.strip_prefix(&[VERSION]).and_then(decode).map(BackupRequest).ok_or(BackupError::Protocol)
+        bytes
+            .strip_prefix(&[VERSION])
+            .and_then(decode)
+            .map(BackupRequest)
+            .ok_or(BackupError::Protocol)
     }
 }

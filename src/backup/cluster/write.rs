@@ -1,5 +1,5 @@
-//! Restores records as a client would: it reads each item, and overwrites exactly what it has read. So a write that races
-//! with a restore survives as a sibling.
+//! Restores records as a client would: it reads each item, and overwrites exactly what it has read.
+//! So a write that races with a restore survives as a sibling.
 
 use super::request::{ChangedItem, RestoreCounts, RestoreMode};
 use crate::error::BackupError;
@@ -29,27 +29,44 @@ pub(super) async fn plan(
     if records.len() > PAGE_ITEMS_MAX || !records.is_sorted_by(|a, b| a.key() < b.key()) {
         return Err(BackupError::Protocol);
     }
-    let plans = records.chunk_by(|a, b| a.partition == b.partition).map(async |mut records| {
-        let partition = &Partition::new(bucket, records[0].partition.clone());
-        let (counts, changed, writes) = Default::default();
-        let mut plan = PartitionPlan { partition, mode, now: replicas.time().now(), counts, changed, writes };
-        let mut reader =
-            reader_of(Selection::Keys(records.iter().map(|record| record.sort_key.clone()).collect()))?;
-        let emit = &mut |key: &str, item: &Item<'_>| {
-            while let Some(record) = records.split_off_first() {
-                if record.sort_key.as_str() == key {
-                    return plan.add(record, item);
+    let plans = records
+        .chunk_by(|a, b| a.partition == b.partition)
+        .map(async |mut records| {
+            let partition = &Partition::new(bucket, records[0].partition.clone());
+            let (counts, changed, writes) = Default::default();
+            let mut plan = PartitionPlan {
+                partition,
+                mode,
+                now: replicas.time().now(),
+                counts,
+                changed,
+                writes,
+            };
+            let mut reader = reader_of(Selection::Keys(
+                records
+                    .iter()
+                    .map(|record| record.sort_key.clone())
+                    .collect(),
+            ))?;
+            let emit = &mut |key: &str, item: &Item<'_>| {
+                while let Some(record) = records.split_off_first() {
+                    if record.sort_key.as_str() == key {
+                        return plan.add(record, item);
+                    }
+                    plan.add(record, &Item::empty());
                 }
-                plan.add(record, &Item::empty());
-            }
-        };
-        while does_exist
-            && replicas.read_page(partition, &mut reader, PageLimits::default(), emit).await?
-                == ReadProgress::More
-        {}
-        records.iter().for_each(|record| plan.add(record, &Item::empty()));
-        Ok::<_, BackupError>((plan.counts, plan.changed, plan.writes))
-    });
+            };
+            while does_exist
+                && replicas
+                    .read_page(partition, &mut reader, PageLimits::default(), emit)
+                    .await?
+                    == ReadProgress::More
+            {}
+            records
+                .iter()
+                .for_each(|record| plan.add(record, &Item::empty()));
+            Ok::<_, BackupError>((plan.counts, plan.changed, plan.writes))
+        });
     let mut plans = stream::iter(plans).buffered(PARTITION_READS_MAX);
     let mut counts = RestoreCounts::default();
     let mut changed = Vec::new();
@@ -65,8 +82,16 @@ pub(super) async fn plan(
 /// The siblings of an item share a shard, so they are stored in one transaction.
 pub(super) async fn store(replicas: &Replicas, writes: Vec<ItemWrite>) -> Result<(), BackupError> {
     let mut by_shard: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    writes.into_iter().for_each(|write| by_shard.entry(write.partition.shard()).or_default().push(write));
-    let parts = by_shard.into_iter().map(|(shard, writes)| BatchPart { shard, writes: Arc::new(writes) });
+    writes.into_iter().for_each(|write| {
+        by_shard
+            .entry(write.partition.shard())
+            .or_default()
+            .push(write)
+    });
+    let parts = by_shard.into_iter().map(|(shard, writes)| BatchPart {
+        shard,
+        writes: Arc::new(writes),
+    });
     match replicas
         .write_all(&replicas.layout(), parts.collect(), false)
         .await
@@ -89,12 +114,17 @@ pub(super) async fn store(replicas: &Replicas, writes: Vec<ItemWrite>) -> Result
 /// A reader that includes deleted items.
 pub(super) fn reader_of(selection: Selection) -> Result<ItemsReader, BackupError> {
     match &selection {
-        Selection::Keys(keys) if keys.len() > PAGE_ITEMS_MAX || !keys.is_sorted_by(|a, b| a < b) => {
+        Selection::Keys(keys)
+            if keys.len() > PAGE_ITEMS_MAX || !keys.is_sorted_by(|a, b| a < b) =>
+        {
             Err(BackupError::Protocol)
         }
         _ => Ok(ItemsReader::new(
             selection,
-            ItemFilter { with_tombstones: true, ..ItemFilter::default() },
+            ItemFilter {
+                with_tombstones: true,
+                ..ItemFilter::default()
+            },
             None,
         )),
     }
@@ -102,10 +132,16 @@ pub(super) fn reader_of(selection: Selection) -> Result<ItemsReader, BackupError
 
 pub(super) fn values_of(item: &Item<'_>) -> Vec<Option<RecordValue>> {
     let value = |value: &Value<'_>| {
-        Some(RecordValue { bytes: value.bytes()?.to_vec(), expires_ms: value.expiry().map(Expiry::unix_ms) })
+        Some(RecordValue {
+            bytes: value.bytes()?.to_vec(),
+            expires_ms: value.expiry().map(Expiry::unix_ms),
+        })
     };
-    let mut values =
-        if item.is_tombstone() { Vec::new() } else { item.values().into_iter().map(value).collect() };
+    let mut values = if item.is_tombstone() {
+        Vec::new()
+    } else {
+        item.values().into_iter().map(value).collect()
+    };
     values.sort_unstable();
     values
 }
@@ -124,7 +160,10 @@ impl PartitionPlan<'_> {
         let expiry = |value: &RecordValue| value.expires_ms.and_then(Expiry::at_ms);
         let mut wanted = record.values.clone();
         wanted.retain(|value| {
-            value.as_ref().and_then(expiry).is_none_or(|expiry| expiry.left_ms(self.now) > 0)
+            value
+                .as_ref()
+                .and_then(expiry)
+                .is_none_or(|expiry| expiry.left_ms(self.now) > 0)
         });
         let is_wanted = wanted.iter().any(Option::is_some);
         let is_present = !present.is_tombstone();
@@ -150,15 +189,16 @@ impl PartitionPlan<'_> {
             sort_key: record.sort_key.as_str().to_owned(),
             action: action.to_owned(),
         });
-        self.writes.extend(wanted.into_iter().map(|value| ItemWrite {
-            partition: self.partition.clone(),
-            sort_key: record.sort_key.clone(),
-            context: present.token_context(),
-            value: value.map_or(Value::Tombstone, |value| {
-                let expiry = expiry(&value);
-                Value::until(value.bytes.into(), expiry)
-            }),
-        }));
+        self.writes
+            .extend(wanted.into_iter().map(|value| ItemWrite {
+                partition: self.partition.clone(),
+                sort_key: record.sort_key.clone(),
+                context: present.token_context(),
+                value: value.map_or(Value::Tombstone, |value| {
+                    let expiry = expiry(&value);
+                    Value::until(value.bytes.into(), expiry)
+                }),
+            }));
     }
 }
 

@@ -1,7 +1,8 @@
 //! Keys of [age](https://age-encryption.org/v1), and the keys that authenticate objects.
 //!
-//! Anybody can encrypt to a public key. So the writers of a repository also get a secret for HMAC-SHA256. It is derived
-//! from the private key, and so a reader needs nothing else and trusts nothing that the repository says about keys.
+//! Anybody can encrypt to a public key. So the writers of a repository also get a secret for
+//! HMAC-SHA256. It is derived from the private key, and so a reader needs nothing else and trusts
+//! nothing that the repository says about keys.
 //!
 //! ```text
 //! authentication key  HMAC(private key as text, "troupe backup authentication")
@@ -15,7 +16,8 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-/// What a writer of encrypted backups needs: the public key, `age1…` or `age1pq1…`, and its authentication key.
+/// What a writer of encrypted backups needs: the public key, `age1…` or `age1pq1…`, and its
+/// authentication key.
 #[derive(Clone)]
 pub struct Recipient {
     text: String,
@@ -39,16 +41,30 @@ impl Recipient {
     /// `auth_key` is one of [`PrivateKeys::auth_keys`].
     ///
     /// # Errors
-    /// [`BackupError::Recipient`], or [`BackupError::AuthKey`] if that is mistyped or belongs to another recipient.
+    /// [`BackupError::Recipient`], or [`BackupError::AuthKey`] if that is mistyped or belongs to
+    /// another recipient.
     #[expect(deprecated, reason = "`age-keygen` makes X25519 keys by default")]
     pub fn new(text: &str, auth_key: &str) -> Result<Recipient, BackupError> {
-        let classic = text.parse::<age::x25519::Recipient>().map(|key| Arc::new(key) as _);
-        let key = classic.or_else(|_| text.parse::<age::pq::Recipient>().map(|key| Arc::new(key) as _));
+        let classic = text
+            .parse::<age::x25519::Recipient>()
+            .map(|key| Arc::new(key) as _);
+        let key = classic.or_else(|_| {
+            text.parse::<age::pq::Recipient>()
+                .map(|key| Arc::new(key) as _)
+        });
         let key = key.map_err(|_| BackupError::Recipient)?;
-        let parsed = hex::decode(auth_key).ok().and_then(|bytes| bytes.first_chunk().copied()).map(AuthKey);
-        let auth_key =
-            parsed.filter(|parsed| parsed.to_text(text) == auth_key).ok_or(BackupError::AuthKey)?;
-        Ok(Recipient { text: text.to_owned(), key, auth_key })
+        let parsed = hex::decode(auth_key)
+            .ok()
+            .and_then(|bytes| bytes.first_chunk().copied())
+            .map(AuthKey);
+        let auth_key = parsed
+            .filter(|parsed| parsed.to_text(text) == auth_key)
+            .ok_or(BackupError::AuthKey)?;
+        Ok(Recipient {
+            text: text.to_owned(),
+            key,
+            auth_key,
+        })
     }
 
     pub(crate) fn as_str(&self) -> &str {
@@ -69,41 +85,64 @@ impl PrivateKeys {
     /// # Errors
     /// [`BackupError::IdentityFile`].
     pub fn read(path: &Path) -> Result<PrivateKeys, BackupError> {
-        let failure = |reason: String| BackupError::IdentityFile { path: path.to_owned(), reason };
+        let failure = |reason: String| BackupError::IdentityFile {
+            path: path.to_owned(),
+            reason,
+        };
         let text = std::fs::read_to_string(path).map_err(|error| failure(error.to_string()))?;
-        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let lines = text
+            .lines()
+            .map(str::trim)
+            .filter(|line| !line.is_empty() && !line.starts_with('#'));
         match lines.map(PrivateKey::parse).collect::<Option<Vec<_>>>() {
             Some(keys) if keys.is_empty() => Err(failure("it is empty".to_owned())),
             Some(keys) => Ok(PrivateKeys(keys)),
-            None => Err(failure("it has a line that is neither a key nor a comment".to_owned())),
+            None => Err(failure(
+                "it has a line that is neither a key nor a comment".to_owned(),
+            )),
         }
     }
 
-    /// The authentication key of each, as text. With it, backups can be written and forged, but not read.
+    /// The authentication key of each, as text. With it, backups can be written and forged, but not
+    /// read.
     pub fn auth_keys(&self) -> Vec<String> {
-        self.0.iter().map(|key| key.auth_key.to_text(&key.recipient)).collect()
+        self.0
+            .iter()
+            .map(|key| key.auth_key.to_text(&key.recipient))
+            .collect()
     }
 
     pub(super) fn accepted(&self) -> impl Iterator<Item = AuthKey> {
         self.0.iter().map(|key| key.auth_key)
     }
 
-    pub(super) fn decrypt<'b>(&self, body: &'b [u8]) -> Result<impl Read + use<'b>, age::DecryptError> {
+    pub(super) fn decrypt<'b>(
+        &self,
+        body: &'b [u8],
+    ) -> Result<impl Read + use<'b>, age::DecryptError> {
         age::Decryptor::new_buffered(body)?.decrypt(self.0.iter().map(|key| &*key.identity))
     }
 }
 
 impl PrivateKey {
     fn parse(line: &str) -> Option<PrivateKey> {
-        let (recipient, identity): (_, Box<dyn age::Identity>) = match line.parse::<age::x25519::Identity>() {
-            Ok(classic) => (classic.to_public().to_string(), Box::new(classic)),
-            Err(_) => {
-                let hybrid: age::pq::Identity = line.parse().ok()?;
-                (hybrid.to_public().to_string(), Box::new(hybrid))
-            }
-        };
-        let derived = hmac(line.to_ascii_uppercase().as_bytes(), b"troupe backup authentication");
-        Some(PrivateKey { identity, recipient, auth_key: AuthKey(derived.finalize().into_bytes().into()) })
+        let (recipient, identity): (_, Box<dyn age::Identity>) =
+            match line.parse::<age::x25519::Identity>() {
+                Ok(classic) => (classic.to_public().to_string(), Box::new(classic)),
+                Err(_) => {
+                    let hybrid: age::pq::Identity = line.parse().ok()?;
+                    (hybrid.to_public().to_string(), Box::new(hybrid))
+                }
+            };
+        let derived = hmac(
+            line.to_ascii_uppercase().as_bytes(),
+            b"troupe backup authentication",
+        );
+        Some(PrivateKey {
+            identity,
+            recipient,
+            auth_key: AuthKey(derived.finalize().into_bytes().into()),
+        })
     }
 }
 
@@ -117,10 +156,18 @@ impl AuthKey {
     }
 
     fn to_text(self, recipient: &str) -> String {
-        hex::encode([&self.0, &self.tag(format!("recipient {recipient}").as_bytes())[..4]].concat())
+        hex::encode(
+            [
+                &self.0,
+                &self.tag(format!("recipient {recipient}").as_bytes())[..4],
+            ]
+            .concat(),
+        )
     }
 }
 
 fn hmac(key: &[u8], message: &[u8]) -> Hmac<Sha256> {
-    Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes a key of any length").chain_update(message)
+    Hmac::<Sha256>::new_from_slice(key)
+        .expect("HMAC takes a key of any length")
+        .chain_update(message)
 }

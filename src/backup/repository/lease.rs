@@ -1,10 +1,13 @@
-//! Leases: empty objects named `lease-RUN-PURPOSE`, by which processes that share a repository see each other.
+//! Leases: empty objects named `lease-RUN-PURPOSE`, by which processes that share a repository see
+//! each other.
 //!
-//! A scan reuses objects that no manifest may name, which are those that a prune deletes. So each of the two writes its
-//! lease first, and then looks for the other's (as in Dekker's algorithm). That needs no conditional write, which many S3
-//! stores lack, but it needs listings that show every finished write.
+//! A scan reuses objects that no manifest may name, which are those that a prune deletes. So each
+//! of the two writes its lease first, and then looks for the other's (as in Dekker's algorithm).
+//! That needs no conditional write, which many S3 stores lack, but it needs listings that show
+//! every finished write.
 //!
-//! A lease ends by itself. Its age is measured by the store's clock alone, and its holder gives up well before that.
+//! A lease ends by itself. Its age is measured by the store's clock alone, and its holder gives up
+//! well before that.
 
 use super::Repository;
 use super::names::RunId;
@@ -39,11 +42,13 @@ pub(crate) struct Leases<'r> {
     pub(crate) repository: &'r Repository,
     pub(crate) run: RunId,
     held: Mutex<BTreeSet<Purpose>>,
-    /// When the last renewal began, by both clocks: the monotone one stands still while a machine is suspended.
+    /// When the last renewal began, by both clocks: the monotone one stands still while a machine
+    /// is suspended.
     renewed: Cell<(Instant, BackupTime)>,
     /// What [`Leases::observe`] has last listed.
     observed: RefCell<Option<Vec<Lease>>>,
-    /// Those of them that were new or renewed since the listing before. They are in force, whatever any clock says.
+    /// Those of them that were new or renewed since the listing before. They are in force, whatever
+    /// any clock says.
     pub(crate) active: RefCell<Vec<Lease>>,
 }
 
@@ -78,14 +83,24 @@ impl<'r> Leases<'r> {
     }
 
     /// Takes a lease. Returns the store's time, and the leases of other runs that are in force.
-    pub(crate) async fn take(&self, purpose: Purpose) -> Result<(BackupTime, Vec<Lease>), BackupError> {
+    pub(crate) async fn take(
+        &self,
+        purpose: Purpose,
+    ) -> Result<(BackupTime, Vec<Lease>), BackupError> {
         let mut held = self.held.lock().await;
         held.insert(purpose);
         self.write(purpose).await?;
         drop(held);
-        let (own, others): (Vec<_>, Vec<_>) =
-            self.list().await?.into_iter().partition(|lease| lease.run == self.run);
-        let now = own.iter().find(|lease| lease.purpose == purpose).ok_or(BackupError::LeaseLapsed)?.renewed;
+        let (own, others): (Vec<_>, Vec<_>) = self
+            .list()
+            .await?
+            .into_iter()
+            .partition(|lease| lease.run == self.run);
+        let now = own
+            .iter()
+            .find(|lease| lease.purpose == purpose)
+            .ok_or(BackupError::LeaseLapsed)?
+            .renewed;
         let (in_force, expired): (Vec<_>, Vec<_>) =
             others.into_iter().partition(|lease| lease.is_in_force(now));
         for lease in expired {
@@ -94,7 +109,8 @@ impl<'r> Leases<'r> {
         Ok((now, in_force))
     }
 
-    /// The leases of other runs that are in force. It takes one for a moment, because only a write reads the store's clock.
+    /// The leases of other runs that are in force. It takes one for a moment, because only a write
+    /// reads the store's clock.
     pub(crate) async fn in_force(&self) -> Result<Vec<Lease>, BackupError> {
         let taken = self.take(Purpose::Scan).await;
         self.release(Purpose::Scan).await;
@@ -105,7 +121,13 @@ impl<'r> Leases<'r> {
     pub(crate) async fn observe(&self) -> Result<Vec<Lease>, BackupError> {
         let listed = self.list().await?;
         if let Some(before) = self.observed.replace(Some(listed.clone())) {
-            self.active.replace(listed.iter().filter(|lease| !before.contains(lease)).copied().collect());
+            self.active.replace(
+                listed
+                    .iter()
+                    .filter(|lease| !before.contains(lease))
+                    .copied()
+                    .collect(),
+            );
         }
         Ok(listed)
     }
@@ -131,16 +153,25 @@ impl<'r> Leases<'r> {
 
     /// The leases of all runs, expired ones included.
     async fn list(&self) -> Result<Vec<Lease>, BackupError> {
-        let leases = self.repository.list("").await?.into_iter().filter_map(|child| {
-            let (run, purpose) = child.name.strip_prefix("lease-")?.split_once('-')?;
-            let purpose = match purpose {
-                "scan" => Purpose::Scan,
-                "prune" => Purpose::Prune,
-                node => Purpose::Ship(node.parse().ok()?),
-            };
-            let (_, renewed) = child.object?;
-            Some(Lease { run: RunId(u64::from_str_radix(run, 16).ok()?), purpose, renewed })
-        });
+        let leases = self
+            .repository
+            .list("")
+            .await?
+            .into_iter()
+            .filter_map(|child| {
+                let (run, purpose) = child.name.strip_prefix("lease-")?.split_once('-')?;
+                let purpose = match purpose {
+                    "scan" => Purpose::Scan,
+                    "prune" => Purpose::Prune,
+                    node => Purpose::Ship(node.parse().ok()?),
+                };
+                let (_, renewed) = child.object?;
+                Some(Lease {
+                    run: RunId(u64::from_str_radix(run, 16).ok()?),
+                    purpose,
+                    renewed,
+                })
+            });
         Ok(leases.collect())
     }
 
@@ -155,10 +186,14 @@ impl<'r> Leases<'r> {
             pause = LEASE_RENEWAL.end.min(2 * pause);
             let began = (Instant::now(), BackupTime::now());
             let held = self.held.lock().await;
-            // If a lease is gone, the repository was replaced, and the run's earlier objects may be gone too.
+            // If a lease is gone, the repository was replaced, and the run's earlier objects may be
+            // gone too.
             let listed = self.observe().await?;
             for purpose in held.iter() {
-                if !listed.iter().any(|lease| (lease.run, lease.purpose) == (self.run, *purpose)) {
+                if !listed
+                    .iter()
+                    .any(|lease| (lease.run, lease.purpose) == (self.run, *purpose))
+                {
                     return Err(BackupError::LeaseLapsed);
                 }
                 self.write(*purpose).await?;
@@ -169,8 +204,13 @@ impl<'r> Leases<'r> {
     }
 
     async fn write(&self, purpose: Purpose) -> Result<(), BackupError> {
-        let Repository { storage, location, .. } = self.repository;
-        storage.put(&path(self.run, purpose), Vec::new()).await.map_err(|error| location.failure(error))
+        let Repository {
+            storage, location, ..
+        } = self.repository;
+        storage
+            .put(&path(self.run, purpose), Vec::new())
+            .await
+            .map_err(|error| location.failure(error))
     }
 }
 

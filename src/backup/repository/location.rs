@@ -12,7 +12,8 @@ use std::{fmt, fs, io};
 /// The owner that an NFS server gives to the files of root.
 const NOBODY: u32 = 65534;
 
-/// Without one of these, `object_store` would ask the metadata address of a cloud that may not be there.
+/// Without one of these, `object_store` would ask the metadata address of a cloud that may not be
+/// there.
 const CREDENTIAL_SOURCES: [AmazonS3ConfigKey; 5] = [
     AmazonS3ConfigKey::AccessKeyId,
     AmazonS3ConfigKey::WebIdentityTokenFile,
@@ -24,7 +25,8 @@ const CREDENTIAL_SOURCES: [AmazonS3ConfigKey; 5] = [
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RepositoryLocation {
     Folder(PathBuf),
-    /// `s3://bucket/prefix`. The address and the credentials come from the `AWS_…` variables of the environment.
+    /// `s3://bucket/prefix`. The address and the credentials come from the `AWS_…` variables of the
+    /// environment.
     S3 {
         /// The S3 bucket, which must exist.
         bucket: String,
@@ -36,14 +38,22 @@ pub enum RepositoryLocation {
 impl RepositoryLocation {
     /// The same from every working directory.
     pub(crate) fn absolute(&self) -> String {
-        let RepositoryLocation::Folder(path) = self else { return self.to_string() };
-        let path: PathBuf = std::path::absolute(path).unwrap_or_default().components().collect();
+        let RepositoryLocation::Folder(path) = self else {
+            return self.to_string();
+        };
+        let path: PathBuf = std::path::absolute(path)
+            .unwrap_or_default()
+            .components()
+            .collect();
         path.display().to_string()
     }
 
-    /// Creates a folder unless it `has_existed`, but not its parents: their absence usually means that a disk is not mounted.
+    /// Creates a folder unless it `has_existed`, but not its parents: their absence usually means
+    /// that a disk is not mounted.
     pub(super) fn prepare(&self, has_existed: bool) -> Result<(), BackupError> {
-        let RepositoryLocation::Folder(path) = self else { return Ok(()) };
+        let RepositoryLocation::Folder(path) = self else {
+            return Ok(());
+        };
         if !has_existed {
             create_folder(path).map_err(|error| self.failure(error))?;
         }
@@ -65,7 +75,9 @@ impl RepositoryLocation {
                 let endpoint = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint]
                     .iter()
                     .find_map(|key| builder.get_config_value(key));
-                let is_plain = endpoint.as_ref().is_some_and(|url| url.starts_with("http://"));
+                let is_plain = endpoint
+                    .as_ref()
+                    .is_some_and(|url| url.starts_with("http://"));
                 if endpoint.is_some_and(|url| {
                     !(is_plain || url.starts_with("https://"))
                         || url.contains('@')
@@ -73,10 +85,16 @@ impl RepositoryLocation {
                 }) {
                     return Err(BackupError::Endpoint);
                 }
-                if CREDENTIAL_SOURCES.iter().all(|key| builder.get_config_value(key).is_none()) {
+                if CREDENTIAL_SOURCES
+                    .iter()
+                    .all(|key| builder.get_config_value(key).is_none())
+                {
                     return Err(BackupError::NoCredentials);
                 }
-                let backoff = BackoffConfig { max_backoff: 4 * RETRY_PAUSE, ..BackoffConfig::default() };
+                let backoff = BackoffConfig {
+                    max_backoff: 4 * RETRY_PAUSE,
+                    ..BackoffConfig::default()
+                };
                 let store = builder
                     .with_bucket_name(bucket)
                     .with_allow_http(is_plain)
@@ -98,7 +116,10 @@ impl RepositoryLocation {
                     })
                     .build()
                     .map_err(|error| self.failure(error.into()))?;
-                Ok(Storage::Objects(Box::new(PrefixStore::new(store, prefix.clone()))))
+                Ok(Storage::Objects(Box::new(PrefixStore::new(
+                    store,
+                    prefix.clone(),
+                ))))
             }
         }
     }
@@ -113,7 +134,11 @@ impl RepositoryLocation {
                  exists and has room"
             }
         };
-        BackupError::Store { location: self.to_string(), source, advice }
+        BackupError::Store {
+            location: self.to_string(),
+            source,
+            advice,
+        }
     }
 }
 
@@ -122,9 +147,13 @@ impl FromStr for RepositoryLocation {
 
     fn from_str(text: &str) -> Result<RepositoryLocation, BackupError> {
         let Some(rest) = text.strip_prefix("s3://") else {
-            // A mistyped URL must not become a folder on the machine that the backup is meant to outlive.
-            let is_url =
-                text.split('/').next().is_some_and(|first| first.contains(':')) || text.starts_with("s3//");
+            // A mistyped URL must not become a folder on the machine that the backup is meant to
+            // outlive.
+            let is_url = text
+                .split('/')
+                .next()
+                .is_some_and(|first| first.contains(':'))
+                || text.starts_with("s3//");
             return if is_url || text.is_empty() {
                 Err(BackupError::Location)
             } else {
@@ -133,10 +162,17 @@ impl FromStr for RepositoryLocation {
         };
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         let is_name = !bucket.is_empty()
-            && bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
-        let prefix =
-            object_store::path::Path::parse(prefix).ok().filter(|_| is_name).ok_or(BackupError::Location)?;
-        Ok(RepositoryLocation::S3 { bucket: bucket.to_owned(), prefix })
+            && bucket
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
+        let prefix = object_store::path::Path::parse(prefix)
+            .ok()
+            .filter(|_| is_name)
+            .ok_or(BackupError::Location)?;
+        Ok(RepositoryLocation::S3 {
+            bucket: bucket.to_owned(),
+            prefix,
+        })
     }
 }
 

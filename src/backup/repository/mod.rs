@@ -7,7 +7,9 @@ pub(crate) mod names;
 pub(crate) mod storage;
 
 use super::error::BackupError;
-use super::limits::{CLOCK_SKEW_MAX, EXPANSION_MAX, LOOKUPS_MAX, OBJECT_BYTES_MAX, PREDECESSORS_MAX};
+use super::limits::{
+    CLOCK_SKEW_MAX, EXPANSION_MAX, LOOKUPS_MAX, OBJECT_BYTES_MAX, PREDECESSORS_MAX,
+};
 use super::record::{BackupTime, decode, encode};
 use encryption::{PrivateKeys, Recipient};
 use futures_util::future::try_join_all;
@@ -32,7 +34,8 @@ pub struct Repository {
     pub(super) location: RepositoryLocation,
     keys: Option<PrivateKeys>,
     pub(crate) recipient: Option<Recipient>,
-    /// The cluster that every object must name: that of `repository`, or else of the first object that was read.
+    /// The cluster that every object must name: that of `repository`, or else of the first object
+    /// that was read.
     pub(crate) cluster: Cell<Option<ClusterId>>,
     pub(crate) uploaded_bytes: Cell<u64>,
 }
@@ -56,8 +59,8 @@ pub struct BackupSpan {
 }
 
 impl Repository {
-    /// Opens a repository that exists. With `keys`, it accepts only objects that were written for one of them. Without,
-    /// it checks only checksums, and cannot read encrypted items.
+    /// Opens a repository that exists. With `keys`, it accepts only objects that were written for
+    /// one of them. Without, it checks only checksums, and cannot read encrypted items.
     ///
     /// # Errors
     /// [`BackupError::NoRepository`], or why the store cannot be used.
@@ -67,14 +70,18 @@ impl Repository {
     ) -> Result<Repository, BackupError> {
         let repository = Repository::new(location.connect()?, location.clone(), keys, None);
         // Backups stay readable if only the cluster's id is lost.
-        let is_named = repository.get_if_intact::<()>(Name::Repository).await?.is_some();
+        let is_named = repository
+            .get_if_intact::<()>(Name::Repository)
+            .await?
+            .is_some();
         if !is_named && repository.folders("manifests").await?.is_empty() {
             return Err(BackupError::NoRepository(location.to_string()));
         }
         Ok(repository)
     }
 
-    /// Opens a repository for new backups, which are encrypted if there is a `recipient`. The first one initialises it.
+    /// Opens a repository for new backups, which are encrypted if there is a `recipient`. The first
+    /// one initialises it.
     ///
     /// # Errors
     /// Why the S3 settings cannot be used.
@@ -82,10 +89,16 @@ impl Repository {
         location: &RepositoryLocation,
         recipient: Option<Recipient>,
     ) -> Result<Repository, BackupError> {
-        Ok(Repository::new(location.connect()?, location.clone(), None, recipient))
+        Ok(Repository::new(
+            location.connect()?,
+            location.clone(),
+            None,
+            recipient,
+        ))
     }
 
-    /// All spans. The last one has the newest backup. Those of runs that worked at the same time overlap.
+    /// All spans. The last one has the newest backup. Those of runs that worked at the same time
+    /// overlap.
     ///
     /// # Errors
     /// [`BackupError::Store`].
@@ -95,9 +108,15 @@ impl Repository {
         // For each run, its oldest span so far and the position at which that begins.
         let mut oldest: BTreeMap<RunId, (usize, u64)> = BTreeMap::new();
         while let Some(manifest) = manifests.try_next().await? {
-            let Manifest { time, run, position, .. } = manifest;
-            if let Some((at, first)) =
-                oldest.get_mut(&run).filter(|(_, first)| first.checked_sub(1) == Some(position))
+            let Manifest {
+                time,
+                run,
+                position,
+                ..
+            } = manifest;
+            if let Some((at, first)) = oldest
+                .get_mut(&run)
+                .filter(|(_, first)| first.checked_sub(1) == Some(position))
             {
                 spans[*at].from = time;
                 *first = position;
@@ -137,10 +156,14 @@ impl Repository {
         }
     }
 
-    /// Checks that `cluster` may add backups. Otherwise the empty cluster that replaces a lost one would bury the backups
-    /// that it is about to restore, and a forgotten option would put plain items beside encrypted ones.
-    /// A repository that `has_existed` is not begun anew.
-    pub(crate) async fn claim(&self, cluster: ClusterId, has_existed: bool) -> Result<(), BackupError> {
+    /// Checks that `cluster` may add backups. Otherwise the empty cluster that replaces a lost one
+    /// would bury the backups that it is about to restore, and a forgotten option would put plain
+    /// items beside encrypted ones. A repository that `has_existed` is not begun anew.
+    pub(crate) async fn claim(
+        &self,
+        cluster: ClusterId,
+        has_existed: bool,
+    ) -> Result<(), BackupError> {
         self.location.prepare(has_existed)?;
         self.cluster.set(Some(cluster));
         match self.get(Name::Repository).await {
@@ -162,28 +185,50 @@ impl Repository {
         Ok(())
     }
 
-    /// The object is durable when this returns, and appears whole or not at all. It is not encrypted.
-    pub(crate) async fn put(&self, name: Name, content: &impl Serialize) -> Result<(), BackupError> {
+    /// The object is durable when this returns, and appears whole or not at all. It is not
+    /// encrypted.
+    pub(crate) async fn put(
+        &self,
+        name: Name,
+        content: &impl Serialize,
+    ) -> Result<(), BackupError> {
         self.upload(name, encode(content), None).await
     }
 
     /// Like [`Repository::put`], but encrypted if there is a recipient.
-    pub(crate) async fn put_private(&self, name: Name, content: &impl Serialize) -> Result<(), BackupError> {
-        self.upload(name, encode(content), self.recipient.as_ref()).await
+    pub(crate) async fn put_private(
+        &self,
+        name: Name,
+        content: &impl Serialize,
+    ) -> Result<(), BackupError> {
+        self.upload(name, encode(content), self.recipient.as_ref())
+            .await
     }
 
-    async fn upload(&self, name: Name, content: Vec<u8>, to: Option<&Recipient>) -> Result<(), BackupError> {
-        let object = self.pack(name, &content, to).map_err(BackupError::Encoding)?;
+    async fn upload(
+        &self,
+        name: Name,
+        content: Vec<u8>,
+        to: Option<&Recipient>,
+    ) -> Result<(), BackupError> {
+        let object = self
+            .pack(name, &content, to)
+            .map_err(BackupError::Encoding)?;
         drop(content);
-        self.uploaded_bytes.set(self.uploaded_bytes.get() + object.len() as u64);
-        self.storage.put(&name.to_string(), object).await.map_err(|error| self.location.failure(error))
+        self.uploaded_bytes
+            .set(self.uploaded_bytes.get() + object.len() as u64);
+        self.storage
+            .put(&name.to_string(), object)
+            .await
+            .map_err(|error| self.location.failure(error))
     }
 
     pub(crate) async fn get<T: DeserializeOwned>(&self, name: Name) -> Result<T, BackupError> {
         decode(&self.content(name).await?).ok_or_else(|| BackupError::Damaged(name.to_string()))
     }
 
-    /// Like [`Repository::get`], but `None` for an object that is missing, damaged or not authentic.
+    /// Like [`Repository::get`], but `None` for an object that is missing, damaged or not
+    /// authentic.
     pub(crate) async fn get_if_intact<T: DeserializeOwned>(
         &self,
         name: Name,
@@ -194,25 +239,41 @@ impl Repository {
     /// Downloads, checks, decrypts and decompresses an object.
     pub(crate) async fn content(&self, name: Name) -> Result<Vec<u8>, BackupError> {
         let object = self.found(self.storage.get(&name.to_string()).await)?;
-        self.unpack(name, &object.ok_or_else(|| BackupError::Missing(name.to_string()))?)
+        self.unpack(
+            name,
+            &object.ok_or_else(|| BackupError::Missing(name.to_string()))?,
+        )
     }
 
     pub(crate) async fn contents(&self, manifest: Manifest) -> Result<Contents, BackupError> {
-        self.get(Name::Contents(manifest.run, manifest.contents)).await
+        self.get(Name::Contents(manifest.run, manifest.contents))
+            .await
     }
 
     pub(crate) async fn backup(&self, manifest: Manifest) -> Result<Backup, BackupError> {
         let name = Name::Manifest(manifest);
-        Backup::new(manifest, self.get(name).await?, self.contents(manifest).await?)
-            .ok_or_else(|| BackupError::Damaged(name.to_string()))
+        Backup::new(
+            manifest,
+            self.get(name).await?,
+            self.contents(manifest).await?,
+        )
+        .ok_or_else(|| BackupError::Damaged(name.to_string()))
     }
 
     /// The newest intact backup of a continuous run, by the cluster's time `now`.
-    pub(crate) async fn newest_shipped(&self, now: BackupTime) -> Result<Option<Backup>, BackupError> {
-        let mut manifests = self.manifests(Some(now.plus(CLOCK_SKEW_MAX))).take(PREDECESSORS_MAX);
+    pub(crate) async fn newest_shipped(
+        &self,
+        now: BackupTime,
+    ) -> Result<Option<Backup>, BackupError> {
+        let mut manifests = self
+            .manifests(Some(now.plus(CLOCK_SKEW_MAX)))
+            .take(PREDECESSORS_MAX);
         while let Some(manifest) = manifests.try_next().await? {
             let backup = intact(self.backup(manifest).await)?;
-            if backup.as_ref().is_some_and(|backup| backup.contents.shipper.is_some()) {
+            if backup
+                .as_ref()
+                .is_some_and(|backup| backup.contents.shipper.is_some())
+            {
                 return Ok(backup);
             }
         }
@@ -224,7 +285,13 @@ impl Repository {
         let mut names = vec![Name::Catalog(manifest.run, manifest.contents)];
         for bucket in self.backup(manifest).await?.buckets() {
             let Base { chunks, lists } = self.get(Name::Items(bucket.scan.base)).await?;
-            names.extend(chunks.into_iter().chain(lists).map(Name::Items).chain(bucket.changes()));
+            names.extend(
+                chunks
+                    .into_iter()
+                    .chain(lists)
+                    .map(Name::Items)
+                    .chain(bucket.changes()),
+            );
         }
         Ok(names)
     }
@@ -232,7 +299,9 @@ impl Repository {
     /// Fails if a backup lacks an object. Returns how many it has looked up.
     pub(crate) async fn check_complete(&self, manifest: Manifest) -> Result<usize, BackupError> {
         let names = self.needed(manifest).await?;
-        self.check_present(names.iter().copied()).await.map(|()| names.len())
+        self.check_present(names.iter().copied())
+            .await
+            .map(|()| names.len())
     }
 
     /// Fails if one of them is missing.
@@ -241,31 +310,50 @@ impl Repository {
         names: impl IntoIterator<Item = Name>,
     ) -> Result<(), BackupError> {
         let check = async |name| {
-            if self.has(name).await? { Ok(()) } else { Err(BackupError::Missing(name.to_string())) }
+            if self.has(name).await? {
+                Ok(())
+            } else {
+                Err(BackupError::Missing(name.to_string()))
+            }
         };
-        stream::iter(names).map(check).buffer_unordered(LOOKUPS_MAX).try_collect().await
+        stream::iter(names)
+            .map(check)
+            .buffer_unordered(LOOKUPS_MAX)
+            .try_collect()
+            .await
     }
 
     pub(crate) async fn has(&self, name: Name) -> Result<bool, BackupError> {
-        Ok(self.found(self.storage.look_up(&name.to_string()).await)?.is_some())
+        Ok(self
+            .found(self.storage.look_up(&name.to_string()).await)?
+            .is_some())
     }
 
     /// Deletes all at the same time.
     pub(crate) async fn delete(&self, names: &[impl ToString]) -> Result<(), BackupError> {
-        let deletions =
-            names.iter().map(async |name| self.found(self.storage.delete(&name.to_string()).await));
+        let deletions = names
+            .iter()
+            .map(async |name| self.found(self.storage.delete(&name.to_string()).await));
         try_join_all(deletions).await.map(drop)
     }
 
-    /// The objects below a folder with their sizes, in any order. Other people's files are left out.
-    pub(crate) fn objects(&self, folder: &str) -> LocalBoxStream<'_, Result<(Name, u64), BackupError>> {
+    /// The objects below a folder with their sizes, in any order. Other people's files are left
+    /// out.
+    pub(crate) fn objects(
+        &self,
+        folder: &str,
+    ) -> LocalBoxStream<'_, Result<(Name, u64), BackupError>> {
         let pages = stream::try_unfold(vec![folder.to_owned()], move |mut folders| async move {
-            let Some(folder) = folders.pop() else { return Ok(None) };
+            let Some(folder) = folders.pop() else {
+                return Ok(None);
+            };
             let mut objects = Vec::new();
             for Child { name, object } in self.list(&folder).await? {
                 let path = format!("{folder}/{name}");
                 match object {
-                    Some((bytes, _)) => objects.extend(Name::parse(&path).map(|name| Ok((name, bytes)))),
+                    Some((bytes, _)) => {
+                        objects.extend(Name::parse(&path).map(|name| Ok((name, bytes))))
+                    }
                     None => folders.push(path),
                 }
             }
@@ -274,33 +362,50 @@ impl Repository {
         pages.try_flatten().boxed_local()
     }
 
-    /// The backups whose time is not after `latest`, the newest first. A time that is exactly that of a backup names it, so
-    /// that one leads. It lists one hour at a time.
+    /// The backups whose time is not after `latest`, the newest first. A time that is exactly that
+    /// of a backup names it, so that one leads. It lists one hour at a time.
     pub(crate) fn manifests(&self, latest: Option<BackupTime>) -> ManifestStream<'_> {
         self.named_in(&["manifests"], latest)
     }
 
-    /// Like [`Repository::manifests`], with those of which only the receipt is left. A restore must not pass over them silently.
+    /// Like [`Repository::manifests`], with those of which only the receipt is left. A restore must
+    /// not pass over them silently.
     pub(crate) fn written_manifests(&self, latest: Option<BackupTime>) -> ManifestStream<'_> {
         self.named_in(&["manifests", "receipts"], latest)
     }
 
-    fn named_in(&self, folders: &'static [&'static str], latest: Option<BackupTime>) -> ManifestStream<'_> {
+    fn named_in(
+        &self,
+        folders: &'static [&'static str],
+        latest: Option<BackupTime>,
+    ) -> ManifestStream<'_> {
         let latest = latest.unwrap_or(BackupTime(u64::MAX));
         let hours = async move {
             let mut hours = BTreeSet::new();
             for folder in folders {
-                hours.extend(self.folders(folder).await?.into_iter().filter(|hour| *hour <= latest.hour()));
+                hours.extend(
+                    self.folders(folder)
+                        .await?
+                        .into_iter()
+                        .filter(|hour| *hour <= latest.hour()),
+                );
             }
             Ok::<_, BackupError>((hours, BTreeSet::new()))
         };
-        let next = move |(mut hours, mut listed): (BTreeSet<String>, BTreeSet<(bool, Manifest)>)| async move {
+        let next = move |(mut hours, mut listed): (
+            BTreeSet<String>,
+            BTreeSet<(bool, Manifest)>,
+        )| async move {
             // No hour before that of `complete_until` can have a newer one.
-            while hours.last() >= listed.last().map(|(_, newest)| newest.complete_until.hour()).as_ref()
+            while hours.last()
+                >= listed
+                    .last()
+                    .map(|(_, newest)| newest.complete_until.hour())
+                    .as_ref()
                 && let Some(hour) = hours.pop_last()
             {
-                let mut names =
-                    stream::iter(folders).flat_map(|folder| self.objects(&format!("{folder}/{hour}")));
+                let mut names = stream::iter(folders)
+                    .flat_map(|folder| self.objects(&format!("{folder}/{hour}")));
                 while let Some((name, _)) = names.try_next().await? {
                     if let Name::Manifest(manifest) | Name::Receipt(manifest) = name
                         && manifest.time <= latest
@@ -309,18 +414,28 @@ impl Repository {
                     }
                 }
             }
-            Ok(listed.pop_last().map(|(_, newest)| (newest, (hours, listed))))
+            Ok(listed
+                .pop_last()
+                .map(|(_, newest)| (newest, (hours, listed))))
         };
-        stream::once(hours).map_ok(move |start| stream::try_unfold(start, next)).try_flatten().boxed_local()
+        stream::once(hours)
+            .map_ok(move |start| stream::try_unfold(start, next))
+            .try_flatten()
+            .boxed_local()
     }
 
     pub(crate) async fn folders(&self, folder: &str) -> Result<Vec<String>, BackupError> {
         let children = self.list(folder).await?.into_iter();
-        Ok(children.filter(|child| child.object.is_none()).map(|child| child.name).collect())
+        Ok(children
+            .filter(|child| child.object.is_none())
+            .map(|child| child.name)
+            .collect())
     }
 
     async fn list(&self, folder: &str) -> Result<Vec<Child>, BackupError> {
-        Ok(self.found(self.storage.list(folder).await)?.unwrap_or_default())
+        Ok(self
+            .found(self.storage.list(folder).await)?
+            .unwrap_or_default())
     }
 
     fn found<T>(&self, outcome: io::Result<T>) -> Result<Option<T>, BackupError> {
@@ -345,9 +460,9 @@ pub(crate) fn intact<T>(read: Result<T, BackupError>) -> Result<Option<T>, Backu
 // tag     HMAC-SHA256(authentication key, digest); zeros without a recipient
 // ```
 //
-// The checksum finds damage without any key. The tag binds the bytes to their name and their cluster, and is checked
-// before anything is decrypted or decompressed. `repository` only says which cluster to expect, and outlives changes of
-// the key, so its tag is not checked.
+// The checksum finds damage without any key. The tag binds the bytes to their name and their
+// cluster, and is checked before anything is decrypted or decompressed. `repository` only says
+// which cluster to expect, and outlives changes of the key, so its tag is not checked.
 
 const MAGIC: &[u8] = b"troupe";
 const FORMAT: u8 = 5;
@@ -359,8 +474,16 @@ const ZSTD_LEVEL: i32 = 1;
 const ZSTD_WINDOW_LOG_MAX: u32 = 21;
 
 impl Repository {
-    pub(crate) fn pack(&self, name: Name, content: &[u8], to: Option<&Recipient>) -> io::Result<Vec<u8>> {
-        let cluster = self.cluster.get().ok_or_else(|| io::Error::other("the repository was not claimed"))?;
+    pub(crate) fn pack(
+        &self,
+        name: Name,
+        content: &[u8],
+        to: Option<&Recipient>,
+    ) -> io::Result<Vec<u8>> {
+        let cluster = self
+            .cluster
+            .get()
+            .ok_or_else(|| io::Error::other("the repository was not claimed"))?;
         let mut compressed = zstd::bulk::compress(content, ZSTD_LEVEL)?;
         compressed.resize(compressed.len().max(content.len() / EXPANSION_MAX), 0);
         let mut object = [MAGIC, &[FORMAT], &cluster.0, &[u8::from(to.is_some())]].concat();
@@ -369,10 +492,15 @@ impl Repository {
             None => object.extend(compressed),
         }
         let digest = digest(name, &object);
-        let tag = self.recipient.as_ref().map_or([0; 32], |recipient| recipient.auth_key.tag(&digest));
+        let tag = self
+            .recipient
+            .as_ref()
+            .map_or([0; 32], |recipient| recipient.auth_key.tag(&digest));
         object.extend([tag, checksum(&digest, &tag)].concat());
         if content.len().max(object.len()) as u64 >= OBJECT_BYTES_MAX {
-            return Err(io::Error::other("it has an item of more than 100 MiB, which could not be restored"));
+            return Err(io::Error::other(
+                "it has an item of more than 100 MiB, which could not be restored",
+            ));
         }
         Ok(object)
     }
@@ -383,7 +511,11 @@ impl Repository {
         let compressed: Box<dyn Read> = match self.authentic_body(name, object)? {
             [0, body @ ..] => Box::new(body),
             [1, body @ ..] => Box::new(
-                self.keys.as_ref().ok_or(BackupError::NoIdentity)?.decrypt(body).map_err(|_| damaged())?,
+                self.keys
+                    .as_ref()
+                    .ok_or(BackupError::NoIdentity)?
+                    .decrypt(body)
+                    .map_err(|_| damaged())?,
             ),
             _ => return Err(damaged()),
         };
@@ -391,9 +523,15 @@ impl Repository {
         let mut content = Vec::new();
         let read = zstd::Decoder::new(compressed).and_then(|mut body| {
             body.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
-            body.single_frame().take(bytes_max).read_to_end(&mut content)
+            body.single_frame()
+                .take(bytes_max)
+                .read_to_end(&mut content)
         });
-        if read.is_ok_and(|bytes| (bytes as u64) < bytes_max) { Ok(content) } else { Err(damaged()) }
+        if read.is_ok_and(|bytes| (bytes as u64) < bytes_max) {
+            Ok(content)
+        } else {
+            Err(damaged())
+        }
     }
 
     fn authentic_body<'o>(&self, name: Name, object: &'o [u8]) -> Result<&'o [u8], BackupError> {
@@ -401,17 +539,29 @@ impl Repository {
         let (rest, sum) = object.split_last_chunk().ok_or_else(damaged)?;
         let (rest, tag) = rest.split_last_chunk().ok_or_else(damaged)?;
         let digest = digest(name, rest);
-        let checked = rest.strip_prefix(MAGIC).filter(|_| checksum(&digest, tag) == *sum);
+        let checked = rest
+            .strip_prefix(MAGIC)
+            .filter(|_| checksum(&digest, tag) == *sum);
         let [FORMAT, rest @ ..] = checked.ok_or_else(damaged)? else {
             return Err(BackupError::OtherFormat(name.to_string()));
         };
         let (cluster, body) = rest.split_first_chunk().ok_or_else(damaged)?;
         let own = self.recipient.iter().map(|recipient| recipient.auth_key);
-        let mut accepted = self.keys.iter().flat_map(PrivateKeys::accepted).chain(own).peekable();
+        let mut accepted = self
+            .keys
+            .iter()
+            .flat_map(PrivateKeys::accepted)
+            .chain(own)
+            .peekable();
         let is_trusted = name == Name::Repository
             || accepted.peek().is_none()
             || accepted.any(|key| key.accepts(&digest, tag));
-        if !is_trusted || self.cluster.get().is_some_and(|expected| expected.0 != *cluster) {
+        if !is_trusted
+            || self
+                .cluster
+                .get()
+                .is_some_and(|expected| expected.0 != *cluster)
+        {
             return Err(BackupError::NotAuthentic(name.to_string()));
         }
         self.cluster.set(Some(ClusterId(*cluster)));
@@ -420,9 +570,18 @@ impl Repository {
 }
 
 fn digest(name: Name, bytes: &[u8]) -> [u8; 32] {
-    Sha256::new().chain_update(name.to_string()).chain_update([0]).chain_update(bytes).finalize().into()
+    Sha256::new()
+        .chain_update(name.to_string())
+        .chain_update([0])
+        .chain_update(bytes)
+        .finalize()
+        .into()
 }
 
 fn checksum(digest: &[u8; 32], tag: &[u8; 32]) -> [u8; 32] {
-    Sha256::new().chain_update(digest).chain_update(tag).finalize().into()
+    Sha256::new()
+        .chain_update(digest)
+        .chain_update(tag)
+        .finalize()
+        .into()
 }

@@ -10,10 +10,12 @@
 //! receipts/…                                            nothing: the manifest of the same name was written
 //! ```
 //!
-//! A *run* is one `backup create`, or one node's turn at a continuous backup. Chunks, changes and catalogs are encrypted.
-//! The other objects hold only ids, counts and times, so that `list`, `verify` and `prune` need no private key.
+//! A *run* is one `backup create`, or one node's turn at a continuous backup. Chunks, changes and
+//! catalogs are encrypted. The other objects hold only ids, counts and times, so that `list`,
+//! `verify` and `prune` need no private key.
 //!
-//! No name is ever given to two different contents. So an authentic object cannot be replaced by an older one.
+//! No name is ever given to two different contents. So an authentic object cannot be replaced by an
+//! older one.
 
 use crate::limits::CHANGE_OBJECTS_MAX;
 use crate::record::{BackupTime, encode};
@@ -34,7 +36,8 @@ pub(crate) enum Name {
     Catalog(RunId, u64),
     Contents(RunId, u64),
     Manifest(Manifest),
-    /// Written after its manifest and deleted before it, so that a lost manifest is noticed. No restore needs it.
+    /// Written after its manifest and deleted before it, so that a lost manifest is noticed. No
+    /// restore needs it.
     Receipt(Manifest),
 }
 
@@ -60,7 +63,8 @@ pub(crate) struct Manifest {
     pub(crate) position: u64,
     /// The number of its [`Contents`] and its catalog.
     pub(crate) contents: u64,
-    /// How many objects of changes the run had written. The numbers of a bucket that it learns of later are not lower.
+    /// How many objects of changes the run had written. The numbers of a bucket that it learns of
+    /// later are not lower.
     pub(crate) changes: u64,
 }
 
@@ -148,16 +152,31 @@ impl Manifest {
 
 impl Backup {
     /// `None` if the parts do not fit together.
-    pub(crate) fn new(manifest: Manifest, body: ManifestBody, contents: Contents) -> Option<Backup> {
-        let backup = Backup { manifest, body, contents };
+    pub(crate) fn new(
+        manifest: Manifest,
+        body: ManifestBody,
+        contents: Contents,
+    ) -> Option<Backup> {
+        let backup = Backup {
+            manifest,
+            body,
+            contents,
+        };
         let is_sound = backup.body.buckets.len() == backup.contents.buckets.len()
-            && backup.buckets().all(|bucket| bucket.change_count() <= CHANGE_OBJECTS_MAX);
+            && backup
+                .buckets()
+                .all(|bucket| bucket.change_count() <= CHANGE_OBJECTS_MAX);
         is_sound.then_some(backup)
     }
 
     pub(crate) fn buckets(&self) -> impl Iterator<Item = BucketBackup<'_>> {
         let buckets = self.contents.buckets.iter().zip(&self.body.buckets);
-        buckets.map(|((id, scan), followed)| BucketBackup { run: self.manifest.run, id: *id, scan, followed })
+        buckets.map(|((id, scan), followed)| BucketBackup {
+            run: self.manifest.run,
+            id: *id,
+            scan,
+            followed,
+        })
     }
 
     pub(crate) fn bucket(&self, id: BucketId) -> Option<BucketBackup<'_>> {
@@ -169,17 +188,25 @@ impl BucketBackup<'_> {
     /// The numbers of the changes that it needs, the oldest first.
     pub(crate) fn ranges(self) -> impl Iterator<Item = (RunId, Range<u64>)> {
         let own = (self.run, self.scan.first_changes..self.followed.changes);
-        self.scan.inherited.iter().cloned().chain([own]).filter(|(_, numbers)| !numbers.is_empty())
+        self.scan
+            .inherited
+            .iter()
+            .cloned()
+            .chain([own])
+            .filter(|(_, numbers)| !numbers.is_empty())
     }
 
     pub(crate) fn changes(self) -> impl Iterator<Item = Name> {
         let id = self.id;
-        self.ranges()
-            .flat_map(move |(run, numbers)| numbers.map(move |number| Name::Changes(run, id, number)))
+        self.ranges().flat_map(move |(run, numbers)| {
+            numbers.map(move |number| Name::Changes(run, id, number))
+        })
     }
 
     pub(crate) fn change_count(self) -> u64 {
-        self.ranges().map(|(_, numbers)| numbers.end - numbers.start).fold(0, u64::saturating_add)
+        self.ranges()
+            .map(|(_, numbers)| numbers.end - numbers.start)
+            .fold(0, u64::saturating_add)
     }
 }
 
@@ -189,7 +216,9 @@ impl Name {
         let run = |digits| u64::from_str_radix(digits, 16).ok().map(RunId);
         let name = match path.split(['/', '-']).collect::<Vec<_>>()[..] {
             ["repository"] => Name::Repository,
-            ["items", _, id] => Name::Items(ObjectId(u128::from_str_radix(id, 16).ok()?.to_be_bytes())),
+            ["items", _, id] => {
+                Name::Items(ObjectId(u128::from_str_radix(id, 16).ok()?.to_be_bytes()))
+            }
             ["fork"] => Name::Fork,
             ["runs", id, bucket, "changes", number] => {
                 Name::Changes(run(id)?, bucket.parse().ok()?, number.parse().ok()?)
@@ -206,7 +235,11 @@ impl Name {
                     contents: contents.parse().ok()?,
                     changes: changes.parse().ok()?,
                 };
-                if folder == "receipts" { Name::Receipt(manifest) } else { Name::Manifest(manifest) }
+                if folder == "receipts" {
+                    Name::Receipt(manifest)
+                } else {
+                    Name::Manifest(manifest)
+                }
             }
             _ => return None,
         };
@@ -218,7 +251,9 @@ impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Name::Repository => f.write_str("repository"),
-            Name::Items(ObjectId(id)) => write!(f, "items/{:02x}/{:032x}", id[0], u128::from_be_bytes(*id)),
+            Name::Items(ObjectId(id)) => {
+                write!(f, "items/{:02x}/{:032x}", id[0], u128::from_be_bytes(*id))
+            }
             Name::Fork => f.write_str("fork"),
             Name::Changes(run, bucket, number) => write!(f, "runs/{run}/{bucket}/changes-{number}"),
             Name::Catalog(run, number) => write!(f, "runs/{run}/catalog-{number}"),
@@ -231,8 +266,21 @@ impl fmt::Display for Name {
 
 impl fmt::Display for Manifest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Manifest { complete_until, time, run, position, contents, changes } = self;
-        write!(f, "{}/{}-{}-{run}-{position}-{contents}-{changes}", time.hour(), complete_until.0, time.0)
+        let Manifest {
+            complete_until,
+            time,
+            run,
+            position,
+            contents,
+            changes,
+        } = self;
+        write!(
+            f,
+            "{}/{}-{}-{run}-{position}-{contents}-{changes}",
+            time.hour(),
+            complete_until.0,
+            time.0
+        )
     }
 }
 

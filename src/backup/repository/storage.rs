@@ -1,7 +1,8 @@
 //! Where the bytes of objects are: in a folder, or in an S3 store.
 //!
-//! A disk can drop out or be swapped at any moment, and the path then leads elsewhere. So each operation opens the folder,
-//! recognises it by its file `repository`, and works through that descriptor. None is kept, so the disk can be unmounted.
+//! A disk can drop out or be swapped at any moment, and the path then leads elsewhere. So each
+//! operation opens the folder, recognises it by its file `repository`, and works through that
+//! descriptor. None is kept, so the disk can be unmounted.
 
 use crate::limits::OBJECT_BYTES_MAX;
 use crate::record::BackupTime;
@@ -36,10 +37,14 @@ pub(crate) struct Child {
 
 impl Storage {
     pub(crate) fn folder(path: PathBuf) -> Storage {
-        Storage::Folder(Arc::new(Folder { path, marker: OnceLock::new() }))
+        Storage::Folder(Arc::new(Folder {
+            path,
+            marker: OnceLock::new(),
+        }))
     }
 
-    /// The object appears whole or not at all. It is durable when this returns, unless it is empty, as leases are.
+    /// The object appears whole or not at all. It is durable when this returns, unless it is empty,
+    /// as leases are.
     pub(super) async fn put(&self, name: &str, bytes: Vec<u8>) -> io::Result<()> {
         match self {
             Storage::Objects(store) => Ok(store.put(&name.into(), bytes.into()).await.map(drop)?),
@@ -73,7 +78,9 @@ impl Storage {
         match self {
             Storage::Objects(store) => Ok(store.head(&name.into()).await.map(drop)?),
             Storage::Folder(folder) => {
-                folder.run(name, |root, name| root.join(name).metadata().map(drop)).await
+                folder
+                    .run(name, |root, name| root.join(name).metadata().map(drop))
+                    .await
             }
         }
     }
@@ -93,12 +100,23 @@ impl Storage {
         let listed = store.list_with_delimiter(Some(&name.into())).await?;
         let folders = listed.common_prefixes.into_iter().map(|path| (path, None));
         let objects = listed.objects.into_iter().map(|object| {
-            let written = BackupTime(object.last_modified.timestamp_millis().try_into().unwrap_or(0));
+            let written = BackupTime(
+                object
+                    .last_modified
+                    .timestamp_millis()
+                    .try_into()
+                    .unwrap_or(0),
+            );
             (object.location, Some((object.size, written)))
         });
         let children = folders.chain(objects);
         Ok(children
-            .filter_map(|(path, object)| Some(Child { name: path.filename()?.to_owned(), object }))
+            .filter_map(|(path, object)| {
+                Some(Child {
+                    name: path.filename()?.to_owned(),
+                    object,
+                })
+            })
             .collect())
     }
 }
@@ -113,8 +131,13 @@ impl Folder {
         let name = name.to_owned();
         let work = move || {
             let is_known = folder.marker.get().is_some();
-            let opened = File::open(&folder.path)
-                .map_err(|error| if is_known { io::Error::other(error) } else { error })?;
+            let opened = File::open(&folder.path).map_err(|error| {
+                if is_known {
+                    io::Error::other(error)
+                } else {
+                    error
+                }
+            })?;
             let root = PathBuf::from(format!("/proc/self/fd/{}", opened.as_raw_fd()));
             let is_own = match found(read(&root, MARKER))? {
                 Some(marker) => *folder.marker.get_or_init(|| marker.clone()) == marker,
@@ -123,7 +146,9 @@ impl Folder {
             if is_own {
                 work(&root, &name)
             } else {
-                Err(io::Error::other("its file `repository` is gone or was replaced"))
+                Err(io::Error::other(
+                    "its file `repository` is gone or was replaced",
+                ))
             }
         };
         tokio::task::spawn_blocking(work).await?
@@ -140,7 +165,9 @@ pub(super) fn found<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
 
 fn read(root: &Path, name: &str) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    File::open(root.join(name))?.take(OBJECT_BYTES_MAX).read_to_end(&mut bytes)?;
+    File::open(root.join(name))?
+        .take(OBJECT_BYTES_MAX)
+        .read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 
@@ -148,10 +175,18 @@ fn write(root: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     if name != MARKER {
         root.join(MARKER).metadata()?;
     }
-    parents(root, name)?.iter().try_for_each(|parent| create_folder(parent))?;
+    parents(root, name)?
+        .iter()
+        .try_for_each(|parent| create_folder(parent))?;
     let path = root.join(name);
     let staged = root.join(format!("{name}#{}", rand::random::<u64>()));
-    let sync = |file: &File| if bytes.is_empty() { Ok(()) } else { file.sync_all() };
+    let sync = |file: &File| {
+        if bytes.is_empty() {
+            Ok(())
+        } else {
+            file.sync_all()
+        }
+    };
     let written = File::create_new(&staged).and_then(|mut file| {
         file.write_all(bytes)?;
         sync(&file)?;
@@ -171,15 +206,25 @@ fn delete(root: &Path, name: &str) -> io::Result<()> {
 
 /// Names with other characters than ours are not touched: they may be unreadable.
 fn list(root: &Path, name: &str) -> io::Result<Vec<Child>> {
-    let is_plain = |name: &String| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+    let is_plain = |name: &String| {
+        name.bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+    };
     let mut children = Vec::new();
     for entry in fs::read_dir(root.join(name))? {
         let entry = entry?;
         if let Some(name) = entry.file_name().into_string().ok().filter(is_plain)
             && let Some(file) = found(entry.path().metadata())?
         {
-            let written = BackupTime(0).plus(file.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default());
-            children.push(Child { name, object: file.is_file().then_some((file.len(), written)) });
+            let written = BackupTime(0).plus(
+                file.modified()?
+                    .duration_since(UNIX_EPOCH)
+                    .unwrap_or_default(),
+            );
+            children.push(Child {
+                name,
+                object: file.is_file().then_some((file.len(), written)),
+            });
         }
     }
     Ok(children)
@@ -187,7 +232,10 @@ fn list(root: &Path, name: &str) -> io::Result<Vec<Child>> {
 
 /// The folders of an object, the outermost first.
 fn parents(root: &Path, name: &str) -> io::Result<Vec<PathBuf>> {
-    let parents: Vec<_> = name.match_indices('/').map(|(end, _)| root.join(&name[..end])).collect();
+    let parents: Vec<_> = name
+        .match_indices('/')
+        .map(|(end, _)| root.join(&name[..end]))
+        .collect();
     if parents.iter().any(|parent| parent.is_symlink()) {
         return Err(io::Error::other(format!(
             "{name} is behind a symbolic link, which could lead into another repository"

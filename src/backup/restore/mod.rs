@@ -11,7 +11,9 @@ pub use source::PartitionFilter;
 
 use super::catalog::{BucketEntry, Catalog, GrantEntry, KeyEntry};
 use super::cluster::Cluster;
-use super::cluster::request::{ChangedItem, Description, Keys, Request, RestoreCounts, RestoreMode};
+use super::cluster::request::{
+    ChangedItem, Description, Keys, Request, RestoreCounts, RestoreMode,
+};
 use super::error::BackupError;
 use super::history;
 use super::limits::{CLOCK_SKEW_MAX, DOWNLOADS_MAX, LISTED_ITEMS_MAX, MESSAGE_BYTES, REQUESTS_MAX};
@@ -31,7 +33,8 @@ use troupe_base::ids::BucketId;
 use troupe_base::limits::PAGE_ITEMS_MAX;
 use troupe_control::Alias;
 
-// The two passes of a restore. The first reads and checks all that the second needs, and changes nothing.
+// The two passes of a restore. The first reads and checks all that the second needs, and changes
+// nothing.
 
 const NEWER_BUCKETS: &str =
     "Some buckets have newer backups. Restore each afterwards with `--bucket NAME --mode exact`.";
@@ -46,7 +49,8 @@ const FOREIGN: &str = "This cluster does not remember the backup: a copy of it h
 
 #[derive(Clone, Debug)]
 pub struct RestoreOptions {
-    /// The id of a bucket, its name in the backup, or else its name now; `None` for everything, into an empty cluster.
+    /// The id of a bucket, its name in the backup, or else its name now; `None` for everything,
+    /// into an empty cluster.
     pub bucket: Option<String>,
     pub partitions: PartitionFilter,
     /// The name of a new bucket, which gets no permissions.
@@ -55,7 +59,8 @@ pub struct RestoreOptions {
     pub at: Option<RestoreTime>,
     /// What happens to the items that the cluster holds.
     pub mode: RestoreMode,
-    /// Whether keys and permissions return as the backup has them, although they were revoked later.
+    /// Whether keys and permissions return as the backup has them, although they were revoked
+    /// later.
     pub revives_access: bool,
 }
 
@@ -105,7 +110,8 @@ pub struct Restore<'a> {
     present: Catalog,
     parts: Vec<Part>,
     keys: Vec<KeyEntry>,
-    /// The keys of another cluster, also those that an operator or an interrupted restore has created.
+    /// The keys of another cluster, also those that an operator or an interrupted restore has
+    /// created.
     restricted_keys: Vec<KeyEntry>,
     sorter: Sorter,
     report: RestoreReport,
@@ -130,8 +136,13 @@ impl<'a> Restore<'a> {
         meter: &'a Meter,
     ) -> LocalBoxFuture<'a, Result<Restore<'a>, BackupError>> {
         Box::pin(async move {
-            let Description { cluster: id, now_ms, catalog: present } = cluster.describe(false).await?;
-            // The time that dates backups. It is later than `now_ms` while a node distrusts a step of its clock.
+            let Description {
+                cluster: id,
+                now_ms,
+                catalog: present,
+            } = cluster.describe(false).await?;
+            // The time that dates backups. It is later than `now_ms` while a node distrusts a step
+            // of its clock.
             let now = BackupTime(cluster.ask(Request::Now).await?);
             let at = options.at.map(|at| match at {
                 RestoreTime::At(time) => time,
@@ -164,9 +175,13 @@ impl<'a> Restore<'a> {
                     report,
                 };
                 let is_origin = repository.cluster.get() == Some(id);
-                restore.prepare(&backup, catalog, is_origin, BackupTime(now_ms)).await?;
+                restore
+                    .prepare(&backup, catalog, is_origin, BackupTime(now_ms))
+                    .await?;
                 let newest = repository.manifests(at).try_next().await?;
-                if at.is_none() && newest.is_some_and(|newest| newest.time > now.plus(CLOCK_SKEW_MAX)) {
+                if at.is_none()
+                    && newest.is_some_and(|newest| newest.time > now.plus(CLOCK_SKEW_MAX))
+                {
                     restore.report.warnings.push(FROM_THE_FUTURE.to_owned());
                 } else if options.bucket.is_none() && newest != Some(backup.manifest) {
                     restore.report.warnings.push(NEWER_BUCKETS.to_owned());
@@ -189,25 +204,38 @@ impl<'a> Restore<'a> {
     /// Carries out the restore. It compares each item again before it writes it.
     ///
     /// # Errors
-    /// [`BackupError`]. A part may be restored, and the same restore can be planned and applied again.
+    /// [`BackupError`]. A part may be restored, and the same restore can be planned and applied
+    /// again.
     pub fn apply(mut self) -> LocalBoxFuture<'a, Result<RestoreReport, BackupError>> {
         Box::pin(async move {
-            self.meter.begin("Restoring items", self.meter.read().map_or(0, |compared| compared.done));
+            self.meter.begin(
+                "Restoring items",
+                self.meter.read().map_or(0, |compared| compared.done),
+            );
             for key in &self.keys {
-                if !self.cluster.ask::<bool>(Request::CreateKey(key.clone())).await? {
+                if !self
+                    .cluster
+                    .ask::<bool>(Request::CreateKey(key.clone()))
+                    .await?
+                {
                     self.report.keys.retain(|id| *id != key.id);
-                    self.report.grants.retain(|grant| grant.split(' ').next() != Some(&key.id));
+                    self.report
+                        .grants
+                        .retain(|grant| grant.split(' ').next() != Some(&key.id));
                     self.report.warnings.push(stays_deleted(key));
                 }
             }
             // Before any permission, so that revoked credentials never work.
             for key in &self.restricted_keys {
-                self.cluster.ask::<bool>(Request::RestrictKey(key.clone())).await?;
+                self.cluster
+                    .ask::<bool>(Request::RestrictKey(key.clone()))
+                    .await?;
             }
             for (at, part) in self.parts.iter().enumerate() {
                 let id = part.target.open(self.cluster, &self.present).await?;
                 self.report.buckets[at].items = self.write(part, id, false).await?.0;
-                // A bucket that is in use keeps its permissions: one that was revoked must not return with the items.
+                // A bucket that is in use keeps its permissions: one that was revoked must not
+                // return with the items.
                 if part.target.is_new() || self.options.bucket.is_none() {
                     let original = part.target.settings.clone();
                     let settings = BucketEntry {
@@ -215,7 +243,11 @@ impl<'a> Restore<'a> {
                         is_imported: original.is_imported && id == original.id,
                         ..original
                     };
-                    for alias in self.cluster.ask::<Vec<String>>(Request::Configure(settings)).await? {
+                    for alias in self
+                        .cluster
+                        .ask::<Vec<String>>(Request::Configure(settings))
+                        .await?
+                    {
                         self.report.warnings.push(format!(
                             "The bucket {id} did not get the name `{alias}`, which another bucket has."
                         ));
@@ -233,29 +265,54 @@ impl<'a> Restore<'a> {
         is_origin: bool,
         now: BackupTime,
     ) -> Result<(), BackupError> {
-        let Restore { repository, options, meter, .. } = *self;
+        let Restore {
+            repository,
+            options,
+            meter,
+            ..
+        } = *self;
         let mut records = 0_u64;
         for source in &catalog.buckets {
             let damaged = || BackupError::Damaged(Name::Manifest(backup.manifest).to_string());
-            let scan = backup.contents.buckets.get(&source.id).ok_or_else(damaged)?;
-            let target = Target::find(&self.present, source, options.into.as_ref().map(Alias::as_str))?;
+            let scan = backup
+                .contents
+                .buckets
+                .get(&source.id)
+                .ok_or_else(damaged)?;
+            let target = Target::find(
+                &self.present,
+                source,
+                options.into.as_ref().map(Alias::as_str),
+            )?;
             // The interrupted restore may have been of another time.
-            let is_private = matches!(target.state, TargetState::Unfinished { is_private: true, .. });
+            let is_private = matches!(
+                target.state,
+                TargetState::Unfinished {
+                    is_private: true,
+                    ..
+                }
+            );
             let (chunks, all) = options.partitions.chunks(repository, scan.base).await?;
             records = records.saturating_add(scan.items / all.max(1) as u64 * chunks.len() as u64);
             self.parts.push(Part {
                 target,
-                mode: if is_private { RestoreMode::Exact } else { options.mode },
+                mode: if is_private {
+                    RestoreMode::Exact
+                } else {
+                    options.mode
+                },
                 chunks,
             });
         }
         if options.bucket.is_none() {
             self.check_empty(is_origin).await?;
         }
-        let is_recreated = options.into.is_none() && self.parts.iter().any(|part| part.target.is_new());
+        let is_recreated =
+            options.into.is_none() && self.parts.iter().any(|part| part.target.is_new());
         if options.bucket.is_none() || is_recreated {
             if !options.revives_access {
-                self.keep_revoked(&mut catalog, backup.manifest, now).await?;
+                self.keep_revoked(&mut catalog, backup.manifest, now)
+                    .await?;
             }
             self.plan_keys(catalog.keys, is_origin);
             self.plan_grants();
@@ -266,18 +323,27 @@ impl<'a> Restore<'a> {
         meter.begin("Comparing items", records);
         for part in &self.parts {
             // No bucket has the id zero.
-            let (items, listed) =
-                self.write(part, part.target.id().unwrap_or(BucketId([0; 32])), true).await?;
-            let existing =
-                part.target.id().and_then(|id| self.present.bucket(id)).filter(|_| !part.target.is_new());
+            let (items, listed) = self
+                .write(part, part.target.id().unwrap_or(BucketId([0; 32])), true)
+                .await?;
+            let existing = part
+                .target
+                .id()
+                .and_then(|id| self.present.bucket(id))
+                .filter(|_| !part.target.is_new());
             let name = existing.unwrap_or(&part.target.settings).name();
-            self.report.buckets.push(RestoredBucket { name, new: part.target.is_new(), items, listed });
+            self.report.buckets.push(RestoredBucket {
+                name,
+                new: part.target.is_new(),
+                items,
+                listed,
+            });
         }
         Ok(())
     }
 
-    /// Items go back in time, but revocations do not. So this takes away what is lacking in the newest backups, and what
-    /// a bucket lacked when it was deleted in this cluster.
+    /// Items go back in time, but revocations do not. So this takes away what is lacking in the
+    /// newest backups, and what a bucket lacked when it was deleted in this cluster.
     async fn keep_revoked(
         &mut self,
         catalog: &mut Catalog,
@@ -287,13 +353,19 @@ impl<'a> Restore<'a> {
         let repository = self.repository;
         let keys = catalog.keys.clone();
         let mut has_whole = false;
-        let mut pending: Vec<&mut BucketEntry> =
-            self.parts.iter_mut().map(|part| &mut part.target.settings).collect();
+        let mut pending: Vec<&mut BucketEntry> = self
+            .parts
+            .iter_mut()
+            .map(|part| &mut part.target.settings)
+            .collect();
         let mut seen = BTreeSet::from([(chosen.run, chosen.contents)]);
         let mut unread = None;
         let mut manifests = repository.written_manifests(Some(now.plus(CLOCK_SKEW_MAX)));
         while !(has_whole && pending.is_empty())
-            && let Some(manifest) = manifests.try_next().await?.filter(|manifest| *manifest > chosen)
+            && let Some(manifest) = manifests
+                .try_next()
+                .await?
+                .filter(|manifest| *manifest > chosen)
         {
             if seen.contains(&(manifest.run, manifest.contents)) {
                 continue;
@@ -301,7 +373,9 @@ impl<'a> Restore<'a> {
             // A forged manifest could pass an old catalog off as the newest.
             let read = async {
                 repository.content(Name::Manifest(manifest)).await?;
-                let later: Catalog = repository.get(Name::Catalog(manifest.run, manifest.contents)).await?;
+                let later: Catalog = repository
+                    .get(Name::Catalog(manifest.run, manifest.contents))
+                    .await?;
                 Ok((later, repository.contents(manifest).await?))
             };
             let Some((later, contents)) = intact(read.await)? else {
@@ -314,25 +388,37 @@ impl<'a> Restore<'a> {
                 catalog.restrict_keys(&later, has_whole);
             }
             pending.retain_mut(|bucket| {
-                let same = later.bucket(bucket.id).or_else(|| later.named(&bucket.name()));
-                same.inspect(|same| bucket.restrict_grants(&same.grants)).is_none()
+                let same = later
+                    .bucket(bucket.id)
+                    .or_else(|| later.named(&bucket.name()));
+                same.inspect(|same| bucket.restrict_grants(&same.grants))
+                    .is_none()
             });
         }
-        self.report.warnings.extend(
-            unread.map(|time| format!("The backup of {time} cannot be read: what it revokes may return.")),
-        );
-        let mut revoked: BTreeSet<&str> =
-            keys.iter().filter(|key| !catalog.keys.contains(key)).map(|key| key.id.as_str()).collect();
+        self.report.warnings.extend(unread.map(|time| {
+            format!("The backup of {time} cannot be read: what it revokes may return.")
+        }));
+        let mut revoked: BTreeSet<&str> = keys
+            .iter()
+            .filter(|key| !catalog.keys.contains(key))
+            .map(|key| key.id.as_str())
+            .collect();
         for (Part { target, .. }, source) in self.parts.iter_mut().zip(&catalog.buckets) {
-            let former: Option<Vec<GrantEntry>> =
-                self.cluster.ask(Request::FormerGrants(source.clone())).await?;
+            let former: Option<Vec<GrantEntry>> = self
+                .cluster
+                .ask(Request::FormerGrants(source.clone()))
+                .await?;
             if let Some(former) = former {
                 target.settings.restrict_grants(&former);
             }
             let grants = &mut target.settings.grants;
             grants.retain(|grant| catalog.keys.iter().any(|key| key.id == grant.key));
             revoked.extend(
-                source.grants.iter().filter(|grant| !grants.contains(grant)).map(|grant| grant.key.as_str()),
+                source
+                    .grants
+                    .iter()
+                    .filter(|grant| !grants.contains(grant))
+                    .map(|grant| grant.key.as_str()),
             );
         }
         self.report.warnings.extend(revoked.into_iter().map(|key| {
@@ -343,18 +429,39 @@ impl<'a> Restore<'a> {
 
     fn plan_grants(&mut self) {
         for Part { target, .. } in &self.parts {
-            let held =
-                target.id().and_then(|id| self.present.bucket(id)).map_or(&[][..], |bucket| &bucket.grants);
-            for grant in target.settings.grants.iter().filter(|grant| !held.contains(grant)) {
-                if self.present.keys.iter().chain(&self.keys).any(|key| key.id == grant.key) {
+            let held = target
+                .id()
+                .and_then(|id| self.present.bucket(id))
+                .map_or(&[][..], |bucket| &bucket.grants);
+            for grant in target
+                .settings
+                .grants
+                .iter()
+                .filter(|grant| !held.contains(grant))
+            {
+                if self
+                    .present
+                    .keys
+                    .iter()
+                    .chain(&self.keys)
+                    .any(|key| key.id == grant.key)
+                {
                     let name = target.settings.name();
-                    self.report.grants.push(format!("{} on {name}: {}", grant.key, grant.describe()));
+                    self.report.grants.push(format!(
+                        "{} on {name}: {}",
+                        grant.key,
+                        grant.describe()
+                    ));
                 }
             }
         }
     }
 
-    async fn warn_of_source(&mut self, backup: &Backup, is_origin: bool) -> Result<(), BackupError> {
+    async fn warn_of_source(
+        &mut self,
+        backup: &Backup,
+        is_origin: bool,
+    ) -> Result<(), BackupError> {
         // Unlike the mark of a fork, this cannot be deleted from the repository.
         if is_origin && history::is_unknown(self.cluster, backup.manifest, &backup.body).await? {
             self.report.warnings.push(FOREIGN.to_owned());
@@ -363,7 +470,9 @@ impl<'a> Restore<'a> {
             self.report.warnings.push(FORKED.to_owned());
         }
         if !is_origin && self.options.bucket.is_some() {
-            self.report.warnings.push("The backup is of another cluster than this one.".to_owned());
+            self.report
+                .warnings
+                .push("The backup is of another cluster than this one.".to_owned());
         }
         Ok(())
     }
@@ -371,13 +480,26 @@ impl<'a> Restore<'a> {
     /// The buckets of the backup may hold items, which an interrupted restore has left.
     async fn check_empty(&self, is_origin: bool) -> Result<(), BackupError> {
         if is_origin {
-            return Err(BackupError::NotEmpty("this is the cluster that was backed up".to_owned()));
+            return Err(BackupError::NotEmpty(
+                "this is the cluster that was backed up".to_owned(),
+            ));
         }
         for bucket in &self.present.buckets {
-            if !self.parts.iter().any(|part| part.target.id() == Some(bucket.id))
-                && self.cluster.partitions(bucket.id, "").try_next().await?.is_some()
+            if !self
+                .parts
+                .iter()
+                .any(|part| part.target.id() == Some(bucket.id))
+                && self
+                    .cluster
+                    .partitions(bucket.id, "")
+                    .try_next()
+                    .await?
+                    .is_some()
             {
-                return Err(BackupError::NotEmpty(format!("this one has items in `{}`", bucket.name())));
+                return Err(BackupError::NotEmpty(format!(
+                    "this one has items in `{}`",
+                    bucket.name()
+                )));
             }
         }
         Ok(())
@@ -388,8 +510,14 @@ impl<'a> Restore<'a> {
             self.restricted_keys.clone_from(&keys);
         }
         for key in &self.restricted_keys {
-            let present = self.present.keys.iter().find(|present| present.id == key.id);
-            if let Some(expires_ms) = present.and_then(|present| key.expiry_before(present.expires_ms)) {
+            let present = self
+                .present
+                .keys
+                .iter()
+                .find(|present| present.id == key.id);
+            if let Some(expires_ms) =
+                present.and_then(|present| key.expiry_before(present.expires_ms))
+            {
                 self.report.warnings.push(format!(
                     "The key {} gets its expiration from the backup: {}. `troupe key set` changes it.",
                     key.id,
@@ -397,7 +525,9 @@ impl<'a> Restore<'a> {
                 ));
             }
         }
-        for key in keys.into_iter().filter(|key| self.present.keys.iter().all(|present| present.id != key.id))
+        for key in keys
+            .into_iter()
+            .filter(|key| self.present.keys.iter().all(|present| present.id != key.id))
         {
             if is_origin {
                 self.report.warnings.push(stays_deleted(&key));
@@ -420,7 +550,9 @@ impl<'a> Restore<'a> {
     }
 
     fn warn_of_side_effects(&mut self) {
-        let RestoreOptions { partitions, into, .. } = self.options;
+        let RestoreOptions {
+            partitions, into, ..
+        } = self.options;
         for Part { target, .. } in &self.parts {
             let name = target.settings.name();
             if let Some(original) = self.present.bucket(target.settings.id)
@@ -432,35 +564,50 @@ impl<'a> Restore<'a> {
                 ));
             }
             if target.is_new() && into.is_none() && *partitions != PartitionFilter::All {
-                self.report
-                    .warnings
-                    .push(format!("The bucket `{name}` returns with only the chosen partitions."));
+                self.report.warnings.push(format!(
+                    "The bucket `{name}` returns with only the chosen partitions."
+                ));
             }
         }
     }
 
-    /// For [`RestoreMode::Exact`]. An item that is created after this is not deleted, unless the backup names its key.
+    /// For [`RestoreMode::Exact`]. An item that is created after this is not deleted, unless the
+    /// backup names its key.
     async fn sort_present_keys(&mut self) -> Result<(), BackupError> {
         let filter = &self.options.partitions;
-        for part in self.parts.iter().filter(|part| part.mode == RestoreMode::Exact) {
+        for part in self
+            .parts
+            .iter()
+            .filter(|part| part.mode == RestoreMode::Exact)
+        {
             let Some(id) = part.target.id() else { continue };
-            self.meter
-                .begin("Listing the cluster's items", self.cluster.ask(Request::Count(vec![id])).await?);
+            self.meter.begin(
+                "Listing the cluster's items",
+                self.cluster.ask(Request::Count(vec![id])).await?,
+            );
             let partitions = self
                 .cluster
                 .partitions(id, filter.prefix())
                 .try_take_while(|listed| ready(Ok(filter.admits(&listed.key))));
-            let mut reads =
-                partitions.map_ok(|listed| (listed.key, Keys::After(None))).try_chunks(PAGE_ITEMS_MAX);
+            let mut reads = partitions
+                .map_ok(|listed| (listed.key, Keys::After(None)))
+                .try_chunks(PAGE_ITEMS_MAX);
             while let Some(reads) = reads.try_next().await.map_err(|failure| failure.1)? {
                 let add = async |record: Record, _| {
                     if record.is_deleted() {
                         return Ok(());
                     }
                     self.meter.advance(1);
-                    let entry =
-                        Entry { record: Record { values: Vec::new(), ..record }, overrides_base: false };
-                    self.sorter.push(part.target.settings.id, entry).map_err(BackupError::TemporaryFile)
+                    let entry = Entry {
+                        record: Record {
+                            values: Vec::new(),
+                            ..record
+                        },
+                        overrides_base: false,
+                    };
+                    self.sorter
+                        .push(part.target.settings.id, entry)
+                        .map_err(BackupError::TemporaryFile)
                 };
                 self.cluster.read(id, &reads, add).await?;
             }
@@ -469,22 +616,41 @@ impl<'a> Restore<'a> {
     }
 
     async fn sort_changes(&mut self, backup: &Backup) -> Result<(), BackupError> {
-        let buckets: Vec<_> =
-            self.parts.iter().filter_map(|part| backup.bucket(part.target.settings.id)).collect();
+        let buckets: Vec<_> = self
+            .parts
+            .iter()
+            .filter_map(|part| backup.bucket(part.target.settings.id))
+            .collect();
         let repository = self.repository;
-        self.meter.begin("Reading changes", buckets.iter().map(|bucket| bucket.change_count()).sum());
-        let names = buckets.iter().flat_map(|bucket| bucket.changes().map(|name| (bucket.id, name)));
-        let download =
-            async |(bucket, name)| repository.content(name).await.map(|content| (bucket, name, content));
+        self.meter.begin(
+            "Reading changes",
+            buckets.iter().map(|bucket| bucket.change_count()).sum(),
+        );
+        let names = buckets
+            .iter()
+            .flat_map(|bucket| bucket.changes().map(|name| (bucket.id, name)));
+        let download = async |(bucket, name)| {
+            repository
+                .content(name)
+                .await
+                .map(|content| (bucket, name, content))
+        };
         let mut objects = stream::iter(names).map(download).buffered(DOWNLOADS_MAX);
         while let Some((bucket, name, content)) = objects.try_next().await? {
             let changes: Vec<Record> =
                 decode(&content).ok_or_else(|| BackupError::Damaged(name.to_string()))?;
-            for record in
-                changes.into_iter().filter(|record| self.options.partitions.admits(&record.partition))
+            for record in changes
+                .into_iter()
+                .filter(|record| self.options.partitions.admits(&record.partition))
             {
                 self.sorter
-                    .push(bucket, Entry { record, overrides_base: true })
+                    .push(
+                        bucket,
+                        Entry {
+                            record,
+                            overrides_base: true,
+                        },
+                    )
                     .map_err(BackupError::TemporaryFile)?;
             }
             self.meter.advance(1);
@@ -518,11 +684,20 @@ impl<'a> Restore<'a> {
                 }
             }
             self.meter.advance(records.len() as u64);
-            Ok((!records.is_empty())
-                .then_some((Request::Write { bucket, mode: part.mode, is_dry_run, records }, source)))
+            Ok((!records.is_empty()).then_some((
+                Request::Write {
+                    bucket,
+                    mode: part.mode,
+                    is_dry_run,
+                    records,
+                },
+                source,
+            )))
         });
-        let answers =
-            requests.map_ok(|request| self.cluster.ask::<(RestoreCounts, Vec<ChangedItem>)>(request));
+        let answers = requests.map_ok(|request| {
+            self.cluster
+                .ask::<(RestoreCounts, Vec<ChangedItem>)>(request)
+        });
         let mut answers = pin!(answers.try_buffered(REQUESTS_MAX));
         let mut counts = RestoreCounts::default();
         let mut listed = Vec::new();
@@ -534,19 +709,32 @@ impl<'a> Restore<'a> {
     }
 }
 
-/// If `error` is about an object, adds the backups before and after `asked` that do not need it. Those that need it are
-/// consecutive, except for the backups of other runs among them.
-async fn with_nearest_times(repository: &Repository, asked: BackupTime, error: BackupError) -> BackupError {
-    let Some(lost) = error.object().and_then(Name::parse) else { return error };
-    let Ok(manifests) = repository.manifests(None).try_collect::<Vec<_>>().await else { return error };
-    let (mut later, earlier): (Vec<_>, Vec<_>) =
-        manifests.into_iter().partition(|manifest| manifest.time > asked);
+/// If `error` is about an object, adds the backups before and after `asked` that do not need it.
+/// Those that need it are consecutive, except for the backups of other runs among them.
+async fn with_nearest_times(
+    repository: &Repository,
+    asked: BackupTime,
+    error: BackupError,
+) -> BackupError {
+    let Some(lost) = error.object().and_then(Name::parse) else {
+        return error;
+    };
+    let Ok(manifests) = repository.manifests(None).try_collect::<Vec<_>>().await else {
+        return error;
+    };
+    let (mut later, earlier): (Vec<_>, Vec<_>) = manifests
+        .into_iter()
+        .partition(|manifest| manifest.time > asked);
     later.reverse();
     let mut times = Vec::new();
     for mut side in [&earlier[..], &later[..]] {
         let mut nearest = None;
         while let Some(&middle) = side.get(side.len() / 2) {
-            if repository.needed(middle).await.is_ok_and(|names| !names.contains(&lost)) {
+            if repository
+                .needed(middle)
+                .await
+                .is_ok_and(|names| !names.contains(&lost))
+            {
                 nearest = Some(middle.time.to_string());
                 side = &side[..side.len() / 2];
             } else {
@@ -558,12 +746,15 @@ async fn with_nearest_times(repository: &Repository, asked: BackupTime, error: B
     if times.is_empty() {
         error
     } else {
-        BackupError::Unrestorable { source: Box::new(error), times: times.join(" and ") }
+        BackupError::Unrestorable {
+            source: Box::new(error),
+            times: times.join(" and "),
+        }
     }
 }
 
-/// The newest backup from `at` or before that has the `bucket`, or all buckets, and its catalog narrowed to that. A damaged
-/// backup is an error, and is never passed over for an older one.
+/// The newest backup from `at` or before that has the `bucket`, or all buckets, and its catalog
+/// narrowed to that. A damaged backup is an error, and is never passed over for an older one.
 async fn choose(
     repository: &Repository,
     bucket: Option<&str>,
@@ -574,51 +765,82 @@ async fn choose(
     let latest = now.plus(CLOCK_SKEW_MAX);
     let mut manifests = repository.written_manifests(at.or(Some(latest)));
     if let Some(at) = at.filter(|at| *at > latest)
-        && repository.manifests(Some(at)).try_next().await?.is_none_or(|manifest| manifest.time != at)
+        && repository
+            .manifests(Some(at))
+            .try_next()
+            .await?
+            .is_none_or(|manifest| manifest.time != at)
     {
         return Err(BackupError::Future(at, now));
     }
     let mut passed = None;
     while let Some(manifest) = manifests.try_next().await? {
-        if passed.replace((manifest.run, manifest.contents)) == Some((manifest.run, manifest.contents)) {
+        if passed.replace((manifest.run, manifest.contents))
+            == Some((manifest.run, manifest.contents))
+        {
             continue;
         }
         let contents = repository.contents(manifest).await?;
-        let mut catalog: Catalog = repository.get(Name::Catalog(manifest.run, manifest.contents)).await?;
-        let find = |name: &str| catalog.named(name).or_else(|| catalog.bucket(present.named(name)?.id));
+        let mut catalog: Catalog = repository
+            .get(Name::Catalog(manifest.run, manifest.contents))
+            .await?;
+        let find = |name: &str| {
+            catalog
+                .named(name)
+                .or_else(|| catalog.bucket(present.named(name)?.id))
+        };
         match bucket.map(|name| (name, find(name).map(|bucket| bucket.id))) {
             Some((name, Some(id))) => {
                 catalog.narrow_to(&[id]);
                 // The name that the operator gave decides which bucket of the cluster is meant.
-                if let Some(same) =
-                    present.named(name).filter(|same| same.id == id && !same.aliases.is_empty())
+                if let Some(same) = present
+                    .named(name)
+                    .filter(|same| same.id == id && !same.aliases.is_empty())
                 {
                     catalog.buckets[0].aliases.clone_from(&same.aliases);
                 }
-                catalog.buckets[0].aliases.sort_by_key(|alias| alias != name);
+                catalog.buckets[0]
+                    .aliases
+                    .sort_by_key(|alias| alias != name);
             }
             _ if !contents.is_whole => continue,
             Some((name, None)) => {
                 let names: Vec<String> = catalog.buckets.iter().map(BucketEntry::name).collect();
-                let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-                return Err(BackupError::NotInBackup { name: name.to_owned(), time: manifest.time, names });
+                let names = if names.is_empty() {
+                    "none".to_owned()
+                } else {
+                    names.join(", ")
+                };
+                return Err(BackupError::NotInBackup {
+                    name: name.to_owned(),
+                    time: manifest.time,
+                    names,
+                });
             }
             None => {}
         }
         return Ok((repository.backup(manifest).await?, catalog));
     }
-    let what = bucket.map_or("of the whole cluster".to_owned(), |name| format!("of the bucket `{name}`"));
-    Err(BackupError::NoBackup { what, at: at.unwrap_or(now) })
+    let what = bucket.map_or("of the whole cluster".to_owned(), |name| {
+        format!("of the bucket `{name}`")
+    });
+    Err(BackupError::NoBackup {
+        what,
+        at: at.unwrap_or(now),
+    })
 }
 
 fn stays_deleted(key: &KeyEntry) -> String {
-    format!("The key {} ({:?}) was deleted in this cluster, and stays deleted.", key.id, key.name)
+    format!(
+        "The key {} ({:?}) was deleted in this cluster, and stays deleted.",
+        key.id, key.name
+    )
 }
 
 // Which bucket of the cluster receives a bucket of the backup.
 //
-// A new bucket is filled first, and gets its permissions and names last, so no application sees it half restored. Its id
-// follows from the backup, so that a restore that is run again finds it.
+// A new bucket is filled first, and gets its permissions and names last, so no application sees it
+// half restored. Its id follows from the backup, so that a restore that is run again finds it.
 
 struct Target {
     /// The settings of a new bucket, under the id that it has in the backup.
@@ -641,28 +863,44 @@ enum TargetState {
 }
 
 impl Target {
-    fn find(present: &Catalog, source: &BucketEntry, into: Option<&str>) -> Result<Target, BackupError> {
-        let settings =
-            into.map_or_else(|| source.clone(), |name| BucketEntry::new(source.id, name.to_owned()));
-        let mut target = Target { settings, state: TargetState::Absent, is_copy: into.is_some() };
+    fn find(
+        present: &Catalog,
+        source: &BucketEntry,
+        into: Option<&str>,
+    ) -> Result<Target, BackupError> {
+        let settings = into.map_or_else(
+            || source.clone(),
+            |name| BucketEntry::new(source.id, name.to_owned()),
+        );
+        let mut target = Target {
+            settings,
+            state: TargetState::Absent,
+            is_copy: into.is_some(),
+        };
         let named = present.named(&target.settings.name());
         let original = present.bucket(source.id).filter(|_| into.is_none());
         if let Some((name, _)) = into.zip(named) {
             return Err(BackupError::NameTaken(name.to_owned()));
         }
-        // Only an imported bucket can lose its last name, so another one without any has never had one.
+        // Only an imported bucket can lose its last name, so another one without any has never had
+        // one.
         let is_nameless =
             |bucket: &&BucketEntry| bucket.aliases.is_empty() && bucket.local_aliases.is_empty();
         let made = || {
-            let candidates: Vec<_> =
-                present.buckets.iter().filter(|bucket| bucket.aliases.is_empty()).collect();
+            let candidates: Vec<_> = present
+                .buckets
+                .iter()
+                .filter(|bucket| bucket.aliases.is_empty())
+                .collect();
             let mut ids = target.ids().take_while(|_| !candidates.is_empty());
             ids.find_map(|id| candidates.iter().copied().find(|bucket| bucket.id == id))
         };
         target.state = match named.or(original).or_else(made) {
             None => TargetState::Absent,
             Some(bucket)
-                if !bucket.is_imported && is_nameless(&bucket) && !is_nameless(&&target.settings) =>
+                if !bucket.is_imported
+                    && is_nameless(&bucket)
+                    && !is_nameless(&&target.settings) =>
             {
                 TargetState::Unfinished {
                     id: bucket.id,
@@ -706,6 +944,9 @@ impl Target {
     }
 
     fn ids(&self) -> impl Iterator<Item = BucketId> + use<> {
-        (!self.is_copy).then_some(self.settings.id).into_iter().chain(self.settings.successors())
+        (!self.is_copy)
+            .then_some(self.settings.id)
+            .into_iter()
+            .chain(self.settings.successors())
     }
 }

@@ -51,8 +51,8 @@ impl PartitionFilter {
         }
     }
 
-    /// The chunks of a base that may hold its partitions, and the number of all chunks. Bases hold no keys, so this is a
-    /// binary search that downloads chunks.
+    /// The chunks of a base that may hold its partitions, and the number of all chunks. Bases hold
+    /// no keys, so this is a binary search that downloads chunks.
     pub(super) async fn chunks(
         &self,
         repository: &Repository,
@@ -63,8 +63,10 @@ impl PartitionFilter {
         let mut end = chunks.len();
         if *self != PartitionFilter::All {
             let is_before = |record: &Record| record.partition.as_str() < self.prefix();
-            start =
-                partition_point(repository, &chunks, |records| records.last().is_some_and(is_before)).await?;
+            start = partition_point(repository, &chunks, |records| {
+                records.last().is_some_and(is_before)
+            })
+            .await?;
             let is_reached = |record: &Record| is_before(record) || self.admits(&record.partition);
             end = start
                 + partition_point(repository, &chunks[start..], |records| {
@@ -76,7 +78,8 @@ impl PartitionFilter {
     }
 }
 
-/// Like [`slice::partition_point`]. A damaged chunk is stepped around, and fails the search only next to its result.
+/// Like [`slice::partition_point`]. A damaged chunk is stepped around, and fails the search only
+/// next to its result.
 async fn partition_point(
     repository: &Repository,
     chunks: &[ObjectId],
@@ -87,12 +90,21 @@ async fn partition_point(
     'search: while low < high {
         let middle = low.midpoint(high);
         for at in (middle..high).chain(low..middle) {
-            if let Some(records) = repository.get_if_intact::<Vec<Record>>(Name::Items(chunks[at])).await? {
-                (low, high) = if holds(&records) { (at + 1, high) } else { (low, at) };
+            if let Some(records) = repository
+                .get_if_intact::<Vec<Record>>(Name::Items(chunks[at]))
+                .await?
+            {
+                (low, high) = if holds(&records) {
+                    (at + 1, high)
+                } else {
+                    (low, at)
+                };
                 continue 'search;
             }
         }
-        repository.get::<Vec<Record>>(Name::Items(chunks[middle])).await?;
+        repository
+            .get::<Vec<Record>>(Name::Items(chunks[middle]))
+            .await?;
     }
     Ok(low)
 }
@@ -120,25 +132,42 @@ impl<'a> Records<'a> {
             let next = self.chunks.drain(..DOWNLOADS_MAX.min(self.chunks.len()));
             let chunks: Vec<Vec<Record>> =
                 try_join_all(next.map(|id| self.repository.get(Name::Items(id)))).await?;
-            self.base
-                .extend(chunks.into_iter().flatten().filter(|record| self.filter.admits(&record.partition)));
+            self.base.extend(
+                chunks
+                    .into_iter()
+                    .flatten()
+                    .filter(|record| self.filter.admits(&record.partition)),
+            );
         }
-        let is_first = |base: &mut Record| self.overlay.peek().is_none_or(|other| base.key() < other.key());
+        let is_first = |base: &mut Record| {
+            self.overlay
+                .peek()
+                .is_none_or(|other| base.key() < other.key())
+        };
         if let Some(record) = self.base.pop_front_if(is_first) {
             return Ok(Some(record));
         }
-        let Some(entry) = self.overlay.pop().map_err(BackupError::TemporaryFile)? else { return Ok(None) };
-        let base = self.base.pop_front_if(|base| base.key() == entry.record.key());
-        Ok(Some(base.filter(|_| !entry.overrides_base).unwrap_or(entry.record)))
+        let Some(entry) = self.overlay.pop().map_err(BackupError::TemporaryFile)? else {
+            return Ok(None);
+        };
+        let base = self
+            .base
+            .pop_front_if(|base| base.key() == entry.record.key());
+        Ok(Some(
+            base.filter(|_| !entry.overrides_base)
+                .unwrap_or(entry.record),
+        ))
     }
 }
 
-// An external merge sort that keeps the last entry of each key. Its temporary file has no name, so no crash leaves it.
+// An external merge sort that keeps the last entry of each key. Its temporary file has no name, so
+// no crash leaves it.
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Entry {
     pub(super) record: Record,
-    /// True for a change. False for the deletion of a key of the cluster, which stands only if the base lacks the key.
+    /// True for a change. False for the deletion of a key of the cluster, which stands only if the
+    /// base lacks the key.
     pub(super) overrides_base: bool,
 }
 
@@ -165,11 +194,18 @@ struct FileCursor<'f>(&'f File, u64);
 
 impl Sorter {
     pub(super) fn push(&mut self, bucket: BucketId, entry: Entry) -> io::Result<()> {
-        let key = (entry.record.partition.clone(), entry.record.sort_key.clone());
+        let key = (
+            entry.record.partition.clone(),
+            entry.record.sort_key.clone(),
+        );
         self.pending_bytes += entry.record.weight();
         let replaced = self.pending.entry(bucket).or_default().insert(key, entry);
         self.pending_bytes -= replaced.map_or(0, |replaced| replaced.record.weight());
-        if self.pending_bytes > SORT_BYTES_MAX { self.spill() } else { Ok(()) }
+        if self.pending_bytes > SORT_BYTES_MAX {
+            self.spill()
+        } else {
+            Ok(())
+        }
     }
 
     pub(super) fn entries(&self, bucket: BucketId) -> io::Result<SortedEntries<'_>> {
@@ -177,13 +213,23 @@ impl Sorter {
         if let Some((file, starts)) = self.file.as_ref().zip(self.runs.get(&bucket)) {
             for start in starts {
                 let mut reader = BufReader::new(FileCursor(file, *start));
-                runs.push(Box::new(std::iter::from_fn(move || read_entry(&mut reader).transpose())));
+                runs.push(Box::new(std::iter::from_fn(move || {
+                    read_entry(&mut reader).transpose()
+                })));
             }
         }
         runs.push(Box::new(
-            self.pending.get(&bucket).into_iter().flat_map(BTreeMap::values).cloned().map(Ok),
+            self.pending
+                .get(&bucket)
+                .into_iter()
+                .flat_map(BTreeMap::values)
+                .cloned()
+                .map(Ok),
         ));
-        let mut entries = SortedEntries { runs, heads: BTreeMap::new() };
+        let mut entries = SortedEntries {
+            runs,
+            heads: BTreeMap::new(),
+        };
         (0..entries.runs.len()).try_for_each(|run| entries.advance(run))?;
         Ok(entries)
     }
@@ -213,7 +259,9 @@ impl SortedEntries<'_> {
     pub(super) fn pop(&mut self) -> io::Result<Option<Entry>> {
         let mut newest: Option<Entry> = None;
         while let Some(head) = self.heads.first_entry()
-            && newest.as_ref().is_none_or(|newest| newest.record.key() == head.get().record.key())
+            && newest
+                .as_ref()
+                .is_none_or(|newest| newest.record.key() == head.get().record.key())
         {
             let ((_, _, Reverse(run)), entry) = head.remove_entry();
             newest.get_or_insert(entry);
@@ -224,8 +272,14 @@ impl SortedEntries<'_> {
 
     fn advance(&mut self, run: usize) -> io::Result<()> {
         if let Some(entry) = self.runs[run].next().transpose()? {
-            self.heads
-                .insert((entry.record.partition.clone(), entry.record.sort_key.clone(), Reverse(run)), entry);
+            self.heads.insert(
+                (
+                    entry.record.partition.clone(),
+                    entry.record.sort_key.clone(),
+                    Reverse(run),
+                ),
+                entry,
+            );
         }
         Ok(())
     }
@@ -236,7 +290,9 @@ fn read_entry(reader: &mut impl Read) -> io::Result<Option<Entry>> {
     reader.read_exact(&mut length)?;
     let mut bytes = vec![0; usize::from_le_bytes(length)];
     reader.read_exact(&mut bytes)?;
-    (!bytes.is_empty()).then(|| decode(&bytes).ok_or(io::ErrorKind::InvalidData.into())).transpose()
+    (!bytes.is_empty())
+        .then(|| decode(&bytes).ok_or(io::ErrorKind::InvalidData.into()))
+        .transpose()
 }
 
 impl Read for FileCursor<'_> {

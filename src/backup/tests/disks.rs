@@ -1,6 +1,7 @@
 //! The disk of a repository drops out, is swapped, loses a file, or has other people's files.
 //!
-//! The promise: a run that goes on has a newest backup that restores, and it writes only into its own repository.
+//! The promise: a run that goes on has a newest backup that restores, and it writes only into its
+//! own repository.
 
 use super::model::key;
 use super::repository::filled;
@@ -22,14 +23,18 @@ use troupe_test_kit::effort::tried;
 fn in_folder(mut world: World) -> (World, TempDir, PathBuf) {
     let home = TempDir::new().unwrap();
     let disk = home.path().join("disk");
-    world.repository = Repository::open_or_create(&RepositoryLocation::Folder(disk.clone()), None).unwrap();
+    world.repository =
+        Repository::open_or_create(&RepositoryLocation::Folder(disk.clone()), None).unwrap();
     (world, home, disk)
 }
 
 /// All files and folders below a folder.
 fn tree(folder: &Path) -> Vec<PathBuf> {
-    let mut paths: Vec<_> =
-        fs::read_dir(folder).into_iter().flatten().map(|entry| entry.unwrap().path()).collect();
+    let mut paths: Vec<_> = fs::read_dir(folder)
+        .into_iter()
+        .flatten()
+        .map(|entry| entry.unwrap().path())
+        .collect();
     paths.extend(paths.clone().iter().flat_map(|path| tree(path)));
     paths.sort();
     paths
@@ -56,15 +61,38 @@ async fn nothing_is_created_where_the_disk_was_and_the_next_run_goes_on() {
             tree(&disk)
         };
         let (shipped, before) = join(world.ship(12), drop_out).await;
-        assert!(matches!(shipped, Err(BackupError::Store { .. })), "{place}: {shipped:?}");
-        let next_turn = Repository::open_or_create(&RepositoryLocation::Folder(disk.clone()), None).unwrap();
+        assert!(
+            matches!(shipped, Err(BackupError::Store { .. })),
+            "{place}: {shipped:?}"
+        );
+        let next_turn =
+            Repository::open_or_create(&RepositoryLocation::Folder(disk.clone()), None).unwrap();
         let refused = next_turn.claim(world.cluster.id, true).await;
-        assert!(matches!(refused, Err(BackupError::Vanished(_) | BackupError::OtherCluster(_))));
-        let command = crate::create(Cluster(&world.cluster), &next_turn, &world.options, &world.meter).await;
-        assert!(matches!(command, Err(BackupError::Vanished(_) | BackupError::OtherCluster(_))));
-        assert_eq!((tree(&disk), disk.exists()), (before, place != "absent"), "{place}");
+        assert!(matches!(
+            refused,
+            Err(BackupError::Vanished(_) | BackupError::OtherCluster(_))
+        ));
+        let command = crate::create(
+            Cluster(&world.cluster),
+            &next_turn,
+            &world.options,
+            &world.meter,
+        )
+        .await;
+        assert!(matches!(
+            command,
+            Err(BackupError::Vanished(_) | BackupError::OtherCluster(_))
+        ));
+        assert_eq!(
+            (tree(&disk), disk.exists()),
+            (before, place != "absent"),
+            "{place}"
+        );
         // A prune must not take this for a repository whose backups need nothing.
-        assert!(matches!(world.repository.spans().await, Err(BackupError::Store { .. })));
+        assert!(matches!(
+            world.repository.spans().await,
+            Err(BackupError::Store { .. })
+        ));
 
         let _ = fs::remove_dir_all(&disk);
         fs::rename(away, &disk).unwrap();
@@ -78,9 +106,13 @@ async fn a_second_disk_in_the_same_place_gets_a_repository_when_asked() {
     let (world, _home, disk) = in_folder(filled(2));
     world.create().await.unwrap();
     fs::remove_dir_all(&disk).unwrap();
-    let second = Repository::open_or_create(&RepositoryLocation::Folder(disk.join("")), None).unwrap();
+    let second =
+        Repository::open_or_create(&RepositoryLocation::Folder(disk.join("")), None).unwrap();
     for (is_repository_new, succeeds) in [(false, false), (true, true), (false, true)] {
-        let options = BackupOptions { is_repository_new, ..BackupOptions::default() };
+        let options = BackupOptions {
+            is_repository_new,
+            ..BackupOptions::default()
+        };
         let made = crate::create(Cluster(&world.cluster), &second, &options, &world.meter).await;
         assert_eq!(made.is_ok(), succeeds, "{:?}", made.err());
         fs::create_dir_all(&disk).unwrap();
@@ -91,9 +123,14 @@ async fn a_second_disk_in_the_same_place_gets_a_repository_when_asked() {
 async fn files_of_other_programs_stop_no_command_and_stay() {
     let (world, _home, disk) = in_folder(filled(2));
     world.create().await.unwrap();
-    let folders = tree(&disk).into_iter().chain([disk.clone()]).filter(|path| path.is_dir());
+    let folders = tree(&disk)
+        .into_iter()
+        .chain([disk.clone()])
+        .filter(|path| path.is_dir());
     let names = [&b"Icon\r"[..], b"\xff", b".DS_Store", b"notes"].map(OsStr::from_bytes);
-    let foreign: Vec<_> = folders.flat_map(|folder| names.map(|name| folder.join(name))).collect();
+    let foreign: Vec<_> = folders
+        .flat_map(|folder| names.map(|name| folder.join(name)))
+        .collect();
     foreign.iter().for_each(|path| fs::write(path, "").unwrap());
     world.cluster.set(key(1, 1), None);
     world.create().await.unwrap();
@@ -136,7 +173,8 @@ async fn mount(world: &World, disk: Image) -> Image {
     replaced
 }
 
-/// The copy has the run's leases. Dozens of backups were once added to it, and none could be restored.
+/// The copy has the run's leases. Dozens of backups were once added to it, and none could be
+/// restored.
 #[tokio::test(start_paused = true)]
 async fn no_backup_is_added_to_a_disk_that_lacks_what_it_needs() {
     let mut noticed = 0;
@@ -149,7 +187,11 @@ async fn no_backup_is_added_to_a_disk_that_lacks_what_it_needs() {
         let span_ms = if is_continuous { 3000 } else { 600 };
         let run = async {
             loop {
-                match if is_continuous { world.ship(usize::MAX).await } else { world.create().await } {
+                match if is_continuous {
+                    world.ship(usize::MAX).await
+                } else {
+                    world.create().await
+                } {
                     Ok(_) => {}
                     Err(BackupError::Missing(_) | BackupError::LeaseLapsed) => noticed += 1,
                     // The copy is older than the repository. The operator begins anew on it.
@@ -178,8 +220,14 @@ async fn no_backup_is_added_to_a_disk_that_lacks_what_it_needs() {
         tokio::select! { () = swap => {}, _ = join(run, write) => {} }
         let found = world.verify().await;
         // A swap can part a manifest from its receipt.
-        let is_sound = found.faults.iter().all(|fault| fault.object.starts_with("manifests"));
-        assert!(is_sound && found.newest_intact.is_some(), "seed {seed}: {found:?}");
+        let is_sound = found
+            .faults
+            .iter()
+            .all(|fault| fault.object.starts_with("manifests"));
+        assert!(
+            is_sound && found.newest_intact.is_some(),
+            "seed {seed}: {found:?}"
+        );
     }
     assert!(noticed > seeds / 3, "{noticed}");
 }
@@ -192,13 +240,25 @@ async fn an_idle_run_notices_the_loss_of_any_object_that_its_newest_backup_needs
             sleep(Duration::from_secs(3)).await;
             world.cluster.set(key(1, 1), None);
             sleep(Duration::from_secs(5)).await;
-            let path = world.paths().await.into_iter().rfind(|path| path.as_ref().contains(kind)).unwrap();
+            let path = world
+                .paths()
+                .await
+                .into_iter()
+                .rfind(|path| path.as_ref().contains(kind))
+                .unwrap();
             world.store.delete(&path).await.unwrap();
             assert!(world.restored(None).await.is_err(), "{path}");
         };
         let (shipped, ()) = join(world.ship(130), lose).await;
-        assert!(matches!(shipped, Err(BackupError::Missing(_))), "{kind}: {shipped:?}");
+        assert!(
+            matches!(shipped, Err(BackupError::Missing(_))),
+            "{kind}: {shipped:?}"
+        );
         world.ship(1).await.unwrap();
-        assert_eq!(world.restored(None).await.unwrap(), world.cluster.items(), "{kind}");
+        assert_eq!(
+            world.restored(None).await.unwrap(),
+            world.cluster.items(),
+            "{kind}"
+        );
     }
 }

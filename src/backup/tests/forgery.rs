@@ -23,7 +23,15 @@ async fn encrypted() -> World {
 }
 
 async fn read(world: &World, name: Name) -> Vec<u8> {
-    world.store.get(&name.to_string().into()).await.unwrap().bytes().await.unwrap().to_vec()
+    world
+        .store
+        .get(&name.to_string().into())
+        .await
+        .unwrap()
+        .bytes()
+        .await
+        .unwrap()
+        .to_vec()
 }
 
 /// Stores an object under any name, with a right checksum.
@@ -33,7 +41,10 @@ async fn forge(world: &World, name: Name, object: &[u8]) {
     let checksum = Sha256::digest([&digest[..], &trailer[..32]].concat());
     world
         .store
-        .put(&name.to_string().into(), [body, &trailer[..32], &checksum[..]].concat().into())
+        .put(
+            &name.to_string().into(),
+            [body, &trailer[..32], &checksum[..]].concat().into(),
+        )
         .await
         .unwrap();
 }
@@ -50,10 +61,19 @@ async fn names(world: &World) -> Vec<Name> {
 
 async fn check_refused(world: &World, name: Name, genuine: &Items) {
     let found = world.verify().await;
-    let is_named =
-        found.faults.iter().any(|fault| fault.object == name.to_string() && fault.fault == "not authentic");
+    let is_named = found
+        .faults
+        .iter()
+        .any(|fault| fault.object == name.to_string() && fault.fault == "not authentic");
     assert!(is_named, "{name}: {found:?}");
-    assert!(world.restored(None).await.ok().is_none_or(|items| items == *genuine), "{name}");
+    assert!(
+        world
+            .restored(None)
+            .await
+            .ok()
+            .is_none_or(|items| items == *genuine),
+        "{name}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -95,19 +115,32 @@ async fn an_object_that_is_moved_cut_extended_relabelled_or_inflated_is_not_auth
 async fn an_old_backup_that_is_dated_anew_is_neither_restored_nor_fresh_nor_continued() {
     let world = encrypted().await;
     let genuine = world.verify().await.all_as_of;
-    let Some(Name::Manifest(old)) =
-        names(&world).await.into_iter().find(|name| matches!(name, Name::Manifest(_)))
+    let Some(Name::Manifest(old)) = names(&world)
+        .await
+        .into_iter()
+        .find(|name| matches!(name, Name::Manifest(_)))
     else {
         panic!("there is a manifest")
     };
     tokio::time::sleep(Duration::from_secs(3600)).await;
-    let redated = Manifest { complete_until: BackupTime::now(), time: BackupTime::now(), ..old };
+    let redated = Manifest {
+        complete_until: BackupTime::now(),
+        time: BackupTime::now(),
+        ..old
+    };
     for name in [Name::Manifest, Name::Receipt] {
         forge(&world, name(redated), &read(&world, name(old)).await).await;
     }
     let found = world.verify().await;
     assert_eq!((found.faults.len(), found.all_as_of), (2, genuine));
-    assert!(world.restored(None).await.unwrap_err().to_string().contains("not authentic"));
+    assert!(
+        world
+            .restored(None)
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("not authentic")
+    );
     world.cluster.set(key(1, 1), None);
     world.ship(1).await.unwrap();
     assert_eq!(world.restored(None).await.unwrap(), world.cluster.items());
@@ -122,14 +155,32 @@ async fn a_backup_of_another_cluster_with_the_same_key_is_refused_among_ones_own
     for name in names(&other).await {
         forge(&world, name, &read(&other, name).await).await;
     }
-    assert!(world.restored(None).await.unwrap_err().to_string().contains("not authentic"));
+    assert!(
+        world
+            .restored(None)
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("not authentic")
+    );
     assert!(!world.verify().await.faults.is_empty());
 
-    forge(&world, Name::Repository, &read(&other, Name::Repository).await).await;
-    assert!(matches!(world.create().await, Err(BackupError::OtherCluster(_))));
+    forge(
+        &world,
+        Name::Repository,
+        &read(&other, Name::Repository).await,
+    )
+    .await;
+    assert!(matches!(
+        world.create().await,
+        Err(BackupError::OtherCluster(_))
+    ));
     world.use_keys(Some(private_keys(IDENTITY)), None);
     world.repository.cluster.set(Some(other.cluster.id));
-    assert!(!world.verify().await.faults.is_empty(), "the own backups are refused instead");
+    assert!(
+        !world.verify().await.faults.is_empty(),
+        "the own backups are refused instead"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -141,9 +192,15 @@ async fn a_backup_of_a_copy_that_is_brought_in_is_noticed_by_the_restore_and_by_
     for name in names(&copy).await {
         forge(&world, name, &read(&copy, name).await).await;
     }
-    let (_, report) = world.restore(&world.cluster, None, crate::PartitionFilter::All).await.unwrap();
+    let (_, report) = world
+        .restore(&world.cluster, None, crate::PartitionFilter::All)
+        .await
+        .unwrap();
     assert!(report.warnings.concat().contains("does not remember"));
-    assert!(matches!(world.create().await, Err(BackupError::Diverged(_))));
+    assert!(matches!(
+        world.create().await,
+        Err(BackupError::Diverged(_))
+    ));
     assert!(world.verify().await.forked);
 }
 
@@ -151,10 +208,19 @@ async fn a_backup_of_a_copy_that_is_brought_in_is_noticed_by_the_restore_and_by_
 async fn forged_leases_and_marks_change_no_restore() {
     let world = encrypted().await;
     let genuine = world.restored(None).await.unwrap();
-    for path in
-        ["lease-1-prune", "lease-2-scan", "lease-x-scan", "lease-3-", "fork", "manifests/9999-01-01T00/x"]
-    {
-        world.store.put(&path.into(), "forged".into()).await.unwrap();
+    for path in [
+        "lease-1-prune",
+        "lease-2-scan",
+        "lease-x-scan",
+        "lease-3-",
+        "fork",
+        "manifests/9999-01-01T00/x",
+    ] {
+        world
+            .store
+            .put(&path.into(), "forged".into())
+            .await
+            .unwrap();
     }
     assert_eq!(world.restored(None).await.unwrap(), genuine);
     let found = world.verify().await;

@@ -2,7 +2,9 @@ use super::model::{BUCKET, key};
 use super::world::{IDENTITY, private_keys, recipient};
 use crate::catalog::{BucketEntry, Catalog, GrantEntry, KeyEntry};
 use crate::record::{Record, RecordValue, encode};
-use crate::repository::names::{Contents, Followed, Manifest, ManifestBody, Name, ObjectId, RunId, Scan};
+use crate::repository::names::{
+    Contents, Followed, Manifest, ManifestBody, Name, ObjectId, RunId, Scan,
+};
 use crate::repository::storage::Storage;
 use crate::{BackupError, BackupTime, PrivateKeys, Recipient, Repository, RepositoryLocation};
 use object_store::memory::InMemory;
@@ -27,9 +29,19 @@ fn repository(keys: Option<PrivateKeys>, recipient: Option<Recipient>) -> Reposi
 fn what_is_stored_has_fixed_bytes() {
     let (partition, sort_key) = key(1, 2);
     let bucket = "01".repeat(32);
-    let values = vec![None, Some(RecordValue { bytes: vec![7], expires_ms: Some(9) })];
+    let values = vec![
+        None,
+        Some(RecordValue {
+            bytes: vec![7],
+            expires_ms: Some(9),
+        }),
+    ];
     assert_eq!(
-        hex::encode(encode(&Record { partition: partition.clone(), sort_key, values })),
+        hex::encode(encode(&Record {
+            partition: partition.clone(),
+            sort_key,
+            values
+        })),
         "047030303105733030303202000101070109"
     );
 
@@ -52,11 +64,32 @@ fn what_is_stored_has_fixed_bytes() {
         hex::encode(encode(&contents)),
         format!("0100010001{bucket}e3b0c44298fc1c149afbf4c8996fb9240401050607010203")
     );
-    let positions = [(NodeId([1; 32]), LogPosition { log: LogId(4), offset: 5 })].into();
-    let body = ManifestBody { noted: 1, buckets: vec![Followed { changes: 2, bytes: 3, positions }] };
-    assert_eq!(hex::encode(encode(&body)), format!("0101020301{bucket}0405"));
+    let positions = [(
+        NodeId([1; 32]),
+        LogPosition {
+            log: LogId(4),
+            offset: 5,
+        },
+    )]
+    .into();
+    let body = ManifestBody {
+        noted: 1,
+        buckets: vec![Followed {
+            changes: 2,
+            bytes: 3,
+            positions,
+        }],
+    };
+    assert_eq!(
+        hex::encode(encode(&body)),
+        format!("0101020301{bucket}0405")
+    );
 
-    let permissions = Permissions { read: true, write: false, owner: false };
+    let permissions = Permissions {
+        read: true,
+        write: false,
+        owner: false,
+    };
     let buckets = vec![BucketEntry {
         local_aliases: vec![("k".into(), "l".into())],
         grants: vec![GrantEntry {
@@ -65,8 +98,14 @@ fn what_is_stored_has_fixed_bytes() {
             read_prefix: Some(partition),
             write_prefix: None,
         }],
-        quotas: Quotas { bytes_max: Some(5), items_max: None },
-        cors_rules: vec![CorsRule { allowed_origins: vec!["*".into()], ..CorsRule::default() }],
+        quotas: Quotas {
+            bytes_max: Some(5),
+            items_max: None,
+        },
+        cors_rules: vec![CorsRule {
+            allowed_origins: vec!["*".into()],
+            ..CorsRule::default()
+        }],
         ..BucketEntry::new(BUCKET, "a".into())
     }];
     let keys = vec![KeyEntry {
@@ -76,13 +115,19 @@ fn what_is_stored_has_fixed_bytes() {
         expires_ms: None,
         may_create_buckets: true,
         is_imported: true,
-        limits: Limits { stored_bytes: 6.try_into().ok(), ..Limits::default() },
+        limits: Limits {
+            stored_bytes: 6.try_into().ok(),
+            ..Limits::default()
+        },
     }];
     let golden = format!(
         "01{bucket} 010161 01016b016c 01016b01000001047030303100 010500 010001012a00000000 00 01016b016e010173000101 \
          00000106"
     );
-    assert_eq!(hex::encode(encode(&Catalog { buckets, keys })), golden.replace(' ', ""));
+    assert_eq!(
+        hex::encode(encode(&Catalog { buckets, keys })),
+        golden.replace(' ', "")
+    );
 
     let manifest = Manifest {
         complete_until: BackupTime(9),
@@ -101,22 +146,34 @@ fn what_is_stored_has_fixed_bytes() {
 #[test]
 fn an_object_and_its_tag_have_fixed_bytes() {
     let object = hex::decode("74726f7570650507070707070707070707070707070707070707070707070707070707070707070028b52ffd2001090000767cf593a4277c0cb43b96ada9e0d04c9b2a92475f0f0df319ec63a6ac696ce5616547a7bdadd35505cfd29b8eca1022924f6b853574e6dee38d38b9cba5f20602").unwrap();
-    assert_eq!(repository(Some(private_keys(IDENTITY)), None).unpack(Name::Fork, &object).unwrap(), b"v");
+    assert_eq!(
+        repository(Some(private_keys(IDENTITY)), None)
+            .unpack(Name::Fork, &object)
+            .unwrap(),
+        b"v"
+    );
 }
 
 #[test]
 fn every_flipped_bit_every_truncation_and_another_name_are_damage_even_without_the_private_key() {
     let reader = repository(None, None);
     for recipient in [None, Some(recipient())] {
-        let object =
-            repository(None, recipient.clone()).pack(Name::Fork, b"content", recipient.as_ref()).unwrap();
-        let is_damaged =
-            |name, object: &[u8]| matches!(reader.unpack(name, object), Err(BackupError::Damaged(_)));
-        assert!(!is_damaged(Name::Fork, &object) && is_damaged(Name::Catalog(RunId(0), 0), &object));
+        let object = repository(None, recipient.clone())
+            .pack(Name::Fork, b"content", recipient.as_ref())
+            .unwrap();
+        let is_damaged = |name, object: &[u8]| {
+            matches!(reader.unpack(name, object), Err(BackupError::Damaged(_)))
+        };
+        assert!(
+            !is_damaged(Name::Fork, &object) && is_damaged(Name::Catalog(RunId(0), 0), &object)
+        );
         for bit in 0..object.len() * 8 {
             let mut flipped = object.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert!(is_damaged(Name::Fork, &flipped) && is_damaged(Name::Fork, &object[..bit / 8]), "{bit}");
+            assert!(
+                is_damaged(Name::Fork, &flipped) && is_damaged(Name::Fork, &object[..bit / 8]),
+                "{bit}"
+            );
         }
     }
 }
@@ -132,26 +189,59 @@ fn an_object_that_expands_too_much_is_damaged_and_none_is_written() {
     let digest = Sha256::digest([b"fork\0", &bomb[..]].concat());
     bomb.extend([0; 32]);
     bomb.extend(Sha256::digest([&digest[..], &[0; 32]].concat()));
-    assert!(matches!(repository.unpack(Name::Fork, &bomb), Err(BackupError::Damaged(_))));
+    assert!(matches!(
+        repository.unpack(Name::Fork, &bomb),
+        Err(BackupError::Damaged(_))
+    ));
 }
 
 #[test]
 fn a_later_grant_only_narrows_an_earlier_one() {
     let grant = |read, write, prefix: &str| GrantEntry {
         key: "k".into(),
-        permissions: Permissions { read, write, owner: false },
+        permissions: Permissions {
+            read,
+            write,
+            owner: false,
+        },
         read_prefix: (!prefix.is_empty()).then(|| PartitionKey::new(prefix).unwrap()),
         write_prefix: None,
     };
     for (earlier, later, left) in [
-        (grant(true, true, ""), grant(true, false, "a"), Some(grant(true, false, "a"))),
-        (grant(true, false, "ab"), grant(true, true, "a"), Some(grant(true, false, "ab"))),
-        (grant(true, false, "a"), grant(true, false, "ab"), Some(grant(true, false, "ab"))),
-        (grant(true, false, "a"), grant(true, false, ""), Some(grant(true, false, "a"))),
+        (
+            grant(true, true, ""),
+            grant(true, false, "a"),
+            Some(grant(true, false, "a")),
+        ),
+        (
+            grant(true, false, "ab"),
+            grant(true, true, "a"),
+            Some(grant(true, false, "ab")),
+        ),
+        (
+            grant(true, false, "a"),
+            grant(true, false, "ab"),
+            Some(grant(true, false, "ab")),
+        ),
+        (
+            grant(true, false, "a"),
+            grant(true, false, ""),
+            Some(grant(true, false, "a")),
+        ),
         (grant(true, false, "a"), grant(true, true, "b"), None),
-        (grant(true, true, ""), GrantEntry { key: "other".into(), ..grant(true, true, "") }, None),
+        (
+            grant(true, true, ""),
+            GrantEntry {
+                key: "other".into(),
+                ..grant(true, true, "")
+            },
+            None,
+        ),
     ] {
-        let mut bucket = BucketEntry { grants: vec![earlier], ..BucketEntry::new(BUCKET, "a".into()) };
+        let mut bucket = BucketEntry {
+            grants: vec![earlier],
+            ..BucketEntry::new(BUCKET, "a".into())
+        };
         bucket.restrict_grants(&[later]);
         assert!(bucket.grants.pop() == left);
     }
@@ -174,7 +264,10 @@ fn a_mistyped_url_is_not_taken_for_a_folder() {
         assert!(text.parse::<RepositoryLocation>().is_err(), "{text}");
     }
     for text in ["backups", "/srv/a:b", "s3://b/", "s3://b/p/q"] {
-        assert_eq!(text.parse::<RepositoryLocation>().unwrap().to_string(), text);
+        assert_eq!(
+            text.parse::<RepositoryLocation>().unwrap().to_string(),
+            text
+        );
     }
 }
 

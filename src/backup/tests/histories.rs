@@ -11,7 +11,13 @@ use troupe_base::clock::{WallMs, simulate_clocks};
 
 /// The warnings of a restore of the newest backup into this cluster.
 async fn warnings(world: &World) -> String {
-    world.restore(&world.cluster, None, PartitionFilter::All).await.unwrap().1.warnings.concat()
+    world
+        .restore(&world.cluster, None, PartitionFilter::All)
+        .await
+        .unwrap()
+        .1
+        .warnings
+        .concat()
 }
 
 #[tokio::test(start_paused = true)]
@@ -29,7 +35,10 @@ async fn the_later_writer_stops_and_every_restore_is_warned() {
         later.cluster.set(key(1, 1), None);
         back_up(&first, is_first_continuous).await.unwrap();
         assert!(warnings(&first).await.is_empty() && !first.verify().await.forked);
-        assert!(matches!(back_up(&later, is_later_continuous).await, Err(BackupError::Diverged(_))));
+        assert!(matches!(
+            back_up(&later, is_later_continuous).await,
+            Err(BackupError::Diverged(_))
+        ));
         assert_eq!(first.restored(None).await.unwrap(), first.cluster.items());
         assert!(first.verify().await.forked && warnings(&first).await.contains("Two copies"));
         back_up(&first, is_first_continuous).await.unwrap();
@@ -56,7 +65,10 @@ async fn a_run_notices_a_backup_that_a_copy_has_put_between_its_own() {
         original.copy().create().await.unwrap();
         original.cluster.set(key(1, 1), None);
     };
-    assert!(matches!(tokio::join!(original.ship(400), intrude).0, Err(BackupError::Diverged(_))));
+    assert!(matches!(
+        tokio::join!(original.ship(400), intrude).0,
+        Err(BackupError::Diverged(_))
+    ));
     assert!(original.verify().await.forked);
 }
 
@@ -66,24 +78,35 @@ async fn of_two_copies_that_scan_at_once_only_the_faster_one_completes_a_backup(
     let fast = slow.copy();
     (0..600).for_each(|at| slow.cluster.set(key(at / 3, at % 3), Some(vec![1; 20])));
     let (slow, fast) = tokio::join!(slow.create(), fast.create());
-    assert!(matches!((slow, fast), (Err(BackupError::Diverged(_)), Ok(_))));
+    assert!(matches!(
+        (slow, fast),
+        (Err(BackupError::Diverged(_)), Ok(_))
+    ));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_backup_from_the_future_hides_no_other_history_and_a_deleted_mark_hides_it_from_no_restore() {
+async fn a_backup_from_the_future_hides_no_other_history_and_a_deleted_mark_hides_it_from_no_restore()
+ {
     let original = filled(2);
     let now = WallMs(BackupTime::now().0);
     simulate_clocks(WallMs(now.0 + 86_400_000));
     original.create().await.unwrap();
     simulate_clocks(now);
     original.copy().create().await.unwrap();
-    assert!(matches!(original.create().await, Err(BackupError::Diverged(_))));
+    assert!(matches!(
+        original.create().await,
+        Err(BackupError::Diverged(_))
+    ));
     original.repository.delete(&[Name::Fork]).await.unwrap();
     let warnings = warnings(&original).await;
-    assert!(warnings.contains("does not remember") && warnings.contains("dated in the future"), "{warnings}");
+    assert!(
+        warnings.contains("does not remember") && warnings.contains("dated in the future"),
+        "{warnings}"
+    );
 }
 
-/// The nodes had run too briefly to trust the later time, so they could not tell that the earlier one was wrong.
+/// The nodes had run too briefly to trust the later time, so they could not tell that the earlier
+/// one was wrong.
 #[tokio::test(start_paused = true)]
 async fn a_doubted_clock_dates_no_backup_before_an_existing_one() {
     let world = filled(2);
@@ -92,7 +115,14 @@ async fn a_doubted_clock_dates_no_backup_before_an_existing_one() {
     simulate_clocks(WallMs(now.0 + 86_400_000));
     world.create().await.unwrap();
     simulate_clocks(now);
-    assert!(world.create().await.unwrap_err().to_string().contains("trust-clock"));
+    assert!(
+        world
+            .create()
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("trust-clock")
+    );
     world.cluster.doubts_time.set(false);
     world.create().await.unwrap();
 }
@@ -117,9 +147,15 @@ async fn an_idle_run_writes_to_its_cluster_once_an_hour_and_a_copy_is_still_noti
         let hourly = original.copy();
         sleep(Duration::from_secs(3000)).await;
         assert!(original.times().await.len() > 20 && *original.cluster.notes.borrow() == notes);
-        assert!(matches!(early.create().await, Err(BackupError::Diverged(_))));
+        assert!(matches!(
+            early.create().await,
+            Err(BackupError::Diverged(_))
+        ));
         sleep(Duration::from_secs(900)).await;
-        assert!(matches!(hourly.create().await, Err(BackupError::Diverged(_))));
+        assert!(matches!(
+            hourly.create().await,
+            Err(BackupError::Diverged(_))
+        ));
     };
     tokio::select! {
         ended = original.ship(usize::MAX) => panic!("{ended:?}"),

@@ -1,4 +1,5 @@
-//! Backups of a cluster in memory, under virtual time. `tests/cluster` has the tests with real nodes.
+//! Backups of a cluster in memory, under virtual time. `tests/cluster` has the tests with real
+//! nodes.
 
 mod disks;
 mod forgery;

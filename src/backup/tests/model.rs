@@ -1,4 +1,5 @@
-//! A cluster as backups see it. Batches take time, logs overflow, holds expire, pages are short and answers get lost.
+//! A cluster as backups see it. Batches take time, logs overflow, holds expire, pages are short and
+//! answers get lost.
 
 use crate::catalog::{BucketEntry, Catalog};
 use crate::cluster::request::{Description, ItemsPage, Keys, ListedPartition, Request};
@@ -61,7 +62,10 @@ pub(super) struct Model {
 }
 
 pub(super) fn key(partition: u32, item: u32) -> Key {
-    (PartitionKey::new(&format!("p{partition:03}")).unwrap(), SortKey::new(&format!("s{item:04}")).unwrap())
+    (
+        PartitionKey::new(&format!("p{partition:03}")).unwrap(),
+        SortKey::new(&format!("s{item:04}")).unwrap(),
+    )
 }
 
 impl Model {
@@ -92,7 +96,13 @@ impl Model {
     /// A cluster with the same id, items and notes, and a log of its own.
     pub(super) fn copy(&self) -> Model {
         let log = RefCell::new((u64::MAX / 2, Vec::new()));
-        Model { id: self.id, rows: self.rows.clone(), notes: self.notes.clone(), log, ..Model::new(99) }
+        Model {
+            id: self.id,
+            rows: self.rows.clone(),
+            notes: self.notes.clone(),
+            log,
+            ..Model::new(99)
+        }
     }
 
     pub(super) fn below(&self, bound: u32) -> u32 {
@@ -104,14 +114,21 @@ impl Model {
     }
 
     pub(super) fn items(&self) -> Items {
-        self.rows.borrow().iter().map(|(key, (value, _))| (key.clone(), value.clone())).collect()
+        self.rows
+            .borrow()
+            .iter()
+            .map(|(key, (value, _))| (key.clone(), value.clone()))
+            .collect()
     }
 
     /// A deleted item leaves no row, so a partition can return to an earlier digest.
     pub(super) fn set(&self, key: Key, value: Option<Vec<u8>>) {
         self.log.borrow_mut().1.push(key.clone());
-        let digest =
-            if self.flaw == Some(Flaw::DigestWithoutVersions) { 0 } else { self.rng.borrow_mut().random() };
+        let digest = if self.flaw == Some(Flaw::DigestWithoutVersions) {
+            0
+        } else {
+            self.rng.borrow_mut().random()
+        };
         match value {
             Some(value) => self.rows.borrow_mut().insert(key, (value, digest)),
             None => self.rows.borrow_mut().remove(&key),
@@ -133,7 +150,9 @@ impl Model {
             self.pause(20).await;
         }
         self.is_writing.set(false);
-        self.history.borrow_mut().push((began, BackupTime::now(), self.items()));
+        self.history
+            .borrow_mut()
+            .push((began, BackupTime::now(), self.items()));
     }
 
     fn has_fault(&self) -> bool {
@@ -143,24 +162,42 @@ impl Model {
     async fn answer(&self, request: &Request) -> Vec<u8> {
         match request {
             Request::Describe { .. } => {
-                let mut catalog =
-                    Catalog { buckets: vec![BucketEntry::new(BUCKET, "mail".to_owned())], keys: Vec::new() };
+                let mut catalog = Catalog {
+                    buckets: vec![BucketEntry::new(BUCKET, "mail".to_owned())],
+                    keys: Vec::new(),
+                };
                 catalog.buckets.extend(
-                    self.has_flooded_bucket.get().then(|| BucketEntry::new(FLOODED, "flooded".to_owned())),
+                    self.has_flooded_bucket
+                        .get()
+                        .then(|| BucketEntry::new(FLOODED, "flooded".to_owned())),
                 );
-                catalog
-                    .buckets
-                    .extend(self.has_twin.get().then(|| BucketEntry::new(TWIN, "twin".to_owned())));
-                encode(&Description { cluster: self.id, now_ms: BackupTime::now().0, catalog })
+                catalog.buckets.extend(
+                    self.has_twin
+                        .get()
+                        .then(|| BucketEntry::new(TWIN, "twin".to_owned())),
+                );
+                encode(&Description {
+                    cluster: self.id,
+                    now_ms: BackupTime::now().0,
+                    catalog,
+                })
             }
             Request::Now => encode(&BackupTime::now().0),
             Request::Count(_) => encode(&self.rows.borrow().len()),
-            Request::Partitions { prefix, after, .. } => encode(&self.partitions(prefix, after.as_ref())),
+            Request::Partitions { prefix, after, .. } => {
+                encode(&self.partitions(prefix, after.as_ref()))
+            }
             Request::Items { reads, .. } => {
                 let reads = reads.iter().take(1 + self.below(4) as usize);
-                encode(&reads.map(|(partition, keys)| self.page(partition, keys)).collect::<Vec<_>>())
+                encode(
+                    &reads
+                        .map(|(partition, keys)| self.page(partition, keys))
+                        .collect::<Vec<_>>(),
+                )
             }
-            Request::Changes { bucket: FLOODED, .. } => encode(&LoggedChanges::default()),
+            Request::Changes {
+                bucket: FLOODED, ..
+            } => encode(&LoggedChanges::default()),
             Request::Changes { positions, .. } => encode(&self.changes(positions.first())),
             Request::Hold { hold, .. } => {
                 self.holds.borrow_mut().push(*hold);
@@ -170,18 +207,33 @@ impl Model {
                 encode(&true)
             }
             Request::Release { hold, .. } => {
-                let has_lasted = self.holds.borrow_mut().extract_if(.., |held| held == hold).count() > 0;
+                let has_lasted = self
+                    .holds
+                    .borrow_mut()
+                    .extract_if(.., |held| held == hold)
+                    .count()
+                    > 0;
                 if !self.stall.get().is_zero() {
                     sleep(self.stall.take()).await;
                 }
                 encode(&(has_lasted || self.flaw == Some(Flaw::ExpiredHoldConfirmed)))
             }
-            Request::Write { records, is_dry_run, .. } => {
+            Request::Write {
+                records,
+                is_dry_run,
+                ..
+            } => {
                 assert!(records.is_sorted_by(|a, b| a.key() < b.key()));
-                for Record { partition, sort_key, mut values } in
-                    records.iter().filter(|_| !is_dry_run).cloned()
+                for Record {
+                    partition,
+                    sort_key,
+                    mut values,
+                } in records.iter().filter(|_| !is_dry_run).cloned()
                 {
-                    self.set((partition, sort_key), values.pop().flatten().map(|value| value.bytes));
+                    self.set(
+                        (partition, sort_key),
+                        values.pop().flatten().map(|value| value.bytes),
+                    );
                 }
                 encode(&(RestoreCounts::default(), Vec::<ChangedItem>::new()))
             }
@@ -191,7 +243,9 @@ impl Model {
                 encode(&true)
             }
             Request::IsTimeTrusted => encode(&!self.doubts_time.get()),
-            Request::Noted(run) => encode(&Some(self.notes.borrow().get(run).copied().unwrap_or(0))),
+            Request::Noted(run) => {
+                encode(&Some(self.notes.borrow().get(run).copied().unwrap_or(0)))
+            }
             Request::CreateBucket(_)
             | Request::CreateKey(_)
             | Request::FormerGrants(_)
@@ -208,8 +262,9 @@ impl Model {
             let sum = sums.entry(key.clone()).or_default();
             *sum = (sum.0 + 1, sum.1 + value.len() as u64, sum.2 ^ digest);
         }
-        let listed =
-            sums.into_iter().filter(|(key, _)| Some(key) > after && key.as_str().starts_with(prefix));
+        let listed = sums
+            .into_iter()
+            .filter(|(key, _)| Some(key) > after && key.as_str().starts_with(prefix));
         let listed = listed.map(|(key, (items, bytes, digest))| ListedPartition {
             key,
             items,
@@ -225,27 +280,52 @@ impl Model {
             Keys::Logged(keys) => keys.contains(key),
         };
         let rows = self.rows.borrow();
-        let mut asked = rows.iter().filter(|(key, _)| key.0 == *partition && is_asked(&key.1)).map(
-            |(key, (bytes, digest))| {
-                let values = vec![Some(RecordValue { bytes: bytes.clone(), expires_ms: None })];
-                (Record { partition: partition.clone(), sort_key: key.1.clone(), values }, *digest)
-            },
-        );
+        let mut asked = rows
+            .iter()
+            .filter(|(key, _)| key.0 == *partition && is_asked(&key.1))
+            .map(|(key, (bytes, digest))| {
+                let values = vec![Some(RecordValue {
+                    bytes: bytes.clone(),
+                    expires_ms: None,
+                })];
+                (
+                    Record {
+                        partition: partition.clone(),
+                        sort_key: key.1.clone(),
+                        values,
+                    },
+                    *digest,
+                )
+            });
         let items: Vec<_> = asked.by_ref().take(self.below(12) as usize).collect();
         self.items_read.set(self.items_read.get() + items.len());
-        ItemsPage { items, is_last: asked.next().is_none(), ..ItemsPage::default() }
+        ItemsPage {
+            items,
+            is_last: asked.next().is_none(),
+            ..ItemsPage::default()
+        }
     }
 
     fn changes(&self, from: Option<&LogPosition>) -> LoggedChanges {
         let (id, log) = &mut *self.log.borrow_mut();
         *id += u64::from(self.has_fault());
-        let start = from.filter(|from| from.log.0 == *id).map(|from| from.offset as usize);
+        let start = from
+            .filter(|from| from.log.0 == *id)
+            .map(|from| from.offset as usize);
         let end = start.map_or(log.len(), |start| log.len().min(start + 30));
         let mut changes = LoggedChanges {
-            is_continuous: start.is_some() || (from.is_some() && self.flaw == Some(Flaw::GapConcealed)),
+            is_continuous: start.is_some()
+                || (from.is_some() && self.flaw == Some(Flaw::GapConcealed)),
             is_caught_up: end == log.len(),
             keys: BTreeMap::new(),
-            positions: [(NodeId([0; 32]), LogPosition { log: LogId(*id), offset: end as u64 })].into(),
+            positions: [(
+                NodeId([0; 32]),
+                LogPosition {
+                    log: LogId(*id),
+                    offset: end as u64,
+                },
+            )]
+            .into(),
         };
         for (partition, key) in log[start.unwrap_or(end)..end].iter().cloned() {
             changes.keys.entry(partition).or_default().insert(key);
@@ -255,10 +335,15 @@ impl Model {
 }
 
 impl ClusterAccess for Model {
-    fn call<'a>(&'a self, request: &'a BackupRequest) -> LocalBoxFuture<'a, Result<Vec<u8>, BackupError>> {
+    fn call<'a>(
+        &'a self,
+        request: &'a BackupRequest,
+    ) -> LocalBoxFuture<'a, Result<Vec<u8>, BackupError>> {
         Box::pin(async {
             self.pause(10).await;
-            let answer = self.answer(&BackupRequest::decode(&request.encode())?.0).await;
+            let answer = self
+                .answer(&BackupRequest::decode(&request.encode())?.0)
+                .await;
             self.pause(10).await;
             if self.has_fault() {
                 Err(BackupError::Unavailable("the answer was lost".to_owned()))

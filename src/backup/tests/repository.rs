@@ -13,7 +13,9 @@ use troupe_base::ids::PartitionKey;
 /// `small` partitions of three items, and the large partition 5.
 pub(super) fn filled(small: u32) -> World {
     let world = World::new(1);
-    let keys = (0..small * 3).map(|at| key(at / 3, at % 3)).chain((0..40).map(|item| key(5, item)));
+    let keys = (0..small * 3)
+        .map(|at| key(at / 3, at % 3))
+        .chain((0..40).map(|item| key(5, item)));
     keys.for_each(|key| world.cluster.set(key, Some(b"a private value".to_vec())));
     world
 }
@@ -21,7 +23,11 @@ pub(super) fn filled(small: u32) -> World {
 #[tokio::test(start_paused = true)]
 async fn a_backup_reads_only_what_has_changed_and_an_interrupted_one_is_continued() {
     let world = filled(200);
-    assert!(timeout(Duration::from_secs(1), world.create()).await.is_err());
+    assert!(
+        timeout(Duration::from_secs(1), world.create())
+            .await
+            .is_err()
+    );
     let before = world.cluster.items_read.take();
     let all = world.cluster.items().len();
     assert!(before > 100 && world.times().await.is_empty(), "{before}");
@@ -57,17 +63,35 @@ async fn verify_names_each_damaged_or_missing_object_and_every_backup_that_canno
         }
         let intact = world.store.get(path).await.unwrap().bytes().await.unwrap();
         match is_damaged {
-            true => _ = world.store.put(path, intact.slice(1..).into()).await.unwrap(),
+            true => {
+                _ = world
+                    .store
+                    .put(path, intact.slice(1..).into())
+                    .await
+                    .unwrap()
+            }
             false => world.store.delete(path).await.unwrap(),
         }
         let found = world.verify().await;
-        let [fault] = &found.faults[..] else { panic!("{path}: {found:?}") };
+        let [fault] = &found.faults[..] else {
+            panic!("{path}: {found:?}")
+        };
         assert_eq!(fault.object, path.as_ref());
         for time in world.times().await {
             let target = Model::new(0);
-            if world.restore(&target, Some(time), PartitionFilter::All).await.is_err() {
-                assert!((fault.from..=fault.to).contains(&Some(time)), "{path}: {fault:?} lacks {time}");
-                assert!(target.items().is_empty(), "{path}: a failed plan writes nothing");
+            if world
+                .restore(&target, Some(time), PartitionFilter::All)
+                .await
+                .is_err()
+            {
+                assert!(
+                    (fault.from..=fault.to).contains(&Some(time)),
+                    "{path}: {fault:?} lacks {time}"
+                );
+                assert!(
+                    target.items().is_empty(),
+                    "{path}: a failed plan writes nothing"
+                );
             }
         }
         world.store.put(path, intact.into()).await.unwrap();
@@ -79,15 +103,37 @@ async fn verify_names_each_damaged_or_missing_object_and_every_backup_that_canno
 async fn a_backup_that_is_lost_as_a_whole_is_reported_until_it_is_old_enough_to_be_pruned() {
     let world = filled(2);
     let lost = world.create().await.unwrap().time;
-    for path in world.paths().await.iter().filter(|path| path.as_ref().starts_with("manifests")) {
+    for path in world
+        .paths()
+        .await
+        .iter()
+        .filter(|path| path.as_ref().starts_with("manifests"))
+    {
         world.store.delete(path).await.unwrap();
     }
     world.create().await.unwrap();
     for (keep_s, reported) in [(1000, vec![Some(lost)]), (0, vec![])] {
         world.prune(keep_s).await.unwrap();
-        assert_eq!(world.verify().await.faults.iter().map(|fault| fault.from).collect::<Vec<_>>(), reported);
+        assert_eq!(
+            world
+                .verify()
+                .await
+                .faults
+                .iter()
+                .map(|fault| fault.from)
+                .collect::<Vec<_>>(),
+            reported
+        );
     }
-    assert_eq!(world.paths().await.iter().filter(|path| path.as_ref().starts_with("receipts")).count(), 1);
+    assert_eq!(
+        world
+            .paths()
+            .await
+            .iter()
+            .filter(|path| path.as_ref().starts_with("receipts"))
+            .count(),
+        1
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -103,16 +149,26 @@ async fn a_restore_names_the_backup_before_a_lost_one_instead_of_taking_it() {
         }
     }
     let error = world.restored(None).await.unwrap_err();
-    let BackupError::Unrestorable { times, .. } = &error else { panic!("{error}") };
+    let BackupError::Unrestorable { times, .. } = &error else {
+        panic!("{error}")
+    };
     assert_eq!(*times, older.to_string());
-    assert_ne!(world.restored(Some(older)).await.unwrap(), world.cluster.items());
+    assert_ne!(
+        world.restored(Some(older)).await.unwrap(),
+        world.cluster.items()
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_new_backup_replaces_lost_chunks_and_so_repairs_the_old_one() {
     let world = filled(8);
     world.create().await.unwrap();
-    for path in world.paths().await.iter().filter(|path| path.as_ref().starts_with("items")) {
+    for path in world
+        .paths()
+        .await
+        .iter()
+        .filter(|path| path.as_ref().starts_with("items"))
+    {
         world.store.delete(path).await.unwrap();
         world.create().await.unwrap();
         assert!(world.verify().await.faults.is_empty(), "{path}");
@@ -125,17 +181,28 @@ async fn a_partition_or_a_prefix_is_restored_and_nothing_beside_it() {
     world.create().await.unwrap();
     for text in ["a", "p", "p000", "p005", "p01", "p029", "z"] {
         let name = PartitionKey::new(text).unwrap();
-        for (filter, is_prefix) in
-            [(PartitionFilter::One(name.clone()), false), (PartitionFilter::Prefix(name), true)]
-        {
-            let is_covered =
-                |key: &PartitionKey| key.as_str() == text || (is_prefix && key.as_str().starts_with(text));
+        for (filter, is_prefix) in [
+            (PartitionFilter::One(name.clone()), false),
+            (PartitionFilter::Prefix(name), true),
+        ] {
+            let is_covered = |key: &PartitionKey| {
+                key.as_str() == text || (is_prefix && key.as_str().starts_with(text))
+            };
             let target = Model::new(0);
             let mut expected = world.cluster.items();
             (0..31).for_each(|partition| target.set(key(partition, 99), Some(Vec::new())));
             expected.retain(|key, _| is_covered(&key.0));
-            expected.extend(target.items().into_iter().filter(|(key, _)| !is_covered(&key.0)));
-            assert_eq!(world.restore(&target, None, filter).await.unwrap().0, expected, "{text}");
+            expected.extend(
+                target
+                    .items()
+                    .into_iter()
+                    .filter(|(key, _)| !is_covered(&key.0)),
+            );
+            assert_eq!(
+                world.restore(&target, None, filter).await.unwrap().0,
+                expected,
+                "{text}"
+            );
         }
     }
 }
@@ -150,16 +217,28 @@ async fn only_a_restore_needs_the_private_key_and_no_plain_backup_follows_an_enc
     for path in world.paths().await {
         let name = Name::parse(path.as_ref()).unwrap();
         let readable =
-            String::from_utf8_lossy(&world.repository.content(name).await.unwrap_or_default()).into_owned();
-        assert!(!["private", "p005", "mail"].iter().any(|word| readable.contains(word)), "{path}");
+            String::from_utf8_lossy(&world.repository.content(name).await.unwrap_or_default())
+                .into_owned();
+        assert!(
+            !["private", "p005", "mail"]
+                .iter()
+                .any(|word| readable.contains(word)),
+            "{path}"
+        );
     }
     let found = world.verify().await;
     assert!(found.faults.is_empty() && found.not_decrypted > 0);
-    assert!(matches!(world.restored(None).await, Err(BackupError::NoIdentity)));
+    assert!(matches!(
+        world.restored(None).await,
+        Err(BackupError::NoIdentity)
+    ));
     world.use_keys(Some(private_keys(IDENTITY)), None);
     assert_eq!(world.restored(None).await.unwrap(), world.cluster.items());
     world.use_keys(None, None);
-    assert!(matches!(world.create().await, Err(BackupError::WouldBePlain)));
+    assert!(matches!(
+        world.create().await,
+        Err(BackupError::WouldBePlain)
+    ));
 }
 
 #[tokio::test(start_paused = true)]
@@ -171,17 +250,29 @@ async fn a_prune_keeps_what_a_restore_to_the_cutoff_needs_and_deletes_the_rest()
         times.push(world.create().await.unwrap().time);
         sleep(Duration::from_secs(100)).await;
     }
-    world.store.put(&"items/notes.txt".into(), "not ours".into()).await.unwrap();
+    world
+        .store
+        .put(&"items/notes.txt".into(), "not ours".into())
+        .await
+        .unwrap();
     assert!(world.prune(250).await.unwrap().deleted_bytes > 0);
     assert_eq!(world.times().await, [times[3], times[2], times[1]]);
-    assert_eq!(world.restored(Some(times[1])).await.unwrap()[&key(1, 1)], [1]);
+    assert_eq!(
+        world.restored(Some(times[1])).await.unwrap()[&key(1, 1)],
+        [1]
+    );
 
     world.options.buckets.push("mail".to_owned());
     let partial = world.create().await.unwrap().time;
     world.prune(0).await.unwrap();
-    assert_eq!(world.times().await, [partial, times[3]], "the last backup of everything stays");
+    assert_eq!(
+        world.times().await,
+        [partial, times[3]],
+        "the last backup of everything stays"
+    );
     assert!(
-        world.verify().await.faults.is_empty() && world.paths().await.contains(&"items/notes.txt".into())
+        world.verify().await.faults.is_empty()
+            && world.paths().await.contains(&"items/notes.txt".into())
     );
 }
 
@@ -190,9 +281,15 @@ async fn a_prune_deletes_nothing_if_it_cannot_read_what_a_backup_needs() {
     let world = filled(8);
     world.create().await.unwrap();
     let paths = world.paths().await;
-    let contents = paths.iter().find(|path| path.as_ref().contains("contents")).unwrap();
+    let contents = paths
+        .iter()
+        .find(|path| path.as_ref().contains("contents"))
+        .unwrap();
     world.store.put(contents, "".into()).await.unwrap();
-    assert!(matches!(world.prune(1000).await, Err(BackupError::Damaged(_))));
+    assert!(matches!(
+        world.prune(1000).await,
+        Err(BackupError::Damaged(_))
+    ));
     assert_eq!(world.paths().await, paths);
 }
 
@@ -213,7 +310,11 @@ async fn a_scan_and_a_prune_wait_for_each_other() {
 async fn a_backup_that_was_suspended_beyond_its_lease_fails() {
     let world = filled(8);
     let mut backup = std::pin::pin!(world.create());
-    assert!(timeout(Duration::from_millis(300), &mut backup).await.is_err());
+    assert!(
+        timeout(Duration::from_millis(300), &mut backup)
+            .await
+            .is_err()
+    );
     sleep(Duration::from_secs(120)).await;
     assert!(matches!(backup.await, Err(BackupError::LeaseLapsed)));
     assert!(world.times().await.is_empty());
@@ -242,10 +343,16 @@ async fn a_prune_keeps_the_last_intact_backup_if_the_newest_lacks_an_object() {
     world.cluster.set(key(1, 1), None);
     world.create().await.unwrap();
     for path in world.paths().await.iter().filter(|path| {
-        !old.contains(path) && ["runs", "items"].iter().any(|folder| path.as_ref().starts_with(folder))
+        !old.contains(path)
+            && ["runs", "items"]
+                .iter()
+                .any(|folder| path.as_ref().starts_with(folder))
     }) {
         world.store.rename(path, &"aside".into()).await.unwrap();
-        assert!(matches!(world.prune(0).await, Err(BackupError::Missing(_))), "{path}");
+        assert!(
+            matches!(world.prune(0).await, Err(BackupError::Missing(_))),
+            "{path}"
+        );
         world.store.rename(&"aside".into(), path).await.unwrap();
     }
     assert_eq!(world.prune(0).await.unwrap().deleted_backups, 1);
@@ -262,10 +369,23 @@ async fn a_private_key_accepts_neither_plain_backups_nor_those_for_another_key()
         world.use_keys(Some(private_keys(other.expose_secret())), None);
         let found = world.verify().await;
         assert!(
-            found.newest_intact.is_none() && found.faults.iter().all(|fault| fault.fault == "not authentic")
+            found.newest_intact.is_none()
+                && found
+                    .faults
+                    .iter()
+                    .all(|fault| fault.fault == "not authentic")
         );
-        assert!(matches!(world.restored(None).await, Err(BackupError::NotAuthentic(_))));
-        world.use_keys(Some(private_keys(&format!("{}\n# old\n{IDENTITY}", other.expose_secret()))), None);
+        assert!(matches!(
+            world.restored(None).await,
+            Err(BackupError::NotAuthentic(_))
+        ));
+        world.use_keys(
+            Some(private_keys(&format!(
+                "{}\n# old\n{IDENTITY}",
+                other.expose_secret()
+            ))),
+            None,
+        );
         assert_eq!(world.verify().await.faults.is_empty(), is_encrypted);
     }
 }
@@ -293,17 +413,36 @@ async fn no_object_that_somebody_else_has_written_is_accepted() {
     staging.use_keys(None, Some(recipient()));
     simulate_clocks(WallMs(world.times().await[0].0));
     let mut refused = 0;
-    for path in world.paths().await.iter().filter(|path| path.as_ref() != "repository") {
+    for path in world
+        .paths()
+        .await
+        .iter()
+        .filter(|path| path.as_ref() != "repository")
+    {
         let name = Name::parse(path.as_ref()).unwrap();
         let content = world.repository.content(name).await.unwrap();
         let original = world.store.get(path).await.unwrap().bytes().await.unwrap();
-        for (writer, to) in
-            [(&forger, None), (&forger, Some(recipient())), (&staging.repository, Some(recipient()))]
-        {
-            world.store.put(path, writer.pack(name, &content, to.as_ref()).unwrap().into()).await.unwrap();
+        for (writer, to) in [
+            (&forger, None),
+            (&forger, Some(recipient())),
+            (&staging.repository, Some(recipient())),
+        ] {
+            world
+                .store
+                .put(
+                    path,
+                    writer.pack(name, &content, to.as_ref()).unwrap().into(),
+                )
+                .await
+                .unwrap();
             let found = world.verify().await;
-            let [fault] = &found.faults[..] else { panic!("{path}: {found:?}") };
-            assert_eq!((fault.object.as_str(), fault.fault), (path.as_ref(), "not authentic"));
+            let [fault] = &found.faults[..] else {
+                panic!("{path}: {found:?}")
+            };
+            assert_eq!(
+                (fault.object.as_str(), fault.fault),
+                (path.as_ref(), "not authentic")
+            );
             refused += usize::from(world.restored(None).await.is_err());
         }
         world.store.put(path, original.into()).await.unwrap();
@@ -315,24 +454,36 @@ async fn no_object_that_somebody_else_has_written_is_accepted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_bucket_that_cannot_be_followed_fails_a_single_backup_and_is_omitted_from_continuous_ones() {
+async fn a_bucket_that_cannot_be_followed_fails_a_single_backup_and_is_omitted_from_continuous_ones()
+ {
     let world = filled(2);
     let flood = async {
         sleep(Duration::from_secs(3)).await;
         world.cluster.has_flooded_bucket.set(true);
-        assert!(matches!(world.create().await, Err(BackupError::Outpaced(name)) if name == "flooded"));
+        assert!(
+            matches!(world.create().await, Err(BackupError::Outpaced(name)) if name == "flooded")
+        );
         world.cluster.set(key(1, 1), None);
         sleep(Duration::from_secs(15)).await;
         assert_eq!(world.restored(None).await.unwrap(), world.cluster.items());
         let whole = world.repository.spans().await.unwrap()[0].to;
-        assert_eq!(world.verify().await.all_as_of, Some(whole), "the new bucket is in no backup");
+        assert_eq!(
+            world.verify().await.all_as_of,
+            Some(whole),
+            "the new bucket is in no backup"
+        );
         world.cluster.has_flooded_bucket.set(false);
     };
     tokio::join!(world.ship(8), flood).0.unwrap();
     let spans = world.repository.spans().await.unwrap();
-    assert_eq!(spans.iter().map(|span| span.whole).collect::<Vec<_>>(), [true, false, true]);
+    assert_eq!(
+        spans.iter().map(|span| span.whole).collect::<Vec<_>>(),
+        [true, false, true]
+    );
     world.prune(12).await.unwrap();
-    assert!(world.verify().await.faults.is_empty() && world.repository.spans().await.unwrap()[0].whole);
+    assert!(
+        world.verify().await.faults.is_empty() && world.repository.spans().await.unwrap()[0].whole
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -347,7 +498,10 @@ async fn the_age_of_backups_is_that_of_the_stalest_bucket_and_the_future_does_no
     world.create().await.unwrap();
     simulate_clocks(WallMs(partial.0));
     let found = world.verify().await;
-    assert_eq!((found.all_as_of, found.stalest_bucket), (Some(whole), Some(TWIN.to_string())));
+    assert_eq!(
+        (found.all_as_of, found.stalest_bucket),
+        (Some(whole), Some(TWIN.to_string()))
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -356,7 +510,9 @@ async fn a_run_continues_the_one_before_it_unless_that_lacks_an_object() {
     world.ship(1).await.unwrap();
     let all = world.cluster.items_read.take();
     for round in 0..3 {
-        (0..100).step_by(10).for_each(|partition| world.cluster.set(key(partition, round), Some(vec![1])));
+        (0..100)
+            .step_by(10)
+            .for_each(|partition| world.cluster.set(key(partition, round), Some(vec![1])));
         sleep(Duration::from_secs(600)).await;
         world.ship(1).await.unwrap();
         assert_eq!(world.cluster.items_read.take(), 10, "of {all}");
@@ -364,7 +520,16 @@ async fn a_run_continues_the_one_before_it_unless_that_lacks_an_object() {
         assert_eq!(world.restored(None).await.unwrap(), world.cluster.items());
     }
     let paths = world.paths().await;
-    world.store.delete(paths.iter().find(|path| path.as_ref().contains("changes")).unwrap()).await.unwrap();
+    world
+        .store
+        .delete(
+            paths
+                .iter()
+                .find(|path| path.as_ref().contains("changes"))
+                .unwrap(),
+        )
+        .await
+        .unwrap();
     world.ship(1).await.unwrap();
     assert_eq!(world.restored(None).await.unwrap(), world.cluster.items());
 }
@@ -377,34 +542,60 @@ async fn lost_changes_cost_only_their_bucket_and_the_error_names_the_nearest_bac
     let last = world.times().await[0];
     let later = world.create().await.unwrap().time;
     let paths = world.paths().await;
-    let changes_of = |bucket: String| paths.iter().filter(move |path| path.as_ref().contains(&bucket));
+    let changes_of = |bucket: String| {
+        paths
+            .iter()
+            .filter(move |path| path.as_ref().contains(&bucket))
+    };
     for path in changes_of(TWIN.to_string()) {
         world.store.delete(path).await.unwrap();
     }
     world.restored(Some(last)).await.unwrap();
-    world.store.delete(changes_of(BUCKET.to_string()).next_back().unwrap()).await.unwrap();
+    world
+        .store
+        .delete(changes_of(BUCKET.to_string()).next_back().unwrap())
+        .await
+        .unwrap();
     let mut earlier = world.times().await;
     earlier.retain(|time| *time < last);
     while world.restored(Some(earlier[0])).await.is_err() {
         earlier.remove(0);
     }
     let error = world.restored(Some(last)).await.unwrap_err().to_string();
-    assert!(error.ends_with(&format!("{} and {later}", earlier[0])), "{error}");
+    assert!(
+        error.ends_with(&format!("{} and {later}", earlier[0])),
+        "{error}"
+    );
 }
 
 /// Sets the clock to so many seconds before the next midnight.
 fn before_midnight(seconds: u64) {
-    simulate_clocks(WallMs((BackupTime::now().day() + 1) * 86_400_000 - seconds * 1000));
+    simulate_clocks(WallMs(
+        (BackupTime::now().day() + 1) * 86_400_000 - seconds * 1000,
+    ));
 }
 
-/// Thins all days but the last one, twice. Returns the backups that remain of each day, the newest first.
+/// Thins all days but the last one, twice. Returns the backups that remain of each day, the newest
+/// first.
 async fn thinned(world: &World) -> Vec<Vec<BackupTime>> {
     before_midnight(60);
-    let retention = Retention { keep: Duration::from_secs(35 * 86_400), thin: Some(Duration::from_secs(1)) };
-    crate::prune(&world.repository, retention, false, &world.meter).await.unwrap();
-    let again = crate::prune(&world.repository, retention, false, &world.meter).await.unwrap();
+    let retention = Retention {
+        keep: Duration::from_secs(35 * 86_400),
+        thin: Some(Duration::from_secs(1)),
+    };
+    crate::prune(&world.repository, retention, false, &world.meter)
+        .await
+        .unwrap();
+    let again = crate::prune(&world.repository, retention, false, &world.meter)
+        .await
+        .unwrap();
     assert_eq!(again.deleted_backups, 0);
-    world.times().await.chunk_by(|a, b| a.day() == b.day()).map(<[_]>::to_vec).collect()
+    world
+        .times()
+        .await
+        .chunk_by(|a, b| a.day() == b.day())
+        .map(<[_]>::to_vec)
+        .collect()
 }
 
 #[tokio::test(start_paused = true)]
@@ -419,12 +610,24 @@ async fn a_thinned_day_keeps_one_backup_and_few_changes_and_the_last_day_keeps_a
     for time in &before {
         states.insert(*time, world.restored(Some(*time)).await.unwrap());
     }
-    let changes =
-        async || world.paths().await.iter().filter(|path| path.as_ref().contains("changes")).count();
+    let changes = async || {
+        world
+            .paths()
+            .await
+            .iter()
+            .filter(|path| path.as_ref().contains("changes"))
+            .count()
+    };
     let all_changes = changes().await;
     let days = thinned(&world).await;
-    let of_last_day = before.iter().filter(|time| time.day() == before[0].day()).count();
-    assert_eq!(days.iter().map(Vec::len).collect::<Vec<_>>(), [of_last_day, 1, 1, 1]);
+    let of_last_day = before
+        .iter()
+        .filter(|time| time.day() == before[0].day())
+        .count();
+    assert_eq!(
+        days.iter().map(Vec::len).collect::<Vec<_>>(),
+        [of_last_day, 1, 1, 1]
+    );
     assert!(changes().await < all_changes * 2 / 3 && world.verify().await.faults.is_empty());
     for time in days.concat() {
         assert_eq!(world.restored(Some(time)).await.unwrap(), states[&time]);
@@ -482,10 +685,17 @@ async fn a_backup_that_ends_after_a_newer_one_is_restored_only_by_its_own_time()
         let stalled = stalled.unwrap().time;
         assert!(newer < stalled);
         for at in [None, Some(BackupTime(stalled.0 + 1)), Some(newer)] {
-            assert_eq!(world.restored(at).await.unwrap(), world.cluster.items(), "{at:?}");
+            assert_eq!(
+                world.restored(at).await.unwrap(),
+                world.cluster.items(),
+                "{at:?}"
+            );
         }
         assert_eq!(world.restored(Some(stalled)).await.unwrap(), old);
-        assert_eq!(world.repository.spans().await.unwrap().last().unwrap().to, newer);
+        assert_eq!(
+            world.repository.spans().await.unwrap().last().unwrap().to,
+            newer
+        );
         assert_eq!(world.verify().await.newest_intact, Some(newer));
         world.prune(0).await.unwrap();
         assert_eq!(world.times().await, [newer]);

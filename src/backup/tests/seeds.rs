@@ -1,5 +1,6 @@
-//! The promise: every manifest restores the state after some whole batch, which includes the batches that ended before the
-//! backup began and none that began after its time. It holds beside writers, other backups, prunes and interruptions.
+//! The promise: every manifest restores the state after some whole batch, which includes the
+//! batches that ended before the backup began and none that began after its time. It holds beside
+//! writers, other backups, prunes and interruptions.
 
 use super::model::{Flaw, Model};
 use super::world::World;
@@ -31,7 +32,10 @@ async fn run(seed: u64, flaw: Option<Flaw>) -> Result<usize, String> {
                 .await
                 .map_err(|error| error.to_string())?;
             let history = world.cluster.history.borrow();
-            let first = history.iter().rposition(|(_, ended, _)| *ended < report.complete_until).unwrap();
+            let first = history
+                .iter()
+                .rposition(|(_, ended, _)| *ended < report.complete_until)
+                .unwrap();
             if !history[first..]
                 .iter()
                 .take_while(|(began, ..)| *began <= time)
@@ -57,7 +61,10 @@ async fn work(world: &World, lifetime: Duration) {
                 1 => world.create().await.map(drop),
                 _ => world.prune(cluster.below(5).into()).await.map(drop),
             };
-            assert!(matches!(outcome, Ok(()) | Err(BackupError::Outpaced(_))), "{outcome:?}");
+            assert!(
+                matches!(outcome, Ok(()) | Err(BackupError::Outpaced(_))),
+                "{outcome:?}"
+            );
         }
     };
     let began = tokio::time::Instant::now();
@@ -67,28 +74,41 @@ async fn work(world: &World, lifetime: Duration) {
             if cluster.below(40) == 0 {
                 cluster.stall.set(Duration::from_secs(3));
             }
-            cluster.pause(if cluster.below(20) == 0 { 3_000 } else { 30 }).await;
+            cluster
+                .pause(if cluster.below(20) == 0 { 3_000 } else { 30 })
+                .await;
         }
     };
-    let _ = tokio::join!(write, timeout(lifetime, futures_util::future::join_all((0..3).map(repeat))));
+    let _ = tokio::join!(
+        write,
+        timeout(lifetime, futures_util::future::join_all((0..3).map(repeat)))
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn every_backup_restores_a_state_of_its_time_with_whole_batches() {
     let mut checked = 0;
-    let seeds =
-        std::env::var("TROUPE_TEST_BACKUP_SEEDS").map_or(tried(SEEDS, 4), |seeds| seeds.parse().unwrap());
+    let seeds = std::env::var("TROUPE_TEST_BACKUP_SEEDS")
+        .map_or(tried(SEEDS, 4), |seeds| seeds.parse().unwrap());
     for seed in 0..seeds {
-        checked += run(seed, None).await.unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
+        checked += run(seed, None)
+            .await
+            .unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
     }
-    assert!(checked > 3 * seeds as usize, "only {checked} backups were completed");
+    assert!(
+        checked > 3 * seeds as usize,
+        "only {checked} backups were completed"
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn each_flaw_breaks_the_promise() {
-    'flaws: for flaw in
-        [Flaw::HoldIgnored, Flaw::ExpiredHoldConfirmed, Flaw::GapConcealed, Flaw::DigestWithoutVersions]
-    {
+    'flaws: for flaw in [
+        Flaw::HoldIgnored,
+        Flaw::ExpiredHoldConfirmed,
+        Flaw::GapConcealed,
+        Flaw::DigestWithoutVersions,
+    ] {
         for seed in 0..4 * SEEDS {
             if run(seed, Some(flaw)).await.is_err() {
                 continue 'flaws;

@@ -5,9 +5,9 @@ use crate::capture::Run;
 use crate::repository::lease::{Leases, Purpose};
 use crate::repository::storage::Storage;
 use crate::{
-    BackupError, BackupOptions, BackupTime, Cluster, CreatedBackup, Meter, PartitionFilter, PrivateKeys,
-    Recipient, Repository, Restore, RestoreMode, RestoreOptions, RestoreReport, RestoreTime, Retention,
-    Verification,
+    BackupError, BackupOptions, BackupTime, Cluster, CreatedBackup, Meter, PartitionFilter,
+    PrivateKeys, Recipient, Repository, Restore, RestoreMode, RestoreOptions, RestoreReport,
+    RestoreTime, Retention, Verification,
 };
 use futures_util::TryStreamExt;
 use object_store::memory::InMemory;
@@ -42,14 +42,26 @@ impl World {
         let repository = slow(&store, None, None);
         let options = BackupOptions::default();
         let meter = Meter::default();
-        World { cluster: Model::new(seed), store, repository, options, meter }
+        World {
+            cluster: Model::new(seed),
+            store,
+            repository,
+            options,
+            meter,
+        }
     }
 
     /// A copy of the cluster, which uses the same repository.
     pub(super) fn copy(&self) -> World {
         let (options, meter) = Default::default();
         let repository = slow(&self.store, None, None);
-        World { cluster: self.cluster.copy(), store: Arc::clone(&self.store), repository, options, meter }
+        World {
+            cluster: self.cluster.copy(),
+            store: Arc::clone(&self.store),
+            repository,
+            options,
+            meter,
+        }
     }
 
     pub(super) fn use_keys(&mut self, keys: Option<PrivateKeys>, recipient: Option<Recipient>) {
@@ -58,12 +70,23 @@ impl World {
     }
 
     pub(super) async fn create(&self) -> Result<CreatedBackup, BackupError> {
-        crate::create(Cluster(&self.cluster), &self.repository, &self.options, &self.meter).await
+        crate::create(
+            Cluster(&self.cluster),
+            &self.repository,
+            &self.options,
+            &self.meter,
+        )
+        .await
     }
 
     /// Takes `count` backups in one run.
     pub(super) async fn ship(&self, mut count: usize) -> Result<CreatedBackup, BackupError> {
-        let World { cluster, options, meter, .. } = self;
+        let World {
+            cluster,
+            options,
+            meter,
+            ..
+        } = self;
         let leases = &Leases::new(&self.repository);
         self.repository.claim(cluster.id, false).await?;
         leases.take(Purpose::Ship(NODE)).await?;
@@ -78,7 +101,11 @@ impl World {
         };
         let on_backup = &mut |backup| {
             count -= 1;
-            if count == 0 { ControlFlow::Break(backup) } else { ControlFlow::Continue(()) }
+            if count == 0 {
+                ControlFlow::Break(backup)
+            } else {
+                ControlFlow::Continue(())
+            }
         };
         leases.keep_during(run.capture(on_backup)).await
     }
@@ -98,13 +125,18 @@ impl World {
             revives_access: false,
             mode: RestoreMode::Exact,
         };
-        let done =
-            Restore::plan(Cluster(target), &self.repository, &options, &self.meter).await?.apply().await?;
+        let done = Restore::plan(Cluster(target), &self.repository, &options, &self.meter)
+            .await?
+            .apply()
+            .await?;
         Ok((target.items(), done))
     }
 
     pub(super) async fn restored(&self, at: Option<BackupTime>) -> Result<Items, BackupError> {
-        Ok(self.restore(&Model::new(0), at, PartitionFilter::All).await?.0)
+        Ok(self
+            .restore(&Model::new(0), at, PartitionFilter::All)
+            .await?
+            .0)
     }
 
     pub(super) async fn verify(&self) -> Verification {
@@ -114,7 +146,10 @@ impl World {
     pub(super) async fn prune(&self, keep_s: u64) -> Result<crate::Pruned, BackupError> {
         crate::prune(
             &self.repository,
-            Retention { keep: Duration::from_secs(keep_s), thin: None },
+            Retention {
+                keep: Duration::from_secs(keep_s),
+                thin: None,
+            },
             false,
             &self.meter,
         )
@@ -123,16 +158,32 @@ impl World {
 
     /// The newest first.
     pub(super) async fn times(&self) -> Vec<BackupTime> {
-        self.repository.manifests(None).map_ok(|manifest| manifest.time).try_collect().await.unwrap()
+        self.repository
+            .manifests(None)
+            .map_ok(|manifest| manifest.time)
+            .try_collect()
+            .await
+            .unwrap()
     }
 
     pub(super) async fn paths(&self) -> Vec<Path> {
-        self.store.list(None).map_ok(|object| object.location).try_collect().await.unwrap()
+        self.store
+            .list(None)
+            .map_ok(|object| object.location)
+            .try_collect()
+            .await
+            .unwrap()
     }
 
-    /// The store dates objects by the real clock, so the leases of an interrupted command would stay.
+    /// The store dates objects by the real clock, so the leases of an interrupted command would
+    /// stay.
     pub(super) async fn expire_leases(&self) {
-        for path in self.paths().await.iter().filter(|path| path.as_ref().starts_with("lease-")) {
+        for path in self
+            .paths()
+            .await
+            .iter()
+            .filter(|path| path.as_ref().starts_with("lease-"))
+        {
             self.store.delete(path).await.unwrap();
         }
     }
@@ -148,7 +199,11 @@ pub(super) fn private_keys(text: &str) -> PrivateKeys {
     PrivateKeys::read(file.path()).unwrap()
 }
 
-fn slow(store: &Arc<InMemory>, keys: Option<PrivateKeys>, recipient: Option<Recipient>) -> Repository {
+fn slow(
+    store: &Arc<InMemory>,
+    keys: Option<PrivateKeys>,
+    recipient: Option<Recipient>,
+) -> Repository {
     let delay = Duration::from_millis(15);
     let delays = ThrottleConfig {
         wait_delete_per_call: delay,

@@ -1,4 +1,5 @@
-//! `troupe backup`. The command itself reads and writes the repository, and calls a node only for the cluster's data.
+//! `troupe backup`. The command itself reads and writes the repository, and calls a node only for
+//! the cluster's data.
 
 mod text;
 
@@ -15,31 +16,47 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::timeout;
 use troupe_backup::{
-    BackupError, BackupOptions, BackupRequest, BackupTime, Cluster, ClusterAccess, Meter, PartitionFilter,
-    PrivateKeys, Recipient, Repository, RepositoryLocation, Restore, RestoreCounts, RestoreMode,
-    RestoreOptions, RestoreTime, Retention, Verification,
+    BackupError, BackupOptions, BackupRequest, BackupTime, Cluster, ClusterAccess, Meter,
+    PartitionFilter, PrivateKeys, Recipient, Repository, RepositoryLocation, Restore,
+    RestoreCounts, RestoreMode, RestoreOptions, RestoreTime, Retention, Verification,
 };
 use troupe_base::ids::PartitionKey;
 use troupe_config::{Secret, duration};
 use troupe_control::Alias;
 
-/// `list`, `verify` and `prune` do not ask for the `client`, so they need neither a node nor its configuration.
+/// `list`, `verify` and `prune` do not ask for the `client`, so they need neither a node nor its
+/// configuration.
 pub(super) async fn run(
     client: &dyn Fn() -> Result<Client, CliError>,
     command: BackupCommand,
     is_quiet: bool,
 ) -> Result<Report, CliError> {
-    let display = Display { meter: Meter::default(), is_quiet };
+    let display = Display {
+        meter: Meter::default(),
+        is_quiet,
+    };
     match command {
         BackupCommand::AuthKey { identity } => {
             let keys = PrivateKeys::read(&identity)?.auth_keys();
             Ok(Report::new(&keys, keys.join("\n")).short(keys.join("\n")))
         }
-        BackupCommand::Create { repository, bucket, recipient, auth_key, plain_secrets, new_repository } => {
-            let auth_key = auth_key.map(|file| Secret::read_file(&file, true)).transpose();
-            let auth_key = auth_key.map_err(|error| BackupError::Refused(format!("--auth-key: {error}")))?;
+        BackupCommand::Create {
+            repository,
+            bucket,
+            recipient,
+            auth_key,
+            plain_secrets,
+            new_repository,
+        } => {
+            let auth_key = auth_key
+                .map(|file| Secret::read_file(&file, true))
+                .transpose();
+            let auth_key =
+                auth_key.map_err(|error| BackupError::Refused(format!("--auth-key: {error}")))?;
             let auth_key = auth_key.as_ref().map_or("", Secret::reveal);
-            let recipient = recipient.map(|text| Recipient::new(&text, auth_key)).transpose()?;
+            let recipient = recipient
+                .map(|text| Recipient::new(&text, auth_key))
+                .transpose()?;
             let node = NodeAccess::connect(client()?, "CreateBackup").await?;
             let repository = Repository::open_or_create(&repository.repository, recipient)?;
             let options = BackupOptions {
@@ -48,26 +65,53 @@ pub(super) async fn run(
                 is_repository_new: new_repository,
             };
             let backup = display
-                .during(troupe_backup::create(Cluster(&node), &repository, &options, &display.meter))
+                .during(troupe_backup::create(
+                    Cluster(&node),
+                    &repository,
+                    &options,
+                    &display.meter,
+                ))
                 .await?;
             Ok(Report::new(&backup, text::created(&backup)).short(backup.time.to_string()))
         }
         BackupCommand::List { repository } => {
-            let spans = Repository::open(&repository.repository, None).await?.spans().await?;
+            let spans = Repository::open(&repository.repository, None)
+                .await?
+                .spans()
+                .await?;
             Ok(Report::new(&spans, text::spans(&spans)))
         }
-        BackupCommand::Verify { repository, identity, max_age, since } => {
+        BackupCommand::Verify {
+            repository,
+            identity,
+            max_age,
+            since,
+        } => {
             let repository = open(&repository, &identity).await?;
-            let found = display.during(troupe_backup::verify(&repository, &display.meter)).await?;
+            let found = display
+                .during(troupe_backup::verify(&repository, &display.meter))
+                .await?;
             let failure = judge(&found, max_age, since);
-            Ok(Report::new(&found, text::verified(&found, identity.identity.is_some()))
-                .failing(failure.map(CliError::BadBackups)))
+            Ok(
+                Report::new(&found, text::verified(&found, identity.identity.is_some()))
+                    .failing(failure.map(CliError::BadBackups)),
+            )
         }
         BackupCommand::Restore(args) => restore(client()?, &args, &display).await,
-        BackupCommand::Prune { repository, keep, thin, dry_run } => {
+        BackupCommand::Prune {
+            repository,
+            keep,
+            thin,
+            dry_run,
+        } => {
             let repository = Repository::open(&repository.repository, None).await?;
             let pruned = display
-                .during(troupe_backup::prune(&repository, Retention { keep, thin }, dry_run, &display.meter))
+                .during(troupe_backup::prune(
+                    &repository,
+                    Retention { keep, thin },
+                    dry_run,
+                    &display.meter,
+                ))
                 .await?;
             Ok(Report::new(&pruned, text::pruned(&pruned, dry_run)))
         }
@@ -76,12 +120,21 @@ pub(super) async fn run(
 
 /// Whether a text has more than the beginning of a private key of age.
 pub(super) fn holds_private_key(text: &str) -> bool {
-    text.split_once("AGE-SECRET-KEY-").is_some_and(|(_, rest)| rest.len() > 32)
+    text.split_once("AGE-SECRET-KEY-")
+        .is_some_and(|(_, rest)| rest.len() > 32)
 }
 
 /// Why a verification fails.
-fn judge(found: &Verification, max_age: Option<Duration>, since: Option<BackupTime>) -> Option<&'static str> {
-    let is_old = |age| found.all_as_of.is_none_or(|as_of| BackupTime::now().since(as_of) > age);
+fn judge(
+    found: &Verification,
+    max_age: Option<Duration>,
+    since: Option<BackupTime>,
+) -> Option<&'static str> {
+    let is_old = |age| {
+        found
+            .all_as_of
+            .is_none_or(|as_of| BackupTime::now().since(as_of) > age)
+    };
     let reason = if found.faults.iter().any(|fault| fault.to >= since) {
         "some objects of the repository cannot be used"
     } else if found.forked {
@@ -96,18 +149,34 @@ fn judge(found: &Verification, max_age: Option<Duration>, since: Option<BackupTi
     Some(reason)
 }
 
-async fn restore(client: Client, args: &RestoreArgs, display: &Display) -> Result<Report, CliError> {
+async fn restore(
+    client: Client,
+    args: &RestoreArgs,
+    display: &Display,
+) -> Result<Report, CliError> {
     let node = NodeAccess::connect(client, "RestoreBackup").await?;
     let repository = open(&args.repository, &args.identity).await?;
     let options = args.options();
-    let restore =
-        display.during(Restore::plan(Cluster(&node), &repository, &options, &display.meter)).await?;
+    let restore = display
+        .during(Restore::plan(
+            Cluster(&node),
+            &repository,
+            &options,
+            &display.meter,
+        ))
+        .await?;
     let plan = restore.report();
     let text = text::planned(plan, &options, args.dry_run);
     let has_work = options.bucket.is_none()
-        || plan.buckets.iter().any(|bucket| bucket.new || bucket.items.written() > 0);
+        || plan
+            .buckets
+            .iter()
+            .any(|bucket| bucket.new || bucket.items.written() > 0);
     if options.partitions != PartitionFilter::All
-        && plan.buckets.iter().all(|bucket| bucket.items == RestoreCounts::default())
+        && plan
+            .buckets
+            .iter()
+            .all(|bucket| bucket.items == RestoreCounts::default())
     {
         let reason = "the backup has no item in these partitions: check the key, or choose an earlier backup with --at";
         return Ok(Report::new(plan, text).failing(Some(CliError::BadBackups(reason))));
@@ -116,7 +185,10 @@ async fn restore(client: Client, args: &RestoreArgs, display: &Display) -> Resul
         return Ok(Report::new(plan, format!("{text}\nNothing was changed.")));
     }
     if !(display.is_quiet && args.yes) {
-        eprintln!("{text}\nIf the restore is interrupted, run it again with --at {}.", plan.time);
+        eprintln!(
+            "{text}\nIf the restore is interrupted, run it again with --at {}.",
+            plan.time
+        );
     }
     confirm(args.yes, "Restore this?")?;
     let done = display.during(restore.apply()).await?;
@@ -124,13 +196,18 @@ async fn restore(client: Client, args: &RestoreArgs, display: &Display) -> Resul
 }
 
 async fn open(repository: &RepositoryArg, identity: &IdentityArg) -> Result<Repository, CliError> {
-    let keys = identity.identity.as_deref().map(PrivateKeys::read).transpose()?;
+    let keys = identity
+        .identity
+        .as_deref()
+        .map(PrivateKeys::read)
+        .transpose()?;
     Ok(Repository::open(&repository.repository, keys).await?)
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {
-    /// Print the secret that authenticates encrypted backups; nodes need it, and cannot decrypt with it
+    /// Print the secret that authenticates encrypted backups; nodes need it, and cannot decrypt
+    /// with it
     AuthKey {
         /// The file with the private key, which `age-keygen` makes
         #[arg(long, value_name = "FILE")]
@@ -143,7 +220,8 @@ pub(crate) enum BackupCommand {
         /// Only this bucket; can be repeated
         #[arg(long, value_name = "NAME")]
         bucket: Vec<String>,
-        /// Encrypt to this public key, which `age-keygen` makes; the backup then holds the secrets of access keys
+        /// Encrypt to this public key, which `age-keygen` makes; the backup then holds the secrets
+        /// of access keys
         #[arg(long, value_name = "KEY")]
         recipient: Option<String>,
         /// The file with that key's authentication key, which `troupe backup auth-key` prints
@@ -194,14 +272,15 @@ pub(crate) enum BackupCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct RepositoryArg {
-    /// A folder of this machine, or s3://BUCKET/PREFIX with AWS_ENDPOINT_URL, AWS_REGION, AWS_ACCESS_KEY_ID and
-    /// AWS_SECRET_ACCESS_KEY in the environment
+    /// A folder of this machine, or s3://BUCKET/PREFIX with AWS_ENDPOINT_URL, AWS_REGION,
+    /// AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment
     repository: RepositoryLocation,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct IdentityArg {
-    /// The file with the private key; with it, only backups that were written for that key are accepted
+    /// The file with the private key; with it, only backups that were written for that key are
+    /// accepted
     #[arg(long, value_name = "FILE")]
     identity: Option<PathBuf>,
 }
@@ -210,7 +289,8 @@ pub(crate) struct IdentityArg {
 pub(crate) struct RestoreArgs {
     #[command(flatten)]
     repository: RepositoryArg,
-    /// The bucket, by its name in the backup; without it, all buckets and keys go into a new, empty cluster
+    /// The bucket, by its name in the backup; without it, all buckets and keys go into a new, empty
+    /// cluster
     #[arg(long, value_name = "NAME")]
     bucket: Option<String>,
     /// Only this partition
@@ -222,7 +302,8 @@ pub(crate) struct RestoreArgs {
     /// Make a new bucket of this name, without permissions
     #[arg(long, value_name = "NAME", requires = "bucket")]
     into: Option<Alias>,
-    /// Take the newest backup from this time or before: 2030-01-31T12:00:00Z, or "20m ago" [default: the newest]
+    /// Take the newest backup from this time or before: 2030-01-31T12:00:00Z, or "20m ago"
+    /// [default: the newest]
     #[arg(long, value_name = "TIME", value_parser = time)]
     at: Option<RestoreTime>,
     /// What happens to the items that the cluster holds
@@ -275,29 +356,49 @@ impl RestoreArgs {
 
 fn parse_span(text: &str) -> Result<Duration, &'static str> {
     let span = text.parse::<Span>().ok().filter(|span| span.is_positive());
-    let duration =
-        span.and_then(|span| span.negate().to_duration(&Timestamp::now().to_zoned(TimeZone::UTC)).ok());
-    duration.map(jiff::SignedDuration::unsigned_abs).ok_or("a time such as 35d or 12h is expected")
+    let duration = span.and_then(|span| {
+        span.negate()
+            .to_duration(&Timestamp::now().to_zoned(TimeZone::UTC))
+            .ok()
+    });
+    duration
+        .map(jiff::SignedDuration::unsigned_abs)
+        .ok_or("a time such as 35d or 12h is expected")
 }
 
 /// In other backup programs, `6m` keeps six months.
 fn retention(text: &str) -> Result<Duration, &'static str> {
-    let is_ambiguous = text.split(|letter: char| !letter.is_alphabetic()).any(|unit| unit == "m");
-    if is_ambiguous { Err("write `mo` for months, or `min` for minutes") } else { parse_span(text) }
+    let is_ambiguous = text
+        .split(|letter: char| !letter.is_alphabetic())
+        .any(|unit| unit == "m");
+    if is_ambiguous {
+        Err("write `mo` for months, or `min` for minutes")
+    } else {
+        parse_span(text)
+    }
 }
 
 fn time(text: &str) -> Result<RestoreTime, String> {
-    match text.strip_suffix(" ago").and_then(|ago| parse_span(ago).ok()) {
+    match text
+        .strip_suffix(" ago")
+        .and_then(|ago| parse_span(ago).ok())
+    {
         Some(ago) => Ok(RestoreTime::Ago(ago)),
-        None => timestamp(text).map(RestoreTime::At).map_err(|rule| format!("{rule}, or \"20m ago\"")),
+        None => timestamp(text)
+            .map(RestoreTime::At)
+            .map_err(|rule| format!("{rule}, or \"20m ago\"")),
     }
 }
 
 /// A time without a zone is refused: a guess could be hours off.
 fn timestamp(text: &str) -> Result<BackupTime, &'static str> {
-    let time = text.parse::<Timestamp>().ok().and_then(|time| time.as_millisecond().try_into().ok());
-    time.map(BackupTime)
-        .ok_or("a time with its zone is expected, such as 2030-01-31T12:00:00Z or \"2030-01-31 13:00+01\"")
+    let time = text
+        .parse::<Timestamp>()
+        .ok()
+        .and_then(|time| time.as_millisecond().try_into().ok());
+    time.map(BackupTime).ok_or(
+        "a time with its zone is expected, such as 2030-01-31T12:00:00Z or \"2030-01-31 13:00+01\"",
+    )
 }
 
 /// Sends the requests of a backup or a restore to one call of the admin API.
@@ -315,22 +416,30 @@ impl NodeAccess {
 }
 
 impl ClusterAccess for NodeAccess {
-    fn call<'a>(&'a self, request: &'a BackupRequest) -> LocalBoxFuture<'a, Result<Vec<u8>, BackupError>> {
+    fn call<'a>(
+        &'a self,
+        request: &'a BackupRequest,
+    ) -> LocalBoxFuture<'a, Result<Vec<u8>, BackupError>> {
         Box::pin(async {
-            self.client.binary(self.call, request.encode()).await.map_err(|error| match error {
-                ClientError::Refused { status, .. } | ClientError::UnexpectedResponse { status }
-                    if !status.is_server_error() && status != StatusCode::REQUEST_TIMEOUT =>
-                {
-                    BackupError::Refused(error.to_string())
-                }
-                ClientError::NotHttp => BackupError::Refused(error.to_string()),
-                _ => BackupError::Unavailable(error.to_string()),
-            })
+            self.client
+                .binary(self.call, request.encode())
+                .await
+                .map_err(|error| match error {
+                    ClientError::Refused { status, .. }
+                    | ClientError::UnexpectedResponse { status }
+                        if !status.is_server_error() && status != StatusCode::REQUEST_TIMEOUT =>
+                    {
+                        BackupError::Refused(error.to_string())
+                    }
+                    ClientError::NotHttp => BackupError::Refused(error.to_string()),
+                    _ => BackupError::Unavailable(error.to_string()),
+                })
         })
     }
 }
 
-// Progress on standard error: one line that changes in a terminal, and a line every few seconds in a log.
+// Progress on standard error: one line that changes in a terminal, and a line every few seconds in
+// a log.
 
 const TERMINAL_PERIOD: Duration = Duration::from_millis(250);
 const LOG_PERIOD: Duration = Duration::from_secs(10);
@@ -369,7 +478,11 @@ impl Display {
         match reading.left() {
             Some(left) => {
                 let percent = reading.done.saturating_mul(100) / reading.total.max(1);
-                format!("{}: {percent} %, {} left", reading.step, duration(left.as_secs() + 1))
+                format!(
+                    "{}: {percent} %, {} left",
+                    reading.step,
+                    duration(left.as_secs() + 1)
+                )
             }
             None => reading.step.to_owned(),
         }
@@ -382,10 +495,26 @@ mod tests {
 
     #[test]
     fn a_time_that_could_be_misread_is_refused() {
-        assert_eq!(time("1970-01-01 01:00:01+01"), Ok(RestoreTime::At(BackupTime(1000))));
-        assert_eq!(time(&BackupTime(1234).to_string()), Ok(RestoreTime::At(BackupTime(1234))));
-        assert_eq!(time("20m ago"), Ok(RestoreTime::Ago(Duration::from_secs(1200))));
-        for text in ["", "20m", "-20m ago", "2030-01-31", "2030-01-31T12:00:00", "1700000000"] {
+        assert_eq!(
+            time("1970-01-01 01:00:01+01"),
+            Ok(RestoreTime::At(BackupTime(1000)))
+        );
+        assert_eq!(
+            time(&BackupTime(1234).to_string()),
+            Ok(RestoreTime::At(BackupTime(1234)))
+        );
+        assert_eq!(
+            time("20m ago"),
+            Ok(RestoreTime::Ago(Duration::from_secs(1200)))
+        );
+        for text in [
+            "",
+            "20m",
+            "-20m ago",
+            "2030-01-31",
+            "2030-01-31T12:00:00",
+            "1700000000",
+        ] {
             assert!(time(text).is_err(), "{text}");
         }
         assert_eq!(retention("35d"), Ok(Duration::from_secs(35 * 86_400)));

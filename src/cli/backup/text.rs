@@ -2,7 +2,8 @@
 
 use crate::report::{or_dash, table};
 use troupe_backup::{
-    BackupSpan, BackupTime, CreatedBackup, Pruned, RestoreCounts, RestoreOptions, RestoreReport, Verification,
+    BackupSpan, BackupTime, CreatedBackup, Pruned, RestoreCounts, RestoreOptions, RestoreReport,
+    Verification,
 };
 use troupe_config::{Bytes, duration};
 
@@ -10,7 +11,12 @@ use troupe_config::{Bytes, duration};
 const FAULTS_SHOWN_MAX: usize = 100;
 
 pub(super) fn created(backup: &CreatedBackup) -> String {
-    let CreatedBackup { time, buckets, items, .. } = backup;
+    let CreatedBackup {
+        time,
+        buckets,
+        items,
+        ..
+    } = backup;
     let protection = match (backup.encrypted, backup.secrets) {
         (true, _) => "It is encrypted.",
         (false, true) => "It is not encrypted, and holds the secrets of access keys.",
@@ -32,19 +38,30 @@ pub(super) fn spans(spans: &[BackupSpan]) -> String {
     };
     let word = |is_so| if is_so { "yes" } else { "no" }.to_owned();
     let rows = spans.iter().map(|span| {
-        let mut row = vec![span.from.to_string(), span.to.to_string(), span.backups.to_string()];
+        let mut row = vec![
+            span.from.to_string(),
+            span.to.to_string(),
+            span.backups.to_string(),
+        ];
         match span.buckets {
             None => row.push("damaged".to_owned()),
             Some(buckets) => {
                 let which = if span.whole { "all" } else { "some" };
-                row.extend([format!("{buckets} ({which})"), word(span.encrypted), word(span.secrets)]);
+                row.extend([
+                    format!("{buckets} ({which})"),
+                    word(span.encrypted),
+                    word(span.secrets),
+                ]);
             }
         }
         row
     });
     format!(
         "{}\n\nThe newest backup was made {}. While nothing changes, a continuous backup adds one every two minutes.",
-        table(&["From", "To", "Backups", "Buckets", "Encrypted", "Secrets"], rows),
+        table(
+            &["From", "To", "Backups", "Buckets", "Encrypted", "Secrets"],
+            rows
+        ),
         ago(newest)
     )
 }
@@ -68,7 +85,10 @@ pub(super) fn verified(found: &Verification, has_identity: bool) -> String {
                 or_dash(fault.to),
             ]
         });
-        text += &format!("\n{}\n\n", table(&["Object", "Fault", "Backups affected", "From", "To"], rows));
+        text += &format!(
+            "\n{}\n\n",
+            table(&["Object", "Fault", "Backups affected", "From", "To"], rows)
+        );
         if found.faults.len() > FAULTS_SHOWN_MAX {
             text += &format!("These are the first of {} faults.\n", found.faults.len());
         }
@@ -77,7 +97,10 @@ pub(super) fn verified(found: &Verification, has_identity: bool) -> String {
                  lacks an object then is lost in part. --since with a time after the last such backup accepts that.\n";
     }
     if let Some(newest) = found.newest_intact {
-        text += &format!("The newest intact backup is of {newest}, {}.\n", ago(newest));
+        text += &format!(
+            "The newest intact backup is of {newest}, {}.\n",
+            ago(newest)
+        );
     }
     if let Some((time, bucket)) = found.all_as_of.zip(found.stalest_bucket.as_ref())
         && found.all_as_of != found.newest_intact
@@ -88,18 +111,27 @@ pub(super) fn verified(found: &Verification, has_identity: bool) -> String {
         );
     }
     if !has_identity {
-        text +=
-            "Only checksums were compared. For encrypted backups, --identity also proves who wrote them.\n";
+        text += "Only checksums were compared. For encrypted backups, --identity also proves who wrote them.\n";
     }
     text
 }
 
 pub(super) fn pruned(pruned: &Pruned, is_dry_run: bool) -> String {
-    let verb = if is_dry_run { "Would delete" } else { "Deleted" };
-    let oldest = pruned.oldest.map(|time| format!(", the oldest of {time}")).unwrap_or_default();
+    let verb = if is_dry_run {
+        "Would delete"
+    } else {
+        "Deleted"
+    };
+    let oldest = pruned
+        .oldest
+        .map(|time| format!(", the oldest of {time}"))
+        .unwrap_or_default();
     let deleted = counted(pruned.deleted_backups, "backup");
     let kept = counted(pruned.kept_backups, "backup");
-    format!("{verb} {deleted} and {} of objects. That leaves {kept}{oldest}.", Bytes(pruned.deleted_bytes))
+    format!(
+        "{verb} {deleted} and {} of objects. That leaves {kept}{oldest}.",
+        Bytes(pruned.deleted_bytes)
+    )
 }
 
 pub(super) fn planned(plan: &RestoreReport, options: &RestoreOptions, lists_items: bool) -> String {
@@ -109,31 +141,68 @@ pub(super) fn planned(plan: &RestoreReport, options: &RestoreOptions, lists_item
         None => format!("the newest, {distance} old; --at chooses an earlier one"),
     };
     let rows = plan.buckets.iter().map(|bucket| {
-        let RestoreCounts { added, changed, deleted, unchanged, kept, expired } = bucket.items;
+        let RestoreCounts {
+            added,
+            changed,
+            deleted,
+            unchanged,
+            kept,
+            expired,
+        } = bucket.items;
         let name = format!("{}{}", bucket.name, if bucket.new { " (new)" } else { "" });
         [name]
             .into_iter()
-            .chain([added, changed, deleted, unchanged, kept, expired].map(|count| count.to_string()))
+            .chain(
+                [added, changed, deleted, unchanged, kept, expired].map(|count| count.to_string()),
+            )
             .collect()
     });
-    let head = ["Bucket", "Add", "Change", "Delete", "Equal", "Keep", "Expired"];
-    let mut text = format!("The backup of {} ({distance}):\n\n{}\n\n", plan.time, table(&head, rows));
-    for bucket in plan.buckets.iter().filter(|bucket| lists_items && !bucket.listed.is_empty()) {
+    let head = [
+        "Bucket", "Add", "Change", "Delete", "Equal", "Keep", "Expired",
+    ];
+    let mut text = format!(
+        "The backup of {} ({distance}):\n\n{}\n\n",
+        plan.time,
+        table(&head, rows)
+    );
+    for bucket in plan
+        .buckets
+        .iter()
+        .filter(|bucket| lists_items && !bucket.listed.is_empty())
+    {
         let rows = bucket.listed.iter().map(|item| {
-            vec![item.action.clone(), format!("{:?}", item.partition_key), format!("{:?}", item.sort_key)]
+            vec![
+                item.action.clone(),
+                format!("{:?}", item.partition_key),
+                format!("{:?}", item.sort_key),
+            ]
         });
         let items = table(&["Action", "Partition", "Sort key"], rows);
         let written = counted(bucket.items.written(), "item");
-        text += &format!("{} of {written} in `{}`:\n\n{items}\n\n", bucket.listed.len(), bucket.name);
+        text += &format!(
+            "{} of {written} in `{}`:\n\n{items}\n\n",
+            bucket.listed.len(),
+            bucket.name
+        );
     }
     if plan.buckets.iter().any(|bucket| bucket.items.kept > 0) {
         text += "Items to keep differ from the backup. `--mode replace` would overwrite them.\n";
     }
-    if options.bucket.is_none() || (options.into.is_none() && plan.buckets.iter().any(|bucket| bucket.new)) {
+    if options.bucket.is_none()
+        || (options.into.is_none() && plan.buckets.iter().any(|bucket| bucket.new))
+    {
         text += "Names, permissions, quotas and CORS rules are restored too, where none are set.\n";
     }
-    text.extend(plan.keys.iter().map(|key| format!("Key to create: {key}\n")));
-    text.extend(plan.grants.iter().map(|grant| format!("Permission to give: {grant}\n")));
+    text.extend(
+        plan.keys
+            .iter()
+            .map(|key| format!("Key to create: {key}\n")),
+    );
+    text.extend(
+        plan.grants
+            .iter()
+            .map(|grant| format!("Permission to give: {grant}\n")),
+    );
     (text + &plan.warnings.join("\n")).trim_end().to_owned()
 }
 
@@ -146,8 +215,9 @@ pub(super) fn restored(done: &RestoreReport, options: &RestoreOptions) -> String
         done.time, sum.changed, sum.deleted
     );
     if let Some(name) = &options.into {
-        text +=
-            &format!("No key may use the new bucket yet: `troupe bucket allow {name} --read --key KEY`.\n");
+        text += &format!(
+            "No key may use the new bucket yet: `troupe bucket allow {name} --read --key KEY`.\n"
+        );
     }
     text + &done.warnings.join("\n")
 }

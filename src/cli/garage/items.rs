@@ -1,8 +1,11 @@
-//! The items of an import: one copy for each bucket. Both servers take a bucket's id as its name, so it needs no alias.
+//! The items of an import: one copy for each bucket. Both servers take a bucket's id as its name,
+//! so it needs no alias.
 
 use crate::client::{Client, ClientError};
 use crate::error::{CliError, ImportError};
-use crate::limits::{GRANT_CHECKS_MAX, IMPORT_CHECK_INTERVAL, IMPORT_KEY_LIFE, IMPORT_PROGRESS_INTERVAL};
+use crate::limits::{
+    GRANT_CHECKS_MAX, IMPORT_CHECK_INTERVAL, IMPORT_KEY_LIFE, IMPORT_PROGRESS_INTERVAL,
+};
 use crate::report::table;
 use clap::Args;
 use jiff::Timestamp;
@@ -25,14 +28,25 @@ const SWITCHED: &str = "switched";
 #[derive(Debug, Args)]
 pub(super) struct ItemsArgs {
     /// The K2V API of Garage, such as `http://garage:3904`: the source
-    #[arg(long, value_name = "URL", required = false, required_unless_present = "no_items")]
+    #[arg(
+        long,
+        value_name = "URL",
+        required = false,
+        required_unless_present = "no_items"
+    )]
     #[arg(default_value_if("no_items", "true", ""))]
     garage_k2v: String,
     /// The K2V API of Troupe, such as `http://troupe:3904`: the target
-    #[arg(long, value_name = "URL", required = false, required_unless_present = "no_items")]
+    #[arg(
+        long,
+        value_name = "URL",
+        required = false,
+        required_unless_present = "no_items"
+    )]
     #[arg(default_value_if("no_items", "true", ""))]
     k2v: String,
-    /// `s3_region` of Garage's configuration; Troupe needs the same, so that applications keep working
+    /// `s3_region` of Garage's configuration; Troupe needs the same, so that applications keep
+    /// working
     #[arg(long, value_name = "REGION", default_value = "garage")]
     pub(super) garage_region: String,
     #[command(flatten)]
@@ -66,7 +80,8 @@ pub(super) struct ItemsReport {
 }
 
 impl<'a> ItemsImport<'a> {
-    /// Checks that each address leads to the right kind of server. If they were swapped, Garage would be the target.
+    /// Checks that each address leads to the right kind of server. If they were swapped, Garage
+    /// would be the target.
     pub(super) async fn connect(
         args: &'a ItemsArgs,
         garage: &'a GarageAdmin,
@@ -74,11 +89,18 @@ impl<'a> ItemsImport<'a> {
         key: &'a TemporaryKey<'a>,
     ) -> Result<Self, CliError> {
         let started = Instant::now();
-        let limits_at =
-            async |url| K2vClient::new(&args.garage_region, url, "none", "none")?.item_limits().await;
-        let of_garage = limits_at(&args.garage_k2v).await.map_err(ImportError::GarageK2v)?;
+        let limits_at = async |url| {
+            K2vClient::new(&args.garage_region, url, "none", "none")?
+                .item_limits()
+                .await
+        };
+        let of_garage = limits_at(&args.garage_k2v)
+            .await
+            .map_err(ImportError::GarageK2v)?;
         let of_troupe = limits_at(&args.k2v).await.map_err(ImportError::TroupeK2v)?;
-        let (None, Some(limits)) = (of_garage, of_troupe) else { return Err(ImportError::Endpoints.into()) };
+        let (None, Some(limits)) = (of_garage, of_troupe) else {
+            return Err(ImportError::Endpoints.into());
+        };
         let buckets: Vec<ListBucketsResponseItem> = troupe.get("ListBuckets", &[]).await?;
         Ok(ItemsImport {
             args,
@@ -96,14 +118,22 @@ impl<'a> ItemsImport<'a> {
         ids: &BTreeSet<String>,
         pass: Pass,
     ) -> Result<ItemsReport, CliError> {
-        let mut report = ItemsReport { pass, buckets: BTreeMap::new(), unreadable: Vec::new() };
+        let mut report = ItemsReport {
+            pass,
+            buckets: BTreeMap::new(),
+            unreadable: Vec::new(),
+        };
         for (id, bucket) in garage.buckets.iter().filter(|(id, _)| ids.contains(*id)) {
             let name = self.name(id, &bucket.aliases);
             let Some(reader) = reader(garage, id) else {
-                report.unreadable.extend((!self.garage.has_deleted(id).await).then(|| name.clone()));
+                report
+                    .unreadable
+                    .extend((!self.garage.has_deleted(id).await).then(|| name.clone()));
                 continue;
             };
-            let source = self.open(&self.args.garage_k2v, reader, id).map_err(ImportError::GarageK2v)?;
+            let source = self
+                .open(&self.args.garage_k2v, reader, id)
+                .map_err(ImportError::GarageK2v)?;
             match self.copy(&source, name, pass).await {
                 Err(_) if self.garage.has_deleted(id).await => {
                     eprintln!("{name}: Garage has deleted it meanwhile");
@@ -116,8 +146,13 @@ impl<'a> ItemsImport<'a> {
 
     /// Records that the applications may switch.
     pub(super) fn mark_switch(&self, copied: &ItemsReport) -> Result<(), ImportError> {
-        for (name, folder) in copied.buckets.keys().filter_map(|name| Some((name, self.folder(name)?))) {
-            let marked = std::fs::File::create(folder.join(SWITCHED)).and_then(|file| file.sync_all());
+        for (name, folder) in copied
+            .buckets
+            .keys()
+            .filter_map(|name| Some((name, self.folder(name)?)))
+        {
+            let marked =
+                std::fs::File::create(folder.join(SWITCHED)).and_then(|file| file.sync_all());
             marked.map_err(|error| {
                 ImportError::Copy(name.clone(), Box::new(CopyError::State(folder, error)))
             })?;
@@ -125,22 +160,38 @@ impl<'a> ItemsImport<'a> {
         Ok(())
     }
 
-    /// The planned deletions in buckets that have switched; `None` if none has. They may be an operator's clean-up of Garage.
+    /// The planned deletions in buckets that have switched; `None` if none has. They may be an
+    /// operator's clean-up of Garage.
     pub(super) fn late_deletions(&self, plan: &ItemsReport) -> Option<u64> {
-        let has_switched =
-            |name: &str| self.folder(name).is_some_and(|folder| folder.join(SWITCHED).exists());
+        let has_switched = |name: &str| {
+            self.folder(name)
+                .is_some_and(|folder| folder.join(SWITCHED).exists())
+        };
         let switched = plan.buckets.iter().filter(|(name, _)| has_switched(name));
-        switched.map(|(_, bucket)| bucket.deleted).reduce(u64::saturating_add)
+        switched
+            .map(|(_, bucket)| bucket.deleted)
+            .reduce(u64::saturating_add)
     }
 
-    async fn copy(&self, source: &Bucket, name: &str, pass: Pass) -> Result<k2v_copy::Report, CliError> {
-        source.read_index(&KeyRange::all().limit(1)).await.map_err(ImportError::GarageK2v)?;
+    async fn copy(
+        &self,
+        source: &Bucket,
+        name: &str,
+        pass: Pass,
+    ) -> Result<k2v_copy::Report, CliError> {
+        source
+            .read_index(&KeyRange::all().limit(1))
+            .await
+            .map_err(ImportError::GarageK2v)?;
         let id = source.name();
         let (from, to) = self.locations(name);
-        // A new bucket has deleted nothing, whatever the records of a trial with an earlier Troupe say.
+        // A new bucket has deleted nothing, whatever the records of a trial with an earlier Troupe
+        // say.
         let is_new = !self.existing.contains(id);
-        let options =
-            Options { add_missing: self.args.options.add_missing || is_new, ..self.args.options.clone() };
+        let options = Options {
+            add_missing: self.args.options.add_missing || is_new,
+            ..self.args.options.clone()
+        };
         let copier = Copier {
             source,
             from,
@@ -154,13 +205,18 @@ impl<'a> ItemsImport<'a> {
         let mut shown = Instant::now();
         let mut progress = |progress: Progress<'_>| match progress {
             Progress::Found(finding)
-                if pass == Pass::DryRun || pass == Pass::Plan && finding.difference != Difference::Newer =>
+                if pass == Pass::DryRun
+                    || pass == Pass::Plan && finding.difference != Difference::Newer =>
             {
                 eprintln!("{name}: {finding}");
             }
             Progress::Compared(items) if shown.elapsed() >= IMPORT_PROGRESS_INTERVAL => {
                 shown = Instant::now();
-                let purpose = if pass == Pass::Copy { "in this round of the copy" } else { "for the plan" };
+                let purpose = if pass == Pass::Copy {
+                    "in this round of the copy"
+                } else {
+                    "for the plan"
+                };
                 eprintln!("{name}: {items} items compared {purpose}");
             }
             Progress::Found(_) | Progress::Compared(_) => {}
@@ -168,15 +224,22 @@ impl<'a> ItemsImport<'a> {
         let report = match pass {
             Pass::Copy => copier.run(&self.target(id).await?, &mut progress).await,
             Pass::DryRun | Pass::Plan if is_new => copier.plan(None, &mut progress).await,
-            Pass::DryRun | Pass::Plan => copier.plan(Some(&self.target(id).await?), &mut progress).await,
+            Pass::DryRun | Pass::Plan => {
+                copier
+                    .plan(Some(&self.target(id).await?), &mut progress)
+                    .await
+            }
         };
         Ok(report.map_err(|error| ImportError::Copy(name.to_owned(), Box::new(error)))?)
     }
 
-    /// The name under which a bucket has records already, or else its first. `k2v-cli copy` finds them by that name.
+    /// The name under which a bucket has records already, or else its first. `k2v-cli copy` finds
+    /// them by that name.
     fn name<'n>(&self, id: &'n String, aliases: &'n [String]) -> &'n String {
-        let recorded =
-            aliases.iter().chain([id]).find(|name| self.folder(name).is_some_and(|folder| folder.exists()));
+        let recorded = aliases
+            .iter()
+            .chain([id])
+            .find(|name| self.folder(name).is_some_and(|folder| folder.exists()));
         recorded.or(aliases.first()).unwrap_or(id)
     }
 
@@ -186,13 +249,17 @@ impl<'a> ItemsImport<'a> {
     }
 
     fn locations(&self, name: &str) -> (Location, Location) {
-        (Location::new(&self.args.garage_k2v, name), Location::new(&self.args.k2v, name))
+        (
+            Location::new(&self.args.garage_k2v, name),
+            Location::new(&self.args.k2v, name),
+        )
     }
 
     /// Troupe's bucket, once the grant has reached the node that serves it.
     async fn target(&self, id: &str) -> Result<Bucket, CliError> {
-        let bucket =
-            self.open(&self.args.k2v, self.key.allow(id).await?, id).map_err(ImportError::TroupeK2v)?;
+        let bucket = self
+            .open(&self.args.k2v, self.key.allow(id).await?, id)
+            .map_err(ImportError::TroupeK2v)?;
         let mut checks = 1;
         loop {
             match bucket.read_index(&KeyRange::all().limit(1)).await {
@@ -205,19 +272,26 @@ impl<'a> ItemsImport<'a> {
     }
 
     fn open(&self, url: &str, (key, secret): (&str, &str), id: &str) -> Result<Bucket, Error> {
-        Ok(K2vClient::builder(&self.args.garage_region, url, key, secret)
-            .retry(retry_policy())
-            .build()?
-            .bucket(id))
+        Ok(
+            K2vClient::builder(&self.args.garage_region, url, key, secret)
+                .retry(retry_policy())
+                .build()?
+                .bucket(id),
+        )
     }
 }
 
 /// The id and the secret of the key of Garage that may read a bucket for the longest time.
 fn reader<'g>(garage: &'g GarageState, bucket: &str) -> Option<(&'g str, &'g str)> {
-    let keys = garage.keys.iter().filter_map(|(id, key)| Some((id, key.as_ref()?)));
+    let keys = garage
+        .keys
+        .iter()
+        .filter_map(|(id, key)| Some((id, key.as_ref()?)));
     let readers = keys.filter(|(_, key)| key.grants.get(bucket).is_some_and(|grant| grant.read));
     let (id, key) = readers.max_by_key(|(_, key)| key.expires_ms.unwrap_or(u64::MAX))?;
-    key.expires_ms.is_none_or(|ms| ms > wall_now().0).then_some((id, &key.secret))
+    key.expires_ms
+        .is_none_or(|ms| ms > wall_now().0)
+        .then_some((id, &key.secret))
 }
 
 impl ItemsReport {
@@ -234,7 +308,10 @@ impl ItemsReport {
     /// The items that stay different in one of these ways.
     pub(super) fn count(&self, is_counted: impl Fn(Difference) -> bool) -> u64 {
         let differences = self.buckets.values().flat_map(|bucket| &bucket.differences);
-        differences.filter(|(kind, _)| is_counted(**kind)).map(|(_, count)| count).sum()
+        differences
+            .filter(|(kind, _)| is_counted(**kind))
+            .map(|(_, count)| count)
+            .sum()
     }
 
     pub(super) fn to_json(&self) -> Value {
@@ -250,14 +327,30 @@ impl fmt::Display for ItemsReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rows = self.buckets.iter().map(|(name, bucket)| {
             let different: u64 = bucket.differences.values().sum();
-            let counts =
-                [bucket.copied.saturating_sub(bucket.deleted), bucket.deleted, bucket.equal, different];
-            [name.clone()].into_iter().chain(counts.map(|count| count.to_string())).collect()
+            let counts = [
+                bucket.copied.saturating_sub(bucket.deleted),
+                bucket.deleted,
+                bucket.equal,
+                different,
+            ];
+            [name.clone()]
+                .into_iter()
+                .chain(counts.map(|count| count.to_string()))
+                .collect()
         });
-        let (copied, deleted) =
-            if self.pass == Pass::Copy { ("Copied", "Deleted") } else { ("To copy", "To delete") };
-        let table = table(&["Bucket", copied, deleted, "Equal", "Left different"], rows);
-        write!(f, "Items, from Garage (the source) to Troupe (the target):\n{table}")?;
+        let (copied, deleted) = if self.pass == Pass::Copy {
+            ("Copied", "Deleted")
+        } else {
+            ("To copy", "To delete")
+        };
+        let table = table(
+            &["Bucket", copied, deleted, "Equal", "Left different"],
+            rows,
+        );
+        write!(
+            f,
+            "Items, from Garage (the source) to Troupe (the target):\n{table}"
+        )?;
         for (name, bucket) in &self.buckets {
             let examples = bucket
                 .examples
@@ -274,10 +367,11 @@ impl fmt::Display for ItemsReport {
     }
 }
 
-// The key with which an import reads and writes Troupe's buckets. Garage's keys may lack the permissions.
+// The key with which an import reads and writes Troupe's buckets. Garage's keys may lack the
+// permissions.
 //
-// It is created on first use, and its secret is never shown. If the import is killed, the key expires, and the next
-// import deletes it.
+// It is created on first use, and its secret is never shown. If the import is killed, the key
+// expires, and the next import deletes it.
 
 pub(super) struct TemporaryKey<'a> {
     troupe: &'a Client,
@@ -287,44 +381,67 @@ pub(super) struct TemporaryKey<'a> {
 
 impl<'a> TemporaryKey<'a> {
     pub(super) fn new(troupe: &'a Client, garage_url: &str) -> Self {
-        TemporaryKey { troupe, name: format!("{IMPORT_KEY_NAME} {garage_url:.80}"), key: OnceCell::new() }
+        TemporaryKey {
+            troupe,
+            name: format!("{IMPORT_KEY_NAME} {garage_url:.80}"),
+            key: OnceCell::new(),
+        }
     }
 
     /// Returns the id and the secret.
     pub(super) async fn allow(&self, bucket_id: &str) -> Result<(&str, &str), ClientError> {
         let settings = self.settings();
-        let key = self.key.get_or_try_init(|| self.troupe.post("CreateKey", &[], &settings)).await?;
+        let key = self
+            .key
+            .get_or_try_init(|| self.troupe.post("CreateKey", &[], &settings))
+            .await?;
         let permissions = json!({ "read": true, "write": true });
-        let grant =
-            json!({ "bucketId": bucket_id, "accessKeyId": key.access_key_id, "permissions": permissions });
-        self.troupe.post::<Value>("AllowBucketKey", &[], &grant).await?;
-        Ok((&key.access_key_id, key.secret_access_key.as_deref().unwrap_or_default()))
+        let grant = json!({ "bucketId": bucket_id, "accessKeyId": key.access_key_id, "permissions": permissions });
+        self.troupe
+            .post::<Value>("AllowBucketKey", &[], &grant)
+            .await?;
+        Ok((
+            &key.access_key_id,
+            key.secret_access_key.as_deref().unwrap_or_default(),
+        ))
     }
 
     pub(super) async fn keep_alive(&self) -> Infallible {
         loop {
             tokio::time::sleep(IMPORT_KEY_LIFE / 6).await;
             if let Err(error) = self.renew().await {
-                eprintln!("The import's key in Troupe was not renewed, which is tried again: {error}");
+                eprintln!(
+                    "The import's key in Troupe was not renewed, which is tried again: {error}"
+                );
             }
         }
     }
 
     pub(super) async fn renew(&self) -> Result<(), ClientError> {
         let Some(id) = self.id() else { return Ok(()) };
-        self.troupe.post::<Value>("UpdateKey", &[("id", id)], &self.settings()).await.map(drop)
+        self.troupe
+            .post::<Value>("UpdateKey", &[("id", id)], &self.settings())
+            .await
+            .map(drop)
     }
 
     pub(super) async fn delete(self) -> Result<(), ClientError> {
         let Some(id) = self.id() else { return Ok(()) };
-        self.troupe.post("DeleteKey", &[("id", id)], &json!({})).await
+        self.troupe
+            .post("DeleteKey", &[("id", id)], &json!({}))
+            .await
     }
 
     /// Deletes the keys of earlier imports from the same Garage.
     pub(super) async fn delete_abandoned(&self) -> Result<(), ClientError> {
         let keys: Vec<ListKeysResponseItem> = self.troupe.get("ListKeys", &[]).await?;
-        for key in keys.iter().filter(|key| key.name == self.name && self.id() != Some(&key.id)) {
-            self.troupe.post::<()>("DeleteKey", &[("id", &key.id)], &json!({})).await?;
+        for key in keys
+            .iter()
+            .filter(|key| key.name == self.name && self.id() != Some(&key.id))
+        {
+            self.troupe
+                .post::<()>("DeleteKey", &[("id", &key.id)], &json!({}))
+                .await?;
         }
         Ok(())
     }

@@ -25,13 +25,14 @@ use troupe_node::StopSignals;
 pub(super) enum GarageCommand {
     /// Bring over the keys, buckets and K2V items of a Garage that is in use
     ///
-    /// It prints a plan first, only reads Garage, and can be repeated. It keeps the items that applications have written
-    /// or deleted in Troupe. The exit code is 0 once Troupe has every write of Garage.
+    /// It prints a plan first, only reads Garage, and can be repeated. It keeps the items that
+    /// applications have written or deleted in Troupe. The exit code is 0 once Troupe has every
+    /// write of Garage.
     Import(ImportArgs),
     /// Keep keys, buckets, aliases and grants as Garage has them, until interrupted
     ///
-    /// It changes only what it has imported, and deletes no items. With `garage.follow` in their configuration, the
-    /// nodes do this themselves.
+    /// It changes only what it has imported, and deletes no items. With `garage.follow` in their
+    /// configuration, the nodes do this themselves.
     Follow(GarageArgs),
 }
 
@@ -45,7 +46,11 @@ pub(super) struct GarageArgs {
     garage_token_file: Option<PathBuf>,
 }
 
-pub(super) async fn run(client: &Client, command: GarageCommand, is_quiet: bool) -> Result<Report, CliError> {
+pub(super) async fn run(
+    client: &Client,
+    command: GarageCommand,
+    is_quiet: bool,
+) -> Result<Report, CliError> {
     match command {
         GarageCommand::Import(args) => run_import(client, args).await,
         GarageCommand::Follow(args) => follow(client, &args.connect()?, is_quiet).await,
@@ -63,25 +68,34 @@ impl GarageArgs {
                 )
             })?),
         };
-        Ok(GarageAdmin::new(&self.garage_admin, cleaned(token.reveal()))?)
+        Ok(GarageAdmin::new(
+            &self.garage_admin,
+            cleaned(token.reveal()),
+        )?)
     }
 }
 
 impl TroupeAccess for Client {
     fn exchange(&self, request: Vec<u8>) -> LocalBoxFuture<'_, Result<Vec<u8>, GarageError>> {
-        Box::pin(self.binary(SYNC_CALL, request).map_err(|error| GarageError::Troupe(error.to_string())))
+        Box::pin(
+            self.binary(SYNC_CALL, request)
+                .map_err(|error| GarageError::Troupe(error.to_string())),
+        )
     }
 }
 
-// `troupe garage import`: plan, confirm, import keys and buckets, copy the items, and say whether to switch.
+// `troupe garage import`: plan, confirm, import keys and buckets, copy the items, and say whether
+// to switch.
 //
-// Garage is only read, with its admin token and its own keys. So no interruption can leave anything behind there.
+// Garage is only read, with its admin token and its own keys. So no interruption can leave anything
+// behind there.
 
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
     #[command(flatten)]
     garage: GarageArgs,
-    /// The S3 API of Garage, such as `http://garage:3900`; before Garage 2.3, CORS rules are read there
+    /// The S3 API of Garage, such as `http://garage:3900`; before Garage 2.3, CORS rules are read
+    /// there
     #[arg(long, value_name = "URL")]
     garage_s3: Option<String>,
     #[command(flatten)]
@@ -113,10 +127,22 @@ async fn run_import(client: &Client, args: ImportArgs) -> Result<Report, CliErro
     report
 }
 
-async fn import(client: &Client, key: &TemporaryKey<'_>, args: &ImportArgs) -> Result<Report, CliError> {
+async fn import(
+    client: &Client,
+    key: &TemporaryKey<'_>,
+    args: &ImportArgs,
+) -> Result<Report, CliError> {
     let garage = args.garage.connect()?;
-    let s3 = args.garage_s3.as_ref().map(|url| GarageS3::new(url, &args.items.garage_region)).transpose()?;
-    let settings = SettingsImport { garage: &garage, s3: s3.as_ref(), troupe: client };
+    let s3 = args
+        .garage_s3
+        .as_ref()
+        .map(|url| GarageS3::new(url, &args.items.garage_region))
+        .transpose()?;
+    let settings = SettingsImport {
+        garage: &garage,
+        s3: s3.as_ref(),
+        troupe: client,
+    };
     let (state, changes) = settings.plan().await?;
     if state.buckets.is_empty() {
         return Err(ImportError::NoBuckets.into());
@@ -126,10 +152,21 @@ async fn import(client: &Client, key: &TemporaryKey<'_>, args: &ImportArgs) -> R
     }
     let items = ItemsImport::connect(&args.items, &garage, client, key).await?;
     let is_indexed = await_index(&garage).await?;
-    let plan =
-        items.run(&state, &changes.buckets, if args.dry_run { Pass::DryRun } else { Pass::Plan }).await?;
+    let plan = items
+        .run(
+            &state,
+            &changes.buckets,
+            if args.dry_run {
+                Pass::DryRun
+            } else {
+                Pass::Plan
+            },
+        )
+        .await?;
     let undone = match items.late_deletions(&plan) {
-        Some(deletions @ 1..) if !args.items.options.delete => Some(ImportError::LateDeletions(deletions)),
+        Some(deletions @ 1..) if !args.items.options.delete => {
+            Some(ImportError::LateDeletions(deletions))
+        }
         Some(_) if changes.widens_access => Some(ImportError::LateGrants),
         Some(_) | None => None,
     };
@@ -137,7 +174,9 @@ async fn import(client: &Client, key: &TemporaryKey<'_>, args: &ImportArgs) -> R
         return Ok(report(&changes, &plan, undone, ""));
     }
     if args.dry_run {
-        let failure = has_refusals(&changes, &plan).then_some(ImportError::Refused).or(undecided(&plan));
+        let failure = has_refusals(&changes, &plan)
+            .then_some(ImportError::Refused)
+            .or(undecided(&plan));
         return Ok(report(&changes, &plan, failure, ONLY_PLANNED));
     }
     if !args.items.options.skip_errors && has_refusals(&changes, &plan) {
@@ -152,12 +191,16 @@ async fn import(client: &Client, key: &TemporaryKey<'_>, args: &ImportArgs) -> R
     let (state, changes) = settings.apply().await?;
     let copied = items.run(&state, &changes.buckets, Pass::Copy).await?;
     key.delete_abandoned().await?;
-    let written_meanwhile = copied.total().saturating_sub(plan.total()).max(copied.rest());
+    let written_meanwhile = copied
+        .total()
+        .saturating_sub(plan.total())
+        .max(copied.rest());
     let failure = undecided(&copied)
         .or((written_meanwhile > 0).then_some(ImportError::StillWritten(written_meanwhile)))
         .or((!is_indexed).then_some(ImportError::IndexLags));
     // Writes in Troupe show that applications have switched already.
-    if failure.is_none() || copied.count(|kind| matches!(kind, Difference::Newer | Difference::Conflict)) > 0
+    if failure.is_none()
+        || copied.count(|kind| matches!(kind, Difference::Newer | Difference::Conflict)) > 0
     {
         items.mark_switch(&copied)?;
     }
@@ -170,13 +213,18 @@ async fn import_settings(
     mut changes: SyncReport,
     args: &ImportArgs,
 ) -> Result<Report, CliError> {
-    let is_applied = !args.dry_run && (changes.refusals.is_empty() || args.items.options.skip_errors);
+    let is_applied =
+        !args.dry_run && (changes.refusals.is_empty() || args.items.options.skip_errors);
     if is_applied && !changes.changes.is_empty() {
         eprintln!("The plan:\n{changes}\n");
         confirm(args.yes, "Import this?")?;
         changes = settings.apply().await?.1;
     }
-    let text = if is_applied { changes.to_string() } else { format!("{changes}\n{ONLY_PLANNED}") };
+    let text = if is_applied {
+        changes.to_string()
+    } else {
+        format!("{changes}\n{ONLY_PLANNED}")
+    };
     Ok(Report::new(&changes, text)
         .failing((!changes.refusals.is_empty()).then(|| ImportError::Refused.into())))
 }
@@ -198,20 +246,30 @@ fn has_refusals(settings: &SyncReport, items: &ItemsReport) -> bool {
         || items.count(|kind| matches!(kind, Difference::Refused(_))) > 0
 }
 
-/// The items that need the operator. Troupe's own writes do not: they are expected after the switch.
+/// The items that need the operator. Troupe's own writes do not: they are expected after the
+/// switch.
 fn undecided(items: &ItemsReport) -> Option<ImportError> {
     let count = items.count(|kind| !matches!(kind, Difference::Newer | Difference::Refused(_)));
     (count > 0).then_some(ImportError::Differs(count))
 }
 
-fn report(settings: &SyncReport, items: &ItemsReport, failure: Option<ImportError>, success: &str) -> Report {
-    let text = format!("{settings}\n{items}\n{}", if failure.is_none() { success } else { "" });
+fn report(
+    settings: &SyncReport,
+    items: &ItemsReport,
+    failure: Option<ImportError>,
+    success: &str,
+) -> Report {
+    let text = format!(
+        "{settings}\n{items}\n{}",
+        if failure.is_none() { success } else { "" }
+    );
     let mut answer = json!(settings);
     answer["items"] = items.to_json();
     Report::new(&answer, text.trim_end()).failing(failure.map(CliError::from))
 }
 
-/// A wrong address or token ends the command at its start. Later failures are printed, and it keeps trying.
+/// A wrong address or token ends the command at its start. Later failures are printed, and it keeps
+/// trying.
 async fn follow(client: &Client, garage: &GarageAdmin, is_quiet: bool) -> Result<Report, CliError> {
     let follower = GarageFollower::new(garage, client);
     follower.check().await?;
@@ -220,7 +278,10 @@ async fn follow(client: &Client, garage: &GarageAdmin, is_quiet: bool) -> Result
     // A closed pipe must not end the following.
     let print = |line: &str| _ = writeln!(io::stderr(), "{:.0} {line}", jiff::Timestamp::now());
     let on_round = |changes: &[String], status: &FollowerStatus| {
-        changes.iter().filter(|_| !is_quiet).for_each(|change| print(change));
+        changes
+            .iter()
+            .filter(|_| !is_quiet)
+            .for_each(|change| print(change));
         if shown.replace(status.problem.clone()).as_ref() != Some(&status.problem) {
             match &status.problem {
                 Some(problem) => print(&format!("warning: {problem}")),
@@ -230,5 +291,7 @@ async fn follow(client: &Client, garage: &GarageAdmin, is_quiet: bool) -> Result
         }
     };
     follower.run(signals.wait(), on_round).await;
-    Ok(Report::done("Stopped following. Keys and buckets stay as they are now.".to_owned()))
+    Ok(Report::done(
+        "Stopped following. Keys and buckets stay as they are now.".to_owned(),
+    ))
 }

@@ -6,8 +6,9 @@
 //! JSON            {"time":"2030-03-31T12:00:00.000Z","level":"warn","target":"troupe::http","message":"slow request","call":"InsertItem","status":204}
 //! ```
 //!
-//! Under journald a line carries its priority instead of a time, which journald notes itself. `TROUPE_LOG_FORMAT=json` asks for
-//! the last form, there as well. A line that is written on behalf of a request gets the fields `request` and `traceparent`.
+//! Under journald a line carries its priority instead of a time, which journald notes itself.
+//! `TROUPE_LOG_FORMAT=json` asks for the last form, there as well. A line that is written on behalf
+//! of a request gets the fields `request` and `traceparent`.
 
 use env_logger::{Builder, Env, Logger, Target, WriteStyle};
 use log::kv::{Error, Key, Source, Value, VisitSource};
@@ -28,8 +29,8 @@ use troupe_base::clock::wall_now;
 use troupe_base::request_context::{RequestContext, current_account};
 use troupe_config::variable;
 
-/// The default filter: this program's lines and the HTTP server's warnings. Malformed HTTP is not logged, because any
-/// client could fill the log with it.
+/// The default filter: this program's lines and the HTTP server's warnings. Malformed HTTP is not
+/// logged, because any client could fill the log with it.
 const FILTER_DEFAULT: &str = "info,actix_server=warn,actix_http=off";
 
 /// Starts logging, once. Needs a runtime, which ends the windows of the rate limit.
@@ -42,7 +43,9 @@ pub(crate) fn start() {
     // Without another thread, each thread writes its own lines.
     let writer = LogWriter::start(stderr(), Arc::clone(&dropped));
     builder.filter_module(AUDIT_TARGET, LevelFilter::Info);
-    builder.parse_filters(&filter).target(writer.map_or(Target::Stderr, |to| Target::Pipe(Box::new(to))));
+    builder
+        .parse_filters(&filter)
+        .target(writer.map_or(Target::Stderr, |to| Target::Pipe(Box::new(to))));
     if stderr().is_terminal() && variable("NO_COLOR").is_none() {
         builder.write_style(WriteStyle::Always);
     }
@@ -53,20 +56,31 @@ pub(crate) fn start() {
             let priority = priority(record.level());
             let target = record.target();
             // journald would take the text after a line break for a line of its own.
-            let text = format!("{}{}", record.args(), Fields::of(record).text).replace(['\n', '\0'], " ");
+            let text =
+                format!("{}{}", record.args(), Fields::of(record).text).replace(['\n', '\0'], " ");
             writeln!(out, "<{priority}>{target}: {text}")
         });
     }
     let output = builder.build();
     log::set_max_level(output.filter());
-    if log::set_boxed_logger(Box::new(LimitedLogger { output, limiter: Mutex::default(), dropped })).is_ok() {
-        actix_rt::spawn(troupe_base::job::every(WINDOW, async || log::logger().flush()));
+    if log::set_boxed_logger(Box::new(LimitedLogger {
+        output,
+        limiter: Mutex::default(),
+        dropped,
+    }))
+    .is_ok()
+    {
+        actix_rt::spawn(troupe_base::job::every(WINDOW, async || {
+            log::logger().flush()
+        }));
     }
     if !["", "text", "json"].contains(&format.as_str()) {
         log::warn!("TROUPE_LOG_FORMAT is `{format}`: it can be `text` or `json`");
     }
     if cfg!(debug_assertions) {
-        log::warn!("this build is not optimised: for production, build with `--release --features jemalloc`");
+        log::warn!(
+            "this build is not optimised: for production, build with `--release --features jemalloc`"
+        );
     }
 }
 
@@ -91,7 +105,15 @@ impl LimitedLogger {
         }
         let text = format!("{}{}", record.args(), Fields::of(record).text);
         let user = current_account().filter(|account| account.is_user());
-        self.limiter().admit(Site { module, line: record.line().unwrap_or(0), level }, user, text)
+        self.limiter().admit(
+            Site {
+                module,
+                line: record.line().unwrap_or(0),
+                level,
+            },
+            user,
+            text,
+        )
     }
 }
 
@@ -101,14 +123,19 @@ impl Log for LimitedLogger {
     }
 
     fn log(&self, record: &Record<'_>) {
-        // The limit looks at a line without the request's id, with which no two lines would be equal.
+        // The limit looks at a line without the request's id, with which no two lines would be
+        // equal.
         if !self.output.matches(record) || !self.admit(record) {
             return;
         }
         match RequestContext::current().filter(|context| !context.ids().is_empty()) {
             Some(context) => {
-                let fields = WithRequest { fields: record.key_values(), context };
-                self.output.log(&record.to_builder().key_values(&fields).build());
+                let fields = WithRequest {
+                    fields: record.key_values(),
+                    context,
+                };
+                self.output
+                    .log(&record.to_builder().key_values(&fields).build());
             }
             None => self.output.log(record),
         }
@@ -119,16 +146,30 @@ impl Log for LimitedLogger {
         let suppressed = self.limiter().end_window();
         for (site, Suppressed { count, last }) in suppressed {
             let message = format_args!("{count} similar lines were left out, the last one: {last}");
-            self.output.log(&Record::builder().level(site.level).target(site.module).args(message).build());
+            self.output.log(
+                &Record::builder()
+                    .level(site.level)
+                    .target(site.module)
+                    .args(message)
+                    .build(),
+            );
         }
         let dropped = self.dropped.load(Ordering::Relaxed);
         if dropped > 0 {
-            let message =
-                format_args!("{dropped} lines were lost, because standard error was blocked or full");
-            self.output
-                .log(&Record::builder().level(Level::Warn).target(module_path!()).args(message).build());
+            let message = format_args!(
+                "{dropped} lines were lost, because standard error was blocked or full"
+            );
+            self.output.log(
+                &Record::builder()
+                    .level(Level::Warn)
+                    .target(module_path!())
+                    .args(message)
+                    .build(),
+            );
             // If this line was dropped too, the count stays for the next window.
-            let _ = self.dropped.compare_exchange(dropped, 0, Ordering::Relaxed, Ordering::Relaxed);
+            let _ = self
+                .dropped
+                .compare_exchange(dropped, 0, Ordering::Relaxed, Ordering::Relaxed);
         }
     }
 }
@@ -159,10 +200,15 @@ fn priority(level: Level) -> u8 {
     }
 }
 
-/// Whether standard error is the very stream that systemd has named in `JOURNAL_STREAM`, and not redirected since.
+/// Whether standard error is the very stream that systemd has named in `JOURNAL_STREAM`, and not
+/// redirected since.
 fn journal_reads_stderr() -> bool {
-    let Ok(named) = std::env::var("JOURNAL_STREAM") else { return false };
-    let Ok(status) = rustix::fs::fstat(stderr().as_fd()) else { return false };
+    let Ok(named) = std::env::var("JOURNAL_STREAM") else {
+        return false;
+    };
+    let Ok(status) = rustix::fs::fstat(stderr().as_fd()) else {
+        return false;
+    };
     named == format!("{}:{}", status.st_dev, status.st_ino)
 }
 
@@ -241,14 +287,25 @@ impl Limiter {
         let hash = self.hasher.hash_one(&text);
         let written = self.written.entry(site).or_default();
         let equal = written.iter().filter(|(earlier, _)| *earlier == hash);
-        let of_user = written.iter().filter(|(_, earlier)| user.is_some() && *earlier == user).count();
-        let lines_max = if user.is_some() && of_user == 0 { FIRST_LINES_MAX } else { SITE_LINES_MAX };
-        if written.len() < lines_max && equal.count() < EQUAL_LINES_MAX && of_user < USER_LINES_MAX {
+        let of_user = written
+            .iter()
+            .filter(|(_, earlier)| user.is_some() && *earlier == user)
+            .count();
+        let lines_max = if user.is_some() && of_user == 0 {
+            FIRST_LINES_MAX
+        } else {
+            SITE_LINES_MAX
+        };
+        if written.len() < lines_max && equal.count() < EQUAL_LINES_MAX && of_user < USER_LINES_MAX
+        {
             written.push((hash, user));
             return true;
         }
         let suppressed = self.suppressed.entry(site).or_default();
-        *suppressed = Suppressed { count: suppressed.count + 1, last: text };
+        *suppressed = Suppressed {
+            count: suppressed.count + 1,
+            last: text,
+        };
         false
     }
 
@@ -258,8 +315,8 @@ impl Limiter {
     }
 }
 
-/// Takes one line with each write. While the output keeps up, a write returns when its line is out, so that a crash
-/// loses no line. Otherwise lines are queued, and then dropped.
+/// Takes one line with each write. While the output keeps up, a write returns when its line is out,
+/// so that a crash loses no line. Otherwise lines are queued, and then dropped.
 struct LogWriter {
     lines: Sender<Vec<u8>>,
     /// Receives a message for each line that is out.
@@ -270,17 +327,27 @@ struct LogWriter {
 
 impl LogWriter {
     /// Starts the thread. `dropped` counts the lines that found the queue full.
-    fn start(mut output: impl Write + Send + 'static, dropped: Arc<AtomicU64>) -> io::Result<LogWriter> {
+    fn start(
+        mut output: impl Write + Send + 'static,
+        dropped: Arc<AtomicU64>,
+    ) -> io::Result<LogWriter> {
         let (lines, queue) = channel::<Vec<u8>>();
         let (confirm, written) = channel();
-        std::thread::Builder::new().name("log".to_owned()).spawn(move || {
-            for line in queue {
-                write_patiently(&mut output, &line);
-                // The writer may be gone.
-                let _ = confirm.send(());
-            }
-        })?;
-        Ok(LogWriter { lines, written, queued: 0, dropped })
+        std::thread::Builder::new()
+            .name("log".to_owned())
+            .spawn(move || {
+                for line in queue {
+                    write_patiently(&mut output, &line);
+                    // The writer may be gone.
+                    let _ = confirm.send(());
+                }
+            })?;
+        Ok(LogWriter {
+            lines,
+            written,
+            queued: 0,
+            dropped,
+        })
     }
 }
 
@@ -293,7 +360,9 @@ impl Write for LogWriter {
             IS_LOG_FAILING.store(true, Ordering::Relaxed);
             return Ok(line.len());
         }
-        self.lines.send(line.to_vec()).map_err(|_| io::ErrorKind::BrokenPipe)?;
+        self.lines
+            .send(line.to_vec())
+            .map_err(|_| io::ErrorKind::BrokenPipe)?;
         let is_out = self.queued == 0 && self.written.recv_timeout(WRITE_PATIENCE).is_ok();
         self.queued += usize::from(!is_out);
         Ok(line.len())
@@ -322,19 +391,24 @@ const WINDOW: Duration = Duration::from_secs(60);
 /// Lines of one log statement: enough for one about each node of a large cluster.
 const SITE_LINES_MAX: usize = 100;
 
-/// Equal lines among them: enough to show that something recurs, and few enough to hide no other cause.
+/// Equal lines among them: enough to show that something recurs, and few enough to hide no other
+/// cause.
 const EQUAL_LINES_MAX: usize = 5;
 
-/// Lines among them on behalf of one prefix of temporary credentials, so that one user cannot hide the others.
+/// Lines among them on behalf of one prefix of temporary credentials, so that one user cannot hide
+/// the others.
 const USER_LINES_MAX: usize = 10;
 
-/// Lines of one log statement up to which the first line of each prefix is still written, so that a few users cannot either.
+/// Lines of one log statement up to which the first line of each prefix is still written, so that a
+/// few users cannot either.
 const FIRST_LINES_MAX: usize = 1000;
 
-/// How long a thread waits until its line is written. After that no thread waits until the log has caught up.
+/// How long a thread waits until its line is written. After that no thread waits until the log has
+/// caught up.
 const WRITE_PATIENCE: Duration = Duration::from_secs(1);
 
-/// Lines that wait for a log that takes none: more than the limits above let a node write in most minutes.
+/// Lines that wait for a log that takes none: more than the limits above let a node write in most
+/// minutes.
 const QUEUED_LINES_MAX: usize = 4096;
 
 #[cfg(test)]

@@ -1,11 +1,12 @@
-//! `troupe layout replace`: replaces one node with another. It stages the change, applies it, skips the old node if it
-//! is dead, and waits until the data has moved.
+//! `troupe layout replace`: replaces one node with another. It stages the change, applies it, skips
+//! the old node if it is dead, and waits until the data has moved.
 //!
 //! ```text
 //! old has a role ──Apply──▶ old is down ──Skip──▶ shards are moving ──Wait──▶ the older versions are retired: Done
 //! ```
 //!
-//! The next step depends only on the cluster's state, so an interrupted command is finished by running it again.
+//! The next step depends only on the cluster's state, so an interrupted command is finished by
+//! running it again.
 
 use super::client::Client;
 use super::each_node::short;
@@ -21,9 +22,10 @@ use tokio::time::sleep;
 use troupe_admin::model::{
     ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, ClusterLayoutSkipDeadNodesRequest,
     ClusterLayoutSkipDeadNodesResponse, GetClusterLayoutHistoryResponse, GetClusterLayoutResponse,
-    GetClusterStatusResponse, GetShardMapResponse, LocalListWorkersRequest, MultiResponse, NodeAssignedRole,
-    NodeResp, NodeRoleAction, NodeRoleChange, PreviewClusterLayoutChangesResponse,
-    UpdateClusterLayoutRequest, WorkerInfoResp, rotation_advice,
+    GetClusterStatusResponse, GetShardMapResponse, LocalListWorkersRequest, MultiResponse,
+    NodeAssignedRole, NodeResp, NodeRoleAction, NodeRoleChange,
+    PreviewClusterLayoutChangesResponse, UpdateClusterLayoutRequest, WorkerInfoResp,
+    rotation_advice,
 };
 use troupe_config::{Bytes, duration};
 
@@ -86,8 +88,15 @@ impl ClusterState {
 
     /// Nodes that are down and no longer have a role. They are not expected to return.
     fn gone(&self) -> BTreeSet<String> {
-        let nodes = self.history.update_trackers.iter().flat_map(|trackers| trackers.keys());
-        nodes.filter(|id| !self.is_up(id) && self.role(id).is_none()).cloned().collect()
+        let nodes = self
+            .history
+            .update_trackers
+            .iter()
+            .flat_map(|trackers| trackers.keys());
+        nodes
+            .filter(|id| !self.is_up(id) && self.role(id).is_none())
+            .cloned()
+            .collect()
     }
 }
 
@@ -114,8 +123,11 @@ impl Replacement {
     /// Resolves the two nodes. The old one may have left the layout already.
     fn find(cluster: &ClusterState, args: &ReplaceArgs) -> Result<Replacement, CliError> {
         let known = known_nodes(&cluster.status, &cluster.layout);
-        let removed =
-            cluster.history.versions.iter().flat_map(|version| version.removed_nodes.iter().cloned());
+        let removed = cluster
+            .history
+            .versions
+            .iter()
+            .flat_map(|version| version.removed_nodes.iter().cloned());
         let old = pick_node(known.iter().cloned().chain(removed).collect(), &args.old)?;
         let new = pick_node(known, &args.new)?;
         if old == new {
@@ -128,7 +140,11 @@ impl Replacement {
         let old_role = cluster.role(&self.old);
         let new_role = cluster.role(&self.new);
         let Some(role) = old_role else {
-            return if new_role.is_some() { self.step_after_apply(cluster) } else { Err(self.no_role()) };
+            return if new_role.is_some() {
+                self.step_after_apply(cluster)
+            } else {
+                Err(self.no_role())
+            };
         };
         if new_role.is_some() {
             return Err(ReplaceError::HasRole(short(&self.new)));
@@ -146,17 +162,28 @@ impl Replacement {
 
     fn step_after_apply(&self, cluster: &ClusterState) -> Result<ReplaceStep, ReplaceError> {
         let history = &cluster.history;
-        let without_old = history.versions.iter().find(|version| version.removed_nodes.contains(&self.old));
+        let without_old = history
+            .versions
+            .iter()
+            .find(|version| version.removed_nodes.contains(&self.old));
         let version = without_old.ok_or_else(|| self.no_role())?.version;
         if history.min_ack >= version {
             return Ok(ReplaceStep::Done);
         }
-        let tracker = history.update_trackers.as_ref().and_then(|trackers| trackers.get(&self.old));
+        let tracker = history
+            .update_trackers
+            .as_ref()
+            .and_then(|trackers| trackers.get(&self.old));
         let is_waited_for = tracker.is_some_and(|tracker| tracker.ack < history.current_version);
-        Ok(if is_waited_for && !cluster.is_up(&self.old) { ReplaceStep::Skip } else { ReplaceStep::Wait })
+        Ok(if is_waited_for && !cluster.is_up(&self.old) {
+            ReplaceStep::Skip
+        } else {
+            ReplaceStep::Wait
+        })
     }
 
-    /// Refuses other staged changes, because a version applies all of them and the operator would not see them here.
+    /// Refuses other staged changes, because a version applies all of them and the operator would
+    /// not see them here.
     fn check_staged(&self, layout: &GetClusterLayoutResponse) -> Result<(), ReplaceError> {
         let is_own = |change: &NodeRoleChange| change.id == self.old || change.id == self.new;
         match layout.staged_parameters.is_none() && layout.staged_role_changes.iter().all(is_own) {
@@ -165,7 +192,8 @@ impl Replacement {
         }
     }
 
-    /// Describes the change that gives the new node this role, and returns it once the operator confirms.
+    /// Describes the change that gives the new node this role, and returns it once the operator
+    /// confirms.
     async fn confirm_change(
         &self,
         client: &Client,
@@ -175,15 +203,30 @@ impl Replacement {
     ) -> Result<UpdateClusterLayoutRequest, CliError> {
         let version = cluster.layout.version.saturating_add(1);
         self.check_replicas(client, cluster, &role, version).await?;
-        let assign = NodeRoleChange { id: self.new.clone(), action: NodeRoleAction::Assign(role.clone()) };
-        let remove = NodeRoleChange { id: self.old.clone(), action: NodeRoleAction::Remove { remove: true } };
-        let changes = UpdateClusterLayoutRequest { roles: vec![assign, remove], parameters: None };
-        let message = match client.post("PreviewClusterLayoutChanges", &[], &changes).await? {
+        let assign = NodeRoleChange {
+            id: self.new.clone(),
+            action: NodeRoleAction::Assign(role.clone()),
+        };
+        let remove = NodeRoleChange {
+            id: self.old.clone(),
+            action: NodeRoleAction::Remove { remove: true },
+        };
+        let changes = UpdateClusterLayoutRequest {
+            roles: vec![assign, remove],
+            parameters: None,
+        };
+        let message = match client
+            .post("PreviewClusterLayoutChanges", &[], &changes)
+            .await?
+        {
             PreviewClusterLayoutChangesResponse::Error { error } => {
                 return Err(CliError::LayoutRefused(error));
             }
             PreviewClusterLayoutChangesResponse::Success {
-                message, down_nodes, unserved_partitions, ..
+                message,
+                down_nodes,
+                unserved_partitions,
+                ..
             } => {
                 if !down_nodes.is_empty() && !args.allow_down_nodes {
                     let what = describe_down_nodes(version, &down_nodes, unserved_partitions);
@@ -204,15 +247,18 @@ impl Replacement {
         changes: &UpdateClusterLayoutRequest,
         version: u64,
     ) -> Result<(), CliError> {
-        let staged: GetClusterLayoutResponse = client.post("UpdateClusterLayout", &[], changes).await?;
+        let staged: GetClusterLayoutResponse =
+            client.post("UpdateClusterLayout", &[], changes).await?;
         self.check_staged(&staged)?;
         let request = ApplyClusterLayoutRequest { version };
-        let _: ApplyClusterLayoutResponse = client.post("ApplyClusterLayout", &[], &request).await?;
+        let _: ApplyClusterLayoutResponse =
+            client.post("ApplyClusterLayout", &[], &request).await?;
         eprintln!("Layout version {version} is applied.");
         Ok(())
     }
 
-    /// Refuses a change that would wait forever for a dead node, because too few other replicas have its data.
+    /// Refuses a change that would wait forever for a dead node, because too few other replicas
+    /// have its data.
     async fn check_replicas(
         &self,
         client: &Client,
@@ -232,22 +278,41 @@ impl Replacement {
         }
         let old = short(&self.old);
         let new = short(&self.new);
-        let capacity = role.capacity.map_or_else(|| "-g".to_owned(), |bytes| format!("-c {bytes}"));
+        let capacity = role
+            .capacity
+            .map_or_else(|| "-g".to_owned(), |bytes| format!("-c {bytes}"));
         let role = format!("-z {} {capacity}", role.zone);
-        Err(ReplaceError::OnlyThere { old, new, shards, role, version }.into())
+        Err(ReplaceError::OnlyThere {
+            old,
+            new,
+            shards,
+            role,
+            version,
+        }
+        .into())
     }
 
-    fn question(&self, cluster: &ClusterState, role: &NodeAssignedRole, message: &[String]) -> String {
+    fn question(
+        &self,
+        cluster: &ClusterState,
+        role: &NodeAssignedRole,
+        message: &[String],
+    ) -> String {
         let old = named(cluster, &self.old);
         let new = named(cluster, &self.new);
-        let becomes_of_old =
-            match (cluster.is_up(&self.old), cluster.node(&self.old).and_then(|n| n.state_secs)) {
-                (true, _) => "is up: it hands over its shards, and is refused afterwards".to_owned(),
-                (false, Some(secs)) => {
-                    format!("is down for {}: if it comes back, it is refused", duration(secs))
-                }
-                (false, None) => "is down: if it comes back, it is refused".to_owned(),
-            };
+        let becomes_of_old = match (
+            cluster.is_up(&self.old),
+            cluster.node(&self.old).and_then(|n| n.state_secs),
+        ) {
+            (true, _) => "is up: it hands over its shards, and is refused afterwards".to_owned(),
+            (false, Some(secs)) => {
+                format!(
+                    "is down for {}: if it comes back, it is refused",
+                    duration(secs)
+                )
+            }
+            (false, None) => "is down: if it comes back, it is refused".to_owned(),
+        };
         format!(
             "Node {old} {becomes_of_old}.\nNode {new} takes its place in zone {}, capacity: {}.\n\n{}\n\nReplace the node?",
             role.zone,
@@ -259,28 +324,47 @@ impl Replacement {
     /// Stops the change from waiting for the old node. Returns false if other nodes still reach it.
     async fn skip(&self, client: &Client, version: u64) -> Result<bool, CliError> {
         let nodes = Some(vec![self.old.clone()]);
-        // No data may be missing: the change compares with all other replicas, which have every write that the dead
-        // node acknowledged.
-        let request = ClusterLayoutSkipDeadNodesRequest { version, allow_missing_data: false, nodes };
-        let skipped: ClusterLayoutSkipDeadNodesResponse =
-            client.post("ClusterLayoutSkipDeadNodes", &[], &request).await?;
+        // No data may be missing: the change compares with all other replicas, which have every
+        // write that the dead node acknowledged.
+        let request = ClusterLayoutSkipDeadNodesRequest {
+            version,
+            allow_missing_data: false,
+            nodes,
+        };
+        let skipped: ClusterLayoutSkipDeadNodesResponse = client
+            .post("ClusterLayoutSkipDeadNodes", &[], &request)
+            .await?;
         Ok(!skipped.ack_updated.is_empty())
     }
 
     /// What the change is waiting for, a sentence each.
-    async fn waits_for(&self, client: &Client, cluster: &ClusterState) -> Result<Vec<String>, CliError> {
-        let wanted = LocalListWorkersRequest { busy_only: false, error_only: false };
-        let workers: MultiResponse<Vec<WorkerInfoResp>> =
-            client.post("ListWorkers", &[("node", &self.new)], &wanted).await?;
-        let hand_over =
-            workers.success.values().flatten().find(|worker| worker.name == WorkerInfoResp::HAND_OVER);
+    async fn waits_for(
+        &self,
+        client: &Client,
+        cluster: &ClusterState,
+    ) -> Result<Vec<String>, CliError> {
+        let wanted = LocalListWorkersRequest {
+            busy_only: false,
+            error_only: false,
+        };
+        let workers: MultiResponse<Vec<WorkerInfoResp>> = client
+            .post("ListWorkers", &[("node", &self.new)], &wanted)
+            .await?;
+        let hand_over = workers
+            .success
+            .values()
+            .flatten()
+            .find(|worker| worker.name == WorkerInfoResp::HAND_OVER);
         let progress = hand_over.and_then(|worker| worker.progress.clone());
         let progress = progress.unwrap_or_else(|| "it does not answer".to_owned());
-        let mut left =
-            vec![format!("Node {} is receiving its shards: {progress}.", named(cluster, &self.new))];
+        let mut left = vec![format!(
+            "Node {} is receiving its shards: {progress}.",
+            named(cluster, &self.new)
+        )];
         left.extend(self.awaited_down_nodes(cluster));
         let mut map: GetShardMapResponse = client.get("GetShardMap", &[]).await?;
-        map.versions.retain(|version| version.version < cluster.layout.version);
+        map.versions
+            .retain(|version| version.version < cluster.layout.version);
         let shards = without_enough_replicas(&map, &cluster.gone());
         if shards > 0 {
             left.push(format!(
@@ -305,7 +389,10 @@ impl Replacement {
                 }
                 None => return None,
             };
-            Some(format!("Node {} is down: the change waits for it. {advice}.", named(cluster, id)))
+            Some(format!(
+                "Node {} is down: the change waits for it. {advice}.",
+                named(cluster, id)
+            ))
         });
         sentences.collect()
     }
@@ -339,7 +426,11 @@ impl ReplaceArgs {
     fn role_after(&self, old: NodeAssignedRole) -> NodeAssignedRole {
         NodeAssignedRole {
             zone: self.zone.clone().unwrap_or(old.zone),
-            tags: if self.tags.is_empty() { old.tags } else { self.tags.clone() },
+            tags: if self.tags.is_empty() {
+                old.tags
+            } else {
+                self.tags.clone()
+            },
             capacity: self.capacity.map(|bytes| bytes.0).or(old.capacity),
         }
     }
@@ -356,18 +447,32 @@ impl ReplaceArgs {
 
 fn named(cluster: &ClusterState, id: &str) -> String {
     let hostname = cluster.node(id).and_then(|node| node.hostname.as_deref());
-    hostname.map_or_else(|| short(id), |hostname| format!("{} ({hostname})", short(id)))
+    hostname.map_or_else(
+        || short(id),
+        |hostname| format!("{} ({hostname})", short(id)),
+    )
 }
 
-/// Counts the shards whose replicas outside `gone` do not intersect every majority. Uses the oldest live version, which
-/// holds every acknowledged write.
+/// Counts the shards whose replicas outside `gone` do not intersect every majority. Uses the oldest
+/// live version, which holds every acknowledged write.
 fn without_enough_replicas(map: &GetShardMapResponse, gone: &BTreeSet<String>) -> usize {
-    let groups = map.versions.iter().take(1).flat_map(|version| &version.replicas);
+    let groups = map
+        .versions
+        .iter()
+        .take(1)
+        .flat_map(|version| &version.replicas);
     let lacking = groups.filter(|group| {
-        let left = group.nodes.iter().filter(|node| !gone.contains(*node)).count();
+        let left = group
+            .nodes
+            .iter()
+            .filter(|node| !gone.contains(*node))
+            .count();
         left < group.nodes.len().div_ceil(2)
     });
-    lacking.flat_map(|group| group.shards.iter().copied()).collect::<BTreeSet<_>>().len()
+    lacking
+        .flat_map(|group| group.shards.iter().copied())
+        .collect::<BTreeSet<_>>()
+        .len()
 }
 
 pub(super) async fn run(client: &Client, args: &ReplaceArgs) -> Result<Report, CliError> {
@@ -381,13 +486,16 @@ pub(super) async fn run(client: &Client, args: &ReplaceArgs) -> Result<Report, C
                 return Err(ReplaceError::TakenBack(short(&replacement.old)).into());
             }
             ReplaceStep::Apply(role) => {
-                let changes =
-                    replacement.confirm_change(client, &cluster, args, args.role_after(role)).await?;
-                let applied =
-                    replacement.apply(client, &changes, cluster.layout.version.saturating_add(1)).await;
+                let changes = replacement
+                    .confirm_change(client, &cluster, args, args.role_after(role))
+                    .await?;
+                let applied = replacement
+                    .apply(client, &changes, cluster.layout.version.saturating_add(1))
+                    .await;
                 is_applied = true;
                 cluster = ClusterState::fetch(client).await?;
-                // An interrupted command may have applied the change meanwhile. This attempt is then refused.
+                // An interrupted command may have applied the change meanwhile. This attempt is
+                // then refused.
                 if cluster.role(&replacement.old).is_some() {
                     applied?;
                 }

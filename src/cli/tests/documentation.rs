@@ -6,14 +6,18 @@ use std::path::Path;
 /// The front pages, and every page of the book.
 fn pages() -> Vec<&'static str> {
     let links = include_str!("../../../docs/SUMMARY.md").split("](").skip(1);
-    links.filter_map(|rest| rest.split(')').next()).chain(["../README.md", "../CHANGELOG.md"]).collect()
+    links
+        .filter_map(|rest| rest.split(')').next())
+        .chain(["../README.md", "../CHANGELOG.md"])
+        .collect()
 }
 
 /// The text after each `troupe `, up to the end of its code span or line.
 fn commands(page: &str) -> Vec<String> {
     let ends = |c: char| "`|&;)#\n\"".contains(c);
-    let begins =
-        |before: &str| before.is_empty() || before.ends_with(['`', '\n', '(']) || before.ends_with("| ");
+    let begins = |before: &str| {
+        before.is_empty() || before.ends_with(['`', '\n', '(']) || before.ends_with("| ")
+    };
     let is_code = |at: usize| {
         let line = page[..at].rsplit('\n').next().unwrap_or_default();
         let is_in_block = page[..at].matches("```").count() % 2 == 1;
@@ -21,7 +25,13 @@ fn commands(page: &str) -> Vec<String> {
     };
     page.match_indices("troupe ")
         .filter(|(at, _)| begins(&page[..*at]) && is_code(*at))
-        .map(|(at, word)| page[at + word.len()..].split(ends).next().unwrap_or_default().to_owned())
+        .map(|(at, word)| {
+            page[at + word.len()..]
+                .split(ends)
+                .next()
+                .unwrap_or_default()
+                .to_owned()
+        })
         .collect()
 }
 
@@ -36,7 +46,9 @@ fn mistake(line: &str) -> Option<String> {
     let mut command = &command;
     for word in words {
         if let Some(flag) = word.strip_prefix("--") {
-            let is_known = command.get_arguments().any(|argument| argument.get_long() == Some(flag));
+            let is_known = command
+                .get_arguments()
+                .any(|argument| argument.get_long() == Some(flag));
             if !is_known {
                 return Some(format!("`troupe {line}`: there is no --{flag}"));
             }
@@ -68,5 +80,11 @@ fn every_command_that_a_page_names_exists() {
 fn a_command_that_does_not_exist_is_found() {
     let page = "`troupe status`\n```sh\ntroupe bukket list   # troupe is called\n(troupe key list --all)\n```\ntroupe is";
     assert_eq!(commands(page).len(), 3);
-    assert_eq!(commands(page).iter().filter_map(|line| mistake(line)).count(), 2);
+    assert_eq!(
+        commands(page)
+            .iter()
+            .filter_map(|line| mistake(line))
+            .count(),
+        2
+    );
 }

@@ -42,15 +42,20 @@ trace_sink = "http://localhost:4317"
 "#;
 
 fn parse(text: &str, environment: &[(&str, &str)]) -> Result<Config, ConfigError> {
-    let environment =
-        environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+    let environment = environment
+        .iter()
+        .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+        .collect();
     Config::parse(Path::new("garage.toml"), text, &environment)
 }
 
 /// Checks the error message for the configuration `text`.
 fn check_error(text: &str, expect: &str) {
     let text = format!("metadata_dir = \"/m\"\nreplication_factor = 1\n{text}");
-    assert_eq!(parse(&text, &[]).map(|_| ()).map_err(|e| e.to_string()), Err(expect.to_owned()));
+    assert_eq!(
+        parse(&text, &[]).map(|_| ()).map_err(|e| e.to_string()),
+        Err(expect.to_owned())
+    );
 }
 
 fn minimal(environment: &[(&str, &str)]) -> Result<Config, ConfigError> {
@@ -66,9 +71,15 @@ fn an_existing_garage_file_works_unchanged() {
     assert_eq!(config.store.map_size_bytes, 1_000_000_000_000);
     assert_eq!(config.rpc.public_addr.as_deref(), Some("192.0.2.1:3901"));
     assert_eq!(config.rpc.bootstrap_peers.len(), 1);
-    assert_eq!(config.k2v.bind_addr, Some(ListenAddr::Tcp("[::]:3904".to_owned())));
+    assert_eq!(
+        config.k2v.bind_addr,
+        Some(ListenAddr::Tcp("[::]:3904".to_owned()))
+    );
     assert_eq!(config.k2v.region, "here");
-    assert_eq!(config.admin.bind_addr, Some(ListenAddr::Unix("/run/garage/admin.sock".into())));
+    assert_eq!(
+        config.admin.bind_addr,
+        Some(ListenAddr::Unix("/run/garage/admin.sock".into()))
+    );
     assert_eq!(config.admin.admin_token, Some(Secret::new("open sesame")));
 }
 
@@ -123,21 +134,41 @@ fn a_key_is_refused_without_the_key_that_it_needs() {
 
 #[test]
 fn a_certificate_belongs_to_its_port_and_a_unix_socket_has_none() {
-    let files = [("TROUPE_K2V_API__TLS_CERT_FILE", "c"), ("TROUPE_K2V_API__TLS_KEY_FILE", "k")];
-    let config = minimal(&[files[0], files[1], ("TROUPE_ALLOW_WORLD_READABLE_SECRETS", "true")]).unwrap();
+    let files = [
+        ("TROUPE_K2V_API__TLS_CERT_FILE", "c"),
+        ("TROUPE_K2V_API__TLS_KEY_FILE", "k"),
+    ];
+    let config = minimal(&[
+        files[0],
+        files[1],
+        ("TROUPE_ALLOW_WORLD_READABLE_SECRETS", "true"),
+    ])
+    .unwrap();
     assert_eq!(
         config.k2v.tls,
-        Some(TlsFiles { cert: "c".into(), key: "k".into(), is_open_key_allowed: true })
+        Some(TlsFiles {
+            cert: "c".into(),
+            key: "k".into(),
+            is_open_key_allowed: true
+        })
     );
     assert_eq!(config.admin.tls, None);
-    let error = minimal(&[files[0], files[1], ("TROUPE_K2V_API__API_BIND_ADDR", "/k2v.sock")]).unwrap_err();
+    let error = minimal(&[
+        files[0],
+        files[1],
+        ("TROUPE_K2V_API__API_BIND_ADDR", "/k2v.sock"),
+    ])
+    .unwrap_err();
     assert!(error.to_string().ends_with("is a Unix socket"), "{error}");
 }
 
 #[test]
 fn a_section_without_its_address_has_no_effect_and_is_noted() {
-    let config =
-        minimal(&[("TROUPE_BACKUP__RECIPIENT", "age1"), ("TROUPE_GARAGE__ADMIN_TOKEN", "t")]).unwrap();
+    let config = minimal(&[
+        ("TROUPE_BACKUP__RECIPIENT", "age1"),
+        ("TROUPE_GARAGE__ADMIN_TOKEN", "t"),
+    ])
+    .unwrap();
     assert!(config.backup.is_none() && config.garage.is_none());
     let notices = [
         "this node takes no backups, because `backup.repository` is not set",
@@ -148,8 +179,11 @@ fn a_section_without_its_address_has_no_effect_and_is_noted() {
 
 #[test]
 fn the_region_of_k2v_wins_over_that_of_s3() {
-    let config =
-        minimal(&[("TROUPE_K2V_API__S3_REGION", "k2v"), ("TROUPE_S3_API__S3_REGION", "s3")]).unwrap();
+    let config = minimal(&[
+        ("TROUPE_K2V_API__S3_REGION", "k2v"),
+        ("TROUPE_S3_API__S3_REGION", "s3"),
+    ])
+    .unwrap();
     assert_eq!(config.k2v.region, "k2v");
 }
 
@@ -166,7 +200,14 @@ fn peers_are_read_with_and_without_an_id_and_need_a_secret() {
     let text = "metadata_dir = \"/m\"\nreplication_factor = 1\nbootstrap_peers = [\"node1:3901\"]";
     let config = parse(text, &[]).unwrap();
     assert_eq!(config.rpc.bootstrap_peers, ["node1:3901".parse().unwrap()]);
-    assert!(config.notices.concat().contains("no effect without `rpc_secret`"), "{:?}", config.notices);
+    assert!(
+        config
+            .notices
+            .concat()
+            .contains("no effect without `rpc_secret`"),
+        "{:?}",
+        config.notices
+    );
 }
 
 #[test]
@@ -179,7 +220,9 @@ fn a_value_of_the_wrong_kind_is_an_error_that_says_what_is_expected() {
         "garage.toml:3: `consistency_mode` must be \"consistent\", \"degraded\" or \"dangerous\"",
     );
     assert_eq!(
-        parse("metadata_dir = \"/m\"\nreplication_factor = 8", &[]).unwrap_err().to_string(),
+        parse("metadata_dir = \"/m\"\nreplication_factor = 8", &[])
+            .unwrap_err()
+            .to_string(),
         "garage.toml:2: `replication_factor` must be a whole number from 1 to 7"
     );
     check_error("bootstrap_peers = [1]", &expected_peers());
@@ -203,7 +246,10 @@ fn a_value_of_the_wrong_kind_is_an_error_that_says_what_is_expected() {
         "[troupe]\nvalue_bytes_max = \"2GiB\"",
         "garage.toml:4: `troupe.value_bytes_max` must be a number of bytes such as 1048576 or \"1MiB\", at most 1GiB",
     );
-    check_error("k2v_api = 4", "garage.toml:3: `k2v_api` is a section: write [k2v_api], and its keys below");
+    check_error(
+        "k2v_api = 4",
+        "garage.toml:3: `k2v_api` is a section: write [k2v_api], and its keys below",
+    );
 }
 
 #[test]
@@ -212,25 +258,43 @@ fn a_secret_of_another_form_is_used_and_noted_without_being_revealed() {
     let config = parse(text, &[]).unwrap();
     assert_eq!(config.rpc.secret, Some(Secret::new("your-rpc-secret")));
     let notices = config.notices.join("\n");
-    assert!(notices.contains("`rpc_secret` is not 64 hex digits"), "{notices}");
+    assert!(
+        notices.contains("`rpc_secret` is not 64 hex digits"),
+        "{notices}"
+    );
     assert!(!notices.contains("your-rpc-secret"), "{notices}");
-    assert!(parse(GARAGE_V2, &[]).unwrap().notices.iter().all(|notice| !notice.contains("rpc_secret")));
+    assert!(
+        parse(GARAGE_V2, &[])
+            .unwrap()
+            .notices
+            .iter()
+            .all(|notice| !notice.contains("rpc_secret"))
+    );
 }
 
 fn expected_size(key: &str) -> String {
-    format!("garage.toml:3: `{key}` must be a number of bytes such as 1048576, \"10G\" or \"10GiB\"")
+    format!(
+        "garage.toml:3: `{key}` must be a number of bytes such as 1048576, \"10G\" or \"10GiB\""
+    )
 }
 
 #[test]
 fn a_file_that_is_not_toml_is_an_error_with_its_line() {
-    let error = parse("metadata_dir = \"/m\"\nreplication_factor = = 1", &[]).unwrap_err().to_string();
-    assert!(error.starts_with("garage.toml:2: not valid TOML: "), "{error}");
+    let error = parse("metadata_dir = \"/m\"\nreplication_factor = = 1", &[])
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.starts_with("garage.toml:2: not valid TOML: "),
+        "{error}"
+    );
 }
 
 #[test]
 fn missing_required_keys_are_reported() {
     assert_eq!(
-        parse("replication_factor = 1", &[]).unwrap_err().to_string(),
+        parse("replication_factor = 1", &[])
+            .unwrap_err()
+            .to_string(),
         "`metadata_dir` is not set: add it to garage.toml, or set TROUPE_METADATA_DIR"
     );
     assert_eq!(
@@ -246,7 +310,11 @@ fn missing_required_keys_are_reported() {
 #[test]
 fn the_replication_mode_of_old_files_means_factor_and_consistency() {
     let check = |mode: &str, factor, consistency| {
-        let config = parse(&format!("metadata_dir = \"/m\"\nreplication_mode = {mode}"), &[]).unwrap();
+        let config = parse(
+            &format!("metadata_dir = \"/m\"\nreplication_mode = {mode}"),
+            &[],
+        )
+        .unwrap();
         assert_eq!(
             (config.replication_factor.get(), config.consistency_mode),
             (factor, consistency),
@@ -273,7 +341,10 @@ fn limits_under_which_an_item_could_not_be_stored_are_refused() {
     );
     let text = "metadata_dir = \"/m\"\nreplication_factor = 1\n[troupe]\nvalue_bytes_max = \"1GiB\"\n\
                 item_bytes_max = \"1GiB\"\nconcurrent_values_max = 100_000_000";
-    assert_eq!(parse(text, &[]).unwrap().requests.concurrent_values_max, 100_000_000);
+    assert_eq!(
+        parse(text, &[]).unwrap().requests.concurrent_values_max,
+        100_000_000
+    );
 }
 
 #[test]
@@ -293,10 +364,16 @@ fn every_type_of_key_can_come_from_the_environment_which_wins_over_the_file() {
     .unwrap();
     assert_eq!(config.metadata_dir, Path::new("/elsewhere"));
     assert_eq!(config.replication_factor.get(), 2);
-    let expected = peers.split(", ").map(|peer| peer.parse().unwrap()).collect::<Vec<_>>();
+    let expected = peers
+        .split(", ")
+        .map(|peer| peer.parse().unwrap())
+        .collect::<Vec<_>>();
     assert_eq!(config.rpc.bootstrap_peers, expected);
     assert_eq!(config.store.map_size_bytes, 10 << 30);
-    assert_eq!(config.k2v.bind_addr, Some(ListenAddr::Tcp("127.0.0.1:0".to_owned())));
+    assert_eq!(
+        config.k2v.bind_addr,
+        Some(ListenAddr::Tcp("127.0.0.1:0".to_owned()))
+    );
     assert_eq!(config.store.durability, DurabilitySetting::Relaxed);
     assert!(config.admin.metrics_require_token);
     assert_eq!(config.admin.admin_token, Some(Secret::new("from garage")));
@@ -306,30 +383,55 @@ fn every_type_of_key_can_come_from_the_environment_which_wins_over_the_file() {
 fn settings_are_cleaned_alike_wherever_they_come_from() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let path = format!("{}\n", file.path().display());
-    for text in ["hush\n", " hush\r\n", "\u{feff}hush", "\"hush\"", "'hush'\n"] {
+    for text in [
+        "hush\n",
+        " hush\r\n",
+        "\u{feff}hush",
+        "\"hush\"",
+        "'hush'\n",
+    ] {
         std::fs::write(&file, text).unwrap();
         let inline = toml::Value::from(text);
-        let inline = format!("\u{feff}metadata_dir = '/m'\nreplication_factor = 1\nrpc_secret = {inline}");
+        let inline =
+            format!("\u{feff}metadata_dir = '/m'\nreplication_factor = 1\nrpc_secret = {inline}");
         let variable = minimal(&[("TROUPE_RPC_SECRET", text), ("TROUPE_SHARD_WORKERS", "\r")]);
-        for config in [parse(&inline, &[]), variable, minimal(&[("TROUPE_RPC_SECRET_FILE", &path)])] {
-            assert_eq!(config.unwrap().rpc.secret.unwrap().reveal(), "hush", "{text:?}");
+        for config in [
+            parse(&inline, &[]),
+            variable,
+            minimal(&[("TROUPE_RPC_SECRET_FILE", &path)]),
+        ] {
+            assert_eq!(
+                config.unwrap().rpc.secret.unwrap().reveal(),
+                "hush",
+                "{text:?}"
+            );
         }
     }
 }
 
 #[test]
 fn our_variable_wins_over_garages_and_a_bad_one_is_named() {
-    let config = minimal(&[("GARAGE_ADMIN_TOKEN", "theirs"), ("TROUPE_ADMIN__ADMIN_TOKEN", "ours")]).unwrap();
+    let config = minimal(&[
+        ("GARAGE_ADMIN_TOKEN", "theirs"),
+        ("TROUPE_ADMIN__ADMIN_TOKEN", "ours"),
+    ])
+    .unwrap();
     assert_eq!(config.admin.admin_token, Some(Secret::new("ours")));
     assert_eq!(
-        minimal(&[("TROUPE_SHARD_WORKERS", "many")]).unwrap_err().to_string(),
+        minimal(&[("TROUPE_SHARD_WORKERS", "many")])
+            .unwrap_err()
+            .to_string(),
         "environment variable TROUPE_SHARD_WORKERS: `troupe.shard_workers` must be a whole number from 1 to 1024"
     );
 }
 
 #[test]
 fn an_unknown_variable_is_noted_but_does_not_stop_the_node() {
-    let config = minimal(&[("TROUPE_METADATA_DIRR", "/x"), ("TROUPE_PORT", "tcp://10.0.0.1:3904")]).unwrap();
+    let config = minimal(&[
+        ("TROUPE_METADATA_DIRR", "/x"),
+        ("TROUPE_PORT", "tcp://10.0.0.1:3904"),
+    ])
+    .unwrap();
     assert_eq!(
         config.notices,
         [
@@ -348,26 +450,42 @@ fn a_secret_can_be_read_from_a_private_file() {
         "metadata_dir = \"/m\"\nreplication_factor = 1\n[admin]\nadmin_token_file = \"{}\"",
         file.display()
     );
-    let set_mode = |mode| std::fs::set_permissions(&file, std::fs::Permissions::from_mode(mode)).unwrap();
+    let set_mode =
+        |mode| std::fs::set_permissions(&file, std::fs::Permissions::from_mode(mode)).unwrap();
 
     set_mode(0o644);
     let error = parse(&text, &[]).unwrap_err().to_string();
-    assert!(error.contains("can be read by others (mode 0644): run chmod 600"), "{error}");
+    assert!(
+        error.contains("can be read by others (mode 0644): run chmod 600"),
+        "{error}"
+    );
     assert!(!error.contains("sesame"));
     let allowed = parse(&text, &[("GARAGE_ALLOW_WORLD_READABLE_SECRETS", "true")]).unwrap();
     assert_eq!(allowed.admin.admin_token, Some(Secret::new("open sesame")));
 
     set_mode(0o600);
-    assert_eq!(parse(&text, &[]).unwrap().admin.admin_token, Some(Secret::new("open sesame")));
+    assert_eq!(
+        parse(&text, &[]).unwrap().admin.admin_token,
+        Some(Secret::new("open sesame"))
+    );
     let from_environment = parse(&text, &[("TROUPE_ADMIN__ADMIN_TOKEN", "stronger")]).unwrap();
-    assert_eq!(from_environment.admin.admin_token, Some(Secret::new("stronger")));
+    assert_eq!(
+        from_environment.admin.admin_token,
+        Some(Secret::new("stronger"))
+    );
 
     let both = format!("{text}\nadmin_token = \"x\"");
     assert!(matches!(parse(&both, &[]), Err(ConfigError::Twice { .. })));
     let missing = text.replace("/token", "/absent");
-    assert!(matches!(parse(&missing, &[]), Err(ConfigError::SecretFile { .. })));
+    assert!(matches!(
+        parse(&missing, &[]),
+        Err(ConfigError::SecretFile { .. })
+    ));
     std::fs::write(&file, "\n").unwrap();
-    assert!(matches!(parse(&text, &[]), Err(ConfigError::Invalid { .. })));
+    assert!(matches!(
+        parse(&text, &[]),
+        Err(ConfigError::Invalid { .. })
+    ));
 }
 
 #[test]

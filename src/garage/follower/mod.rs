@@ -1,11 +1,11 @@
-//! Follows a Garage in rounds. A round applies whatever it could read in its time, so neither a call that fails nor
-//! one that hangs holds up a revocation.
+//! Follows a Garage in rounds. A round applies whatever it could read in its time, so neither a
+//! call that fails nor one that hangs holds up a revocation.
 
 use crate::admin_api::{GarageAdmin, List};
 use crate::error::GarageError;
 use crate::limits::{
-    CALL_TIMEOUT, CALLS_MAX, INFO_LIST_TIME, INFO_RETRY_INTERVAL, NEW_KEYS_AHEAD_MAX, ROUND_CALLS_TIME,
-    ROUND_INTERVAL, ROUND_TIMEOUT, STATE_AGE_MAX,
+    CALL_TIMEOUT, CALLS_MAX, INFO_LIST_TIME, INFO_RETRY_INTERVAL, NEW_KEYS_AHEAD_MAX,
+    ROUND_CALLS_TIME, ROUND_INTERVAL, ROUND_TIMEOUT, STATE_AGE_MAX,
 };
 use crate::plan::GarageState;
 use crate::report::SyncReport;
@@ -16,7 +16,8 @@ use std::time::Instant;
 use tokio::time::{sleep, timeout};
 use troupe_base::clock::lease_now;
 
-/// Keeps keys, buckets, aliases and grants as Garage has them. Any number of followers may run at once.
+/// Keeps keys, buckets, aliases and grants as Garage has them. Any number of followers may run at
+/// once.
 pub struct GarageFollower<'a> {
     garage: &'a GarageAdmin,
     troupe: &'a dyn TroupeAccess,
@@ -30,7 +31,13 @@ pub struct GarageFollower<'a> {
 impl<'a> GarageFollower<'a> {
     pub fn new(garage: &'a GarageAdmin, troupe: &'a dyn TroupeAccess) -> GarageFollower<'a> {
         let now = Instant::now();
-        GarageFollower { garage, troupe, schedule: Schedule::new(now), info_due: now, problems: Vec::new() }
+        GarageFollower {
+            garage,
+            troupe,
+            schedule: Schedule::new(now),
+            info_due: now,
+            problems: Vec::new(),
+        }
     }
 
     /// Fails unless both sides answer and accept their tokens.
@@ -44,14 +51,22 @@ impl<'a> GarageFollower<'a> {
         Ok(())
     }
 
-    /// Follows until `stop` is ready. `on_round` receives the changes of each round, and the status after it.
-    pub async fn run(mut self, stop: impl Future, mut on_round: impl FnMut(&[String], &FollowerStatus)) {
+    /// Follows until `stop` is ready. `on_round` receives the changes of each round, and the status
+    /// after it.
+    pub async fn run(
+        mut self,
+        stop: impl Future,
+        mut on_round: impl FnMut(&[String], &FollowerStatus),
+    ) {
         let rounds = async {
             loop {
                 self.publish(Some(self.status())).await;
                 let next = sleep(ROUND_INTERVAL);
                 let silent = |_| Err(GarageError::Troupe("the node does not answer".to_owned()));
-                let changes = match timeout(ROUND_TIMEOUT, self.round()).await.unwrap_or_else(silent) {
+                let changes = match timeout(ROUND_TIMEOUT, self.round())
+                    .await
+                    .unwrap_or_else(silent)
+                {
                     Ok(changes) => changes,
                     Err(GarageError::Overtaken) => continue,
                     Err(error) => {
@@ -83,8 +98,11 @@ impl<'a> GarageFollower<'a> {
             calls.insert(subject.clone(), false);
             self.read(subject.clone()).map(|answer| (subject, answer))
         });
-        let answers: Vec<_> =
-            reads.buffer_unordered(CALLS_MAX).take_until(sleep(ROUND_CALLS_TIME)).collect().await;
+        let answers: Vec<_> = reads
+            .buffer_unordered(CALLS_MAX)
+            .take_until(sleep(ROUND_CALLS_TIME))
+            .collect()
+            .await;
         for (subject, answer) in answers {
             match answer {
                 Ok(part) => {
@@ -99,7 +117,9 @@ impl<'a> GarageFollower<'a> {
             return Err(GarageError::Overtaken);
         }
         let report: Option<SyncReport> = Request::Apply(state).send(self.troupe).await?;
-        let SyncReport { changes, refusals, .. } = report.ok_or(GarageError::Overtaken)?;
+        let SyncReport {
+            changes, refusals, ..
+        } = report.ok_or(GarageError::Overtaken)?;
 
         self.schedule.record(began, has_lists, &calls);
         self.problems = [problems, refusals].concat();
@@ -111,7 +131,10 @@ impl<'a> GarageFollower<'a> {
         let now = Instant::now();
         let is_info_due = now >= self.info_due;
         let garage = self.garage;
-        let mut state = GarageState { revision: baseline.revision, ..GarageState::default() };
+        let mut state = GarageState {
+            revision: baseline.revision,
+            ..GarageState::default()
+        };
         // Either list has all grants. Garage may lack both, and the token's scope may too.
         let info = async {
             if is_info_due {
@@ -121,8 +144,15 @@ impl<'a> GarageFollower<'a> {
                 state.grants = garage.buckets_info(INFO_LIST_TIME).await.entries;
             }
         };
-        let (keys, buckets, ()) = tokio::join!(garage.keys(CALL_TIMEOUT), garage.buckets(CALL_TIMEOUT), info);
-        if is_info_due && state.listed_keys.is_empty() && state.grants.is_empty() && !keys.entries.is_empty()
+        let (keys, buckets, ()) = tokio::join!(
+            garage.keys(CALL_TIMEOUT),
+            garage.buckets(CALL_TIMEOUT),
+            info
+        );
+        if is_info_due
+            && state.listed_keys.is_empty()
+            && state.grants.is_empty()
+            && !keys.entries.is_empty()
         {
             self.info_due = now + INFO_RETRY_INTERVAL;
         }
@@ -143,7 +173,11 @@ impl<'a> GarageFollower<'a> {
         let mut part = GarageState::default();
         match subject {
             Subject::Key(id) => _ = part.keys.insert(id.clone(), self.garage.key(&id).await?),
-            Subject::Bucket(id) => _ = part.grants.insert(id.clone(), self.garage.grants(&id).await?),
+            Subject::Bucket(id) => {
+                _ = part
+                    .grants
+                    .insert(id.clone(), self.garage.grants(&id).await?)
+            }
         }
         Ok(part)
     }
@@ -154,12 +188,19 @@ impl<'a> GarageFollower<'a> {
             [only] => Some(only.clone()),
             [first, others @ ..] => Some(format!("{first} (and {} more)", others.len())),
         };
-        FollowerStatus { age: self.schedule.complete_until().elapsed(), problem }
+        FollowerStatus {
+            age: self.schedule.complete_until().elapsed(),
+            problem,
+        }
     }
 
     async fn publish(&self, status: Option<FollowerStatus>) {
         // A node that misses this lets the age grow.
-        let _ = timeout(CALL_TIMEOUT, Request::Status(status).send::<()>(self.troupe)).await;
+        let _ = timeout(
+            CALL_TIMEOUT,
+            Request::Status(status).send::<()>(self.troupe),
+        )
+        .await;
     }
 }
 
@@ -181,8 +222,8 @@ fn list_problem<T>(what: &str, list: &List<T>, has_imported: bool) -> Option<Str
     }
 }
 
-// Which calls a follower makes next. Each costs Garage milliseconds of processor time. The grants that no list has
-// shown are read by key or by bucket, whichever takes fewer calls.
+// Which calls a follower makes next. Each costs Garage milliseconds of processor time. The grants
+// that no list has shown are read by key or by bucket, whichever takes fewer calls.
 
 /// What one call asks for, by its id.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -208,47 +249,97 @@ struct Times {
 
 impl Schedule {
     fn new(now: Instant) -> Schedule {
-        Schedule { listed: now, subjects: BTreeMap::new(), refreshed: None }
+        Schedule {
+            listed: now,
+            subjects: BTreeMap::new(),
+            refreshed: None,
+        }
     }
 
-    /// The calls of a round, which makes as many as it has time for. What has left a whole list comes first, since it
-    /// was probably deleted. The others take turns.
+    /// The calls of a round, which makes as many as it has time for. What has left a whole list
+    /// comes first, since it was probably deleted. The others take turns.
     fn next(&mut self, troupe: &Baseline, lists: &GarageState, now: Instant) -> Vec<Subject> {
-        let GarageState { listed_keys, buckets, .. } = lists;
-        let (kept, gone): (Vec<_>, Vec<_>) =
-            troupe.keys.iter().cloned().partition(|id| listed_keys.contains_key(id));
+        let GarageState {
+            listed_keys,
+            buckets,
+            ..
+        } = lists;
+        let (kept, gone): (Vec<_>, Vec<_>) = troupe
+            .keys
+            .iter()
+            .cloned()
+            .partition(|id| listed_keys.contains_key(id));
         let mut grants = self.unread_grants(&kept, lists);
         let mut unlisted = Vec::new();
-        let group = if lists.are_keys_cut { &mut grants } else { &mut unlisted };
+        let group = if lists.are_keys_cut {
+            &mut grants
+        } else {
+            &mut unlisted
+        };
         group.extend(gone.into_iter().map(Subject::Key));
         if !buckets.is_empty() {
-            let gone = troupe.buckets.iter().filter(|id| !buckets.contains_key(*id));
-            let group = if lists.are_buckets_cut { &mut grants } else { &mut unlisted };
+            let gone = troupe
+                .buckets
+                .iter()
+                .filter(|id| !buckets.contains_key(*id));
+            let group = if lists.are_buckets_cut {
+                &mut grants
+            } else {
+                &mut unlisted
+            };
             group.extend(gone.cloned().map(Subject::Bucket));
         }
-        let new =
-            listed_keys.keys().filter(|id| !troupe.keys.contains(*id)).cloned().map(Subject::Key).collect();
+        let new = listed_keys
+            .keys()
+            .filter(|id| !troupe.keys.contains(*id))
+            .cloned()
+            .map(Subject::Key)
+            .collect();
 
-        let unknown = Times { asked: now, applied: self.complete_until() };
+        let unknown = Times {
+            asked: now,
+            applied: self.complete_until(),
+        };
         let before = std::mem::take(&mut self.subjects);
         let [unlisted, grants, new] = [unlisted, grants, new].map(|mut group| {
             self.subjects.extend(
-                group.iter().map(|subject| (subject.clone(), *before.get(subject).unwrap_or(&unknown))),
+                group
+                    .iter()
+                    .map(|subject| (subject.clone(), *before.get(subject).unwrap_or(&unknown))),
             );
             group.sort_by_cached_key(|subject| self.subjects[subject]);
             group
         });
         let (ahead, behind) = new.split_at(new.len().min(NEW_KEYS_AHEAD_MAX));
-        [&unlisted, ahead, self.refreshed.clone().map(Subject::Key).as_slice(), &grants, behind].concat()
+        [
+            &unlisted,
+            ahead,
+            self.refreshed.clone().map(Subject::Key).as_slice(),
+            &grants,
+            behind,
+        ]
+        .concat()
     }
 
     /// The calls for the grants of these listed keys. It also chooses the key to refresh.
     fn unread_grants(&mut self, kept: &[String], lists: &GarageState) -> Vec<Subject> {
-        let keys: Vec<_> = kept.iter().filter(|id| lists.listed_keys[*id].grants.is_none()).collect();
-        let buckets: Vec<_> = lists.buckets.keys().filter(|id| !lists.grants.contains_key(*id)).collect();
+        let keys: Vec<_> = kept
+            .iter()
+            .filter(|id| lists.listed_keys[*id].grants.is_none())
+            .collect();
+        let buckets: Vec<_> = lists
+            .buckets
+            .keys()
+            .filter(|id| !lists.grants.contains_key(*id))
+            .collect();
         let is_by_bucket = !lists.buckets.is_empty() && buckets.len() < keys.len();
-        let next = kept.iter().find(|id| Some(*id) > self.refreshed.as_ref()).or(kept.first());
-        self.refreshed = next.filter(|_| is_by_bucket || keys.len() < kept.len()).cloned();
+        let next = kept
+            .iter()
+            .find(|id| Some(*id) > self.refreshed.as_ref())
+            .or(kept.first());
+        self.refreshed = next
+            .filter(|_| is_by_bucket || keys.len() < kept.len())
+            .cloned();
         if is_by_bucket {
             buckets.into_iter().cloned().map(Subject::Bucket).collect()
         } else {
@@ -260,7 +351,12 @@ impl Schedule {
     fn record(&mut self, began: Instant, has_lists: bool, calls: &BTreeMap<Subject, bool>) {
         for (subject, times) in &mut self.subjects {
             match calls.get(subject) {
-                Some(true) => *times = Times { asked: began, applied: began },
+                Some(true) => {
+                    *times = Times {
+                        asked: began,
+                        applied: began,
+                    }
+                }
                 Some(false) => times.asked = began,
                 None => {}
             }
@@ -272,7 +368,10 @@ impl Schedule {
 
     /// Troupe has every revocation that Garage made before this time.
     fn complete_until(&self) -> Instant {
-        self.subjects.values().map(|times| times.applied).fold(self.listed, Instant::min)
+        self.subjects
+            .values()
+            .map(|times| times.applied)
+            .fold(self.listed, Instant::min)
     }
 }
 

@@ -10,12 +10,19 @@ fn sides(imported: usize, keys: usize, buckets: usize) -> (Baseline, GarageState
         buckets: ids(buckets).map(|id| (id, Default::default())).collect(),
         ..GarageState::default()
     };
-    (Baseline { keys: ids(imported).collect(), ..Baseline::default() }, garage)
+    (
+        Baseline {
+            keys: ids(imported).collect(),
+            ..Baseline::default()
+        },
+        garage,
+    )
 }
 
 #[test]
 fn thousands_of_keys_or_of_buckets_do_not_delay_the_calls_that_find_a_revocation() {
-    let calls = |(troupe, garage)| Schedule::new(Instant::now()).next(&troupe, &garage, Instant::now());
+    let calls =
+        |(troupe, garage)| Schedule::new(Instant::now()).next(&troupe, &garage, Instant::now());
     let key = |id: &str| Subject::Key(id.to_owned());
     let bucket = Subject::Bucket("0000".to_owned());
     assert_eq!(calls(sides(5000, 5000, 1)), [key("0000"), bucket]);

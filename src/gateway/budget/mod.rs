@@ -1,17 +1,20 @@
 //! Accounts for what is held for clients: memory, connections and polls.
 //!
-//! A [`Budget`] is a [`Ledger`] that knows the requests behind its numbers, and so can end those of a large holder for
-//! a small one. A [`Share`] is a part of it, released on drop. Requests and responses have separate budgets. A task that
-//! waits for a response share never holds another one, so there is no cyclic wait.
+//! A [`Budget`] is a [`Ledger`] that knows the requests behind its numbers, and so can end those of
+//! a large holder for a small one. A [`Share`] is a part of it, released on drop. Requests and
+//! responses have separate budgets. A task that waits for a response share never holds another one,
+//! so there is no cyclic wait.
 //!
-//! Connections drop shares under their locks. So a budget never touches a request under its own lock.
+//! Connections drop shares under their locks. So a budget never touches a request under its own
+//! lock.
 
 pub mod limits;
 
 use crate::edge::RequestHandle;
 use limits::{
-    ANONYMOUS_BYTES_MAX, ANSWERS_BYTES_MAX, CANDIDATES_MAX, CANDIDATES_PER_ACCOUNT_MAX, DISPLACE_INTERVAL,
-    ESTIMATES_MAX, PATIENCE, REQUESTS_BYTES_MAX, SHARE_TIMEOUT, UNCOUNTED_BYTES_MAX,
+    ANONYMOUS_BYTES_MAX, ANSWERS_BYTES_MAX, CANDIDATES_MAX, CANDIDATES_PER_ACCOUNT_MAX,
+    DISPLACE_INTERVAL, ESTIMATES_MAX, PATIENCE, REQUESTS_BYTES_MAX, SHARE_TIMEOUT,
+    UNCOUNTED_BYTES_MAX,
 };
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -84,13 +87,17 @@ struct EntryKey {
 #[derive(Debug, Clone)]
 pub(crate) struct Payer {
     pub(crate) account: Account,
-    /// The request that ends if the share is taken away. Without one, the share neither displaces nor is displaced.
+    /// The request that ends if the share is taken away. Without one, the share neither displaces
+    /// nor is displaced.
     pub(crate) request: Option<RequestHandle>,
 }
 
 impl Payer {
     /// A client that is not authenticated yet.
-    pub(crate) const STRANGER: Payer = Payer { account: STRANGERS, request: None };
+    pub(crate) const STRANGER: Payer = Payer {
+        account: STRANGERS,
+        request: None,
+    };
 }
 
 /// The budget has no room for this account at present.
@@ -121,17 +128,36 @@ impl Budget {
     }
 
     fn of(ledger: Ledger, anonymous_max: usize) -> Arc<Budget> {
-        let state = Mutex::new(BudgetState { ledger, entries: BTreeMap::new(), entries_made: 0 });
-        Arc::new(Budget { anonymous_max, state, waiters: Arc::default(), released: Notify::new() })
+        let state = Mutex::new(BudgetState {
+            ledger,
+            entries: BTreeMap::new(),
+            entries_made: 0,
+        });
+        Arc::new(Budget {
+            anonymous_max,
+            state,
+            waiters: Arc::default(),
+            released: Notify::new(),
+        })
     }
 
     /// An empty share that can grow. Creating it takes no lock.
     pub(crate) fn empty_share(self: &Arc<Budget>, payer: Payer) -> Share {
-        Share { payer, amount: 0, number: 0, turn: None, budget: Arc::clone(self) }
+        Share {
+            payer,
+            amount: 0,
+            number: 0,
+            turn: None,
+            budget: Arc::clone(self),
+        }
     }
 
     /// A share of `amount`, at once or not at all.
-    pub(crate) fn take(self: &Arc<Budget>, payer: Payer, amount: usize) -> Result<Share, BudgetExhausted> {
+    pub(crate) fn take(
+        self: &Arc<Budget>,
+        payer: Payer,
+        amount: usize,
+    ) -> Result<Share, BudgetExhausted> {
         let mut share = self.empty_share(payer);
         share.grow_to(amount).map(|()| share)
     }
@@ -149,9 +175,9 @@ impl Budget {
         Ok(share)
     }
 
-    /// Waits for a share of an estimated size. Waiters of one account are served in order of arrival, and `bytes` is
-    /// capped at the most that it can hold. The caller must build its response and settle the share promptly,
-    /// because only a few estimates may be open at a time.
+    /// Waits for a share of an estimated size. Waiters of one account are served in order of
+    /// arrival, and `bytes` is capped at the most that it can hold. The caller must build its
+    /// response and settle the share promptly, because only a few estimates may be open at a time.
     ///
     /// # Errors
     /// No space became free within [`SHARE_TIMEOUT`].
@@ -161,25 +187,35 @@ impl Budget {
         bytes: usize,
     ) -> Result<Share, BudgetExhausted> {
         let account = payer.account;
-        let bytes = bytes.min(usize::try_from(self.lock().ledger.lone_share(account)).unwrap_or(usize::MAX));
+        let bytes = bytes
+            .min(usize::try_from(self.lock().ledger.lone_share(account)).unwrap_or(usize::MAX));
         let mut share = self.empty_share(payer);
         // Boxed, so that a request that needs no share does not carry the memory for it.
         let wait = Box::pin(async {
-            if !self.waiters.has_line(account) && share.open_estimate(bytes, Urgency::Patient).await {
+            if !self.waiters.has_line(account) && share.open_estimate(bytes, Urgency::Patient).await
+            {
                 return;
             }
             let line = self.waiters.join_line(account);
             let began = monotonic_now();
             // Waits until the earlier ones have left.
             let _front = line.front.lock().await;
-            let urgency = || if began.elapsed() < PATIENCE { Urgency::Patient } else { Urgency::Overdue };
+            let urgency = || {
+                if began.elapsed() < PATIENCE {
+                    Urgency::Patient
+                } else {
+                    Urgency::Overdue
+                }
+            };
             while !share.open_estimate(bytes, urgency()).await {
                 let _ = timeout(DISPLACE_INTERVAL, self.released.notified()).await;
             }
             // There may be room for another account too.
             self.released.notify_one();
         });
-        timeout(SHARE_TIMEOUT, wait).await.map_err(|_| BudgetExhausted)?;
+        timeout(SHARE_TIMEOUT, wait)
+            .await
+            .map_err(|_| BudgetExhausted)?;
         Ok(share)
     }
 
@@ -208,14 +244,21 @@ impl Budget {
             }
             let candidates = state.candidates(account);
             drop(state);
-            let Some(displaced) = choose(candidates, more, urgency) else { return false };
+            let Some(displaced) = choose(candidates, more, urgency) else {
+                return false;
+            };
             let mut state = self.lock();
             // Otherwise one of them has changed meanwhile, and the choice is made again.
-            if displaced.iter().all(|(key, _)| state.entries.contains_key(key)) {
+            if displaced
+                .iter()
+                .all(|(key, _)| state.entries.contains_key(key))
+            {
                 displaced.iter().for_each(|(key, _)| state.remove(*key));
                 state.resize(share, amount);
                 drop(state);
-                displaced.iter().for_each(|(_, request)| request.cut(monotonic_now()));
+                displaced
+                    .iter()
+                    .for_each(|(_, request)| request.cut(monotonic_now()));
                 return true;
             }
         }
@@ -237,7 +280,10 @@ fn choose(
     let mut chosen = Vec::new();
     let mut freed = 0;
     for (holder, key, request) in candidates {
-        if request.activity(now).is_some_and(|activity| yields(activity, holder, amount, urgency)) {
+        if request
+            .activity(now)
+            .is_some_and(|activity| yields(activity, holder, amount, urgency))
+        {
             freed += key.amount.0 as u64;
             chosen.push((key, request));
             if freed >= amount {
@@ -257,9 +303,14 @@ impl BudgetState {
         share.number = self.entries_made;
         if amount > 0 {
             self.ledger.charge(share.payer.account, amount as u64);
-            self.entries.insert(share.key(), share.payer.request.clone());
+            self.entries
+                .insert(share.key(), share.payer.request.clone());
         }
-        debug_assert_eq!(self.entries.is_empty(), self.ledger.total() == 0, "the ledger counts the shares");
+        debug_assert_eq!(
+            self.entries.is_empty(),
+            self.ledger.total() == 0,
+            "the ledger counts the shares"
+        );
     }
 
     /// A share that was displaced has no entry any more.
@@ -272,14 +323,24 @@ impl BudgetState {
     /// The largest shares of the accounts that have to make room for `asker`.
     fn candidates(&self, asker: Account) -> Vec<(LargerHolder, EntryKey, RequestHandle)> {
         let of_holder = |holder: LargerHolder| {
-            let first = EntryKey { account: holder.account, amount: Reverse(usize::MAX), number: 0 };
-            let entries =
-                self.entries.range(first..).take_while(move |(key, _)| key.account == holder.account);
+            let first = EntryKey {
+                account: holder.account,
+                amount: Reverse(usize::MAX),
+                number: 0,
+            };
+            let entries = self
+                .entries
+                .range(first..)
+                .take_while(move |(key, _)| key.account == holder.account);
             entries
                 .take(CANDIDATES_PER_ACCOUNT_MAX)
                 .filter_map(move |(key, request)| Some((holder, *key, request.clone()?)))
         };
-        self.ledger.larger_holders(asker).flat_map(of_holder).take(CANDIDATES_MAX).collect()
+        self.ledger
+            .larger_holders(asker)
+            .flat_map(of_holder)
+            .take(CANDIDATES_MAX)
+            .collect()
     }
 }
 
@@ -294,20 +355,28 @@ impl Share {
     /// # Errors
     /// The budget has no room. The share is unchanged.
     pub(crate) fn grow_to(&mut self, amount: usize) -> Result<(), BudgetExhausted> {
-        let is_held =
-            amount <= self.amount || Arc::clone(&self.budget).grow(self, amount, Urgency::Immediate);
-        if is_held { Ok(()) } else { Err(BudgetExhausted) }
+        let is_held = amount <= self.amount
+            || Arc::clone(&self.budget).grow(self, amount, Urgency::Immediate);
+        if is_held {
+            Ok(())
+        } else {
+            Err(BudgetExhausted)
+        }
     }
 
-    /// Replaces the estimate with the real size, which may overdraw the budget. If the caller must wait before it knows
-    /// the size, it calls [`Share::hold`] first.
+    /// Replaces the estimate with the real size, which may overdraw the budget. If the caller must
+    /// wait before it knows the size, it calls [`Share::hold`] first.
     pub(crate) fn settle(&mut self, bytes: usize) {
-        self.resize(if bytes > UNCOUNTED_BYTES_MAX { bytes } else { 0 });
+        self.resize(if bytes > UNCOUNTED_BYTES_MAX {
+            bytes
+        } else {
+            0
+        });
         self.turn = None;
     }
 
-    /// Keeps the estimated bytes but closes the estimate, so that other responses proceed while this one waits for
-    /// other nodes.
+    /// Keeps the estimated bytes but closes the estimate, so that other responses proceed while
+    /// this one waits for other nodes.
     pub(crate) fn hold(&mut self) {
         self.settle(self.amount);
     }
@@ -340,7 +409,11 @@ impl Share {
     }
 
     fn key(&self) -> EntryKey {
-        EntryKey { account: self.payer.account, amount: Reverse(self.amount), number: self.number }
+        EntryKey {
+            account: self.payer.account,
+            amount: Reverse(self.amount),
+            number: self.number,
+        }
     }
 }
 
@@ -364,8 +437,8 @@ pub(super) struct Waiters(Mutex<WaitersState>);
 struct WaitersState {
     open_estimates: usize,
     for_turn: FairQueue<oneshot::Sender<EstimateTurn>>,
-    /// The length and the front of each account's line. Only the front asks for room, so an account that has none takes
-    /// few turns.
+    /// The length and the front of each account's line. Only the front asks for room, so an account
+    /// that has none takes few turns.
     for_room: BTreeMap<Account, (usize, Arc<tokio::sync::Mutex<()>>)>,
 }
 
@@ -403,7 +476,11 @@ impl Waiters {
         let mut state = self.lock();
         let (length, front) = state.for_room.entry(account).or_default();
         *length += 1;
-        PlaceInLine { waiters: self, account, front: Arc::clone(front) }
+        PlaceInLine {
+            waiters: self,
+            account,
+            front: Arc::clone(front),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, WaitersState> {
@@ -424,7 +501,8 @@ impl Drop for PlaceInLine<'_> {
 impl Drop for EstimateTurn {
     fn drop(&mut self) {
         let mut state = self.0.lock();
-        let next = std::iter::from_fn(|| state.for_turn.pop()).find(|(_, waiter)| !waiter.is_closed());
+        let next =
+            std::iter::from_fn(|| state.for_turn.pop()).find(|(_, waiter)| !waiter.is_closed());
         debug_assert!(
             next.is_none() || state.open_estimates == ESTIMATES_MAX,
             "none waits beside a free turn"
@@ -462,14 +540,16 @@ enum Urgency {
     Immediate,
 }
 
-/// Whether a request of `holder` ends for one that asks for `amount`. A request that makes progress yields only to an
-/// account of less than half the size, or equals would end each other's requests and none would finish.
+/// Whether a request of `holder` ends for one that asks for `amount`. A request that makes progress
+/// yields only to an account of less than half the size, or equals would end each other's requests
+/// and none would finish.
 fn yields(activity: RequestActivity, holder: LargerHolder, amount: u64, urgency: Urgency) -> bool {
     match activity {
         RequestActivity::Stalled => true,
         RequestActivity::Polling if urgency == Urgency::Immediate => true,
         RequestActivity::Polling | RequestActivity::Moving => {
-            urgency != Urgency::Patient && holder.held / 2 > holder.asker_held.saturating_add(amount)
+            urgency != Urgency::Patient
+                && holder.held / 2 > holder.asker_held.saturating_add(amount)
         }
         RequestActivity::Writing => false,
     }

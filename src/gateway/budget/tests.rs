@@ -3,7 +3,10 @@ use super::*;
 use futures_util::FutureExt;
 
 fn key(digit: u8) -> Payer {
-    Payer { account: Account::of_key([digit; 12]), request: None }
+    Payer {
+        account: Account::of_key([digit; 12]),
+        request: None,
+    }
 }
 
 #[actix_rt::test]
@@ -25,7 +28,10 @@ async fn waiters_are_served_in_order_and_do_not_block_other_accounts() {
     let mut large = Box::pin(budget.estimate(key(1), 400));
     let mut small = Box::pin(budget.estimate(key(1), 10));
     assert!(large.as_mut().now_or_never().is_none());
-    assert!(small.as_mut().now_or_never().is_none(), "it must not overtake");
+    assert!(
+        small.as_mut().now_or_never().is_none(),
+        "it must not overtake"
+    );
     let other = budget.estimate(key(2), 200).await.unwrap();
     drop(first);
     let large = large.await.unwrap();
@@ -41,7 +47,10 @@ async fn a_cancelled_waiter_holds_nothing() {
     tokio::time::pause();
     let budget = Budget::new(1000, 0);
     let held = budget.estimate(key(1), 500).await.unwrap();
-    assert_eq!(budget.estimate(key(1), 1).await.map(drop), Err(BudgetExhausted));
+    assert_eq!(
+        budget.estimate(key(1), 1).await.map(drop),
+        Err(BudgetExhausted)
+    );
     let dropped = Box::pin(budget.estimate(key(1), 500));
     assert!(dropped.now_or_never().is_none());
     drop(held);
@@ -59,7 +68,9 @@ async fn accounts_are_served_round_robin_regardless_of_their_waiters() {
     for _ in 0..limits::ESTIMATES_MAX {
         open.push(budget.estimate(key(1), 1).await.unwrap());
     }
-    let mut crowd: Vec<_> = (0..100).map(|_| Box::pin(budget.estimate(key(1), 1))).collect();
+    let mut crowd: Vec<_> = (0..100)
+        .map(|_| Box::pin(budget.estimate(key(1), 1)))
+        .collect();
     for waiting in &mut crowd {
         assert!(waiting.as_mut().now_or_never().is_none());
     }
@@ -80,7 +91,11 @@ fn less_memory_than_the_budgets_is_a_warning_and_a_gigabyte_is_none() {
 #[test]
 fn progress_protects_a_request_from_its_equals_and_a_write_from_all() {
     let ended = |held, urgency| {
-        let holder = LargerHolder { account: super::STRANGERS, held, asker_held: 1 };
+        let holder = LargerHolder {
+            account: super::STRANGERS,
+            held,
+            asker_held: 1,
+        };
         [Stalled, Polling, Moving, Writing].map(|activity| yields(activity, holder, 1, urgency))
     };
     assert_eq!(ended(100, Urgency::Patient), [true, false, false, false]);

@@ -16,8 +16,8 @@ pub enum BoundSocket {
     Unix(UnixListener),
 }
 
-/// Opens and closes a [`BoundSocket`] that a server has taken over. Closing it refuses new clients and keeps existing
-/// connections.
+/// Opens and closes a [`BoundSocket`] that a server has taken over. Closing it refuses new clients
+/// and keeps existing connections.
 #[derive(Debug)]
 pub struct AcceptGate {
     sockets: Vec<Socket>,
@@ -29,26 +29,34 @@ impl AcceptGate {
     /// # Errors
     /// Another process has started to listen on the address.
     pub fn open(&self) -> io::Result<()> {
-        self.sockets.iter().try_for_each(|socket| socket.listen(BACKLOG))
+        self.sockets
+            .iter()
+            .try_for_each(|socket| socket.listen(BACKLOG))
     }
 
-    /// Ignores new connection attempts, which are refused once the socket is closed. Attempts in progress still
-    /// complete. Closing the socket at once would reset the connections in its backlog, whose clients may have sent a
-    /// request that is not safe to retry.
+    /// Ignores new connection attempts, which are refused once the socket is closed. Attempts in
+    /// progress still complete. Closing the socket at once would reset the connections in its
+    /// backlog, whose clients may have sent a request that is not safe to retry.
     pub(crate) fn stop_accepting(&self) {
         for socket in &self.sockets {
-            // On systems without this feature, the few clients that connect at this moment are reset.
+            // On systems without this feature, the few clients that connect at this moment are
+            // reset.
             if let Err(error) = ignore_new_clients(socket) {
                 log::debug!("clients that connect while the node stops may be reset: {error}");
             }
         }
     }
 
-    /// Refuses new connections, so that clients know that no request was sent. Those that a busy server has left in the
-    /// backlog get a 408.
+    /// Refuses new connections, so that clients know that no request was sent. Those that a busy
+    /// server has left in the backlog get a 408.
     pub(crate) fn close(&self) {
         for socket in &self.sockets {
-            let waiting = || socket.set_nonblocking(true).and_then(|()| socket.accept()).ok();
+            let waiting = || {
+                socket
+                    .set_nonblocking(true)
+                    .and_then(|()| socket.accept())
+                    .ok()
+            };
             for (client, _) in std::iter::from_fn(waiting).take(BACKLOG as usize) {
                 // Best effort: the connection closes either way.
                 let _ = client.send(NOT_READ_ANSWER);
@@ -61,7 +69,8 @@ impl AcceptGate {
     }
 }
 
-/// Drops new connection attempts: packets with SYN but without ACK in the fourteenth byte of the TCP header.
+/// Drops new connection attempts: packets with SYN but without ACK in the fourteenth byte of the
+/// TCP header.
 fn ignore_new_clients(socket: &Socket) -> io::Result<()> {
     use socket2::SockFilter;
     const LOAD_BYTE: u16 = 0x30;
@@ -86,14 +95,16 @@ fn ignore_new_clients(socket: &Socket) -> io::Result<()> {
 const BACKLOG: i32 = 2048;
 
 impl BoundSocket {
-    /// Binds an address and listens on it. Replaces a stale Unix socket of an earlier process, but no other file.
+    /// Binds an address and listens on it. Replaces a stale Unix socket of an earlier process, but
+    /// no other file.
     pub fn bind(addr: &ListenAddr) -> io::Result<BoundSocket> {
         let bound = BoundSocket::reserve(addr)?;
         bound.gate()?.open()?;
         Ok(bound)
     }
 
-    /// Binds an address without listening. TCP clients are refused until [`AcceptGate::open`]. Clients of a Unix socket wait.
+    /// Binds an address without listening. TCP clients are refused until [`AcceptGate::open`].
+    /// Clients of a Unix socket wait.
     pub(crate) fn reserve(addr: &ListenAddr) -> io::Result<BoundSocket> {
         match addr {
             ListenAddr::Tcp(addr) => bind_tcp(addr).map(BoundSocket::Tcp),
@@ -119,9 +130,10 @@ impl BoundSocket {
     /// The TCP addresses; empty for a Unix socket.
     pub fn addrs(&self) -> Vec<SocketAddr> {
         match self {
-            BoundSocket::Tcp(listeners) => {
-                listeners.iter().filter_map(|listener| listener.local_addr().ok()).collect()
-            }
+            BoundSocket::Tcp(listeners) => listeners
+                .iter()
+                .filter_map(|listener| listener.local_addr().ok())
+                .collect(),
             BoundSocket::Unix(_) => Vec::new(),
         }
     }
@@ -137,7 +149,11 @@ fn bind_tcp(addr: &str) -> io::Result<Vec<TcpListener>> {
             Err(error) => failure = error,
         }
     }
-    if listeners.is_empty() { Err(failure) } else { Ok(listeners) }
+    if listeners.is_empty() {
+        Err(failure)
+    } else {
+        Ok(listeners)
+    }
 }
 
 fn bind_socket(addr: SocketAddr) -> io::Result<TcpListener> {
@@ -152,8 +168,7 @@ fn bind_unix(path: &Path) -> io::Result<UnixListener> {
     match std::fs::symlink_metadata(path) {
         Ok(file) if file.file_type().is_socket() => std::fs::remove_file(path)?,
         Ok(_) => {
-            let reason =
-                "a file of this name exists and is not a socket: move it away or choose another path";
+            let reason = "a file of this name exists and is not a socket: move it away or choose another path";
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -186,10 +201,15 @@ mod tests {
         let addr = bound.addrs()[0];
         let gate = bound.gate().unwrap();
         let mut early = TcpStream::connect(addr).unwrap();
-        let BoundSocket::Tcp(listeners) = &bound else { panic!("it is TCP") };
+        let BoundSocket::Tcp(listeners) = &bound else {
+            panic!("it is TCP")
+        };
         let (mut accepted, _) = listeners[0].accept().unwrap();
         gate.close();
-        assert_eq!(TcpStream::connect(addr).unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+        assert_eq!(
+            TcpStream::connect(addr).unwrap_err().kind(),
+            io::ErrorKind::ConnectionRefused
+        );
         accepted.write_all(b"x").unwrap();
         early.read_exact(&mut [0]).unwrap();
     }
@@ -203,12 +223,17 @@ mod tests {
         gate.stop_accepting();
         let late = std::thread::spawn(move || TcpStream::connect(addr));
         early.write_all(b"x").unwrap();
-        let BoundSocket::Tcp(listeners) = &bound else { panic!("it is TCP") };
+        let BoundSocket::Tcp(listeners) = &bound else {
+            panic!("it is TCP")
+        };
         let (mut accepted, _) = listeners[0].accept().unwrap();
         accepted.read_exact(&mut [0]).unwrap();
         std::thread::sleep(Duration::from_millis(100));
         gate.close();
-        assert_eq!(late.join().unwrap().unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+        assert_eq!(
+            late.join().unwrap().unwrap_err().kind(),
+            io::ErrorKind::ConnectionRefused
+        );
         accepted.write_all(b"x").unwrap();
         early.read_exact(&mut [0]).unwrap();
     }
@@ -217,7 +242,10 @@ mod tests {
     fn a_reserved_socket_refuses_clients_until_it_is_opened() {
         let bound = BoundSocket::reserve(&ListenAddr::Tcp("127.0.0.1:0".into())).unwrap();
         let addr = bound.addrs()[0];
-        assert_eq!(TcpStream::connect(addr).unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+        assert_eq!(
+            TcpStream::connect(addr).unwrap_err().kind(),
+            io::ErrorKind::ConnectionRefused
+        );
         bound.gate().unwrap().open().unwrap();
         TcpStream::connect(addr).unwrap();
     }
@@ -230,7 +258,10 @@ mod tests {
         bind_unix(&path).unwrap();
         let file = folder.path().join("precious");
         std::fs::write(&file, "data").unwrap();
-        assert_eq!(bind_unix(&file).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+        assert_eq!(
+            bind_unix(&file).unwrap_err().kind(),
+            io::ErrorKind::AlreadyExists
+        );
         assert_eq!(std::fs::read(&file).unwrap(), b"data");
     }
 }

@@ -2,7 +2,8 @@
 
 use super::limits::{
     ADMIN_CONNECTIONS_MAX, CONNECTIONS_MAX_DEFAULT, DESCRIPTORS_FOR_PEERS, DESCRIPTORS_PER_THREAD,
-    DESCRIPTORS_RESERVED, NO_POLLS_DIVISOR, SHARE_PER_FREE_SLOT, UNAUTHENTICATED_DIVISOR, UNCOUNTED_DIVISOR,
+    DESCRIPTORS_RESERVED, NO_POLLS_DIVISOR, SHARE_PER_FREE_SLOT, UNAUTHENTICATED_DIVISOR,
+    UNCOUNTED_DIVISOR,
 };
 use crate::budget::{Budget, BudgetExhausted, Payer, Share};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -47,8 +48,12 @@ pub(super) struct Slot(pub(super) Arc<Capacity>);
 impl Capacity {
     /// All slots are free.
     pub fn new(connections_max: usize) -> Arc<Capacity> {
-        let all_but =
-            |divisor| Budget::of_slots(connections_max - connections_max / divisor, SHARE_PER_FREE_SLOT);
+        let all_but = |divisor| {
+            Budget::of_slots(
+                connections_max - connections_max / divisor,
+                SHARE_PER_FREE_SLOT,
+            )
+        };
         Arc::new(Capacity {
             connections_max,
             open: AtomicUsize::new(0),
@@ -73,10 +78,18 @@ impl Capacity {
         (taken < self.connections_max).then_some(slot)
     }
 
-    /// Charges a request to its account. This may end other requests, so the caller must hold no connection's lock.
-    pub(super) fn charge(&self, payer: &Payer, purpose: Purpose) -> Result<Vec<Share>, BudgetExhausted> {
+    /// Charges a request to its account. This may end other requests, so the caller must hold no
+    /// connection's lock.
+    pub(super) fn charge(
+        &self,
+        payer: &Payer,
+        purpose: Purpose,
+    ) -> Result<Vec<Share>, BudgetExhausted> {
         if purpose == Purpose::Poll {
-            return Ok(vec![self.polls.take(payer.clone(), 1)?, self.requests.take_one(payer.clone())?]);
+            return Ok(vec![
+                self.polls.take(payer.clone(), 1)?,
+                self.requests.take_one(payer.clone())?,
+            ]);
         }
         if self.open_connections() <= self.connections_max / UNCOUNTED_DIVISOR {
             return Ok(Vec::new());
@@ -99,8 +112,8 @@ pub struct ConnectionLimits {
 }
 
 impl ConnectionLimits {
-    /// Raises the soft limit of open files to the hard limit and divides it: first among `threads` workers,
-    /// then among connections.
+    /// Raises the soft limit of open files to the hard limit and divides it: first among `threads`
+    /// workers, then among connections.
     ///
     /// # Errors
     /// [`TooFewDescriptors`] if nothing would be left for connections.
@@ -108,7 +121,8 @@ impl ConnectionLimits {
         connections_max: Option<NonZeroUsize>,
         threads: usize,
     ) -> Result<ConnectionLimits, TooFewDescriptors> {
-        let own = DESCRIPTORS_RESERVED.saturating_add(threads.saturating_mul(DESCRIPTORS_PER_THREAD));
+        let own =
+            DESCRIPTORS_RESERVED.saturating_add(threads.saturating_mul(DESCRIPTORS_PER_THREAD));
         let limit = limit_of_at_least(own)?;
         let limits = ConnectionLimits::within(limit - own, connections_max);
         if connections_max.is_some_and(|wanted| wanted.get() > limits.k2v) {
@@ -126,7 +140,12 @@ impl ConnectionLimits {
         let k2v = connections_max.map_or(CONNECTIONS_MAX_DEFAULT, NonZeroUsize::get);
         let peers = DESCRIPTORS_FOR_PEERS.min(descriptors / 8);
         // The admin API has two listeners.
-        ConnectionLimits { k2v: k2v.min(descriptors.saturating_sub(2 * admin + peers)).max(1), admin }
+        ConnectionLimits {
+            k2v: k2v
+                .min(descriptors.saturating_sub(2 * admin + peers))
+                .max(1),
+            admin,
+        }
     }
 
     /// For the K2V API.
@@ -153,21 +172,28 @@ pub struct TooFewDescriptors {
     pub needed: usize,
 }
 
-/// Checks that the process may open the minimum that any node needs. Call it before starting a runtime, which would
-/// panic without descriptors.
+/// Checks that the process may open the minimum that any node needs. Call it before starting a
+/// runtime, which would panic without descriptors.
 pub fn check() -> Result<(), TooFewDescriptors> {
     limit_of_at_least(DESCRIPTORS_RESERVED).map(|_| ())
 }
 
 fn limit_of_at_least(needed: usize) -> Result<usize, TooFewDescriptors> {
     let limit = raise_limit();
-    if limit < needed { Err(TooFewDescriptors { limit, needed }) } else { Ok(limit) }
+    if limit < needed {
+        Err(TooFewDescriptors { limit, needed })
+    } else {
+        Ok(limit)
+    }
 }
 
 /// The soft limit of open files, raised to the hard one.
 fn raise_limit() -> usize {
     let limit = getrlimit(Resource::Nofile);
-    let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
+    let raised = Rlimit {
+        current: limit.maximum,
+        maximum: limit.maximum,
+    };
     let current = match setrlimit(Resource::Nofile, raised) {
         Ok(()) => limit.maximum,
         Err(error) => {
@@ -175,7 +201,9 @@ fn raise_limit() -> usize {
             limit.current
         }
     };
-    current.and_then(|current| usize::try_from(current).ok()).unwrap_or(usize::MAX)
+    current
+        .and_then(|current| usize::try_from(current).ok())
+        .unwrap_or(usize::MAX)
 }
 
 #[cfg(test)]
@@ -184,14 +212,21 @@ mod tests {
 
     #[track_caller]
     fn check(descriptors: usize, connections_max: usize, k2v: usize, admin: usize) {
-        let limits =
-            ConnectionLimits::within(descriptors - DESCRIPTORS_RESERVED, NonZeroUsize::new(connections_max));
+        let limits = ConnectionLimits::within(
+            descriptors - DESCRIPTORS_RESERVED,
+            NonZeroUsize::new(connections_max),
+        );
         assert_eq!(limits, ConnectionLimits { k2v, admin });
     }
 
     #[test]
     fn stores_and_administration_always_find_a_descriptor() {
-        check(usize::MAX, 0, CONNECTIONS_MAX_DEFAULT, ADMIN_CONNECTIONS_MAX);
+        check(
+            usize::MAX,
+            0,
+            CONNECTIONS_MAX_DEFAULT,
+            ADMIN_CONNECTIONS_MAX,
+        );
         check(usize::MAX, 100_000, 100_000, ADMIN_CONNECTIONS_MAX);
         check(1_048_576, 0, CONNECTIONS_MAX_DEFAULT, ADMIN_CONNECTIONS_MAX);
         check(4096, 0, 4096 - 64 - 512 - 256, 256);

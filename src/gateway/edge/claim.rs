@@ -16,7 +16,10 @@ pub(crate) struct RequestHandle {
 
 impl ClientLink {
     pub(super) fn handle(self: &Arc<ClientLink>, number: RequestNumber) -> RequestHandle {
-        RequestHandle { link: Arc::downgrade(self), number }
+        RequestHandle {
+            link: Arc::downgrade(self),
+            number,
+        }
     }
 }
 
@@ -29,15 +32,28 @@ impl RequestHandle {
         credential: Option<Arc<dyn Credential>>,
     ) -> Result<(), ShareUsedUp> {
         let link = self.link.upgrade().ok_or(ShareUsedUp)?;
-        let shares =
-            link.capacity.charge(&self.payer(account), purpose).map_err(|BudgetExhausted| ShareUsedUp)?;
-        link.set_claim(self.number, Claim { account, purpose, credential, _shares: shares })
+        let shares = link
+            .capacity
+            .charge(&self.payer(account), purpose)
+            .map_err(|BudgetExhausted| ShareUsedUp)?;
+        link.set_claim(
+            self.number,
+            Claim {
+                account,
+                purpose,
+                credential,
+                _shares: shares,
+            },
+        )
     }
 
     /// Counts the request as `polls` further polls, for the memory that it keeps while it waits.
     pub(crate) fn weigh(&self, account: Account, polls: usize) -> Result<Share, ShareUsedUp> {
         let link = self.link.upgrade().ok_or(ShareUsedUp)?;
-        link.capacity.polls.take(self.payer(account), polls).map_err(|BudgetExhausted| ShareUsedUp)
+        link.capacity
+            .polls
+            .take(self.payer(account), polls)
+            .map_err(|BudgetExhausted| ShareUsedUp)
     }
 
     /// `None` if the request has ended, or has no claim yet.
@@ -60,6 +76,9 @@ impl RequestHandle {
     }
 
     fn payer(&self, account: Account) -> Payer {
-        Payer { account, request: Some(self.clone()) }
+        Payer {
+            account,
+            request: Some(self.clone()),
+        }
     }
 }

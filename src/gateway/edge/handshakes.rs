@@ -1,7 +1,8 @@
 //! The threads that compute a listener's TLS handshakes, so that replayed hellos delay no request.
 //!
-//! The budget limits time, because the cost of a handshake depends on the certificate's key. When it is used up, client
-//! addresses are served round-robin (McKenney, "Stochastic Fairness Queueing", 1990).
+//! The budget limits time, because the cost of a handshake depends on the certificate's key. When
+//! it is used up, client addresses are served round-robin (McKenney, "Stochastic Fairness
+//! Queueing", 1990).
 
 use super::connection::ConnectionCore;
 use super::limits::{
@@ -35,13 +36,22 @@ impl Handshakes {
         certificate: Arc<Certificate>,
         workers: Option<usize>,
     ) -> io::Result<Arc<Handshakes>> {
-        let workers = workers.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
-        let threads = (0..workers.div_ceil(WORKERS_PER_HANDSHAKE_THREAD)).map(|_| HandshakeThread::start());
-        Ok(Arc::new(Handshakes { certificate, threads: threads.collect::<io::Result<_>>()? }))
+        let workers =
+            workers.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
+        let threads =
+            (0..workers.div_ceil(WORKERS_PER_HANDSHAKE_THREAD)).map(|_| HandshakeThread::start());
+        Ok(Arc::new(Handshakes {
+            certificate,
+            threads: threads.collect::<io::Result<_>>()?,
+        }))
     }
 
     /// Completes the handshake of a connection, unless the connection is closed first.
-    pub(super) async fn secure(&self, tcp: TcpStream, link: &ClientLink) -> io::Result<TlsStream<TcpStream>> {
+    pub(super) async fn secure(
+        &self,
+        tcp: TcpStream,
+        link: &ClientLink,
+    ) -> io::Result<TlsStream<TcpStream>> {
         let cut = poll_fn(|context| link.wake_later(context).map_or(Poll::Pending, Poll::Ready));
         tokio::select! {
             secured = self.accept(tcp, link) => secured,
@@ -83,7 +93,9 @@ impl HandshakeThread {
             }
             Err(error) => _ = started.send(Err(error)),
         };
-        std::thread::Builder::new().name("tls-handshakes".to_owned()).spawn(run)?;
+        std::thread::Builder::new()
+            .name("tls-handshakes".to_owned())
+            .spawn(run)?;
         Ok(HandshakeThread {
             runtime: runtime.recv().map_err(io::Error::other)??,
             scheduler: HandshakeScheduler::new(),
@@ -103,11 +115,18 @@ struct HandshakeScheduler {
 impl HandshakeScheduler {
     fn new() -> Arc<HandshakeScheduler> {
         let queues = std::array::from_fn(|_| Mutex::new(()));
-        let budget = TimeBudget { spent_until: Instant::now() };
-        Arc::new(HandshakeScheduler { hasher: RandomState::new(), queues, budget: Mutex::new(budget) })
+        let budget = TimeBudget {
+            spent_until: Instant::now(),
+        };
+        Arc::new(HandshakeScheduler {
+            hasher: RandomState::new(),
+            queues,
+            budget: Mutex::new(budget),
+        })
     }
 
-    /// Schedules every poll of `work` separately, because the client decides which poll is the expensive one.
+    /// Schedules every poll of `work` separately, because the client decides which poll is the
+    /// expensive one.
     async fn run<T>(
         self: Arc<HandshakeScheduler>,
         source: ClientNetwork,
@@ -154,7 +173,8 @@ impl TimeBudget {
 
     fn charge(&mut self, begun: Instant, took: Duration) {
         // A longer step means that the thread was suspended.
-        self.spent_until = self.spent_until.max(begun) + took.min(HANDSHAKE_BURST) * HANDSHAKE_TIME_DIVISOR;
+        self.spent_until =
+            self.spent_until.max(begun) + took.min(HANDSHAKE_BURST) * HANDSHAKE_TIME_DIVISOR;
     }
 }
 
@@ -185,10 +205,17 @@ mod tests {
         let flood = ClientNetwork::default();
         let served = &RefCell::new(Vec::new());
         let mut others = (0..=255).map(|last| ClientNetwork::of([10, 0, 0, last].into()));
-        let other = others.find(|other| scheduler.queue_of(*other) != scheduler.queue_of(flood)).unwrap();
-        scheduler.budget.lock().await.charge(Instant::now(), HANDSHAKE_BURST);
-        let run =
-            |source| Arc::clone(&scheduler).run(source, async move { served.borrow_mut().push(source) });
+        let other = others
+            .find(|other| scheduler.queue_of(*other) != scheduler.queue_of(flood))
+            .unwrap();
+        scheduler
+            .budget
+            .lock()
+            .await
+            .charge(Instant::now(), HANDSHAKE_BURST);
+        let run = |source| {
+            Arc::clone(&scheduler).run(source, async move { served.borrow_mut().push(source) })
+        };
         futures_util::future::join_all([flood, flood, flood, other].map(run)).await;
         assert_eq!(*served.borrow(), [flood, other, flood, flood]);
     }

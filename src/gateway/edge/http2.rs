@@ -5,9 +5,10 @@
 //!                                └─▶ none free: refused unprocessed, so the client may retry
 //! ```
 //!
-//! The connection limit alone would not bound a connection with a hundred requests. So every concurrent request after
-//! the first, polls included, takes a connection slot (`connections_max`). A connection buffers no more unsent response
-//! bytes than an HTTP/1.1 connection does. A request ends when its stream or its connection does.
+//! The connection limit alone would not bound a connection with a hundred requests. So every
+//! concurrent request after the first, polls included, takes a connection slot (`connections_max`).
+//! A connection buffers no more unsent response bytes than an HTTP/1.1 connection does. A request
+//! ends when its stream or its connection does.
 
 use super::PROBES;
 use super::limits::{
@@ -25,7 +26,8 @@ use actix_service::Service;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::dev::ServiceResponse;
 use actix_web::http::header::{
-    CONNECTION, CONTENT_LENGTH, EXPECT, HOST, HeaderMap, HeaderName, HeaderValue, TRANSFER_ENCODING, UPGRADE,
+    CONNECTION, CONTENT_LENGTH, EXPECT, HOST, HeaderMap, HeaderName, HeaderValue,
+    TRANSFER_ENCODING, UPGRADE,
 };
 use actix_web::http::{Method, StatusCode, Uri, Version};
 use bytes::Bytes;
@@ -48,7 +50,8 @@ use tokio::time::timeout;
 use troupe_base::clock::monotonic_now;
 use troupe_base::cluster_time::cluster_now;
 
-/// Serves a connection until the client disconnects, or until the server stops and the last response is sent.
+/// Serves a connection until the client disconnects, or until the server stops and the last
+/// response is sent.
 ///
 /// # Errors
 /// The connection broke or was closed, or the client violated the protocol.
@@ -64,7 +67,10 @@ where
     let link = Arc::clone(stream.link());
     link.with(|connection| connection.multiplex(monotonic_now()));
     let outgoing = Rc::new(SendQuota::new(stream.is_write_pending()));
-    let mut connection = settings().handshake::<_, Bytes>(stream).await.map_err(io::Error::other)?;
+    let mut connection = settings()
+        .handshake::<_, Bytes>(stream)
+        .await
+        .map_err(io::Error::other)?;
     let mut exchanges = FuturesUnordered::new();
     let mut is_leaving = false;
     let mut stopped = pin!(services.stopping.notified());
@@ -75,8 +81,8 @@ where
             accepted
         });
         let asks_to_leave = tokio::select! {
-            // Each request is verified before the next is accepted. Otherwise a tenant's burst would count as
-            // unauthenticated.
+            // Each request is verified before the next is accepted. Otherwise a tenant's burst
+            // would count as unauthenticated.
             biased;
             () = &mut stopped, if !is_leaving => true,
             Some(asks_to_leave) = exchanges.next(), if !exchanges.is_empty() => asks_to_leave == Ok(true),
@@ -94,15 +100,16 @@ where
                     }
                     None => respond.send_reset(Reason::REFUSED_STREAM),
                 }
-                // One read may deliver hundreds of requests, so let other connections run between two of them. The
-                // yield happens in a separate task, because this task wakes itself and would resume before sockets are
-                // polled.
+                // One read may deliver hundreds of requests, so let other connections run between
+                // two of them. The yield happens in a separate task, because this task wakes itself
+                // and would resume before sockets are polled.
                 let _ = actix_rt::spawn(tokio::task::yield_now()).await;
                 false
             }
         };
         if asks_to_leave && !is_leaving {
-            // Requests in flight are still served. The client sends its next request on another connection.
+            // Requests in flight are still served. The client sends its next request on another
+            // connection.
             connection.graceful_shutdown();
             is_leaving = true;
         }
@@ -124,7 +131,11 @@ fn settings() -> Builder {
 fn begin(link: &Arc<ClientLink>, registry: &Registry, abort: AbortHandle) -> Option<InProgress> {
     let now = monotonic_now();
     let is_alone = link.with(|connection| !connection.has_streams());
-    let slot = if is_alone { None } else { Some(registry.slot(now)?) };
+    let slot = if is_alone {
+        None
+    } else {
+        Some(registry.slot(now)?)
+    };
     // Another thread may have shed the connection just now.
     let number = link.begin_stream(slot, abort, now)?;
     Some(InProgress::of_stream(Arc::clone(link), number))
@@ -161,7 +172,11 @@ where
     in_progress.watch_request(&mut request);
     let is_head = request.method() == Method::HEAD;
     let has_to_wait = request.headers().contains_key(EXPECT);
-    let refusal = if has_to_wait { (services.check_expect)(&request).err() } else { None };
+    let refusal = if has_to_wait {
+        (services.check_expect)(&request).err()
+    } else {
+        None
+    };
     let answer = match refusal {
         Some(refusal) => refusal,
         None => {
@@ -191,8 +206,8 @@ where
     asks_to_leave
 }
 
-/// Converts the request to its HTTP/1.1 form: a bare path, and the authority in the `Host` header, which signatures
-/// cover.
+/// Converts the request to its HTTP/1.1 form: a bare path, and the authority in the `Host` header,
+/// which signatures cover.
 fn to_http1_request(request: http::Request<RecvStream>) -> Option<Request> {
     let (head, body) = request.into_parts();
     let payload = if body.is_end_stream() {
@@ -208,10 +223,14 @@ fn to_http1_request(request: http::Request<RecvStream>) -> Option<Request> {
     taken.version = Version::HTTP_2;
     for (name, value) in &head.headers {
         let name = HeaderName::from_bytes(name.as_str().as_bytes()).ok()?;
-        taken.headers.append(name, HeaderValue::from_bytes(value.as_bytes()).ok()?);
+        taken
+            .headers
+            .append(name, HeaderValue::from_bytes(value.as_bytes()).ok()?);
     }
     if let Some(authority) = head.uri.authority() {
-        taken.headers.insert(HOST, HeaderValue::from_str(authority.as_str()).ok()?);
+        taken
+            .headers
+            .insert(HOST, HeaderValue::from_str(authority.as_str()).ok()?);
     }
     Some(request)
 }
@@ -242,7 +261,10 @@ const CONNECTION_HEADERS: [HeaderName; 3] = [CONNECTION, TRANSFER_ENCODING, UPGR
 fn head_of(answer: &ResponseHead, size: BodySize) -> Result<http::Response<()>, http::Error> {
     let mut head = http::Response::builder().status(answer.status.as_u16());
     let headers: &HeaderMap = answer.headers();
-    for (name, value) in headers.iter().filter(|(name, _)| !CONNECTION_HEADERS.contains(name)) {
+    for (name, value) in headers
+        .iter()
+        .filter(|(name, _)| !CONNECTION_HEADERS.contains(name))
+    {
         head = head.header(name.as_str(), value.as_bytes());
     }
     let has_length = ![StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED].contains(&answer.status);
@@ -278,16 +300,26 @@ async fn send(
     let size = body.size();
     let is_over = delivery == Delivery::HeadOnly || size.is_eof();
     // The window is known only after the head is sent, so the head states no length.
-    let promised = if delivery == Delivery::BodyIfItFits { BodySize::Stream } else { size };
+    let promised = if delivery == Delivery::BodyIfItFits {
+        BodySize::Stream
+    } else {
+        size
+    };
     let head = head_of(answer.head(), promised).map_err(io::Error::other)?;
-    let mut stream = respond.send_response(head, is_over).map_err(io::Error::other)?;
+    let mut stream = respond
+        .send_response(head, is_over)
+        .map_err(io::Error::other)?;
     if is_over {
         return Ok(());
     }
     let mut body = pin!(body);
     while let Some(piece) = poll_fn(|context| body.as_mut().poll_next(context)).await {
         let sent = match piece {
-            Ok(piece) if delivery == Delivery::BodyIfItFits && !has_window(&mut stream, piece.len()) => break,
+            Ok(piece)
+                if delivery == Delivery::BodyIfItFits && !has_window(&mut stream, piece.len()) =>
+            {
+                break;
+            }
             Ok(piece) => send_piece(piece, &mut stream, outgoing).await,
             Err(error) => Err(io::Error::other(error.to_string())),
         };
@@ -297,7 +329,9 @@ async fn send(
             return Err(error);
         }
     }
-    stream.send_data(Bytes::new(), true).map_err(io::Error::other)
+    stream
+        .send_data(Bytes::new(), true)
+        .map_err(io::Error::other)
 }
 
 fn has_window(stream: &mut SendStream<Bytes>, bytes: usize) -> bool {
@@ -314,9 +348,15 @@ async fn send_piece(
         stream.reserve_capacity(piece.len().min(PIECE_BYTES_MAX));
         let room = match stream.capacity() {
             0 => {
-                let room = timeout(CLIENT_SILENCE, poll_fn(|context| stream.poll_capacity(context))).await;
+                let room = timeout(
+                    CLIENT_SILENCE,
+                    poll_fn(|context| stream.poll_capacity(context)),
+                )
+                .await;
                 let gone = || io::Error::from(io::ErrorKind::BrokenPipe);
-                room.map_err(|_| io::ErrorKind::TimedOut)?.ok_or_else(gone)?.map_err(io::Error::other)?
+                room.map_err(|_| io::ErrorKind::TimedOut)?
+                    .ok_or_else(gone)?
+                    .map_err(io::Error::other)?
             }
             room => room,
         };
@@ -329,7 +369,8 @@ async fn send_piece(
     Ok(())
 }
 
-/// Shared by the responses of one connection: together they may queue one piece that is not written yet.
+/// Shared by the responses of one connection: together they may queue one piece that is not written
+/// yet.
 pub(super) struct SendQuota {
     handed_over: Cell<usize>,
     /// Whether the last write to the socket was partial.
@@ -339,7 +380,11 @@ pub(super) struct SendQuota {
 
 impl SendQuota {
     pub(super) fn new(is_write_pending: Rc<Cell<bool>>) -> SendQuota {
-        SendQuota { handed_over: Cell::new(0), is_write_pending, flushed: Notify::new() }
+        SendQuota {
+            handed_over: Cell::new(0),
+            is_write_pending,
+            flushed: Notify::new(),
+        }
     }
 
     /// Waits until `bytes` may be queued.
@@ -350,8 +395,8 @@ impl SendQuota {
         self.handed_over.set(self.handed_over.get() + bytes);
     }
 
-    /// Called after the connection had a chance to write. The queued bytes had flow-control window, so they are sent
-    /// unless the socket is full.
+    /// Called after the connection had a chance to write. The queued bytes had flow-control window,
+    /// so they are sent unless the socket is full.
     fn flushed(&self) {
         if !self.is_write_pending.get() && self.handed_over.replace(0) > 0 {
             self.flushed.notify_waiters();
@@ -369,8 +414,15 @@ mod tests {
         let is_write_pending = Rc::new(Cell::new(true));
         let outgoing = SendQuota::new(Rc::clone(&is_write_pending));
         assert!(outgoing.reserve(PIECE_BYTES_MAX).now_or_never().is_some());
-        let mut waiting: Vec<_> = (0..3).map(|_| Box::pin(outgoing.reserve(PIECE_BYTES_MAX / 2))).collect();
-        let mut served = || waiting.iter_mut().filter_map(FutureExt::now_or_never).count();
+        let mut waiting: Vec<_> = (0..3)
+            .map(|_| Box::pin(outgoing.reserve(PIECE_BYTES_MAX / 2)))
+            .collect();
+        let mut served = || {
+            waiting
+                .iter_mut()
+                .filter_map(FutureExt::now_or_never)
+                .count()
+        };
         assert_eq!(served(), 0);
         outgoing.flushed();
         assert_eq!(served(), 0, "nothing has left");

@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 use troupe_base::account::Account;
 use troupe_control::Control;
 
-/// A connection, shared by its worker and the registry. The lock is held for a few instructions at a time. Only the
-/// worker takes it, except when the registry checks the connection.
+/// A connection, shared by its worker and the registry. The lock is held for a few instructions at
+/// a time. Only the worker takes it, except when the registry checks the connection.
 #[derive(Debug)]
 pub struct ClientLink {
     /// `None` for a Unix socket.
@@ -57,7 +57,8 @@ struct LinkInner {
     /// Ordered by number.
     requests: SmallVec<[OpenRequest; 1]>,
     requests_begun: u64,
-    /// The account of the last request. The connection counts as its connection until the next request.
+    /// The account of the last request. The connection counts as its connection until the next
+    /// request.
     account: Option<Account>,
     pace: AnswerPace,
 }
@@ -75,7 +76,11 @@ struct OpenRequest {
 }
 
 impl ClientLink {
-    pub(super) fn new(connection: ConnectionCore, slot: Slot, address: Option<IpAddr>) -> ClientLink {
+    pub(super) fn new(
+        connection: ConnectionCore,
+        slot: Slot,
+        address: Option<IpAddr>,
+    ) -> ClientLink {
         let capacity = Arc::clone(&slot.0);
         let slots = smallvec![slot];
         let requests = SmallVec::new();
@@ -99,11 +104,14 @@ impl ClientLink {
     /// Begins an HTTP/1.1 request, unless the connection was closed.
     pub(super) fn begin(&self, has_body: bool, now: Instant) -> Option<RequestNumber> {
         let mut state = self.lock();
-        state.connection.begin(has_body, now).then(|| state.add(None))
+        state
+            .connection
+            .begin(has_body, now)
+            .then(|| state.add(None))
     }
 
-    /// Begins an HTTP/2 request, unless the connection was closed. Every concurrent request after the first brings a
-    /// `slot`.
+    /// Begins an HTTP/2 request, unless the connection was closed. Every concurrent request after
+    /// the first brings a `slot`.
     pub(super) fn begin_stream(
         &self,
         slot: Option<Slot>,
@@ -128,7 +136,10 @@ impl ClientLink {
     pub(super) fn allow_displacement(&self, number: RequestNumber) {
         let mut state = self.lock();
         if let Some(at) = state.position(number)
-            && let Some(Claim { purpose: purpose @ Purpose::Call, .. }) = &mut state.requests[at].claim
+            && let Some(Claim {
+                purpose: purpose @ Purpose::Call,
+                ..
+            }) = &mut state.requests[at].claim
         {
             *purpose = Purpose::Read;
         }
@@ -138,16 +149,20 @@ impl ClientLink {
     pub(super) fn activity(&self, number: RequestNumber, now: Instant) -> Option<RequestActivity> {
         let state = self.lock();
         let request = &state.requests[state.position(number)?];
-        Some(match (request.claim.as_ref()?.purpose, request.progress.lag(now)) {
-            (_, Some(lag)) if lag >= STALLED_AFTER => RequestActivity::Stalled,
-            (Purpose::Poll, _) => RequestActivity::Polling,
-            (Purpose::Call, lag) if lag.is_none() || request.is_answered => RequestActivity::Writing,
-            (Purpose::Read | Purpose::Call, _) => RequestActivity::Moving,
-        })
+        Some(
+            match (request.claim.as_ref()?.purpose, request.progress.lag(now)) {
+                (_, Some(lag)) if lag >= STALLED_AFTER => RequestActivity::Stalled,
+                (Purpose::Poll, _) => RequestActivity::Polling,
+                (Purpose::Call, lag) if lag.is_none() || request.is_answered => {
+                    RequestActivity::Writing
+                }
+                (Purpose::Read | Purpose::Call, _) => RequestActivity::Moving,
+            },
+        )
     }
 
-    /// The response is ready, and waits for the client from `now` on. Returns whether it closes the connection: because
-    /// it `is_last`, or because the body was not read to its end.
+    /// The response is ready, and waits for the client from `now` on. Returns whether it closes the
+    /// connection: because it `is_last`, or because the body was not read to its end.
     pub(super) fn answer(&self, number: RequestNumber, is_last: bool, now: Instant) -> bool {
         let mut state = self.lock();
         if let Some(at) = state.position(number) {
@@ -161,7 +176,8 @@ impl ClientLink {
         closes
     }
 
-    /// Counts bytes that the socket has taken since the last call. Returns `Some` if the connection is closed.
+    /// Counts bytes that the socket has taken since the last call. Returns `Some` if the connection
+    /// is closed.
     pub(super) fn sent(&self, bytes: usize) -> Option<CloseReason> {
         let mut state = self.lock();
         state.pace.sent(bytes);
@@ -184,8 +200,12 @@ impl ClientLink {
     /// Ends a request whose response was sent or abandoned.
     pub(super) fn end(&self, number: RequestNumber, now: Instant) {
         let mut state = self.lock();
-        let Some(at) = state.position(number) else { return };
-        state.account = state.requests[at].account().filter(|account| *account != PROBES);
+        let Some(at) = state.position(number) else {
+            return;
+        };
+        state.account = state.requests[at]
+            .account()
+            .filter(|account| *account != PROBES);
         if state.connection.is_multiplexed() {
             state.remove_stream(at, now);
         } else {
@@ -202,8 +222,8 @@ impl ClientLink {
         f(&mut self.lock().connection)
     }
 
-    /// Wakes the task of `context` when the connection is closed or may read again. Returns `Some` if it is closed
-    /// already.
+    /// Wakes the task of `context` when the connection is closed or may read again. Returns `Some`
+    /// if it is closed already.
     pub(super) fn wake_later(&self, context: &Context<'_>) -> Option<CloseReason> {
         let mut state = self.lock();
         match &mut state.waker {
@@ -220,17 +240,28 @@ impl ClientLink {
         }
     }
 
-    /// Visits the slots that may be shed: those of requests, or the connection's own, which has no request number.
-    pub(super) fn candidates(&self, now: Instant, mut visit: impl FnMut(Option<RequestNumber>, Candidate)) {
+    /// Visits the slots that may be shed: those of requests, or the connection's own, which has no
+    /// request number.
+    pub(super) fn candidates(
+        &self,
+        now: Instant,
+        mut visit: impl FnMut(Option<RequestNumber>, Candidate),
+    ) {
         let state = self.lock();
-        for number in state.requests.iter().map(|request| Some(request.number)).chain([None]) {
+        for number in state
+            .requests
+            .iter()
+            .map(|request| Some(request.number))
+            .chain([None])
+        {
             if let Some(candidate) = state.candidate(number, self.source, now) {
                 visit(number, candidate);
             }
         }
     }
 
-    /// Frees a slot at once, if it is still a candidate. The connection is closed unless it has other requests.
+    /// Frees a slot at once, if it is still a candidate. The connection is closed unless it has
+    /// other requests.
     pub(super) fn shed(&self, number: Option<RequestNumber>, now: Instant) -> bool {
         let state = self.lock();
         let is_candidate = state.candidate(number, self.source, now).is_some();
@@ -248,22 +279,30 @@ impl ClientLink {
         }
     }
 
-    /// Closes the connection if its deadline has passed. Ends the requests whose client is too slow, or holds them up
-    /// without a valid credential.
+    /// Closes the connection if its deadline has passed. Ends the requests whose client is too
+    /// slow, or holds them up without a valid credential.
     pub(super) fn sweep(&self, now: Instant, is_valid: impl Fn(Arc<dyn Credential>) -> bool) {
         let mut state = self.lock();
         state.connection.check_time(now);
         if state.connection.close_reason().is_some() {
-            // Wake the task again if it has not run since, because a disconnect is signalled only once.
+            // Wake the task again if it has not run since, because a disconnect is signalled only
+            // once.
             return self.close(state);
         }
         let waits = |request: &OpenRequest| request.progress.lag(now).is_some();
-        let is_waiting = state.requests.iter().any(|request| request.is_answered && waits(request));
+        let is_waiting = state
+            .requests
+            .iter()
+            .any(|request| request.is_answered && waits(request));
         let is_slow = state.pace.sweep(is_waiting);
         let mut ended = Vec::new();
         for request in state.requests.iter_mut().filter(|request| waits(request)) {
-            let credential = request.claim.as_ref().and_then(|claim| claim.credential.clone());
-            request.revoked_sweeps += u8::from(credential.is_some_and(|credential| !is_valid(credential)));
+            let credential = request
+                .claim
+                .as_ref()
+                .and_then(|claim| claim.credential.clone());
+            request.revoked_sweeps +=
+                u8::from(credential.is_some_and(|credential| !is_valid(credential)));
             if (is_slow && request.is_answered) || request.revoked_sweeps >= REVOKED_SWEEPS_MAX {
                 ended.push(request.number);
             }
@@ -272,10 +311,18 @@ impl ClientLink {
         ended.into_iter().for_each(|number| self.cut(number, now));
     }
 
-    fn free(&self, mut state: MutexGuard<'_, LinkInner>, number: Option<RequestNumber>, now: Instant) {
+    fn free(
+        &self,
+        mut state: MutexGuard<'_, LinkInner>,
+        number: Option<RequestNumber>,
+        now: Instant,
+    ) {
         match number.and_then(|number| state.position(number)) {
             Some(at) if state.requests.len() > 1 => {
-                state.remove_stream(at, now).abort.inspect(AbortHandle::abort);
+                state
+                    .remove_stream(at, now)
+                    .abort
+                    .inspect(AbortHandle::abort);
             }
             Some(_) | None => {
                 state.connection.cut(CloseReason::Idle);
@@ -312,7 +359,9 @@ impl LinkInner {
     }
 
     fn position(&self, number: RequestNumber) -> Option<usize> {
-        self.requests.binary_search_by_key(&number, |request| request.number).ok()
+        self.requests
+            .binary_search_by_key(&number, |request| request.number)
+            .ok()
     }
 
     fn remove_stream(&mut self, at: usize, now: Instant) -> OpenRequest {
@@ -337,11 +386,19 @@ impl LinkInner {
                 let request = &self.requests[self.position(number)?];
                 let lag = request.progress.lag(now).unwrap_or_default();
                 // An unauthenticated request changes nothing, so it can be dropped at any moment.
-                (request.claim.is_none() || lag >= STALLED_AFTER).then_some((request.account(), lag))?
+                (request.claim.is_none() || lag >= STALLED_AFTER)
+                    .then_some((request.account(), lag))?
             }
         };
-        let holder = account.map_or(Holder::Stranger(source, self.connection.head()), Holder::Account);
-        Some(Candidate { holder, lag, is_in_handshake: self.connection.is_in_handshake() })
+        let holder = account.map_or(
+            Holder::Stranger(source, self.connection.head()),
+            Holder::Account,
+        );
+        Some(Candidate {
+            holder,
+            lag,
+            is_in_handshake: self.connection.is_in_handshake(),
+        })
     }
 }
 
@@ -351,7 +408,8 @@ impl OpenRequest {
     }
 }
 
-/// The lag grows while the server waits for the client, and shrinks with the bytes that move. Speed earns no credit for later.
+/// The lag grows while the server waits for the client, and shrinks with the bytes that move. Speed
+/// earns no credit for later.
 #[derive(Debug, Default)]
 pub(super) struct TransferProgress {
     lag: Duration,
@@ -377,15 +435,17 @@ impl TransferProgress {
     }
 }
 
-/// The minimum pace of answers. It belongs to the connection, because the streams of HTTP/2 share one link. It counts
-/// sweeps instead of time, so a node that was suspended blames no client.
+/// The minimum pace of answers. It belongs to the connection, because the streams of HTTP/2 share
+/// one link. It counts sweeps instead of time, so a node that was suspended blames no client.
 #[derive(Debug)]
 struct AnswerPace {
     credit_bytes: u64,
 }
 
 impl AnswerPace {
-    const FRESH: AnswerPace = AnswerPace { credit_bytes: ANSWER_GRACE_S * ANSWER_BYTES_PER_S_MIN };
+    const FRESH: AnswerPace = AnswerPace {
+        credit_bytes: ANSWER_GRACE_S * ANSWER_BYTES_PER_S_MIN,
+    };
 
     fn sent(&mut self, bytes: usize) {
         self.credit_bytes = ANSWER_CREDIT_BYTES_MAX.min(self.credit_bytes + bytes as u64);
@@ -393,7 +453,9 @@ impl AnswerPace {
 
     /// Returns whether the client is too slow. `is_waiting` is whether an answer waits for it.
     fn sweep(&mut self, is_waiting: bool) -> bool {
-        let left = self.credit_bytes.checked_sub(SWEEP_INTERVAL.as_secs() * ANSWER_BYTES_PER_S_MIN);
+        let left = self
+            .credit_bytes
+            .checked_sub(SWEEP_INTERVAL.as_secs() * ANSWER_BYTES_PER_S_MIN);
         let renewed = self.credit_bytes.max(AnswerPace::FRESH.credit_bytes);
         self.credit_bytes = left.filter(|_| is_waiting).unwrap_or(renewed);
         is_waiting && left.is_none()
@@ -404,14 +466,16 @@ impl AnswerPace {
 //
 // 1. Unauthenticated slots, as far as together they exceed their share.
 // 2. Idle connections and stalled requests of keys and tokens.
-// 3. The remaining unauthenticated slots. A client is unauthenticated until its first request is verified.
+// 3. The remaining unauthenticated slots. A client is unauthenticated until its first request is
+//    verified.
 //
-// In each step, the holder with the most candidates loses first, within a key the account with the most, and it loses
-// the slot that lags most. The connections of an address are grouped like accounts, by how much of a head they have sent. So
-// a flood of one kind spares a probe from the same address.
+// In each step, the holder with the most candidates loses first, within a key the account with the
+// most, and it loses the slot that lags most. The connections of an address are grouped like
+// accounts, by how much of a head they have sent. So a flood of one kind spares a probe from the
+// same address.
 
-/// Where a client connects from: an IPv4 address, or an IPv6 /64 network, of which one machine can use every address.
-/// The default stands for a Unix socket.
+/// Where a client connects from: an IPv4 address, or an IPv6 /64 network, of which one machine can
+/// use every address. The default stands for a Unix socket.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientNetwork(Option<IpAddr>);
 
@@ -438,35 +502,59 @@ pub(super) struct Candidate {
     pub(super) is_in_handshake: bool,
 }
 
-/// The indexes of `candidates` in the order in which they are shed. `random` returns numbers from 0 to 1.
+/// The indexes of `candidates` in the order in which they are shed. `random` returns numbers from 0
+/// to 1.
 pub(super) fn order(
     candidates: &[Candidate],
     unauthenticated_share: usize,
     mut random: impl FnMut() -> f64,
 ) -> Vec<usize> {
-    // Ordered by age, the handshake of the most distant client would always lose. So handshakes get random lags, all
-    // below those of the older half of the unauthenticated slots.
-    let mut lags: Vec<Duration> =
-        candidates.iter().filter(|one| one.is_unauthenticated()).map(|one| one.lag).collect();
+    // Ordered by age, the handshake of the most distant client would always lose. So handshakes get
+    // random lags, all below those of the older half of the unauthenticated slots.
+    let mut lags: Vec<Duration> = candidates
+        .iter()
+        .filter(|one| one.is_unauthenticated())
+        .map(|one| one.lag)
+        .collect();
     lags.sort_unstable();
     let median = lags.get(lags.len() / 2).copied().unwrap_or_default();
-    let mut lag_of = |one: &Candidate| if one.is_in_handshake { median.mul_f64(random()) } else { one.lag };
-    let all = candidates.iter().enumerate().map(|(at, one)| (lag_of(one), at));
+    let mut lag_of = |one: &Candidate| {
+        if one.is_in_handshake {
+            median.mul_f64(random())
+        } else {
+            one.lag
+        }
+    };
+    let all = candidates
+        .iter()
+        .enumerate()
+        .map(|(at, one)| (lag_of(one), at));
     let in_account = rank(all, |(_, at)| candidates[*at].holder);
     let mut in_key = rank(in_account, |(_, (_, at))| candidates[*at].holder.key());
     in_key.sort_unstable_by_key(|(rank, (_, (lag, at)))| (Reverse((*rank, *lag)), *at));
-    let (strangers, parties): (Vec<usize>, Vec<usize>) =
-        in_key.into_iter().map(|(_, (_, (_, at)))| at).partition(|at| candidates[*at].is_unauthenticated());
-    let (excess, within_share) = strangers.split_at(strangers.len().saturating_sub(unauthenticated_share));
+    let (strangers, parties): (Vec<usize>, Vec<usize>) = in_key
+        .into_iter()
+        .map(|(_, (_, (_, at)))| at)
+        .partition(|at| candidates[*at].is_unauthenticated());
+    let (excess, within_share) =
+        strangers.split_at(strangers.len().saturating_sub(unauthenticated_share));
     [excess, &parties, within_share].concat()
 }
 
 /// Numbers the slots of each holder in ascending order.
-fn rank<T: Ord + Copy>(slots: impl IntoIterator<Item = T>, holder: impl Fn(&T) -> Holder) -> Vec<(usize, T)> {
-    let mut all: Vec<_> = slots.into_iter().map(|slot| (holder(&slot), slot)).collect();
+fn rank<T: Ord + Copy>(
+    slots: impl IntoIterator<Item = T>,
+    holder: impl Fn(&T) -> Holder,
+) -> Vec<(usize, T)> {
+    let mut all: Vec<_> = slots
+        .into_iter()
+        .map(|slot| (holder(&slot), slot))
+        .collect();
     all.sort_unstable();
     let by_holder = all.chunk_by(|(one, _), (other, _)| one == other);
-    by_holder.flat_map(|slots| slots.iter().map(|(_, slot)| *slot).enumerate()).collect()
+    by_holder
+        .flat_map(|slots| slots.iter().map(|(_, slot)| *slot).enumerate())
+        .collect()
 }
 
 impl Holder {
@@ -528,20 +616,35 @@ mod tests {
     }
 
     fn unauthenticated(ip: &str, lag_s: u64) -> Candidate {
-        let holder = Holder::Stranger(ClientNetwork::of(ip.parse().unwrap()), HeadProgress::Nothing);
-        Candidate { holder, lag: Duration::from_secs(lag_s), is_in_handshake: false }
+        let holder = Holder::Stranger(
+            ClientNetwork::of(ip.parse().unwrap()),
+            HeadProgress::Nothing,
+        );
+        Candidate {
+            holder,
+            lag: Duration::from_secs(lag_s),
+            is_in_handshake: false,
+        }
     }
 
     #[test]
     fn unauthenticated_clients_lose_their_excess_and_then_the_account_with_most_slots_loses() {
-        let of =
-            |account, lag_s| Candidate { holder: Holder::Account(account), ..unauthenticated("::", lag_s) };
+        let of = |account, lag_s| Candidate {
+            holder: Holder::Account(account),
+            ..unauthenticated("::", lag_s)
+        };
         let [small, large] = [1, 2].map(|number| Account::of_key([number; 12]));
         let parties = [of(small, 60), of(large, 5), of(large, 6)];
         let strangers = [1, 2, 3].map(|lag_s| unauthenticated("::", lag_s));
-        assert_eq!(order(&[parties, strangers].concat(), 1, rand::random), [5, 4, 2, 0, 1, 3]);
+        assert_eq!(
+            order(&[parties, strangers].concat(), 1, rand::random),
+            [5, 4, 2, 0, 1, 3]
+        );
         let [ann, eve] = ["ann", "eve"].map(|prefix| large.user("bucket", prefix));
-        assert_eq!(order(&[of(ann, 60), of(eve, 5), of(eve, 6)], 1, rand::random), [2, 0, 1]);
+        assert_eq!(
+            order(&[of(ann, 60), of(eve, 5), of(eve, 6)], 1, rand::random),
+            [2, 0, 1]
+        );
     }
 
     #[test]
@@ -558,10 +661,22 @@ mod tests {
     #[test]
     fn an_old_silent_connection_is_shed_or_else_a_random_handshake() {
         let silent = |lag_s| unauthenticated("::", lag_s);
-        let handshake = |lag_s| Candidate { is_in_handshake: true, ..silent(lag_s) };
-        let first =
-            |all: &[Candidate]| (0..200).map(|_| order(all, 0, rand::random)[0]).collect::<BTreeSet<_>>();
-        assert_eq!(first(&[handshake(9), silent(3), silent(2), handshake(1)]), [1].into());
-        assert_eq!(first(&[handshake(9), handshake(2), handshake(1), silent(0)]), [0, 1, 2].into());
+        let handshake = |lag_s| Candidate {
+            is_in_handshake: true,
+            ..silent(lag_s)
+        };
+        let first = |all: &[Candidate]| {
+            (0..200)
+                .map(|_| order(all, 0, rand::random)[0])
+                .collect::<BTreeSet<_>>()
+        };
+        assert_eq!(
+            first(&[handshake(9), silent(3), silent(2), handshake(1)]),
+            [1].into()
+        );
+        assert_eq!(
+            first(&[handshake(9), handshake(2), handshake(1), silent(0)]),
+            [0, 1, 2].into()
+        );
     }
 }

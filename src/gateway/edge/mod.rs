@@ -1,7 +1,8 @@
 //! Client connections: sockets, deadlines and connection limits.
 //!
-//! actix-web handles HTTP on a connection, but has no deadline for a body or a response. So each socket is wrapped in a
-//! `stream`, which tracks its phase in a `connection` core and closes when a deadline passes:
+//! actix-web handles HTTP on a connection, but has no deadline for a body or a response. So each
+//! socket is wrapped in a `stream`, which tracks its phase in a `connection` core and closes when a
+//! deadline passes:
 //!
 //! ```text
 //!            first byte         end of the head      end of the body        last byte sent
@@ -9,14 +10,15 @@
 //!   75 s                  10 s                    paced by its reader                 └──────▶ Leftover   1 s, 8 MiB
 //! ```
 //!
-//! With `tls`, the handshake counts as part of the first head. A `request` notifies the core when it begins and
-//! when its response is fully sent. The `registry` of a listener checks the deadlines of all its connections once a
-//! second, which adds no cost to a request. With `http2`, a connection has several requests and is idle while it has
-//! none.
+//! With `tls`, the handshake counts as part of the first head. A `request` notifies the core when
+//! it begins and when its response is fully sent. The `registry` of a listener checks the deadlines
+//! of all its connections once a second, which adds no cost to a request. With `http2`, a
+//! connection has several requests and is idle while it has none.
 //!
-//! A request is unauthenticated until the application has verified it and calls [`claim()`]. From then on it counts in
-//! its account's share of the `capacity`. A full listener reclaims slots according to their progress, in the order
-//! that `link` defines. TLS `handshakes` have their own threads.
+//! A request is unauthenticated until the application has verified it and calls [`claim()`]. From
+//! then on it counts in its account's share of the `capacity`. A full listener reclaims slots
+//! according to their progress, in the order that `link` defines. TLS `handshakes` have their own
+//! threads.
 
 mod bound_socket;
 mod capacity;
@@ -34,7 +36,8 @@ mod tls;
 
 pub use bound_socket::{AcceptGate, BoundSocket};
 pub use capacity::{
-    Capacity, ConnectionLimits, PROBES, Purpose, ShareUsedUp, TooFewDescriptors, check as check_descriptors,
+    Capacity, ConnectionLimits, PROBES, Purpose, ShareUsedUp, TooFewDescriptors,
+    check as check_descriptors,
 };
 pub(crate) use claim::RequestHandle;
 pub use connection::HeadProgress;

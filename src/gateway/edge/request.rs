@@ -1,4 +1,5 @@
-//! Tracks one request on its connection: its start, the end of its body and the end of its response.
+//! Tracks one request on its connection: its start, the end of its body and the end of its
+//! response.
 
 use super::capacity::{Purpose, ShareUsedUp};
 use super::claim::RequestHandle;
@@ -19,8 +20,9 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 use troupe_base::account::Account;
 
-/// Moves a request from the unauthenticated share to that of `account`, until its response is sent. Call it before the
-/// request has any effect, because an unauthenticated request can be dropped at any moment.
+/// Moves a request from the unauthenticated share to that of `account`, until its response is sent.
+/// Call it before the request has any effect, because an unauthenticated request can be dropped at
+/// any moment.
 pub fn claim(request: &HttpRequest, account: Account, purpose: Purpose) -> Result<(), ShareUsedUp> {
     handle(request).map_or(Ok(()), |request| request.claim(account, purpose, None))
 }
@@ -42,8 +44,8 @@ pub fn client_address(request: &HttpRequest) -> Option<IpAddr> {
 #[derive(Debug)]
 pub(super) struct InProgress {
     reporter: ProgressReporter,
-    /// Whether the response closes the connection. The client has asked for that, or for a protocol upgrade: the bytes
-    /// after such a request have no length.
+    /// Whether the response closes the connection. The client has asked for that, or for a protocol
+    /// upgrade: the bytes after such a request have no length.
     is_last: bool,
 }
 
@@ -56,30 +58,39 @@ struct ProgressReporter {
 
 impl ProgressReporter {
     fn wait(&self) {
-        self.link.report(self.number, |progress| progress.wait(Instant::now()));
+        self.link
+            .report(self.number, |progress| progress.wait(Instant::now()));
     }
 
     fn advance(&self, bytes: usize) {
-        self.link.report(self.number, |progress| progress.advance(bytes, Instant::now()));
+        self.link.report(self.number, |progress| {
+            progress.advance(bytes, Instant::now())
+        });
     }
 }
 
 impl InProgress {
-    /// Begins an HTTP/1.1 request whose head is complete; `None` if the connection was closed, possibly by another
-    /// thread.
+    /// Begins an HTTP/1.1 request whose head is complete; `None` if the connection was closed,
+    /// possibly by another thread.
     pub(super) fn begin(link: Arc<ClientLink>, request: &mut Request) -> Option<InProgress> {
         let number = link.begin(!matches!(request.payload(), Payload::None), Instant::now())?;
         let is_last = request.head().connection_type() != ConnectionType::KeepAlive
             || request.headers().contains_key(UPGRADE)
             || request.method() == Method::CONNECT;
-        let in_progress = InProgress { reporter: ProgressReporter { link, number }, is_last };
+        let in_progress = InProgress {
+            reporter: ProgressReporter { link, number },
+            is_last,
+        };
         in_progress.watch_request(request);
         Some(in_progress)
     }
 
     /// Wraps an HTTP/2 request that `link` has begun.
     pub(super) fn of_stream(link: Arc<ClientLink>, number: RequestNumber) -> InProgress {
-        InProgress { reporter: ProgressReporter { link, number }, is_last: false }
+        InProgress {
+            reporter: ProgressReporter { link, number },
+            is_last: false,
+        }
     }
 
     /// Measures the progress of the body, and lets the application [`claim`] the request.
@@ -88,7 +99,12 @@ impl InProgress {
         let payload = request.take_payload();
         if !matches!(payload, Payload::None) {
             let left = announced(request);
-            let body = WatchedBody { left, payload, reporter: self.reporter.clone(), is_read: false };
+            let body = WatchedBody {
+                left,
+                payload,
+                reporter: self.reporter.clone(),
+                is_read: false,
+            };
             let body: BoxedPayloadStream = Box::pin(body);
             *request.payload() = Payload::from(body);
         }
@@ -109,17 +125,29 @@ impl InProgress {
         });
     }
 
-    /// Sends the response in pieces, and ends the request with the last. With HTTP/1.1 the response closes the
-    /// connection if the start of the next head cannot be found.
+    /// Sends the response in pieces, and ends the request with the last. With HTTP/1.1 the response
+    /// closes the connection if the start of the next head cannot be found.
     pub(super) fn answer(self, mut response: Response<BoxBody>) -> Response<ResponseBody> {
         let is_last = self.is_last || !response.keep_alive();
-        if self.reporter.link.answer(self.reporter.number, is_last, Instant::now()) {
-            response.head_mut().set_connection_type(ConnectionType::Close);
+        if self
+            .reporter
+            .link
+            .answer(self.reporter.number, is_last, Instant::now())
+        {
+            response
+                .head_mut()
+                .set_connection_type(ConnectionType::Close);
         }
         response.map_body(|_, body| {
             let is_one_piece =
                 matches!(body.size(), BodySize::Sized(bytes) if bytes <= PIECE_BYTES_MAX as u64);
-            ResponseBody { body, is_one_piece, rest: Bytes::new(), last_bytes: 0, request: self }
+            ResponseBody {
+                body,
+                is_one_piece,
+                rest: Bytes::new(),
+                last_bytes: 0,
+                request: self,
+            }
         })
     }
 }
@@ -130,13 +158,17 @@ impl Drop for InProgress {
     }
 }
 
-/// The length of the body; `None` if it is chunked. An upgrade request has only the body that its headers announce.
+/// The length of the body; `None` if it is chunked. An upgrade request has only the body that its
+/// headers announce.
 fn announced(request: &Request) -> Option<u64> {
     if request.version() == Version::HTTP_2 {
         return None;
     }
     let length = request.headers().get(CONTENT_LENGTH);
-    match length.and_then(|length| length.to_str().ok()).and_then(|length| length.parse().ok()) {
+    match length
+        .and_then(|length| length.to_str().ok())
+        .and_then(|length| length.parse().ok())
+    {
         Some(length) => Some(length),
         None if request.headers().contains_key(TRANSFER_ENCODING) => None,
         None => Some(0),
@@ -183,7 +215,9 @@ impl Stream for WatchedBody {
 impl Drop for WatchedBody {
     fn drop(&mut self) {
         self.reporter.advance(0);
-        self.reporter.link.with(|connection| connection.end_body(self.is_read, Instant::now()));
+        self.reporter
+            .link
+            .with(|connection| connection.end_body(self.is_read, Instant::now()));
     }
 }
 
@@ -214,7 +248,10 @@ impl MessageBody for ResponseBody {
         if answer.is_one_piece {
             return Pin::new(&mut answer.body).poll_next(context);
         }
-        answer.request.reporter.advance(std::mem::take(&mut answer.last_bytes));
+        answer
+            .request
+            .reporter
+            .advance(std::mem::take(&mut answer.last_bytes));
         if answer.rest.is_empty() {
             match Pin::new(&mut answer.body).poll_next(context) {
                 Poll::Ready(Some(Ok(piece))) => answer.rest = piece,

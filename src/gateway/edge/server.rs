@@ -14,11 +14,13 @@ use super::tls::{Certificate, HTTP2};
 use crate::watchdog::{Beats, HTTP_WORKER};
 use actix_http::error::DispatchError;
 use actix_http::header::{HeaderMap, HeaderName, HeaderValue};
-use actix_http::{ConnectionType, HttpMessage, HttpService, KeepAlive, Protocol, Request, Response};
+use actix_http::{
+    ConnectionType, HttpMessage, HttpService, KeepAlive, Protocol, Request, Response,
+};
 use actix_server::{GracefulShutdownSignal, Server, ServerBuilder};
 use actix_service::{
-    IntoServiceFactory, Service, ServiceFactory, ServiceFactoryExt, apply_fn_factory, fn_factory, fn_service,
-    map_config,
+    IntoServiceFactory, Service, ServiceFactory, ServiceFactoryExt, apply_fn_factory, fn_factory,
+    fn_service, map_config,
 };
 use actix_web::Error;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
@@ -60,8 +62,8 @@ pub struct Listener {
     pub beats: Beats,
 }
 
-/// Serves `app` on a listener. A head with `Expect: 100-continue` goes to `check_expect` first, and the client is asked for
-/// its body only if that accepts it.
+/// Serves `app` on a listener. A head with `Expect: 100-continue` goes to `check_expect` first, and
+/// the client is asked for its body only if that accepts it.
 ///
 /// # Errors
 /// The sockets cannot be used, or the system refuses a thread.
@@ -73,10 +75,20 @@ pub fn serve<App, Factory, Init>(
 where
     App: Fn() -> Init + Clone + Send + 'static,
     Init: IntoServiceFactory<Factory, Request> + 'static,
-    Factory: ServiceFactory<Request, Config = AppConfig, Response = ServiceResponse, Error = Error> + 'static,
+    Factory: ServiceFactory<Request, Config = AppConfig, Response = ServiceResponse, Error = Error>
+        + 'static,
     Factory::InitError: std::fmt::Debug,
 {
-    let Listener { name, bound, certificate, workers, drain_s, capacity, control, beats } = listener;
+    let Listener {
+        name,
+        bound,
+        certificate,
+        workers,
+        drain_s,
+        capacity,
+        control,
+        beats,
+    } = listener;
     let mut server = ServerBuilder::new()
         .shutdown_timeout(drain_s)
         // The registry enforces the limit: when full, it sheds connections instead of waiting.
@@ -87,14 +99,20 @@ where
     }
     let check_expect = move |request: &Request| {
         let context = context_of(request);
-        context.enter(|| check_expect(request)).map_err(|refusal| named(&context, refusal))
+        context
+            .enter(|| check_expect(request))
+            .map_err(|refusal| named(&context, refusal))
     };
     let stopping = server.graceful_shutdown_signal();
-    let admission = Admission { registry: Registry::start(capacity, control), beats };
+    let admission = Admission {
+        registry: Registry::start(capacity, control),
+        beats,
+    };
     match bound {
         BoundSocket::Tcp(listeners) => {
-            let handshakes =
-                certificate.map(|certificate| Handshakes::start(certificate, workers)).transpose()?;
+            let handshakes = certificate
+                .map(|certificate| Handshakes::start(certificate, workers))
+                .transpose()?;
             for listener in listeners {
                 let app = app.clone();
                 let check_expect = check_expect.clone();
@@ -102,17 +120,22 @@ where
                 let admission = admission.clone();
                 server = match handshakes.clone() {
                     None => server.listen(name, listener, move || {
-                        admission.clone().service(prepare).map(plain(stopping.clone())).and_then(http(
-                            app(),
-                            check_expect.clone(),
-                            stopping.clone(),
-                        ))
+                        admission
+                            .clone()
+                            .service(prepare)
+                            .map(plain(stopping.clone()))
+                            .and_then(http(app(), check_expect.clone(), stopping.clone()))
                     })?,
                     Some(handshakes) => server.listen(name, listener, move || {
                         let registry = Arc::clone(&admission.registry);
                         let handshakes = Arc::clone(&handshakes);
-                        let either =
-                            https(app.clone(), check_expect.clone(), stopping.clone(), registry, handshakes);
+                        let either = https(
+                            app.clone(),
+                            check_expect.clone(),
+                            stopping.clone(),
+                            registry,
+                            handshakes,
+                        );
                         admission.clone().service(prepare).and_then(either)
                     })?,
                 };
@@ -121,11 +144,11 @@ where
         BoundSocket::Unix(listener) => {
             server = server.listen_uds(name, listener, move || {
                 let local = |_: &UnixStream| (None, HeadProgress::Nothing);
-                admission.clone().service(local).map(plain(stopping.clone())).and_then(http(
-                    app(),
-                    check_expect.clone(),
-                    stopping.clone(),
-                ))
+                admission
+                    .clone()
+                    .service(local)
+                    .map(plain(stopping.clone()))
+                    .and_then(http(app(), check_expect.clone(), stopping.clone()))
             })?;
         }
     }
@@ -140,7 +163,8 @@ struct Admission {
 }
 
 impl Admission {
-    /// Admits each socket to the registry. `prepare` sets the socket up and returns its source address and what has arrived.
+    /// Admits each socket to the registry. `prepare` sets the socket up and returns its source
+    /// address and what has arrived.
     fn service<Io>(
         self,
         prepare: fn(&Io) -> (Option<IpAddr>, HeadProgress),
@@ -172,10 +196,17 @@ type AdmittedStream<Io> = (Stream<Io>, Protocol, Option<SocketAddr>);
 fn plain<Io: AsyncRead + AsyncWrite + Unpin>(
     stopping: GracefulShutdownSignal,
 ) -> impl Fn((Io, Arc<ClientLink>)) -> AdmittedStream<Io> + Clone {
-    move |(io, link)| (Stream::new(io, link, stopping.clone()), Protocol::Http1, None)
+    move |(io, link)| {
+        (
+            Stream::new(io, link, stopping.clone()),
+            Protocol::Http1,
+            None,
+        )
+    }
 }
 
-/// Serves an admitted socket over TLS, with the HTTP version that the client chooses in the handshake.
+/// Serves an admitted socket over TLS, with the HTTP version that the client chooses in the
+/// handshake.
 fn https<Factory, Init>(
     app: impl Fn() -> Init + 'static,
     check_expect: impl Fn(&Request) -> Result<(), Response<BoxBody>> + Clone + 'static,
@@ -191,7 +222,8 @@ fn https<Factory, Init>(
 >
 where
     Init: IntoServiceFactory<Factory, Request> + 'static,
-    Factory: ServiceFactory<Request, Config = AppConfig, Response = ServiceResponse, Error = Error> + 'static,
+    Factory: ServiceFactory<Request, Config = AppConfig, Response = ServiceResponse, Error = Error>
+        + 'static,
     Factory::InitError: std::fmt::Debug,
 {
     let http1 = http(app(), check_expect.clone(), stopping.clone());
@@ -205,24 +237,34 @@ where
         let handshakes = Arc::clone(&handshakes);
         async move {
             let http1 = Rc::new(http1.await?);
-            let app = app.await.map_err(|error| log::error!("HTTP/2 cannot be served: {error:?}"))?;
-            let services = Rc::new(WorkerServices { app, check_expect, stopping, registry });
-            Ok(fn_service(move |(tcp, link): (TcpStream, Arc<ClientLink>)| {
-                let handshakes = Arc::clone(&handshakes);
-                let http1 = Rc::clone(&http1);
-                let services = Rc::clone(&services);
-                async move {
-                    // Boxed, or the connection's task would reserve memory for both for its whole lifetime.
-                    let tls = Box::new(Box::pin(handshakes.secure(tcp, &link)).await?);
-                    let is_http2 = tls.get_ref().1.alpn_protocol() == Some(HTTP2);
-                    let stream = Stream::new(tls, link, services.stopping.clone());
-                    if is_http2 {
-                        Ok(http2::serve(stream, services).await?)
-                    } else {
-                        http1.call((stream, Protocol::Http1, None)).await
+            let app = app
+                .await
+                .map_err(|error| log::error!("HTTP/2 cannot be served: {error:?}"))?;
+            let services = Rc::new(WorkerServices {
+                app,
+                check_expect,
+                stopping,
+                registry,
+            });
+            Ok(fn_service(
+                move |(tcp, link): (TcpStream, Arc<ClientLink>)| {
+                    let handshakes = Arc::clone(&handshakes);
+                    let http1 = Rc::clone(&http1);
+                    let services = Rc::clone(&services);
+                    async move {
+                        // Boxed, or the connection's task would reserve memory for both for its
+                        // whole lifetime.
+                        let tls = Box::new(Box::pin(handshakes.secure(tcp, &link)).await?);
+                        let is_http2 = tls.get_ref().1.alpn_protocol() == Some(HTTP2);
+                        let stream = Stream::new(tls, link, services.stopping.clone());
+                        if is_http2 {
+                            Ok(http2::serve(stream, services).await?)
+                        } else {
+                            http1.call((stream, Protocol::Http1, None)).await
+                        }
                     }
-                }
-            }))
+                },
+            ))
         }
     })
 }
@@ -238,7 +280,8 @@ pub fn requests<Factory>(
     InitError = Factory::InitError,
 >
 where
-    Factory: ServiceFactory<Request, Config = AppConfig, Response = ServiceResponse, Error = Error> + 'static,
+    Factory: ServiceFactory<Request, Config = AppConfig, Response = ServiceResponse, Error = Error>
+        + 'static,
 {
     let app = map_config(app.into_factory(), |()| AppConfig::default())
         .map_err(|error| Response::from(error.error_response()));
@@ -252,10 +295,17 @@ fn http<Io, Factory>(
     app: impl IntoServiceFactory<Factory, Request> + 'static,
     check_expect: impl Fn(&Request) -> Result<(), Response<BoxBody>> + Clone + 'static,
     stopping: GracefulShutdownSignal,
-) -> impl ServiceFactory<AdmittedStream<Io>, Config = (), Response = (), Error = DispatchError, InitError = ()>
+) -> impl ServiceFactory<
+    AdmittedStream<Io>,
+    Config = (),
+    Response = (),
+    Error = DispatchError,
+    InitError = (),
+>
 where
     Io: AsyncRead + AsyncWrite + Unpin + 'static,
-    Factory: ServiceFactory<Request, Config = AppConfig, Response = ServiceResponse, Error = Error> + 'static,
+    Factory: ServiceFactory<Request, Config = AppConfig, Response = ServiceResponse, Error = Error>
+        + 'static,
     Factory::InitError: std::fmt::Debug,
 {
     let watched = apply_fn_factory(requests(app), |mut request: Request, app: &_| {
@@ -285,15 +335,21 @@ where
         .on_connect_ext(|stream: &Stream<Io>, data| {
             data.insert(Arc::clone(stream.link()));
         })
-        .expect(fn_service(move |request: Request| ready(expect(&check_expect, request))))
+        .expect(fn_service(move |request: Request| {
+            ready(expect(&check_expect, request))
+        }))
         .finish(watched)
 }
 
-/// The header of a 503 after which certainly nothing was stored, so that the client may repeat any request.
-pub const NOT_APPLIED: (HeaderName, HeaderValue) =
-    (HeaderName::from_static("x-troupe-applied"), HeaderValue::from_static("no"));
+/// The header of a 503 after which certainly nothing was stored, so that the client may repeat any
+/// request.
+pub const NOT_APPLIED: (HeaderName, HeaderValue) = (
+    HeaderName::from_static("x-troupe-applied"),
+    HeaderValue::from_static("no"),
+);
 
-/// The response to a request that arrived after its connection was shed. The request was not applied.
+/// The response to a request that arrived after its connection was shed. The request was not
+/// applied.
 fn shed_response(request: &Request) -> Response<BoxBody> {
     let mut answer = Response::new(StatusCode::SERVICE_UNAVAILABLE);
     answer.head_mut().set_connection_type(ConnectionType::Close);
@@ -312,8 +368,11 @@ fn expect(
             if let Some(link) = request.conn_data::<Arc<ClientLink>>() {
                 InProgress::refuse(link);
             }
-            // The client may send the body anyway, so only a new connection is sure to start with a head.
-            refusal.head_mut().set_connection_type(ConnectionType::Close);
+            // The client may send the body anyway, so only a new connection is sure to start with a
+            // head.
+            refusal
+                .head_mut()
+                .set_connection_type(ConnectionType::Close);
             Err(refusal)
         }
     }
@@ -321,10 +380,14 @@ fn expect(
 
 fn prepare(stream: &TcpStream) -> (Option<IpAddr>, HeadProgress) {
     set_dead_client_timeouts(stream);
-    (stream.peer_addr().ok().map(|addr| addr.ip().to_canonical()), peek(stream))
+    (
+        stream.peer_addr().ok().map(|addr| addr.ip().to_canonical()),
+        peek(stream),
+    )
 }
 
-/// A busy worker admits hundreds of connections before it reads one, so the registry cannot wait for that.
+/// A busy worker admits hundreds of connections before it reads one, so the registry cannot wait
+/// for that.
 fn peek(stream: &TcpStream) -> HeadProgress {
     let mut bytes = [0; PEEK_BYTES];
     // Tokio's own socket is not ready before the worker has polled for events.
@@ -338,11 +401,13 @@ fn peek(stream: &TcpStream) -> HeadProgress {
     }
 }
 
-/// Makes the kernel close a connection whose client has vanished or reads nothing for too long. Either would hold
-/// memory indefinitely.
+/// Makes the kernel close a connection whose client has vanished or reads nothing for too long.
+/// Either would hold memory indefinitely.
 fn set_dead_client_timeouts(stream: &TcpStream) {
     let socket = SockRef::from(stream);
-    let keepalive = TcpKeepalive::new().with_time(CLIENT_SILENCE).with_interval(CLIENT_SILENCE / 4);
+    let keepalive = TcpKeepalive::new()
+        .with_time(CLIENT_SILENCE)
+        .with_interval(CLIENT_SILENCE / 4);
     let set = socket
         .set_tcp_keepalive(&keepalive)
         .and_then(|()| socket.set_tcp_user_timeout(Some(CLIENT_SILENCE)))
@@ -393,7 +458,10 @@ pub(super) fn named(context: &RequestContext, mut refusal: Response<BoxBody>) ->
 
 fn insert_id(context: &RequestContext, headers: &mut HeaderMap) {
     if let Some(id) = context.ids().iter().next() {
-        headers.insert(REQUEST_ID_HEADER, HeaderValue::from_bytes(&id.digits()).expect("digits are ASCII"));
+        headers.insert(
+            REQUEST_ID_HEADER,
+            HeaderValue::from_bytes(&id.digits()).expect("digits are ASCII"),
+        );
     }
 }
 
@@ -401,13 +469,23 @@ fn insert_id(context: &RequestContext, headers: &mut HeaderMap) {
 fn valid_traceparent(text: &str) -> Option<&str> {
     let (known, rest) = text.split_at_checked(55)?;
     let mut fields = known.split('-');
-    let is_hex = |field: &str| field.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-    let mut next = |digits| fields.next().filter(|field| field.len() == digits && is_hex(field));
+    let is_hex = |field: &str| {
+        field
+            .bytes()
+            .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+    };
+    let mut next = |digits| {
+        fields
+            .next()
+            .filter(|field| field.len() == digits && is_hex(field))
+    };
     let version = next(2)?;
     let trace = next(32)?;
     let parent = next(16)?;
     let _flags = next(2)?;
-    let are_set = [trace, parent].iter().all(|id| id.bytes().any(|digit| digit != b'0'));
+    let are_set = [trace, parent]
+        .iter()
+        .all(|id| id.bytes().any(|digit| digit != b'0'));
     let ends_well = rest.is_empty() || (version != "00" && rest.starts_with('-'));
     (version != "ff" && are_set && ends_well).then_some(known)
 }
@@ -425,7 +503,10 @@ impl MessageBody for BodyInContext {
         BodySize::Stream
     }
 
-    fn poll_next(self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Option<Result<Bytes, Self::Error>>> {
+    fn poll_next(
+        self: Pin<&mut Self>,
+        task: &mut Context<'_>,
+    ) -> Poll<Option<Result<Bytes, Self::Error>>> {
         let BodyInContext { body, context } = self.get_mut();
         context.enter(|| Pin::new(body).poll_next(task))
     }
@@ -441,7 +522,10 @@ mod tests {
     fn only_the_known_fields_of_a_valid_traceparent_reach_the_log() {
         assert_eq!(valid_traceparent(VALID), Some(VALID));
         let later = VALID.replacen("00", "01", 1);
-        assert_eq!(valid_traceparent(&format!("{later}- key=forged")), Some(&*later));
+        assert_eq!(
+            valid_traceparent(&format!("{later}- key=forged")),
+            Some(&*later)
+        );
         for invalid in [
             VALID[1..].to_owned(),
             VALID.to_uppercase(),

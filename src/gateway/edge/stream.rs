@@ -1,11 +1,13 @@
 //! A socket wrapper that enforces the deadlines of its connection and limits read-ahead.
 //!
-//! Bytes that arrive while a response is in progress are buffered unparsed. The parser gets a few heads and bytes at a time,
-//! because a parsed request is much larger than its bytes, and its buffer never shrinks. Nothing is read from a client that does not read its
-//! responses, or the responses to its further requests would pile up.
+//! Bytes that arrive while a response is in progress are buffered unparsed. The parser gets a few
+//! heads and bytes at a time, because a parsed request is much larger than its bytes, and its
+//! buffer never shrinks. Nothing is read from a client that does not read its responses, or the
+//! responses to its further requests would pile up.
 //!
-//! A stopping server closes idle connections, and a request may be on its way. Its client would never learn that it had no
-//! effect, so the last bytes of such a connection are a 408 (RFC 9110, section 15.5.9).
+//! A stopping server closes idle connections, and a request may be on its way. Its client would
+//! never learn that it had no effect, so the last bytes of such a connection are a 408 (RFC 9110,
+//! section 15.5.9).
 
 use super::connection::{CloseReason, ConnectionCore};
 use super::limits::{AHEAD_BYTES_MAX, HEADS_AT_ONCE_MAX, PARSED_AT_ONCE_BYTES_MAX};
@@ -94,14 +96,16 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Io> {
         Err(io::ErrorKind::TimedOut.into())
     }
 
-    /// Waits until the socket is ready or the connection is closed. Another thread may be closing it right now.
+    /// Waits until the socket is ready or the connection is closed. Another thread may be closing
+    /// it right now.
     fn wait<T>(&mut self, context: &mut Context<'_>) -> Poll<io::Result<T>> {
         let cut = self.link.wake_later(context);
         self.end_if(cut, context)?;
         Poll::Pending
     }
 
-    /// Buffers bytes that arrive while a response is in progress. Ready only if the client has disconnected.
+    /// Buffers bytes that arrive while a response is in progress. Ready only if the client has
+    /// disconnected.
     fn read_ahead(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.ahead.len() < AHEAD_BYTES_MAX {
             let mut step = [MaybeUninit::uninit(); AHEAD_STEP_BYTES];
@@ -110,7 +114,8 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Io> {
                 Poll::Pending => break,
                 Poll::Ready(Ok(())) if !step.filled().is_empty() => {
                     self.ahead.extend_from_slice(step.filled());
-                    self.link.with(|connection| connection.keep(self.ahead.len()));
+                    self.link
+                        .with(|connection| connection.keep(self.ahead.len()));
                 }
                 gone @ Poll::Ready(_) => return gone,
             }
@@ -149,7 +154,8 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Io> {
 
     fn refuse_head(&mut self, context: &mut Context<'_>) {
         self.is_refused = true;
-        self.link.with(|connection| connection.refuse_head(Instant::now()));
+        self.link
+            .with(|connection| connection.refuse_head(Instant::now()));
         // Best effort: the connection closes either way.
         let _ = Pin::new(&mut self.io).poll_write(context, LONG_HEAD_ANSWER);
     }
@@ -171,13 +177,16 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Io> {
     }
 }
 
-/// The offsets at which a head may end: after each empty line. An empty line in a body costs only a pause.
+/// The offsets at which a head may end: after each empty line. An empty line in a body costs only a
+/// pause.
 pub(super) fn ends_of_heads(bytes: &[u8]) -> impl Iterator<Item = usize> {
     let is_empty_line = |end: &usize| {
         let line = bytes[..*end].strip_suffix(b"\r").unwrap_or(&bytes[..*end]);
         line.ends_with(b"\n")
     };
-    memchr_iter(b'\n', bytes).filter(is_empty_line).map(|end| end + 1)
+    memchr_iter(b'\n', bytes)
+        .filter(is_empty_line)
+        .map(|end| end + 1)
 }
 
 impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<Io> {
@@ -206,8 +215,11 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<Io> {
         if head_room == 0 && stream.passed == 0 {
             stream.refuse_head(context);
         }
-        let bytes_max =
-            if is_multiplexed { usize::MAX } else { head_room.min(PARSED_AT_ONCE_BYTES_MAX - stream.passed) };
+        let bytes_max = if is_multiplexed {
+            usize::MAX
+        } else {
+            head_room.min(PARSED_AT_ONCE_BYTES_MAX - stream.passed)
+        };
         if stream.heads >= HEADS_AT_ONCE_MAX || bytes_max == 0 {
             return stream.pause(context);
         }
@@ -239,10 +251,15 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<Io> {
 }
 
 impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<Io> {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let stream = self.get_mut();
         let cut = stream.link.sent(std::mem::take(&mut stream.written));
-        // Bytes still to be written to an idle client are the end of its response. Send them if that does not block.
+        // Bytes still to be written to an idle client are the end of its response. Send them if
+        // that does not block.
         stream.end_if(cut.filter(|reason| *reason != CloseReason::Idle), context)?;
         stream.is_write_pending.set(true);
         let Poll::Ready(written) = Pin::new(&mut stream.io).poll_write(context, bytes)? else {
@@ -259,7 +276,11 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<Io> {
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let stream = self.get_mut();
         let done = Pin::new(&mut stream.io).poll_flush(context);
-        if done.is_pending() { stream.wait(context) } else { done }
+        if done.is_pending() {
+            stream.wait(context)
+        } else {
+            done
+        }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -271,7 +292,11 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<Io> {
             let _ = Pin::new(&mut stream.io).poll_write(context, NOT_READ_ANSWER);
         }
         let done = Pin::new(&mut stream.io).poll_shutdown(context);
-        if done.is_pending() { stream.wait(context) } else { done }
+        if done.is_pending() {
+            stream.wait(context)
+        } else {
+            done
+        }
     }
 }
 

@@ -1,4 +1,5 @@
-//! TLS for a listener: the certificate, which can be reloaded without closing connections, and the handshake settings.
+//! TLS for a listener: the certificate, which can be reloaded without closing connections, and the
+//! handshake settings.
 //!
 //! The client chooses between HTTP/2 and HTTP/1.1 in the handshake.
 
@@ -27,16 +28,26 @@ pub enum CertificateError {
     Certificate { path: PathBuf, source: pem::Error },
     /// The key file cannot be read.
     #[error("{}: {source}", .path.display())]
-    KeyFile { path: PathBuf, source: SecretFileError },
+    KeyFile {
+        path: PathBuf,
+        source: SecretFileError,
+    },
     /// The key file contains no key.
     #[error("{}: {source}", .path.display())]
     Key { path: PathBuf, source: pem::Error },
     /// The certificate has expired or is not valid yet.
     #[error("{}: the certificate is valid from {from} to {to}, and not now", .path.display())]
-    OutOfDate { path: PathBuf, from: Timestamp, to: Timestamp },
+    OutOfDate {
+        path: PathBuf,
+        from: Timestamp,
+        to: Timestamp,
+    },
     /// The key does not match the certificate, or its type is not supported.
     #[error("{} and {}: {source}", .files.cert.display(), .files.key.display())]
-    Pair { files: TlsFiles, source: rustls::Error },
+    Pair {
+        files: TlsFiles,
+        source: rustls::Error,
+    },
 }
 
 /// The certificate of a listener and its key.
@@ -47,18 +58,23 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    /// Reads both files. A certificate outside its validity is logged and still used: it serves the clients that do not
-    /// verify it, whereas a node that refuses to start serves none.
+    /// Reads both files. A certificate outside its validity is logged and still used: it serves the
+    /// clients that do not verify it, whereas a node that refuses to start serves none.
     pub fn read(files: &TlsFiles) -> Result<Arc<Certificate>, CertificateError> {
         let (config, dates, expires) = server_config(files)?;
         if let Err(error) = dates {
             log::error!("{error}: clients will refuse it");
         }
         let config = ArcSwap::from(config);
-        Ok(Arc::new(Certificate { files: files.clone(), config, expires: ArcSwap::from_pointee(expires) }))
+        Ok(Arc::new(Certificate {
+            files: files.clone(),
+            config,
+            expires: ArcSwap::from_pointee(expires),
+        }))
     }
 
-    /// Reloads both files for new connections. If they cannot be used, the current certificate stays.
+    /// Reloads both files for new connections. If they cannot be used, the current certificate
+    /// stays.
     pub fn reload(&self) -> Result<(), CertificateError> {
         let (config, dates, expires) = server_config(&self.files)?;
         dates?;
@@ -79,8 +95,9 @@ impl Certificate {
     /// The handshake of a connection. All of its work is done by the thread that polls it.
     pub(super) fn accept(&self, io: TcpStream) -> Accept<TcpStream> {
         let acceptor = TlsAcceptor::from(self.config.load_full());
-        let limit =
-            |session: &mut rustls::ServerConnection| session.set_buffer_limit(Some(TLS_WRITE_BYTES_MAX));
+        let limit = |session: &mut rustls::ServerConnection| {
+            session.set_buffer_limit(Some(TLS_WRITE_BYTES_MAX))
+        };
         acceptor.accept_with(io, limit)
     }
 }
@@ -90,25 +107,48 @@ type IsValidNow = Result<(), CertificateError>;
 fn server_config(
     files: &TlsFiles,
 ) -> Result<(Arc<ServerConfig>, IsValidNow, Option<WallMs>), CertificateError> {
-    let unusable = |source| CertificateError::Certificate { path: files.cert.clone(), source };
+    let unusable = |source| CertificateError::Certificate {
+        path: files.cert.clone(),
+        source,
+    };
     let chain = CertificateDer::pem_file_iter(&files.cert).map_err(unusable)?;
     let chain = chain.collect::<Result<Vec<_>, _>>().map_err(unusable)?;
     if chain.is_empty() {
         return Err(unusable(pem::Error::NoItemsFound));
     }
-    let dates = chain.iter().try_for_each(|certificate| check_dates(&files.cert, certificate));
+    let dates = chain
+        .iter()
+        .try_for_each(|certificate| check_dates(&files.cert, certificate));
     let expires = chain.iter().filter_map(expiry_of).min();
-    let text = Secret::read_file(&files.key, files.is_open_key_allowed)
-        .map_err(|source| CertificateError::KeyFile { path: files.key.clone(), source })?;
-    let key = PrivateKeyDer::from_pem_slice(text.reveal().as_bytes())
-        .map_err(|source| CertificateError::Key { path: files.key.clone(), source })?;
-    let pair = |source| CertificateError::Pair { files: files.clone(), source };
+    let text = Secret::read_file(&files.key, files.is_open_key_allowed).map_err(|source| {
+        CertificateError::KeyFile {
+            path: files.key.clone(),
+            source,
+        }
+    })?;
+    let key = PrivateKeyDer::from_pem_slice(text.reveal().as_bytes()).map_err(|source| {
+        CertificateError::Key {
+            path: files.key.clone(),
+            source,
+        }
+    })?;
+    let pair = |source| CertificateError::Pair {
+        files: files.clone(),
+        source,
+    };
     // The client chooses the group, and P-384 costs more than ten times as much as these.
     let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1];
-    let builder =
-        ServerConfig::builder_with_provider(Arc::new(CryptoProvider { kx_groups, ..default_provider() }));
-    let builder = builder.with_safe_default_protocol_versions().map_err(pair)?;
-    let mut config = builder.with_no_client_auth().with_single_cert(chain, key).map_err(pair)?;
+    let builder = ServerConfig::builder_with_provider(Arc::new(CryptoProvider {
+        kx_groups,
+        ..default_provider()
+    }));
+    let builder = builder
+        .with_safe_default_protocol_versions()
+        .map_err(pair)?;
+    let mut config = builder
+        .with_no_client_auth()
+        .with_single_cert(chain, key)
+        .map_err(pair)?;
     config.alpn_protocols = vec![HTTP2.to_vec(), b"http/1.1".to_vec()];
     Ok((Arc::new(config), dates, expires))
 }
@@ -118,14 +158,21 @@ fn expiry_of(certificate: &CertificateDer<'_>) -> Option<WallMs> {
     Some(WallMs(to.as_millisecond().unsigned_abs()))
 }
 
-/// Checks the validity period against the clock. If the dates cannot be parsed, the check is left to clients.
+/// Checks the validity period against the clock. If the dates cannot be parsed, the check is left
+/// to clients.
 fn check_dates(path: &Path, certificate: &CertificateDer<'_>) -> IsValidNow {
-    let Ok((from, to)) = validity(certificate) else { return Ok(()) };
+    let Ok((from, to)) = validity(certificate) else {
+        return Ok(());
+    };
     let now = i64::try_from(wall_now().0 / 1000).unwrap_or(i64::MAX);
     if (from.as_second()..=to.as_second()).contains(&now) {
         return Ok(());
     }
-    Err(CertificateError::OutOfDate { path: path.to_owned(), from, to })
+    Err(CertificateError::OutOfDate {
+        path: path.to_owned(),
+        from,
+        to,
+    })
 }
 
 /// The first and the last second in which a certificate is valid (RFC 5280, section 4.1).
@@ -133,7 +180,11 @@ fn validity(certificate: &CertificateDer<'_>) -> der::Result<(Timestamp, Timesta
     let signed = AnyRef::from_der(certificate)?;
     let mut fields = contents_of_next(&mut SliceReader::new(signed.value())?)?;
     // The version is optional. The serial number, the algorithm and the issuer follow.
-    let skipped = if Tag::peek(&fields)?.is_context_specific() { 4 } else { 3 };
+    let skipped = if Tag::peek(&fields)?.is_context_specific() {
+        4
+    } else {
+        3
+    };
     for _ in 0..skipped {
         fields.tlv_bytes()?;
     }
@@ -150,7 +201,9 @@ fn next_time(reader: &mut SliceReader<'_>) -> der::Result<Timestamp> {
         Tag::UtcTime => UtcTime::decode(reader)?.to_unix_duration(),
         _ => GeneralizedTime::decode(reader)?.to_unix_duration(),
     };
-    Ok(Timestamp::UNIX_EPOCH.checked_add(since_1970).unwrap_or(Timestamp::MAX))
+    Ok(Timestamp::UNIX_EPOCH
+        .checked_add(since_1970)
+        .unwrap_or(Timestamp::MAX))
 }
 
 /// The ALPN name of HTTP/2.

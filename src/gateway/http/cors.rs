@@ -5,13 +5,14 @@ use super::words::LAST_EVENT_ID;
 use actix_web::HttpResponse;
 use actix_web::http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
-    ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE, ACCESS_CONTROL_REQUEST_HEADERS, HeaderMap,
-    HeaderName, HeaderValue, VARY,
+    ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE, ACCESS_CONTROL_REQUEST_HEADERS,
+    HeaderMap, HeaderName, HeaderValue, VARY,
 };
 use troupe_control::CorsRule;
 
-/// The headers that scripts may always read. Without them a script could not replace a value, see its expiry, know
-/// whether and when a write may be repeated, correct the time in its request ids, or name a request to an operator.
+/// The headers that scripts may always read. Without them a script could not replace a value, see
+/// its expiry, know whether and when a write may be repeated, correct the time in its request ids,
+/// or name a request to an operator.
 const ALWAYS_EXPOSED: [&str; 8] = [
     "x-garage-causality-token",
     "etag",
@@ -32,25 +33,43 @@ pub(crate) fn preflight(rules: &[CorsRule], request: &HeaderMap) -> Result<HttpR
     let origin = required("origin")?;
     let method = required("access-control-request-method")?;
     let asked_headers = text(request, &ACCESS_CONTROL_REQUEST_HEADERS).unwrap_or_default();
-    let names = asked_headers.split(',').map(str::trim).filter(|name| !name.is_empty());
+    let names = asked_headers
+        .split(',')
+        .map(str::trim)
+        .filter(|name| !name.is_empty());
     let rule = rules
         .iter()
-        .find(|rule| allows(rule, origin, method) && names.clone().all(|name| allows_header(rule, name)))
+        .find(|rule| {
+            allows(rule, origin, method) && names.clone().all(|name| allows_header(rule, name))
+        })
         .ok_or(ApiError::CorsForbidden)?;
 
     let mut response = HttpResponse::Ok().finish();
     let headers = response.headers_mut();
     push_common(headers, rule, origin);
-    let methods = rule.allowed_methods.iter().map(|allowed| if allowed == "*" { method } else { allowed });
-    push(headers, ACCESS_CONTROL_ALLOW_METHODS, &methods.collect::<Vec<_>>().join(", "));
+    let methods = rule
+        .allowed_methods
+        .iter()
+        .map(|allowed| if allowed == "*" { method } else { allowed });
+    push(
+        headers,
+        ACCESS_CONTROL_ALLOW_METHODS,
+        &methods.collect::<Vec<_>>().join(", "),
+    );
     if !asked_headers.is_empty() {
         push(headers, ACCESS_CONTROL_ALLOW_HEADERS, asked_headers);
     }
     if let Some(seconds) = rule.max_age_seconds {
         push(headers, ACCESS_CONTROL_MAX_AGE, &seconds.to_string());
     }
-    headers.append(VARY, HeaderValue::from_static("Access-Control-Request-Headers"));
-    headers.append(VARY, HeaderValue::from_static("Access-Control-Request-Method"));
+    headers.append(
+        VARY,
+        HeaderValue::from_static("Access-Control-Request-Headers"),
+    );
+    headers.append(
+        VARY,
+        HeaderValue::from_static("Access-Control-Request-Method"),
+    );
     Ok(response)
 }
 
@@ -63,31 +82,48 @@ pub(crate) fn decorate(rules: &[CorsRule], origin: &str, method: &str, response:
 
 fn push_common(headers: &mut HeaderMap, rule: &CorsRule, origin: &str) {
     let is_for_all = rule.allowed_origins.iter().any(|allowed| allowed == "*");
-    push(headers, ACCESS_CONTROL_ALLOW_ORIGIN, if is_for_all { "*" } else { origin });
+    push(
+        headers,
+        ACCESS_CONTROL_ALLOW_ORIGIN,
+        if is_for_all { "*" } else { origin },
+    );
     let named = || rule.expose_headers.iter().map(String::as_str);
     let is_missing = |always: &&str| !named().any(|name| name.eq_ignore_ascii_case(always));
-    let exposed: Vec<&str> = named().chain(ALWAYS_EXPOSED.into_iter().filter(is_missing)).collect();
+    let exposed: Vec<&str> = named()
+        .chain(ALWAYS_EXPOSED.into_iter().filter(is_missing))
+        .collect();
     push(headers, ACCESS_CONTROL_EXPOSE_HEADERS, &exposed.join(", "));
     headers.append(VARY, HeaderValue::from_static("Origin"));
 }
 
 fn allows(rule: &CorsRule, origin: &str, method: &str) -> bool {
-    rule.allowed_origins.iter().any(|pattern| matches_pattern(pattern, origin))
-        && rule.allowed_methods.iter().any(|allowed| allowed == "*" || allowed == method)
+    rule.allowed_origins
+        .iter()
+        .any(|pattern| matches_pattern(pattern, origin))
+        && rule
+            .allowed_methods
+            .iter()
+            .any(|allowed| allowed == "*" || allowed == method)
 }
 
 fn allows_header(rule: &CorsRule, name: &str) -> bool {
     let name = name.to_ascii_lowercase();
-    // An `EventSource` adds the first by itself when it reconnects, and tracing libraries add the others.
+    // An `EventSource` adds the first by itself when it reconnects, and tracing libraries add the
+    // others.
     [LAST_EVENT_ID.as_str(), "traceparent", "tracestate"].contains(&name.as_str())
-        || rule.allowed_headers.iter().any(|pattern| matches_pattern(&pattern.to_ascii_lowercase(), &name))
+        || rule
+            .allowed_headers
+            .iter()
+            .any(|pattern| matches_pattern(&pattern.to_ascii_lowercase(), &name))
 }
 
 /// Whether `text` matches a pattern with at most one `*` wildcard.
 fn matches_pattern(pattern: &str, text: &str) -> bool {
     match pattern.split_once('*') {
         None => pattern == text,
-        Some((before, after)) => text.strip_prefix(before).is_some_and(|rest| rest.ends_with(after)),
+        Some((before, after)) => text
+            .strip_prefix(before)
+            .is_some_and(|rest| rest.ends_with(after)),
     }
 }
 
@@ -96,7 +132,8 @@ fn text<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h str> {
     headers.get(name)?.to_str().ok()
 }
 
-/// The text comes from the bucket's rules (visible ASCII) or from a header, so it is a valid header value.
+/// The text comes from the bucket's rules (visible ASCII) or from a header, so it is a valid header
+/// value.
 fn push(headers: &mut HeaderMap, name: HeaderName, value: &str) {
     if let Ok(value) = HeaderValue::from_str(value) {
         headers.insert(name, value);
@@ -121,14 +158,21 @@ mod tests {
     }
 
     fn request(pairs: &[(HeaderName, &str)]) -> HeaderMap {
-        pairs.iter().map(|(name, value)| (name.clone(), HeaderValue::from_str(value).unwrap())).collect()
+        pairs
+            .iter()
+            .map(|(name, value)| (name.clone(), HeaderValue::from_str(value).unwrap()))
+            .collect()
     }
 
     #[test]
     fn a_preflight_is_answered_by_the_first_rule_that_allows_all_of_it() {
         let rules = [
             rule(&["https://app.example"], &["GET"], &["*"]),
-            rule(&["https://*.example"], &["PUT", "SEARCH"], &["x-amz-*", "Authorization"]),
+            rule(
+                &["https://*.example"],
+                &["PUT", "SEARCH"],
+                &["x-amz-*", "Authorization"],
+            ),
         ];
         let asked = request(&[
             (ORIGIN, "https://app.example"),
@@ -137,9 +181,15 @@ mod tests {
         ]);
         let response = preflight(&rules, &asked).unwrap();
         let header = |name| text(response.headers(), &name);
-        assert_eq!(header(ACCESS_CONTROL_ALLOW_ORIGIN), Some("https://app.example"));
+        assert_eq!(
+            header(ACCESS_CONTROL_ALLOW_ORIGIN),
+            Some("https://app.example")
+        );
         assert_eq!(header(ACCESS_CONTROL_ALLOW_METHODS), Some("PUT, SEARCH"));
-        assert_eq!(header(ACCESS_CONTROL_ALLOW_HEADERS), Some("authorization, X-Amz-Date"));
+        assert_eq!(
+            header(ACCESS_CONTROL_ALLOW_HEADERS),
+            Some("authorization, X-Amz-Date")
+        );
         assert_eq!(
             header(ACCESS_CONTROL_EXPOSE_HEADERS),
             Some(
@@ -162,11 +212,18 @@ mod tests {
             preflight(&rules, &asked).is_ok()
         };
         assert!(check("https://app.example", "GET", ""));
-        assert!(check("https://app.example", "GET", "X-One, traceparent, tracestate"));
+        assert!(check(
+            "https://app.example",
+            "GET",
+            "X-One, traceparent, tracestate"
+        ));
         assert!(!check("https://app.example", "GET", "x-one, x-two"));
         assert!(!check("https://app.example", "PUT", ""));
         assert!(!check("https://other.example", "GET", ""));
-        assert!(matches!(preflight(&rules, &request(&[])), Err(ApiError::Header { name: "origin", .. })));
+        assert!(matches!(
+            preflight(&rules, &request(&[])),
+            Err(ApiError::Header { name: "origin", .. })
+        ));
     }
 
     #[test]

@@ -1,12 +1,14 @@
-//! The policy of temporary credentials, which a backend derives from an access key without a call to the cluster.
+//! The policy of temporary credentials, which a backend derives from an access key without a call
+//! to the cluster.
 //!
 //! ```text
 //! session token = base64url, unpadded, of {"expires":1798761600,"bucket":"app","prefix":"u/ann/","read":true,"write":true}
 //! secret        = hex of HMAC-SHA256(the key's secret, "troupe-delegation-v1\n" ‖ session token)
 //! ```
 //!
-//! A token is parsed only after a signature has proved it. A policy only takes rights away from its key. It names
-//! either a prefix or `"allPartitions":true`, so that a backend's unset variable does not open the whole bucket.
+//! A token is parsed only after a signature has proved it. A policy only takes rights away from its
+//! key. It names either a prefix or `"allPartitions":true`, so that a backend's unset variable does
+//! not open the whole bucket.
 
 use super::limits::ISSUED_AHEAD_MS_MAX;
 use super::sigv4::SESSION_TOKEN_BYTES_MAX;
@@ -19,7 +21,8 @@ use troupe_base::ids::BucketId;
 use troupe_base::limits::PARTITION_KEY_BYTES_MAX;
 use troupe_control::{AccessKey, ControlSnapshot, Limits};
 
-/// What temporary credentials may do at most. An unknown field is refused, because it may be meant as a restriction.
+/// What temporary credentials may do at most. An unknown field is refused, because it may be meant
+/// as a restriction.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Policy {
@@ -39,7 +42,8 @@ pub struct Policy {
     /// Whether they may write.
     #[serde(default)]
     pub write: bool,
-    /// When they were made, in milliseconds since 1970. Without it, every revocation applies to them, however old.
+    /// When they were made, in milliseconds since 1970. Without it, every revocation applies to
+    /// them, however old.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub issued: Option<u64>,
     /// See [`Limits::requests_per_second`].
@@ -68,7 +72,9 @@ pub enum PolicyError {
         "the policy in the session token needs either a \"prefix\" that is not empty or \"allPartitions\": true"
     )]
     Scope,
-    #[error("\"issued\" in the session token is far ahead of the node's clock: it counts Unix milliseconds")]
+    #[error(
+        "\"issued\" in the session token is far ahead of the node's clock: it counts Unix milliseconds"
+    )]
     IssuedAhead,
     #[error(
         "\"storedBytes\" would reveal how much the prefix holds, which the access key may not read: let the key read it, or \
@@ -83,8 +89,10 @@ impl Policy {
             return Err(PolicyError::Encoding);
         }
         // Serde would also take a list of the fields' values.
-        let json =
-            URL_SAFE_NO_PAD.decode(session_token).ok().filter(|json| json.trim_ascii().starts_with(b"{"));
+        let json = URL_SAFE_NO_PAD
+            .decode(session_token)
+            .ok()
+            .filter(|json| json.trim_ascii().starts_with(b"{"));
         let policy: Policy = serde_json::from_slice(&json.ok_or(PolicyError::Encoding)?)?;
         if policy.prefix().len() > PARTITION_KEY_BYTES_MAX {
             return Err(PolicyError::PrefixTooLong);
@@ -102,8 +110,17 @@ impl Policy {
 
     /// The limits of its user. Those of the key apply as well.
     pub fn limits(&self) -> Limits {
-        let Policy { requests_per_second, bytes_per_second, stored_bytes, .. } = *self;
-        Limits { requests_per_second, bytes_per_second, stored_bytes }
+        let Policy {
+            requests_per_second,
+            bytes_per_second,
+            stored_bytes,
+            ..
+        } = *self;
+        Limits {
+            requests_per_second,
+            bytes_per_second,
+            stored_bytes,
+        }
     }
 
     /// The prefix; empty for the whole bucket.
@@ -113,7 +130,9 @@ impl Policy {
 
     /// The bucket that it names now.
     pub(crate) fn bucket_id(&self, control: &ControlSnapshot, key: &AccessKey) -> Option<BucketId> {
-        control.resolve_bucket(&self.bucket, key).map(|bucket| bucket.id)
+        control
+            .resolve_bucket(&self.bucket, key)
+            .map(|bucket| bucket.id)
     }
 
     pub(crate) fn is_issued_ahead(&self, now: WallMs) -> bool {
@@ -135,8 +154,7 @@ mod tests {
 
     #[test]
     fn a_permission_that_a_policy_does_not_name_is_not_given() {
-        let json =
-            r#"{ "read": true, "bucket": "app", "expires": 7, "prefix": null, "allPartitions": true }"#;
+        let json = r#"{ "read": true, "bucket": "app", "expires": 7, "prefix": null, "allPartitions": true }"#;
         let policy = parse(json).unwrap();
         assert_eq!(
             policy,
@@ -151,12 +169,18 @@ mod tests {
             }
         );
         assert_eq!(Policy::parse(&policy.session_token()).unwrap(), policy);
-        assert_eq!([6999, 7000].map(|ms| policy.is_expired(WallMs(ms))), [false, true]);
+        assert_eq!(
+            [6999, 7000].map(|ms| policy.is_expired(WallMs(ms))),
+            [false, true]
+        );
     }
 
     #[test]
     fn a_policy_that_may_mean_something_else_is_refused() {
-        let long = format!(r#"{{"expires":7,"bucket":"app","prefix":"{}"}}"#, "p".repeat(1025));
+        let long = format!(
+            r#"{{"expires":7,"bucket":"app","prefix":"{}"}}"#,
+            "p".repeat(1025)
+        );
         for json in [
             r#"{"bucket":"app","prefix":"u/"}"#,
             r#"{"expires":7,"prefix":"u/"}"#,

@@ -28,9 +28,11 @@ const INVALID: (StatusCode, &str) = (StatusCode::BAD_REQUEST, "InvalidRequest");
 const NOT_TEXT: (StatusCode, &str) = (StatusCode::BAD_REQUEST, "InvalidUtf8String");
 const KEY_TOO_LONG: (StatusCode, &str) = (StatusCode::BAD_REQUEST, "KeyTooLong");
 const UNAVAILABLE: (StatusCode, &str) = (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable");
-const PRECONDITION_FAILED: (StatusCode, &str) = (StatusCode::PRECONDITION_FAILED, "PreconditionFailed");
+const PRECONDITION_FAILED: (StatusCode, &str) =
+    (StatusCode::PRECONDITION_FAILED, "PreconditionFailed");
 
-/// Why a request was not served. 4xx: nothing happened. 503: it says whether anything may have happened.
+/// Why a request was not served. 4xx: nothing happened. 503: it says whether anything may have
+/// happened.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
     #[error(transparent)]
@@ -48,7 +50,9 @@ pub enum ApiError {
     Policy(#[from] PolicyError),
     #[error("the temporary credentials have expired: get new ones")]
     ExpiredToken,
-    #[error("the temporary credentials were revoked: get new ones, whose policy has a later \"issued\"")]
+    #[error(
+        "the temporary credentials were revoked: get new ones, whose policy has a later \"issued\""
+    )]
     RevokedToken,
     /// Revoke with temporary credentials, or with a URL whose holder chose the body.
     #[error("a revocation and its body must be signed with the access key's own secret")]
@@ -62,9 +66,13 @@ pub enum ApiError {
     NoSuchKey(ItemVersion),
     #[error("the item is not what 'if-match' or 'if-none-match' expects: nothing was done")]
     PreconditionFailed(ItemVersion),
-    /// Items of a batch or a transaction are not what it expects. `failed` is the JSON list that names them.
+    /// Items of a batch or a transaction are not what it expects. `failed` is the JSON list that
+    /// names them.
     #[error("the first item in 'failed' {problem}: nothing of the request was stored")]
-    BatchPreconditionFailed { failed: Vec<u8>, problem: &'static str },
+    BatchPreconditionFailed {
+        failed: Vec<u8>,
+        problem: &'static str,
+    },
     #[error("'if' must be \"absent\", \"exists\" or an ETag as it was received")]
     IfField,
     /// A batch with a condition cannot be decided in one step.
@@ -76,23 +84,41 @@ pub enum ApiError {
     #[error(transparent)]
     Query(#[from] QueryError),
     #[error("the query parameter '{name}' {rule}")]
-    Parameter { name: &'static str, rule: &'static str },
+    Parameter {
+        name: &'static str,
+        rule: &'static str,
+    },
     #[error("the header '{name}' {rule}")]
-    Header { name: &'static str, rule: &'static str },
+    Header {
+        name: &'static str,
+        rule: &'static str,
+    },
     #[error(
         "{call:?} does not take the query parameter '{name}', only '{}': nothing was done, send the request without it",
         taken.join("', '")
     )]
-    UnusedParameter { call: Call, name: String, taken: &'static [&'static str] },
-    #[error("{call:?} does not take the header '{name}': nothing was done, send the request without it")]
+    UnusedParameter {
+        call: Call,
+        name: String,
+        taken: &'static [&'static str],
+    },
+    #[error(
+        "{call:?} does not take the header '{name}': nothing was done, send the request without it"
+    )]
     UnusedHeader { call: Call, name: HeaderName },
-    #[error("{call:?} takes no body with this method: nothing was done, send the request without it")]
+    #[error(
+        "{call:?} takes no body with this method: nothing was done, send the request without it"
+    )]
     UnusedBody { call: Call },
     /// A condition would replace more than the token covers.
-    #[error("a write takes a causality token or a condition, which replaces all values: send one of them")]
+    #[error(
+        "a write takes a causality token or a condition, which replaces all values: send one of them"
+    )]
     TokenAndCondition,
     /// A batch item has an expiry and no value.
-    #[error("a deletion takes neither 'ttl' nor 'expires': to change an expiry, send the value in 'v' again")]
+    #[error(
+        "a deletion takes neither 'ttl' nor 'expires': to change an expiry, send the value in 'v' again"
+    )]
     ExpiringDeletion,
     /// A condition that would not be kept.
     #[error(
@@ -142,7 +168,8 @@ pub enum ApiError {
     /// Other large bodies fill the memory that is set aside for them.
     #[error("too many large requests are under way: nothing was stored, try again")]
     BodiesBusy,
-    /// Other large bodies that came before their signature could be verified fill their part of that memory.
+    /// Other large bodies that came before their signature could be verified fill their part of
+    /// that memory.
     #[error(
         "too many large requests without x-amz-content-sha256 are under way: nothing was stored, try again, or send \
          that header"
@@ -154,7 +181,9 @@ pub enum ApiError {
     )]
     ShareUsedUp,
     /// Answers that their clients do not take fill the memory that is set aside for them.
-    #[error("too many large answers wait for their clients to take them: take yours, and try again")]
+    #[error(
+        "too many large answers wait for their clients to take them: take yours, and try again"
+    )]
     AnswersBusy,
     /// The thread for a large body did not do its work.
     #[error(transparent)]
@@ -194,9 +223,16 @@ pub enum ApiError {
     Operation { rule: &'static str },
     /// A field or a parameter is not what it should be.
     #[error("'{name}' {rule}")]
-    Field { name: &'static str, rule: &'static str },
+    Field {
+        name: &'static str,
+        rule: &'static str,
+    },
     #[error("'{name}' must be {min} to {max} seconds")]
-    Duration { name: &'static str, min: String, max: String },
+    Duration {
+        name: &'static str,
+        min: String,
+        max: String,
+    },
     /// The name would not fit into the job's sort key.
     #[error("the name of a job may have at most {bytes_max} bytes")]
     JobNameTooLong { bytes_max: usize },
@@ -206,10 +242,14 @@ pub enum ApiError {
     )]
     RequestId,
     /// The outcome would have to be kept for too long.
-    #[error("the time in 'id' is too far ahead of the node's, which the header 'date' has: nothing was done")]
+    #[error(
+        "the time in 'id' is too far ahead of the node's, which the header 'date' has: nothing was done"
+    )]
     RequestIdTooNew,
     /// A plain write has no recorded outcome.
-    #[error("'id' needs a condition, because a plain write takes effect each time it is sent: use Transact")]
+    #[error(
+        "'id' needs a condition, because a plain write takes effect each time it is sent: use Transact"
+    )]
     IdWithoutCondition,
     #[error("part of the batch may have been stored, and part not: send it again")]
     PartlyWritten,
@@ -239,10 +279,12 @@ impl ApiError {
             E::NoSuchBucket => (StatusCode::NOT_FOUND, "NoSuchBucket"),
             E::NoSuchKey(_) => (StatusCode::NOT_FOUND, "NoSuchKey"),
             E::PreconditionFailed(_) | E::BatchPreconditionFailed { .. } => PRECONDITION_FAILED,
-            E::Route(RouteError::Path(error)) | E::Query(QueryError::Encoding(error)) => match error {
-                PercentError::Escape => INVALID,
-                PercentError::Utf8 => NOT_TEXT,
-            },
+            E::Route(RouteError::Path(error)) | E::Query(QueryError::Encoding(error)) => {
+                match error {
+                    PercentError::Escape => INVALID,
+                    PercentError::Utf8 => NOT_TEXT,
+                }
+            }
             E::Key(error) | E::Listing(ListingError::Key(error)) => match error {
                 KeyError::Empty(_) => INVALID,
                 KeyError::TooLong { .. } => KEY_TOO_LONG,
@@ -310,7 +352,8 @@ impl ApiError {
         self.status_and_code().1
     }
 
-    /// Whether it is a 503 after which certainly nothing was stored. An error that is not listed promises nothing.
+    /// Whether it is a 503 after which certainly nothing was stored. An error that is not listed
+    /// promises nothing.
     fn is_safe_to_repeat(&self) -> bool {
         use ApiError as E;
         let is_not_applied = matches!(self, E::Write(error) if error.is_certainly_not_stored())
@@ -367,7 +410,10 @@ impl ApiError {
             body.extend_from_slice(br#","failed":"#);
             body.extend_from_slice(failed);
         }
-        if matches!(self, ApiError::Signature(SigV4Error::TimeTooSkewed { .. } | SigV4Error::Expired)) {
+        if matches!(
+            self,
+            ApiError::Signature(SigV4Error::TimeTooSkewed { .. } | SigV4Error::Expired)
+        ) {
             body.extend_from_slice(br#","serverTime":"#);
             push_number(&mut body, cluster_now().0 / 1000);
         }
@@ -385,7 +431,9 @@ impl ApiError {
         if self.is_safe_to_repeat() {
             response.insert_header(NOT_APPLIED);
         }
-        response.insert_header((CONTENT_TYPE, HeaderValue::from_static("application/json"))).body(body)
+        response
+            .insert_header((CONTENT_TYPE, HeaderValue::from_static("application/json")))
+            .body(body)
     }
 }
 
@@ -411,9 +459,10 @@ fn read_status(error: &ReadError) -> (StatusCode, &'static str) {
 fn read_message(error: &ReadError) -> String {
     match error {
         ReadError::Store(_) => "the node cannot read its store".to_owned(),
-        ReadError::Unavailable | ReadError::Time(_) | ReadError::TooLarge(_) | ReadError::Poll(_) => {
-            error.to_string()
-        }
+        ReadError::Unavailable
+        | ReadError::Time(_)
+        | ReadError::TooLarge(_)
+        | ReadError::Poll(_) => error.to_string(),
     }
 }
 
@@ -425,7 +474,9 @@ fn write_status(error: &WriteError) -> (StatusCode, &'static str) {
         WriteError::ConditionFailed(_) => PRECONDITION_FAILED,
         WriteError::QuotaExceeded(_) => (StatusCode::FORBIDDEN, "QuotaExceeded"),
         WriteError::BatchTooLarge { .. } => (StatusCode::PAYLOAD_TOO_LARGE, "EntityTooLarge"),
-        WriteError::InsufficientStorage(_) => (StatusCode::INSUFFICIENT_STORAGE, "InsufficientStorage"),
+        WriteError::InsufficientStorage(_) => {
+            (StatusCode::INSUFFICIENT_STORAGE, "InsufficientStorage")
+        }
         WriteError::Unreadable(_) => (StatusCode::INTERNAL_SERVER_ERROR, "InternalError"),
         WriteError::TooManyOutcomes => (StatusCode::TOO_MANY_REQUESTS, "SlowDown"),
         WriteError::IdReused => (StatusCode::BAD_REQUEST, "RequestIdReused"),
@@ -444,7 +495,9 @@ fn write_status(error: &WriteError) -> (StatusCode, &'static str) {
 
 fn signature_status(error: &SigV4Error) -> (StatusCode, &'static str) {
     match error {
-        SigV4Error::NoCredentials | SigV4Error::AccessDenied => (StatusCode::FORBIDDEN, "AccessDenied"),
+        SigV4Error::NoCredentials | SigV4Error::AccessDenied => {
+            (StatusCode::FORBIDDEN, "AccessDenied")
+        }
         SigV4Error::TimeTooSkewed { .. } | SigV4Error::Expired => {
             (StatusCode::FORBIDDEN, "RequestTimeTooSkewed")
         }
@@ -485,14 +538,28 @@ mod tests {
     fn a_caller_without_room_for_outcomes_is_told_to_slow_down() {
         let error = ApiError::from(WriteError::TooManyOutcomes);
         assert_eq!((error.status().as_u16(), error.code()), (429, "SlowDown"));
-        assert_eq!(error.response("region", "/").headers().get(RETRY_AFTER).unwrap(), "60");
+        assert_eq!(
+            error
+                .response("region", "/")
+                .headers()
+                .get(RETRY_AFTER)
+                .unwrap(),
+            "60"
+        );
     }
 
     #[test]
     fn only_a_503_that_stored_nothing_is_marked_as_not_applied() {
-        let is_marked = |error: ApiError| error.response("region", "/").headers().contains_key(NOT_APPLIED.0);
+        let is_marked = |error: ApiError| {
+            error
+                .response("region", "/")
+                .headers()
+                .contains_key(NOT_APPLIED.0)
+        };
         assert!(is_marked(WriteError::NoCoordinator.into()) && is_marked(ApiError::CutOff));
-        assert!(!is_marked(WriteError::Unknown(UnknownCause::Replicas).into()));
+        assert!(!is_marked(
+            WriteError::Unknown(UnknownCause::Replicas).into()
+        ));
         assert!(!is_marked(ApiError::PartlyWritten) && !is_marked(ApiError::PartlyDeleted));
         assert!(!is_marked(ApiError::BucketClosedMeanwhile));
     }

@@ -5,11 +5,13 @@
 //!    └──▶ claim ─▶ body, up to a cap, from a smaller budget ─▶ signature ─▶ permission ─▶ parse ─▶ call
 //! ```
 //!
-//! The second path is for requests whose signature covers the body's hash without stating it in a header. The body is
-//! not parsed and nothing happens until signature and digest are verified (invariant 11).
+//! The second path is for requests whose signature covers the body's hash without stating it in a
+//! header. The body is not parsed and nothing happens until signature and digest are verified
+//! (invariant 11).
 //!
-//! Key and permission are checked again after a body, in a new control snapshot: one that was held while waiting for a
-//! client would miss a revocation and block a layout change. A request without a body is admitted in one snapshot.
+//! Key and permission are checked again after a body, in a new control snapshot: one that was held
+//! while waiting for a client would miss a revocation and block a layout change. A request without
+//! a body is admitted in one snapshot.
 
 use super::body::{Body, UnreadBody, announced_length, process};
 use super::error::ApiError;
@@ -54,12 +56,15 @@ use troupe_base::clock::{monotonic_now, wall_now};
 use troupe_base::cluster_time::{cluster_now, cluster_time};
 use troupe_base::ids::Partition;
 use troupe_base::job::Stop;
-use troupe_base::limits::{CLOCK_OFF_MS, CONDITIONAL_ITEMS_MAX, PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
+use troupe_base::limits::{
+    CLOCK_OFF_MS, CONDITIONAL_ITEMS_MAX, PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX,
+};
 use troupe_base::request_context::set_current_account;
 use troupe_config::Config;
 use troupe_control::{AccessKey, ControlSnapshot, KeyId};
 
-/// A request's value comes back in the response, so that a client can tell whether the response is the one to its request.
+/// A request's value comes back in the response, so that a client can tell whether the response is
+/// the one to its request.
 const ECHO_HEADER: HeaderName = HeaderName::from_static("x-troupe-echo");
 
 /// What a worker needs to serve requests.
@@ -136,15 +141,23 @@ impl Gateway {
         let outcome = match begun {
             Ok(Outcome::Now(response)) => Ok(response),
             Ok(Outcome::Later(later) | Outcome::Revised { answer: later, .. }) => {
-                // The headers share the connection's read buffer, which can be used again once they are gone.
+                // The headers share the connection's read buffer, which can be used again once they
+                // are gone.
                 request.headers_mut().clear();
                 if trail.is_poll {
-                    // Polls wait in their thousands, and the headers are the largest part of what one would hold.
+                    // Polls wait in their thousands, and the headers are the largest part of what
+                    // one would hold.
                     *request.headers_mut() = HeaderMap::new();
                 }
-                let is_short =
-                    matches!(trail.call, Some(Call::ReadItem | Call::InsertItem | Call::DeleteItem));
-                let answer = if is_short { later.await } else { in_turns(later).await };
+                let is_short = matches!(
+                    trail.call,
+                    Some(Call::ReadItem | Call::InsertItem | Call::DeleteItem)
+                );
+                let answer = if is_short {
+                    later.await
+                } else {
+                    in_turns(later).await
+                };
                 match &trail.grant {
                     Some(grant) => grant.release(&self.service.control, answer),
                     None => answer,
@@ -153,19 +166,38 @@ impl Gateway {
             Err(error) => Err(error),
         };
         let mut response = outcome.unwrap_or_else(|error| {
-            self.refuse(&RequestHead::of(request.request()), trail.requester.as_ref(), &error)
+            self.refuse(
+                &RequestHead::of(request.request()),
+                trail.requester.as_ref(),
+                &error,
+            )
         });
         if let Some(origin) = origin.as_ref().and_then(|origin| origin.to_str().ok())
             && request.method() != Method::OPTIONS
         {
-            self.decorate(request.request(), trail.requester.as_ref(), origin, &mut response);
+            self.decorate(
+                request.request(),
+                trail.requester.as_ref(),
+                origin,
+                &mut response,
+            );
         }
         correct_date(&mut response);
         if let Some(echo) = echo {
             response.headers_mut().insert(ECHO_HEADER, echo);
         }
-        if let Some(grant) = trail.grant.as_ref().filter(|_| request.method() != Method::HEAD) {
-            response = throttle::send(&self.rates, grant, &self.service.control, trail.body_bytes, response);
+        if let Some(grant) = trail
+            .grant
+            .as_ref()
+            .filter(|_| request.method() != Method::HEAD)
+        {
+            response = throttle::send(
+                &self.rates,
+                grant,
+                &self.service.control,
+                trail.body_bytes,
+                response,
+            );
         }
         if let Some(share) = trail.share {
             response = hold(response, share);
@@ -182,9 +214,12 @@ impl Gateway {
             bucket: trail.grant.as_ref().map(Grant::bucket),
             partition: trail.first_partition.get(),
         };
-        self.log.answered(&asked, response.status().as_u16(), started.elapsed());
+        self.log
+            .answered(&asked, response.status().as_u16(), started.elapsed());
         if self.leaving.has_begun() {
-            response.head_mut().set_connection_type(ConnectionType::Close);
+            response
+                .head_mut()
+                .set_connection_type(ConnectionType::Close);
         }
         response
     }
@@ -201,7 +236,8 @@ impl Gateway {
         }
         let mut control = self.serving_snapshot()?;
         let head = RequestHead::of(request);
-        // Parsed at once, reported later: an unsigned request learns nothing of what is wrong with it.
+        // Parsed at once, reported later: an unsigned request learns nothing of what is wrong with
+        // it.
         let routed = Routed::parse(&head);
         trail.call = routed.as_ref().ok().map(|routed| routed.call);
         let (signed, early_body) = match self.authenticate(&head, &control)? {
@@ -209,13 +245,15 @@ impl Gateway {
             Authentication::Unproven(unproven) => {
                 drop(control);
                 // Boxed, so that the future of other requests stays small.
-                let (signed, body) = Box::pin(self.prove(unproven, &head, body, trail.call)).await?;
+                let (signed, body) =
+                    Box::pin(self.prove(unproven, &head, body, trail.call)).await?;
                 control = self.serving_snapshot()?;
                 (signed, Some(body))
             }
         };
-        let requester =
-            trail.requester.insert(identify(&signed, &control)?.of_request(edge::handle(request)));
+        let requester = trail
+            .requester
+            .insert(identify(&signed, &control)?.of_request(edge::handle(request)));
         if requester.policy.is_some() {
             drop(control);
             requester.fetch_revocations(&self.service.replicas).await;
@@ -224,13 +262,21 @@ impl Gateway {
         let is_body_open = signed.url_expires_s.is_some()
             && signed.payload == PayloadCheck::Unsigned
             && early_body.is_none();
-        let length = early_body.as_ref().map(|body| body.bytes.len() as u64).or(body.announced());
+        let length = early_body
+            .as_ref()
+            .map(|body| body.bytes.len() as u64)
+            .or(body.announced());
         let (routed, mut grant) = self.authorise(routed, length, requester, &control)?;
-        self.rates.admit(&grant.allowance(), throttle::usage(&grant, routed.call, length))?;
+        self.rates.admit(
+            &grant.allowance(),
+            throttle::usage(&grant, routed.call, length),
+        )?;
         grant.claim(routed.purpose())?;
         let (body, mut share) = match early_body {
             Some(Body { bytes, mut share }) => {
-                share.transfer_to(requester.payer()).map_err(|BudgetExhausted| ApiError::BodiesBusy)?;
+                share
+                    .transfer_to(requester.payer())
+                    .map_err(|BudgetExhausted| ApiError::BodiesBusy)?;
                 (bytes, Some(share))
             }
             None if body.is_absent() => signed.payload.check(b"").map(|()| (Bytes::new(), None))?,
@@ -245,14 +291,20 @@ impl Gateway {
                 (bytes, Some(share))
             }
         };
-        let Routed { target, query, call } = routed;
+        let Routed {
+            target,
+            query,
+            call,
+        } = routed;
         words::check_body(call, head.method, &body)?;
         trail.is_poll = call.is_poll();
         trail.grant = Some(grant.clone());
         trail.body_bytes = body.len() as u64;
         let bytes = body.len() + bytes_when_parsed(call, &body);
         if let Some(share) = share.as_mut().filter(|_| bytes > UNCOUNTED_BYTES_MAX) {
-            share.grow_to(bytes).map_err(|BudgetExhausted| ApiError::BodiesBusy)?;
+            share
+                .grow_to(bytes)
+                .map_err(|BudgetExhausted| ApiError::BodiesBusy)?;
         }
         let admitted = Admitted {
             call,
@@ -269,7 +321,8 @@ impl Gateway {
             first_partition: &trail.first_partition,
         };
         let begun = k2v::serve(&self.service, &admitted).await;
-        // A poll keeps only a short range and a marker of its body, and a watch counts what it keeps.
+        // A poll keeps only a short range and a marker of its body, and a watch counts what it
+        // keeps.
         trail.share = share.filter(|_| !call.is_poll());
         trail.revise(begun?)
     }
@@ -279,8 +332,11 @@ impl Gateway {
         if request.method() == Method::OPTIONS {
             return Some(self.preflight(request));
         }
-        let limits =
-            || Ok(HttpResponse::Ok().content_type("application/json").body(self.item_limits.clone()));
+        let limits = || {
+            Ok(HttpResponse::Ok()
+                .content_type("application/json")
+                .body(self.item_limits.clone()))
+        };
         (request.path() == PATH && request.method() == Method::GET).then(limits)
     }
 
@@ -304,7 +360,8 @@ impl Gateway {
         Ok((unproven.prove(hash).map_err(explain)?, body))
     }
 
-    /// Checks the route, the permission and the body's length of a verified request. A refusal counts towards its rate.
+    /// Checks the route, the permission and the body's length of a verified request. A refusal
+    /// counts towards its rate.
     fn authorise<'a>(
         &self,
         routed: Result<Routed<'a>, ApiError>,
@@ -323,8 +380,10 @@ impl Gateway {
     /// Decides an `Expect: 100-continue`: whether the client should send its body.
     pub(crate) fn judge(&self, request: &Request) -> Result<(), Response<BoxBody>> {
         let mut requester = None;
-        self.check_head(request, &mut requester)
-            .map_err(|error| self.refuse(&head_of(request), requester.as_ref(), &error).into())
+        self.check_head(request, &mut requester).map_err(|error| {
+            self.refuse(&head_of(request), requester.as_ref(), &error)
+                .into()
+        })
     }
 
     fn refuse(
@@ -333,12 +392,18 @@ impl Gateway {
         requester: Option<&Requester>,
         error: &ApiError,
     ) -> HttpResponse {
-        self.log.refused(&self.service.control, head, requester, error);
+        self.log
+            .refused(&self.service.control, head, requester, error);
         error.response(&self.verifier.region, head.raw_path)
     }
 
-    /// The checks that need no body. They are repeated after the body is read. Sets `signer` once it is verified.
-    fn check_head(&self, request: &Request, signer: &mut Option<Requester>) -> Result<(), ApiError> {
+    /// The checks that need no body. They are repeated after the body is read. Sets `signer` once
+    /// it is verified.
+    fn check_head(
+        &self,
+        request: &Request,
+        signer: &mut Option<Requester>,
+    ) -> Result<(), ApiError> {
         if request.method() == Method::OPTIONS {
             return Ok(());
         }
@@ -348,11 +413,20 @@ impl Gateway {
         let length = announced_length(request.headers());
         match self.authenticate(&head, &control)? {
             Authentication::Proven(signed) => {
-                let (routed, grant) =
-                    self.authorise(routed, length, signer.insert(identify(&signed, &control)?), &control)?;
-                Ok(self.rates.check(&grant.allowance(), throttle::usage(&grant, routed.call, length))?)
+                let (routed, grant) = self.authorise(
+                    routed,
+                    length,
+                    signer.insert(identify(&signed, &control)?),
+                    &control,
+                )?;
+                Ok(self.rates.check(
+                    &grant.allowance(),
+                    throttle::usage(&grant, routed.call, length),
+                )?)
             }
-            Authentication::Unproven(_) => self.check_length(routed.ok().map(|routed| routed.call), length),
+            Authentication::Unproven(_) => {
+                self.check_length(routed.ok().map(|routed| routed.call), length)
+            }
         }
     }
 
@@ -375,19 +449,25 @@ impl Gateway {
         if time.latest.is_err() {
             // Any later date may be right, and a client on this machine shares its wrong clock.
             let window_s = self.verifier.clock_window.as_secs();
-            let is_own = |date_s: i64| date_s.abs_diff((wall_now().0 / 1000).cast_signed()) <= window_s;
-            now_s = claimed_date_s(head).filter(|date_s| *date_s > now_s || is_own(*date_s)).unwrap_or(now_s);
+            let is_own =
+                |date_s: i64| date_s.abs_diff((wall_now().0 / 1000).cast_signed()) <= window_s;
+            now_s = claimed_date_s(head)
+                .filter(|date_s| *date_s > now_s || is_own(*date_s))
+                .unwrap_or(now_s);
         }
         let find_key = |id: &str| live_key(control, id.parse().ok()?, now);
         match authenticate(head, now_s, &self.verifier, find_key) {
-            Ok(Authentication::Proven(Authenticated { key, session_token, url_expires_s, payload })) => {
-                Ok(Authentication::Proven(Authenticated {
-                    key: key.id,
-                    session_token,
-                    url_expires_s,
-                    payload,
-                }))
-            }
+            Ok(Authentication::Proven(Authenticated {
+                key,
+                session_token,
+                url_expires_s,
+                payload,
+            })) => Ok(Authentication::Proven(Authenticated {
+                key: key.id,
+                session_token,
+                url_expires_s,
+                payload,
+            })),
             Ok(Authentication::Unproven(unproven)) => {
                 Ok(Authentication::Unproven(unproven.map(|key| key.id)))
             }
@@ -395,7 +475,8 @@ impl Gateway {
         }
     }
 
-    /// Adds the cause to the error of a signature that does not match. `body` is empty unless it was read.
+    /// Adds the cause to the error of a signature that does not match. `body` is empty unless it
+    /// was read.
     fn explain(
         &self,
         error: SigV4Error,
@@ -407,7 +488,8 @@ impl Gateway {
             return error.into();
         }
         let find_key = |id: &str| live_key(control, id.parse().ok()?, cluster_now());
-        diagnose(head, body, &self.verifier, find_key).map_or_else(ApiError::Signature, ApiError::Mismatch)
+        diagnose(head, body, &self.verifier, find_key)
+            .map_or_else(ApiError::Signature, ApiError::Mismatch)
     }
 
     async fn read_metered(
@@ -417,14 +499,21 @@ impl Gateway {
         grant: &Grant,
     ) -> Result<Body, ApiError> {
         let (bytes_max, too_large) = self.body_cap(Some(call));
-        let mut metered = MeteredBody { body, rates: &self.rates, grant };
-        let body = metered.body.read(bytes_max, grant.payer(), too_large).await?;
+        let mut metered = MeteredBody {
+            body,
+            rates: &self.rates,
+            grant,
+        };
+        let body = metered
+            .body
+            .read(bytes_max, grant.payer(), too_large)
+            .await?;
         metered.settle()?;
         Ok(body)
     }
 
-    /// `call` is `None` for an invalid route. Its body is read only to verify the signature before the error is
-    /// returned.
+    /// `call` is `None` for an invalid route. Its body is read only to verify the signature before
+    /// the error is returned.
     fn body_cap(&self, call: Option<Call>) -> (usize, ApiError) {
         let bytes_max = match call {
             Some(Call::InsertItem) => {
@@ -432,7 +521,11 @@ impl Gateway {
                 return (bytes_max, ApiError::ValueTooLarge { bytes_max });
             }
             Some(
-                Call::InsertBatch | Call::ReadBatch | Call::DeleteBatch | Call::PollRange | Call::Transact,
+                Call::InsertBatch
+                | Call::ReadBatch
+                | Call::DeleteBatch
+                | Call::PollRange
+                | Call::Transact,
             ) => self.body_bytes_max,
             Some(Call::Watch) => WATCH_BODY_BYTES_MAX.min(self.body_bytes_max),
             Some(
@@ -454,7 +547,8 @@ impl Gateway {
         cors::preflight(control.cors_rules(&target.bucket), request.headers())
     }
 
-    /// A local alias means another bucket for each signer, so only the rules of that one open the answer to a script.
+    /// A local alias means another bucket for each signer, so only the rules of that one open the
+    /// answer to a script.
     fn decorate(
         &self,
         request: &HttpRequest,
@@ -463,28 +557,41 @@ impl Gateway {
         response: &mut HttpResponse,
     ) {
         let control = self.service.control.snapshot();
-        let Ok(target) = Target::parse(request.uri().path()) else { return };
+        let Ok(target) = Target::parse(request.uri().path()) else {
+            return;
+        };
         let key = signer.and_then(|signer| control.key_by_id(signer.key));
         let rules = match key.and_then(|key| control.resolve_bucket(&target.bucket, key)) {
             Some(bucket) => bucket.cors_rules.as_slice(),
             None => control.cors_rules(&target.bucket),
         };
-        cors::decorate(rules, origin, request.method().as_str(), response.headers_mut());
+        cors::decorate(
+            rules,
+            origin,
+            request.method().as_str(),
+            response.headers_mut(),
+        );
     }
 }
 
 /// The signer of a verified request. From here on the request's work is charged to its account.
-fn identify(signed: &Authenticated<KeyId>, control: &ControlSnapshot) -> Result<Requester, ApiError> {
+fn identify(
+    signed: &Authenticated<KeyId>,
+    control: &ControlSnapshot,
+) -> Result<Requester, ApiError> {
     Requester::new(signed, control).inspect(|requester| set_current_account(requester.account()))
 }
 
 /// A copy, because a clone would keep the connection's read buffer.
 fn echo_of(headers: &HeaderMap) -> Option<HeaderValue> {
-    let echo = headers.get(ECHO_HEADER).filter(|echo| echo.len() <= ECHO_BYTES_MAX)?;
+    let echo = headers
+        .get(ECHO_HEADER)
+        .filter(|echo| echo.len() <= ECHO_BYTES_MAX)?;
     HeaderValue::from_bytes(echo.as_bytes()).ok()
 }
 
-/// Clients take the time of their request ids from `Date`, which actix would set by this machine's clock.
+/// Clients take the time of their request ids from `Date`, which actix would set by this machine's
+/// clock.
 fn correct_date(response: &mut HttpResponse) {
     let now = cluster_now();
     if now.0.abs_diff(wall_now().0) > CLOCK_OFF_MS / 2
@@ -544,20 +651,31 @@ impl<'a> Routed<'a> {
         let call = route(head.method, &target, &query)?;
         words::check_head(call, head.method, &query, head.headers)?;
         preconditions::check(call, head.headers)?;
-        Ok(Routed { target, query, call })
+        Ok(Routed {
+            target,
+            query,
+            call,
+        })
     }
 
-    /// A partition in the path is checked here already, so that the body of a forbidden request is not read.
+    /// A partition in the path is checked here already, so that the body of a forbidden request is
+    /// not read.
     fn grant(&self, control: &ControlSnapshot, requester: &Requester) -> Result<Grant, ApiError> {
         let grant = |access| -> Result<Grant, ApiError> {
             let grant = Grant::new(control, requester, &self.target.bucket, access)?;
-            if let Some(key) = self.target.partition_key.as_deref().filter(|key| !key.is_empty()) {
+            if let Some(key) = self
+                .target
+                .partition_key
+                .as_deref()
+                .filter(|key| !key.is_empty())
+            {
                 grant.admit(key)?;
             }
             Ok(grant)
         };
         match grant(self.call.access()) {
-            // A transaction may turn out to hold only reads, and a key that only reads has users too.
+            // A transaction may turn out to hold only reads, and a key that only reads has users
+            // too.
             Err(error) if matches!(self.call, Call::Transact | Call::Revoke) => {
                 grant(Access::Read).or(Err(error))
             }
@@ -566,8 +684,8 @@ impl<'a> Routed<'a> {
     }
 }
 
-// The node's limits for one item, so that a copy can foresee refusals. They are public, because the plan of an import
-// needs them before a key or a bucket exists.
+// The node's limits for one item, so that a copy can foresee refusals. They are public, because the
+// plan of an import needs them before a key or a bucket exists.
 
 /// No bucket name begins with a dot.
 pub(super) const PATH: &str = "/.well-known/k2v-limits";

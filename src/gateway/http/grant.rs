@@ -1,8 +1,9 @@
-//! A request's permission for a bucket, or for a prefix of its partition keys. It is checked when the request arrives,
-//! and again after every wait.
+//! A request's permission for a bucket, or for a prefix of its partition keys. It is checked when
+//! the request arrives, and again after every wait.
 //!
-//! Calls get partitions and ranges of partition keys only from a [`Grant`], so none can omit the check of the prefix.
-//! The grant remembers what it handed out, and a later check fails if the permission no longer covers all of that.
+//! Calls get partitions and ranges of partition keys only from a [`Grant`], so none can omit the
+//! check of the prefix. The grant remembers what it handed out, and a later check fails if the
+//! permission no longer covers all of that.
 
 use super::delegation::{Policy, PolicyError};
 use super::error::ApiError;
@@ -30,7 +31,9 @@ use troupe_base::account::Account;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::{cluster_now, cluster_time};
 use troupe_base::ids::{BucketId, Partition, PartitionKey};
-use troupe_control::{AccessKey, Bucket, Control, ControlSnapshot, KeyId, Limits, Quotas, Revocation};
+use troupe_control::{
+    AccessKey, Bucket, Control, ControlSnapshot, KeyId, Limits, Quotas, Revocation,
+};
 use troupe_replication::quota::{CallerQuotas, QuotaScope};
 use troupe_replication::{Replicas, UserRevocations};
 use troupe_store::range::KeyRange;
@@ -52,12 +55,21 @@ pub struct Requester {
 
 impl Requester {
     /// The signer of a verified request. Fails if its session token is no policy.
-    pub fn new(signed: &Authenticated<KeyId>, control: &ControlSnapshot) -> Result<Requester, ApiError> {
-        let policy = signed.session_token.as_deref().map(Policy::parse).transpose()?.map(Arc::new);
+    pub fn new(
+        signed: &Authenticated<KeyId>,
+        control: &ControlSnapshot,
+    ) -> Result<Requester, ApiError> {
+        let policy = signed
+            .session_token
+            .as_deref()
+            .map(Policy::parse)
+            .transpose()?
+            .map(Arc::new);
         let own = Account::of_key(signed.key.fingerprint());
         let key = policy.as_ref().and_then(|_| control.key_by_id(signed.key));
         let account = policy.as_ref().map_or(own, |policy| {
-            // By the id, because a bucket has several names. A policy that names no bucket permits nothing.
+            // By the id, because a bucket has several names. A policy that names no bucket permits
+            // nothing.
             let bucket = key.and_then(|key| policy.bucket_id(control, key));
             own.user(bucket.map(|id| id.0).unwrap_or_default(), policy.prefix())
         });
@@ -73,7 +85,9 @@ impl Requester {
 
     /// Makes every later check cover the revocations of its user.
     pub(super) async fn fetch_revocations(&mut self, replicas: &Replicas) {
-        let prefix = self.user_prefix().and_then(|prefix| PartitionKey::new(prefix).ok());
+        let prefix = self
+            .user_prefix()
+            .and_then(|prefix| PartitionKey::new(prefix).ok());
         self.revocations = Some(replicas.revocations(self.key, prefix).await);
     }
 
@@ -82,7 +96,8 @@ impl Requester {
         self.account
     }
 
-    /// The prefix of temporary credentials, which is empty for all partitions. `None` for the key's own credentials.
+    /// The prefix of temporary credentials, which is empty for all partitions. `None` for the key's
+    /// own credentials.
     pub(crate) fn user_prefix(&self) -> Option<&str> {
         self.policy.as_deref().map(Policy::prefix)
     }
@@ -93,32 +108,60 @@ impl Requester {
     }
 
     pub(super) fn payer(&self) -> Payer {
-        Payer { account: self.account(), request: self.request.clone() }
+        Payer {
+            account: self.account(),
+            request: self.request.clone(),
+        }
     }
 
     /// Its rates, given the limits of its key.
     pub(super) fn allowance(&self, key: Limits) -> Allowance {
-        let user = self.policy.as_deref().map(Policy::limits).unwrap_or_default();
-        Allowance { account: self.account(), key, user }
+        let user = self
+            .policy
+            .as_deref()
+            .map(Policy::limits)
+            .unwrap_or_default();
+        Allowance {
+            account: self.account(),
+            key,
+            user,
+        }
     }
 
-    /// The access key, unless it, the temporary credentials or the presigned URL have expired or are revoked.
-    pub(super) fn live_key<'c>(&self, control: &'c ControlSnapshot) -> Result<&'c AccessKey, ApiError> {
-        let key = control.key_by_id(self.key).ok_or(SigV4Error::AccessDenied)?;
+    /// The access key, unless it, the temporary credentials or the presigned URL have expired or
+    /// are revoked.
+    pub(super) fn live_key<'c>(
+        &self,
+        control: &'c ControlSnapshot,
+    ) -> Result<&'c AccessKey, ApiError> {
+        let key = control
+            .key_by_id(self.key)
+            .ok_or(SigV4Error::AccessDenied)?;
         // Most requests have nothing that expires, and need no clock.
         if key.expires_ms.is_none() && self.url_expires_s.is_none() && self.policy.is_none() {
             return Ok(key);
         }
         let time = cluster_time();
-        let ends_s = self.policy.iter().map(|policy| policy.expires).chain(self.url_expires_s);
-        if let Some(end_ms) = ends_s.map(|end_s| end_s.saturating_mul(1000)).chain(key.expires_ms).min() {
+        let ends_s = self
+            .policy
+            .iter()
+            .map(|policy| policy.expires)
+            .chain(self.url_expires_s);
+        if let Some(end_ms) = ends_s
+            .map(|end_s| end_s.saturating_mul(1000))
+            .chain(key.expires_ms)
+            .min()
+        {
             time.has_passed(end_ms)?;
         }
         let now = time.estimate;
         if key.is_expired(now.0) {
             return Err(SigV4Error::AccessDenied.into());
         }
-        if self.url_expires_s.is_some_and(|expires_s| expires_s <= now.0 / 1000) {
+        if self
+            .url_expires_s
+            .is_some_and(|expires_s| expires_s <= now.0 / 1000)
+        {
             return Err(SigV4Error::Expired.into());
         }
         match &self.policy {
@@ -136,12 +179,18 @@ impl Requester {
         policy: &Policy,
     ) -> Result<bool, ApiError> {
         let issued_ms = policy.issued.unwrap_or(0);
-        let covers = |one: &Revocation| one.covers(&policy.bucket, policy.bucket_id(control, key), issued_ms);
+        let covers = |one: &Revocation| {
+            one.covers(&policy.bucket, policy.bucket_id(control, key), issued_ms)
+        };
         Ok(Some(issued_ms) <= key.revoked_up_to_ms
-            || self.revocations.as_ref().map_or(Ok(false), |revocations| revocations.any(covers))?)
+            || self
+                .revocations
+                .as_ref()
+                .map_or(Ok(false), |revocations| revocations.any(covers))?)
     }
 
-    /// Checks the permission on the bucket, and returns the prefix within which both key and policy give it.
+    /// Checks the permission on the bucket, and returns the prefix within which both key and policy
+    /// give it.
     fn authorise(
         &self,
         key: &AccessKey,
@@ -149,15 +198,25 @@ impl Requester {
         needed: Access,
     ) -> Result<String, ApiError> {
         let Some(bucket) = bucket else {
-            // The right to create buckets includes knowing which names are free. It is not delegated.
+            // The right to create buckets includes knowing which names are free. It is not
+            // delegated.
             let may_know = key.may_create_buckets && self.policy.is_none();
-            return Err(if may_know { ApiError::NoSuchBucket } else { ApiError::Forbidden { needed } });
+            return Err(if may_know {
+                ApiError::NoSuchBucket
+            } else {
+                ApiError::Forbidden { needed }
+            });
         };
-        let prefix = self.prefix(key, bucket.id, needed).ok_or(ApiError::Forbidden { needed })?;
+        let prefix = self
+            .prefix(key, bucket.id, needed)
+            .ok_or(ApiError::Forbidden { needed })?;
         if needed == Access::Write && bucket.closed.is_some() {
             return Err(ApiError::BucketClosing);
         }
-        let has_quota = self.policy.as_ref().is_some_and(|policy| policy.stored_bytes.is_some());
+        let has_quota = self
+            .policy
+            .as_ref()
+            .is_some_and(|policy| policy.stored_bytes.is_some());
         if needed == Access::Write && has_quota && !may_count(key, bucket.id, &prefix) {
             return Err(PolicyError::UnreadableQuota.into());
         }
@@ -169,15 +228,24 @@ impl Requester {
         let (permissions, prefixes) = key.grant(bucket)?;
         let policy = self.policy.as_deref();
         let (is_allowed, prefix) = match access {
-            Access::Read => (permissions.read && policy.is_none_or(|policy| policy.read), &prefixes.read),
-            Access::Write => (permissions.write && policy.is_none_or(|policy| policy.write), &prefixes.write),
+            Access::Read => (
+                permissions.read && policy.is_none_or(|policy| policy.read),
+                &prefixes.read,
+            ),
+            Access::Write => (
+                permissions.write && policy.is_none_or(|policy| policy.write),
+                &prefixes.write,
+            ),
         };
         let prefix = prefix.as_ref().map_or("", PartitionKey::as_str);
-        narrower(prefix, policy.map_or("", Policy::prefix)).filter(|_| is_allowed).map(str::to_owned)
+        narrower(prefix, policy.map_or("", Policy::prefix))
+            .filter(|_| is_allowed)
+            .map(str::to_owned)
     }
 }
 
-/// The prefix of temporary credentials, or a dash. It is quoted, so that it cannot forge a field or a line.
+/// The prefix of temporary credentials, or a dash. It is quoted, so that it cannot forge a field or
+/// a line.
 pub(super) struct LoggedPrefix<'r>(pub(super) Option<&'r Requester>);
 
 impl fmt::Display for LoggedPrefix<'_> {
@@ -189,7 +257,8 @@ impl fmt::Display for LoggedPrefix<'_> {
     }
 }
 
-/// The permission that admitted a request. Clones share what was handed out, also with a thread that parses the body.
+/// The permission that admitted a request. Clones share what was handed out, also with a thread
+/// that parses the body.
 #[derive(Debug, Clone)]
 pub struct Grant {
     terms: Arc<GrantTerms>,
@@ -208,8 +277,8 @@ struct GrantTerms {
     read_prefix: Option<String>,
     /// Whether the request is a write that also reads.
     also_reads: AtomicBool,
-    /// The longest common prefix of the keys and prefixes that were handed out. A prefix covers all of them exactly if
-    /// it covers this. `None` before the first.
+    /// The longest common prefix of the keys and prefixes that were handed out. A prefix covers all
+    /// of them exactly if it covers this. `None` before the first.
     used: Mutex<Option<Vec<u8>>>,
 }
 
@@ -223,19 +292,31 @@ impl Grant {
     ) -> Result<Grant, ApiError> {
         let key = requester.live_key(control)?;
         let is_delegated = |bucket: &&Bucket| {
-            requester.policy.as_deref().is_none_or(|policy| policy.bucket_id(control, key) == Some(bucket.id))
+            requester
+                .policy
+                .as_deref()
+                .is_none_or(|policy| policy.bucket_id(control, key) == Some(bucket.id))
         };
         let bucket = control.resolve_bucket(name, key).filter(is_delegated);
         Grant::on(bucket, requester, key, access)
     }
 
     /// The same requester's permission for the same bucket and `access`.
-    pub(super) fn for_access(&self, control: &ControlSnapshot, access: Access) -> Result<Grant, ApiError> {
+    pub(super) fn for_access(
+        &self,
+        control: &ControlSnapshot,
+        access: Access,
+    ) -> Result<Grant, ApiError> {
         if access == self.terms.access {
             return Ok(self.clone());
         }
         let requester = &self.terms.requester;
-        Grant::on(control.bucket(self.bucket()), requester, requester.live_key(control)?, access)
+        Grant::on(
+            control.bucket(self.bucket()),
+            requester,
+            requester.live_key(control)?,
+            access,
+        )
     }
 
     fn on(
@@ -250,10 +331,18 @@ impl Grant {
             Access::Read => Some(prefix.clone()),
             Access::Write => requester.prefix(key, bucket, Access::Read),
         };
-        Ok(Grant::of(requester.clone(), key.limits, bucket, access, prefix, read_prefix))
+        Ok(Grant::of(
+            requester.clone(),
+            key.limits,
+            bucket,
+            access,
+            prefix,
+            read_prefix,
+        ))
     }
 
-    /// A grant for running parsers without a control plane. It belongs to no key, so [`Grant::check`] refuses it.
+    /// A grant for running parsers without a control plane. It belongs to no key, so
+    /// [`Grant::check`] refuses it.
     #[cfg(test)]
     pub(crate) fn unrestricted(bucket: BucketId) -> Grant {
         let requester = Requester {
@@ -264,7 +353,14 @@ impl Grant {
             revocations: None,
             request: None,
         };
-        Grant::of(requester, Limits::default(), bucket, Access::Write, String::new(), Some(String::new()))
+        Grant::of(
+            requester,
+            Limits::default(),
+            bucket,
+            Access::Write,
+            String::new(),
+            Some(String::new()),
+        )
     }
 
     fn of(
@@ -313,7 +409,11 @@ impl Grant {
     pub(super) async fn ended(&self, control: &Control) -> ApiError {
         let mut changes = control.changes();
         loop {
-            let revoked = self.requester().revocations.as_ref().map(UserRevocations::changed);
+            let revoked = self
+                .requester()
+                .revocations
+                .as_ref()
+                .map(UserRevocations::changed);
             if let Err(error) = self.check(control) {
                 return error;
             }
@@ -332,19 +432,29 @@ impl Grant {
         self.terms.requester.payer()
     }
 
-    /// Moves the request into its account's share of the connections, for as long as this grant is valid.
+    /// Moves the request into its account's share of the connections, for as long as this grant is
+    /// valid.
     pub(super) fn claim(&self, purpose: Purpose) -> Result<(), ApiError> {
         let requester = &self.terms.requester;
-        let Some(request) = &requester.request else { return Ok(()) };
+        let Some(request) = &requester.request else {
+            return Ok(());
+        };
         let terms = Arc::clone(&self.terms);
-        request.claim(requester.account(), purpose, Some(terms)).map_err(|ShareUsedUp| ApiError::ShareUsedUp)
+        request
+            .claim(requester.account(), purpose, Some(terms))
+            .map_err(|ShareUsedUp| ApiError::ShareUsedUp)
     }
 
     /// Counts the request as `polls` further polls.
     pub(super) fn weigh(&self, polls: usize) -> Result<Option<Share>, ApiError> {
         let requester = &self.terms.requester;
-        let share = requester.request.as_ref().map(|request| request.weigh(requester.account(), polls));
-        share.transpose().map_err(|ShareUsedUp| ApiError::ShareUsedUp)
+        let share = requester
+            .request
+            .as_ref()
+            .map(|request| request.weigh(requester.account(), polls));
+        share
+            .transpose()
+            .map_err(|ShareUsedUp| ApiError::ShareUsedUp)
     }
 
     /// The quotas of the key and the user. `None` if only the bucket's own can apply.
@@ -364,17 +474,33 @@ impl Grant {
         let has_neighbours = is_counted && user.is_some_and(|policy| !policy.prefix().is_empty());
         let user = user.map(|policy| {
             let scope = is_counted.then(|| QuotaScope::of_prefix(bucket, &self.terms.prefix));
-            (scope.unwrap_or_default(), policy.stored_bytes.map(u64::from))
+            (
+                scope.unwrap_or_default(),
+                policy.stored_bytes.map(u64::from),
+            )
         });
-        (key.is_some() || user.is_some()).then_some(CallerQuotas { bucket, key, user, has_neighbours })
+        (key.is_some() || user.is_some()).then_some(CallerQuotas {
+            bucket,
+            key,
+            user,
+            has_neighbours,
+        })
     }
 
     /// `wait`, or less if the presigned URL or the temporary credentials expire before its end.
     pub(crate) fn shorten(&self, wait: Duration) -> Duration {
-        let Requester { policy, url_expires_s, .. } = &self.terms.requester;
-        let ends_s = policy.iter().map(|policy| policy.expires).chain(*url_expires_s);
-        let left =
-            |end_s: u64| Duration::from_millis(end_s.saturating_mul(1000).saturating_sub(cluster_now().0));
+        let Requester {
+            policy,
+            url_expires_s,
+            ..
+        } = &self.terms.requester;
+        let ends_s = policy
+            .iter()
+            .map(|policy| policy.expires)
+            .chain(*url_expires_s);
+        let left = |end_s: u64| {
+            Duration::from_millis(end_s.saturating_mul(1000).saturating_sub(cluster_now().0))
+        };
         ends_s.map(left).fold(wait, Duration::min)
     }
 
@@ -409,53 +535,96 @@ impl Grant {
 
     /// Whether [`Grant::require_read`] would succeed.
     pub(super) fn may_read(&self) -> bool {
-        self.terms.read_prefix.as_deref().is_some_and(|prefix| self.check_used(prefix, Access::Read).is_ok())
+        self.terms
+            .read_prefix
+            .as_deref()
+            .is_some_and(|prefix| self.check_used(prefix, Access::Read).is_ok())
     }
 
-    /// Makes a write need the permission to read as well, for the partitions that it names before and after this call.
+    /// Makes a write need the permission to read as well, for the partitions that it names before
+    /// and after this call.
     pub(crate) fn require_read(&self) -> Result<(), ApiError> {
-        let prefix = self.terms.read_prefix.as_deref().ok_or(ApiError::Forbidden { needed: Access::Read })?;
+        let prefix = self
+            .terms
+            .read_prefix
+            .as_deref()
+            .ok_or(ApiError::Forbidden {
+                needed: Access::Read,
+            })?;
         self.terms.also_reads.store(true, Ordering::Relaxed);
         self.check_used(prefix, Access::Read)
     }
 
-    /// Checks that the permission covers `key` and every key that begins with it, and remembers that it has to.
+    /// Checks that the permission covers `key` and every key that begins with it, and remembers
+    /// that it has to.
     pub(super) fn admit(&self, key: &str) -> Result<(), ApiError> {
-        let GrantTerms { access, prefix, read_prefix, also_reads, .. } = &*self.terms;
+        let GrantTerms {
+            access,
+            prefix,
+            read_prefix,
+            also_reads,
+            ..
+        } = &*self.terms;
         check_covered(key.as_bytes(), prefix, *access)?;
-        if let Some(prefix) = read_prefix.as_deref().filter(|_| also_reads.load(Ordering::Relaxed)) {
+        if let Some(prefix) = read_prefix
+            .as_deref()
+            .filter(|_| also_reads.load(Ordering::Relaxed))
+        {
             check_covered(key.as_bytes(), prefix, Access::Read)?;
         }
         let mut used = self.used();
         let used = used.get_or_insert_with(|| key.as_bytes().to_vec());
-        used.truncate(used.iter().zip(key.as_bytes()).take_while(|(left, right)| left == right).count());
+        used.truncate(
+            used.iter()
+                .zip(key.as_bytes())
+                .take_while(|(left, right)| left == right)
+                .count(),
+        );
         Ok(())
     }
 
-    /// Checks the permission against the newest snapshot and the clock, for all that was handed out.
+    /// Checks the permission against the newest snapshot and the clock, for all that was handed
+    /// out.
     pub(crate) fn check(&self, control: &Control) -> Result<(), ApiError> {
-        let GrantTerms { requester, bucket, access, also_reads, .. } = &*self.terms;
+        let GrantTerms {
+            requester,
+            bucket,
+            access,
+            also_reads,
+            ..
+        } = &*self.terms;
         control.with_snapshot(|control| {
             let key = requester.live_key(control)?;
             let bucket = control.bucket(*bucket);
-            let check = |access| self.check_used(&requester.authorise(key, bucket, access)?, access);
+            let check =
+                |access| self.check_used(&requester.authorise(key, bucket, access)?, access);
             check(*access)?;
-            if also_reads.load(Ordering::Relaxed) { check(Access::Read) } else { Ok(()) }
+            if also_reads.load(Ordering::Relaxed) {
+                check(Access::Read)
+            } else {
+                Ok(())
+            }
         })
     }
 
     fn used(&self) -> MutexGuard<'_, Option<Vec<u8>>> {
-        self.terms.used.lock().unwrap_or_else(PoisonError::into_inner)
+        self.terms
+            .used
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     fn check_used(&self, prefix: &str, needed: Access) -> Result<(), ApiError> {
         if prefix.is_empty() {
             return Ok(());
         }
-        self.used().as_deref().map_or(Ok(()), |used| check_covered(used, prefix, needed))
+        self.used()
+            .as_deref()
+            .map_or(Ok(()), |used| check_covered(used, prefix, needed))
     }
 
-    /// Logs the error that ends a response after its status was sent. It is no warning, because credentials expire all the time.
+    /// Logs the error that ends a response after its status was sent. It is no warning, because
+    /// credentials expire all the time.
     pub(super) fn log_stream_failure(&self, error: &ApiError) {
         log::info!(
             target: "troupe::http",
@@ -472,10 +641,14 @@ impl Grant {
     ) -> Result<HttpResponse, ApiError> {
         if matches!(self.terms.access, Access::Write) {
             // A failed condition stored nothing and describes the item: it was a read.
-            if answer.as_ref().is_err_and(|error| error.status() == StatusCode::PRECONDITION_FAILED) {
+            if answer
+                .as_ref()
+                .is_err_and(|error| error.status() == StatusCode::PRECONDITION_FAILED)
+            {
                 self.check(control)?;
             }
-            return answer.and_then(|response| check_still_open(control, self.bucket()).map(|()| response));
+            return answer
+                .and_then(|response| check_still_open(control, self.bucket()).map(|()| response));
         }
         self.check(control)?;
         let response = answer?;
@@ -487,7 +660,11 @@ impl Grant {
             return Ok(response);
         }
         Ok(response.map_body(|_, body| {
-            BoxBody::new(Revocable { body, grant: self.clone(), control: control.clone() })
+            BoxBody::new(Revocable {
+                body,
+                grant: self.clone(),
+                control: control.clone(),
+            })
         }))
     }
 }
@@ -503,18 +680,25 @@ pub(crate) fn live_key(control: &ControlSnapshot, id: KeyId, now: WallMs) -> Opt
     control.key_by_id(id).filter(|key| !key.is_expired(now.0))
 }
 
-/// Whether a quota may depend on what a prefix holds. A key chooses its users' prefixes, so refusals would let it list
-/// partitions that it may not read.
+/// Whether a quota may depend on what a prefix holds. A key chooses its users' prefixes, so
+/// refusals would let it list partitions that it may not read.
 fn may_count(key: &AccessKey, bucket: BucketId, prefix: &str) -> bool {
     key.grant(bucket).is_some_and(|(permissions, prefixes)| {
         permissions.read
-            && prefixes.read.as_ref().is_none_or(|readable| prefix.starts_with(readable.as_str()))
+            && prefixes
+                .read
+                .as_ref()
+                .is_none_or(|readable| prefix.starts_with(readable.as_str()))
     })
 }
 
 /// The prefix of the keys that begin with both; `None` if no key does.
 fn narrower<'p>(left: &'p str, right: &'p str) -> Option<&'p str> {
-    let (short, long) = if left.len() < right.len() { (left, right) } else { (right, left) };
+    let (short, long) = if left.len() < right.len() {
+        (left, right)
+    } else {
+        (right, left)
+    };
     // Some processors compare empty strings slowly, because those point to no memory.
     (short.is_empty() || long.starts_with(short)).then_some(long)
 }
@@ -523,7 +707,10 @@ fn check_covered(key: &[u8], prefix: &str, needed: Access) -> Result<(), ApiErro
     if prefix.is_empty() || key.starts_with(prefix.as_bytes()) {
         return Ok(());
     }
-    Err(ApiError::OutsidePrefix { needed, prefix: prefix.to_owned() })
+    Err(ApiError::OutsidePrefix {
+        needed,
+        prefix: prefix.to_owned(),
+    })
 }
 
 /// A streamed response that is aborted when its grant is revoked.
@@ -545,7 +732,8 @@ impl MessageBody for Revocable {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Bytes, Self::Error>>> {
         let page = Pin::new(&mut self.body).poll_next(context);
-        // Checked after the page was read, so that it holds nothing that was written after a revocation.
+        // Checked after the page was read, so that it holds nothing that was written after a
+        // revocation.
         match check_serving(&self.control).and_then(|()| self.grant.check(&self.control)) {
             Ok(()) => page,
             Err(error) => {

@@ -1,6 +1,7 @@
 //! JSON, written straight into the buffer that goes to the client.
 //!
-//! Strings carry no needless escape (non-ASCII and `/` stand as they are): clients borrow them from the answer.
+//! Strings carry no needless escape (non-ASCII and `/` stand as they are): clients borrow them from
+//! the answer.
 
 use base64::Engine;
 use std::io::Write;
@@ -32,7 +33,10 @@ pub(crate) fn push_base64(out: &mut Vec<u8>, bytes: &[u8]) {
     let start = out.len();
     out.resize(start + bytes.len().div_ceil(3) * 4, 0);
     let written = BASE64.encode_slice(bytes, &mut out[start..]);
-    debug_assert!(written.is_ok_and(|written| start + written == out.len()), "the room was counted exactly");
+    debug_assert!(
+        written.is_ok_and(|written| start + written == out.len()),
+        "the room was counted exactly"
+    );
     out.push(b'"');
 }
 
@@ -92,7 +96,9 @@ fn push_escape(out: &mut Vec<u8>, byte: u8) {
 
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
 pub(crate) static BASE64: std::sync::LazyLock<base64::engine::Simd> =
-    std::sync::LazyLock::new(|| base64::engine::Simd::standard(base64::engine::general_purpose::PAD));
+    std::sync::LazyLock::new(|| {
+        base64::engine::Simd::standard(base64::engine::general_purpose::PAD)
+    });
 
 /// For other processors the crate has no vector instructions.
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]

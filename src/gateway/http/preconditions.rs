@@ -1,5 +1,5 @@
-//! Conditional headers (RFC 9110, section 13). Each is either honoured or refused: a client that sent
-//! `If-None-Match: *` takes a 204 as proof that it has created the item.
+//! Conditional headers (RFC 9110, section 13). Each is either honoured or refused: a client that
+//! sent `If-None-Match: *` takes a 204 as proof that it has created the item.
 
 use super::error::ApiError;
 use crate::call::{Access, Call};
@@ -10,8 +10,8 @@ use actix_web::http::header::{
 use troupe_causality::ETag;
 use troupe_shard::Condition;
 
-/// Refuses the headers of HTTP that no call honours. On a read, `If-Modified-Since` and `Range` only avoid a transfer, so
-/// a full response is correct, too.
+/// Refuses the headers of HTTP that no call honours. On a read, `If-Modified-Since` and `Range`
+/// only avoid a transfer, so a full response is correct, too.
 pub(super) fn check(call: Call, headers: &HeaderMap) -> Result<(), ApiError> {
     static ALL: [HeaderName; 2] = [IF_UNMODIFIED_SINCE, CONTENT_RANGE];
     let refused = match call.access() {
@@ -22,12 +22,18 @@ pub(super) fn check(call: Call, headers: &HeaderMap) -> Result<(), ApiError> {
         return Err(ApiError::Condition { name: name.clone() });
     }
     let is_plain = |value: &str| value.is_empty() || value.eq_ignore_ascii_case("identity");
-    let are_plain = headers.get_all(CONTENT_ENCODING).all(|encoding| encoding.to_str().is_ok_and(is_plain));
-    if are_plain { Ok(()) } else { Err(ApiError::ContentEncoding) }
+    let are_plain = headers
+        .get_all(CONTENT_ENCODING)
+        .all(|encoding| encoding.to_str().is_ok_and(is_plain));
+    if are_plain {
+        Ok(())
+    } else {
+        Err(ApiError::ContentEncoding)
+    }
 }
 
-/// The `If-Match` and `If-None-Match` of a request for one item. Each is a list of alternatives, in which `*` is
-/// [`Condition::Exists`].
+/// The `If-Match` and `If-None-Match` of a request for one item. Each is a list of alternatives, in
+/// which `*` is [`Condition::Exists`].
 #[derive(Debug, Default)]
 pub(super) struct Preconditions {
     if_match: Option<Vec<Condition>>,
@@ -48,12 +54,17 @@ pub(super) enum ReadVerdict {
 impl Preconditions {
     pub(super) fn of(headers: &HeaderMap) -> Result<Preconditions, ApiError> {
         let parse = |header, name, accepts_weak| {
-            let mut lines = headers.get_all(header).map(HeaderValue::as_bytes).peekable();
+            let mut lines = headers
+                .get_all(header)
+                .map(HeaderValue::as_bytes)
+                .peekable();
             if lines.peek().is_none() {
                 return Ok(None);
             }
             let rule = "must be * or ETags as they were received, with their double quotes";
-            parse_tags(lines, accepts_weak).map(Some).ok_or(ApiError::Header { name, rule })
+            parse_tags(lines, accepts_weak)
+                .map(Some)
+                .ok_or(ApiError::Header { name, rule })
         };
         Ok(Preconditions {
             if_match: parse(IF_MATCH, "if-match", false)?,
@@ -70,7 +81,10 @@ impl Preconditions {
             (Some(_), None) => refused("if-match", "of a write must be * or a single ETag"),
             (None, Some([Condition::Exists])) => Ok(Some(Condition::Absent)),
             (None, Some(_)) => refused("if-none-match", "of a write must be *"),
-            (Some(_), Some(_)) => refused("if-match", "cannot be combined with 'if-none-match' on a write"),
+            (Some(_), Some(_)) => refused(
+                "if-match",
+                "cannot be combined with 'if-none-match' on a write",
+            ),
         }
     }
 
@@ -95,13 +109,18 @@ pub(super) fn parse_condition(text: &str) -> Result<Condition, ApiError> {
         "exists" => Ok(Condition::Exists),
         _ => match split_tag(text.as_bytes(), false) {
             Some((etag, [])) => Ok(Condition::Matches(etag)),
-            Some(_) | None => ETag::from_digits(text).map(Condition::Matches).map_err(|_| ApiError::IfField),
+            Some(_) | None => ETag::from_digits(text)
+                .map(Condition::Matches)
+                .map_err(|_| ApiError::IfField),
         },
     }
 }
 
 /// `None` if the lines are neither `*` nor a list of at least one entity tag.
-fn parse_tags<'h>(lines: impl Iterator<Item = &'h [u8]>, accepts_weak: bool) -> Option<Vec<Condition>> {
+fn parse_tags<'h>(
+    lines: impl Iterator<Item = &'h [u8]>,
+    accepts_weak: bool,
+) -> Option<Vec<Condition>> {
     let mut tags = Vec::new();
     let mut stars = 0;
     for line in lines {
@@ -129,12 +148,15 @@ fn parse_tags<'h>(lines: impl Iterator<Item = &'h [u8]>, accepts_weak: bool) -> 
     }
 }
 
-/// Splits an entity tag off the front of `text`. A weak tag matches nothing unless the comparison `accepts_weak`.
+/// Splits an entity tag off the front of `text`. A weak tag matches nothing unless the comparison
+/// `accepts_weak`.
 fn split_tag(text: &[u8], accepts_weak: bool) -> Option<(ETag, &[u8])> {
     let weak = text.strip_prefix(b"W/");
     let opaque = weak.unwrap_or(text).strip_prefix(b"\"")?;
     let end = memchr::memchr(b'"', opaque)?;
-    let etag = std::str::from_utf8(&opaque[..end]).ok().and_then(|digits| ETag::from_digits(digits).ok());
+    let etag = std::str::from_utf8(&opaque[..end])
+        .ok()
+        .and_then(|digits| ETag::from_digits(digits).ok());
     let etag = etag.filter(|_| accepts_weak || weak.is_none());
     Some((etag.unwrap_or(ETag::UNMATCHED), &opaque[end + 1..]))
 }
@@ -166,16 +188,34 @@ mod tests {
 
     #[test]
     fn a_write_has_one_condition_or_is_refused() {
-        let of =
-            |lines: &[_]| Preconditions::of(&headers(lines)).and_then(Preconditions::into_condition).ok();
+        let of = |lines: &[_]| {
+            Preconditions::of(&headers(lines))
+                .and_then(Preconditions::into_condition)
+                .ok()
+        };
         assert_eq!(of(&[]), Some(None));
         assert_eq!(of(&[(IF_NONE_MATCH, "*")]), Some(Some(Condition::Absent)));
         assert_eq!(of(&[(IF_MATCH, "*")]), Some(Some(Condition::Exists)));
-        assert_eq!(of(&[(IF_MATCH, ONE)]), Some(Some(Condition::Matches(ETag(1)))));
+        assert_eq!(
+            of(&[(IF_MATCH, ONE)]),
+            Some(Some(Condition::Matches(ETag(1))))
+        );
         for never in [r#"W/"0000000000000001""#, r#""a,b""#, r#""""#] {
-            assert_eq!(of(&[(IF_MATCH, never)]), Some(Some(Condition::Matches(ETag::UNMATCHED))), "{never}");
+            assert_eq!(
+                of(&[(IF_MATCH, never)]),
+                Some(Some(Condition::Matches(ETag::UNMATCHED))),
+                "{never}"
+            );
         }
-        for malformed in ["", ",", "0000000000000001", r#""open"#, r#""a" "b""#, r#""a", "b""#, r#"*, "a""#] {
+        for malformed in [
+            "",
+            ",",
+            "0000000000000001",
+            r#""open"#,
+            r#""a" "b""#,
+            r#""a", "b""#,
+            r#"*, "a""#,
+        ] {
             assert_eq!(of(&[(IF_MATCH, malformed)]), None, "{malformed}");
         }
         assert_eq!(of(&[(IF_MATCH, ONE), (IF_MATCH, ONE)]), None);
@@ -185,21 +225,43 @@ mod tests {
 
     #[test]
     fn a_read_honours_lists_weak_tags_and_both_headers() {
-        let judge = |lines: &[_], etag| Preconditions::of(&headers(lines)).unwrap().judge_read(etag);
+        let judge =
+            |lines: &[_], etag| Preconditions::of(&headers(lines)).unwrap().judge_read(etag);
         let weak = r#""x" ,, W/"0000000000000001","#;
-        assert_eq!(judge(&[(IF_NONE_MATCH, weak)], ETag(1)), ReadVerdict::NotModified);
-        assert_eq!(judge(&[(IF_NONE_MATCH, weak)], ETag(2)), ReadVerdict::Respond);
+        assert_eq!(
+            judge(&[(IF_NONE_MATCH, weak)], ETag(1)),
+            ReadVerdict::NotModified
+        );
+        assert_eq!(
+            judge(&[(IF_NONE_MATCH, weak)], ETag(2)),
+            ReadVerdict::Respond
+        );
         assert_eq!(judge(&[(IF_MATCH, weak)], ETag(1)), ReadVerdict::Failed);
-        assert_eq!(judge(&[(IF_MATCH, weak), (IF_MATCH, ONE)], ETag(1)), ReadVerdict::Respond);
-        assert_eq!(judge(&[(IF_MATCH, ONE), (IF_NONE_MATCH, "*")], ETag(1)), ReadVerdict::NotModified);
-        assert_eq!(judge(&[(IF_MATCH, ONE), (IF_NONE_MATCH, "*")], ETag(2)), ReadVerdict::Failed);
-        assert_eq!(judge(&[(IF_NONE_MATCH, "*")], ETag::ABSENT), ReadVerdict::Respond);
+        assert_eq!(
+            judge(&[(IF_MATCH, weak), (IF_MATCH, ONE)], ETag(1)),
+            ReadVerdict::Respond
+        );
+        assert_eq!(
+            judge(&[(IF_MATCH, ONE), (IF_NONE_MATCH, "*")], ETag(1)),
+            ReadVerdict::NotModified
+        );
+        assert_eq!(
+            judge(&[(IF_MATCH, ONE), (IF_NONE_MATCH, "*")], ETag(2)),
+            ReadVerdict::Failed
+        );
+        assert_eq!(
+            judge(&[(IF_NONE_MATCH, "*")], ETag::ABSENT),
+            ReadVerdict::Respond
+        );
     }
 
     #[test]
     fn a_batch_item_takes_a_tag_with_or_without_quotes_but_no_misspelt_word() {
         for text in [ONE, "0000000000000001"] {
-            assert_eq!(parse_condition(text).ok(), Some(Condition::Matches(ETag(1))));
+            assert_eq!(
+                parse_condition(text).ok(),
+                Some(Condition::Matches(ETag(1)))
+            );
         }
         assert!(parse_condition("absnet").is_err() && parse_condition("").is_err());
     }

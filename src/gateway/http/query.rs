@@ -6,7 +6,8 @@ use percent_encoding::percent_decode_str;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-/// The known parameters of a request, percent-decoded. `None` means absent; `Some("")` may come bare.
+/// The known parameters of a request, percent-decoded. `None` means absent; `Some("")` may come
+/// bare.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Query<'a> {
     pub(crate) sort_key: Option<Cow<'a, str>>,
@@ -78,7 +79,9 @@ impl<'a> Query<'a> {
                 _ => !query.others.insert(name.clone()),
             };
             if is_repeated {
-                return Err(QueryError::Repeated { name: name.into_owned() });
+                return Err(QueryError::Repeated {
+                    name: name.into_owned(),
+                });
             }
         }
         Ok(query)
@@ -108,7 +111,9 @@ impl<'a> Query<'a> {
             ("id", self.id.is_some()),
             ("tokens", self.has_tokens),
         ];
-        let known = known.into_iter().filter_map(|(name, is_given)| is_given.then_some(name));
+        let known = known
+            .into_iter()
+            .filter_map(|(name, is_given)| is_given.then_some(name));
         known.chain(self.others.iter().map(|name| &**name))
     }
 }
@@ -150,7 +155,9 @@ pub(crate) fn decode(text: &str) -> Result<Cow<'_, str>, PercentError> {
     if !escapes_are_complete(text.as_bytes()) {
         return Err(PercentError::Escape);
     }
-    percent_decode_str(text).decode_utf8().map_err(|_| PercentError::Utf8)
+    percent_decode_str(text)
+        .decode_utf8()
+        .map_err(|_| PercentError::Utf8)
 }
 
 #[cfg(test)]
@@ -159,7 +166,9 @@ mod tests {
     use proptest::prelude::*;
 
     fn repeated(name: &str) -> Result<Query<'static>, QueryError> {
-        Err(QueryError::Repeated { name: name.to_owned() })
+        Err(QueryError::Repeated {
+            name: name.to_owned(),
+        })
     }
 
     #[test]
@@ -178,7 +187,10 @@ mod tests {
         assert!(Query::parse("search=").unwrap().has_search);
         assert!(Query::parse("%73earch").unwrap().has_search);
         assert!(Query::parse("poll_range=").unwrap().has_poll_range);
-        assert_eq!(Query::parse("delete=1"), Err(QueryError::KeywordValue { name: "delete" }));
+        assert_eq!(
+            Query::parse("delete=1"),
+            Err(QueryError::KeywordValue { name: "delete" })
+        );
     }
 
     #[test]
@@ -197,7 +209,11 @@ mod tests {
     }
 
     fn check(text: &str, expected: Result<&str, PercentError>) {
-        assert_eq!(decode(text).as_deref().map_err(|error| *error), expected, "{text}");
+        assert_eq!(
+            decode(text).as_deref().map_err(|error| *error),
+            expected,
+            "{text}"
+        );
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! Counts and logs requests, and keeps the last slow and refused ones for `troupe activity`. Sort keys and values are never
-//! logged. The logger adds the request's id to each line.
+//! Counts and logs requests, and keeps the last slow and refused ones for `troupe activity`. Sort
+//! keys and values are never logged. The logger adds the request's id to each line.
 
 use super::error::ApiError;
 use super::grant::{LoggedPrefix, Requester};
@@ -50,7 +50,9 @@ impl RequestLog {
     /// Records a request whose response begins now.
     pub(super) fn answered(&self, asked: &RequestInfo<'_>, status: u16, took: Duration) {
         self.metrics.answered(asked.call, status, took);
-        self.metrics.activity.count((!asked.is_poll).then_some(took));
+        self.metrics
+            .activity
+            .count((!asked.is_poll).then_some(took));
         if took > self.slow_after && !asked.is_poll {
             self.slow(asked, status, took);
         }
@@ -82,26 +84,47 @@ impl RequestLog {
             Some(key) => control.resolve_bucket(&target.bucket, key),
             None => control.resolve_global(&target.bucket),
         });
-        let call = || route(head.method, target.as_ref()?, &Query::parse(head.raw_query).ok()?).ok();
-        let call =
-            if head.method == "OPTIONS" { Some(CallKind::Options) } else { call().map(CallKind::Call) };
+        let call = || {
+            route(
+                head.method,
+                target.as_ref()?,
+                &Query::parse(head.raw_query).ok()?,
+            )
+            .ok()
+        };
+        let call = if head.method == "OPTIONS" {
+            Some(CallKind::Options)
+        } else {
+            call().map(CallKind::Call)
+        };
         let call = call.unwrap_or(CallKind::Unknown).name();
         let status = error.status().as_u16();
         let bucket = bucket.map(|bucket| bucket.id);
         let prefix = requester.and_then(Requester::user_prefix);
         let reason = if error.status() == StatusCode::FORBIDDEN {
             let reason = reason(error, key);
-            let name = target.as_ref().filter(|_| bucket.is_some()).map_or("-", |target| &target.bucket);
-            let shown =
-                id.as_ref().map_or("-", |id| if id.looks_random() { abbreviated(id) } else { id.as_str() });
-            // The response does not distinguish an unknown key from a wrong secret; the log and the metrics do.
+            let name = target
+                .as_ref()
+                .filter(|_| bucket.is_some())
+                .map_or("-", |target| &target.bucket);
+            let shown = id.as_ref().map_or("-", |id| {
+                if id.looks_random() {
+                    abbreviated(id)
+                } else {
+                    id.as_str()
+                }
+            });
+            // The response does not distinguish an unknown key from a wrong secret; the log and the
+            // metrics do.
             log::warn!(
                 target: "troupe::http",
                 reason, key = shown, bucket = name, prefix:% = LoggedPrefix(requester);
                 "a request was denied"
             );
             // Invented ids would exhaust the limit of metric series.
-            self.metrics.denials.count(reason, key.map_or("-", |key| abbreviated(&key.id)), name);
+            self.metrics
+                .denials
+                .count(reason, key.map_or("-", |key| abbreviated(&key.id)), name);
             reason
         } else {
             log::warn!(
@@ -113,8 +136,13 @@ impl RequestLog {
             error.code()
         };
         // A user is counted under the bucket of its policy, whichever it has asked for.
-        if let (Some(key), Some(policy)) = (key, requester.and_then(|requester| requester.policy.as_deref()))
-            && let Some(bucket) = control.resolve_bucket(&policy.bucket, key).map(|own| own.id).or(bucket)
+        if let (Some(key), Some(policy)) = (
+            key,
+            requester.and_then(|requester| requester.policy.as_deref()),
+        ) && let Some(bucket) = control
+            .resolve_bucket(&policy.bucket, key)
+            .map(|own| own.id)
+            .or(bucket)
         {
             self.top.count_refusal(&key.id, policy.prefix(), bucket);
         }
@@ -151,32 +179,50 @@ impl RequestLog {
             ("journal", context.journal()),
             ("peers", context.peers()),
         ];
-        let longest = waits.iter().max_by_key(|(_, wait)| *wait).filter(|(_, wait)| *wait > took / 4);
-        let waits = waits.map(|(name, wait)| format!("{name} {} ms", ms(wait))).join(", ");
-        let peer = context.slowest_peer().map(|peer| format!("; slowest peer {peer}")).unwrap_or_default();
-        let partition = partition.map(|name| format!("; partition {name}")).unwrap_or_default();
+        let longest = waits
+            .iter()
+            .max_by_key(|(_, wait)| *wait)
+            .filter(|(_, wait)| *wait > took / 4);
+        let waits = waits
+            .map(|(name, wait)| format!("{name} {} ms", ms(wait)))
+            .join(", ");
+        let peer = context
+            .slowest_peer()
+            .map(|peer| format!("; slowest peer {peer}"))
+            .unwrap_or_default();
+        let partition = partition
+            .map(|name| format!("; partition {name}"))
+            .unwrap_or_default();
         self.metrics.activity.note_slow(NotedRequest {
             at: wall_now(),
             id: current_correlation_id(),
             call: asked.call.name(),
             status,
             reason: longest.map_or("other", |(name, _)| name),
-            detail: format!("{waits}{peer}{partition}").chars().take(REFUSAL_DETAIL_CHARS).collect(),
+            detail: format!("{waits}{peer}{partition}")
+                .chars()
+                .take(REFUSAL_DETAIL_CHARS)
+                .collect(),
             bucket: asked.bucket,
             key: key_of(asked.requester),
             account: asked.requester.map(Requester::account),
-            prefix: asked.requester.and_then(Requester::user_prefix).map(str::to_owned),
+            prefix: asked
+                .requester
+                .and_then(Requester::user_prefix)
+                .map(str::to_owned),
             took: Some(took),
             count: 1,
         });
     }
 
     fn partition_name(&self, asked: &RequestInfo<'_>) -> Option<String> {
-        asked.partition.map(|partition| match self.shows_partition_keys {
-            // Quoted, so that a key cannot forge a field or a line.
-            true => format!("{:?}", partition.key.as_str()),
-            false => partition_digest(partition),
-        })
+        asked
+            .partition
+            .map(|partition| match self.shows_partition_keys {
+                // Quoted, so that a key cannot forge a field or a line.
+                true => format!("{:?}", partition.key.as_str()),
+                false => partition_digest(partition),
+            })
     }
 }
 
@@ -199,12 +245,18 @@ fn ms(time: Duration) -> u64 {
 
 /// The beginning of a text that may quote a client, with control and formatting characters escaped.
 fn printable(text: &str) -> String {
-    let escaped = |c: char| c.escape_debug().skip(usize::from(matches!(c, '"' | '\'' | '\\')));
-    text.chars().flat_map(escaped).take(REFUSAL_DETAIL_CHARS).collect()
+    let escaped = |c: char| {
+        c.escape_debug()
+            .skip(usize::from(matches!(c, '"' | '\'' | '\\')))
+    };
+    text.chars()
+        .flat_map(escaped)
+        .take(REFUSAL_DETAIL_CHARS)
+        .collect()
 }
 
-/// The cause of a refusal. It is more precise than the client's message where that hides something, and less precise
-/// where that quotes keys or values.
+/// The cause of a refusal. It is more precise than the client's message where that hides something,
+/// and less precise where that quotes keys or values.
 fn detail(error: &ApiError, reason: &str, key: Option<KeyId>, has_bucket: bool) -> String {
     let text = match (reason, error) {
         ("unknown_key", _) if key.is_none() => "no access key has the id in the request",
@@ -227,7 +279,8 @@ fn detail(error: &ApiError, reason: &str, key: Option<KeyId>, has_bucket: bool) 
     text.to_owned()
 }
 
-/// The key id that a request claims, unless it may be a misplaced secret: many secrets are valid ids.
+/// The key id that a request claims, unless it may be a misplaced secret: many secrets are valid
+/// ids.
 fn loggable_key_id(control: &ControlSnapshot, head: &RequestHead<'_, HeaderMap>) -> Option<KeyId> {
     let id: KeyId = claimed_key_id(head)?.parse().ok()?;
     (id.looks_random() || control.key_by_id(id).is_some()).then_some(id)
@@ -258,8 +311,12 @@ pub(super) fn reason(error: &ApiError, key: Option<&AccessKey>) -> &'static str 
         ApiError::MayNotRevoke => "may_not_revoke",
         ApiError::OutsidePrefix { .. } => "outside_prefix",
         ApiError::Element { cause, .. } => reason(cause, key),
-        ApiError::Forbidden { needed: Access::Read } => "no_read_permission",
-        ApiError::Forbidden { needed: Access::Write } => "no_write_permission",
+        ApiError::Forbidden {
+            needed: Access::Read,
+        } => "no_read_permission",
+        ApiError::Forbidden {
+            needed: Access::Write,
+        } => "no_write_permission",
         ApiError::CorsForbidden => "cors",
         ApiError::Write(WriteError::QuotaExceeded(_)) => "quota",
         other => other.code(),

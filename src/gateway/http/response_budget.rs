@@ -24,12 +24,18 @@ pub struct ResponseBudget {
 
 impl ResponseBudget {
     pub(crate) fn new(answers: &Arc<Budget>, payer: Payer) -> ResponseBudget {
-        ResponseBudget { answers: Arc::clone(answers), payer }
+        ResponseBudget {
+            answers: Arc::clone(answers),
+            payer,
+        }
     }
 
     /// A budget of `bytes_max` with one payer, apart from the clients' budget.
     pub fn separate(bytes_max: usize) -> ResponseBudget {
-        ResponseBudget { answers: Budget::new(2 * bytes_max, bytes_max), payer: Payer::STRANGER }
+        ResponseBudget {
+            answers: Budget::new(2 * bytes_max, bytes_max),
+            payer: Payer::STRANGER,
+        }
     }
 
     /// Waits for a share of about `bytes`. The caller must build the response at once.
@@ -37,20 +43,27 @@ impl ResponseBudget {
     /// # Errors
     /// [`ApiError::AnswersBusy`]
     pub(crate) async fn estimate(&self, bytes: usize) -> Result<Share, ApiError> {
-        self.answers.estimate(self.payer.clone(), bytes).await.map_err(|_| ApiError::AnswersBusy)
+        self.answers
+            .estimate(self.payer.clone(), bytes)
+            .await
+            .map_err(|_| ApiError::AnswersBusy)
     }
 
-    /// Waits for a share that covers an item of `bytes` in transit and the response that is built from it.
+    /// Waits for a share that covers an item of `bytes` in transit and the response that is built
+    /// from it.
     ///
     /// # Errors
     /// [`ApiError::AnswersBusy`]
     pub(crate) async fn item(&self, bytes: usize) -> Result<Share, ApiError> {
-        let mut share = self.estimate(bytes.saturating_mul(COPIES_OF_AN_ITEM)).await?;
+        let mut share = self
+            .estimate(bytes.saturating_mul(COPIES_OF_AN_ITEM))
+            .await?;
         share.hold();
         Ok(share)
     }
 
-    /// The read of ReadItem. Returns what `render` made of the item, the replicas that answered, and the share of a large item.
+    /// The read of ReadItem. Returns what `render` made of the item, the replicas that answered,
+    /// and the share of a large item.
     ///
     /// # Errors
     /// As [`ResponseBudget::read`].
@@ -65,8 +78,8 @@ impl ResponseBudget {
         self.read(UNCOUNTED_BYTES_MAX, read).await
     }
 
-    /// Runs `read` with a limit of `small_bytes` per item. If an item is larger, reserves memory for it and runs `read`
-    /// again. Returns that share with the result.
+    /// Runs `read` with a limit of `small_bytes` per item. If an item is larger, reserves memory
+    /// for it and runs `read` again. Returns that share with the result.
     ///
     /// # Errors
     /// [`ApiError::AnswersBusy`], or the error of the read.
@@ -80,10 +93,15 @@ impl ResponseBudget {
         loop {
             let outcome = {
                 let attempt = pin!(read(bytes_max));
-                if share.is_none() { attempt.await } else { in_turns(attempt).await }
+                if share.is_none() {
+                    attempt.await
+                } else {
+                    in_turns(attempt).await
+                }
             };
             match outcome {
-                // The item may have grown since the last attempt. No share is held while waiting for one.
+                // The item may have grown since the last attempt. No share is held while waiting
+                // for one.
                 Err(ReadError::TooLarge(bytes)) => {
                     drop(share.take());
                     share = Some(self.item(bytes).await?);
@@ -118,7 +136,12 @@ pub(crate) fn hold(response: HttpResponse, share: Share) -> HttpResponse {
     if share.is_empty() {
         return response;
     }
-    response.map_body(|_, body| BoxBody::new(BodyWithShare { body, _share: share }))
+    response.map_body(|_, body| {
+        BoxBody::new(BodyWithShare {
+            body,
+            _share: share,
+        })
+    })
 }
 
 struct BodyWithShare {

@@ -26,20 +26,27 @@ pub enum RouteError {
     #[error("the query says both 'search' and 'delete': send one of them")]
     Keywords,
     /// `?take` or `?transact` on another call.
-    #[error("'{0}' needs POST on a partition, and no other keyword: send POST /<bucket>/<partition key>?{0}")]
+    #[error(
+        "'{0}' needs POST on a partition, and no other keyword: send POST /<bucket>/<partition key>?{0}"
+    )]
     PostOnPartition(&'static str),
     /// A batch was sent to a partition.
-    #[error("{method} on a partition needs '?poll_range', '?take' or '?transact': send a batch to /<bucket>")]
+    #[error(
+        "{method} on a partition needs '?poll_range', '?take' or '?transact': send a batch to /<bucket>"
+    )]
     BatchOnPartition { method: String },
     /// A watch with another method, or of a path that names a partition.
-    #[error("'?watch' needs GET or POST /<bucket>, and no other keyword: name partitions in 'partitions'")]
+    #[error(
+        "'?watch' needs GET or POST /<bucket>, and no other keyword: name partitions in 'partitions'"
+    )]
     Watch,
     #[error("{method} is not a K2V method: use GET, HEAD, PUT, DELETE, POST or SEARCH")]
     Method { method: String },
 }
 
 impl<'a> Target<'a> {
-    /// Splits the raw path: nothing is normalised, so `a//b` and `a/../b` are ordinary partition keys.
+    /// Splits the raw path: nothing is normalised, so `a//b` and `a/../b` are ordinary partition
+    /// keys.
     pub fn parse(raw_path: &'a str) -> Result<Target<'a>, RouteError> {
         let path = raw_path.strip_prefix('/').ok_or(RouteError::NoBucket)?;
         let (bucket, partition_key) = match path.split_once('/') {
@@ -49,14 +56,17 @@ impl<'a> Target<'a> {
         if bucket.is_empty() {
             return Err(RouteError::NoBucket);
         }
-        Ok(Target { bucket: decode(bucket)?, partition_key })
+        Ok(Target {
+            bucket: decode(bucket)?,
+            partition_key,
+        })
     }
 }
 
 /// The call that a request makes.
 ///
-/// `/<bucket>/` names the bucket, because clients that join paths write it that way. If the query names an item or a
-/// range to poll, the partition key is empty instead, and is refused later.
+/// `/<bucket>/` names the bucket, because clients that join paths write it that way. If the query
+/// names an item or a range to poll, the partition key is empty instead, and is refused later.
 pub fn route(method: &str, target: &Target<'_>, query: &Query<'_>) -> Result<Call, RouteError> {
     let has_partition = match target.partition_key.as_deref() {
         None => false,
@@ -66,11 +76,15 @@ pub fn route(method: &str, target: &Target<'_>, query: &Query<'_>) -> Result<Cal
     let has_other_keyword = query.has_poll_range || query.has_search || query.has_delete;
     match (method, has_partition) {
         ("POST", false) if query.has_revoke => Ok(Call::Revoke),
-        ("POST", true) if query.has_transact && !query.has_take && !query.has_watch && !has_other_keyword => {
+        ("POST", true)
+            if query.has_transact && !query.has_take && !query.has_watch && !has_other_keyword =>
+        {
             Ok(Call::Transact)
         }
         _ if query.has_transact => Err(RouteError::PostOnPartition("transact")),
-        ("POST", true) if query.has_take && !query.has_watch && !has_other_keyword => Ok(Call::Take),
+        ("POST", true) if query.has_take && !query.has_watch && !has_other_keyword => {
+            Ok(Call::Take)
+        }
         _ if query.has_take => Err(RouteError::PostOnPartition("take")),
         ("GET" | "POST", false) if query.has_watch && !has_other_keyword => Ok(Call::Watch),
         _ if query.has_watch => Err(RouteError::Watch),
@@ -81,15 +95,21 @@ pub fn route(method: &str, target: &Target<'_>, query: &Query<'_>) -> Result<Cal
         ("DELETE", true) => Ok(Call::DeleteItem),
         ("POST" | "SEARCH", true) if query.has_poll_range => Ok(Call::PollRange),
         ("POST" | "SEARCH", false) if query.has_poll_range => Err(RouteError::NoPartition),
-        ("POST" | "SEARCH", false) if query.has_search && query.has_delete => Err(RouteError::Keywords),
+        ("POST" | "SEARCH", false) if query.has_search && query.has_delete => {
+            Err(RouteError::Keywords)
+        }
         ("SEARCH", false) if query.has_delete => Err(RouteError::Keywords),
         ("SEARCH", false) => Ok(Call::ReadBatch),
         ("POST", false) if query.has_search => Ok(Call::ReadBatch),
         ("POST", false) if query.has_delete => Ok(Call::DeleteBatch),
         ("POST", false) => Ok(Call::InsertBatch),
         ("PUT" | "DELETE", false) => Err(RouteError::NoPartition),
-        ("POST" | "SEARCH", true) => Err(RouteError::BatchOnPartition { method: method.to_owned() }),
-        _ => Err(RouteError::Method { method: method.to_owned() }),
+        ("POST" | "SEARCH", true) => Err(RouteError::BatchOnPartition {
+            method: method.to_owned(),
+        }),
+        _ => Err(RouteError::Method {
+            method: method.to_owned(),
+        }),
     }
 }
 
@@ -97,12 +117,20 @@ pub fn route(method: &str, target: &Target<'_>, query: &Query<'_>) -> Result<Cal
 mod tests {
     use super::*;
 
-    #[expect(clippy::needless_pass_by_value, reason = "the expectation is written where it is passed")]
+    #[expect(
+        clippy::needless_pass_by_value,
+        reason = "the expectation is written where it is passed"
+    )]
     fn check(request: &str, expected: Result<Call, RouteError>) {
         let (method, uri) = request.split_once(' ').unwrap();
         let (path, query) = uri.split_once('?').unwrap_or((uri, ""));
-        let call = Target::parse(path)
-            .and_then(|target| route(method, &target, &Query::parse(query).expect("the query parses")));
+        let call = Target::parse(path).and_then(|target| {
+            route(
+                method,
+                &target,
+                &Query::parse(query).expect("the query parses"),
+            )
+        });
         assert_eq!(call, expected, "{request}");
     }
 
@@ -110,7 +138,10 @@ mod tests {
     fn every_call_has_its_method_path_and_keyword() {
         check("GET /b/pk?sort_key=sk", Ok(Call::ReadItem));
         check("HEAD /b/pk?sort_key=sk", Ok(Call::ReadItem));
-        check("GET /b/pk?sort_key=sk&causality_token=ct", Ok(Call::PollItem));
+        check(
+            "GET /b/pk?sort_key=sk&causality_token=ct",
+            Ok(Call::PollItem),
+        );
         check("GET /b/pk?sort_key=sk&timeout=3", Ok(Call::ReadItem));
         check("PUT /b/pk?sort_key=sk", Ok(Call::InsertItem));
         check("DELETE /b/pk?sort_key=sk", Ok(Call::DeleteItem));
@@ -133,15 +164,41 @@ mod tests {
     fn what_is_no_call_is_refused() {
         check("GET /", Err(RouteError::NoBucket));
         check("GET //pk?sort_key=sk", Err(RouteError::NoBucket));
-        check("PATCH /b/pk", Err(RouteError::Method { method: "PATCH".to_owned() }));
-        check("get /b/pk", Err(RouteError::Method { method: "get".to_owned() }));
-        check("POST /b/pk", Err(RouteError::BatchOnPartition { method: "POST".to_owned() }));
-        check("SEARCH /b/pk", Err(RouteError::BatchOnPartition { method: "SEARCH".to_owned() }));
+        check(
+            "PATCH /b/pk",
+            Err(RouteError::Method {
+                method: "PATCH".to_owned(),
+            }),
+        );
+        check(
+            "get /b/pk",
+            Err(RouteError::Method {
+                method: "get".to_owned(),
+            }),
+        );
+        check(
+            "POST /b/pk",
+            Err(RouteError::BatchOnPartition {
+                method: "POST".to_owned(),
+            }),
+        );
+        check(
+            "SEARCH /b/pk",
+            Err(RouteError::BatchOnPartition {
+                method: "SEARCH".to_owned(),
+            }),
+        );
         check("HEAD /b?watch", Err(RouteError::Watch));
         check("POST /b?watch&delete", Err(RouteError::Watch));
         check("GET /b/pk?watch", Err(RouteError::Watch));
-        check("PUT /b/pk?transact", Err(RouteError::PostOnPartition("transact")));
-        check("POST /b/pk?transact&take", Err(RouteError::PostOnPartition("transact")));
+        check(
+            "PUT /b/pk?transact",
+            Err(RouteError::PostOnPartition("transact")),
+        );
+        check(
+            "POST /b/pk?transact&take",
+            Err(RouteError::PostOnPartition("transact")),
+        );
         check("PUT /b", Err(RouteError::NoPartition));
         check("SEARCH /b?poll_range", Err(RouteError::NoPartition));
         check("POST /b?search&delete", Err(RouteError::Keywords));
@@ -158,7 +215,11 @@ mod tests {
         let check = |path, partition_key: &str| {
             let target = Target::parse(path).unwrap();
             assert_eq!(target.bucket, "b");
-            assert_eq!(target.partition_key.as_deref(), Some(partition_key), "{path}");
+            assert_eq!(
+                target.partition_key.as_deref(),
+                Some(partition_key),
+                "{path}"
+            );
         };
         check("/b/a//b", "a//b");
         check("/b/a/../b", "a/../b");
@@ -166,6 +227,9 @@ mod tests {
         check("/b/%2F", "/");
         check("/b/./", "./");
         check("/b/%C3%A9+%20", "é+ ");
-        assert_eq!(Target::parse("/b/%ff"), Err(RouteError::Path(PercentError::Utf8)));
+        assert_eq!(
+            Target::parse("/b/%ff"),
+            Err(RouteError::Path(PercentError::Utf8))
+        );
     }
 }

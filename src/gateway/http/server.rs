@@ -56,9 +56,10 @@ pub struct K2vServer {
 
 /// Stops the K2V server in two steps.
 ///
-/// First the node drains: each response carries `Connection: close`, so a client that sends one request after another
-/// disconnects by itself. Then the node stops: polls are answered, and the remaining connections are closed. A request
-/// that crosses that close gets a 408, which its client must repeat.
+/// First the node drains: each response carries `Connection: close`, so a client that sends one
+/// request after another disconnects by itself. Then the node stops: polls are answered, and the
+/// remaining connections are closed. A request that crosses that close gets a 408, which its client
+/// must repeat.
 pub struct K2vStop {
     handle: ServerHandle,
     leaving: Stop,
@@ -68,7 +69,8 @@ pub struct K2vStop {
 }
 
 impl K2vStop {
-    /// Sends clients to other nodes: new connections are refused, and responses carry `Connection: close`.
+    /// Sends clients to other nodes: new connections are refused, and responses carry
+    /// `Connection: close`.
     pub async fn take_leave(&self) {
         self.gate.stop_accepting();
         tokio::time::sleep(HANDSHAKE).await;
@@ -86,7 +88,8 @@ impl K2vStop {
         }
     }
 
-    /// Accepts nothing more, answers waiting polls with 304, ends event streams, and gives the rest time to finish.
+    /// Accepts nothing more, answers waiting polls with 304, ends event streams, and gives the rest
+    /// time to finish.
     pub async fn stop(&self) {
         self.leaving.begin();
         self.stopping.begin();
@@ -159,7 +162,17 @@ pub fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K
         beats: parts.beats,
     };
     let server = edge::serve(listener, app, judge)?;
-    let stop =
-        K2vStop { handle: server.handle(), leaving, stopping, capacity: parts.capacity, gate: closing };
-    Ok(K2vServer { addrs, server, gate, stop })
+    let stop = K2vStop {
+        handle: server.handle(),
+        leaving,
+        stopping,
+        capacity: parts.capacity,
+        gate: closing,
+    };
+    Ok(K2vServer {
+        addrs,
+        server,
+        gate,
+        stop,
+    })
 }

@@ -1,7 +1,7 @@
 //! Charges requests and responses to the [rates](crate::rate) of their callers.
 //!
-//! Only a request that has not begun is refused. A response of known length is sent at once and becomes a debt, if the
-//! rates admit it. Otherwise it is slowed down, like every stream.
+//! Only a request that has not begun is refused. A response of known length is sent at once and
+//! becomes a debt, if the rates admit it. Otherwise it is slowed down, like every stream.
 
 use super::body::UnreadBody;
 use super::error::ApiError;
@@ -30,16 +30,22 @@ pub(super) fn usage(grant: &Grant, call: Call, bytes: Option<u64>) -> Usage {
     }
 }
 
-/// Charges a request whose head is refused with `error`. Returns that error, or a 429 beyond the rate. Expired and revoked
-/// credentials are not charged, or their holder could use up the rate of their successors.
+/// Charges a request whose head is refused with `error`. Returns that error, or a 429 beyond the
+/// rate. Expired and revoked credentials are not charged, or their holder could use up the rate of
+/// their successors.
 pub(super) fn refused(
     rates: &RateLimiter,
     requester: &Requester,
     control: &ControlSnapshot,
     error: ApiError,
 ) -> ApiError {
-    let Ok(key) = requester.live_key(control) else { return error };
-    rates.admit(&requester.allowance(key.limits), Usage::Request(Some(0))).err().map_or(error, ApiError::from)
+    let Ok(key) = requester.live_key(control) else {
+        return error;
+    };
+    rates
+        .admit(&requester.allowance(key.limits), Usage::Request(Some(0)))
+        .err()
+        .map_or(error, ApiError::from)
 }
 
 /// Charges a chunked body, also if its request fails or is dropped while it is read.
@@ -52,7 +58,10 @@ pub(super) struct MeteredBody<'r, 'b> {
 impl MeteredBody<'_, '_> {
     /// Charges what was read.
     pub(super) fn settle(&mut self) -> Result<(), RateExceeded> {
-        self.rates.admit(&self.grant.allowance(), Usage::Admitted(self.body.take_unannounced()))
+        self.rates.admit(
+            &self.grant.allowance(),
+            Usage::Admitted(self.body.take_unannounced()),
+        )
     }
 }
 
@@ -72,12 +81,19 @@ pub(super) fn send(
     response: HttpResponse,
 ) -> HttpResponse {
     // The outcome of a large write does not wait for the debt that this write has made.
-    let usage = |bytes| if bytes <= request_bytes { Usage::Admitted(bytes) } else { Usage::Response(bytes) };
+    let usage = |bytes| {
+        if bytes <= request_bytes {
+            Usage::Admitted(bytes)
+        } else {
+            Usage::Response(bytes)
+        }
+    };
     let is_small = match response.body().size() {
         // Also without a rate, because the key may get one while the stream lasts.
         BodySize::Stream => false,
         BodySize::Sized(bytes) if rates.admit(&grant.allowance(), usage(bytes)).is_err() => {
-            // A write is never displaced, so it would pin its memory. Its status leaves now, and the rest is a read.
+            // A write is never displaced, so it would pin its memory. Its status leaves now, and
+            // the rest is a read.
             if let Some(request) = grant.payer().request {
                 request.allow_displacement();
             }
@@ -90,8 +106,18 @@ pub(super) fn send(
         let rates = Arc::clone(rates);
         let grant = grant.clone();
         let control = control.clone();
-        let stream = ThrottledStream { body, is_small, unsent: Bytes::new(), rates, grant, control };
-        BoxBody::new(BodyStream::new(try_unfold(stream, ThrottledStream::next_slice)))
+        let stream = ThrottledStream {
+            body,
+            is_small,
+            unsent: Bytes::new(),
+            rates,
+            grant,
+            control,
+        };
+        BoxBody::new(BodyStream::new(try_unfold(
+            stream,
+            ThrottledStream::next_slice,
+        )))
     })
 }
 
@@ -112,7 +138,8 @@ impl ThrottledStream {
         mut self,
     ) -> Result<Option<(Bytes, ThrottledStream)>, <BoxBody as MessageBody>::Error> {
         if self.unsent.is_empty() {
-            let Some(page) = poll_fn(|context| Pin::new(&mut self.body).poll_next(context)).await else {
+            let Some(page) = poll_fn(|context| Pin::new(&mut self.body).poll_next(context)).await
+            else {
                 return Ok(None);
             };
             self.unsent = page?;
@@ -123,7 +150,11 @@ impl ThrottledStream {
             if let Some(key) = self.control.snapshot().key_by_id(self.grant.key()) {
                 allowance.key = key.limits;
             }
-            let Some(rate) = allowance.rates(Measure::Bytes).map(|(_, rate)| rate.get()).min() else {
+            let Some(rate) = allowance
+                .rates(Measure::Bytes)
+                .map(|(_, rate)| rate.get())
+                .min()
+            else {
                 return Ok(Some((std::mem::take(&mut self.unsent), self)));
             };
             let bytes = rate
@@ -131,8 +162,16 @@ impl ThrottledStream {
                 .min(THROTTLED_SLICE_BYTES_MAX)
                 .min(self.unsent.len() as u64);
             // The account's requests go first, but not for ever.
-            let headroom = if waited < THROTTLE_PAUSE_MAX { bytes } else { 0 };
-            let usage = if self.is_small { Usage::Response(bytes) } else { Usage::Slice { bytes, headroom } };
+            let headroom = if waited < THROTTLE_PAUSE_MAX {
+                bytes
+            } else {
+                0
+            };
+            let usage = if self.is_small {
+                Usage::Response(bytes)
+            } else {
+                Usage::Slice { bytes, headroom }
+            };
             let Err(exceeded) = self.rates.admit(&allowance, usage) else {
                 return Ok(Some((self.unsent.split_to(bytes as usize), self)));
             };

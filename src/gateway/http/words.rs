@@ -1,6 +1,7 @@
-//! The words of the API: its query parameters, JSON fields and request headers. A call refuses each word that it does not
-//! honour, because the client relies on it: a DeleteBatch that dropped a `limit` would delete more than was meant. A
-//! write also refuses parameters and fields that are no words at all, such as `dry_run`.
+//! The words of the API: its query parameters, JSON fields and request headers. A call refuses each
+//! word that it does not honour, because the client relies on it: a DeleteBatch that dropped a
+//! `limit` would delete more than was meant. A write also refuses parameters and fields that are no
+//! words at all, such as `dry_run`.
 
 use super::error::ApiError;
 use super::k2v::expiry::EXPIRES_HEADER;
@@ -13,9 +14,11 @@ use actix_web::http::header::{ETAG, HeaderMap, HeaderName, IF_MATCH, IF_NONE_MAT
 pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
 /// With `true`, a read does not wait for its repair.
-pub(crate) const NON_MONOTONIC_HEADER: HeaderName = HeaderName::from_static("x-garage-non-monotonic-read");
+pub(crate) const NON_MONOTONIC_HEADER: HeaderName =
+    HeaderName::from_static("x-garage-non-monotonic-read");
 
-/// The names of all query parameters and JSON fields, and of the conditions, in lower case and without separators.
+/// The names of all query parameters and JSON fields, and of the conditions, in lower case and
+/// without separators.
 const NAMES: [&str; 51] = [
     "add",
     "allpartitions",
@@ -82,26 +85,49 @@ static HEADERS: [HeaderName; 8] = [
     NON_MONOTONIC_HEADER,
 ];
 
-/// Whether some call has a parameter or a field of this name. Case and separators do not count, so `seen_marker` is
-/// refused instead of being taken for an unknown name.
+/// Whether some call has a parameter or a field of this name. Case and separators do not count, so
+/// `seen_marker` is refused instead of being taken for an unknown name.
 pub(super) fn is_word(name: &str) -> bool {
-    let letters =
-        name.bytes().filter(|byte| !matches!(byte, b'_' | b'-')).map(|byte| byte.to_ascii_lowercase());
-    NAMES.binary_search_by(|word| word.bytes().cmp(letters.clone())).is_ok()
+    let letters = name
+        .bytes()
+        .filter(|byte| !matches!(byte, b'_' | b'-'))
+        .map(|byte| byte.to_ascii_lowercase());
+    NAMES
+        .binary_search_by(|word| word.bytes().cmp(letters.clone()))
+        .is_ok()
 }
 
-/// Refuses the query parameters and the headers that the call does not honour. `request` does so for JSON fields.
-pub fn check_head(call: Call, method: &str, query: &Query<'_>, headers: &HeaderMap) -> Result<(), ApiError> {
+/// Refuses the query parameters and the headers that the call does not honour. `request` does so
+/// for JSON fields.
+pub fn check_head(
+    call: Call,
+    method: &str,
+    query: &Query<'_>,
+    headers: &HeaderMap,
+) -> Result<(), ApiError> {
     let taken = parameters(call, method);
     let is_ignored = |name: &str| match call.access() {
         Access::Read => !is_word(name),
         Access::Write => is_of_signers(name),
     };
-    if let Some(name) = query.names().find(|name| !taken.contains(name) && !is_ignored(name)) {
-        return Err(ApiError::UnusedParameter { call, name: name.to_owned(), taken });
+    if let Some(name) = query
+        .names()
+        .find(|name| !taken.contains(name) && !is_ignored(name))
+    {
+        return Err(ApiError::UnusedParameter {
+            call,
+            name: name.to_owned(),
+            taken,
+        });
     }
-    match headers.keys().find(|name| HEADERS.contains(name) && !takes_header(call, name)) {
-        Some(name) => Err(ApiError::UnusedHeader { call, name: name.clone() }),
+    match headers
+        .keys()
+        .find(|name| HEADERS.contains(name) && !takes_header(call, name))
+    {
+        Some(name) => Err(ApiError::UnusedHeader {
+            call,
+            name: name.clone(),
+        }),
         None => Ok(()),
     }
 }
@@ -109,12 +135,19 @@ pub fn check_head(call: Call, method: &str, query: &Query<'_>, headers: &HeaderM
 /// Refuses a body that the call would not read.
 pub(super) fn check_body(call: Call, method: &str, body: &[u8]) -> Result<(), ApiError> {
     let is_read = matches!(method, "PUT" | "POST" | "SEARCH");
-    if is_read || body.is_empty() { Ok(()) } else { Err(ApiError::UnusedBody { call }) }
+    if is_read || body.is_empty() {
+        Ok(())
+    } else {
+        Err(ApiError::UnusedBody { call })
+    }
 }
 
 /// The parameters of a presigned URL, and the name of the operation that AWS SDKs add.
 fn is_of_signers(name: &str) -> bool {
-    name == "x-id" || name.get(..6).is_some_and(|start| start.eq_ignore_ascii_case("x-amz-"))
+    name == "x-id"
+        || name
+            .get(..6)
+            .is_some_and(|start| start.eq_ignore_ascii_case("x-amz-"))
 }
 
 fn parameters(call: Call, method: &str) -> &'static [&'static str] {
@@ -159,7 +192,15 @@ mod tests {
     #[test]
     fn a_word_is_known_in_any_spelling() {
         assert!(NAMES.is_sorted());
-        assert!(["seenMarker", "seen_marker", "Seen-Marker", "TTL", "v"].into_iter().all(is_word));
-        assert!(!["", "x-id", "X-Amz-Expires", "value", "limits", "é"].into_iter().any(is_word));
+        assert!(
+            ["seenMarker", "seen_marker", "Seen-Marker", "TTL", "v"]
+                .into_iter()
+                .all(is_word)
+        );
+        assert!(
+            !["", "x-id", "X-Amz-Expires", "value", "limits", "é"]
+                .into_iter()
+                .any(is_word)
+        );
     }
 }

@@ -72,16 +72,28 @@ pub struct NotedRequest {
 impl Activity {
     /// Counts an answered request. `took` is `None` for a poll, which is slow on purpose.
     pub(crate) fn count(&self, took: Option<Duration>) {
-        took.map_or(&self.polls, |took| &self.latencies[bucket_of(took)]).fetch_add(1, Ordering::Relaxed);
+        took.map_or(&self.polls, |took| &self.latencies[bucket_of(took)])
+            .fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Keeps a refusal. It replaces an earlier one of the same kind, so that a flood does not displace all others.
+    /// Keeps a refusal. It replaces an earlier one of the same kind, so that a flood does not
+    /// displace all others.
     pub(crate) fn note_refusal(&self, mut new: NotedRequest) {
         self.refused.fetch_add(1, Ordering::Relaxed);
-        let kind =
-            |noted: &NotedRequest| (noted.account, noted.status, noted.call, noted.reason, noted.bucket);
+        let kind = |noted: &NotedRequest| {
+            (
+                noted.account,
+                noted.status,
+                noted.call,
+                noted.reason,
+                noted.bucket,
+            )
+        };
         let mut refusals = lock(&self.refusals);
-        if let Some(at) = refusals.iter().position(|old| kind(old) == kind(&new) && old.key == new.key) {
+        if let Some(at) = refusals
+            .iter()
+            .position(|old| kind(old) == kind(&new) && old.key == new.key)
+        {
             new.count += refusals.remove(at).map_or(0, |old| old.count);
         }
         keep(&mut refusals, new);
@@ -107,9 +119,16 @@ impl Activity {
         let minute = now.0 / MINUTE_MS;
         let current = self.counts(minute, |counter| counter.load(Ordering::Relaxed));
         let is_recent = |counts: &MinuteCounts| {
-            minute.checked_sub(counts.minute).is_some_and(|age| age < TRAFFIC_MINUTES)
+            minute
+                .checked_sub(counts.minute)
+                .is_some_and(|age| age < TRAFFIC_MINUTES)
         };
-        minutes.iter().cloned().chain(current).filter(is_recent).collect()
+        minutes
+            .iter()
+            .cloned()
+            .chain(current)
+            .filter(is_recent)
+            .collect()
     }
 
     /// Closes each minute of the wall clock as it ends. Never returns.
@@ -135,12 +154,17 @@ impl Activity {
         let polls = read(&self.polls);
         let refused = read(&self.refused);
         let is_used = polls + refused + latencies.iter().sum::<u64>() > 0;
-        is_used.then_some(MinuteCounts { minute, latencies, polls, refused })
+        is_used.then_some(MinuteCounts {
+            minute,
+            latencies,
+            polls,
+            refused,
+        })
     }
 }
 
-/// Adds a request to a list. A full one drops the oldest request of the user with the most, within the key with the most.
-/// All unverified requests count as those of one key.
+/// Adds a request to a list. A full one drops the oldest request of the user with the most, within
+/// the key with the most. All unverified requests count as those of one key.
 fn keep(list: &mut VecDeque<NotedRequest>, new: NotedRequest) {
     list.push_front(new);
     if list.len() <= RECENT_REQUESTS_MAX {
@@ -152,7 +176,8 @@ fn keep(list: &mut VecDeque<NotedRequest>, new: NotedRequest) {
         *of_keys.entry(account.map(Account::key)).or_default() += 1;
         *of_accounts.entry(*account).or_default() += 1;
     }
-    let held = |account: Option<Account>| (of_keys[&account.map(Account::key)], of_accounts[&account]);
+    let held =
+        |account: Option<Account>| (of_keys[&account.map(Account::key)], of_accounts[&account]);
     let dropped = (0..list.len()).max_by_key(|at| (held(list[*at].account), *at));
     list.remove(dropped.unwrap_or_default());
 }
@@ -195,7 +220,10 @@ mod tests {
         let hour = activity.last_hour(WallMs(200 * MINUTE_MS));
         assert_eq!(hour.len(), 60);
         assert_eq!((hour[0].minute, hour[0].polls), (141, 141));
-        assert_eq!((hour[59].minute, hour[59].polls, hour[59].latencies[0]), (200, 0, 1));
+        assert_eq!(
+            (hour[59].minute, hour[59].polls, hour[59].latencies[0]),
+            (200, 0, 1)
+        );
         assert_eq!(lock(&activity.minutes).len(), 60);
         activity.close(200);
         assert_eq!(activity.last_hour(WallMs(260 * MINUTE_MS)), []);
@@ -207,8 +235,14 @@ mod tests {
         let key = Account::of_key([1; 12]);
         let other_key = Account::of_key([2; 12]);
         let note = |account, status| {
-            activity.note_refusal(NotedRequest { account: Some(account), ..refusal(status) });
-            activity.note_slow(NotedRequest { account: Some(account), ..refusal(status) });
+            activity.note_refusal(NotedRequest {
+                account: Some(account),
+                ..refusal(status)
+            });
+            activity.note_slow(NotedRequest {
+                account: Some(account),
+                ..refusal(status)
+            });
         };
         let is_kept = |account| {
             [activity.refusals(), activity.slow()]
@@ -229,7 +263,11 @@ mod tests {
         let activity = Activity::default();
         activity.note_refusal(refusal(400));
         (0..1000).for_each(|_| activity.note_refusal(refusal(403)));
-        let kept: Vec<_> = activity.refusals().iter().map(|noted| (noted.status, noted.count)).collect();
+        let kept: Vec<_> = activity
+            .refusals()
+            .iter()
+            .map(|noted| (noted.status, noted.count))
+            .collect();
         assert_eq!(kept, [(403, 1000), (400, 1)]);
         (0..1000).for_each(|status| activity.note_refusal(refusal(status)));
         assert_eq!(activity.refusals().len(), RECENT_REQUESTS_MAX);

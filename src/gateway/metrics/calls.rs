@@ -88,7 +88,10 @@ struct OfKind {
 
 impl Default for OfKind {
     fn default() -> OfKind {
-        OfKind { errors: std::array::from_fn(|_| AtomicU64::default()), took: Histogram::default() }
+        OfKind {
+            errors: std::array::from_fn(|_| AtomicU64::default()),
+            took: Histogram::default(),
+        }
     }
 }
 
@@ -111,8 +114,9 @@ impl CallMetrics {
     pub(crate) fn answered(&self, kind: CallKind, status: u16, took: Duration) {
         let of_kind = &self.kinds[kind.index()];
         of_kind.took.observe(took);
-        if let Some(errors) =
-            status.checked_sub(ERROR_FIRST).and_then(|at| of_kind.errors.get(usize::from(at)))
+        if let Some(errors) = status
+            .checked_sub(ERROR_FIRST)
+            .and_then(|at| of_kind.errors.get(usize::from(at)))
         {
             errors.fetch_add(1, Ordering::Relaxed);
         }
@@ -120,19 +124,46 @@ impl CallMetrics {
 
     /// Writes the metrics under Garage's names.
     pub fn write(&self, out: &mut Exposition) {
-        let kinds = || NAMES.iter().map(|name| ("api_endpoint", (*name).to_owned())).zip(&self.kinds);
-        let requests = kinds().map(|(call, kind)| ([call], ConstCounter::new(kind.took.read().count())));
-        out.family("api_k2v_request_counter", "Requests to the K2V API, by call.", requests);
+        let kinds = || {
+            NAMES
+                .iter()
+                .map(|name| ("api_endpoint", (*name).to_owned()))
+                .zip(&self.kinds)
+        };
+        let requests =
+            kinds().map(|(call, kind)| ([call], ConstCounter::new(kind.took.read().count())));
+        out.family(
+            "api_k2v_request_counter",
+            "Requests to the K2V API, by call.",
+            requests,
+        );
         let errors = kinds().flat_map(|(call, kind)| {
-            let counts = (ERROR_FIRST..).zip(kind.errors.iter().map(|count| count.load(Ordering::Relaxed)));
-            counts.filter(|(_, count)| *count > 0).map(move |(status, count)| {
-                ([call.clone(), ("status_code", status.to_string())], ConstCounter::new(count))
-            })
+            let counts = (ERROR_FIRST..).zip(
+                kind.errors
+                    .iter()
+                    .map(|count| count.load(Ordering::Relaxed)),
+            );
+            counts
+                .filter(|(_, count)| *count > 0)
+                .map(move |(status, count)| {
+                    (
+                        [call.clone(), ("status_code", status.to_string())],
+                        ConstCounter::new(count),
+                    )
+                })
         });
-        out.family("api_k2v_error_counter", "Requests to the K2V API that were refused or failed.", errors);
+        out.family(
+            "api_k2v_error_counter",
+            "Requests to the K2V API that were refused or failed.",
+            errors,
+        );
         self.denials.write(out);
         let took = kinds().map(|(call, kind)| ([call], kind.took.read()));
-        out.family("api_k2v_request_duration", "Seconds until the head of the answer.", took);
+        out.family(
+            "api_k2v_request_duration",
+            "Seconds until the head of the answer.",
+            took,
+        );
         out.gauge(
             "troupe_requests_in_flight",
             "Requests to the K2V API that are not answered yet, polls included.",
@@ -156,9 +187,20 @@ impl Denials {
     }
 
     pub(super) fn write(&self, out: &mut Exposition) {
-        let counts = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let counts = self
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
         let samples = counts.into_iter().map(|((reason, key, bucket), count)| {
-            ([("reason", reason.to_owned()), ("key", key), ("bucket", bucket)], ConstCounter::new(count))
+            (
+                [
+                    ("reason", reason.to_owned()),
+                    ("key", key),
+                    ("bucket", bucket),
+                ],
+                ConstCounter::new(count),
+            )
         });
         out.family(
             "troupe_denied_requests_total",
@@ -214,6 +256,9 @@ mod tests {
         }
         denials.write(&mut out);
         let text = out.into_text();
-        assert!(text.contains("bucket=\"*\"} 7\n") && text.contains("bucket=\"0\"} 2\n"), "{text}");
+        assert!(
+            text.contains("bucket=\"*\"} 7\n") && text.contains("bucket=\"0\"} 2\n"),
+            "{text}"
+        );
     }
 }

@@ -35,7 +35,13 @@ impl Exposition {
         help: &str,
         samples: impl IntoIterator<Item = (Labels<N>, u64)>,
     ) {
-        self.family(name, help, samples.into_iter().map(|(labels, value)| (labels, ConstGauge::new(value))));
+        self.family(
+            name,
+            help,
+            samples
+                .into_iter()
+                .map(|(labels, value)| (labels, ConstGauge::new(value))),
+        );
     }
 
     /// A counter without labels.
@@ -55,7 +61,9 @@ impl Exposition {
         help: &str,
         samples: impl IntoIterator<Item = (Labels<N>, Duration)>,
     ) {
-        let samples = samples.into_iter().map(|(labels, time)| (labels, ConstGauge::new(time.as_secs_f64())));
+        let samples = samples
+            .into_iter()
+            .map(|(labels, time)| (labels, ConstGauge::new(time.as_secs_f64())));
         self.family(name, help, samples);
     }
 
@@ -69,7 +77,9 @@ impl Exposition {
         self.family(
             name,
             help,
-            samples.into_iter().map(|(labels, value)| (labels, ConstCounter::new(value))),
+            samples
+                .into_iter()
+                .map(|(labels, value)| (labels, ConstCounter::new(value))),
         );
     }
 
@@ -79,17 +89,22 @@ impl Exposition {
         help: &str,
         samples: impl IntoIterator<Item = (Labels<N>, M)>,
     ) {
-        // The library appends a full stop to the help, and `_total` to a counter. Garage's counters have no such suffix, so
-        // they are registered without a type, and `into_text` restores it.
+        // The library appends a full stop to the help, and `_total` to a counter. Garage's counters
+        // have no such suffix, so they are registered without a type, and `into_text` restores it.
         let (name, kind) = match (M::TYPE, name.strip_suffix("_total")) {
             (MetricType::Counter, Some(stem)) => (stem, MetricType::Counter),
             (MetricType::Counter, None) => (name, MetricType::Unknown),
             (kind, _) => (name, kind),
         };
-        self.0.register(name, help.trim_end_matches('.'), Samples(kind, samples.into_iter().collect()));
+        self.0.register(
+            name,
+            help.trim_end_matches('.'),
+            Samples(kind, samples.into_iter().collect()),
+        );
     }
 
-    /// Prometheus' text format, version 0.0.4. OpenMetrics would not allow the names of Garage's counters.
+    /// Prometheus' text format, version 0.0.4. OpenMetrics would not allow the names of Garage's
+    /// counters.
     pub fn into_text(self) -> String {
         let mut text = String::new();
         // Writing into a string cannot fail.
@@ -104,7 +119,9 @@ struct Samples<M, const N: usize>(MetricType, Vec<(Labels<N>, M)>);
 
 impl<M: EncodeMetric, const N: usize> EncodeMetric for Samples<M, N> {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
-        self.1.iter().try_for_each(|(labels, metric)| metric.encode(encoder.encode_family(labels)?))
+        self.1
+            .iter()
+            .try_for_each(|(labels, metric)| metric.encode(encoder.encode_family(labels)?))
     }
 
     fn metric_type(&self) -> MetricType {
@@ -112,10 +129,11 @@ impl<M: EncodeMetric, const N: usize> EncodeMetric for Samples<M, N> {
     }
 }
 
-/// Upper bounds of the buckets, in microseconds: from a read from memory to a request that is logged as slow.
+/// Upper bounds of the buckets, in microseconds: from a read from memory to a request that is
+/// logged as slow.
 pub const BOUNDS_US: [u64; 14] = [
-    250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000,
-    10_000_000,
+    250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
+    2_500_000, 10_000_000,
 ];
 
 /// The index of the bucket that counts this duration.
@@ -140,13 +158,28 @@ pub(super) struct HistogramReading {
 impl Histogram {
     pub(super) fn observe(&self, took: Duration) {
         self.buckets[bucket_of(took)].fetch_add(1, Ordering::Relaxed);
-        self.sum_us.fetch_add(u64::try_from(took.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        self.sum_us.fetch_add(
+            u64::try_from(took.as_micros()).unwrap_or(u64::MAX),
+            Ordering::Relaxed,
+        );
     }
 
     pub(super) fn read(&self) -> HistogramReading {
-        let bounds = BOUNDS_US.into_iter().map(|us| us as f64 / 1e6).chain([f64::INFINITY]);
-        let buckets = bounds.zip(self.buckets.iter().map(|count| count.load(Ordering::Relaxed))).collect();
-        HistogramReading { sum: self.sum_us.load(Ordering::Relaxed) as f64 / 1e6, buckets }
+        let bounds = BOUNDS_US
+            .into_iter()
+            .map(|us| us as f64 / 1e6)
+            .chain([f64::INFINITY]);
+        let buckets = bounds
+            .zip(
+                self.buckets
+                    .iter()
+                    .map(|count| count.load(Ordering::Relaxed)),
+            )
+            .collect();
+        HistogramReading {
+            sum: self.sum_us.load(Ordering::Relaxed) as f64 / 1e6,
+            buckets,
+        }
     }
 }
 
@@ -177,7 +210,11 @@ mod tests {
     #[test]
     fn counters_keep_their_names_and_their_type_with_or_without_the_suffix() {
         let mut out = Exposition::default();
-        out.family("calls", "Calls.", [([("a", "\" untyped\n".to_owned())], ConstCounter::new(3_u64))]);
+        out.family(
+            "calls",
+            "Calls.",
+            [([("a", "\" untyped\n".to_owned())], ConstCounter::new(3_u64))],
+        );
         out.counter("rows_total", "Rows.", 4_u64);
         out.gauge("up", "Up.", 1.0);
         let expected = "# HELP calls Calls.\n# TYPE calls counter\ncalls{a=\"\\\" untyped\\n\"} 3\n\

@@ -42,10 +42,14 @@ fn name(subsystem: Subsystem) -> &'static str {
 impl CountedPeers {
     /// Counts what is sent through `peers`.
     pub fn new(peers: Peers) -> Arc<CountedPeers> {
-        Arc::new(CountedPeers { peers, counts: Arc::default() })
+        Arc::new(CountedPeers {
+            peers,
+            counts: Arc::default(),
+        })
     }
 
-    /// Writes the metrics under Garage's names. `rpc_endpoint` is the subsystem that receives the request.
+    /// Writes the metrics under Garage's names. `rpc_endpoint` is the subsystem that receives the
+    /// request.
     pub fn write(&self, out: &mut Exposition) {
         let counts = || {
             Subsystem::ALL
@@ -54,20 +58,28 @@ impl CountedPeers {
                 .zip(self.counts.iter())
         };
         let counters: [(&str, &str, Count); 3] = [
-            ("rpc_request_counter", "Requests to other nodes, and messages without an answer.", |counts| {
-                &counts.requests
-            }),
+            (
+                "rpc_request_counter",
+                "Requests to other nodes, and messages without an answer.",
+                |counts| &counts.requests,
+            ),
             (
                 "rpc_netapp_error_counter",
                 "Requests to other nodes that were not sent, refused or lost.",
                 |counts| &counts.errors,
             ),
-            ("rpc_timeout_counter", "Requests to other nodes without an answer in time.", |counts| {
-                &counts.timeouts
-            }),
+            (
+                "rpc_timeout_counter",
+                "Requests to other nodes without an answer in time.",
+                |counts| &counts.timeouts,
+            ),
         ];
         for (metric, help, of) in counters {
-            out.family(metric, help, counts().map(|(labels, counts)| (labels, of(counts).clone())));
+            out.family(
+                metric,
+                help,
+                counts().map(|(labels, counts)| (labels, of(counts).clone())),
+            );
         }
         let took = counts().map(|(labels, counts)| (labels, counts.took.read()));
         out.family("rpc_duration", "Seconds until another node answered.", took);
@@ -103,17 +115,21 @@ impl Transport for CountedPeers {
             }
             on_outcome(outcome);
         });
-        self.peers.ask(to, link, subsystem, body, deadline, counted).inspect_err(|_| {
-            let of_subsystem = of(&self.counts, subsystem);
-            of_subsystem.requests.inc();
-            of_subsystem.errors.inc();
-        })
+        self.peers
+            .ask(to, link, subsystem, body, deadline, counted)
+            .inspect_err(|_| {
+                let of_subsystem = of(&self.counts, subsystem);
+                of_subsystem.requests.inc();
+                of_subsystem.errors.inc();
+            })
     }
 
     fn tell(&self, to: NodeId, subsystem: Subsystem, body: Bytes) -> Result<(), NotSent> {
         let of_subsystem = of(&self.counts, subsystem);
         of_subsystem.requests.inc();
-        self.peers.tell(to, subsystem, body).inspect_err(|_| _ = of_subsystem.errors.inc())
+        self.peers
+            .tell(to, subsystem, body)
+            .inspect_err(|_| _ = of_subsystem.errors.inc())
     }
 
     fn links(&self) -> Arc<BTreeMap<NodeId, LinkState>> {

@@ -1,6 +1,7 @@
 //! The busiest partitions, buckets, access keys and users of a gateway.
 //!
-//! Operations are counted only while an operator takes a sample. At other times an operation costs one atomic load.
+//! Operations are counted only while an operator takes a sample. At other times an operation costs
+//! one atomic load.
 
 use super::{TOP_COUNTED_MAX, TOP_REPORTED_MAX, TOP_SAMPLES_MAX};
 use crate::call::Access;
@@ -22,7 +23,9 @@ pub struct Top {
 
 /// No further sample can be taken now.
 #[derive(Debug, thiserror::Error)]
-#[error("the node takes {TOP_SAMPLES_MAX} samples at a time: try again when another `troupe top` has ended")]
+#[error(
+    "the node takes {TOP_SAMPLES_MAX} samples at a time: try again when another `troupe top` has ended"
+)]
 pub struct TooManySamples;
 
 /// The operations of some seconds.
@@ -43,7 +46,8 @@ pub struct Sampling<'t> {
 }
 
 impl Top {
-    /// Counts one operation: a call, or one element of a batch. `prefix` is that of temporary credentials.
+    /// Counts one operation: a call, or one element of a batch. `prefix` is that of temporary
+    /// credentials.
     pub(crate) fn count(
         &self,
         key: &KeyId,
@@ -56,7 +60,9 @@ impl Top {
             sample.keys.count(*key, access);
             sample.buckets.count(bucket, access);
             if let Some(prefix) = prefix {
-                sample.users.count((*key, bucket, prefix.to_owned()), access);
+                sample
+                    .users
+                    .count((*key, bucket, prefix.to_owned()), access);
             }
             if let Some(partition) = partition {
                 sample.partitions.count(partition.clone(), access);
@@ -64,7 +70,8 @@ impl Top {
         });
     }
 
-    /// Counts a refused request of temporary credentials. A user beyond its rate may have hardly any operation.
+    /// Counts a refused request of temporary credentials. A user beyond its rate may have hardly
+    /// any operation.
     pub(crate) fn count_refusal(&self, key: &KeyId, prefix: &str, bucket: BucketId) {
         self.each_sample(|sample| sample.users.hit((*key, bucket, prefix.to_owned())).refused += 1);
     }
@@ -75,7 +82,10 @@ impl Top {
     /// [`TooManySamples`], if every slot is taken.
     pub fn begin(&self) -> Result<Sampling<'_>, TooManySamples> {
         let mut samples = self.samples();
-        let slot = samples.iter().position(Option::is_none).ok_or(TooManySamples)?;
+        let slot = samples
+            .iter()
+            .position(Option::is_none)
+            .ok_or(TooManySamples)?;
         samples[slot] = Some(Sample::default());
         self.running.fetch_add(1, Ordering::Relaxed);
         Ok(Sampling { top: self, slot })
@@ -95,7 +105,10 @@ impl Top {
 impl Sampling<'_> {
     /// Returns what was counted since the beginning.
     pub fn finish(self) -> Sample {
-        self.top.samples()[self.slot].as_mut().map(std::mem::take).unwrap_or_default()
+        self.top.samples()[self.slot]
+            .as_mut()
+            .map(std::mem::take)
+            .unwrap_or_default()
     }
 }
 
@@ -106,8 +119,9 @@ impl Drop for Sampling<'_> {
     }
 }
 
-/// The most frequent keys of a stream, in bounded memory: a Misra-Gries summary that decrements by the median (Anderson et al.,
-/// "A High-Performance Algorithm for Identifying Frequent Items in Data Streams", 2017).
+/// The most frequent keys of a stream, in bounded memory: a Misra-Gries summary that decrements by
+/// the median (Anderson et al., "A High-Performance Algorithm for Identifying Frequent Items in
+/// Data Streams", 2017).
 #[derive(Debug)]
 pub struct HeavyHitters<K>(HashMap<K, Operations>);
 
@@ -184,7 +198,10 @@ mod tests {
         }
         let (key, counted) = table.busiest().next().unwrap();
         assert_eq!((key, counted.reads), (0, 0));
-        assert!((300 - 50_300 / 512..=300).contains(&counted.writes), "{counted:?}");
+        assert!(
+            (300 - 50_300 / 512..=300).contains(&counted.writes),
+            "{counted:?}"
+        );
     }
 
     #[test]
@@ -194,7 +211,13 @@ mod tests {
         let bucket = BucketId([2; 32]);
         let sampling = top.begin().unwrap();
         for user in 0..10_000 {
-            top.count(&key, Some(&format!("u/{user}/")), bucket, None, Access::Read);
+            top.count(
+                &key,
+                Some(&format!("u/{user}/")),
+                bucket,
+                None,
+                Access::Read,
+            );
             if user % 100 == 0 {
                 top.count_refusal(&key, "u/eve/", bucket);
             }
@@ -206,7 +229,15 @@ mod tests {
     #[test]
     fn each_sample_counts_its_own_time_and_frees_its_slot() {
         let top = Top::default();
-        let read = || top.count(&KeyId::from_random([1; 12]), None, BucketId([2; 32]), None, Access::Read);
+        let read = || {
+            top.count(
+                &KeyId::from_random([1; 12]),
+                None,
+                BucketId([2; 32]),
+                None,
+                Access::Read,
+            )
+        };
         read();
         let first = top.begin().unwrap();
         read();

@@ -1,4 +1,5 @@
-//! Requests and bytes a second, for access keys and their users. Each node counts by itself, in memory.
+//! Requests and bytes a second, for access keys and their users. Each node counts by itself, in
+//! memory.
 
 mod core;
 
@@ -18,13 +19,17 @@ pub(crate) struct RateLimiter {
 
 impl RateLimiter {
     pub(crate) fn new() -> RateLimiter {
-        RateLimiter { core: Mutex::default(), started: monotonic_now() }
+        RateLimiter {
+            core: Mutex::default(),
+            started: monotonic_now(),
+        }
     }
 
     /// Charges `usage`, or nothing if the account has to wait.
     pub(crate) fn admit(&self, allowance: &Allowance, usage: Usage) -> Result<(), RateExceeded> {
         if allowance.restricts(usage) {
-            self.core().admit(monotonic_now() - self.started, allowance, usage)?;
+            self.core()
+                .admit(monotonic_now() - self.started, allowance, usage)?;
         }
         Ok(())
     }
@@ -32,7 +37,8 @@ impl RateLimiter {
     /// Decides like [`RateLimiter::admit`], and charges nothing.
     pub(crate) fn check(&self, allowance: &Allowance, usage: Usage) -> Result<(), RateExceeded> {
         if allowance.restricts(usage) {
-            self.core().check(monotonic_now() - self.started, allowance, usage)?;
+            self.core()
+                .check(monotonic_now() - self.started, allowance, usage)?;
         }
         Ok(())
     }

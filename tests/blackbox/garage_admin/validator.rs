@@ -1,10 +1,12 @@
-//! Validates against JSON Schemas with Python's `jsonschema`. The crate of that name is slow to build.
+//! Validates against JSON Schemas with Python's `jsonschema`. The crate of that name is slow to
+//! build.
 
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
-/// Reads a line with what schemas refer to. Then answers each line `[schema, instance]` with a list of errors.
+/// Reads a line with what schemas refer to. Then answers each line `[schema, instance]` with a list
+/// of errors.
 const SCRIPT: &str = "
 import json, sys
 from jsonschema import Draft202012Validator
@@ -23,12 +25,20 @@ impl Validator {
     /// `definitions` is an object, whose fields every schema also has.
     pub(super) fn start(definitions: &Value) -> Validator {
         let mut command = Command::new("python3");
-        command.args(["-X", "utf8", "-c", SCRIPT]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command
+            .args(["-X", "utf8", "-c", SCRIPT])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
         let mut python = command.spawn().expect("python3 runs");
         let answers = BufReader::new(python.stdout.take().unwrap());
         let mut validator = Validator { python, answers };
         validator.send(definitions);
-        assert_eq!(validator.errors(&json!({ "type": "string" }), &json!(1)).len(), 1);
+        assert_eq!(
+            validator
+                .errors(&json!({ "type": "string" }), &json!(1))
+                .len(),
+            1
+        );
         validator
     }
 
@@ -40,7 +50,12 @@ impl Validator {
     }
 
     fn send(&mut self, value: &Value) {
-        let sent = self.python.stdin.as_mut().unwrap().write_all(format!("{value}\n").as_bytes());
+        let sent = self
+            .python
+            .stdin
+            .as_mut()
+            .unwrap()
+            .write_all(format!("{value}\n").as_bytes());
         sent.expect("python3 has the package jsonschema");
     }
 }

@@ -1,7 +1,7 @@
 //! What one writer was promised, and what it may find after a crash.
 //!
-//! A writer has keys of its own, so it knows exactly what they hold but for the one request that was not answered
-//! when the node died: that one may have happened as a whole or not at all.
+//! A writer has keys of its own, so it knows exactly what they hold but for the one request that
+//! was not answered when the node died: that one may have happened as a whole or not at all.
 
 use rand::RngExt;
 use serde_json::{Value, json};
@@ -59,21 +59,45 @@ impl Ledger {
         std::mem::take(&mut self.new_dots)
     }
 
-    /// Checks that each key is unchanged, except for the unanswered request, which was applied in whole or not at all.
+    /// Checks that each key is unchanged, except for the unanswered request, which was applied in
+    /// whole or not at all.
     pub(super) fn check_after_restart(&mut self, client: &Client) {
         let query = json!({ "partitionKey": self.pk, "tombstones": true });
         let found: BTreeMap<String, Item> = client.list(&query).into_iter().collect();
         for sk in found.keys() {
-            assert!(self.known.contains_key(sk) || self.uncertain.contains_key(sk), "{sk} came from nowhere");
+            assert!(
+                self.known.contains_key(sk) || self.uncertain.contains_key(sk),
+                "{sk} came from nowhere"
+            );
         }
-        let values_of = |sk: &str| sorted(found.get(sk).map_or(Vec::new(), |item| item.values.clone()));
-        let certain = |sk: &str| sorted(self.known.get(sk).map_or(Vec::new(), |known| known.values.clone()));
-        let happened = self.uncertain.iter().all(|(sk, values)| values_of(sk) == sorted(values.clone()));
+        let values_of =
+            |sk: &str| sorted(found.get(sk).map_or(Vec::new(), |item| item.values.clone()));
+        let certain = |sk: &str| {
+            sorted(
+                self.known
+                    .get(sk)
+                    .map_or(Vec::new(), |known| known.values.clone()),
+            )
+        };
+        let happened = self
+            .uncertain
+            .iter()
+            .all(|(sk, values)| values_of(sk) == sorted(values.clone()));
         let did_not = self.uncertain.keys().all(|sk| values_of(sk) == certain(sk));
-        assert!(happened || did_not, "{}: torn: {:?} became {found:?}", self.pk, self.uncertain);
+        assert!(
+            happened || did_not,
+            "{}: torn: {:?} became {found:?}",
+            self.pk,
+            self.uncertain
+        );
         for (sk, known) in &self.known {
             if !self.uncertain.contains_key(sk) {
-                assert_eq!(values_of(sk), sorted(known.values.clone()), "{}/{sk}", self.pk);
+                assert_eq!(
+                    values_of(sk),
+                    sorted(known.values.clone()),
+                    "{}/{sk}",
+                    self.pk
+                );
             }
         }
         self.uncertain.clear();
@@ -84,27 +108,47 @@ impl Ledger {
 
     /// Records the result of a read. If a key's context advanced, the difference is its new dots.
     fn learn(&mut self, sk: &str, item: Item) {
-        let before =
-            self.known.get(sk).and_then(|known| known.token.as_deref()).map(context_of).unwrap_or_default();
-        let moved =
-            context_of(&item.token).into_iter().filter(|(writer, time)| before.get(writer) != Some(time));
+        let before = self
+            .known
+            .get(sk)
+            .and_then(|known| known.token.as_deref())
+            .map(context_of)
+            .unwrap_or_default();
+        let moved = context_of(&item.token)
+            .into_iter()
+            .filter(|(writer, time)| before.get(writer) != Some(time));
         self.new_dots.extend(moved);
-        self.known.insert(sk.to_owned(), Known { values: item.values, token: Some(item.token) });
+        self.known.insert(
+            sk.to_owned(),
+            Known {
+                values: item.values,
+                token: Some(item.token),
+            },
+        );
     }
 
     /// Writes, reads back, and goes on until the node does not answer any more.
-    pub(super) fn write_until_the_node_dies(&mut self, client: &Client, on_acknowledged: impl Fn()) {
-        let Ok(mut connection) = Connection::open(client.addr) else { return };
+    pub(super) fn write_until_the_node_dies(
+        &mut self,
+        client: &Client,
+        on_acknowledged: impl Fn(),
+    ) {
+        let Ok(mut connection) = Connection::open(client.addr) else {
+            return;
+        };
         loop {
             let (request, outcome) = self.next_write(client);
             self.uncertain = outcome;
-            let Ok(answer) = connection.call(&client.credentials.sign(request)) else { return };
+            let Ok(answer) = connection.call(&client.credentials.sign(request)) else {
+                return;
+            };
             if answer.status == 408 {
                 // The stopping node took the connection for idle.
                 return self.uncertain.clear();
             }
             if answer.status == 503 {
-                // The node is stopping: the write may have happened or not, and nothing more is answered.
+                // The node is stopping: the write may have happened or not, and nothing more is
+                // answered.
                 return;
             }
             assert!(matches!(answer.status, 200 | 204), "{answer}");
@@ -113,11 +157,17 @@ impl Ledger {
             let promised = std::mem::take(&mut self.uncertain);
             for (sk, values) in &promised {
                 // The write is acknowledged from here on, whether or not the reads below succeed.
-                self.known.entry(sk.clone()).or_default().values.clone_from(values);
+                self.known
+                    .entry(sk.clone())
+                    .or_default()
+                    .values
+                    .clone_from(values);
             }
             for sk in promised.into_keys() {
                 let read = client.request("GET", Some(&self.pk), &[("sort_key", &sk)]);
-                let Ok(answer) = connection.call(&client.credentials.sign(read)) else { return };
+                let Ok(answer) = connection.call(&client.credentials.sign(read)) else {
+                    return;
+                };
                 if matches!(answer.status, 408 | 503) {
                     return;
                 }
@@ -146,14 +196,21 @@ impl Ledger {
 
     fn next_write(&self, client: &Client) -> (Request, Uncertain) {
         let mut random = rand::rng();
-        let value =
-            base64::Engine::encode(&base64::engine::general_purpose::STANDARD, random.random::<[u8; 12]>());
+        let value = base64::Engine::encode(
+            &base64::engine::general_purpose::STANDARD,
+            random.random::<[u8; 12]>(),
+        );
         match random.random_range(0..10) {
-            0..4 => {
-                self.replace(client, &format!("replaced-{}", random.random_range(0..REPLACED_KEYS)), &value)
-            }
+            0..4 => self.replace(
+                client,
+                &format!("replaced-{}", random.random_range(0..REPLACED_KEYS)),
+                &value,
+            ),
             4..7 => self.stand_beside(client, &value),
-            7 => self.remove(client, &format!("replaced-{}", random.random_range(0..REPLACED_KEYS))),
+            7 => self.remove(
+                client,
+                &format!("replaced-{}", random.random_range(0..REPLACED_KEYS)),
+            ),
             _ => self.batch(client, &value),
         }
     }
@@ -162,37 +219,56 @@ impl Ledger {
         self.known.get(sk).and_then(|known| known.token.as_deref())
     }
 
-    /// A write that covers everything: only if the last one was read back, else the token is too old for that.
+    /// A write that covers everything: only if the last one was read back, else the token is too
+    /// old for that.
     fn replace(&self, client: &Client, sk: &str, value: &str) -> (Request, Uncertain) {
         let request = client.put_request(&self.pk, sk, self.token_of(sk), value);
-        (request, [(sk.to_owned(), vec![Some(value.as_bytes().to_vec())])].into())
+        (
+            request,
+            [(sk.to_owned(), vec![Some(value.as_bytes().to_vec())])].into(),
+        )
     }
 
     /// A write without a token, beside what is there.
     fn stand_beside(&self, client: &Client, value: &str) -> (Request, Uncertain) {
         let sk = "siblings";
-        let mut values = self.known.get(sk).map_or(Vec::new(), |known| known.values.clone());
+        let mut values = self
+            .known
+            .get(sk)
+            .map_or(Vec::new(), |known| known.values.clone());
         if values.len() >= SIBLINGS_MAX {
             return self.replace(client, sk, value);
         }
         values.push(Some(value.as_bytes().to_vec()));
-        (client.put_request(&self.pk, sk, None, value), [(sk.to_owned(), values)].into())
+        (
+            client.put_request(&self.pk, sk, None, value),
+            [(sk.to_owned(), values)].into(),
+        )
     }
 
     fn remove(&self, client: &Client, sk: &str) -> (Request, Uncertain) {
-        let Some(token) = self.token_of(sk) else { return self.replace(client, sk, "first") };
+        let Some(token) = self.token_of(sk) else {
+            return self.replace(client, sk, "first");
+        };
         let request = client.request("DELETE", Some(&self.pk), &[("sort_key", sk)]);
-        (request.with("x-garage-causality-token", token), [(sk.to_owned(), vec![None])].into())
+        (
+            request.with("x-garage-causality-token", token),
+            [(sk.to_owned(), vec![None])].into(),
+        )
     }
 
     /// Several keys of one partition in one request: all of them or none.
     fn batch(&self, client: &Client, value: &str) -> (Request, Uncertain) {
         let keys: Vec<_> = (0..BATCH_KEYS).map(|i| format!("batch-{i}")).collect();
-        let row =
-            |sk: &String| json!({ "pk": self.pk, "sk": sk, "ct": self.token_of(sk), "v": base64(value) });
+        let row = |sk: &String| json!({ "pk": self.pk, "sk": sk, "ct": self.token_of(sk), "v": base64(value) });
         let items: Vec<_> = keys.iter().map(row).collect();
-        let request = client.request("POST", None, &[]).with_body(Value::Array(items).to_string());
-        let outcome = keys.into_iter().map(|sk| (sk, vec![Some(value.as_bytes().to_vec())])).collect();
+        let request = client
+            .request("POST", None, &[])
+            .with_body(Value::Array(items).to_string());
+        let outcome = keys
+            .into_iter()
+            .map(|sk| (sk, vec![Some(value.as_bytes().to_vec())]))
+            .collect();
         (request, outcome)
     }
 }

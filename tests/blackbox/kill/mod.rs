@@ -1,5 +1,5 @@
-//! A node under load ends at random moments, by `kill -9` or by `SIGTERM`. Every acknowledged write survives, no dot is
-//! minted twice, and the counters agree with a full count.
+//! A node under load ends at random moments, by `kill -9` or by `SIGTERM`. Every acknowledged write
+//! survives, no dot is minted twice, and the counters agree with a full count.
 
 mod ledger;
 
@@ -24,7 +24,10 @@ fn kill_while_starting(home: Home) -> Home {
 
 /// The counters of every partition, computed by reading every item.
 fn full_count(client: &Client, pks: &[String]) -> BTreeMap<String, [u64; 4]> {
-    let queries: Vec<_> = pks.iter().map(|pk| json!({ "partitionKey": pk, "tombstones": true })).collect();
+    let queries: Vec<_> = pks
+        .iter()
+        .map(|pk| json!({ "partitionKey": pk, "tombstones": true }))
+        .collect();
     let pages = client.search(&Value::Array(queries)).expect(200).json();
     let mut counts = BTreeMap::new();
     for (pk, page) in pks.iter().zip(pages.as_array().unwrap()) {
@@ -50,10 +53,16 @@ fn indexed_count(client: &Client) -> BTreeMap<String, [u64; 4]> {
         let counters = ["entries", "conflicts", "values", "bytes"].map(counter);
         (row["pk"].as_str().unwrap().to_owned(), counters)
     };
-    index["partitionKeys"].as_array().unwrap().iter().map(row).collect()
+    index["partitionKeys"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(row)
+        .collect()
 }
 
-/// Runs writers against a node that ends after a random while, `rounds` times, and checks their promises each time.
+/// Runs writers against a node that ends after a random while, `rounds` times, and checks their
+/// promises each time.
 fn check_promises(rounds: usize, end: impl Fn(Node) -> Home) {
     let mut home = Node::fresh(&[]).kill();
     let mut dots = HashSet::new();
@@ -65,16 +74,25 @@ fn check_promises(rounds: usize, end: impl Fn(Node) -> Home) {
         for ledger in &mut ledgers {
             ledger.check_after_restart(&client);
             for dot in ledger.take_dots() {
-                assert!(dots.insert(dot), "round {round}: dot {dot:?} was minted twice");
+                assert!(
+                    dots.insert(dot),
+                    "round {round}: dot {dot:?} was minted twice"
+                );
             }
         }
-        assert_eq!(indexed_count(&client), full_count(&client, &pks), "round {round}");
+        assert_eq!(
+            indexed_count(&client),
+            full_count(&client, &pks),
+            "round {round}"
+        );
         home = thread::scope(|scope| {
             let (acknowledged, acknowledgements) = mpsc::channel();
             for ledger in &mut ledgers {
                 let client = client.clone();
                 let acknowledged = acknowledged.clone();
-                scope.spawn(move || ledger.write_until_the_node_dies(&client, || _ = acknowledged.send(())));
+                scope.spawn(move || {
+                    ledger.write_until_the_node_dies(&client, || _ = acknowledged.send(()))
+                });
             }
             drop(acknowledged);
             // If every writer has failed, the node must end all the same.
@@ -85,7 +103,10 @@ fn check_promises(rounds: usize, end: impl Fn(Node) -> Home) {
         });
     }
     let acknowledged: usize = ledgers.iter().map(Ledger::acknowledged).sum();
-    println!("{acknowledged} writes were acknowledged, {} dots were seen", dots.len());
+    println!(
+        "{acknowledged} writes were acknowledged, {} dots were seen",
+        dots.len()
+    );
     assert!(acknowledged > rounds, "the node ended under load");
 }
 
@@ -94,7 +115,11 @@ fn check_promises(rounds: usize, end: impl Fn(Node) -> Home) {
 fn nothing_acknowledged_is_lost_and_no_dot_is_minted_twice() {
     check_promises(rounds("KILLS", 50), |node| {
         let home = node.kill();
-        if rand::rng().random_bool(0.25) { kill_while_starting(home) } else { home }
+        if rand::rng().random_bool(0.25) {
+            kill_while_starting(home)
+        } else {
+            home
+        }
     });
 }
 

@@ -1,5 +1,5 @@
-//! The contract for one bucket on one node: every write is an event, and an item is the set of events that no later
-//! write has seen.
+//! The contract for one bucket on one node: every write is an event, and an item is the set of
+//! events that no later write has seen.
 
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,16 +27,25 @@ impl Listing {
     }
 
     pub(super) fn to_parameters(&self) -> Vec<(&'static str, String)> {
-        let texts = [("prefix", &self.prefix), ("start", &self.start), ("end", &self.end)];
-        let mut parameters: Vec<_> =
-            texts.into_iter().filter_map(|(name, value)| Some((name, value.clone()?))).collect();
+        let texts = [
+            ("prefix", &self.prefix),
+            ("start", &self.start),
+            ("end", &self.end),
+        ];
+        let mut parameters: Vec<_> = texts
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, value.clone()?)))
+            .collect();
         parameters.extend(self.limit.map(|limit| ("limit", limit.to_string())));
         parameters.push(("reverse", self.reverse.to_string()));
         parameters
     }
 
     fn contains(&self, key: &str) -> bool {
-        let has_prefix = self.prefix.as_deref().is_none_or(|prefix| key.starts_with(prefix));
+        let has_prefix = self
+            .prefix
+            .as_deref()
+            .is_none_or(|prefix| key.starts_with(prefix));
         let start = self.start.as_deref();
         let end = self.end.as_deref();
         let is_between = if self.reverse {
@@ -47,7 +56,8 @@ impl Listing {
         has_prefix && is_between
     }
 
-    /// The page of these keys, given in ascending order, and the first key that is not on it any more.
+    /// The page of these keys, given in ascending order, and the first key that is not on it any
+    /// more.
     fn page(&self, keys: Vec<String>) -> (Vec<String>, Option<String>) {
         let mut keys: Vec<_> = keys.into_iter().filter(|key| self.contains(key)).collect();
         if self.reverse {
@@ -69,7 +79,12 @@ struct ModelItem {
 impl ModelItem {
     /// What a read returns. Equal values appear once.
     fn values(&self) -> Vec<Option<String>> {
-        self.events.values().cloned().collect::<BTreeSet<_>>().into_iter().collect()
+        self.events
+            .values()
+            .cloned()
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .collect()
     }
 
     fn is_tombstone(&self) -> bool {
@@ -85,13 +100,21 @@ pub(super) struct Model {
 
 impl Model {
     fn item(&self, pk: &str, sk: &str) -> Option<&ModelItem> {
-        self.items.get(pk)?.get(sk).filter(|item| !item.events.is_empty())
+        self.items
+            .get(pk)?
+            .get(sk)
+            .filter(|item| !item.events.is_empty())
     }
 
     /// A write has seen the events up to the last one that its token's read returned.
     pub(super) fn write(&mut self, pk: &str, sk: &str, token: Option<&str>, value: Option<String>) {
         self.last_event += 1;
-        let item = self.items.entry(pk.to_owned()).or_default().entry(sk.to_owned()).or_default();
+        let item = self
+            .items
+            .entry(pk.to_owned())
+            .or_default()
+            .entry(sk.to_owned())
+            .or_default();
         let known = token.and_then(|token| item.tokens.iter().find(|(text, _)| text == token));
         if let Some(&(_, last_known)) = known {
             item.events.retain(|event, _| *event > last_known);
@@ -102,20 +125,32 @@ impl Model {
     /// A write that has seen every event.
     pub(super) fn replace(&mut self, pk: &str, sk: &str, value: Option<String>) {
         self.last_event += 1;
-        let item = self.items.entry(pk.to_owned()).or_default().entry(sk.to_owned()).or_default();
+        let item = self
+            .items
+            .entry(pk.to_owned())
+            .or_default()
+            .entry(sk.to_owned())
+            .or_default();
         item.events = [(self.last_event, value)].into();
     }
 
     /// Records the token of a read.
     pub(super) fn seen(&mut self, pk: &str, sk: &str, token: String) {
-        let item = self.items.entry(pk.to_owned()).or_default().entry(sk.to_owned()).or_default();
+        let item = self
+            .items
+            .entry(pk.to_owned())
+            .or_default()
+            .entry(sk.to_owned())
+            .or_default();
         if item.tokens.last().is_none_or(|(last, _)| *last != token) {
             item.tokens.push((token, self.last_event));
         }
     }
 
     pub(super) fn tokens(&self, pk: &str, sk: &str) -> Vec<String> {
-        let tokens = self.item(pk, sk).map(|item| item.tokens.iter().map(|(token, _)| token.clone()));
+        let tokens = self
+            .item(pk, sk)
+            .map(|item| item.tokens.iter().map(|(token, _)| token.clone()));
         tokens.map_or(Vec::new(), Iterator::collect)
     }
 
@@ -137,7 +172,9 @@ impl Model {
         conflicts_only: bool,
         tombstones: bool,
     ) -> (Vec<String>, Option<String>) {
-        let Some(partition) = self.items.get(pk) else { return (Vec::new(), None) };
+        let Some(partition) = self.items.get(pk) else {
+            return (Vec::new(), None);
+        };
         let is_shown = |item: &ModelItem| {
             !item.events.is_empty()
                 && (tombstones || !item.is_tombstone())
@@ -160,7 +197,12 @@ impl Model {
             }
             counters
         };
-        let listed = self.items.keys().filter(|pk| counters(pk)[0] > 0).cloned().collect();
+        let listed = self
+            .items
+            .keys()
+            .filter(|pk| counters(pk)[0] > 0)
+            .cloned()
+            .collect();
         let (keys, next_start) = listing.page(listed);
         let row = |pk: &String| {
             let [entries, conflicts, values, bytes] = counters(pk);

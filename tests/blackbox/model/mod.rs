@@ -34,7 +34,11 @@ impl Player {
     /// A value that is usually new, and sometimes a duplicate.
     fn value(&mut self) -> String {
         self.writes += 1;
-        if self.random.random_bool(0.2) { "same".to_owned() } else { format!("value {}", self.writes) }
+        if self.random.random_bool(0.2) {
+            "same".to_owned()
+        } else {
+            format!("value {}", self.writes)
+        }
     }
 
     fn listing(&mut self) -> Listing {
@@ -44,14 +48,26 @@ impl Player {
         if let (Some(prefix), Some(start)) = (&prefix, &mut start) {
             *start = format!("{prefix}{start}");
         }
-        let limit = self.random.random_bool(0.5).then(|| self.random.random_range(0..6));
-        Listing { prefix, start, end, limit, reverse: self.random.random_bool(0.4) }
+        let limit = self
+            .random
+            .random_bool(0.5)
+            .then(|| self.random.random_range(0..6));
+        Listing {
+            prefix,
+            start,
+            end,
+            limit,
+            reverse: self.random.random_bool(0.4),
+        }
     }
 
     /// A call that deletes refuses an empty prefix.
     fn listing_to_delete(&mut self) -> Listing {
         let listing = self.listing();
-        Listing { prefix: listing.prefix.filter(|prefix| !prefix.is_empty()), ..listing }
+        Listing {
+            prefix: listing.prefix.filter(|prefix| !prefix.is_empty()),
+            ..listing
+        }
     }
 
     fn step(&mut self) {
@@ -73,7 +89,9 @@ impl Player {
         let sk = self.pick(&SORT_KEYS);
         let value = self.value();
         let token = self.token(pk, sk);
-        self.client.put(pk, sk, token.as_deref(), &value).expect(204);
+        self.client
+            .put(pk, sk, token.as_deref(), &value)
+            .expect(204);
         self.model.write(pk, sk, token.as_deref(), Some(value));
     }
 
@@ -83,7 +101,11 @@ impl Player {
         if tokens.is_empty() || self.random.random_bool(0.3) {
             return None;
         }
-        let age = if self.random.random_bool(0.7) { 1 } else { self.random.random_range(1..=tokens.len()) };
+        let age = if self.random.random_bool(0.7) {
+            1
+        } else {
+            self.random.random_range(1..=tokens.len())
+        };
         Some(tokens[tokens.len() - age].clone())
     }
 
@@ -111,22 +133,41 @@ impl Player {
 
     fn delete_ranges(&mut self) {
         let pk = self.pick(&PARTITIONS);
-        let listing = Listing { limit: None, reverse: false, ..self.listing_to_delete() };
+        let listing = Listing {
+            limit: None,
+            reverse: false,
+            ..self.listing_to_delete()
+        };
         let mut query = listing.to_json();
         query["partitionKey"] = json!(pk);
         let answer = self.client.delete_batch(&json!([query])).expect(200).json();
-        assert_eq!(answer[0]["deletedItems"], self.model.delete(pk, &listing), "{query}");
+        assert_eq!(
+            answer[0]["deletedItems"],
+            self.model.delete(pk, &listing),
+            "{query}"
+        );
     }
 
     fn write_on_a_condition(&mut self) {
         let pk = self.pick(&PARTITIONS);
         let sk = self.pick(&SORT_KEYS);
         let value = self.value();
-        let exists = self.model.values(pk, sk).is_some_and(|values| values.iter().any(Option::is_some));
-        let (header, holds) =
-            if self.random.random() { ("if-match", exists) } else { ("if-none-match", !exists) };
-        let request = self.client.put_request(pk, sk, None, &value).with(header, "*");
-        self.client.call(request).expect(if holds { 204 } else { 412 });
+        let exists = self
+            .model
+            .values(pk, sk)
+            .is_some_and(|values| values.iter().any(Option::is_some));
+        let (header, holds) = if self.random.random() {
+            ("if-match", exists)
+        } else {
+            ("if-none-match", !exists)
+        };
+        let request = self
+            .client
+            .put_request(pk, sk, None, &value)
+            .with(header, "*");
+        self.client
+            .call(request)
+            .expect(if holds { 204 } else { 412 });
         if holds {
             self.model.replace(pk, sk, Some(value));
         }
@@ -134,12 +175,23 @@ impl Player {
 
     fn take(&mut self) {
         let pk = self.pick(&PARTITIONS);
-        let listing = Listing { limit: Some(self.random.random_range(1..3)), ..self.listing_to_delete() };
+        let listing = Listing {
+            limit: Some(self.random.random_range(1..3)),
+            ..self.listing_to_delete()
+        };
         let request = self.client.request("POST", Some(pk), &[("take", "")]);
-        let answer = self.client.call(request.with_body(listing.to_json().to_string())).expect(200).json();
+        let answer = self
+            .client
+            .call(request.with_body(listing.to_json().to_string()))
+            .expect(200)
+            .json();
         let (keys, _) = self.model.list(pk, &listing, false, false);
-        let taken: Vec<&str> =
-            answer["items"].as_array().unwrap().iter().filter_map(|item| item["sk"].as_str()).collect();
+        let taken: Vec<&str> = answer["items"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter_map(|item| item["sk"].as_str())
+            .collect();
         assert_eq!(taken, keys, "{listing:?}");
         keys.iter().for_each(|sk| self.model.replace(pk, sk, None));
     }
@@ -159,7 +211,10 @@ impl Player {
 
     fn check_item(&mut self, pk: &str, sk: &str, item: Item, expected: &[Option<String>]) {
         let expected: Vec<_> = expected.iter().map(Option::as_deref).collect();
-        assert!(item.holds(&expected), "{pk}/{sk}: {item:?} instead of {expected:?}");
+        assert!(
+            item.holds(&expected),
+            "{pk}/{sk}: {item:?} instead of {expected:?}"
+        );
         self.model.seen(pk, sk, item.token);
     }
 
@@ -178,7 +233,11 @@ impl Player {
             queries.push(query);
             asked.push((pk, listing, conflicts_only, tombstones));
         }
-        let answers = self.client.search(&Value::Array(queries.clone())).expect(200).json();
+        let answers = self
+            .client
+            .search(&Value::Array(queries.clone()))
+            .expect(200)
+            .json();
         for (i, (pk, listing, conflicts_only, tombstones)) in asked.into_iter().enumerate() {
             let (expected, next_start) = self.model.list(pk, &listing, conflicts_only, tombstones);
             let items = page_items(&answers[i]);
@@ -196,7 +255,10 @@ impl Player {
     fn read_index(&mut self) {
         let listing = self.listing();
         let parameters = listing.to_parameters();
-        let query: Vec<_> = parameters.iter().map(|(name, value)| (*name, value.as_str())).collect();
+        let query: Vec<_> = parameters
+            .iter()
+            .map(|(name, value)| (*name, value.as_str()))
+            .collect();
         let index = self.client.index(&query).expect(200).json();
         let (rows, next_start) = self.model.index(&listing);
         assert_eq!(index["partitionKeys"], json!(rows), "{query:?}");
@@ -214,7 +276,12 @@ fn random_calls_see_what_the_contract_says() {
         println!("a game with TROUPE_TEST_SEED={seed}");
         let client = in_own_bucket(&node, "model");
         let random = StdRng::seed_from_u64(seed);
-        let mut player = Player { client, model: Model::default(), random, writes: 0 };
+        let mut player = Player {
+            client,
+            model: Model::default(),
+            random,
+            writes: 0,
+        };
         for _ in 0..150 {
             player.step();
         }

@@ -7,9 +7,11 @@ use troupe_harness::{Cluster, faketime, program, wait_for_text, wait_until};
 
 fn the_shipper(cluster: &Cluster) -> usize {
     wait_until("one node ships", || {
-        let shipping =
-            (0..3).filter(|at| cluster.is_running(*at) && cluster.gauge(*at, "backup_shipping") == 1);
-        <[usize; 1]>::try_from(shipping.collect::<Vec<_>>()).map(|[at]| at).map_err(|all| format!("{all:?}"))
+        let shipping = (0..3)
+            .filter(|at| cluster.is_running(*at) && cluster.gauge(*at, "backup_shipping") == 1);
+        <[usize; 1]>::try_from(shipping.collect::<Vec<_>>())
+            .map(|[at]| at)
+            .map_err(|all| format!("{all:?}"))
     })
 }
 
@@ -28,16 +30,30 @@ fn another_node_takes_over_from_a_dead_one_and_each_time_can_be_restored() {
             cluster.wait_until_served(other);
         }
         fill(&client, "p", 3, 2 + step, 8);
-        client.delete_batch(&json!([{ "partitionKey": format!("p{}", step % 3) }])).expect(200);
+        client
+            .delete_batch(&json!([{ "partitionKey": format!("p{}", step % 3) }]))
+            .expect(200);
         states.push((repository.wait_until_shipped(&cli), items(&client)));
     }
     for (time, state) in states {
-        assert_eq!(repository.restored(&cluster, other, &format!("--at {time}")), state);
+        assert_eq!(
+            repository.restored(&cluster, other, &format!("--at {time}")),
+            state
+        );
     }
     assert!(repository.run(&cli, "list").as_array().unwrap().len() >= 2);
     let second = the_shipper(&cluster);
-    assert!(cluster.admin(second).metrics().contains("\ntroupe_backup_lag_seconds "));
-    assert!(cluster.command(second, &["worker", "list"]).contains("ships with a lag of"));
+    assert!(
+        cluster
+            .admin(second)
+            .metrics()
+            .contains("\ntroupe_backup_lag_seconds ")
+    );
+    assert!(
+        cluster
+            .command(second, &["worker", "list"])
+            .contains("ships with a lag of")
+    );
     repository.run(&cli, "verify --max-age 1h");
 }
 
@@ -53,7 +69,9 @@ fn a_repository_that_cannot_be_used_is_an_alarm_and_a_new_cluster_leaves_old_bac
     fs::remove_file(&repository.location).unwrap();
     repository.wait_until_shipped(&cluster.members[0].cli);
     wait_until("the alarm ends", || {
-        Some(alarms(&cluster)).filter(|text| text.contains("backup_")).map_or(Ok(()), Err)
+        Some(alarms(&cluster))
+            .filter(|text| text.contains("backup_"))
+            .map_or(Ok(()), Err)
     });
     let unmounted = repository.home.path().join("unmounted");
     cluster.stop(0);
@@ -80,7 +98,14 @@ fn a_copy_of_a_single_node_writes_no_backup_after_those_of_the_original() {
     repository.wait_until_shipped(&cli);
     cluster.stop(0);
     let meta = cluster.home(0).path().join("meta");
-    assert!(Command::new("cp").arg("-a").args([&meta, &image]).status().unwrap().success());
+    assert!(
+        Command::new("cp")
+            .arg("-a")
+            .args([&meta, &image])
+            .status()
+            .unwrap()
+            .success()
+    );
     cluster.start_node(0);
     cluster.wait_until_served(0);
     fill(&cluster.client(0), "original", 1, 2, 8);
@@ -91,7 +116,9 @@ fn a_copy_of_a_single_node_writes_no_backup_after_those_of_the_original() {
     fs::remove_dir_all(&meta).unwrap();
     fs::rename(image, meta).unwrap();
     cluster.start_node(0);
-    wait_for_text("a copy of this cluster", || cluster.try_command(0, &["alarms"]).text());
+    wait_for_text("a copy of this cluster", || {
+        cluster.try_command(0, &["alarms"]).text()
+    });
     assert_eq!(repository.restored(&cluster, 0, ""), stored);
     repository.refuses(&cli, "verify", "two copies");
 }
@@ -99,9 +126,15 @@ fn a_copy_of_a_single_node_writes_no_backup_after_those_of_the_original() {
 /// Stops these nodes, changes their folders, and starts them again.
 fn while_stopped(cluster: &mut Cluster, nodes: &[usize], change: impl Fn(usize, &Path)) {
     nodes.iter().for_each(|at| cluster.stop(*at));
-    nodes.iter().for_each(|at| change(*at, &cluster.home(*at).path().join("meta")));
-    nodes.iter().for_each(|at| cluster.start_node_unawaited(*at));
-    nodes.iter().for_each(|at| cluster.wait_until_it_responds(*at));
+    nodes
+        .iter()
+        .for_each(|at| change(*at, &cluster.home(*at).path().join("meta")));
+    nodes
+        .iter()
+        .for_each(|at| cluster.start_node_unawaited(*at));
+    nodes
+        .iter()
+        .for_each(|at| cluster.wait_until_it_responds(*at));
     nodes.iter().for_each(|at| cluster.wait_until_served(*at));
 }
 
@@ -112,7 +145,14 @@ fn a_copy_of_a_cluster_writes_no_backup_after_those_of_the_original_but_one_old_
     let cli = cluster.members[0].cli.clone();
     let image = |at: usize| nightly.home.path().join(format!("image{at}"));
     let copy = |from: &Path, to: &Path| {
-        assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+        assert!(
+            Command::new("cp")
+                .arg("-a")
+                .args([from, to])
+                .status()
+                .unwrap()
+                .success()
+        );
     };
     let set_back = |at, meta: &Path| {
         fs::remove_dir_all(meta).unwrap();
@@ -127,12 +167,16 @@ fn a_copy_of_a_cluster_writes_no_backup_after_those_of_the_original_but_one_old_
     nightly.run(&cli, "create");
     while_stopped(&mut cluster, &[0], set_back);
     nightly.run(&cli, "create");
-    [&continuous, &nightly].iter().for_each(|repository| _ = repository.run(&cli, "verify"));
+    [&continuous, &nightly]
+        .iter()
+        .for_each(|repository| _ = repository.run(&cli, "verify"));
 
     while_stopped(&mut cluster, &[0, 1, 2], set_back);
     nightly.refuses(&cli, "create", "a copy of this cluster");
     (0..3).for_each(|at| {
-        _ = wait_for_text("a copy of this cluster", || cluster.try_command(at, &["alarms"]).text());
+        _ = wait_for_text("a copy of this cluster", || {
+            cluster.try_command(at, &["alarms"]).text()
+        });
     });
     for repository in [continuous, nightly] {
         assert_eq!(repository.restored(&cluster, 0, ""), stored);
@@ -154,8 +198,14 @@ fn one_node_ships_although_the_repositorys_clock_is_ten_minutes_behind() {
     ]);
     let cluster = Cluster::start_under(3, "", &settings);
     wait_until("two nodes stand by", || {
-        let workers = (0..3).map(|at| cluster.command(at, &["worker", "list"])).collect::<String>();
-        if workers.matches("stands by").count() == 2 { Ok(()) } else { Err(workers) }
+        let workers = (0..3)
+            .map(|at| cluster.command(at, &["worker", "list"]))
+            .collect::<String>();
+        if workers.matches("stands by").count() == 2 {
+            Ok(())
+        } else {
+            Err(workers)
+        }
     });
     the_shipper(&cluster);
 }
@@ -167,8 +217,11 @@ fn a_node_whose_clock_is_behind_dates_its_backups_by_the_clusters_time() {
     let repository = Repository::folder();
     let mut cluster = Cluster::start(3);
     cluster.stop(0);
-    let clock =
-        [("LD_PRELOAD", library.to_str().unwrap()), ("FAKETIME", "-130"), ("DONT_FAKE_MONOTONIC", "1")];
+    let clock = [
+        ("LD_PRELOAD", library.to_str().unwrap()),
+        ("FAKETIME", "-130"),
+        ("DONT_FAKE_MONOTONIC", "1"),
+    ];
     cluster.start_node_under(0, &clock);
     wait_for_text("clock_off", || cluster.try_command(0, &["alarms"]).text());
     let cli = &cluster.members[0].cli;
@@ -176,5 +229,9 @@ fn a_node_whose_clock_is_behind_dates_its_backups_by_the_clusters_time() {
     fill(&cluster.client(1), "bug", 1, 1, 1);
     let time = text(&repository.run(cli, "create")["time"]);
     assert!(time > before, "{time} {before}");
-    assert!(repository.restored(&cluster, 1, &format!("--at {before}")).is_empty());
+    assert!(
+        repository
+            .restored(&cluster, 1, &format!("--at {before}"))
+            .is_empty()
+    );
 }

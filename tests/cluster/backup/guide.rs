@@ -17,7 +17,9 @@ fn started(number: usize) -> Machine {
     machine.shim("chown", "#!/bin/sh\n");
     machine.shim(
         "age-keygen",
-        &format!("#!/bin/sh\nif [ $1 = -y ]; then echo {RECIPIENT}; else echo {IDENTITY} >$2; fi\n"),
+        &format!(
+            "#!/bin/sh\nif [ $1 = -y ]; then echo {RECIPIENT}; else echo {IDENTITY} >$2; fi\n"
+        ),
     );
     machine.run("sed 's/ server$/& --single-node/' troupe.service >/etc/systemd/system/troupe.service; systemctl start troupe");
     serves(&machine);
@@ -38,14 +40,21 @@ fn the_guides_bring_back_a_partition_a_bucket_and_a_site() {
     old.run(
         "troupe bucket create data; troupe key create app; troupe bucket allow data --read --write --key app",
     );
-    let key = old.run("troupe key info app --show-secret -q").trim().to_owned();
+    let key = old
+        .run("troupe key info app --show-secret -q")
+        .trim()
+        .to_owned();
     let read = |machine| k2v(machine, &key, "", "/ann?sort_key=first");
-    k2v(&old, &key, "--request PUT --data hello", "/ann?sort_key=first");
+    k2v(
+        &old,
+        &key,
+        "--request PUT --data hello",
+        "/ann?sort_key=first",
+    );
     let mut before = String::new();
     for Step { place, script } in steps_of(PAGES) {
         let script = script.replace("20m ago", &before);
-        let newest =
-            "troupe backup restore /var/backups/troupe --bucket data --identity backup.key --dry-run || true";
+        let newest = "troupe backup restore /var/backups/troupe --bucket data --identity backup.key --dry-run || true";
         match place {
             "a machine that backs up" => _ = old.run(&script),
             "a machine with a backup" => {
@@ -54,7 +63,12 @@ fn the_guides_bring_back_a_partition_a_bucket_and_a_site() {
                 old.run(&script);
             }
             "a machine that lost items" | "a machine that lost a bucket" => {
-                k2v(&old, &key, r#"--data '[{"partitionKey":"ann"}]'"#, "?delete=");
+                k2v(
+                    &old,
+                    &key,
+                    r#"--data '[{"partitionKey":"ann"}]'"#,
+                    "?delete=",
+                );
                 if place.ends_with("bucket") {
                     old.run("troupe bucket delete data --yes");
                 }
@@ -64,10 +78,19 @@ fn the_guides_bring_back_a_partition_a_bucket_and_a_site() {
             }
             "a new site" => {
                 // A write that only the very last backup holds.
-                k2v(&old, &key, "--request PUT --data last", "/bob?sort_key=first");
+                k2v(
+                    &old,
+                    &key,
+                    "--request PUT --data last",
+                    "/bob?sort_key=first",
+                );
                 wait_until("all is shipped", || {
                     let plan = old.run(&newest.replace("--dry-run", "--dry-run -o json"));
-                    if plan.contains("\"unchanged\": 2") { Ok(()) } else { Err(plan) }
+                    if plan.contains("\"unchanged\": 2") {
+                        Ok(())
+                    } else {
+                        Err(plan)
+                    }
                 });
                 old.run(&format!(
                     "systemctl stop troupe; cp backup.key {0}/copied; cp -a /var/backups/ {0}/var",

@@ -10,7 +10,8 @@ pub(super) const RECIPIENT: &str = "age1vtqq9lm7s7s72un8c632p9zev6zkl6vdan53ttav
 pub(super) const IDENTITY: &str =
     "AGE-SECRET-KEY-1UMK4CE9KMA8G4X8GA7ZT7QUJ6T4C9KZWWJFTFQYXMSNVFCESPEYQCTKYGJ";
 
-pub(super) const AUTH_KEY: &str = "93a575a589accf85580b13b658d3e738ef09bf4606649ccb83ebe08077342ff2e6b1931a";
+pub(super) const AUTH_KEY: &str =
+    "93a575a589accf85580b13b658d3e738ef09bf4606649ccb83ebe08077342ff2e6b1931a";
 
 /// The sorted values of each item, each with its time of expiry.
 pub(super) type Items = BTreeMap<(String, String), Vec<String>>;
@@ -33,14 +34,24 @@ impl Repository {
 
     /// The variables by which nodes ship to it.
     pub(super) fn settings(&self) -> Vec<(&str, &str)> {
-        let own = [("TROUPE_BACKUP__REPOSITORY", self.location.as_str()), ("TROUPE_BACKUP__INTERVAL", "1s")];
-        self.environment.iter().map(|(name, value)| (*name, value.as_str())).chain(own).collect()
+        let own = [
+            ("TROUPE_BACKUP__REPOSITORY", self.location.as_str()),
+            ("TROUPE_BACKUP__INTERVAL", "1s"),
+        ];
+        self.environment
+            .iter()
+            .map(|(name, value)| (*name, value.as_str()))
+            .chain(own)
+            .collect()
     }
 
     /// `troupe backup LINE REPOSITORY`, with JSON output.
     pub(super) fn command(&self, cli: &Cli, line: &str) -> Command {
         let mut command = cli.command(&["-o", "json", "backup"]);
-        command.args(line.split_whitespace()).arg(&self.location).envs(&self.environment);
+        command
+            .args(line.split_whitespace())
+            .arg(&self.location)
+            .envs(&self.environment);
         command
     }
 
@@ -67,14 +78,21 @@ impl Repository {
             &cluster.members[at].cli,
             &format!("restore --bucket {BUCKET} --into {name} --yes {options}"),
         );
-        cluster.admin(at).allow(&cluster.admin(at).bucket_id(&name), &cluster.credentials, &["read"]);
+        cluster.admin(at).allow(
+            &cluster.admin(at).bucket_id(&name),
+            &cluster.credentials,
+            &["read"],
+        );
         items(&cluster.client(at).in_bucket(&name))
     }
 
     /// Waits until the newest backup equals the default bucket, and returns its time.
     pub(super) fn wait_until_shipped(&self, cli: &Cli) -> String {
         wait_until("the changes are shipped", || {
-            let ran = run(self.command(cli, &format!("restore --bucket {BUCKET} --mode exact --dry-run")));
+            let ran = run(self.command(
+                cli,
+                &format!("restore --bucket {BUCKET} --mode exact --dry-run"),
+            ));
             if ran.is_success() && written(&ran.json()) == [0; 3] {
                 Ok(text(&ran.json()["time"]))
             } else {
@@ -97,12 +115,22 @@ pub(super) fn items(client: &Client) -> Items {
     let index = client.index(&[]).expect(200).json();
     let mut items = Items::new();
     for rows in index["partitionKeys"].as_array().unwrap().chunks(100) {
-        let queries = rows.iter().map(|row| json!({ "partitionKey": row["pk"] })).collect();
-        for page in client.search(&queries).expect(200).json().as_array().unwrap() {
+        let queries = rows
+            .iter()
+            .map(|row| json!({ "partitionKey": row["pk"] }))
+            .collect();
+        for page in client
+            .search(&queries)
+            .expect(200)
+            .json()
+            .as_array()
+            .unwrap()
+        {
             for item in page["items"].as_array().unwrap() {
                 let values = item["v"].as_array().unwrap().iter().enumerate();
-                let mut values: Vec<String> =
-                    values.map(|(at, value)| format!("{value} {}", item["expires"][at])).collect();
+                let mut values: Vec<String> = values
+                    .map(|(at, value)| format!("{value} {}", item["expires"][at]))
+                    .collect();
                 values.sort();
                 items.insert((text(&page["partitionKey"]), text(&item["sk"])), values);
             }
@@ -112,13 +140,21 @@ pub(super) fn items(client: &Client) -> Items {
 }
 
 /// Stores values that do not compress, in the partitions `PREFIX0`, `PREFIX1`, and so on.
-pub(super) fn fill(client: &Client, prefix: &str, partitions: usize, items: usize, value_bytes: usize) {
+pub(super) fn fill(
+    client: &Client,
+    prefix: &str,
+    partitions: usize,
+    items: usize,
+    value_bytes: usize,
+) {
     let item = |at: usize| {
         let mut value = vec![0_u8; value_bytes];
         rand::rng().fill(&mut value[..]);
         json!({ "pk": format!("{prefix}{}", at / items), "sk": format!("{}", at % items), "v": base64(value) })
     };
     for first in (0..partitions * items).step_by(500) {
-        client.insert_batch(&(first..partitions * items).take(500).map(item).collect()).expect(204);
+        client
+            .insert_batch(&(first..partitions * items).take(500).map(item).collect())
+            .expect(204);
     }
 }

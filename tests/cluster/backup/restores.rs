@@ -4,7 +4,10 @@ use troupe_harness::{Admin, BUCKET, Cluster, Node, base64, now_s, program, wait_
 
 /// What `bucket info` shows of a bucket's settings.
 fn settings(admin: &Admin, alias: &str) -> [Value; 4] {
-    let info = admin.get("/v2/GetBucketInfo", &[("globalAlias", alias)]).expect(200).json();
+    let info = admin
+        .get("/v2/GetBucketInfo", &[("globalAlias", alias)])
+        .expect(200)
+        .json();
     ["globalAliases", "keys", "quotas", "corsRules"].map(|field| info.get(field).unwrap().clone())
 }
 
@@ -16,9 +19,15 @@ fn create_mail(cluster: &Cluster) {
     admin.allow(&id, key, &["read", "write"]);
     admin.allow_prefix(&id, &admin.create_key("ann", "garage"), &["read"], "ann/");
     admin.add_local_alias(&id, key, "mine");
-    admin.set_cors(&id, &json!([{ "allowedOrigins": ["*"], "allowedMethods": ["GET"] }]));
+    admin.set_cors(
+        &id,
+        &json!([{ "allowedOrigins": ["*"], "allowedMethods": ["GET"] }]),
+    );
     cluster.command(0, &["bucket", "alias", "mail", "post"]);
-    cluster.command(0, &["bucket", "set-quotas", "--max-objects", "100000", "mail"]);
+    cluster.command(
+        0,
+        &["bucket", "set-quotas", "--max-objects", "100000", "mail"],
+    );
 }
 
 #[test]
@@ -43,26 +52,54 @@ fn an_encrypted_backup_of_four_nodes_brings_everything_back_on_one() {
     ];
     client.insert_batch(&json!(batch)).expect(204);
     let stored = items(&client);
-    assert_eq!(stored[&("lease".into(), "l".into())], [format!("\"\" {expires}")]);
-    repository.refuses(&cluster.members[0].cli, &format!("create --recipient {RECIPIENT}"), "auth-key");
-    let misplaced = cluster.members[0].cli.fail(&["backup", "create", "x", "--recipient", IDENTITY]);
+    assert_eq!(
+        stored[&("lease".into(), "l".into())],
+        [format!("\"\" {expires}")]
+    );
+    repository.refuses(
+        &cluster.members[0].cli,
+        &format!("create --recipient {RECIPIENT}"),
+        "auth-key",
+    );
+    let misplaced =
+        cluster.members[0]
+            .cli
+            .fail(&["backup", "create", "x", "--recipient", IDENTITY]);
     assert!(!misplaced.err.contains(&IDENTITY[20..]), "{misplaced:?}");
     let auth_key = repository.home.write("auth", AUTH_KEY);
-    let create = format!("create --recipient {RECIPIENT} --auth-key {}", auth_key.display());
-    assert_eq!(repository.run(&cluster.members[0].cli, &create)["items"], stored.len());
+    let create = format!(
+        "create --recipient {RECIPIENT} --auth-key {}",
+        auth_key.display()
+    );
+    assert_eq!(
+        repository.run(&cluster.members[0].cli, &create)["items"],
+        stored.len()
+    );
     let again = repository.run(&cluster.members[3].cli, &create);
     assert!(again["uploadedBytes"].as_u64().unwrap() < 10_000, "{again}");
 
     let new = Cluster::start_at_once(&program(), 1, "", &[]);
     let cli = &new.members[0].cli;
-    let restore = format!("restore --yes --identity {}", repository.home.write("key", IDENTITY).display());
+    let restore = format!(
+        "restore --yes --identity {}",
+        repository.home.write("key", IDENTITY).display()
+    );
     repository.refuses(cli, "restore --yes", "--identity");
     repository.refuses(&cluster.members[0].cli, &restore, "--bucket");
     repository.refuses(cli, &create, "another cluster");
     for _ in 0..2 {
         repository.run(cli, &restore);
-        assert!(items(&new.client(0).with_key(&cluster.credentials).in_bucket("mine")) == stored);
-        assert_eq!(settings(&new.admin(0), "mail"), settings(&cluster.admin(0), "mail"));
+        assert!(
+            items(
+                &new.client(0)
+                    .with_key(&cluster.credentials)
+                    .in_bucket("mine")
+            ) == stored
+        );
+        assert_eq!(
+            settings(&new.admin(0), "mail"),
+            settings(&cluster.admin(0), "mail")
+        );
     }
 }
 
@@ -76,23 +113,40 @@ fn each_mode_changes_what_it_announces_and_followers_see_it() {
     let before = items(&client);
     repository.run(cli, "create");
     for partition in ["p0", "p1"] {
-        client.delete(partition, "0", Some(&client.read(partition, "0").token)).expect(204);
-        client.write(partition, "1", Some(&client.read(partition, "1").token), "newer");
+        client
+            .delete(partition, "0", Some(&client.read(partition, "0").token))
+            .expect(204);
+        client.write(
+            partition,
+            "1",
+            Some(&client.read(partition, "1").token),
+            "newer",
+        );
         client.write(partition, "3", None, "new");
     }
     let changed = items(&client);
     let mut follower = client.watch(&[]);
     follower.until("ready");
-    let restore =
-        |options: &str| written(&repository.run(cli, &format!("restore --bucket {} {options}", node.bucket)));
+    let restore = |options: &str| {
+        written(&repository.run(cli, &format!("restore --bucket {} {options}", node.bucket)))
+    };
     assert_eq!(restore("--mode exact --dry-run --yes"), [2, 2, 2]);
-    let plan = repository
-        .run(cli, &format!("restore --bucket {} --partition p1 --mode exact --dry-run", node.bucket));
+    let plan = repository.run(
+        cli,
+        &format!(
+            "restore --bucket {} --partition p1 --mode exact --dry-run",
+            node.bucket
+        ),
+    );
     let listed = [("0", "add"), ("1", "change"), ("3", "delete")]
         .map(|(sk, action)| json!({ "partitionKey": "p1", "sortKey": sk, "action": action }));
     assert_eq!(plan["buckets"][0]["listed"], json!(listed));
     repository.refuses(cli, &format!("restore --bucket {}", node.bucket), "--yes");
-    repository.refuses(cli, &format!("restore --bucket {0} --into {0} --yes", node.bucket), "is taken");
+    repository.refuses(
+        cli,
+        &format!("restore --bucket {0} --into {0} --yes", node.bucket),
+        "is taken",
+    );
     repository.refuses(cli, "restore --bucket typo --yes", "has no bucket");
     assert_eq!(items(&client), changed);
     assert_eq!(restore("--partition p0 --yes"), [1, 0, 0]);
@@ -116,7 +170,11 @@ fn a_deleted_bucket_returns_by_undelete_or_from_a_backup_but_a_revoked_permissio
     let before = (items(&client), settings(&admin, "mail"));
     repository.run(cli, "create --bucket mail");
     repository.run(cli, &format!("create --bucket {BUCKET}"));
-    let empty = || client.delete_batch(&json!([{ "partitionKey": "p0" }])).expect(200);
+    let empty = || {
+        client
+            .delete_batch(&json!([{ "partitionKey": "p0" }]))
+            .expect(200)
+    };
     for is_undeleted in [true, false, false] {
         empty();
         cli.run(&["bucket", "delete", "mail", "--yes"]);
@@ -124,15 +182,24 @@ fn a_deleted_bucket_returns_by_undelete_or_from_a_backup_but_a_revoked_permissio
         if is_undeleted {
             cli.run(&["bucket", "undelete", "post"]);
             assert_eq!(settings(&admin, "mail"), before.1);
-            wait_for_status("every node serves it", 200, || cluster.client(2).in_bucket("mine").index(&[]));
+            wait_for_status("every node serves it", 200, || {
+                cluster.client(2).in_bucket("mine").index(&[])
+            });
         }
         repository.run(cli, "restore --bucket mail --yes");
         assert_eq!((items(&client), settings(&admin, "mail")), before);
     }
-    assert!(cli.fail(&["bucket", "undelete", "mail"]).err.contains("2 buckets"));
+    assert!(
+        cli.fail(&["bucket", "undelete", "mail"])
+            .err
+            .contains("2 buckets")
+    );
     empty();
     admin.deny(&admin.bucket_id("mail"), &cluster.credentials, &["write"]);
-    assert_eq!(written(&repository.run(cli, "restore --bucket mail --yes")), [3, 0, 0]);
+    assert_eq!(
+        written(&repository.run(cli, "restore --bucket mail --yes")),
+        [3, 0, 0]
+    );
     client.put("p0", "x", None, "v").expect(403);
     admin.allow(&admin.bucket_id("mail"), &cluster.credentials, &["write"]);
     empty();
@@ -149,30 +216,52 @@ fn items_go_back_in_time_but_revocations_do_not_unless_the_operator_asks() {
     let repository = Repository::folder();
     let admin = old.admin(0);
     let mail = admin.create_bucket("mail");
-    let keys = ["kept", "deleted", "denied", "disabled"].map(|name| admin.create_key(name, "garage"));
-    keys.iter().for_each(|key| admin.allow(&mail, key, &["read"]));
+    let keys =
+        ["kept", "deleted", "denied", "disabled"].map(|name| admin.create_key(name, "garage"));
+    keys.iter()
+        .for_each(|key| admin.allow(&mail, key, &["read"]));
     let policy = |issued_s: u64| json!({ "expires": now_s() + 3600, "issued": issued_s * 1000, "bucket": "mail", "prefix": "u/ann/", "read": true });
     let before = policy(now_s());
     let time = text(&repository.run(&old.members[0].cli, "create --plain-secrets")["time"]);
     old.command(0, &["key", "delete", "deleted", "--yes"]);
     admin.deny(&mail, &keys[2], &["read"]);
     let past = json!({ "expiration": "2020-01-01T00:00:00Z" });
-    admin.post("/v2/UpdateKey", &[("id", &keys[3].key_id)], &past).expect(200);
+    admin
+        .post("/v2/UpdateKey", &[("id", &keys[3].key_id)], &past)
+        .expect(200);
     repository.run(&old.members[0].cli, "create --plain-secrets");
     repository.run(&old.members[0].cli, "create --plain-secrets --bucket mail");
     // No backup can know of this.
     old.command(0, &["key", "revoke", "kept", "--prefix", "u/ann/"]);
-    for (cluster, option, expected) in
-        [(&new, "", [200, 403, 403, 403]), (&revived, "--revive-access", [200; 4])]
-    {
-        let report = repository.run(&cluster.members[0].cli, &format!("restore --at {time} --yes {option}"));
+    for (cluster, option, expected) in [
+        (&new, "", [200, 403, 403, 403]),
+        (&revived, "--revive-access", [200; 4]),
+    ] {
+        let report = repository.run(
+            &cluster.members[0].cli,
+            &format!("restore --at {time} --yes {option}"),
+        );
         let read = |key, policy| {
-            cluster.client(0).with_key(key).in_bucket("mail").delegated(policy).index(&[]).status
+            cluster
+                .client(0)
+                .with_key(key)
+                .in_bucket("mail")
+                .delegated(policy)
+                .index(&[])
+                .status
         };
         let after = policy(now_s() + 1);
-        assert_eq!(keys.each_ref().map(|key| read(key, &after)), expected, "{report}");
+        assert_eq!(
+            keys.each_ref().map(|key| read(key, &after)),
+            expected,
+            "{report}"
+        );
         assert_eq!(read(&keys[0], &before), 403);
-        assert!(report["grants"].to_string().contains(&format!("{} on mail: read", keys[0].key_id)));
+        assert!(
+            report["grants"]
+                .to_string()
+                .contains(&format!("{} on mail: read", keys[0].key_id))
+        );
     }
 }
 
@@ -181,7 +270,8 @@ fn no_restore_takes_back_a_key_that_its_cluster_has_deleted() {
     let [old, new] = [(); 2].map(|()| Cluster::start_at_once(&program(), 1, "", &[]));
     let repository = Repository::folder();
     let key = old.admin(0).create_key("app", "garage");
-    old.admin(0).allow(&old.admin(0).create_bucket("mail"), &key, &["read"]);
+    old.admin(0)
+        .allow(&old.admin(0).create_bucket("mail"), &key, &["read"]);
     repository.run(&old.members[0].cli, "create --plain-secrets");
     repository.run(&new.members[0].cli, "restore --yes");
     for (cluster, scope) in [(&old, "--bucket mail"), (&new, "--bucket mail"), (&new, "")] {
@@ -193,7 +283,10 @@ fn no_restore_takes_back_a_key_that_its_cluster_has_deleted() {
             cli.run(&["bucket", "delete", "mail", "--yes"]);
         }
         let report = repository.run(cli, &format!("restore {scope} --revive-access --yes"));
-        assert!(report["warnings"].to_string().contains("stays deleted"), "{report}");
+        assert!(
+            report["warnings"].to_string().contains("stays deleted"),
+            "{report}"
+        );
         assert_eq!([&report["keys"], &report["grants"]], [&json!([]); 2]);
         reader.index(&[]).expect(403);
     }
@@ -206,8 +299,18 @@ fn a_plain_backup_holds_secrets_only_on_request_and_a_token_for_backups_cannot_r
     let repository = Repository::folder();
     let key = node.admin().create_key("app", "garage");
     node.admin().create_bucket("mail");
-    let token = node.cli.run(&["admin-token", "create", "backups", "--scope", "CreateBackup", "-q"]);
-    let remote = format!("--endpoint http://{} --admin-token {token}", node.admin_addr());
+    let token = node.cli.run(&[
+        "admin-token",
+        "create",
+        "backups",
+        "--scope",
+        "CreateBackup",
+        "-q",
+    ]);
+    let remote = format!(
+        "--endpoint http://{} --admin-token {token}",
+        node.admin_addr()
+    );
     repository.run(&node.cli, &format!("create {remote}"));
     repository.refuses(
         &node.cli,
@@ -215,12 +318,24 @@ fn a_plain_backup_holds_secrets_only_on_request_and_a_token_for_backups_cannot_r
         "RestoreBackup",
     );
     let report = repository.run(&new.cli, "restore --yes");
-    assert!(report["keys"] == json!([]) && text(&report["warnings"][0]).contains("key import"), "{report}");
+    assert!(
+        report["keys"] == json!([]) && text(&report["warnings"][0]).contains("key import"),
+        "{report}"
+    );
     repository.run(&node.cli, &format!("create --plain-secrets {remote}"));
     repository.run(&new.cli, "restore --yes");
-    assert!(new.cli.run(&["key", "info", "app", "--show-secret"]).contains(&key.secret));
+    assert!(
+        new.cli
+            .run(&["key", "info", "app", "--show-secret"])
+            .contains(&key.secret)
+    );
     for step in ["create key", "create bucket", "restore the names"] {
-        assert!(new.log().contains(&format!(r#""applied":true,"step":"{step}"#)), "{}", new.log());
+        assert!(
+            new.log()
+                .contains(&format!(r#""applied":true,"step":"{step}"#)),
+            "{}",
+            new.log()
+        );
     }
     assert!(!new.log().contains(r#""applied":true,"step":"read"#));
 }
@@ -237,9 +352,19 @@ fn a_renamed_bucket_is_found_by_its_new_name_and_its_successor_gets_a_warning() 
     cli.run(&["bucket", "unalias", name]);
     cli.run(&["bucket", "create", name]);
     let plan = repository.run(cli, &format!("restore --bucket {name} --dry-run"));
-    assert!(text(&plan["warnings"][0]).contains("--bucket archive"), "{plan}");
-    assert_eq!(repository.run(cli, "restore --bucket archive --dry-run")["buckets"][0]["unchanged"], 3);
-    repository.refuses(cli, "restore --bucket archive --partition typo --yes", "check the key");
+    assert!(
+        text(&plan["warnings"][0]).contains("--bucket archive"),
+        "{plan}"
+    );
+    assert_eq!(
+        repository.run(cli, "restore --bucket archive --dry-run")["buckets"][0]["unchanged"],
+        3
+    );
+    repository.refuses(
+        cli,
+        "restore --bucket archive --partition typo --yes",
+        "check the key",
+    );
 }
 
 #[test]
@@ -247,12 +372,27 @@ fn a_key_that_was_imported_by_hand_gets_its_restrictions_back() {
     let [old, new] = [(); 2].map(|()| Cluster::start_at_once(&program(), 1, "", &[]));
     let repository = Repository::folder();
     let key = old.admin(0).create_key("app", "garage");
-    old.admin(0).allow(&old.admin(0).create_bucket("mail"), &key, &["read"]);
-    old.command(0, &["key", "set", "app", "--requests-per-second", "50", "--stored-bytes", "5"]);
+    old.admin(0)
+        .allow(&old.admin(0).create_bucket("mail"), &key, &["read"]);
+    old.command(
+        0,
+        &[
+            "key",
+            "set",
+            "app",
+            "--requests-per-second",
+            "50",
+            "--stored-bytes",
+            "5",
+        ],
+    );
     let expired = old.admin(0).create_key("expired", "garage");
-    old.admin(0).allow(&old.admin(0).bucket_id("mail"), &expired, &["read"]);
+    old.admin(0)
+        .allow(&old.admin(0).bucket_id("mail"), &expired, &["read"]);
     let past = json!({ "expiration": "2020-01-01T00:00:00Z" });
-    old.admin(0).post("/v2/UpdateKey", &[("id", &expired.key_id)], &past).expect(200);
+    old.admin(0)
+        .post("/v2/UpdateKey", &[("id", &expired.key_id)], &past)
+        .expect(200);
     let signed_in_s = now_s();
     old.command(0, &["key", "revoke", "app", "--prefix", "u/ann/"]);
     repository.run(&old.members[0].cli, "create");
@@ -261,14 +401,34 @@ fn a_key_that_was_imported_by_hand_gets_its_restrictions_back() {
     }
     new.command(0, &["key", "set", &key.key_id, "--stored-bytes", "9"]);
     let report = repository.run(&new.members[0].cli, "restore --yes");
-    assert!(report["warnings"].to_string().contains("expiration from the backup: 2020-"), "{report}");
-    new.client(0).with_key(&expired).in_bucket("mail").index(&[]).expect(403);
-    let info = new.admin(0).get("/v2/GetKeyInfo", &[("id", &key.key_id)]).json();
-    assert_eq!(info["limits"], json!({ "requestsPerSecond": 50, "bytesPerSecond": null, "storedBytes": 9 }));
+    assert!(
+        report["warnings"]
+            .to_string()
+            .contains("expiration from the backup: 2020-"),
+        "{report}"
+    );
+    new.client(0)
+        .with_key(&expired)
+        .in_bucket("mail")
+        .index(&[])
+        .expect(403);
+    let info = new
+        .admin(0)
+        .get("/v2/GetKeyInfo", &[("id", &key.key_id)])
+        .json();
+    assert_eq!(
+        info["limits"],
+        json!({ "requestsPerSecond": 50, "bytesPerSecond": null, "storedBytes": 9 })
+    );
     for (issued_s, status) in [(signed_in_s, 403), (now_s() + 1, 200)] {
         let policy = json!({
             "expires": now_s() + 3600, "issued": issued_s * 1000, "bucket": "mail", "prefix": "u/ann/", "read": true,
         });
-        new.client(0).with_key(&key).in_bucket("mail").delegated(&policy).index(&[]).expect(status);
+        new.client(0)
+            .with_key(&key)
+            .in_bucket("mail")
+            .delegated(&policy)
+            .index(&[])
+            .expect(status);
     }
 }

@@ -12,7 +12,10 @@ fn s3_server() -> (Garage, Repository) {
     let key = Credentials::of(KEY);
     server.run("bucket create backups");
     server.run(&format!("key import --yes {} {}", key.key_id, key.secret));
-    server.run(&format!("bucket allow backups --read --write --key {}", key.key_id));
+    server.run(&format!(
+        "bucket allow backups --read --write --key {}",
+        key.key_id
+    ));
     let environment = [
         ("AWS_ENDPOINT_URL", format!("http://{}", server.s3_addr)),
         ("AWS_REGION", key.region),
@@ -57,7 +60,8 @@ fn slow_link(server: SocketAddr) -> SocketAddr {
 
 #[test]
 #[ignore = "needs garage"]
-fn a_store_that_is_wrongly_credentialed_full_or_unreachable_fails_a_backup_and_harms_no_earlier_one() {
+fn a_store_that_is_wrongly_credentialed_full_or_unreachable_fails_a_backup_and_harms_no_earlier_one()
+ {
     let (mut server, mut repository) = s3_server();
     let cluster = Cluster::start(1);
     let client = cluster.client(0);
@@ -69,13 +73,20 @@ fn a_store_that_is_wrongly_credentialed_full_or_unreachable_fails_a_backup_and_h
     let stored = items(&client);
     fill(&client, "later", 10, 20, 2000);
 
-    let endpoint =
-        repository.environment.insert("AWS_ENDPOINT_URL", "http://u:p@localhost".to_owned()).unwrap();
+    let endpoint = repository
+        .environment
+        .insert("AWS_ENDPOINT_URL", "http://u:p@localhost".to_owned())
+        .unwrap();
     repository.refuses(cli, "list", "without a user or a password");
     repository.environment.insert("AWS_ENDPOINT_URL", endpoint);
-    let secret = repository.environment.insert("AWS_SECRET_ACCESS_KEY", "wrong".to_owned()).unwrap();
+    let secret = repository
+        .environment
+        .insert("AWS_SECRET_ACCESS_KEY", "wrong".to_owned())
+        .unwrap();
     repository.refuses(cli, "create", "AWS_SECRET_ACCESS_KEY");
-    repository.environment.insert("AWS_SECRET_ACCESS_KEY", secret);
+    repository
+        .environment
+        .insert("AWS_SECRET_ACCESS_KEY", secret);
     server.run("bucket set-quotas backups --max-size 1KiB");
     repository.refuses(cli, "create", "quota");
     assert_eq!(repository.run(cli, "prune --keep 1ms")["deletedBackups"], 1);
@@ -90,7 +101,10 @@ fn a_store_that_is_wrongly_credentialed_full_or_unreachable_fails_a_backup_and_h
 fn a_node_ships_over_a_slow_link_beside_a_prune_and_serves_and_stops_while_the_store_hangs() {
     let (server, mut repository) = s3_server();
     let slow = format!("http://{}", slow_link(server.s3_addr));
-    let direct = repository.environment.insert("AWS_ENDPOINT_URL", slow).unwrap();
+    let direct = repository
+        .environment
+        .insert("AWS_ENDPOINT_URL", slow)
+        .unwrap();
     let mut cluster = Cluster::start_under(1, "", &repository.settings());
     repository.environment.insert("AWS_ENDPOINT_URL", direct);
     let client = cluster.client(0);
@@ -130,7 +144,11 @@ fn without_bulk_deletion(server: SocketAddr) -> SocketAddr {
         server.shutdown(Shutdown::Both)
     };
     thread::spawn(move || {
-        listener.incoming().take(1000).flatten().for_each(|client| _ = thread::spawn(move || serve(client)));
+        listener
+            .incoming()
+            .take(1000)
+            .flatten()
+            .for_each(|client| _ = thread::spawn(move || serve(client)));
     });
     addr
 }
@@ -139,9 +157,10 @@ fn without_bulk_deletion(server: SocketAddr) -> SocketAddr {
 #[ignore = "needs garage"]
 fn a_store_without_bulk_deletion_is_pruned() {
     let (server, mut repository) = s3_server();
-    repository
-        .environment
-        .insert("AWS_ENDPOINT_URL", format!("http://{}", without_bulk_deletion(server.s3_addr)));
+    repository.environment.insert(
+        "AWS_ENDPOINT_URL",
+        format!("http://{}", without_bulk_deletion(server.s3_addr)),
+    );
     let cluster = Cluster::start(1);
     let cli = &cluster.members[0].cli;
     for _ in 0..2 {

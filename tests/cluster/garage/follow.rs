@@ -9,7 +9,14 @@ use troupe_harness::{
 
 pub(super) fn following(nodes: usize, garage: SocketAddr, token: &str) -> Cluster {
     let url = format!("http://{garage}");
-    Cluster::start_under(nodes, "", &[("TROUPE_GARAGE__FOLLOW", &url), ("TROUPE_GARAGE__ADMIN_TOKEN", token)])
+    Cluster::start_under(
+        nodes,
+        "",
+        &[
+            ("TROUPE_GARAGE__FOLLOW", &url),
+            ("TROUPE_GARAGE__ADMIN_TOKEN", token),
+        ],
+    )
 }
 
 #[track_caller]
@@ -19,7 +26,9 @@ pub(super) fn wait_for_read(client: &Client, status: u16) {
 
 #[track_caller]
 pub(super) fn wait_for_write(client: &Client, status: u16) {
-    wait_for_status("the change is followed", status, || client.put("p", "s", None, "mail"));
+    wait_for_status("the change is followed", status, || {
+        client.put("p", "s", None, "mail")
+    });
 }
 
 #[track_caller]
@@ -38,8 +47,9 @@ fn bucket_and_key(garage: &Garage) -> (String, Credentials) {
 #[ignore = "needs garage"]
 fn nodes_follow_each_kind_of_revocation_also_of_the_last_key_and_while_one_node_is_dead() {
     let garage = Garage::start();
-    let token =
-        garage.run("admin-token create --quiet --scope ListKeys,GetKeyInfo,ListBuckets,GetBucketInfo troupe");
+    let token = garage.run(
+        "admin-token create --quiet --scope ListKeys,GetKeyInfo,ListBuckets,GetBucketInfo troupe",
+    );
     let mut cluster = following(3, garage.admin_addr, token.trim());
     let (bucket, key) = bucket_and_key(&garage);
     let client = cluster.client(1).with_key(&key).in_bucket("mail");
@@ -50,15 +60,24 @@ fn nodes_follow_each_kind_of_revocation_also_of_the_last_key_and_while_one_node_
     wait_for_read(&client, 200);
 
     cluster.kill(0);
-    garage.admin("UpdateKey", &id, Some(&json!({ "expiration": "2020-01-01T00:00:00Z" })));
+    garage.admin(
+        "UpdateKey",
+        &id,
+        Some(&json!({ "expiration": "2020-01-01T00:00:00Z" })),
+    );
     wait_for_read(&client, 403);
     garage.admin("UpdateKey", &id, Some(&json!({ "neverExpires": true })));
     wait_for_read(&client, 200);
     garage.admin("DeleteKey", &id, Some(&json!({})));
     wait_for_read(&client, 403);
     wait_for_write(&cluster.client(1), 204);
-    let log = wait_for_text("revoke key", || cluster.node(1).log() + &cluster.node(2).log());
-    assert!(log.contains("who=self via=garage from=- action=SyncWithGarage result=ok"), "{log}");
+    let log = wait_for_text("revoke key", || {
+        cluster.node(1).log() + &cluster.node(2).log()
+    });
+    assert!(
+        log.contains("who=self via=garage from=- action=SyncWithGarage result=ok"),
+        "{log}"
+    );
     assert!(!log.contains(&key.secret) && !log.contains(token.trim()));
 }
 
@@ -72,9 +91,12 @@ fn what_garage_has_deleted_since_a_backup_is_revoked_after_its_restore() {
     let repository = home.path().join("backups").display().to_string();
     garage.allow(&bucket, &gone, &["read", "write"]);
     let old = following(1, garage.admin_addr, Garage::TOKEN);
-    [&key, &gone].iter().for_each(|key| wait_for_write(&old.client(0).with_key(key).in_bucket("mail"), 204));
+    [&key, &gone]
+        .iter()
+        .for_each(|key| wait_for_write(&old.client(0).with_key(key).in_bucket("mail"), 204));
     // Garage does not know this grant, so only the revocation of the key ends it.
-    old.admin(0).allow(&old.admin(0).bucket_id(BUCKET), &gone, &["read"]);
+    old.admin(0)
+        .allow(&old.admin(0).bucket_id(BUCKET), &gone, &["read"]);
     old.command(0, &["backup", "create", &repository, "--plain-secrets"]);
     garage.admin("DeleteKey", &[("id", &gone.key_id)], Some(&json!({})));
     garage.run("bucket delete --yes mail");
@@ -96,7 +118,8 @@ fn grants_are_followed_by_bucket_where_keys_outnumber_buckets() {
     let garage = Garage::start();
     let cluster = following(1, garage.admin_addr, Garage::TOKEN);
     let bucket = garage.create_bucket("mail");
-    // Rounds are two seconds apart and read one key each, in order, so the turn of the last comes after these waits have ended.
+    // Rounds are two seconds apart and read one key each, in order, so the turn of the last comes
+    // after these waits have ended.
     let key = (0..TIMEOUT.as_secs() * 2 / 3)
         .map(|_| garage.create_key("app"))
         .max_by_key(|key| key.key_id.clone())
@@ -114,7 +137,8 @@ fn grants_are_followed_by_bucket_where_keys_outnumber_buckets() {
 
 #[test]
 #[ignore = "needs garage"]
-fn a_bucket_that_is_deleted_in_garage_keeps_its_items_and_a_new_one_of_its_name_does_not_show_them() {
+fn a_bucket_that_is_deleted_in_garage_keeps_its_items_and_a_new_one_of_its_name_does_not_show_them()
+{
     let garage = Garage::start();
     let mut cluster = following(1, garage.admin_addr, Garage::TOKEN);
     let (old, key) = bucket_and_key(&garage);
@@ -126,7 +150,9 @@ fn a_bucket_that_is_deleted_in_garage_keeps_its_items_and_a_new_one_of_its_name_
     let client = cluster.client(0).with_key(&key);
     wait_for_read(&client.in_bucket("mail"), 404);
     client.in_bucket(&old).get("p", "s").expect(403);
-    cluster.admin(0).allow(&old, &cluster.credentials, &["read"]);
+    cluster
+        .admin(0)
+        .allow(&old, &cluster.credentials, &["read"]);
     wait_for_read(&cluster.client(0).in_bucket(&old), 200);
 }
 
@@ -140,9 +166,14 @@ fn the_command_follows_outlasts_a_garage_that_hangs_and_leaves_an_alarm_only_if_
     let cli = &cluster.members[0].cli;
     let client = cluster.client(0).with_key(&key).in_bucket("mail");
     let wrong = home.write("token", "a-wrong-secret\n");
-    let refused = run(garage.command(cli, &format!("follow --garage-token-file {}", wrong.display())));
+    let refused = run(garage.command(
+        cli,
+        &format!("follow --garage-token-file {}", wrong.display()),
+    ));
     assert!(
-        refused.code == 1 && refused.err.contains("token is valid") && !refused.err.contains("a-wrong"),
+        refused.code == 1
+            && refused.err.contains("token is valid")
+            && !refused.err.contains("a-wrong"),
         "{refused:?}"
     );
 
@@ -156,7 +187,12 @@ fn the_command_follows_outlasts_a_garage_that_hangs_and_leaves_an_alarm_only_if_
     wait_for_read(&client, 403);
     follower.stop();
     assert!(!follower.log().contains(&key.secret));
-    assert!(!cluster.admin(0).metrics().contains("troupe_garage_age_seconds"));
+    assert!(
+        !cluster
+            .admin(0)
+            .metrics()
+            .contains("troupe_garage_age_seconds")
+    );
 
     let mut follower = home.start(garage.command(cli, "follow"));
     wait_for_text("troupe_garage_age_seconds", || cluster.admin(0).metrics());

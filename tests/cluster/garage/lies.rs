@@ -44,7 +44,10 @@ pub(super) struct FakeGarage {
 impl FakeGarage {
     pub(super) fn start(bucket: &str, keys: std::ops::Range<usize>) -> FakeGarage {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let garage = FakeGarage { addr: listener.local_addr().unwrap(), script: Arc::default() };
+        let garage = FakeGarage {
+            addr: listener.local_addr().unwrap(),
+            script: Arc::default(),
+        };
         garage.hold(bucket, keys);
         let script = Arc::downgrade(&garage.script);
         thread::spawn(move || {
@@ -59,25 +62,36 @@ impl FakeGarage {
     fn hold(&self, bucket: &str, keys: std::ops::Range<usize>) {
         let lists = [
             (bucket.to_owned(), bucket_info(bucket, keys.clone())),
-            ("ListKeys".to_owned(), keys.clone().map(|at| entry(&key(at).key_id)).collect()),
+            (
+                "ListKeys".to_owned(),
+                keys.clone().map(|at| entry(&key(at).key_id)).collect(),
+            ),
             (
                 "ListBuckets".to_owned(),
                 json!([{ "id": bucket, "globalAliases": ["mail"], "localAliases": [] }]),
             ),
         ];
-        let answers = keys.map(|at| (key(at).key_id, key_info(at, bucket, true))).chain(lists);
-        self.script.lock().unwrap().answers = answers.map(|(name, body)| (name, (200, body))).collect();
+        let answers = keys
+            .map(|at| (key(at).key_id, key_info(at, bucket, true)))
+            .chain(lists);
+        self.script.lock().unwrap().answers =
+            answers.map(|(name, body)| (name, (200, body))).collect();
     }
 
     pub(super) fn answer(&self, name: &str, status: u16, body: Value) {
-        self.script.lock().unwrap().answers.insert(name.to_owned(), (status, body));
+        self.script
+            .lock()
+            .unwrap()
+            .answers
+            .insert(name.to_owned(), (status, body));
     }
 
     pub(super) fn page(&self, paging: Paging) {
         self.script.lock().unwrap().paging = paging;
     }
 
-    /// Puts entries before those of a list, so that the first page holds nothing else. They exist only in the list.
+    /// Puts entries before those of a list, so that the first page holds nothing else. They exist
+    /// only in the list.
     pub(super) fn fill_first_page(&self, list: &str) {
         let prefix = if list == "ListKeys" { "GK-" } else { "-" };
         let fillers = (0..LIST_LENGTH_MAX).map(|at| entry(&format!("{prefix}{at:05}")));
@@ -87,7 +101,13 @@ impl FakeGarage {
     }
 
     fn calls(&self, name: &str) -> usize {
-        self.script.lock().unwrap().calls.get(name).copied().unwrap_or(0)
+        self.script
+            .lock()
+            .unwrap()
+            .calls
+            .get(name)
+            .copied()
+            .unwrap_or(0)
     }
 }
 
@@ -98,7 +118,11 @@ impl Script {
         let query: BTreeMap<_, _> = parts.filter_map(|pair| pair.split_once('=')).collect();
         let name = query.get("id").copied().unwrap_or(call);
         *self.calls.entry(name.to_owned()).or_default() += 1;
-        let code = if name.starts_with("GK") { "NoSuchAccessKey" } else { "NoSuchBucket" };
+        let code = if name.starts_with("GK") {
+            "NoSuchAccessKey"
+        } else {
+            "NoSuchBucket"
+        };
         let entries = match self.answers.get(name) {
             Some((200, Value::Array(entries))) => entries.iter(),
             answer => return answer.cloned().unwrap_or((404, json!({ "code": code }))),
@@ -109,13 +133,16 @@ impl Script {
             Paging::None => entries.take(LIST_LENGTH_MAX).cloned().collect(),
             Paging::Hanging if offset.is_some() => return (HANGS, Value::Null),
             Paging::Honest | Paging::Hanging => {
-                let is_due =
-                    |entry: &&Value| entry["id"].as_str().or(entry["accessKeyId"].as_str()) >= offset;
+                let is_due = |entry: &&Value| {
+                    entry["id"].as_str().or(entry["accessKeyId"].as_str()) >= offset
+                };
                 entries.filter(is_due).take(limit).cloned().collect()
             }
             Paging::Endless => {
                 let first = offset.map_or(0, |id| id.parse().unwrap());
-                (first..first + limit).map(|at| entry(&format!("{at:0500}"))).collect()
+                (first..first + limit)
+                    .map(|at| entry(&format!("{at:0500}")))
+                    .collect()
             }
         };
         (200, page)
@@ -124,11 +151,19 @@ impl Script {
 
 fn serve(mut stream: &TcpStream, script: &Mutex<Script>) {
     for line in BufReader::new(stream).lines().map_while(Result::ok) {
-        let Some((_, target)) = line.split_once(" /v2/") else { continue };
-        let (status, body) = script.lock().unwrap().answer(target.split(' ').next().unwrap());
+        let Some((_, target)) = line.split_once(" /v2/") else {
+            continue;
+        };
+        let (status, body) = script
+            .lock()
+            .unwrap()
+            .answer(target.split(' ').next().unwrap());
         if status != HANGS {
             let body = body.to_string();
-            let head = format!("HTTP/1.1 {status} X\r\ncontent-length: {}\r\n\r\n", body.len());
+            let head = format!(
+                "HTTP/1.1 {status} X\r\ncontent-length: {}\r\n\r\n",
+                body.len()
+            );
             let _ = stream.write_all((head + &body).as_bytes());
         }
     }
@@ -183,9 +218,10 @@ fn empty_lists_errors_and_partial_answers_raise_alarms_and_take_nothing_away() {
     }
     garage.hold(&bucket, 0..1);
     for finding in ["garage_late", "garage_failed"] {
-        wait_for_text(&format!("finding=\"{finding}\",severity=\"warning\"}} 0"), || {
-            cluster.admin(0).metrics()
-        });
+        wait_for_text(
+            &format!("finding=\"{finding}\",severity=\"warning\"}} 0"),
+            || cluster.admin(0).metrics(),
+        );
     }
 }
 
@@ -208,7 +244,9 @@ fn revocations_pass_a_thousand_keys_a_failing_list_and_more_hanging_calls_than_a
     let garage = FakeGarage::start(&bucket, 0..1000);
     let cluster = following(1, garage.addr, "token");
     let clients = [998, 999].map(|at| client(&cluster, at));
-    clients.iter().for_each(|client| wait_for_write(client, 204));
+    clients
+        .iter()
+        .for_each(|client| wait_for_write(client, 204));
     (0..5).for_each(|at| garage.answer(&key(at).key_id, HANGS, Value::Null));
     garage.answer("ListBuckets", 500, Value::Null);
     wait_for_alarm(&cluster, "status 500");
@@ -221,10 +259,13 @@ fn revocations_pass_a_thousand_keys_a_failing_list_and_more_hanging_calls_than_a
 /// Returns once a round has begun and ended.
 fn wait_for_a_round(garage: &FakeGarage) {
     let due = garage.calls("ListBuckets") + 2;
-    wait_until(
-        "a round",
-        || if garage.calls("ListBuckets") >= due { Ok(()) } else { Err("none".to_owned()) },
-    );
+    wait_until("a round", || {
+        if garage.calls("ListBuckets") >= due {
+            Ok(())
+        } else {
+            Err("none".to_owned())
+        }
+    });
 }
 
 #[test]
@@ -235,10 +276,17 @@ fn what_lies_behind_the_end_of_a_list_keeps_working_and_can_be_revoked() {
     (0..3).for_each(|at| wait_for_write(&client(&cluster, at), 204));
     garage.fill_first_page("ListKeys");
     garage.fill_first_page("ListBuckets");
-    for (paging, alarm, revoked) in [(Paging::None, "is cut", 1), (Paging::Hanging, "cannot be reached", 2)] {
+    for (paging, alarm, revoked) in [
+        (Paging::None, "is cut", 1),
+        (Paging::Hanging, "cannot be reached", 2),
+    ] {
         garage.page(paging);
         wait_for_alarm(&cluster, alarm);
-        garage.answer(&key(revoked).key_id, 404, json!({ "code": "NoSuchAccessKey" }));
+        garage.answer(
+            &key(revoked).key_id,
+            404,
+            json!({ "code": "NoSuchAccessKey" }),
+        );
         wait_for_read(&client(&cluster, revoked), 403);
         client(&cluster, 0).get("p", "s").expect(200);
     }
@@ -264,9 +312,10 @@ fn either_list_with_grants_saves_the_calls_for_each_bucket_and_brings_denials() 
         (0..3).map(without_secret).collect::<Value>()
     };
     let buckets_info = |granted| json!([bucket_info(&bucket, 0..granted)]);
-    for (list, before, after) in
-        [("ListKeysInfo", keys_info(3), keys_info(2)), ("ListBucketsInfo", buckets_info(3), buckets_info(2))]
-    {
+    for (list, before, after) in [
+        ("ListKeysInfo", keys_info(3), keys_info(2)),
+        ("ListBucketsInfo", buckets_info(3), buckets_info(2)),
+    ] {
         let garage = FakeGarage::start(&bucket, 0..3);
         garage.answer("ListKeysInfo", 403, json!({ "code": "AccessDenied" }));
         garage.answer(list, 200, before);
@@ -315,7 +364,10 @@ fn a_server_that_lists_the_id_of_an_own_bucket_does_not_gain_it() {
     wait_for_text("import key", || cluster.node(0).log());
     wait_for_a_round(&garage);
     for name in [own.as_str(), BUCKET, "mail"] {
-        client(&cluster, 0).in_bucket(name).get("p", "s").expect(403);
+        client(&cluster, 0)
+            .in_bucket(name)
+            .get("p", "s")
+            .expect(403);
     }
     cluster.client(0).get("p", "s").expect(200);
 }
@@ -327,16 +379,29 @@ fn a_server_that_lists_the_id_of_an_own_bucket_before_its_restore_does_not_get_i
     let old = Cluster::start(1);
     let id = old.admin(0).create_bucket("notes");
     old.admin(0).allow(&id, &old.credentials, &["write"]);
-    old.client(0).in_bucket("notes").put("p", "s", None, "private").expect(204);
+    old.client(0)
+        .in_bucket("notes")
+        .put("p", "s", None, "private")
+        .expect(204);
     old.command(0, &["backup", "create", &repository]);
     drop(old);
 
     let garage = FakeGarage::start(&id, 0..1);
     let new = following(1, garage.addr, "token");
     wait_for_read(&client(&new, 0), 404);
-    let restore = ["backup", "restore", &repository, "--bucket", "notes", "--yes"];
+    let restore = [
+        "backup",
+        "restore",
+        &repository,
+        "--bucket",
+        "notes",
+        "--yes",
+    ];
     let refused = new.try_command(0, &restore);
-    assert!(!refused.is_success() && refused.err.contains("Garage manages"), "{refused:?}");
+    assert!(
+        !refused.is_success() && refused.err.contains("Garage manages"),
+        "{refused:?}"
+    );
     new.command(0, &[&restore[..], &["--into", "notes"]].concat());
     client(&new, 0).get("p", "s").expect(404);
 }

@@ -1,4 +1,5 @@
-//! Where this `k2v-cli` deviates from the older one. `client/rust/README.md` lists the same for users.
+//! Where this `k2v-cli` deviates from the older one. `client/rust/README.md` lists the same for
+//! users.
 
 /// One call and what is answered today.
 pub(super) struct Deviation {
@@ -21,11 +22,23 @@ const UNEXPLAINED: &str = "The last recorded `read` failed for a reason that was
 type Args = &'static [&'static str];
 
 const fn code(args: Args, code: i32) -> Deviation {
-    Deviation { reason: MORE_CODES, args, code, out: "", undone_by: None }
+    Deviation {
+        reason: MORE_CODES,
+        args,
+        code,
+        out: "",
+        undone_by: None,
+    }
 }
 
 const fn accepted(args: Args, out: &'static str) -> Deviation {
-    Deviation { reason: MORE_ACCEPTED, args, code: 0, out, undone_by: None }
+    Deviation {
+        reason: MORE_ACCEPTED,
+        args,
+        code: 0,
+        out,
+        undone_by: None,
+    }
 }
 
 pub(super) const DEVIATIONS: &[Deviation] = &[
@@ -121,7 +134,11 @@ pub(super) const DEVIATIONS: &[Deviation] = &[
         reason: OWN_NAME,
         args: &["--version"],
         code: 0,
-        out: concat!("k2v-cli ", env!("CARGO_PKG_VERSION"), " (commit <COMMIT>)\n"),
+        out: concat!(
+            "k2v-cli ",
+            env!("CARGO_PKG_VERSION"),
+            " (commit <COMMIT>)\n"
+        ),
         undone_by: None,
     },
 ];

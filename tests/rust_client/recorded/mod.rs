@@ -1,4 +1,5 @@
-//! Scripts for the older `k2v-cli`: each recorded call gives the same output, or is a listed deviation.
+//! Scripts for the older `k2v-cli`: each recorded call gives the same output, or is a listed
+//! deviation.
 
 mod deviations;
 
@@ -21,16 +22,24 @@ struct Call {
 
 fn calls() -> Vec<Call> {
     let lines = include_str!("calls.jsonl").lines();
-    lines.map(|line| serde_json::from_str(line).expect("a recorded call")).collect()
+    lines
+        .map(|line| serde_json::from_str(line).expect("a recorded call"))
+        .collect()
 }
 
 impl Call {
     fn deviation(&self) -> Option<&'static Deviation> {
-        DEVIATIONS.iter().find(|deviation| self.args == deviation.args)
+        DEVIATIONS
+            .iter()
+            .find(|deviation| self.args == deviation.args)
     }
 
     fn is_answered_by(&self, code: i32, out: &str) -> bool {
-        let is_same = if self.cut { out.starts_with(&self.out) } else { out == self.out };
+        let is_same = if self.cut {
+            out.starts_with(&self.out)
+        } else {
+            out == self.out
+        };
         code == self.code && is_same
     }
 }
@@ -50,7 +59,10 @@ impl Script {
 
     /// `<token of NAME>`: as the item's token was when it was first asked for.
     fn resolved(&mut self, arg: &str) -> String {
-        let Some(name) = arg.strip_prefix("<token of ").and_then(|name| name.strip_suffix('>')) else {
+        let Some(name) = arg
+            .strip_prefix("<token of ")
+            .and_then(|name| name.strip_suffix('>'))
+        else {
             return arg.to_owned();
         };
         if !self.tokens.contains_key(name) {
@@ -72,7 +84,9 @@ impl Script {
 
     /// Makes the call, and the writes that were recorded during it.
     fn replay(&mut self, call: &Call) -> Ran {
-        let Some(meanwhile) = &call.meanwhile else { return self.run(&call.args) };
+        let Some(meanwhile) = &call.meanwhile else {
+            return self.run(&call.args);
+        };
         let args: Vec<_> = call.args.iter().map(|arg| self.resolved(arg)).collect();
         let args: Vec<_> = args.iter().map(String::as_str).collect();
         let program = self.program.clone();
@@ -85,8 +99,8 @@ impl Script {
     }
 }
 
-/// The output with `<TOK>` for every token and marker, and `<COMMIT>` for the program's commit. No other word of the tokens'
-/// alphabet is that long.
+/// The output with `<TOK>` for every token and marker, and `<COMMIT>` for the program's commit. No
+/// other word of the tokens' alphabet is that long.
 fn normalised(out: &[u8]) -> String {
     const TOKEN_LENGTH_MIN: usize = 32;
     let text = String::from_utf8_lossy(out);
@@ -99,7 +113,11 @@ fn normalised(out: &[u8]) -> String {
     while !rest.is_empty() {
         let length = rest.find(|c| !in_token(c)).unwrap_or(rest.len());
         let (word, behind) = rest.split_at(length);
-        normal.push_str(if length >= TOKEN_LENGTH_MIN { "<TOK>" } else { word });
+        normal.push_str(if length >= TOKEN_LENGTH_MIN {
+            "<TOK>"
+        } else {
+            word
+        });
         let other = behind.find(in_token).unwrap_or(behind.len());
         let (other, next) = behind.split_at(other);
         normal.push_str(other);
@@ -114,7 +132,10 @@ fn every_recorded_call_is_answered_as_it_was_or_deviates_as_listed() {
     let home = Home::new();
     home.write("val", "from file\n");
     let program = Program::at(&node, "recorded").inside(home.path());
-    let mut script = Script { program, tokens: BTreeMap::new() };
+    let mut script = Script {
+        program,
+        tokens: BTreeMap::new(),
+    };
     let calls = calls();
     assert_eq!(calls.len(), 167);
     let mut wrong = Vec::new();
@@ -128,11 +149,17 @@ fn every_recorded_call_is_answered_as_it_was_or_deviates_as_listed() {
                 call.args, call.code, call.out, ran.code
             )),
             Some(_) if call.is_answered_by(ran.code, &out) => {
-                wrong.push(format!("{:?} is answered as it was: take it off the list", call.args));
+                wrong.push(format!(
+                    "{:?} is answered as it was: take it off the list",
+                    call.args
+                ));
             }
             Some(deviation) => {
                 if (ran.code, out.as_str()) != (deviation.code, deviation.out) {
-                    wrong.push(format!("{:?} deviates as\n  {}: {out:?}", call.args, ran.code));
+                    wrong.push(format!(
+                        "{:?} deviates as\n  {}: {out:?}",
+                        call.args, ran.code
+                    ));
                 }
                 if let Some(undo) = deviation.undone_by {
                     let undo: Vec<_> = undo.iter().map(|&arg| arg.to_owned()).collect();
@@ -148,9 +175,17 @@ fn every_recorded_call_is_answered_as_it_was_or_deviates_as_listed() {
 fn every_deviation_is_of_a_recorded_call_and_documented() {
     let calls = calls();
     for deviation in DEVIATIONS {
-        assert!(calls.iter().any(|call| call.args == deviation.args), "{:?}", deviation.args);
+        assert!(
+            calls.iter().any(|call| call.args == deviation.args),
+            "{:?}",
+            deviation.args
+        );
         let guide = include_str!("../../../client/rust/README.md");
-        assert!(guide.contains(deviation.reason), "client/rust/README.md does not say: {}", deviation.reason);
+        assert!(
+            guide.contains(deviation.reason),
+            "client/rust/README.md does not say: {}",
+            deviation.reason
+        );
     }
 }
 

@@ -4,8 +4,14 @@ use crate::source::Source;
 
 /// Phrases that are refused in any case, also within snake_case names, and what to write instead.
 const PHRASES: &[(&str, &str)] = &[
-    ("whoever", "name the subject: the caller, a client, the replica"),
-    ("says so", "write what happens: logs a warning, returns an error"),
+    (
+        "whoever",
+        "name the subject: the caller, a client, the replica",
+    ),
+    (
+        "says so",
+        "write what happens: logs a warning, returns an error",
+    ),
     ("hears of", "write `receives`"),
     ("nobody's", "name the subject"),
     ("none of theirs", "name the subject"),
@@ -22,11 +28,15 @@ const PHRASES: &[(&str, &str)] = &[
 ];
 
 /// Names that do not tell a reader what a type is.
-const VAGUE_TYPES: &[&str] =
-    &["Bag", "Ears", "Held", "Letters", "Memory", "News", "Rung", "Shown", "Standing", "Telling", "Told"];
+const VAGUE_TYPES: &[&str] = &[
+    "Bag", "Ears", "Held", "Letters", "Memory", "News", "Rung", "Shown", "Standing", "Telling",
+    "Told",
+];
 
 /// The files that people write. Recorded data and test vectors have other extensions.
-const WRITTEN: &[&str] = &[".rs", ".md", ".sh", ".py", ".js", ".toml", ".yml", ".yaml", ".ci/run"];
+const WRITTEN: &[&str] = &[
+    ".rs", ".md", ".sh", ".py", ".js", ".toml", ".yml", ".yaml", ".ci/run",
+];
 
 pub(crate) fn rule(source: &Source) -> Vec<String> {
     if source.path == file!() || !WRITTEN.iter().any(|ending| source.path.ends_with(ending)) {
@@ -40,7 +50,11 @@ pub(crate) fn rule(source: &Source) -> Vec<String> {
     for keyword in ["struct", "enum", "trait", "type"] {
         for name in VAGUE_TYPES {
             let definition = format!("{keyword} {name}");
-            complaints.extend(source.complaints_at(&source.code, &definition, "choose a specific name"));
+            complaints.extend(source.complaints_at(
+                &source.code,
+                &definition,
+                "choose a specific name",
+            ));
         }
     }
     complaints
@@ -49,16 +63,41 @@ pub(crate) fn rule(source: &Source) -> Vec<String> {
 #[test]
 fn dialect_is_found_in_comments_names_and_documents() {
     use crate::check;
-    check(rule, "src/cli/main.rs", "// Whoever hears of it says so.", 3);
-    check(rule, "src/cli/main.rs", "fn look_through_first() {} const MEND_BYTES: u8 = 1;", 2);
-    check(rule, "src/cli/main.rs", "pub struct Standing; enum Told {}", 2);
+    check(
+        rule,
+        "src/cli/main.rs",
+        "// Whoever hears of it says so.",
+        3,
+    );
+    check(
+        rule,
+        "src/cli/main.rs",
+        "fn look_through_first() {} const MEND_BYTES: u8 = 1;",
+        2,
+    );
+    check(
+        rule,
+        "src/cli/main.rs",
+        "pub struct Standing; enum Told {}",
+        2,
+    );
     check(rule, "docs/x.md", "A node that lost its memory.", 1);
 }
 
 #[test]
 fn longer_words_and_recorded_data_are_not_dialect() {
     use crate::check;
-    check(rule, "docs/x.md", "We recommend an amendment. The log says something.", 0);
-    check(rule, "src/cli/main.rs", "struct MemoryStore; enum Kind { Memory } // struct Held", 0);
+    check(
+        rule,
+        "docs/x.md",
+        "We recommend an amendment. The log says something.",
+        0,
+    );
+    check(
+        rule,
+        "src/cli/main.rs",
+        "struct MemoryStore; enum Kind { Memory } // struct Held",
+        0,
+    );
     check(rule, "tests/rust_client/recorded/calls.jsonl", "whoever", 0);
 }

@@ -26,6 +26,11 @@ const RULES: &[Rule] = &[
 ];
 
 pub(crate) fn complaints(sources: &[Source]) -> Vec<String> {
-    let of_each_file = sources.iter().flat_map(|source| RULES.iter().flat_map(|rule| rule(source)));
-    of_each_file.chain(type_names::rule(sources)).chain(behaviours::rule(sources)).collect()
+    let of_each_file = sources
+        .iter()
+        .flat_map(|source| RULES.iter().flat_map(|rule| rule(source)));
+    of_each_file
+        .chain(type_names::rule(sources))
+        .chain(behaviours::rule(sources))
+        .collect()
 }

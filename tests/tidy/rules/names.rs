@@ -2,12 +2,19 @@
 
 use crate::source::Source;
 
-const DRAWERS: &[&str] = &["utils", "util", "helpers", "helper", "common", "misc", "types"];
+const DRAWERS: &[&str] = &[
+    "utils", "util", "helpers", "helper", "common", "misc", "types",
+];
 
 pub(crate) fn rule(source: &Source) -> Vec<String> {
-    let parts = source.path.split('/').map(|part| part.trim_end_matches(".rs"));
+    let parts = source
+        .path
+        .split('/')
+        .map(|part| part.trim_end_matches(".rs"));
     let drawers = parts.filter(|part| source.is_rust() && DRAWERS.contains(part));
-    drawers.map(|drawer| format!("{}: `{drawer}` is a drawer, not an idea", source.path)).collect()
+    drawers
+        .map(|drawer| format!("{}: `{drawer}` is a drawer, not an idea", source.path))
+        .collect()
 }
 
 #[test]

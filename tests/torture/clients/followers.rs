@@ -12,7 +12,8 @@ const TIMEOUT_SECONDS: u64 = 2;
 /// The timeout of the final polls, after the writers have stopped.
 const LAST_TIMEOUT_SECONDS: u64 = 1;
 
-/// A change is not delivered for ever: this many polls must deliver everything after the writers have stopped.
+/// A change is not delivered for ever: this many polls must deliver everything after the writers
+/// have stopped.
 const LAST_POLLS_MAX: usize = 40;
 
 pub(super) struct OfRange {
@@ -24,7 +25,12 @@ pub(super) struct OfRange {
 
 impl OfRange {
     pub(super) fn new(pk: String) -> OfRange {
-        OfRange { pk, shown: BTreeMap::new(), marker: Value::Null, is_done: false }
+        OfRange {
+            pk,
+            shown: BTreeMap::new(),
+            marker: Value::Null,
+            is_done: false,
+        }
     }
 
     /// Polls once, and returns whether there were changes.
@@ -36,7 +42,11 @@ impl OfRange {
             304 => return Some(false),
             200 => {}
             // The marker is too old: start over.
-            400 if matches!(answer.json()["code"].as_str(), Some("SeenMarkerExpired" | "SeenMarkerLost")) => {
+            400 if matches!(
+                answer.json()["code"].as_str(),
+                Some("SeenMarkerExpired" | "SeenMarkerLost")
+            ) =>
+            {
                 self.marker = Value::Null;
                 return Some(true);
             }
@@ -44,7 +54,10 @@ impl OfRange {
         }
         let page = answer.json();
         for item in page["items"].as_array().into_iter().flatten() {
-            self.shown.insert(item["sk"].as_str().unwrap_or_default().to_owned(), sorted(&item["v"]));
+            self.shown.insert(
+                item["sk"].as_str().unwrap_or_default().to_owned(),
+                sorted(&item["v"]),
+            );
         }
         self.marker = page["seenMarker"].clone();
         Some(true)
@@ -64,7 +77,10 @@ impl Book for OfRange {
             while self.ask(caller, node, LAST_TIMEOUT_SECONDS)? {
                 polls += 1;
                 if polls > LAST_POLLS_MAX {
-                    caller.findings.add(format!("a poll of {} at {node} shows the same for ever", self.pk));
+                    caller.findings.add(format!(
+                        "a poll of {} at {node} shows the same for ever",
+                        self.pk
+                    ));
                     break;
                 }
             }
@@ -94,7 +110,12 @@ pub(super) struct OfItem {
 
 impl OfItem {
     pub(super) fn new(pk: &'static str, sk: String) -> OfItem {
-        OfItem { pk, sk, shown: None, is_done: false }
+        OfItem {
+            pk,
+            sk,
+            shown: None,
+            is_done: false,
+        }
     }
 
     /// Reads, or polls with the last token. Returns whether there were changes.
@@ -112,7 +133,10 @@ impl OfItem {
                 self.shown = Some((answer.token(), sorted(&answer.json())));
                 Some(true)
             }
-            _ => caller.excuse(&format!("poll of {}/{} at {node}", self.pk, self.sk), &answer),
+            _ => caller.excuse(
+                &format!("poll of {}/{} at {node}", self.pk, self.sk),
+                &answer,
+            ),
         }
     }
 }
@@ -133,12 +157,20 @@ impl Book for OfItem {
         }
         let truth = caller.read(node, self.pk, &self.sk)?;
         self.is_done = true;
-        let shown: Vec<_> = self.shown.iter().flat_map(|(_, values)| values).flatten().cloned().collect();
+        let shown: Vec<_> = self
+            .shown
+            .iter()
+            .flat_map(|(_, values)| values)
+            .flatten()
+            .cloned()
+            .collect();
         if !shown.iter().eq(&truth.values) {
             let pk = self.pk;
             let sk = &self.sk;
             let held = truth.values.len();
-            caller.findings.add(format!("a follower of {pk}/{sk} was not shown the {held} values of {node}"));
+            caller.findings.add(format!(
+                "a follower of {pk}/{sk} was not shown the {held} values of {node}"
+            ));
         }
         Some(())
     }

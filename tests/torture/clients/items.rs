@@ -26,19 +26,31 @@ pub(super) struct Writer {
 
 impl Writer {
     pub(super) fn new(pk: String) -> Writer {
-        Writer { pk, keys: BTreeMap::new() }
+        Writer {
+            pk,
+            keys: BTreeMap::new(),
+        }
     }
 
     fn read(&mut self, caller: &mut Caller, node: IpAddr, sk: &str) -> Option<()> {
         let shown = caller.read(node, &self.pk, sk)?;
         let key = self.keys.entry(sk.to_owned()).or_default();
-        caller.findings.check(&format!("{}/{sk} at {node}", self.pk), key.item.check(&shown.values));
+        caller.findings.check(
+            &format!("{}/{sk} at {node}", self.pk),
+            key.item.check(&shown.values),
+        );
         key.read = shown.token.map(|token| (token, shown.values));
         Some(())
     }
 
     /// Writes a value, or deletes without one.
-    fn write(&mut self, caller: &mut Caller, sk: &str, value: Option<&str>, read: Option<(String, Values)>) {
+    fn write(
+        &mut self,
+        caller: &mut Caller,
+        sk: &str,
+        value: Option<&str>,
+        read: Option<(String, Values)>,
+    ) {
         let key = self.keys.entry(sk.to_owned()).or_default();
         key.item.begin(value);
         let method = if value.is_some() { "PUT" } else { "DELETE" };

@@ -21,7 +21,8 @@ pub(crate) trait Book: Send {
     /// Does one thing through any node.
     fn turn(&mut self, caller: &mut Caller);
 
-    /// Compares the whole record with what this node returns. A request that the node cannot serve is retried.
+    /// Compares the whole record with what this node returns. A request that the node cannot serve
+    /// is retried.
     fn check(&mut self, caller: &mut Caller, node: IpAddr, may_be_torn: bool) -> Option<()>;
 }
 
@@ -50,7 +51,10 @@ impl Clients {
             for adder in 0..2 {
                 books.push(Box::new(sets::Adder::new(number, adder, set)));
             }
-            books.push(Box::new(followers::OfItem::new("sets", format!("set-{number}"))));
+            books.push(Box::new(followers::OfItem::new(
+                "sets",
+                format!("set-{number}"),
+            )));
         }
         books.push(Box::new(batches::Writer::new("batches".to_owned())));
         for pk in ["items-0", "batches"] {
@@ -85,7 +89,10 @@ impl Clients {
     /// Ends them.
     pub(crate) fn finish(self) -> Books {
         self.is_over.store(true, Ordering::Relaxed);
-        let mut books = Books { books: Vec::new(), count: Count::default() };
+        let mut books = Books {
+            books: Vec::new(),
+            count: Count::default(),
+        };
         for thread in self.threads {
             let (book, caller) = thread.join().expect("a client does not panic");
             books.count += caller.count;
@@ -110,7 +117,9 @@ impl Books {
                 let deadline = Instant::now() + Duration::from_secs(60);
                 while book.check(caller, node, may_be_torn).is_none() {
                     if Instant::now() > deadline {
-                        findings.add(format!("{node} does not answer although nothing is broken any more"));
+                        findings.add(format!(
+                            "{node} does not answer although nothing is broken any more"
+                        ));
                         return;
                     }
                     std::thread::sleep(Duration::from_millis(50));

@@ -1,5 +1,5 @@
-//! Operators at all nodes. They compete for the same names, create and revoke keys, and deny the default key a
-//! permission that every node start tries to grant.
+//! Operators at all nodes. They compete for the same names, create and revoke keys, and deny the
+//! default key a permission that every node start tries to grant.
 
 use super::Book;
 use crate::arena::{Arena, PROVISIONED_BUCKET, PROVISIONED_KEY};
@@ -20,7 +20,8 @@ const NAMES_MAX: u32 = 150;
 /// Operators are slower than programs.
 const REST: Duration = Duration::from_millis(250);
 
-/// The changes that any node acknowledged to an operator. No bucket is removed, and no permission is granted again.
+/// The changes that any node acknowledged to an operator. No bucket is removed, and no permission
+/// is granted again.
 #[derive(Debug, Default)]
 pub(super) struct Acknowledged {
     buckets: BTreeMap<String, String>,
@@ -38,15 +39,23 @@ impl Operator {
     pub(super) fn new(arena: &Arena, acknowledged: &Arc<Mutex<Acknowledged>>) -> Operator {
         let socket = |at: usize| (arena.members[at].addr, arena.meta(at).join("admin.sock"));
         let sockets = (0..arena.members.len()).map(socket).collect();
-        Operator { sockets, acknowledged: Arc::clone(acknowledged), turns: 0 }
+        Operator {
+            sockets,
+            acknowledged: Arc::clone(acknowledged),
+            turns: 0,
+        }
     }
 
     fn acknowledged(&self) -> MutexGuard<'_, Acknowledged> {
-        self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner)
+        self.acknowledged
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     fn call(&self, node: IpAddr, request: Request) -> Option<Response> {
-        Admin::at(self.sockets[&node].clone()).try_call(request).ok()
+        Admin::at(self.sockets[&node].clone())
+            .try_call(request)
+            .ok()
     }
 
     fn get(&self, node: IpAddr, path: &str, query: &[(&str, &str)]) -> Option<Value> {
@@ -54,39 +63,68 @@ impl Operator {
         (answer.status == 200).then(|| answer.json())
     }
 
-    fn post(&self, node: IpAddr, path: &str, query: &[(&str, &str)], body: &Value) -> Option<Value> {
-        let request = Request::new("POST", path, &query_of(query)).with("content-type", "application/json");
+    fn post(
+        &self,
+        node: IpAddr,
+        path: &str,
+        query: &[(&str, &str)],
+        body: &Value,
+    ) -> Option<Value> {
+        let request =
+            Request::new("POST", path, &query_of(query)).with("content-type", "application/json");
         let answer = self.call(node, request.with_body(body.to_string()))?;
         (answer.status == 200).then(|| answer.json())
     }
 
     fn make_bucket(&self, caller: &Caller, node: IpAddr, name: &str) {
-        let Some(made) = self.post(node, "/v2/CreateBucket", &[], &json!({ "globalAlias": name })) else {
+        let Some(made) = self.post(
+            node,
+            "/v2/CreateBucket",
+            &[],
+            &json!({ "globalAlias": name }),
+        ) else {
             return;
         };
         let id = made["id"].as_str().unwrap_or_default().to_owned();
-        if let Some(other) = self.acknowledged().buckets.insert(name.to_owned(), id.clone()) {
-            caller.findings.add(format!("the name {name} was given to {other} and to {id}"));
+        if let Some(other) = self
+            .acknowledged()
+            .buckets
+            .insert(name.to_owned(), id.clone())
+        {
+            caller
+                .findings
+                .add(format!("the name {name} was given to {other} and to {id}"));
         }
     }
 
     fn revoke_a_key(&self, node: IpAddr, other: IpAddr) {
-        let Some(made) = self.post(node, "/v2/CreateKey", &[], &json!({ "name": "short-lived" })) else {
+        let Some(made) = self.post(
+            node,
+            "/v2/CreateKey",
+            &[],
+            &json!({ "name": "short-lived" }),
+        ) else {
             return;
         };
         let id = made["accessKeyId"].as_str().unwrap_or_default().to_owned();
-        if self.post(other, "/v2/DeleteKey", &[("id", &id)], &Value::Null).is_some() {
+        if self
+            .post(other, "/v2/DeleteKey", &[("id", &id)], &Value::Null)
+            .is_some()
+        {
             self.acknowledged().revoked.insert(id);
         }
     }
 
     fn deny(&self, node: IpAddr) {
-        let Some(bucket) = self.get(node, "/v2/GetBucketInfo", &[("globalAlias", PROVISIONED_BUCKET)]) else {
+        let Some(bucket) = self.get(
+            node,
+            "/v2/GetBucketInfo",
+            &[("globalAlias", PROVISIONED_BUCKET)],
+        ) else {
             return;
         };
         let permissions = json!({ "write": true });
-        let body =
-            json!({ "bucketId": bucket["id"], "accessKeyId": PROVISIONED_KEY, "permissions": permissions });
+        let body = json!({ "bucketId": bucket["id"], "accessKeyId": PROVISIONED_KEY, "permissions": permissions });
         let is_denied = self.post(node, "/v2/DenyBucketKey", &[], &body).is_some();
         self.acknowledged().is_denied |= is_denied;
     }
@@ -112,30 +150,41 @@ impl Book for Operator {
     fn check(&mut self, caller: &mut Caller, node: IpAddr, _: bool) -> Option<()> {
         let buckets = self.get(node, "/v2/ListBuckets", &[])?;
         let keys = self.get(node, "/v2/ListKeys", &[])?;
-        let info = self.get(node, "/v2/GetBucketInfo", &[("globalAlias", PROVISIONED_BUCKET)])?;
+        let info = self.get(
+            node,
+            "/v2/GetBucketInfo",
+            &[("globalAlias", PROVISIONED_BUCKET)],
+        )?;
         let acknowledged = self.acknowledged();
         let names = buckets.as_array()?.iter().flat_map(|bucket| {
             let names = bucket["globalAliases"].as_array().into_iter().flatten();
-            names.filter_map(|name| Some((name.as_str()?.to_owned(), bucket["id"].as_str()?.to_owned())))
+            names.filter_map(|name| {
+                Some((name.as_str()?.to_owned(), bucket["id"].as_str()?.to_owned()))
+            })
         });
         let names: BTreeMap<String, String> = names.collect();
         for (name, id) in &acknowledged.buckets {
             if names.get(name) != Some(id) {
                 let shown = names.get(name);
-                caller
-                    .findings
-                    .add(format!("the bucket {id} was made as {name}, which is {shown:?} at {node}"));
+                caller.findings.add(format!(
+                    "the bucket {id} was made as {name}, which is {shown:?} at {node}"
+                ));
             }
         }
         for key in keys.as_array()?.iter().filter_map(|key| key["id"].as_str()) {
             if acknowledged.revoked.contains(key) {
-                caller.findings.add(format!("the key {key} was deleted, and is there at {node}"));
+                caller
+                    .findings
+                    .add(format!("the key {key} was deleted, and is there at {node}"));
             }
         }
-        let writes =
-            |key: &Value| key["accessKeyId"] == PROVISIONED_KEY && key["permissions"]["write"] == true;
+        let writes = |key: &Value| {
+            key["accessKeyId"] == PROVISIONED_KEY && key["permissions"]["write"] == true
+        };
         if acknowledged.is_denied && info["keys"].as_array()?.iter().any(writes) {
-            caller.findings.add(format!("the default key may write again at {node}"));
+            caller
+                .findings
+                .add(format!("the default key may write again at {node}"));
         }
         Some(())
     }

@@ -20,7 +20,11 @@ pub(super) struct Probe {
 
 impl Probe {
     pub(super) fn new(node: IpAddr, service: &Arc<Service>) -> Probe {
-        Probe { node, turns: 0, service: Arc::clone(service) }
+        Probe {
+            node,
+            turns: 0,
+            service: Arc::clone(service),
+        }
     }
 }
 
@@ -32,7 +36,9 @@ impl Book for Probe {
         std::thread::sleep(Duration::from_millis(40));
         // Overwriting without a token would pile values up: what it holds is read and then covered.
         let get = call("GET", &pk, &[("sort_key", &sk)]).with("accept", "application/json");
-        let Some(answer) = caller.call_within(self.node, get, TIMEOUT) else { return };
+        let Some(answer) = caller.call_within(self.node, get, TIMEOUT) else {
+            return;
+        };
         if !matches!(answer.status, 200 | 404) {
             return;
         }
@@ -40,7 +46,10 @@ impl Book for Probe {
         if answer.status == 200 {
             put = put.with("x-garage-causality-token", &answer.token());
         }
-        if caller.call_within(self.node, put, TIMEOUT).is_some_and(|answer| answer.status == 204) {
+        if caller
+            .call_within(self.node, put, TIMEOUT)
+            .is_some_and(|answer| answer.status == 204)
+        {
             self.service.succeeded(Instant::now());
         }
     }

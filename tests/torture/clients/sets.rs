@@ -32,10 +32,16 @@ impl Adder {
     fn read(&self, caller: &mut Caller, node: IpAddr) -> Option<(Option<String>, Values)> {
         let promised = self.set().promised();
         let shown = caller.read(node, PK, &self.sk)?;
-        let members: Values =
-            shown.values.iter().flat_map(|value| value.split(' ')).map(str::to_owned).collect();
+        let members: Values = shown
+            .values
+            .iter()
+            .flat_map(|value| value.split(' '))
+            .map(str::to_owned)
+            .collect();
         let result = self.set().check(&promised, &members);
-        caller.findings.check(&format!("{PK}/{} at {node}", self.sk), result);
+        caller
+            .findings
+            .check(&format!("{PK}/{} at {node}", self.sk), result);
         Some((shown.token, members))
     }
 
@@ -47,7 +53,9 @@ impl Adder {
 impl Book for Adder {
     fn turn(&mut self, caller: &mut Caller) {
         let node = caller.pick();
-        let Some((token, mut members)) = self.read(caller, node) else { return };
+        let Some((token, mut members)) = self.read(caller, node) else {
+            return;
+        };
         if self.added >= MEMBERS_MAX {
             return;
         }

@@ -42,11 +42,13 @@ fn ballast(arena: &Arena, at: usize) -> PathBuf {
     arena.meta(at).join("ballast")
 }
 
-/// A disk that carries out few writes a second, by the kernel's throttling of block devices (cgroup v1).
+/// A disk that carries out few writes a second, by the kernel's throttling of block devices (cgroup
+/// v1).
 pub(super) fn slow_down(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
     let pid = arena.pid(at).ok_or("the node does not run")?;
     let group = group(at);
-    fs::create_dir_all(&group).map_err(|error| format!("no cgroup of the controller blkio: {error}"))?;
+    fs::create_dir_all(&group)
+        .map_err(|error| format!("no cgroup of the controller blkio: {error}"))?;
     let device = fs::metadata(arena.meta(at)).map_err(problem)?.dev();
     let major = rustix::fs::major(device);
     let minor = rustix::fs::minor(device);
@@ -72,7 +74,10 @@ pub(super) fn speed_up(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(
 }
 
 fn group(at: usize) -> PathBuf {
-    PathBuf::from(format!("/sys/fs/cgroup/blkio/{PREFIX}-{}-{at}", std::process::id()))
+    PathBuf::from(format!(
+        "/sys/fs/cgroup/blkio/{PREFIX}-{}-{at}",
+        std::process::id()
+    ))
 }
 
 /// Everything but the node's key is gone.
@@ -97,27 +102,43 @@ fn remove_contents(folder: &Path, kept: &[&str]) -> std::io::Result<()> {
 }
 
 /// What a kill leaves now, to be put back later.
-pub(super) fn keep_image_of_killed(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
+pub(super) fn keep_image_of_killed(
+    arena: &mut Arena,
+    at: usize,
+    _: &mut StdRng,
+) -> Result<(), String> {
     arena.kill(at);
     let copied = copy(&arena.meta(at), &image(arena, at));
     start_or_report(arena, at);
     copied
 }
 
-pub(super) fn put_back_killed(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
+pub(super) fn put_back_killed(
+    arena: &mut Arena,
+    at: usize,
+    rng: &mut StdRng,
+) -> Result<(), String> {
     arena.kill(at);
     put_back(arena, at, rng)
 }
 
 /// A backup that an operator made of a stopped node, to be put back later.
-pub(super) fn keep_image_of_stopped(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
+pub(super) fn keep_image_of_stopped(
+    arena: &mut Arena,
+    at: usize,
+    _: &mut StdRng,
+) -> Result<(), String> {
     arena.stop(&[at]);
     let copied = copy(&arena.meta(at), &image(arena, at));
     start_or_report(arena, at);
     copied
 }
 
-pub(super) fn put_back_stopped(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
+pub(super) fn put_back_stopped(
+    arena: &mut Arena,
+    at: usize,
+    rng: &mut StdRng,
+) -> Result<(), String> {
     arena.stop(&[at]);
     put_back(arena, at, rng)
 }
@@ -142,9 +163,14 @@ fn image(arena: &Arena, at: usize) -> PathBuf {
 fn copy(from: &Path, to: &Path) -> Result<(), String> {
     fs::create_dir_all(to).map_err(problem)?;
     let contents = from.join(".");
-    let status = Command::new("cp").args(["-a", "--sparse=always"]).arg(contents).arg(to).status();
+    let status = Command::new("cp")
+        .args(["-a", "--sparse=always"])
+        .arg(contents)
+        .arg(to)
+        .status();
     match status {
-        // Otherwise a later power cut would take the files that the node only reads, such as its key.
+        // Otherwise a later power cut would take the files that the node only reads, such as its
+        // key.
         Ok(status) if status.success() => {
             rustix::fs::syncfs(fs::File::open(to).map_err(problem)?).map_err(problem)
         }
@@ -152,20 +178,29 @@ fn copy(from: &Path, to: &Path) -> Result<(), String> {
     }
 }
 
-/// Single bits of the tree's file, while the node is stopped. The meta pages at its beginning are spared.
+/// Single bits of the tree's file, while the node is stopped. The meta pages at its beginning are
+/// spared.
 pub(super) fn flip_bits(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
     const META_PAGES: u64 = 2 * 4096;
     arena.allows_damage = true;
     arena.stop(&[at]);
     let path = troupe_harness::home::find(&arena.meta(at), "data.mdb").ok_or("no data.mdb")?;
-    let mut file = File::options().read(true).write(true).open(path).map_err(problem)?;
+    let mut file = File::options()
+        .read(true)
+        .write(true)
+        .open(path)
+        .map_err(problem)?;
     let length = file.metadata().map_err(problem)?.len();
     for _ in 0..3 {
         let mut byte = [0];
         let place = SeekFrom::Start(rng.random_range(META_PAGES..length.max(META_PAGES + 1)));
-        file.seek(place).and_then(|_| file.read_exact(&mut byte)).map_err(problem)?;
+        file.seek(place)
+            .and_then(|_| file.read_exact(&mut byte))
+            .map_err(problem)?;
         byte[0] ^= 1 << rng.random_range(0..8);
-        file.seek(place).and_then(|_| file.write_all(&byte)).map_err(problem)?;
+        file.seek(place)
+            .and_then(|_| file.write_all(&byte))
+            .map_err(problem)?;
     }
     let begun = Instant::now();
     match arena.start_node(at) {

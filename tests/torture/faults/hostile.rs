@@ -1,4 +1,5 @@
-//! A hostile node: first without `rpc_secret`, then with it and without a role. And a hostile client of HTTP/2.
+//! A hostile node: first without `rpc_secret`, then with it and without a role. And a hostile
+//! client of HTTP/2.
 
 use crate::arena::{ADMIN_PORT, Arena, RPC_PORT};
 use rand::RngExt;
@@ -13,22 +14,34 @@ pub(super) fn intrude(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<()
     if !arena.is_running(at) || !arena.members[at].has_role || arena.members[at].hindrances > 0 {
         return Err(format!("node {at} is not at work"));
     }
-    let buckets = arena.admin(at).try_call(Request::new("GET", "/v2/ListBuckets", ""));
+    let buckets = arena
+        .admin(at)
+        .try_call(Request::new("GET", "/v2/ListBuckets", ""));
     let buckets = buckets.map_err(|error| error.to_string())?.json();
-    let bucket = buckets.as_array().into_iter().flatten().find(|bucket| bucket["globalAliases"][0] == BUCKET);
-    let bucket =
-        bucket.and_then(|bucket| bucket["id"].as_str()).ok_or("the node does not know the bucket")?;
+    let bucket = buckets
+        .as_array()
+        .into_iter()
+        .flatten()
+        .find(|bucket| bucket["globalAliases"][0] == BUCKET);
+    let bucket = bucket
+        .and_then(|bucket| bucket["id"].as_str())
+        .ok_or("the node does not know the bucket")?;
     let addr = arena.network.address(at, RPC_PORT);
     if !intruder::send_bad_frames(addr).map_err(|error| error.to_string())? {
-        arena.findings.add(format!("node {at} keeps a connection that proves nothing"));
+        arena
+            .findings
+            .add(format!("node {at} keeps a connection that proves nothing"));
     }
     for wrong in intruder::forge(addr, RPC_SECRET, bucket).ok_or("the link ended early")? {
-        arena.findings.add(format!("node {at} trusts a node without a role: {wrong}"));
+        arena
+            .findings
+            .add(format!("node {at} trusts a node without a role: {wrong}"));
     }
     Ok(())
 }
 
-/// Opens more streams than the admin port admits, and takes one byte of each response. Random frames follow.
+/// Opens more streams than the admin port admits, and takes one byte of each response. Random
+/// frames follow.
 pub(super) fn flood(arena: &mut Arena, at: usize, random: &mut StdRng) -> Result<(), String> {
     if !arena.is_running(at) || arena.members[at].hindrances > 0 {
         return Err(format!("node {at} is not at work"));
@@ -42,11 +55,16 @@ pub(super) fn flood(arena: &mut Arena, at: usize, random: &mut StdRng) -> Result
         client.ask(&get("/v2/ListKeys").with_body("never"), 1)?;
         client.wait_for_end().map(|_| client)
     };
-    let clients: Vec<_> = (0..3).map(stall).collect::<io::Result<_>>().map_err(|error| error.to_string())?;
-    let probe =
-        tls::connect(addr, &arena.certificate).and_then(|mut tls| tls::call(&mut tls, &get("/livez")));
+    let clients: Vec<_> = (0..3)
+        .map(stall)
+        .collect::<io::Result<_>>()
+        .map_err(|error| error.to_string())?;
+    let probe = tls::connect(addr, &arena.certificate)
+        .and_then(|mut tls| tls::call(&mut tls, &get("/livez")));
     if !probe.as_ref().is_ok_and(|answer| answer.status == 200) {
-        arena.findings.add(format!("node {at} fails a probe beside a flood of HTTP/2: {probe:?}"));
+        arena.findings.add(format!(
+            "node {at} fails a probe beside a flood of HTTP/2: {probe:?}"
+        ));
     }
     for mut client in clients {
         // The node closes the connection at the first frame that breaks the protocol.

@@ -6,7 +6,8 @@ use rand::rngs::StdRng;
 use std::time::Duration;
 use troupe_harness::network::Link;
 
-/// Changes the links between all pairs of nodes for which `is_meant`, in the directions for which it is.
+/// Changes the links between all pairs of nodes for which `is_meant`, in the directions for which
+/// it is.
 fn change(arena: &Arena, is_meant: impl Fn(usize, usize) -> bool, change: impl Fn(&mut Link)) {
     let nodes = arena.members.len();
     for from in 0..nodes {
@@ -40,7 +41,11 @@ pub(super) fn cut_halves(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Resu
 /// What one node sends arrives nowhere, or nothing arrives at it.
 pub(super) fn cut_one_way(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
     let sends = rng.random();
-    change(arena, |from, to| if sends { from == at } else { to == at }, cut);
+    change(
+        arena,
+        |from, to| if sends { from == at } else { to == at },
+        cut,
+    );
     Ok(())
 }
 
@@ -48,13 +53,21 @@ pub(super) fn cut_one_way(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Res
 pub(super) fn leave_a_bridge(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
     let turn = usize::from(rng.random::<bool>());
     let side = |node: usize| (node + turn) % 2;
-    change(arena, |from, to| from != at && to != at && side(from) != side(to), cut);
+    change(
+        arena,
+        |from, to| from != at && to != at && side(from) != side(to),
+        cut,
+    );
     Ok(())
 }
 
 /// One node is behind a tunnel that drops large packets. Handshakes and pings pass it.
 pub(super) fn narrow(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
-    change(arena, |from, to| from == at || to == at, |link| link.packet_bytes_max = Some(1380));
+    change(
+        arena,
+        |from, to| from == at || to == at,
+        |link| link.packet_bytes_max = Some(1380),
+    );
     Ok(())
 }
 

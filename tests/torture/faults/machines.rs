@@ -26,7 +26,11 @@ pub(super) fn jump_back(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<
 }
 
 /// All machines start a month behind, as those without a battery do after a power cut.
-pub(super) fn boot_without_clocks(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
+pub(super) fn boot_without_clocks(
+    arena: &mut Arena,
+    at: usize,
+    rng: &mut StdRng,
+) -> Result<(), String> {
     // Running nodes would see a jump, but they keep the time that they trust either way.
     (0..arena.members.len()).for_each(|node| arena.set_clock(node, -30 * 86_400));
     restart_all(arena, at, rng)
@@ -37,14 +41,20 @@ pub(super) fn set_all_clocks(arena: &mut Arena, _: usize, _: &mut StdRng) -> Res
     Ok(())
 }
 
-/// The machine gets a new address under the running node, and its old one drops packets. Its name still points there.
+/// The machine gets a new address under the running node, and its old one drops packets. Its name
+/// still points there.
 pub(super) fn renumber(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
     arena.hinder(at);
     arena.network.renumber(at)
 }
 
-/// The name follows. Half of the nodes restart and advertise the new address, and the others keep advertising the old one.
-pub(super) fn publish_address(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
+/// The name follows. Half of the nodes restart and advertise the new address, and the others keep
+/// advertising the old one.
+pub(super) fn publish_address(
+    arena: &mut Arena,
+    at: usize,
+    rng: &mut StdRng,
+) -> Result<(), String> {
     arena.publish_addresses();
     if rng.random() {
         arena.stop(&[at]);
@@ -54,7 +64,8 @@ pub(super) fn publish_address(arena: &mut Arena, at: usize, rng: &mut StdRng) ->
     Ok(())
 }
 
-/// Hardly any more files, or hardly any more memory, than the process has now. It may end, but not with a panic.
+/// Hardly any more files, or hardly any more memory, than the process has now. It may end, but not
+/// with a panic.
 pub(super) fn limit(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
     const SPARE_FILES: usize = 4;
     const SPARE_KIB: u64 = 8 << 10;
@@ -62,19 +73,30 @@ pub(super) fn limit(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<()
     arena.members[at].may_end = true;
     arena.hinder(at);
     if rng.random() {
-        let open = fs::read_dir(format!("/proc/{pid}/fd")).map_err(|error| error.to_string())?.count();
+        let open = fs::read_dir(format!("/proc/{pid}/fd"))
+            .map_err(|error| error.to_string())?
+            .count();
         set_limit(pid, "nofile", (open + SPARE_FILES) as u64)
     } else {
-        let status = fs::read_to_string(format!("/proc/{pid}/status")).map_err(|error| error.to_string())?;
-        let size = status.lines().find_map(|line| line.strip_prefix("VmSize:")).ok_or("no VmSize")?;
-        let kib: u64 = size.trim().trim_end_matches(" kB").parse().map_err(|_| "no number of KiB")?;
+        let status =
+            fs::read_to_string(format!("/proc/{pid}/status")).map_err(|error| error.to_string())?;
+        let size = status
+            .lines()
+            .find_map(|line| line.strip_prefix("VmSize:"))
+            .ok_or("no VmSize")?;
+        let kib: u64 = size
+            .trim()
+            .trim_end_matches(" kB")
+            .parse()
+            .map_err(|_| "no number of KiB")?;
         set_limit(pid, "as", (kib + SPARE_KIB) << 10)
     }
 }
 
 pub(super) fn unlimit(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
     let mut lifted = Ok(());
-    // A process that ends just now has no limits to lift: the one that is started in its place has none.
+    // A process that ends just now has no limits to lift: the one that is started in its place has
+    // none.
     for _ in 0..2 {
         arena.look_after_processes();
         lifted = arena.pid(at).map_or(Ok(()), lift);
@@ -89,20 +111,30 @@ pub(super) fn unlimit(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<()
 }
 
 fn lift(pid: u32) -> Result<(), String> {
-    let limits = fs::read_to_string(format!("/proc/{pid}/limits")).map_err(|error| error.to_string())?;
+    let limits =
+        fs::read_to_string(format!("/proc/{pid}/limits")).map_err(|error| error.to_string())?;
     // `Max open files`, the limit, and up to where it may be raised.
-    let files = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
-    let files_max = files.and_then(|line| line.split_whitespace().nth(1)).ok_or("no limit of files")?;
+    let files = limits
+        .lines()
+        .find_map(|line| line.strip_prefix("Max open files"));
+    let files_max = files
+        .and_then(|line| line.split_whitespace().nth(1))
+        .ok_or("no limit of files")?;
     set_limit(pid, "nofile", files_max).and_then(|()| set_limit(pid, "as", "unlimited"))
 }
 
 /// The soft limit alone: a hard one can be lowered, and in many containers never raised again.
 fn set_limit(pid: u32, name: &str, limit: impl std::fmt::Display) -> Result<(), String> {
     let limit = format!("--{name}={limit}:");
-    let done = Command::new("prlimit").args(["--pid", &pid.to_string(), &limit]).output();
+    let done = Command::new("prlimit")
+        .args(["--pid", &pid.to_string(), &limit])
+        .output();
     let done = done.map_err(|error| format!("prlimit: {error}"))?;
     match done.status.success() {
         true => Ok(()),
-        false => Err(format!("prlimit {limit}: {}", String::from_utf8_lossy(&done.stderr).trim())),
+        false => Err(format!(
+            "prlimit {limit}: {}",
+            String::from_utf8_lossy(&done.stderr).trim()
+        )),
     }
 }

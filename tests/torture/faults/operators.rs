@@ -23,12 +23,27 @@ fn operator(arena: &Arena, at: usize) -> usize {
     arena
         .replicas()
         .into_iter()
-        .find(|&other| other != at && arena.is_running(other) && arena.members[other].hindrances == 0)
+        .find(|&other| {
+            other != at && arena.is_running(other) && arena.members[other].hindrances == 0
+        })
         .unwrap_or(0)
 }
 
 fn assign(arena: &Arena, by: usize, at: usize, zone: &str) -> Result<(), String> {
-    arena.command(by, &["layout", "assign", "-z", zone, "-c", "1G", &arena.members[at].id]).map(drop)
+    arena
+        .command(
+            by,
+            &[
+                "layout",
+                "assign",
+                "-z",
+                zone,
+                "-c",
+                "1G",
+                &arena.members[at].id,
+            ],
+        )
+        .map(drop)
 }
 
 /// Stages a role for a node. If the node was removed, the others reconnect to it.
@@ -40,14 +55,18 @@ fn take_in(arena: &mut Arena, by: usize, at: usize, zone: &str) -> Result<(), St
         let linked = staged.elapsed();
         arena.say(&format!("node {at} is linked again after {linked:.1?}"));
         if linked > LINKED_AGAIN {
-            arena.findings.add(format!("node {at} was linked {linked:?} after it was given a role again"));
+            arena.findings.add(format!(
+                "node {at} was linked {linked:?} after it was given a role again"
+            ));
         }
     }
     Ok(())
 }
 
 fn unassign(arena: &Arena, by: usize, at: usize) -> Result<(), String> {
-    arena.command(by, &["layout", "remove", &arena.members[at].id]).map(drop)
+    arena
+        .command(by, &["layout", "remove", &arena.members[at].id])
+        .map(drop)
 }
 
 /// Applies what is staged, and waits until the older version is retired.
@@ -64,8 +83,12 @@ fn apply(arena: &mut Arena, by: usize) -> Result<(), String> {
 }
 
 fn version(arena: &Arena, by: usize) -> Result<u64, String> {
-    let layout = arena.ask(by, "/v2/GetClusterLayout").map_err(|error| error.to_string())?;
-    layout.json()["version"].as_u64().ok_or_else(|| layout.to_string())
+    let layout = arena
+        .ask(by, "/v2/GetClusterLayout")
+        .map_err(|error| error.to_string())?;
+    layout.json()["version"]
+        .as_u64()
+        .ok_or_else(|| layout.to_string())
 }
 
 pub(super) fn settle(arena: &mut Arena, _: usize, _: &mut StdRng) -> Result<(), String> {
@@ -161,7 +184,8 @@ pub(super) fn rezone(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(
     apply(arena, by)
 }
 
-/// Two operators stage and apply different layouts at two nodes in the same moment: one version follows, or none.
+/// Two operators stage and apply different layouts at two nodes in the same moment: one version
+/// follows, or none.
 pub(super) fn apply_at_once(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
     let one = operator(arena, at);
     let other = at;
@@ -173,13 +197,18 @@ pub(super) fn apply_at_once(arena: &mut Arena, at: usize, rng: &mut StdRng) -> R
         let zone = format!("both{zone}-{by}");
         move || {
             assign(arena, by, at, &zone)?;
-            arena.command(by, &["layout", "apply", "--version", next]).map(drop)
+            arena
+                .command(by, &["layout", "apply", "--version", next])
+                .map(drop)
         }
     };
     let (first, second) = std::thread::scope(|scope| {
         let first = scope.spawn(place(one));
         let second = scope.spawn(place(other));
-        (first.join().expect("no panic"), second.join().expect("no panic"))
+        (
+            first.join().expect("no panic"),
+            second.join().expect("no panic"),
+        )
     });
     for by in [one, other] {
         // The loser's changes stay staged.
@@ -194,47 +223,68 @@ pub(super) fn apply_at_once(arena: &mut Arena, at: usize, rng: &mut StdRng) -> R
     Ok(())
 }
 
-/// A key that may write, and then may not: within moments no node that is linked with the others takes its writes.
+/// A key that may write, and then may not: within moments no node that is linked with the others
+/// takes its writes.
 pub(super) fn revoke(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
     let key = new_key(arena, at)?;
     let permitted = Instant::now();
     // A node without a role receives no keys.
     let insiders = arena.replicas();
-    let is_linked =
-        |node: usize| insiders.iter().all(|&other| other == node || arena.network.are_linked(node, other));
+    let is_linked = |node: usize| {
+        insiders
+            .iter()
+            .all(|&other| other == node || arena.network.are_linked(node, other))
+    };
     let works = |node: usize| arena.is_running(node) && arena.members[node].hindrances == 0;
-    let nodes: Vec<usize> = insiders.iter().copied().filter(|&node| works(node) && is_linked(node)).collect();
+    let nodes: Vec<usize> = insiders
+        .iter()
+        .copied()
+        .filter(|&node| works(node) && is_linked(node))
+        .collect();
     let status = |node: usize| write_status(arena, node, &key);
-    while !nodes.iter().all(|&node| status(node).is_ok_and(|status| status == 204)) {
+    while !nodes
+        .iter()
+        .all(|&node| status(node).is_ok_and(|status| status == 204))
+    {
         if permitted.elapsed() > SPREAD * 5 {
             return Err("the new key is not taken everywhere".to_owned());
         }
         std::thread::sleep(Duration::from_millis(50));
     }
-    arena.command(operator(arena, at), &["key", "delete", "--yes", &key.key_id])?;
+    arena.command(
+        operator(arena, at),
+        &["key", "delete", "--yes", &key.key_id],
+    )?;
     let revoked = Instant::now();
     std::thread::sleep(SPREAD);
     for &node in &nodes {
         let asked = revoked.elapsed();
         if matches!(status(node), Ok(204)) {
-            arena.findings.add(format!("node {node} takes writes of a key {asked:?} after it was deleted"));
+            arena.findings.add(format!(
+                "node {node} takes writes of a key {asked:?} after it was deleted"
+            ));
         }
     }
     Ok(())
 }
 
-/// A node sleeps for ten minutes, in which a key is deleted. Its monotonic clock counts only the seconds that it hangs, and all
-/// wall clocks count the rest.
+/// A node sleeps for ten minutes, in which a key is deleted. Its monotonic clock counts only the
+/// seconds that it hangs, and all wall clocks count the rest.
 pub(super) fn suspend(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
     let key = new_key(arena, at)?;
     machines::set_all_clocks(arena, at, rng)?;
     std::thread::sleep(SPREAD);
     processes::hang(arena, at, rng)?;
-    let deleted = arena.command(operator(arena, at), &["key", "delete", "--yes", &key.key_id]);
+    let deleted = arena.command(
+        operator(arena, at),
+        &["key", "delete", "--yes", &key.key_id],
+    );
     (0..arena.members.len()).for_each(|node| arena.set_clock(node, 600));
     processes::go_on(arena, at, rng)?;
     if deleted.is_ok() && matches!(write_status(arena, at, &key), Ok(204)) {
-        arena.findings.add(format!("node {at} takes writes of a key that was deleted while it slept"));
+        arena.findings.add(format!(
+            "node {at} takes writes of a key that was deleted while it slept"
+        ));
     }
     Ok(())
 }
@@ -242,8 +292,11 @@ pub(super) fn suspend(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<
 fn new_key(arena: &Arena, at: usize) -> Result<Credentials, String> {
     let admin = arena.admin(operator(arena, at));
     let problem = |error: std::io::Error| error.to_string();
-    let request = Request::new("POST", "/v2/CreateKey", "").with("content-type", "application/json");
-    let made = admin.try_call(request.with_body(r#"{ "name": "to be revoked" }"#)).map_err(problem)?;
+    let request =
+        Request::new("POST", "/v2/CreateKey", "").with("content-type", "application/json");
+    let made = admin
+        .try_call(request.with_body(r#"{ "name": "to be revoked" }"#))
+        .map_err(problem)?;
     if made.status != 200 {
         return Err(made.to_string());
     }
@@ -254,14 +307,23 @@ fn new_key(arena: &Arena, at: usize) -> Result<Credentials, String> {
     key.secret = text("secretAccessKey");
     arena.command(
         operator(arena, at),
-        &["bucket", "allow", BUCKET, "--read", "--write", "--key", &key.key_id],
+        &[
+            "bucket",
+            "allow",
+            BUCKET,
+            "--read",
+            "--write",
+            "--key",
+            &key.key_id,
+        ],
     )?;
     Ok(key)
 }
 
 fn write_status(arena: &Arena, node: usize, key: &Credentials) -> std::io::Result<u16> {
     let addr = std::net::SocketAddr::new(arena.members[node].addr, K2V_PORT);
-    let put = Client::new(addr, key.clone(), BUCKET).put_request("revoked", &node.to_string(), None, "x");
+    let put =
+        Client::new(addr, key.clone(), BUCKET).put_request("revoked", &node.to_string(), None, "x");
     let mut connection = Connection::open(addr)?;
     connection.set_timeout(SPREAD * 5)?;
     connection.call(&key.sign(put)).map(|answer| answer.status)

@@ -13,7 +13,9 @@ pub(super) fn cut(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), 
 }
 
 pub(super) fn cut_all(arena: &mut Arena, _: usize, rng: &mut StdRng) -> Result<(), String> {
-    let all: Vec<usize> = (0..arena.members.len()).filter(|&at| arena.is_running(at)).collect();
+    let all: Vec<usize> = (0..arena.members.len())
+        .filter(|&at| arena.is_running(at))
+        .collect();
     cut_nodes(arena, &all, rng);
     all.iter().for_each(|&at| start_or_report(arena, at));
     Ok(())
@@ -48,8 +50,13 @@ pub(super) fn fail(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), S
     Ok(())
 }
 
-/// A power cut shows whether the node has relied on pages that the failed write left only in memory.
-pub(super) fn cut_after_failure(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
+/// A power cut shows whether the node has relied on pages that the failed write left only in
+/// memory.
+pub(super) fn cut_after_failure(
+    arena: &mut Arena,
+    at: usize,
+    rng: &mut StdRng,
+) -> Result<(), String> {
     cut_nodes(arena, &[at], rng);
     arena.members[at].may_end = false;
     start_or_report(arena, at);
@@ -61,11 +68,17 @@ fn cut_nodes(arena: &mut Arena, nodes: &[usize], rng: &mut StdRng) {
     // Most of the time a disk's cache is empty. A short stall lets the cut meet a flush.
     disks(arena).stall_after(nodes, 0);
     std::thread::sleep(Duration::from_millis(rng.random_range(0..100)));
-    let processes = nodes.iter().filter_map(|&at| arena.members[at].process.take()).collect();
+    let processes = nodes
+        .iter()
+        .filter_map(|&at| arena.members[at].process.take())
+        .collect();
     arena.look();
     disks(arena).cut(nodes, processes, rng.random());
 }
 
 fn disks(arena: &Arena) -> &VolatileDisks {
-    arena.volatile_disks.as_ref().expect("a run with this fault has such disks")
+    arena
+        .volatile_disks
+        .as_ref()
+        .expect("a run with this fault has such disks")
 }

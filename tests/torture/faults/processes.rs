@@ -49,7 +49,11 @@ pub(super) fn go_on(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), 
 }
 
 /// A rolling restart: the next node is stopped when the one before serves again.
-pub(super) fn restart_one_after_the_other(arena: &mut Arena, _: usize, _: &mut StdRng) -> Result<(), String> {
+pub(super) fn restart_one_after_the_other(
+    arena: &mut Arena,
+    _: usize,
+    _: &mut StdRng,
+) -> Result<(), String> {
     for at in 0..arena.members.len() {
         if arena.is_running(at) {
             arena.stop(&[at]);
@@ -62,7 +66,9 @@ pub(super) fn restart_one_after_the_other(arena: &mut Arena, _: usize, _: &mut S
 
 /// All at once: killed, or stopped as by an operator.
 pub(super) fn restart_all(arena: &mut Arena, _: usize, rng: &mut StdRng) -> Result<(), String> {
-    let all: Vec<usize> = (0..arena.members.len()).filter(|&at| arena.is_running(at)).collect();
+    let all: Vec<usize> = (0..arena.members.len())
+        .filter(|&at| arena.is_running(at))
+        .collect();
     if rng.random() {
         all.iter().for_each(|&at| arena.kill(at));
     } else {

@@ -1,6 +1,6 @@
 //! The responses that clients received, and what the cluster may return afterwards: the promises of
-//! `docs/design/invariants.md`, seen from outside. A request without a clear response happened, did not happen, or happens
-//! later.
+//! `docs/design/invariants.md`, seen from outside. A request without a clear response happened, did
+//! not happen, or happens later.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,12 +49,16 @@ impl Item {
                 if let Some(fate) = value.and_then(|value| self.fates.get_mut(value)) {
                     fate.is_acknowledged = true;
                 }
-                covered.iter().for_each(|old| self.fate(old).is_superseded = true);
+                covered
+                    .iter()
+                    .for_each(|old| self.fate(old).is_superseded = true);
             }
             Outcome::Refused => {
                 value.map(|value| self.fates.remove(value));
             }
-            Outcome::Unknown => covered.iter().for_each(|old| self.fate(old).is_in_doubt = true),
+            Outcome::Unknown => covered
+                .iter()
+                .for_each(|old| self.fate(old).is_in_doubt = true),
         }
     }
 
@@ -72,17 +76,22 @@ impl Item {
                 ));
             }
             if fate.is_superseded && is_there {
-                return Err(format!("{value} was covered by an acknowledged write, and is back: {shown:?}"));
+                return Err(format!(
+                    "{value} was covered by an acknowledged write, and is back: {shown:?}"
+                ));
             }
         }
         match shown.iter().find(|value| !self.fates.contains_key(*value)) {
-            Some(value) => Err(format!("{value} was refused or never written, and is there: {shown:?}")),
+            Some(value) => Err(format!(
+                "{value} was refused or never written, and is there: {shown:?}"
+            )),
             None => Ok(()),
         }
     }
 }
 
-/// A set that several clients add members to: each reads it, merges what it reads, and writes that with the token.
+/// A set that several clients add members to: each reads it, merges what it reads, and writes that
+/// with the token.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Set {
     offered: Values,
@@ -105,7 +114,8 @@ impl Set {
         self.acknowledged.clone()
     }
 
-    /// What is wrong with the members that a read shows. `promised` is what was acknowledged before it began.
+    /// What is wrong with the members that a read shows. `promised` is what was acknowledged before
+    /// it began.
     pub(crate) fn check(&self, promised: &Values, shown: &Values) -> Result<(), String> {
         if let Some(lost) = promised.difference(shown).next() {
             return Err(format!("the member {lost} was acknowledged, and is lost"));
@@ -128,7 +138,11 @@ pub(crate) struct Batch {
 
 impl Batch {
     pub(crate) fn new(items: BTreeMap<String, String>) -> Batch {
-        Batch { items, inserted: Outcome::Unknown, deleted: None }
+        Batch {
+            items,
+            inserted: Outcome::Unknown,
+            deleted: None,
+        }
     }
 
     pub(crate) fn end(&mut self, outcome: Outcome) {
@@ -151,21 +165,36 @@ impl Batch {
         }
     }
 
-    /// What is wrong with the part of a range that is this batch's. A batch of unknown outcome may be seen in part while a
-    /// replica gets it item by item, and for ever if the only disk that had it was lost meanwhile.
-    pub(crate) fn check(&self, shown: &BTreeMap<String, Values>, may_be_torn: bool) -> Result<(), String> {
-        let held: BTreeMap<&String, &Values> =
-            shown.iter().filter(|(_, values)| !values.is_empty()).collect();
+    /// What is wrong with the part of a range that is this batch's. A batch of unknown outcome may
+    /// be seen in part while a replica gets it item by item, and for ever if the only disk that had
+    /// it was lost meanwhile.
+    pub(crate) fn check(
+        &self,
+        shown: &BTreeMap<String, Values>,
+        may_be_torn: bool,
+    ) -> Result<(), String> {
+        let held: BTreeMap<&String, &Values> = shown
+            .iter()
+            .filter(|(_, values)| !values.is_empty())
+            .collect();
         for (sk, values) in &held {
-            if self.items.get(*sk).is_none_or(|value| **values != Values::from([value.clone()])) {
+            if self
+                .items
+                .get(*sk)
+                .is_none_or(|value| **values != Values::from([value.clone()]))
+            {
                 return Err(format!("{sk} holds {values:?}, which nobody wrote there"));
             }
         }
         let some = held.len();
         let all = self.items.len();
         match (self.inserted, self.deleted) {
-            (_, Some(Outcome::Done)) if some > 0 => Err(format!("{some} items are back that were deleted")),
-            (Outcome::Refused, _) if some > 0 => Err(format!("{some} items of a batch that was refused")),
+            (_, Some(Outcome::Done)) if some > 0 => {
+                Err(format!("{some} items are back that were deleted"))
+            }
+            (Outcome::Refused, _) if some > 0 => {
+                Err(format!("{some} items of a batch that was refused"))
+            }
             (Outcome::Done, None) if some < all => {
                 Err(format!("{some} of {all} acknowledged items are left"))
             }

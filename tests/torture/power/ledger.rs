@@ -1,6 +1,7 @@
 //! One client that inserts and deletes batches, and the record of what was acknowledged.
 //!
-//! It sends one request at a time, and only when a scenario asks, so that a scenario has nearly the same flushes in each round.
+//! It sends one request at a time, and only when a scenario asks, so that a scenario has nearly the
+//! same flushes in each round.
 
 use crate::caller::{bucket, entry, values_of};
 use crate::history::{Batch, Outcome};
@@ -28,15 +29,23 @@ impl Ledger {
     pub(super) fn write(&mut self, node: SocketAddr) -> Result<(), String> {
         self.sent += 1;
         let pk = format!("batch-{}", self.sent);
-        let items =
-            BTreeMap::from(VALUE_BYTES.map(|bytes| (bytes.to_string(), pk.repeat(bytes / pk.len() + 1))));
-        let entries: Value = items.iter().map(|(sk, value)| entry(&pk, sk, value)).collect();
+        let items = BTreeMap::from(
+            VALUE_BYTES.map(|bytes| (bytes.to_string(), pk.repeat(bytes / pk.len() + 1))),
+        );
+        let entries: Value = items
+            .iter()
+            .map(|(sk, value)| entry(&pk, sk, value))
+            .collect();
         self.batches.push_front((pk, Batch::new(items)));
         send(node, bucket("POST", &[]).with_body(entries.to_string()))?;
         self.batches[0].1.end(Outcome::Done);
         self.acknowledged += 1;
         self.batches.truncate(2 * BATCHES_LIVE);
-        if let Some((pk, old)) = self.batches.get_mut(BATCHES_LIVE).filter(|(_, old)| old.is_there()) {
+        if let Some((pk, old)) = self
+            .batches
+            .get_mut(BATCHES_LIVE)
+            .filter(|(_, old)| old.is_there())
+        {
             old.end_deletion(Outcome::Unknown);
             delete(node, pk)?;
             old.end_deletion(Outcome::Done);
@@ -52,24 +61,45 @@ impl Ledger {
 
     /// Reads all batches, for [`Ledger::check`].
     pub(super) fn read(&self, node: SocketAddr) -> Result<Value, String> {
-        let partitions = self.batches.iter().map(|(pk, _)| pk.as_str()).chain(["empty"]);
+        let partitions = self
+            .batches
+            .iter()
+            .map(|(pk, _)| pk.as_str())
+            .chain(["empty"]);
         let queries: Value = partitions.map(|pk| json!({ "partitionKey": pk })).collect();
         Ok(send(node, bucket("SEARCH", &[]).with_body(queries.to_string()))?.json())
     }
 
     pub(super) fn check(&self, pages: &Value, may_be_torn: bool) -> Result<(), String> {
-        self.batches.iter().enumerate().try_for_each(|(at, (pk, batch))| {
-            let item =
-                |item: &Value| (item["sk"].as_str().unwrap_or_default().to_owned(), values_of(&item["v"]));
-            let shown = pages[at]["items"].as_array().into_iter().flatten().map(item).collect();
-            batch.check(&shown, may_be_torn).map_err(|error| format!("{pk}: {error}"))
-        })
+        self.batches
+            .iter()
+            .enumerate()
+            .try_for_each(|(at, (pk, batch))| {
+                let item = |item: &Value| {
+                    (
+                        item["sk"].as_str().unwrap_or_default().to_owned(),
+                        values_of(&item["v"]),
+                    )
+                };
+                let shown = pages[at]["items"]
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .map(item)
+                    .collect();
+                batch
+                    .check(&shown, may_be_torn)
+                    .map_err(|error| format!("{pk}: {error}"))
+            })
     }
 }
 
 /// Deletes a partition.
 pub(super) fn delete(node: SocketAddr, pk: &str) -> Result<Response, String> {
-    send(node, bucket("POST", &[("delete", "")]).with_body(json!([{ "partitionKey": pk }]).to_string()))
+    send(
+        node,
+        bucket("POST", &[("delete", "")]).with_body(json!([{ "partitionKey": pk }]).to_string()),
+    )
 }
 
 /// One attempt. Any answer but a success is an error.
@@ -77,5 +107,9 @@ pub(super) fn send(node: SocketAddr, request: Request) -> Result<Response, Strin
     let sign = || Credentials::of(KEY).sign(request.with("host", &node.to_string()));
     let answer = Connection::open_at(node).and_then(|mut connection| connection.call(&sign()));
     let answer = answer.map_err(|error| format!("{node}: {error}"))?;
-    if answer.status < 300 { Ok(answer) } else { Err(answer.to_string()) }
+    if answer.status < 300 {
+        Ok(answer)
+    } else {
+        Err(answer.to_string())
+    }
 }

@@ -1,8 +1,9 @@
 //! Power cuts that are aimed at each flush of an operation: a first start, a checkpoint, and so on.
 //!
-//! A scenario runs once to count its flushes. It is then repeated for each of them, and the power fails while the disk carries
-//! out that flush. After each cut every node must start, no acknowledged write may be lost, and no node may have lost
-//! anything that it reported to its peers.
+//! A scenario runs once to count its flushes. It is then repeated for each of them, and the power
+//! fails while the disk carries out that flush. After each cut every node must start, no
+//! acknowledged write may be lost, and no node may have lost anything that it reported to its
+//! peers.
 
 mod ledger;
 mod rig;
@@ -16,7 +17,8 @@ use rig::Rig;
 use scenarios::Scenario;
 use std::sync::Mutex;
 
-/// Runs the scenarios whose names begin with one of `TROUPE_TORTURE_SCENARIOS`, or all, and prints their table.
+/// Runs the scenarios whose names begin with one of `TROUPE_TORTURE_SCENARIOS`, or all, and prints
+/// their table.
 pub(crate) fn run() {
     if let Some(why) = crate::volatile::obstacle() {
         panic!("this machine cannot run the suite: {why}");
@@ -25,8 +27,15 @@ pub(crate) fn run() {
     println!("TROUPE_TORTURE_SEED={seed} aims at the same flushes");
     let names = set("SCENARIOS").unwrap_or_default();
     let mut chosen = scenarios::all();
-    chosen.retain(|scenario| names.split(',').any(|name| scenario.name().starts_with(name)));
-    assert!(!chosen.is_empty(), "no scenario is named `{names}`: see tests/torture/power/scenarios.rs");
+    chosen.retain(|scenario| {
+        names
+            .split(',')
+            .any(|name| scenario.name().starts_with(name))
+    });
+    assert!(
+        !chosen.is_empty(),
+        "no scenario is named `{names}`: see tests/torture/power/scenarios.rs"
+    );
     a_disk_that_ignores_flushes_is_found();
     println!(
         "| scenario | flushes | cuts | of them at a flush | acknowledged writes |\n|---|---|---|---|---|"
@@ -44,17 +53,25 @@ pub(crate) fn run() {
     };
     std::thread::scope(|scope| (0..number("BESIDE", 4)).for_each(|_| _ = scope.spawn(work)));
     let broken = broken.into_inner().expect("no panic");
-    assert!(broken.is_empty(), "scenarios that broke a promise: {broken:?}");
+    assert!(
+        broken.is_empty(),
+        "scenarios that broke a promise: {broken:?}"
+    );
 }
 
-/// Cuts at each flush in a random order. `TROUPE_TORTURE_CUTS` asks for a sample, or for several laps.
+/// Cuts at each flush in a random order. `TROUPE_TORTURE_CUTS` asks for a sample, or for several
+/// laps.
 fn sweep(scenario: &Scenario, seed: u64) -> Result<(), String> {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut rig = Rig::new(scenario.nodes, scenario.replicas);
     let mut round = |completed: u64, seed: u64| {
         (scenario.prepare)(&mut rig)
             .and_then(|()| rig.cut_during(scenario.act, scenario.victims, completed, seed))
-            .and_then(|flushes| rig.recover().and_then(|()| (scenario.finish)(&mut rig)).map(|()| flushes))
+            .and_then(|flushes| {
+                rig.recover()
+                    .and_then(|()| (scenario.finish)(&mut rig))
+                    .map(|()| flushes)
+            })
             .map_err(|error| format!("{error}\n{}", rig.log_tails()))
     };
     let flushes = round(u64::MAX, rng.random())?;
@@ -63,13 +80,17 @@ fn sweep(scenario: &Scenario, seed: u64) -> Result<(), String> {
     let mut cuts = 1;
     let mut hits = 0;
     for &completed in aims.iter().cycle().take(number("CUTS", flushes) as usize) {
-        let begun =
-            round(completed, rng.random()).map_err(|error| format!("flush {}: {error}", completed + 1))?;
+        let begun = round(completed, rng.random())
+            .map_err(|error| format!("flush {}: {error}", completed + 1))?;
         // The number of flushes varies a little. If a round has too few, the cut comes at its end.
         hits += u64::from(begun > completed);
         cuts += 1;
     }
-    println!("| `{}` | {flushes} | {cuts} | {hits} | {} |", scenario.name(), rig.ledger.acknowledged);
+    println!(
+        "| `{}` | {flushes} | {cuts} | {hits} | {} |",
+        scenario.name(),
+        rig.ledger.acknowledged
+    );
     Ok(())
 }
 
@@ -79,8 +100,11 @@ fn a_disk_that_ignores_flushes_is_found() {
     rig.recover().expect("a new node works");
     rig.disks().ignore_flushes(0);
     // With this seed, nothing of the cache survives.
-    rig.cut_during(Rig::write, &[0], u64::MAX, 0).expect("a write succeeds");
-    let error = rig.recover().expect_err("a write that was never flushed is lost");
+    rig.cut_during(Rig::write, &[0], u64::MAX, 0)
+        .expect("a write succeeds");
+    let error = rig
+        .recover()
+        .expect_err("a write that was never flushed is lost");
     assert!(error.contains("acknowledged items are left"), "{error}");
     println!("as it must, a disk that ignores flushes fails the check: {error}");
 }

@@ -1,4 +1,5 @@
-//! Nodes on volatile disks, and the steps of a scenario. A cut may come in any step, which then returns an error.
+//! Nodes on volatile disks, and the steps of a scenario. A cut may come in any step, which then
+//! returns an error.
 
 use super::ledger::Ledger;
 use crate::arena::TIMEOUT;
@@ -16,7 +17,8 @@ use troupe_harness::{
     unconfigured, unique, wait_until,
 };
 
-/// Just enough for a compaction. A small disk has a small journal, which is quick to create, to fill and to recover.
+/// Just enough for a compaction. A small disk has a small journal, which is quick to create, to
+/// fill and to recover.
 const DISK_BYTES: u64 = 160 << 20;
 
 /// In the log of a node whose peers know of a commit or a start that its disk lacks.
@@ -59,10 +61,14 @@ struct Folder(PathBuf);
 impl Rig {
     /// Nodes that never ran. At their first start they form a cluster with a bucket and a key.
     pub(super) fn new(nodes: usize, replicas: usize) -> Rig {
-        let root = Folder(std::env::temp_dir().join(unique(&format!("{PREFIX}-{}", std::process::id()))));
+        let root =
+            Folder(std::env::temp_dir().join(unique(&format!("{PREFIX}-{}", std::process::id()))));
         let dir = |at: usize| root.0.join(at.to_string());
-        let disks =
-            VolatileDisks::new(&root.0, (0..nodes).map(|at| dir(at).join("meta")).collect(), DISK_BYTES);
+        let disks = VolatileDisks::new(
+            &root.0,
+            (0..nodes).map(|at| dir(at).join("meta")).collect(),
+            DISK_BYTES,
+        );
         // On an address of this process, no other test takes the port of a node that is down.
         let [.., high, low] = std::process::id().to_be_bytes();
         let address = || SocketAddr::from(([127, high, low, 2], free_address().port()));
@@ -74,9 +80,17 @@ impl Rig {
                 .with(&format!("rpc_public_addr = \"{}\"", rpc[at]))
                 .with_peers(RPC_SECRET, &[&peers[..at], &peers[at + 1..]].concat())
                 .write(&dir(at));
-            RigNode { addr, program: program(), dir: dir(at), was_wiped: false }
+            RigNode {
+                addr,
+                program: program(),
+                dir: dir(at),
+                was_wiped: false,
+            }
         };
-        let processes = Mutex::new(Processes { of_node: (0..nodes).map(|_| None).collect(), is_cut: false });
+        let processes = Mutex::new(Processes {
+            of_node: (0..nodes).map(|_| None).collect(),
+            is_cut: false,
+        });
         let machines = Arc::new(Machines { processes, disks });
         Rig {
             nodes: (0..nodes).map(node).collect(),
@@ -87,8 +101,8 @@ impl Rig {
         }
     }
 
-    /// Runs `act`, and cuts the power of the victims in the flush after `completed` ones, or else at the end. Returns how
-    /// many flushes they had begun.
+    /// Runs `act`, and cuts the power of the victims in the flush after `completed` ones, or else
+    /// at the end. Returns how many flushes they had begun.
     pub(super) fn cut_during(
         &mut self,
         act: Step,
@@ -101,12 +115,19 @@ impl Rig {
         let (acted, flushes) = std::thread::scope(|scope| {
             let (acting, ended) = std::sync::mpsc::channel::<()>();
             let cutter = scope.spawn(move || {
-                let is_acting =
-                    || ended.recv_timeout(Duration::from_millis(20)) == Err(RecvTimeoutError::Timeout);
+                let is_acting = || {
+                    ended.recv_timeout(Duration::from_millis(20)) == Err(RecvTimeoutError::Timeout)
+                };
                 while is_acting() && machines.disks.flushes() <= completed {}
                 machines.cut(victims, seed)
             });
-            let acted = act(self).or_else(|error| if machines.lock().is_cut { Ok(()) } else { Err(error) });
+            let acted = act(self).or_else(|error| {
+                if machines.lock().is_cut {
+                    Ok(())
+                } else {
+                    Err(error)
+                }
+            });
             drop(acting);
             (acted, cutter.join().expect("the power can be cut"))
         });
@@ -121,14 +142,18 @@ impl Rig {
         self.write()
     }
 
-    /// Checks the ledger through each node. A quorum would hide one node's loss, so no node may report one.
+    /// Checks the ledger through each node. A quorum would hide one node's loss, so no node may
+    /// report one.
     pub(super) fn check(&mut self) -> Result<(), String> {
         for at in 0..self.nodes.len() {
-            let pages = self.wait("a read is served", |rig| rig.ledger.read(rig.nodes[at].addr))?;
+            let pages = self.wait("a read is served", |rig| {
+                rig.ledger.read(rig.nodes[at].addr)
+            })?;
             self.ledger.check(&pages, self.nodes.len() > 1)?;
             let log = self.log(at);
             let is_bad = |line: &&str| {
-                line.contains("panicked at") || line.contains(DATA_LOSS) && !self.nodes[at].was_wiped
+                line.contains("panicked at")
+                    || line.contains(DATA_LOSS) && !self.nodes[at].was_wiped
             };
             if let Some(line) = log.lines().find(is_bad) {
                 return Err(format!("node {at}: {line}"));
@@ -146,7 +171,9 @@ impl Rig {
                 .arg(&node.program)
                 .arg("-c")
                 .arg(node.dir.join("troupe.toml"));
-            command.args(["server", "--default-bucket", BUCKET, "--default-key", KEY]).stdout(Stdio::null());
+            command
+                .args(["server", "--default-bucket", BUCKET, "--default-key", KEY])
+                .stdout(Stdio::null());
             match self.nodes.len() {
                 1 => command.arg("--single-node"),
                 nodes => command.env("TROUPE_BOOTSTRAP_EXPECT", nodes.to_string()),
@@ -155,27 +182,39 @@ impl Rig {
                 .get_or_insert_with(|| Process::start(command, &node.dir.join("stderr.log")));
         }
         self.wait("all nodes serve", |rig| {
-            rig.nodes.iter().try_for_each(|node| Ledger::default().read(node.addr).map(drop))
+            rig.nodes
+                .iter()
+                .try_for_each(|node| Ledger::default().read(node.addr).map(drop))
         })
     }
 
     /// Has the ledger write through the first node, until it succeeds.
     pub(super) fn write(&mut self) -> Result<(), String> {
-        self.wait("a write is acknowledged", |rig| rig.ledger.write(rig.nodes[0].addr))
+        self.wait("a write is acknowledged", |rig| {
+            rig.ledger.write(rig.nodes[0].addr)
+        })
     }
 
     /// As an operator stops a node.
     pub(super) fn stop(&self, at: usize) -> Result<(), String> {
-        self.machines.powered()?.of_node[at].iter().for_each(Process::terminate);
+        self.machines.powered()?.of_node[at]
+            .iter()
+            .for_each(Process::terminate);
         let status = self.wait_for_exit(at)?;
-        if status.success() { Ok(()) } else { Err(format!("node {at} stopped with {status}")) }
+        if status.success() {
+            Ok(())
+        } else {
+            Err(format!("node {at} stopped with {status}"))
+        }
     }
 
     /// Also waits through a cut of another node, so that the exit is no surprise afterwards.
     pub(super) fn wait_for_exit(&self, at: usize) -> Result<ExitStatus, String> {
         wait_until("the node exits", || {
             let slot = &mut self.machines.lock().of_node[at];
-            let Some(process) = slot else { return Ok(Err("the power is cut".to_owned())) };
+            let Some(process) = slot else {
+                return Ok(Err("the power is cut".to_owned()));
+            };
             let status = process.has_ended().ok_or_else(|| process.log())?;
             *slot = None;
             Ok(Ok(status))
@@ -231,13 +270,20 @@ impl Rig {
     /// A GET of the admin API.
     pub(super) fn ask(&self, at: usize, path: &str) -> Result<Response, String> {
         let admin = Admin::at(self.nodes[at].dir.join("meta/admin.sock"));
-        admin.try_call(Request::new("GET", path, "")).map_err(|error| error.to_string())?.with_status(200)
+        admin
+            .try_call(Request::new("GET", path, ""))
+            .map_err(|error| error.to_string())?
+            .with_status(200)
     }
 
     /// Runs a `troupe` command at a node and returns its output.
     pub(super) fn command(&self, at: usize, arguments: &[&str]) -> Result<String, String> {
         let ran = Cli::new(self.nodes[at].dir.join("troupe.toml")).try_run(arguments);
-        if ran.is_success() { Ok(ran.text()) } else { Err(format!("{arguments:?}: {ran:?}")) }
+        if ran.is_success() {
+            Ok(ran.text())
+        } else {
+            Err(format!("{arguments:?}: {ran:?}"))
+        }
     }
 
     pub(super) fn log(&self, at: usize) -> String {
@@ -248,7 +294,10 @@ impl Rig {
         let tail = |at: usize| {
             let log = self.log(at);
             let lines: Vec<&str> = log.lines().collect();
-            format!("node {at}:\n{}\n", lines[lines.len().saturating_sub(25)..].join("\n"))
+            format!(
+                "node {at}:\n{}\n",
+                lines[lines.len().saturating_sub(25)..].join("\n")
+            )
         };
         (0..self.nodes.len()).map(tail).collect()
     }
@@ -261,7 +310,10 @@ impl Machines {
         processes.is_cut = true;
         self.disks.cut(
             victims,
-            victims.iter().filter_map(|&at| processes.of_node[at].take()).collect(),
+            victims
+                .iter()
+                .filter_map(|&at| processes.of_node[at].take())
+                .collect(),
             seed,
         );
         flushes
@@ -269,11 +321,17 @@ impl Machines {
 
     fn powered(&self) -> Result<MutexGuard<'_, Processes>, String> {
         let processes = self.lock();
-        if processes.is_cut { Err("the power is cut".to_owned()) } else { Ok(processes) }
+        if processes.is_cut {
+            Err("the power is cut".to_owned())
+        } else {
+            Ok(processes)
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, Processes> {
-        self.processes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.processes
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -28,8 +28,14 @@ pub(super) fn all() -> Vec<Scenario> {
     let first_start = Scenario::new("first-start", Rig::erase, start_and_write);
     let checkpoint = Scenario::new("checkpoint", delete_ballast, fill_journal);
     let compaction = Scenario::new("compaction", start_and_write, compact);
-    let refill = Scenario { finish: settle, ..Scenario::new("refill", wipe, refill) };
-    let rebalance = Scenario { finish: settle, ..Scenario::new("rebalance", stage_layout, apply_layout) };
+    let refill = Scenario {
+        finish: settle,
+        ..Scenario::new("refill", wipe, refill)
+    };
+    let rebalance = Scenario {
+        finish: settle,
+        ..Scenario::new("rebalance", stage_layout, apply_layout)
+    };
     let mut all = vec![
         first_start,
         checkpoint,
@@ -38,13 +44,25 @@ pub(super) fn all() -> Vec<Scenario> {
         Scenario::new("failed-write", fail_write, start_and_write),
     ];
     for victims in [&[0][..], &[0, 1, 2]] {
-        let in_cluster = |scenario| Scenario { nodes: 3, replicas: 3, victims, ..scenario };
+        let in_cluster = |scenario| Scenario {
+            nodes: 3,
+            replicas: 3,
+            victims,
+            ..scenario
+        };
         all.extend([first_start, checkpoint, compaction, refill].map(in_cluster));
     }
     // With one replica, no other copy hides what a hand-over loses.
-    all.extend([&[0][..], &[0, 1]].map(|victims| Scenario { nodes: 2, victims, ..rebalance }));
+    all.extend([&[0][..], &[0, 1]].map(|victims| Scenario {
+        nodes: 2,
+        victims,
+        ..rebalance
+    }));
     if set("NEW_PROGRAM").is_some() {
-        let upgrade = Scenario { finish: finish_upgrade, ..Scenario::new("upgrade", install_old, upgrade) };
+        let upgrade = Scenario {
+            finish: finish_upgrade,
+            ..Scenario::new("upgrade", install_old, upgrade)
+        };
         all.push(upgrade);
         all.extend([&[0][..], &[0, 1, 2]].map(|victims| Scenario {
             nodes: 3,
@@ -59,11 +77,24 @@ pub(super) fn all() -> Vec<Scenario> {
 impl Scenario {
     /// For example `refill-1-of-3`, if one of three nodes loses power.
     pub(super) fn name(&self) -> String {
-        format!("{}-{}-of-{}", self.operation, self.victims.len(), self.nodes)
+        format!(
+            "{}-{}-of-{}",
+            self.operation,
+            self.victims.len(),
+            self.nodes
+        )
     }
 
     fn new(operation: &'static str, prepare: Step, act: Step) -> Scenario {
-        Scenario { operation, nodes: 1, replicas: 1, victims: &[0], prepare, act, finish: |_| Ok(()) }
+        Scenario {
+            operation,
+            nodes: 1,
+            replicas: 1,
+            victims: &[0],
+            prepare,
+            act,
+            finish: |_| Ok(()),
+        }
     }
 }
 
@@ -76,16 +107,20 @@ fn start_and_write(rig: &mut Rig) -> Result<(), String> {
 /// Leaves a journal to replay, perhaps with a torn end.
 fn crash(rig: &mut Rig) -> Result<(), String> {
     start_and_write(rig)?;
-    rig.cut_during(Rig::write, &[0], 0, rig.ledger.acknowledged).map(drop)
+    rig.cut_during(Rig::write, &[0], 0, rig.ledger.acknowledged)
+        .map(drop)
 }
 
-/// The node exits because a record does not reach the disk. The next process finds that record in the page cache.
+/// The node exits because a record does not reach the disk. The next process finds that record in
+/// the page cache.
 fn fail_write(rig: &mut Rig) -> Result<(), String> {
     start_and_write(rig)?;
     let text = unique("this write fails");
     rig.disks().fail_write(0, &text);
-    match send(rig.nodes[0].addr, call("PUT", "failed", &[("sort_key", &text)]).with_body(text.repeat(1000)))
-    {
+    match send(
+        rig.nodes[0].addr,
+        call("PUT", "failed", &[("sort_key", &text)]).with_body(text.repeat(1000)),
+    ) {
         Ok(_) => Err("a write that the disk failed was acknowledged".to_owned()),
         Err(_) => rig.wait_for_exit(0).map(drop),
     }
@@ -93,38 +128,59 @@ fn fail_write(rig: &mut Rig) -> Result<(), String> {
 
 fn delete_ballast(rig: &mut Rig) -> Result<(), String> {
     rig.start()?;
-    rig.wait("the ballast is deleted", |rig| delete(rig.nodes[0].addr, "ballast")).map(drop)
+    rig.wait("the ballast is deleted", |rig| {
+        delete(rig.nodes[0].addr, "ballast")
+    })
+    .map(drop)
 }
 
 /// Writes more rows than one transaction of a checkpoint takes, and then enough bytes to start one.
 fn fill_journal(rig: &mut Rig) -> Result<(), String> {
     const VALUE_BYTES: usize = 900_000;
     let node = rig.nodes[0].addr;
-    let rows: Value = (0..1000).map(|row| entry("ballast", &row.to_string(), "row")).collect();
-    rig.wait("rows are written", |_| send(node, bucket("POST", &[]).with_body(rows.to_string())))?;
+    let rows: Value = (0..1000)
+        .map(|row| entry("ballast", &row.to_string(), "row"))
+        .collect();
+    rig.wait("rows are written", |_| {
+        send(node, bucket("POST", &[]).with_body(rows.to_string()))
+    })?;
     rig.write()?;
     let due = gauge(rig, 0, "journal_max_bytes")? / troupe_base::limits::CHECKPOINT_JOURNAL_PARTS;
     for number in 0..due.div_ceil(VALUE_BYTES as u64) {
-        let put = call("PUT", "ballast", &[("sort_key", &format!("large-{number}"))]);
-        send(node, put.with_body(vec![rig.ledger.acknowledged as u8; VALUE_BYTES]))?;
+        let put = call(
+            "PUT",
+            "ballast",
+            &[("sort_key", &format!("large-{number}"))],
+        );
+        send(
+            node,
+            put.with_body(vec![rig.ledger.acknowledged as u8; VALUE_BYTES]),
+        )?;
     }
     rig.write()?;
-    rig.wait("the checkpoint has ended", |rig| match gauge(rig, 0, "journal_bytes")? {
-        bytes if bytes < due => Ok(()),
-        bytes => Err(format!("{bytes} bytes in the journal")),
+    rig.wait("the checkpoint has ended", |rig| {
+        match gauge(rig, 0, "journal_bytes")? {
+            bytes if bytes < due => Ok(()),
+            bytes => Err(format!("{bytes} bytes in the journal")),
+        }
     })?;
     rig.write()
 }
 
-/// The copy, a write that must reach both files, the stop that swaps them, and the start on the new file.
+/// The copy, a write that must reach both files, the stop that swaps them, and the start on the new
+/// file.
 fn compact(rig: &mut Rig) -> Result<(), String> {
     let before = rig.log(0).len();
     let has_logged = |rig: &Rig, text: &str| match rig.log(0)[before..].contains(text) {
         true => Ok(()),
         false => Err(format!("the log lacks `{text}`")),
     };
-    rig.wait("a compaction begins", |rig| rig.command(0, &["repair", "compact"]))?;
-    rig.wait("the rows are copied", |rig| has_logged(rig, "the store is compacted"))?;
+    rig.wait("a compaction begins", |rig| {
+        rig.command(0, &["repair", "compact"])
+    })?;
+    rig.wait("the rows are copied", |rig| {
+        has_logged(rig, "the store is compacted")
+    })?;
     rig.write()?;
     rig.stop(0)?;
     has_logged(rig, "the compacted file took the place")?;
@@ -145,8 +201,11 @@ fn refill(rig: &mut Rig) -> Result<(), String> {
 /// Stages a layout in which half of the shards move, to the first node and from it in turn.
 fn stage_layout(rig: &mut Rig) -> Result<(), String> {
     fill(rig)?;
-    let capacities =
-        if gauge(rig, 0, "layout_version")?.is_multiple_of(2) { ["1G", "3G"] } else { ["3G", "1G"] };
+    let capacities = if gauge(rig, 0, "layout_version")?.is_multiple_of(2) {
+        ["1G", "3G"]
+    } else {
+        ["3G", "1G"]
+    };
     for (at, capacity) in capacities.into_iter().enumerate() {
         let address = rig.command(at, &["node", "id", "-q"])?;
         let id = address.trim().split('@').next().unwrap_or_default();
@@ -178,14 +237,20 @@ fn settle(rig: &mut Rig) -> Result<(), String> {
     rig.wait("all transfers have ended", |rig| {
         let mut items = Vec::new();
         for at in 0..rig.nodes.len() {
-            if rig.ask(at, "/v2/GetClusterLayoutHistory")?.text().contains("Draining") {
+            if rig
+                .ask(at, "/v2/GetClusterLayoutHistory")?
+                .text()
+                .contains("Draining")
+            {
                 return Err(format!("node {at} has two layout versions"));
             }
             let metrics = rig.ask(at, "/metrics")?;
             let shards = ["receiving", "recovering", "dropping"]
                 .map(|state| metrics.metric(&format!("troupe_shards_{state}")));
             if shards != [0; 3] {
-                return Err(format!("node {at} receives, recovers and drops {shards:?} shards"));
+                return Err(format!(
+                    "node {at} receives, recovers and drops {shards:?} shards"
+                ));
             }
             items.push(metrics.metric("troupe_items"));
         }
@@ -200,7 +265,9 @@ fn settle(rig: &mut Rig) -> Result<(), String> {
 }
 
 fn install_old(rig: &mut Rig) -> Result<(), String> {
-    rig.nodes.iter_mut().for_each(|node| node.program = program());
+    rig.nodes
+        .iter_mut()
+        .for_each(|node| node.program = program());
     rig.is_finalized = false;
     rig.erase()?;
     start_and_write(rig)
@@ -218,7 +285,9 @@ fn upgrade(rig: &mut Rig) -> Result<(), String> {
     if upgrade_state(rig)? != "unfinalized" {
         return Err("the new program has no newer format version".to_owned());
     }
-    rig.nodes.iter_mut().for_each(|node| node.program = new_program());
+    rig.nodes
+        .iter_mut()
+        .for_each(|node| node.program = new_program());
     finalize(rig)
 }
 
@@ -238,7 +307,9 @@ fn finish_upgrade(rig: &mut Rig) -> Result<(), String> {
 }
 
 fn finalize(rig: &mut Rig) -> Result<(), String> {
-    rig.wait("the upgrade is finalised", |rig| rig.command(0, &["upgrade", "finalize", "--yes"]))?;
+    rig.wait("the upgrade is finalised", |rig| {
+        rig.command(0, &["upgrade", "finalize", "--yes"])
+    })?;
     rig.is_finalized = true;
     rig.write()
 }

@@ -30,7 +30,8 @@ pub(super) fn enqueue(sender: &mut Sender, queue: &str, name: &str) {
     record(sender, name, began_us, JobStep::Enqueued { delay_ms });
 }
 
-/// Takes up to two jobs and works on them. Returns the leases that are to be acknowledged later, perhaps too late.
+/// Takes up to two jobs and works on them. Returns the leases that are to be acknowledged later,
+/// perhaps too late.
 pub(super) fn work(sender: &mut Sender, queue: &str) -> Vec<Lease> {
     let mut kept = Vec::new();
     for lease in take(sender, queue, 2) {
@@ -45,13 +46,26 @@ pub(super) fn work(sender: &mut Sender, queue: &str) -> Vec<Lease> {
     kept
 }
 
-pub(super) fn acknowledge(sender: &mut Sender, Lease { queue, name, sk, attempt }: &Lease) {
+pub(super) fn acknowledge(
+    sender: &mut Sender,
+    Lease {
+        queue,
+        name,
+        sk,
+        attempt,
+    }: &Lease,
+) {
     let began_us = now_us();
     let attempt = *attempt;
-    let results =
-        sender.transact(queue, &json!([{ "sk": sk, "delete": true }])).expect("it has no condition");
+    let results = sender
+        .transact(queue, &json!([{ "sk": sk, "delete": true }]))
+        .expect("it has no condition");
     let existed = results[0]["existed"] == true;
-    let step = if existed { JobStep::Acknowledged { attempt } } else { JobStep::Overtaken { attempt } };
+    let step = if existed {
+        JobStep::Acknowledged { attempt }
+    } else {
+        JobStep::Overtaken { attempt }
+    };
     record(sender, name, began_us, step);
 }
 
@@ -85,10 +99,21 @@ fn take(sender: &mut Sender, queue: &str, limit: usize) -> Vec<Lease> {
     let mut leases = Vec::new();
     for mut item in sender.take(queue, body) {
         let name = item["name"].as_str().expect("a job has a name").to_owned();
-        assert_eq!(Vec::from_iter(values_of(&item["v"])), [name.as_str()], "a job keeps its value");
-        let attempt = item["attempts"].as_u64().expect("a job counts its attempts") as usize;
+        assert_eq!(
+            Vec::from_iter(values_of(&item["v"])),
+            [name.as_str()],
+            "a job keeps its value"
+        );
+        let attempt = item["attempts"]
+            .as_u64()
+            .expect("a job counts its attempts") as usize;
         record(sender, &name, began_us, JobStep::Leased { attempt });
-        leases.push(Lease { queue: queue.to_owned(), name, sk: item["sk"].take(), attempt });
+        leases.push(Lease {
+            queue: queue.to_owned(),
+            name,
+            sk: item["sk"].take(),
+            attempt,
+        });
     }
     leases
 }
@@ -106,11 +131,18 @@ fn requeue(sender: &mut Sender, lease: Lease) -> Option<Lease> {
         JobStep::Overtaken { attempt }
     };
     record(sender, &lease.name, began_us, step);
-    Some(Lease { sk: results?[0]["sk"].take(), ..lease })
+    Some(Lease {
+        sk: results?[0]["sk"].take(),
+        ..lease
+    })
 }
 
 fn draw_delay_ms(sender: &mut Sender) -> u64 {
-    if sender.caller.rng.random_bool(0.3) { TERM_MS } else { 0 }
+    if sender.caller.rng.random_bool(0.3) {
+        TERM_MS
+    } else {
+        0
+    }
 }
 
 fn seconds(milliseconds: u64) -> f64 {
@@ -118,11 +150,13 @@ fn seconds(milliseconds: u64) -> f64 {
 }
 
 fn record(sender: &mut Sender, name: &str, began_us: u64, step: JobStep) {
-    sender.records.push(Record::Job(Operation::ended(name, began_us, step)));
+    sender
+        .records
+        .push(Record::Job(Operation::ended(name, began_us, step)));
 }
 
-/// Checks the history of one job of a drained queue: its attempts count from one, none begins before the job is due, and
-/// exactly the last one is acknowledged.
+/// Checks the history of one job of a drained queue: its attempts count from one, none begins
+/// before the job is due, and exactly the last one is acknowledged.
 pub(super) fn check(history: &[&Operation<JobStep>], has_true_clocks: bool) -> Result<(), String> {
     let mut history = history.to_vec();
     // One worker makes all steps of an attempt, one after the other.
@@ -130,7 +164,13 @@ pub(super) fn check(history: &[&Operation<JobStep>], has_true_clocks: bool) -> R
     let mut next_attempt = 0;
     let mut due_us = 0;
     let mut is_done = false;
-    for Operation { began_us, ended_us, step, .. } in history {
+    for Operation {
+        began_us,
+        ended_us,
+        step,
+        ..
+    } in history
+    {
         match *step {
             _ if is_done => return Err("is there after it was acknowledged".to_owned()),
             JobStep::Enqueued { delay_ms } => {
@@ -138,7 +178,9 @@ pub(super) fn check(history: &[&Operation<JobStep>], has_true_clocks: bool) -> R
                 due_us = began_us + delay_ms * 1000;
             }
             JobStep::Leased { attempt } if attempt != next_attempt => {
-                return Err(format!("has attempt {attempt} in the place of {next_attempt}"));
+                return Err(format!(
+                    "has attempt {attempt} in the place of {next_attempt}"
+                ));
             }
             JobStep::Leased { .. } if has_true_clocks && ended_us + EARLY_US < due_us => {
                 return Err("was taken before it was due".to_owned());
@@ -152,7 +194,11 @@ pub(super) fn check(history: &[&Operation<JobStep>], has_true_clocks: bool) -> R
             JobStep::Overtaken { .. } => {}
         }
     }
-    if is_done { Ok(()) } else { Err("is lost".to_owned()) }
+    if is_done {
+        Ok(())
+    } else {
+        Err("is lost".to_owned())
+    }
 }
 
 #[cfg(test)]
@@ -173,7 +219,12 @@ mod tests {
     fn complaint<const N: usize>(apart_ms: u64, steps: [JobStep; N]) -> String {
         let history: [_; N] = std::array::from_fn(|at| {
             let began_us = at as u64 * apart_ms * 1000;
-            Operation { key: String::new(), began_us, ended_us: began_us, step: steps[at] }
+            Operation {
+                key: String::new(),
+                began_us,
+                ended_us: began_us,
+                step: steps[at],
+            }
         });
         check(&history.each_ref(), true).err().unwrap_or_default()
     }
@@ -181,39 +232,65 @@ mod tests {
     #[test]
     fn a_job_may_come_back_when_its_lease_has_ended_or_was_given_up() {
         assert_eq!(
-            complaint(TERM_MS, [ENQUEUED, leased(1), leased(2), done(2), JobStep::Overtaken { attempt: 1 }]),
+            complaint(
+                TERM_MS,
+                [
+                    ENQUEUED,
+                    leased(1),
+                    leased(2),
+                    done(2),
+                    JobStep::Overtaken { attempt: 1 }
+                ]
+            ),
             ""
         );
-        let given_up = JobStep::Requeued { attempt: 1, delay_ms: 0 };
-        assert_eq!(complaint(1, [ENQUEUED, leased(1), given_up, leased(2), done(2)]), "");
+        let given_up = JobStep::Requeued {
+            attempt: 1,
+            delay_ms: 0,
+        };
+        assert_eq!(
+            complaint(1, [ENQUEUED, leased(1), given_up, leased(2), done(2)]),
+            ""
+        );
     }
 
     #[test]
     fn a_lost_job_is_found() {
         assert_eq!(complaint(1, [ENQUEUED]), "is lost");
         assert_eq!(complaint(1, [ENQUEUED, leased(1)]), "is lost");
-        assert_eq!(complaint(1, [ENQUEUED, leased(1), JobStep::Overtaken { attempt: 1 }]), "is lost");
+        assert_eq!(
+            complaint(1, [ENQUEUED, leased(1), JobStep::Overtaken { attempt: 1 }]),
+            "is lost"
+        );
     }
 
     #[test]
     fn a_job_that_is_acknowledged_twice_is_found() {
         assert!(
-            complaint(TERM_MS, [ENQUEUED, leased(1), leased(2), done(2), done(1)]).contains("after it was")
+            complaint(TERM_MS, [ENQUEUED, leased(1), leased(2), done(2), done(1)])
+                .contains("after it was")
         );
         assert!(
-            complaint(TERM_MS, [ENQUEUED, leased(1), done(1), leased(1), done(1)]).contains("after it was")
+            complaint(TERM_MS, [ENQUEUED, leased(1), done(1), leased(1), done(1)])
+                .contains("after it was")
         );
     }
 
     #[test]
     fn an_attempt_that_went_to_two_workers_or_to_none_is_found() {
-        assert!(complaint(TERM_MS, [ENQUEUED, leased(1), leased(1), done(1)]).contains("in the place of 2"));
+        assert!(
+            complaint(TERM_MS, [ENQUEUED, leased(1), leased(1), done(1)])
+                .contains("in the place of 2")
+        );
         assert!(complaint(TERM_MS, [ENQUEUED, leased(2), done(2)]).contains("in the place of 1"));
     }
 
     #[test]
     fn a_job_that_is_taken_during_its_delay_or_its_lease_is_found() {
-        let extended = JobStep::Requeued { attempt: 1, delay_ms: 2 * TERM_MS };
+        let extended = JobStep::Requeued {
+            attempt: 1,
+            delay_ms: 2 * TERM_MS,
+        };
         assert!(complaint(1, [JobStep::Enqueued { delay_ms: TERM_MS }, leased(1)]).contains("due"));
         assert!(complaint(1, [ENQUEUED, leased(1), leased(2)]).contains("due"));
         assert!(complaint(TERM_MS, [ENQUEUED, leased(1), extended, leased(2)]).contains("due"));

@@ -1,13 +1,15 @@
-//! Checks that the operations on one item are those of a compare-and-swap register. The search for an order is not ours:
-//! it is stateright's `LinearizabilityTester`.
+//! Checks that the operations on one item are those of a compare-and-swap register. The search for
+//! an order is not ours: it is stateright's `LinearizabilityTester`.
 //!
-//! A write with an unknown outcome may take effect at any later time, or never. Every value that took effect was read:
-//! by the writer that replaced it, or by the read after the race. So such a write is left out if nobody read its value,
-//! and otherwise counts as a success that has not returned yet.
+//! A write with an unknown outcome may take effect at any later time, or never. Every value that
+//! took effect was read: by the writer that replaced it, or by the read after the race. So such a
+//! write is left out if nobody read its value, and otherwise counts as a success that has not
+//! returned yet.
 //!
-//! The tester backtracks, which takes exponential time with ten racers. But no value is written twice, so a value can only
-//! be replaced after all operations that saw it. With that rule every valid step leads on to an order if there is one,
-//! and a search that has to take a step back has failed. The rule can reject orders, and never admits one.
+//! The tester backtracks, which takes exponential time with ten racers. But no value is written
+//! twice, so a value can only be replaced after all operations that saw it. With that rule every
+//! valid step leads on to an order if there is one, and a search that has to take a step back has
+//! failed. The rule can reject orders, and never admits one.
 
 use super::record::{Operation, Step};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
@@ -20,8 +22,14 @@ type RegisterValue<'a> = Option<&'a str>;
 #[derive(Clone, Copy, Debug)]
 enum RegisterOperation<'a> {
     Read(RegisterValue<'a>),
-    Swap { expected: RegisterValue<'a>, new: &'a str },
-    Refusal { expected: RegisterValue<'a>, found: RegisterValue<'a> },
+    Swap {
+        expected: RegisterValue<'a>,
+        new: &'a str,
+    },
+    Refusal {
+        expected: RegisterValue<'a>,
+        found: RegisterValue<'a>,
+    },
 }
 
 #[derive(Clone)]
@@ -43,9 +51,12 @@ impl<'a> SequentialSpec for Register<'a> {
     fn invoke(&mut self, operation: &RegisterOperation<'a>) -> bool {
         let is_valid = match *operation {
             RegisterOperation::Read(value) => value == self.value,
-            RegisterOperation::Refusal { expected, found } => expected != self.value && found == self.value,
+            RegisterOperation::Refusal { expected, found } => {
+                expected != self.value && found == self.value
+            }
             RegisterOperation::Swap { expected, .. } => {
-                expected == self.value && self.seen == self.observers.get(&expected).copied().unwrap_or(0)
+                expected == self.value
+                    && self.seen == self.observers.get(&expected).copied().unwrap_or(0)
             }
         };
         if !is_valid || self.steps_left.get() == 0 {
@@ -54,7 +65,9 @@ impl<'a> SequentialSpec for Register<'a> {
         self.steps_left.set(self.steps_left.get() - 1);
         (self.value, self.seen) = match *operation {
             RegisterOperation::Swap { new, .. } => (Some(new), 0),
-            RegisterOperation::Read(_) | RegisterOperation::Refusal { .. } => (self.value, self.seen + 1),
+            RegisterOperation::Read(_) | RegisterOperation::Refusal { .. } => {
+                (self.value, self.seen + 1)
+            }
         };
         true
     }
@@ -62,11 +75,15 @@ impl<'a> SequentialSpec for Register<'a> {
 
 /// Whether the history of one item is linearizable, and each of its ETags names one value.
 pub(super) fn is_linearizable(history: &[&Operation]) -> bool {
-    let Some(operations) = register_operations(history) else { return false };
+    let Some(operations) = register_operations(history) else {
+        return false;
+    };
     let mut observers = BTreeMap::new();
     let mut events = Vec::new();
     for (number, (began_us, ended_us, operation)) in operations.iter().enumerate() {
-        if let RegisterOperation::Read(value) | RegisterOperation::Refusal { found: value, .. } = operation {
+        if let RegisterOperation::Read(value) | RegisterOperation::Refusal { found: value, .. } =
+            operation
+        {
             *observers.entry(*value).or_default() += 1;
         }
         // Within one microsecond calls come first, so that the operations count as concurrent.
@@ -74,13 +91,21 @@ pub(super) fn is_linearizable(history: &[&Operation]) -> bool {
     }
     events.sort_unstable();
     let steps_left = Cell::new(operations.len());
-    let register = Register { value: None, seen: 0, observers: &observers, steps_left: &steps_left };
+    let register = Register {
+        value: None,
+        seen: 0,
+        observers: &observers,
+        steps_left: &steps_left,
+    };
     let mut tester = LinearizabilityTester::new(register);
     // The tester's threads, each with the operation that it runs.
     let mut threads: Vec<Option<usize>> = vec![None; operations.len()];
     for (_, is_return, number) in events {
         let running = is_return.then_some(number);
-        let thread = threads.iter().position(|other| *other == running).expect("a call precedes its return");
+        let thread = threads
+            .iter()
+            .position(|other| *other == running)
+            .expect("a call precedes its return");
         threads[thread] = (!is_return).then_some(number);
         let recorded = match is_return {
             true => tester.on_return(thread, true),
@@ -91,8 +116,11 @@ pub(super) fn is_linearizable(history: &[&Operation]) -> bool {
     tester.is_consistent()
 }
 
-/// The operations with their beginning and end. `None` if an ETag names two values, or one that nobody read or wrote.
-fn register_operations<'a>(history: &[&'a Operation]) -> Option<Vec<(u64, u64, RegisterOperation<'a>)>> {
+/// The operations with their beginning and end. `None` if an ETag names two values, or one that
+/// nobody read or wrote.
+fn register_operations<'a>(
+    history: &[&'a Operation],
+) -> Option<Vec<(u64, u64, RegisterOperation<'a>)>> {
     let mut values: BTreeMap<&str, RegisterValue<'a>> = BTreeMap::new();
     for operation in history {
         let (etag, value) = match &operation.step {
@@ -105,18 +133,47 @@ fn register_operations<'a>(history: &[&'a Operation]) -> Option<Vec<(u64, u64, R
         }
     }
     let mut operations = Vec::new();
-    for Operation { began_us, ended_us, step, .. } in history.iter().copied() {
+    for Operation {
+        began_us,
+        ended_us,
+        step,
+        ..
+    } in history.iter().copied()
+    {
         let (operation, ended_us) = match step {
             Step::Read { value, .. } => (RegisterOperation::Read(value.as_deref()), *ended_us),
-            Step::Written { expected, value, .. } => {
-                (RegisterOperation::Swap { expected: expected.as_deref(), new: value }, *ended_us)
-            }
-            Step::Refused { expected, found_etag } => {
+            Step::Written {
+                expected, value, ..
+            } => (
+                RegisterOperation::Swap {
+                    expected: expected.as_deref(),
+                    new: value,
+                },
+                *ended_us,
+            ),
+            Step::Refused {
+                expected,
+                found_etag,
+            } => {
                 let found = *values.get(found_etag.as_str())?;
-                (RegisterOperation::Refusal { expected: expected.as_deref(), found }, *ended_us)
+                (
+                    RegisterOperation::Refusal {
+                        expected: expected.as_deref(),
+                        found,
+                    },
+                    *ended_us,
+                )
             }
-            Step::Unknown { expected, value } if values.values().flatten().any(|read| read == value) => {
-                (RegisterOperation::Swap { expected: expected.as_deref(), new: value }, u64::MAX)
+            Step::Unknown { expected, value }
+                if values.values().flatten().any(|read| read == value) =>
+            {
+                (
+                    RegisterOperation::Swap {
+                        expected: expected.as_deref(),
+                        new: value,
+                    },
+                    u64::MAX,
+                )
             }
             Step::Unknown { .. } => continue,
         };
@@ -135,19 +192,32 @@ mod tests {
     }
 
     fn read(text: &str) -> Step {
-        Step::Read { value: value(text), etag: text.to_owned() }
+        Step::Read {
+            value: value(text),
+            etag: text.to_owned(),
+        }
     }
 
     fn written(expected: &str, new: &str) -> Step {
-        Step::Written { expected: value(expected), value: new.to_owned(), etag: new.to_owned() }
+        Step::Written {
+            expected: value(expected),
+            value: new.to_owned(),
+            etag: new.to_owned(),
+        }
     }
 
     fn refused(expected: &str, found: &str) -> Step {
-        Step::Refused { expected: value(expected), found_etag: found.to_owned() }
+        Step::Refused {
+            expected: value(expected),
+            found_etag: found.to_owned(),
+        }
     }
 
     fn unknown(expected: &str, new: &str) -> Step {
-        Step::Unknown { expected: value(expected), value: new.to_owned() }
+        Step::Unknown {
+            expected: value(expected),
+            value: new.to_owned(),
+        }
     }
 
     fn accepts<const N: usize>(steps: [(u64, u64, Step); N]) -> bool {
@@ -162,8 +232,16 @@ mod tests {
 
     #[test]
     fn a_race_may_have_one_winner_but_not_two() {
-        assert!(accepts([(1, 5, refused("", "a")), (2, 6, written("", "a")), (7, 8, read("a"))]));
-        assert!(!accepts([(1, 5, written("", "b")), (2, 6, written("", "a")), (7, 8, read("a"))]));
+        assert!(accepts([
+            (1, 5, refused("", "a")),
+            (2, 6, written("", "a")),
+            (7, 8, read("a"))
+        ]));
+        assert!(!accepts([
+            (1, 5, written("", "b")),
+            (2, 6, written("", "a")),
+            (7, 8, read("a"))
+        ]));
     }
 
     #[test]
@@ -174,17 +252,44 @@ mod tests {
 
     #[test]
     fn what_a_write_was_refused_for_is_there_for_every_later_read() {
-        assert!(!accepts([(1, 9, written("", "a")), (2, 3, refused("", "a")), (4, 5, read(""))]));
-        assert!(!accepts([(1, 2, refused("", "never read")), (3, 4, read(""))]));
-        assert!(!accepts([(1, 2, written("", "a")), (3, 4, refused("a", "a"))]));
+        assert!(!accepts([
+            (1, 9, written("", "a")),
+            (2, 3, refused("", "a")),
+            (4, 5, read(""))
+        ]));
+        assert!(!accepts([
+            (1, 2, refused("", "never read")),
+            (3, 4, read(""))
+        ]));
+        assert!(!accepts([
+            (1, 2, written("", "a")),
+            (3, 4, refused("a", "a"))
+        ]));
     }
 
     #[test]
-    fn a_write_with_an_unknown_outcome_may_take_effect_late_or_never_but_not_against_its_condition() {
-        assert!(accepts([(1, 2, unknown("", "a")), (3, 4, read("")), (5, 6, read("a"))]));
-        assert!(accepts([(1, 2, unknown("", "a")), (3, 4, written("", "b")), (5, 6, read("b"))]));
-        assert!(!accepts([(1, 2, unknown("", "a")), (3, 4, written("", "b")), (5, 6, read("a"))]));
-        assert!(!accepts([(1, 2, unknown("", "a")), (3, 4, read("a")), (5, 6, read(""))]));
+    fn a_write_with_an_unknown_outcome_may_take_effect_late_or_never_but_not_against_its_condition()
+    {
+        assert!(accepts([
+            (1, 2, unknown("", "a")),
+            (3, 4, read("")),
+            (5, 6, read("a"))
+        ]));
+        assert!(accepts([
+            (1, 2, unknown("", "a")),
+            (3, 4, written("", "b")),
+            (5, 6, read("b"))
+        ]));
+        assert!(!accepts([
+            (1, 2, unknown("", "a")),
+            (3, 4, written("", "b")),
+            (5, 6, read("a"))
+        ]));
+        assert!(!accepts([
+            (1, 2, unknown("", "a")),
+            (3, 4, read("a")),
+            (5, 6, read(""))
+        ]));
     }
 
     #[test]
@@ -202,6 +307,9 @@ mod tests {
 
     #[test]
     fn a_value_that_nobody_may_have_written_is_found() {
-        assert!(!accepts([(1, 2, written("", "a")), (3, 4, read("a and b"))]));
+        assert!(!accepts([
+            (1, 2, written("", "a")),
+            (3, 4, read("a and b"))
+        ]));
     }
 }

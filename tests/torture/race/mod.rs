@@ -1,8 +1,8 @@
-//! Ten racers, each in a process of its own, compete through all nodes under faults, with answers dropped and requests
-//! doubled.
+//! Ten racers, each in a process of its own, compete through all nodes under faults, with answers
+//! dropped and requests doubled.
 //!
-//! All racers begin a round together. In it each writes to contested items, moves money in a bank, works on two queues,
-//! and checks a session that expires. Their records are judged after the race.
+//! All racers begin a round together. In it each writes to contested items, moves money in a bank,
+//! works on two queues, and checks a session that expires. Their records are judged after the race.
 
 mod bank;
 mod leases;
@@ -25,7 +25,8 @@ use std::time::{Duration, Instant};
 
 const RACERS: u64 = 10;
 
-/// On a slow machine the race lasts longer than it was asked to, so that every workload has its turns.
+/// On a slow machine the race lasts longer than it was asked to, so that every workload has its
+/// turns.
 const ROUNDS_MIN: u64 = 10;
 
 /// These interrupt a leader, so a mixture has more of them.
@@ -36,51 +37,87 @@ const LEFT_OUT: [&str; 3] = ["revoke", "intruder", "http2-flood"];
 
 pub(crate) fn run() {
     // A kill together with a cut mostly leaves no quorum, and no round ends meanwhile.
-    let mut options =
-        Options::given(60, Pace { calm_ms: 1000..3000, at_once: &[1, 1, 1, 1, 1, 2], ..Pace::fast() });
+    let mut options = Options::given(
+        60,
+        Pace {
+            calm_ms: 1000..3000,
+            at_once: &[1, 1, 1, 1, 1, 2],
+            ..Pace::fast()
+        },
+    );
     if options.faults.is_empty() {
         options.faults = mixture(options.seed);
     }
     println!("TROUPE_TORTURE_SEED={} draws the same faults", options.seed);
     let (mut arena, ((rounds, mut records), hostile)) = driver::disturb(&options, |arena| {
-        let racers =
-            (0..RACERS).map(|racer| RacerProcess::start(&setup(arena, racer, options.seed))).collect();
+        let racers = (0..RACERS)
+            .map(|racer| RacerProcess::start(&setup(arena, racer, options.seed)))
+            .collect();
         let end = Instant::now() + Duration::from_secs(options.seconds);
         let hostile = HostileUser::start(arena, options.seed, options.pace.client_rest);
         std::thread::spawn(move || (race(racers, end), hostile))
     });
     hostile.finish().print();
-    arena.wait_until_whole().unwrap_or_else(|error| arena.findings.add(error));
+    arena
+        .wait_until_whole()
+        .unwrap_or_else(|error| arena.findings.add(error));
     arena.say("the race is over");
     let has_true_clocks = !arena.fakes_clocks;
     // Progress counts only if the racers made it under the faults.
     let idle = verdict::missing_progress(&records, has_true_clocks);
     records.extend(Racer::new(setup(&arena, RACERS, options.seed)).inspect(rounds));
     checker::check_logs(&arena);
-    let violations = [arena.findings.all(), idle, verdict::violations(&records, has_true_clocks)].concat();
+    let violations = [
+        arena.findings.all(),
+        idle,
+        verdict::violations(&records, has_true_clocks),
+    ]
+    .concat();
     arena.say(&format!("{rounds} rounds: {}", verdict::summary(&records)));
-    violations.iter().for_each(|violation| println!("BROKEN: {violation}"));
+    violations
+        .iter()
+        .for_each(|violation| println!("BROKEN: {violation}"));
     if !violations.is_empty() {
         driver::keep_logs(&arena);
     }
-    assert!(violations.is_empty(), "{} promises were broken", violations.len());
+    assert!(
+        violations.is_empty(),
+        "{} promises were broken",
+        violations.len()
+    );
 }
 
-/// Clocks jump only for every third seed, because the ends of sessions and leases cannot be judged then.
+/// Clocks jump only for every third seed, because the ends of sessions and leases cannot be judged
+/// then.
 fn mixture(seed: u64) -> Vec<String> {
-    let names = ALL.iter().filter(|fault| !fault.is_on_request).map(|fault| fault.name);
-    let names =
-        names.filter(|name| !LEFT_OUT.contains(name) && (!needs_fake_clocks(name) || seed.is_multiple_of(3)));
-    names.chain(FREQUENT_FAULTS.repeat(2)).map(str::to_owned).collect()
+    let names = ALL
+        .iter()
+        .filter(|fault| !fault.is_on_request)
+        .map(|fault| fault.name);
+    let names = names.filter(|name| {
+        !LEFT_OUT.contains(name) && (!needs_fake_clocks(name) || seed.is_multiple_of(3))
+    });
+    names
+        .chain(FREQUENT_FAULTS.repeat(2))
+        .map(str::to_owned)
+        .collect()
 }
 
 fn setup(arena: &Arena, racer: u64, seed: u64) -> RacerSetup {
     let key_id = arena.credentials.key_id.clone();
     let secret = arena.credentials.secret.clone();
-    RacerSetup { racer, seed, nodes: arena.addrs(), key_id, secret, has_true_clocks: !arena.fakes_clocks }
+    RacerSetup {
+        racer,
+        seed,
+        nodes: arena.addrs(),
+        key_id,
+        secret,
+        has_true_clocks: !arena.fakes_clocks,
+    }
 }
 
-/// Starts each round when all racers have finished the one before. Returns the number of rounds, and their records.
+/// Starts each round when all racers have finished the one before. Returns the number of rounds,
+/// and their records.
 fn race(mut racers: Vec<RacerProcess>, end: Instant) -> (u64, Vec<Record>) {
     let mut rounds = 0;
     let mut records = Vec::new();
@@ -101,23 +138,37 @@ struct RacerProcess {
 impl RacerProcess {
     fn start(setup: &RacerSetup) -> RacerProcess {
         let mut command = Command::new(std::env::current_exe().expect("this program"));
-        command.args(["--exact", crate::TEST_NAME, "--nocapture"]).env("TROUPE_TORTURE_MODE", "racer");
-        command.env("TROUPE_TORTURE_RACER", serde_json::to_string(setup).expect("plain data"));
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("a racer starts");
+        command
+            .args(["--exact", crate::TEST_NAME, "--nocapture"])
+            .env("TROUPE_TORTURE_MODE", "racer");
+        command.env(
+            "TROUPE_TORTURE_RACER",
+            serde_json::to_string(setup).expect("plain data"),
+        );
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("a racer starts");
         let output = BufReader::new(child.stdout.take().expect("it is piped"));
         RacerProcess { child, output }
     }
 
     fn begin(&mut self, round: u64) {
         let input = self.child.stdin.as_mut().expect("it is piped");
-        input.write_all(format!("{round}\n").as_bytes()).expect("the racer runs");
+        input
+            .write_all(format!("{round}\n").as_bytes())
+            .expect("the racer runs");
     }
 
     /// Waits for the end of its round, and skips what the test harness prints.
     fn records(&mut self) -> Vec<Record> {
         let mut lines = (&mut self.output).lines().map_while(Result::ok);
-        let records = lines.find_map(|line| Some(serde_json::from_str(line.split_once(RECORDS_MARK)?.1)));
-        records.expect("the racer finishes its round").expect("a list of records")
+        let records =
+            lines.find_map(|line| Some(serde_json::from_str(line.split_once(RECORDS_MARK)?.1)));
+        records
+            .expect("the racer finishes its round")
+            .expect("a list of records")
     }
 }
 

@@ -13,12 +13,15 @@ use std::collections::VecDeque;
 use std::net::IpAddr;
 use troupe_harness::{Credentials, base64};
 
-/// Rounds that share a counter and a slot. The checker's memory grows with the square of an item's history.
+/// Rounds that share a counter and a slot. The checker's memory grows with the square of an item's
+/// history.
 const ROUNDS_PER_ITEM: u64 = 10;
 const ROUNDS_PER_QUEUE: u64 = 100;
-/// Partitions for names, and as many for counters and for slots, so that each node leads some of them.
+/// Partitions for names, and as many for counters and for slots, so that each node leads some of
+/// them.
 const PARTITIONS: u64 = 16;
-/// Banks, and as many queues with leases. They last for the whole race, and the rounds use them in turn.
+/// Banks, and as many queues with leases. They last for the whole race, and the rounds use them in
+/// turn.
 const BANKS: u64 = 3;
 
 /// The earlier requests that a racer sends again in each round.
@@ -43,7 +46,12 @@ pub(crate) fn run() {
     let setup = crate::set("RACER").expect("the mode `race` starts racers");
     let mut racer = Racer::new(serde_json::from_str(&setup).expect("a setup"));
     for round in std::io::stdin().lines() {
-        let records = racer.play(round.expect("the input is readable").parse().expect("a round"));
+        let records = racer.play(
+            round
+                .expect("the input is readable")
+                .parse()
+                .expect("a round"),
+        );
         println!("{RECORDS_MARK}{}", json!(records));
     }
 }
@@ -74,7 +82,10 @@ type Version = (Option<String>, String);
 type Key = (String, String);
 
 fn key(kind: &str, number: u64) -> Key {
-    (format!("{kind}-{}", number % PARTITIONS), number.to_string())
+    (
+        format!("{kind}-{}", number % PARTITIONS),
+        number.to_string(),
+    )
 }
 
 fn name(round: u64) -> Key {
@@ -100,7 +111,9 @@ fn bank_and_leased_queue(round: u64) -> [String; 2] {
 
 /// Siblings are joined into a value that nobody wrote.
 fn value_of(list: &Value) -> Option<String> {
-    values_of(list).into_iter().reduce(|one, other| format!("{one} and {other}"))
+    values_of(list)
+        .into_iter()
+        .reduce(|one, other| format!("{one} and {other}"))
 }
 
 fn etag_of(result: &Value) -> String {
@@ -109,18 +122,37 @@ fn etag_of(result: &Value) -> String {
 
 impl Racer {
     pub(super) fn new(
-        RacerSetup { racer, seed, nodes, key_id, secret, has_true_clocks }: RacerSetup,
+        RacerSetup {
+            racer,
+            seed,
+            nodes,
+            key_id,
+            secret,
+            has_true_clocks,
+        }: RacerSetup,
     ) -> Racer {
         let credentials = Credentials::new(&key_id, &secret);
-        let caller = Caller::new(nodes, &credentials, &Findings::default(), seed.wrapping_mul(1000) + racer);
+        let caller = Caller::new(
+            nodes,
+            &credentials,
+            &Findings::default(),
+            seed.wrapping_mul(1000) + racer,
+        );
         let sender = Sender::new(caller, has_true_clocks);
-        Racer { number: racer, sender, writes: 0, sessions: VecDeque::new(), leases: Vec::new() }
+        Racer {
+            number: racer,
+            sender,
+            writes: 0,
+            sessions: VecDeque::new(),
+            leases: Vec::new(),
+        }
     }
 
     /// Reads every item and bank once more, and empties the queues.
     pub(super) fn inspect(mut self, rounds: u64) -> Vec<Record> {
-        let shared =
-            (0..rounds).step_by(ROUNDS_PER_ITEM as usize).flat_map(|round| [counter(round), slot(round)]);
+        let shared = (0..rounds)
+            .step_by(ROUNDS_PER_ITEM as usize)
+            .flat_map(|round| [counter(round), slot(round)]);
         for key in (0..rounds).map(name).chain(shared) {
             repeat(&key.0, || self.read(&key));
         }
@@ -153,7 +185,8 @@ impl Racer {
         self.add_job(&queue(round), job.clone());
         self.take(&queue(round));
         // The take comes first, so that it may have to wait for the job of another racer.
-        self.leases.extend(leases::work(&mut self.sender, &leased_queue));
+        self.leases
+            .extend(leases::work(&mut self.sender, &leased_queue));
         leases::enqueue(&mut self.sender, &leased_queue, &job);
         if let Some(lease) = self.leases.pop_if(|_| self.sender.caller.rng.random()) {
             leases::acknowledge(&mut self.sender, &lease);
@@ -167,7 +200,11 @@ impl Racer {
 
     fn take_records(&mut self) -> Vec<Record> {
         let findings = std::mem::take(&mut self.sender.caller.findings).all();
-        self.sender.records.drain(..).chain(findings.into_iter().map(Record::Finding)).collect()
+        self.sender
+            .records
+            .drain(..)
+            .chain(findings.into_iter().map(Record::Finding))
+            .collect()
     }
 
     /// Reads an item by Transact or by ReadItem.
@@ -187,22 +224,43 @@ impl Racer {
     fn read(&mut self, key: &Key) -> Option<Version> {
         let began_us = now_us();
         let (value, etag) = self.get(key)?;
-        self.record(key, began_us, Step::Read { value: value.clone(), etag: etag.clone() });
+        self.record(
+            key,
+            began_us,
+            Step::Read {
+                value: value.clone(),
+                etag: etag.clone(),
+            },
+        );
         Some((value, etag))
     }
 
-    /// Writes a new value that begins with `text`, if the item is as it was `read`, or else absent. Returns `None` if the
-    /// condition was not decided.
-    fn write(&mut self, how: WriteCall, key: &Key, read: Option<Version>, text: &str) -> Option<()> {
+    /// Writes a new value that begins with `text`, if the item is as it was `read`, or else absent.
+    /// Returns `None` if the condition was not decided.
+    fn write(
+        &mut self,
+        how: WriteCall,
+        key: &Key,
+        read: Option<Version>,
+        text: &str,
+    ) -> Option<()> {
         let (pk, sk) = key;
         let value = self.new_value(text);
         let (expected, etag) = read.map_or((None, None), |(value, etag)| (value, Some(etag)));
-        let (header, tag) = etag.as_deref().map_or(("if-none-match", "*"), |etag| ("if-match", etag));
-        let put = |query: &[(&str, &str)]| call("PUT", pk, query).with(header, tag).with_body(value.clone());
+        let (header, tag) = etag
+            .as_deref()
+            .map_or(("if-none-match", "*"), |etag| ("if-match", etag));
+        let put = |query: &[(&str, &str)]| {
+            call("PUT", pk, query)
+                .with(header, tag)
+                .with_body(value.clone())
+        };
         let began_us = now_us();
         let (is_written, etag) = match how {
             WriteCall::Put => match self.sender.call(put(&[("sort_key", sk)])) {
-                Some(answer) if matches!(answer.status, 204 | 412) => (answer.status == 204, answer.etag()),
+                Some(answer) if matches!(answer.status, 204 | 412) => {
+                    (answer.status == 204, answer.etag())
+                }
                 answer => {
                     if self.sender.outcome(pk, answer.as_ref()) != Outcome::Refused {
                         self.record(key, began_us, Step::Unknown { expected, value });
@@ -211,12 +269,13 @@ impl Racer {
                 }
             },
             WriteCall::PutWithId => {
-                let answer = self.sender.decide(|id| put(&[("id", id), ("sort_key", sk)]));
+                let answer = self
+                    .sender
+                    .decide(|id| put(&[("id", id), ("sort_key", sk)]));
                 (answer.status == 204, answer.etag())
             }
             WriteCall::Transact => {
-                let ops =
-                    json!([{ "sk": sk, "set": base64(&value), "if": etag.as_deref().unwrap_or("absent") }]);
+                let ops = json!([{ "sk": sk, "set": base64(&value), "if": etag.as_deref().unwrap_or("absent") }]);
                 match self.sender.transact(pk, &ops) {
                     Ok(results) => (true, etag_of(&results[0])),
                     Err(failed) => (false, etag_of(&failed[0])),
@@ -224,25 +283,45 @@ impl Racer {
             }
         };
         let step = match is_written {
-            true => Step::Written { expected, value, etag },
-            false => Step::Refused { expected, found_etag: etag },
+            true => Step::Written {
+                expected,
+                value,
+                etag,
+            },
+            false => Step::Refused {
+                expected,
+                found_etag: etag,
+            },
         };
         self.record(key, began_us, step);
         Some(())
     }
 
-    /// Replaces a slot's value by a `set` that returns the old one, or tries to by a read and a conditional PUT.
+    /// Replaces a slot's value by a `set` that returns the old one, or tries to by a read and a
+    /// conditional PUT.
     fn replace(&mut self, key: &Key) {
         if self.sender.caller.rng.random() {
             let value = self.new_value("set");
             let began_us = now_us();
             let ops = json!([{ "sk": key.1, "set": base64(&value), "get": true }]);
-            let results = self.sender.transact(&key.0, &ops).expect("it has no condition");
+            let results = self
+                .sender
+                .transact(&key.0, &ops)
+                .expect("it has no condition");
             let expected = value_of(&results[0]["v"]);
             let etag = etag_of(&results[0]);
-            self.record(key, began_us, Step::Written { expected, value, etag });
+            self.record(
+                key,
+                began_us,
+                Step::Written {
+                    expected,
+                    value,
+                    etag,
+                },
+            );
         } else if let Some(version) = self.read(key) {
-            // The checker needs the ETag of each value, and a `set` does not return the old one. So no outcome may be unknown.
+            // The checker needs the ETag of each value, and a `set` does not return the old one. So
+            // no outcome may be unknown.
             self.write(WriteCall::PutWithId, key, Some(version), "put");
         }
     }
@@ -253,14 +332,23 @@ impl Racer {
     }
 
     fn record(&mut self, (pk, sk): &Key, began_us: u64, step: Step) {
-        self.sender.records.push(Record::Register(Operation::ended(&format!("{pk}/{sk}"), began_us, step)));
+        self.sender.records.push(Record::Register(Operation::ended(
+            &format!("{pk}/{sk}"),
+            began_us,
+            step,
+        )));
     }
 
     fn add_job(&mut self, queue: &str, job: String) {
-        let answer = self.sender.call(call("PUT", queue, &[("sort_key", &job)]).with_body(job.clone()));
+        let answer = self
+            .sender
+            .call(call("PUT", queue, &[("sort_key", &job)]).with_body(job.clone()));
         let outcome = self.sender.outcome(&job, answer.as_ref());
         if outcome != Outcome::Refused {
-            self.sender.records.push(Record::Queued { job, is_acknowledged: outcome == Outcome::Done });
+            self.sender.records.push(Record::Queued {
+                job,
+                is_acknowledged: outcome == Outcome::Done,
+            });
         }
     }
 
@@ -268,7 +356,9 @@ impl Racer {
     fn take(&mut self, queue: &str) -> usize {
         let items = self.sender.take(queue, json!({}));
         let jobs = items.iter().flat_map(|item| values_of(&item["v"]));
-        self.sender.records.extend(jobs.map(|job| Record::Taken { job }));
+        self.sender
+            .records
+            .extend(jobs.map(|job| Record::Taken { job }));
         items.len()
     }
 
@@ -279,27 +369,45 @@ impl Racer {
             let sk = round.to_string();
             let expires = now_us() / 1000 + SESSION_MS;
             let seconds = format!("{}.{:03}", expires / 1000, expires % 1000);
-            let answer = self.sender.call(call("PUT", &pk, &[("expires", &seconds), ("sort_key", &sk)]));
+            let answer = self.sender.call(call(
+                "PUT",
+                &pk,
+                &[("expires", &seconds), ("sort_key", &sk)],
+            ));
             if self.sender.outcome(&pk, answer.as_ref()) == Outcome::Done {
                 self.sessions.push_back((sk, expires));
             }
         }
-        let Some((_, oldest)) = self.sessions.front() else { return };
+        let Some((_, oldest)) = self.sessions.front() else {
+            return;
+        };
         let has_ended = now_us() >= oldest * 1000 + LATE_US;
-        let at = if has_ended { 0 } else { self.sender.caller.rng.random_range(0..self.sessions.len()) };
+        let at = if has_ended {
+            0
+        } else {
+            self.sender.caller.rng.random_range(0..self.sessions.len())
+        };
         let (sk, expires) = self.sessions[at].clone();
         let key = (pk, sk);
-        let Some((value, _)) = self.get(&key) else { return };
+        let Some((value, _)) = self.get(&key) else {
+            return;
+        };
         let is_live = now_us() + EARLY_US < expires * 1000;
         if has_ended {
             self.sessions.pop_front();
         }
         match (value.is_some(), is_live, has_ended) {
             (true, _, true) => {
-                self.sender.caller.findings.add(format!("{key:?} is shown after its end at {expires}"));
+                self.sender
+                    .caller
+                    .findings
+                    .add(format!("{key:?} is shown after its end at {expires}"));
             }
             (false, true, _) => {
-                self.sender.caller.findings.add(format!("{key:?} is gone before its end at {expires}"));
+                self.sender
+                    .caller
+                    .findings
+                    .add(format!("{key:?} is gone before its end at {expires}"));
             }
             (_, false, false) => {}
             (true, true, false) | (false, false, true) => {

@@ -6,7 +6,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 /// Precedes the records of a round in a racer's output.
 pub(super) const RECORDS_MARK: &str = "records: ";
 
-/// How long before its time a session, a lease or a delay may end: the nodes estimate each other's clocks.
+/// How long before its time a session, a lease or a delay may end: the nodes estimate each other's
+/// clocks.
 pub(super) const EARLY_US: u64 = 250_000;
 
 /// The sort keys of a bank's accounts.
@@ -16,7 +17,10 @@ pub(super) type Balances = [i64; ACCOUNTS.len()];
 
 /// Microseconds of the machine's wall clock, which all racers and nodes share.
 pub(super) fn now_us() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970").as_micros() as u64
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .expect("it is after 1970")
+        .as_micros() as u64
 }
 
 /// A request that certainly had no effect and observed nothing leaves no record.
@@ -29,7 +33,11 @@ pub(super) enum Record {
     /// An operation on a job of a queue with leases.
     Job(Operation<JobStep>),
     /// The outcome that one copy of a request received: its status, ETag, token and body.
-    Answer { id: String, delivery: Delivery, answer: String },
+    Answer {
+        id: String,
+        delivery: Delivery,
+        answer: String,
+    },
     /// A job was added to a queue without leases, or may have been.
     Queued { job: String, is_acknowledged: bool },
     /// A take returned this job.
@@ -52,17 +60,36 @@ pub(super) struct Operation<S = Step> {
 impl<S> Operation<S> {
     /// An operation that ends now.
     pub(super) fn ended(key: &str, began_us: u64, step: S) -> Operation<S> {
-        Operation { key: key.to_owned(), began_us, ended_us: now_us(), step }
+        Operation {
+            key: key.to_owned(),
+            began_us,
+            ended_us: now_us(),
+            step,
+        }
     }
 }
 
-/// `expected` is the value that the condition's ETag was read with, or that a `set` has replaced. `None` is an absent item.
+/// `expected` is the value that the condition's ETag was read with, or that a `set` has replaced.
+/// `None` is an absent item.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Step {
-    Read { value: Option<String>, etag: String },
-    Written { expected: Option<String>, value: String, etag: String },
-    Refused { expected: Option<String>, found_etag: String },
-    Unknown { expected: Option<String>, value: String },
+    Read {
+        value: Option<String>,
+        etag: String,
+    },
+    Written {
+        expected: Option<String>,
+        value: String,
+        etag: String,
+    },
+    Refused {
+        expected: Option<String>,
+        found_etag: String,
+    },
+    Unknown {
+        expected: Option<String>,
+        value: String,
+    },
 }
 
 /// `from` and `to` are places in [`ACCOUNTS`].
@@ -76,9 +103,16 @@ pub(super) struct Transfer {
 /// `serial` counts the bank's transfers. `sums` are the new balances of `from` and `to`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) enum BankStep {
-    Done { transfer: Transfer, serial: usize, sums: [i64; 2] },
+    Done {
+        transfer: Transfer,
+        serial: usize,
+        sums: [i64; 2],
+    },
     Refused(Transfer),
-    Read { serial: usize, balances: Balances },
+    Read {
+        serial: usize,
+        balances: Balances,
+    },
 }
 
 /// A worker is `Overtaken` if the job's key is gone when it acknowledges or requeues the job.

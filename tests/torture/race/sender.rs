@@ -1,5 +1,6 @@
-//! How a racer's requests reach the cluster. One with an id is repeated until it has an outcome. On the way, answers are
-//! dropped and copies race through other nodes. More copies follow seconds or minutes later.
+//! How a racer's requests reach the cluster. One with an id is repeated until it has an outcome. On
+//! the way, answers are dropped and copies race through other nodes. More copies follow seconds or
+//! minutes later.
 
 use super::record::{Delivery, Record, now_us};
 use crate::arena::TIMEOUT;
@@ -16,10 +17,12 @@ use troupe_harness::{Request, Response};
 /// How long a racer waits for an answer, and how long it then avoids a node that did not serve it.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// The age of the latest copy. With its repetitions, it stays within the ten minutes that are promised.
+/// The age of the latest copy. With its repetitions, it stays within the ten minutes that are
+/// promised.
 const COPY_AGE_MAX: Duration = Duration::from_secs(600).saturating_sub(TIMEOUT);
 
-/// The share of the requests whose first answer is dropped, and of those that are sent through two nodes at once.
+/// The share of the requests whose first answer is dropped, and of those that are sent through two
+/// nodes at once.
 const DISTURBED_SHARE: f64 = 0.25;
 
 pub(super) struct Sender {
@@ -29,7 +32,8 @@ pub(super) struct Sender {
     pub(super) records: Vec<Record>,
     /// When each node last failed.
     failures: BTreeMap<IpAddr, Instant>,
-    /// The requests that have an outcome, with the times of their first copies and their ids. The oldest is first.
+    /// The requests that have an outcome, with the times of their first copies and their ids. The
+    /// oldest is first.
     decided: VecDeque<(Instant, String, Request)>,
 }
 
@@ -40,14 +44,23 @@ pub(super) fn repeat<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T
         if let Some(result) = attempt() {
             return result;
         }
-        assert!(Instant::now() < deadline, "{what} has made no progress for {TIMEOUT:?}");
+        assert!(
+            Instant::now() < deadline,
+            "{what} has made no progress for {TIMEOUT:?}"
+        );
     }
 }
 
 impl Sender {
     pub(super) fn new(caller: Caller, has_true_clocks: bool) -> Sender {
         let (records, failures, decided) = Default::default();
-        Sender { caller, has_true_clocks, records, failures, decided }
+        Sender {
+            caller,
+            has_true_clocks,
+            records,
+            failures,
+            decided,
+        }
     }
 
     /// Sends a request once. `None` if there was no response.
@@ -56,7 +69,8 @@ impl Sender {
         self.call_at(node, request)
     }
 
-    /// The outcome of a write without an id. A 503 that promises to have stored nothing is held to that.
+    /// The outcome of a write without an id. A 503 that promises to have stored nothing is held to
+    /// that.
     pub(super) fn outcome(&mut self, place: &str, answer: Option<&Response>) -> Outcome {
         match answer.and_then(|answer| answer.header("x-troupe-applied")) {
             Some("no") => Outcome::Refused,
@@ -66,9 +80,13 @@ impl Sender {
 
     /// One attempt at an isolated read. Returns a result of Transact for each sort key.
     pub(super) fn read_together(&mut self, pk: &str, sort_keys: &[&str]) -> Option<Value> {
-        let ops: Vec<Value> = sort_keys.iter().map(|sk| json!({ "sk": sk, "get": true })).collect();
+        let ops: Vec<Value> = sort_keys
+            .iter()
+            .map(|sk| json!({ "sk": sk, "get": true }))
+            .collect();
         let answer = self.call(post(pk, "transact", &json!({ "ops": ops })))?;
-        self.is_outcome(&answer).then(|| answer.expect(200).json()["results"].take())
+        self.is_outcome(&answer)
+            .then(|| answer.expect(200).json()["results"].take())
     }
 
     /// The results of a Transact, or the failed operations of its 412.
@@ -86,19 +104,30 @@ impl Sender {
             body["id"] = json!(id);
             post(pk, "take", &body)
         });
-        answer.expect(200).json()["items"].as_array().expect("a list of items").clone()
+        answer.expect(200).json()["items"]
+            .as_array()
+            .expect("a list of items")
+            .clone()
     }
 
     /// Makes a request with a new id, and returns its outcome: a success or a 412.
     pub(super) fn decide(&mut self, with_id: impl FnOnce(&str) -> Request) -> Response {
-        let id = format!("{}-{:032x}", now_us() / 1000, self.caller.rng.random::<u128>());
+        let id = format!(
+            "{}-{:032x}",
+            now_us() / 1000,
+            self.caller.rng.random::<u128>()
+        );
         let began = Instant::now();
         let request = with_id(&id);
         let mut delivery = Delivery::Awaited;
         if self.caller.rng.random_bool(DISTURBED_SHARE) && self.drop_answer(&request).is_some() {
             delivery = Delivery::AfterDrop;
         }
-        let other = self.caller.rng.random_bool(DISTURBED_SHARE).then(|| self.pick(None));
+        let other = self
+            .caller
+            .rng
+            .random_bool(DISTURBED_SHARE)
+            .then(|| self.pick(None));
         let concurrent = other.and_then(|node| self.caller.send(node, request.clone(), PATIENCE));
         let answer = self.deliver(&id, &request, other, delivery);
         if let Some(second) = concurrent.and_then(|mut connection| connection.receive().ok())
@@ -110,10 +139,20 @@ impl Sender {
         answer
     }
 
-    /// Sends any earlier request again. Its replicas may have crashed, lost their disks or been replaced since.
+    /// Sends any earlier request again. Its replicas may have crashed, lost their disks or been
+    /// replaced since.
     pub(super) fn send_late_copy(&mut self) {
-        while self.decided.pop_front_if(|(began, ..)| began.elapsed() > COPY_AGE_MAX).is_some() {}
-        if let Some((_, id, request)) = self.decided.make_contiguous().choose(&mut self.caller.rng).cloned() {
+        while self
+            .decided
+            .pop_front_if(|(began, ..)| began.elapsed() > COPY_AGE_MAX)
+            .is_some()
+        {}
+        if let Some((_, id, request)) = self
+            .decided
+            .make_contiguous()
+            .choose(&mut self.caller.rng)
+            .cloned()
+        {
             self.deliver(&id, &request, None, Delivery::Late);
         }
     }
@@ -122,7 +161,9 @@ impl Sender {
     fn drop_answer(&mut self, request: &Request) -> Option<()> {
         let node = self.pick(None);
         let _connection = self.caller.send(node, request.clone(), PATIENCE)?;
-        std::thread::sleep(Duration::from_micros(100 << self.caller.rng.random_range(0..10)));
+        std::thread::sleep(Duration::from_micros(
+            100 << self.caller.rng.random_range(0..10),
+        ));
         Some(())
     }
 
@@ -136,16 +177,22 @@ impl Sender {
     ) -> Response {
         let answer = repeat(&request.target(), || {
             let node = self.pick(except.take());
-            self.call_at(node, request.clone()).filter(|answer| self.is_outcome(answer))
+            self.call_at(node, request.clone())
+                .filter(|answer| self.is_outcome(answer))
         });
         self.record(id, &answer, delivery);
         answer
     }
 
-    /// Whether the answer is final. Panics if no fault explains it: a racer cannot go on without an outcome.
+    /// Whether the answer is final. Panics if no fault explains it: a racer cannot go on without an
+    /// outcome.
     fn is_outcome(&self, answer: &Response) -> bool {
-        let blames_time =
-            || matches!(answer.json()["code"].as_str(), Some("RequestIdTooNew" | "RequestIdExpired"));
+        let blames_time = || {
+            matches!(
+                answer.json()["code"].as_str(),
+                Some("RequestIdTooNew" | "RequestIdExpired")
+            )
+        };
         match answer.status {
             200 | 204 | 412 => true,
             // A node without a role knows no keys.
@@ -158,8 +205,16 @@ impl Sender {
     fn record(&mut self, id: &str, answer: &Response, delivery: Delivery) {
         let [etag, token] =
             ["etag", "x-garage-causality-token"].map(|name| answer.header(name).unwrap_or("-"));
-        let answer = format!("{} {etag} {token} {}", answer.status, answer.repeatable_text());
-        self.records.push(Record::Answer { id: id.to_owned(), delivery, answer });
+        let answer = format!(
+            "{} {etag} {token} {}",
+            answer.status,
+            answer.repeatable_text()
+        );
+        self.records.push(Record::Answer {
+            id: id.to_owned(),
+            delivery,
+            answer,
+        });
     }
 
     /// A node that has not just failed and is not `except`, or else any.
@@ -167,12 +222,18 @@ impl Sender {
         self.failures.retain(|_, since| since.elapsed() < PATIENCE);
         let mut nodes = self.caller.addrs.clone();
         nodes.retain(|node| Some(*node) != except && !self.failures.contains_key(node));
-        nodes.choose(&mut self.caller.rng).copied().unwrap_or_else(|| self.caller.pick())
+        nodes
+            .choose(&mut self.caller.rng)
+            .copied()
+            .unwrap_or_else(|| self.caller.pick())
     }
 
     fn call_at(&mut self, node: IpAddr, request: Request) -> Option<Response> {
         let answer = self.caller.call_within(node, request, PATIENCE);
-        if answer.as_ref().is_none_or(|answer| !matches!(answer.status, 200 | 204 | 404 | 412)) {
+        if answer
+            .as_ref()
+            .is_none_or(|answer| !matches!(answer.status, 200 | 204 | 404 | 412))
+        {
             self.failures.insert(node, Instant::now());
             // Without a quorum, every node refuses at once.
             std::thread::sleep(Duration::from_millis(50));

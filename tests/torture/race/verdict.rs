@@ -27,10 +27,15 @@ const PROGRESS_OF_SESSIONS: [&str; 2] = ["live sessions shown", "expired session
 
 /// The number that a counter's value begins with.
 pub(super) fn count_of(value: &str) -> u64 {
-    value.split(' ').next().and_then(|count| count.parse().ok()).expect("a counter holds a number")
+    value
+        .split(' ')
+        .next()
+        .and_then(|count| count.parse().ok())
+        .expect("a counter holds a number")
 }
 
-/// The promises that the records show broken. They end with a read of every item and with empty queues.
+/// The promises that the records show broken. They end with a read of every item and with empty
+/// queues.
 pub(super) fn violations(records: &[Record], has_true_clocks: bool) -> Vec<String> {
     let mut found = queue_violations(records);
     let mut registers = Vec::new();
@@ -42,7 +47,11 @@ pub(super) fn violations(records: &[Record], has_true_clocks: bool) -> Vec<Strin
             Record::Register(operation) => registers.push(operation),
             Record::Bank(operation) => banks.push(operation),
             Record::Job(operation) => jobs.push(operation),
-            Record::Answer { id, delivery, answer } => {
+            Record::Answer {
+                id,
+                delivery,
+                answer,
+            } => {
                 let first = *answers.entry(id).or_insert(answer);
                 if first != answer {
                     found.push(format!(
@@ -56,15 +65,22 @@ pub(super) fn violations(records: &[Record], has_true_clocks: bool) -> Vec<Strin
     }
     found.extend(check_each(registers, check_register));
     found.extend(check_each(banks, bank::check));
-    found.extend(check_each(jobs, |history| leases::check(history, has_true_clocks)));
+    found.extend(check_each(jobs, |history| {
+        leases::check(history, has_true_clocks)
+    }));
     found
 }
 
 /// A complaint for each kind of work that never succeeded.
 pub(super) fn missing_progress(records: &[Record], has_true_clocks: bool) -> Vec<String> {
     let done: BTreeSet<&str> = records.iter().map(kind).collect();
-    let expected = PROGRESS.iter().chain(PROGRESS_OF_SESSIONS.iter().filter(|_| has_true_clocks));
-    expected.filter(|what| !done.contains(*what)).map(|what| format!("the race had no {what}")).collect()
+    let expected = PROGRESS
+        .iter()
+        .chain(PROGRESS_OF_SESSIONS.iter().filter(|_| has_true_clocks));
+    expected
+        .filter(|what| !done.contains(*what))
+        .map(|what| format!("the race had no {what}"))
+        .collect()
 }
 
 /// What was done, so that a reader can see that the race was one.
@@ -73,7 +89,11 @@ pub(super) fn summary(records: &[Record]) -> String {
     for record in records {
         *counts.entry(kind(record)).or_default() += 1;
     }
-    counts.iter().map(|(what, count)| format!("{count} {what}")).collect::<Vec<_>>().join(", ")
+    counts
+        .iter()
+        .map(|(what, count)| format!("{count} {what}"))
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 fn kind(record: &Record) -> &'static str {
@@ -121,10 +141,20 @@ fn check_each<S: Debug>(
     operations.sort_by_key(|&operation| (&operation.key, operation.began_us));
     let complaint = |history: &[&Operation<S>]| {
         let complaint = check(history).err()?;
-        let lines: Vec<String> = history.iter().map(|operation| format!("{operation:?}")).collect();
-        Some(format!("{}: {complaint}:\n{}", history[0].key, lines.join("\n")))
+        let lines: Vec<String> = history
+            .iter()
+            .map(|operation| format!("{operation:?}"))
+            .collect();
+        Some(format!(
+            "{}: {complaint}:\n{}",
+            history[0].key,
+            lines.join("\n")
+        ))
     };
-    operations.chunk_by(|one, other| one.key == other.key).filter_map(complaint).collect()
+    operations
+        .chunk_by(|one, other| one.key == other.key)
+        .filter_map(complaint)
+        .collect()
 }
 
 fn is_slot(key: &str) -> bool {
@@ -135,7 +165,8 @@ fn is_counter(key: &str) -> bool {
     key.starts_with("counters")
 }
 
-/// The history is linearizable, a name has exactly one owner, and a counter has counted each increment that took effect.
+/// The history is linearizable, a name has exactly one owner, and a counter has counted each
+/// increment that took effect.
 fn check_register(history: &[&Operation]) -> Result<(), String> {
     if !is_linearizable(history) {
         return Err("is not linearizable".to_owned());
@@ -154,7 +185,11 @@ fn check_register(history: &[&Operation]) -> Result<(), String> {
         }
     }
     let writes = stored.len() as u64;
-    let counted = if is_counter(key) { last.map_or(0, count_of) } else { 1 };
+    let counted = if is_counter(key) {
+        last.map_or(0, count_of)
+    } else {
+        1
+    };
     if writes == counted || is_slot(key) {
         Ok(())
     } else {
@@ -167,7 +202,11 @@ fn queue_violations(records: &[Record]) -> Vec<String> {
     let mut found = Vec::new();
     let mut waiting = BTreeMap::new();
     for record in records {
-        if let Record::Queued { job, is_acknowledged } = record {
+        if let Record::Queued {
+            job,
+            is_acknowledged,
+        } = record
+        {
             waiting.insert(job, *is_acknowledged);
         }
     }
@@ -175,7 +214,9 @@ fn queue_violations(records: &[Record]) -> Vec<String> {
         if let Record::Taken { job } = record
             && waiting.remove(job).is_none()
         {
-            found.push(format!("the job {job} was taken twice, or although it had been refused"));
+            found.push(format!(
+                "the job {job} was taken twice, or although it had been refused"
+            ));
         }
     }
     waiting.retain(|_, is_acknowledged| *is_acknowledged);
@@ -189,8 +230,13 @@ mod tests {
 
     #[test]
     fn a_job_that_is_taken_twice_or_lost_is_found() {
-        let queued = || Record::Queued { job: "a".to_owned(), is_acknowledged: true };
-        let taken = || Record::Taken { job: "a".to_owned() };
+        let queued = || Record::Queued {
+            job: "a".to_owned(),
+            is_acknowledged: true,
+        };
+        let taken = || Record::Taken {
+            job: "a".to_owned(),
+        };
         assert_eq!(violations(&[queued(), taken()], true).len(), 0);
         assert_eq!(violations(&[queued(), taken(), taken()], true).len(), 1);
         assert_eq!(violations(&[queued()], true).len(), 1);
@@ -203,34 +249,75 @@ mod tests {
             delivery: Delivery::Late,
             answer: text.to_owned(),
         };
-        assert_eq!(violations(&[answer("a", "412"), answer("b", "200"), answer("a", "412")], true).len(), 0);
-        assert_eq!(violations(&[answer("a", "412"), answer("b", "200"), answer("a", "200")], true).len(), 1);
+        assert_eq!(
+            violations(
+                &[answer("a", "412"), answer("b", "200"), answer("a", "412")],
+                true
+            )
+            .len(),
+            0
+        );
+        assert_eq!(
+            violations(
+                &[answer("a", "412"), answer("b", "200"), answer("a", "200")],
+                true
+            )
+            .len(),
+            1
+        );
     }
 
     #[test]
     fn the_histories_of_slots_banks_and_jobs_are_judged() {
         // A `set` that is carried out twice replaces its own value.
-        let twice =
-            Step::Written { expected: Some("a".to_owned()), value: "a".to_owned(), etag: String::new() };
+        let twice = Step::Written {
+            expected: Some("a".to_owned()),
+            value: "a".to_owned(),
+            etag: String::new(),
+        };
         let records = [
             Record::Register(Operation::ended("slots-0/0", 0, twice)),
-            Record::Bank(Operation::ended("bank-0", 0, BankStep::Read { serial: 0, balances: [1, 0, 0, 0] })),
-            Record::Job(Operation::ended("lost", 0, JobStep::Enqueued { delay_ms: 0 })),
+            Record::Bank(Operation::ended(
+                "bank-0",
+                0,
+                BankStep::Read {
+                    serial: 0,
+                    balances: [1, 0, 0, 0],
+                },
+            )),
+            Record::Job(Operation::ended(
+                "lost",
+                0,
+                JobStep::Enqueued { delay_ms: 0 },
+            )),
         ];
         assert_eq!(violations(&records, true).len(), 3);
     }
 
     #[test]
     fn a_workload_without_progress_is_found() {
-        let missing = missing_progress(&[Record::Taken { job: "a".to_owned() }], false);
+        let missing = missing_progress(
+            &[Record::Taken {
+                job: "a".to_owned(),
+            }],
+            false,
+        );
         assert_eq!(missing.len(), PROGRESS.len() - 1);
         assert!(missing.contains(&"the race had no transfers".to_owned()));
     }
 
     #[test]
     fn a_name_without_an_owner_is_found() {
-        let step = Step::Read { value: None, etag: String::new() };
-        let read = Operation { key: "names-0/0".to_owned(), began_us: 1, ended_us: 2, step };
+        let step = Step::Read {
+            value: None,
+            etag: String::new(),
+        };
+        let read = Operation {
+            key: "names-0/0".to_owned(),
+            began_us: 1,
+            ended_us: 2,
+            step,
+        };
         assert_eq!(violations(&[Record::Register(read)], true).len(), 1);
     }
 }

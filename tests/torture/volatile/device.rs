@@ -53,7 +53,11 @@ impl Device {
     }
 
     pub(super) fn write(&mut self, mut offset: usize, mut data: &[u8]) -> Result<(), Errno> {
-        if self.failing_text.take_if(|text| memchr::memmem::find(data, text.as_bytes()).is_some()).is_some() {
+        if self
+            .failing_text
+            .take_if(|text| memchr::memmem::find(data, text.as_bytes()).is_some())
+            .is_some()
+        {
             return Err(Errno::IO);
         }
         while !data.is_empty() {
@@ -65,7 +69,11 @@ impl Device {
             if !current[start..].starts_with(part) {
                 let before = Arc::clone(current);
                 Arc::make_mut(current)[start..][..part.len()].copy_from_slice(part);
-                self.cache.push(CachedWrite { block, before, after: Arc::clone(current) });
+                self.cache.push(CachedWrite {
+                    block,
+                    before,
+                    after: Arc::clone(current),
+                });
             }
             offset += part.len();
             data = rest;
@@ -79,7 +87,8 @@ impl Device {
         }
     }
 
-    /// The device after a power cut. Each sector has its flushed content, or that of any later write.
+    /// The device after a power cut. Each sector has its flushed content, or that of any later
+    /// write.
     pub(super) fn after_cut(&self, seed: u64) -> Device {
         let mut rng = StdRng::seed_from_u64(seed);
         let survival = SURVIVAL[seed as usize % SURVIVAL.len()];
@@ -89,14 +98,21 @@ impl Device {
         }
         for write in &self.cache {
             let sectors = Arc::make_mut(&mut blocks[write.block]).chunks_mut(SECTOR_BYTES);
-            let kept = sectors.zip(write.after.chunks(SECTOR_BYTES)).filter(|_| rng.random_bool(survival));
+            let kept = sectors
+                .zip(write.after.chunks(SECTOR_BYTES))
+                .filter(|_| rng.random_bool(survival));
             kept.for_each(|(sector, written)| sector.copy_from_slice(written));
         }
         Device::of(blocks)
     }
 
     fn of(blocks: Vec<Block>) -> Device {
-        Device { blocks, cache: Vec::new(), failing_text: None, ignores_flushes: false }
+        Device {
+            blocks,
+            cache: Vec::new(),
+            failing_text: None,
+            ignores_flushes: false,
+        }
     }
 }
 
@@ -110,9 +126,14 @@ fn a_cut_keeps_what_was_flushed_and_any_sectors_of_later_writes() {
     device.write(0, &[3; BYTES]).unwrap();
     let sectors_after = |seed| {
         let data = device.after_cut(seed).read(0, BYTES);
-        data.chunks(SECTOR_BYTES).map(<[u8]>::to_vec).collect::<std::collections::BTreeSet<_>>()
+        data.chunks(SECTOR_BYTES)
+            .map(<[u8]>::to_vec)
+            .collect::<std::collections::BTreeSet<_>>()
     };
     for (seed, bytes) in [(0, 1..=1), (1, 1..=3), (3, 3..=3)] {
-        assert_eq!(sectors_after(seed), bytes.map(|byte| vec![byte; SECTOR_BYTES]).collect());
+        assert_eq!(
+            sectors_after(seed),
+            bytes.map(|byte| vec![byte; SECTOR_BYTES]).collect()
+        );
     }
 }

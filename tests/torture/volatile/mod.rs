@@ -4,8 +4,9 @@
 //! node ─▶ ext4 ─▶ loop device ─▶ a file of a FUSE server ─▶ write cache ── flush ──▶ durable blocks
 //! ```
 //!
-//! The loop driver turns each cache flush into an `fsync` of its file. After a power cut the node gets a *new* device with
-//! the blocks that survived, so nothing that the kernel cached or writes later can reach it.
+//! The loop driver turns each cache flush into an `fsync` of its file. After a power cut the node
+//! gets a *new* device with the blocks that survived, so nothing that the kernel cached or writes
+//! later can reach it.
 
 mod device;
 mod fuse;
@@ -67,9 +68,18 @@ impl VolatileDisks {
             .process_group(0)
             .spawn()
             .expect("the disk server starts");
-        let disk = |mount_point| Disk { mount_point, device: AtomicU64::new(0) };
+        let disk = |mount_point| Disk {
+            mount_point,
+            device: AtomicU64::new(0),
+        };
         let disks = mount_points.into_iter().map(disk).collect();
-        let all = VolatileDisks { server, orders: Mutex::new(orders), files, disks, bytes };
+        let all = VolatileDisks {
+            server,
+            orders: Mutex::new(orders),
+            files,
+            disks,
+            bytes,
+        };
         (0..all.disks.len()).for_each(|at| all.mount(at, all.format()));
         all
     }
@@ -80,9 +90,13 @@ impl VolatileDisks {
         self.mount(at, self.format());
     }
 
-    /// Lets these disks complete `flushes` more flushes between them. Later ones wait for a cut, or for `resume`.
+    /// Lets these disks complete `flushes` more flushes between them. Later ones wait for a cut, or
+    /// for `resume`.
     pub(crate) fn stall_after(&self, disks: &[usize], flushes: u64) {
-        self.order(&Order::Stall { devices: disks.iter().map(|&at| self.device(at)).collect(), flushes });
+        self.order(&Order::Stall {
+            devices: disks.iter().map(|&at| self.device(at)).collect(),
+            flushes,
+        });
     }
 
     /// The flushes that those disks were asked for since `stall_after`, with the ones that wait.
@@ -97,7 +111,10 @@ impl VolatileDisks {
 
     /// From now on, each flush of this disk takes this much longer than those of the others.
     pub(crate) fn delay_flushes(&self, at: usize, time: Duration) {
-        self.order(&Order::DelayFlushes { device: self.device(at), time });
+        self.order(&Order::DelayFlushes {
+            device: self.device(at),
+            time,
+        });
     }
 
     pub(crate) fn resume(&self) {
@@ -106,19 +123,33 @@ impl VolatileDisks {
 
     /// The disk's next write that contains `text` fails.
     pub(crate) fn fail_write(&self, at: usize, text: &str) {
-        self.order(&Order::FailWrite { device: self.device(at), text: text.to_owned() });
+        self.order(&Order::FailWrite {
+            device: self.device(at),
+            text: text.to_owned(),
+        });
     }
 
     /// Until its next cut, the disk confirms flushes without carrying them out.
     pub(crate) fn ignore_flushes(&self, at: usize) {
-        self.order(&Order::IgnoreFlushes { device: self.device(at) });
+        self.order(&Order::IgnoreFlushes {
+            device: self.device(at),
+        });
     }
 
-    /// Cuts the power of these disks, ends their `nodes`, and mounts what is left. The seed decides what becomes of the caches.
+    /// Cuts the power of these disks, ends their `nodes`, and mounts what is left. The seed decides
+    /// what becomes of the caches.
     pub(crate) fn cut(&self, disks: &[usize], mut nodes: Vec<Process>, seed: u64) {
         // The signal comes first, so that no node acts on a flush that ends after the cut.
         nodes.iter_mut().for_each(|node| _ = node.child.kill());
-        let cut = |&at: &usize| (at, self.order(&Order::Cut { device: self.device(at), seed }));
+        let cut = |&at: &usize| {
+            (
+                at,
+                self.order(&Order::Cut {
+                    device: self.device(at),
+                    seed,
+                }),
+            )
+        };
         let remains: Vec<(usize, u64)> = disks.iter().map(cut).collect();
         // A process cannot end while it waits for a flush.
         self.resume();
@@ -133,7 +164,9 @@ impl VolatileDisks {
         let device = self.order(&Order::Create { bytes: self.bytes });
         // With checksums, ext4 cannot mount a torn superblock.
         let options = "-q -b 4096 -N 1024 -O ^metadata_csum -E nodiscard,lazy_journal_init";
-        run(Command::new("mkfs.ext4").args(options.split(' ')).arg(self.files.join(device.to_string())));
+        run(Command::new("mkfs.ext4")
+            .args(options.split(' '))
+            .arg(self.files.join(device.to_string())));
         device
     }
 
@@ -141,8 +174,14 @@ impl VolatileDisks {
         let disk = &self.disks[at];
         disk.device.store(device, Ordering::Relaxed);
         fs::create_dir_all(&disk.mount_point).expect("a temporary folder");
-        // The kernel frees the loop device with the mount. Without `noauto_da_alloc`, ext4 hides a missing sync before a rename.
-        let options = ["-t", "ext4", "-o", "loop,noatime,noauto_da_alloc,errors=remount-ro"];
+        // The kernel frees the loop device with the mount. Without `noauto_da_alloc`, ext4 hides a
+        // missing sync before a rename.
+        let options = [
+            "-t",
+            "ext4",
+            "-o",
+            "loop,noatime,noauto_da_alloc,errors=remount-ro",
+        ];
         run(Command::new("mount")
             .args(options)
             .arg(self.files.join(device.to_string()))
@@ -152,9 +191,12 @@ impl VolatileDisks {
     fn unmount(&self, at: usize) {
         let mount_point = &self.disks[at].mount_point;
         run(Command::new("umount").arg("--lazy").arg(mount_point));
-        // This also removes the copies of the mount that `ip netns exec` has made in other mount namespaces.
+        // This also removes the copies of the mount that `ip netns exec` has made in other mount
+        // namespaces.
         fs::remove_dir(mount_point).expect("an empty mount point");
-        self.order(&Order::Remove { device: self.device(at) });
+        self.order(&Order::Remove {
+            device: self.device(at),
+        });
     }
 
     fn device(&self, at: usize) -> u64 {
@@ -165,7 +207,9 @@ impl VolatileDisks {
         let mut orders = self.orders.lock().expect("the disk server runs");
         let line = serde_json::to_string(order).expect("plain data") + "\n";
         let mut answer = [0; 8];
-        let answered = orders.write_all(line.as_bytes()).and_then(|()| orders.read_exact(&mut answer));
+        let answered = orders
+            .write_all(line.as_bytes())
+            .and_then(|()| orders.read_exact(&mut answer));
         answered.expect("the disk server runs");
         u64::from_ne_bytes(answer)
     }
@@ -174,12 +218,21 @@ impl VolatileDisks {
 impl Drop for VolatileDisks {
     fn drop(&mut self) {
         // If this fails, the server has ended already.
-        let _ = self.orders.get_mut().map(|orders| orders.shutdown(Shutdown::Both));
+        let _ = self
+            .orders
+            .get_mut()
+            .map(|orders| orders.shutdown(Shutdown::Both));
         let _ = self.server.wait();
     }
 }
 
 fn run(command: &mut Command) {
-    let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    let output = command
+        .output()
+        .unwrap_or_else(|error| panic!("{command:?}: {error}"));
+    assert!(
+        output.status.success(),
+        "{command:?}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
 }

@@ -1,8 +1,9 @@
 //! The process that holds the devices: this test program in the mode `disks`.
 //!
-//! It is a process of its own and never touches its disks, because a process that waits for its own FUSE file cannot be killed.
-//! However the test ends, the server's input ends too, and the server unmounts everything. If the server is killed, the
-//! kernel fails all I/O on its disks, and the test or the next one unmounts them.
+//! It is a process of its own and never touches its disks, because a process that waits for its own
+//! FUSE file cannot be killed. However the test ends, the server's input ends too, and the server
+//! unmounts everything. If the server is killed, the kernel fails all I/O on its disks, and the
+//! test or the next one unmounts them.
 
 use super::device::Device;
 use super::fuse::{self, Fuse, Operation};
@@ -17,10 +18,12 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// A stall ends after this long without an order, so that a test that hangs does not hold up the machine's `sync`.
+/// A stall ends after this long without an order, so that a test that hangs does not hold up the
+/// machine's `sync`.
 const STALL_MAX: Duration = Duration::from_secs(15);
 
-/// A line of JSON. The answer is a `u64`: the new device for `Create` and `Cut`, and otherwise the count of flushes.
+/// A line of JSON. The answer is a `u64`: the new device for `Create` and `Cut`, and otherwise the
+/// count of flushes.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Order {
     Create { bytes: u64 },
@@ -74,14 +77,27 @@ pub(crate) fn run() {
     let obey = |order| server.lock().expect("no panic").obey(order);
     let shared = Arc::clone(&server);
     std::thread::spawn(move || {
-        fuse.serve(|id, inode, operation| shared.lock().expect("no panic").handle(id, inode, operation));
+        fuse.serve(|id, inode, operation| {
+            shared
+                .lock()
+                .expect("no panic")
+                .handle(id, inode, operation)
+        });
     });
-    let socket = UnixStream::from(std::io::stdin().as_fd().try_clone_to_owned().expect("a free descriptor"));
-    socket.set_read_timeout(Some(STALL_MAX)).expect("the input is a socket");
+    let socket = UnixStream::from(
+        std::io::stdin()
+            .as_fd()
+            .try_clone_to_owned()
+            .expect("a free descriptor"),
+    );
+    socket
+        .set_read_timeout(Some(STALL_MAX))
+        .expect("the input is a socket");
     for line in BufReader::new(&socket).lines() {
         match line {
             Ok(line) => {
-                _ = (&socket).write_all(&obey(serde_json::from_str(&line).expect("an order")).to_ne_bytes());
+                _ = (&socket)
+                    .write_all(&obey(serde_json::from_str(&line).expect("an order")).to_ne_bytes());
             }
             Err(error) if error.kind() == ErrorKind::WouldBlock => _ = obey(Order::Resume),
             Err(_) => break,
@@ -90,7 +106,10 @@ pub(crate) fn run() {
     obey(Order::Resume);
     let root = files.parent().expect("the folder of the cluster");
     for mount_point in troupe_harness::network::mounts_below(root) {
-        let _ = Command::new("umount").arg("--lazy").arg(&mount_point).status();
+        let _ = Command::new("umount")
+            .arg("--lazy")
+            .arg(&mount_point)
+            .status();
         let _ = Command::new("rmdir").arg(&mount_point).status();
     }
 }
@@ -102,7 +121,11 @@ impl Server {
             Order::Cut { device, seed } => return self.add(self.devices[&device].after_cut(seed)),
             Order::Remove { device } => _ = self.devices.remove(&device),
             Order::Stall { devices, flushes } => {
-                self.replace_stall(Stall { devices, flushes_allowed: flushes, ..Stall::default() });
+                self.replace_stall(Stall {
+                    devices,
+                    flushes_allowed: flushes,
+                    ..Stall::default()
+                });
             }
             Order::CountFlushes => {}
             Order::SlowDownFlushes { time } => self.flush_time = time,
@@ -122,9 +145,9 @@ impl Server {
             Operation::Lookup => Ok(fuse::entry(inode, device.bytes())),
             Operation::Attributes => Ok(fuse::attributes(inode, device.bytes())),
             Operation::Read { offset, length } => Ok(device.read(offset, length)),
-            Operation::Write { offset, data } => {
-                device.write(offset, data).map(|()| fuse::written(data.len()))
-            }
+            Operation::Write { offset, data } => device
+                .write(offset, data)
+                .map(|()| fuse::written(data.len())),
             Operation::Sync => {
                 if self.stall.devices.contains(&inode) {
                     self.stall.flushes += 1;
@@ -140,7 +163,8 @@ impl Server {
                 Ok(Vec::new())
             }
         };
-        self.fuse.reply(id, result.as_deref().map_err(|error| *error));
+        self.fuse
+            .reply(id, result.as_deref().map_err(|error| *error));
     }
 
     /// The other disks are served meanwhile.

@@ -1,8 +1,9 @@
 //! Minimum-cost maximum flow, with which assignments are computed.
 //!
-//! The primal-dual method (Ahuja, Magnanti, Orlin: "Network Flows", section 9.8): shortest distances under reduced
-//! costs raise the potentials, then a blocking flow (Dinic) fills every path that is as short. All numbers are integers
-//! and ties are broken by the order of insertion, so that every node computes the same flow.
+//! The primal-dual method (Ahuja, Magnanti, Orlin: "Network Flows", section 9.8): shortest
+//! distances under reduced costs raise the potentials, then a blocking flow (Dinic) fills every
+//! path that is as short. All numbers are integers and ties are broken by the order of insertion,
+//! so that every node computes the same flow.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -34,8 +35,9 @@ const UNREACHED: i64 = i64::MAX;
 
 impl Network {
     pub(super) fn vertex(&mut self) -> Vertex {
-        let vertex =
-            Vertex(u32::try_from(self.leaving.len()).expect("a layout has far fewer than 2³² vertices"));
+        let vertex = Vertex(
+            u32::try_from(self.leaving.len()).expect("a layout has far fewer than 2³² vertices"),
+        );
         self.leaving.push(Vec::new());
         vertex
     }
@@ -45,7 +47,11 @@ impl Network {
         debug_assert!(cost >= 0);
         let forward = u32::try_from(self.arcs.len()).expect("a layout has far fewer than 2³² arcs");
         self.arcs.push(Arc { to, capacity, cost });
-        self.arcs.push(Arc { to: from, capacity: 0, cost: -cost });
+        self.arcs.push(Arc {
+            to: from,
+            capacity: 0,
+            cost: -cost,
+        });
         self.leaving[from.0 as usize].push(forward);
         self.leaving[to.0 as usize].push(forward + 1);
         ArcId(forward)
@@ -103,7 +109,8 @@ impl Network {
         distances
     }
 
-    /// Steps from the source over arcs of reduced cost zero; `None` if they do not lead to the sink.
+    /// Steps from the source over arcs of reduced cost zero; `None` if they do not lead to the
+    /// sink.
     fn levels(&self, source: Vertex, sink: Vertex, potentials: &[i64]) -> Option<Vec<u32>> {
         let mut levels = vec![u32::MAX; self.leaving.len()];
         levels[source.0 as usize] = 0;
@@ -112,7 +119,10 @@ impl Network {
             for &index in &self.leaving[at as usize] {
                 let arc = &self.arcs[index as usize];
                 let to = arc.to.0 as usize;
-                if arc.capacity > 0 && levels[to] == u32::MAX && self.reduced_cost(at, arc, potentials) == 0 {
+                if arc.capacity > 0
+                    && levels[to] == u32::MAX
+                    && self.reduced_cost(at, arc, potentials) == 0
+                {
                     levels[to] = levels[at as usize] + 1;
                     queue.push_back(arc.to.0);
                 }
@@ -122,15 +132,24 @@ impl Network {
     }
 
     /// Fills every path that climbs one level with each step, until none is left.
-    fn blocking_flow(&mut self, source: Vertex, sink: Vertex, potentials: &[i64], levels: &[u32]) -> u64 {
+    fn blocking_flow(
+        &mut self,
+        source: Vertex,
+        sink: Vertex,
+        potentials: &[i64],
+        levels: &[u32],
+    ) -> u64 {
         let mut next_arc = vec![0_usize; self.leaving.len()];
         let mut path: Vec<u32> = Vec::new();
         let mut total = 0;
         let mut at = source.0;
         loop {
             if at == sink.0 {
-                let narrowest =
-                    path.iter().map(|&index| self.arcs[index as usize].capacity).min().unwrap_or(0);
+                let narrowest = path
+                    .iter()
+                    .map(|&index| self.arcs[index as usize].capacity)
+                    .min()
+                    .unwrap_or(0);
                 for &index in &path {
                     self.arcs[index as usize].capacity -= narrowest;
                     self.arcs[(index ^ 1) as usize].capacity += narrowest;
@@ -156,7 +175,9 @@ impl Network {
                 }
                 None => {
                     next_arc[at as usize] = leaving.len();
-                    let Some(index) = path.pop() else { return total };
+                    let Some(index) = path.pop() else {
+                        return total;
+                    };
                     at = self.arcs[(index ^ 1) as usize].to.0;
                     next_arc[at as usize] += 1;
                 }
@@ -164,7 +185,8 @@ impl Network {
         }
     }
 
-    /// Whether some cycle could carry flow at a negative cost: then the flow is not the cheapest (Bellman-Ford).
+    /// Whether some cycle could carry flow at a negative cost: then the flow is not the cheapest
+    /// (Bellman-Ford).
     #[cfg(test)]
     pub(super) fn has_cheaper_flow(&self) -> bool {
         let mut distances = vec![0_i64; self.leaving.len()];

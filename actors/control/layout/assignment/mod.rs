@@ -1,5 +1,5 @@
-//! Places every shard's replicas on different nodes, in enough zones, within the nodes' capacities, and with the least
-//! movement.
+//! Places every shard's replicas on different nodes, in enough zones, within the nodes' capacities,
+//! and with the least movement.
 //!
 //! ```text
 //!                 ┌─▶ plus (zones) ──1──▶ zone A ──1──▶ node ─┐ fair quota: cost 0
@@ -8,10 +8,11 @@
 //!                                              new here: MOVE
 //! ```
 //!
-//! There are two steps, each optimal. The first finds how many shards a node may hold so that the cluster stores as much
-//! as possible. `flow` finds an assignment within these quotas that moves the fewest replicas, and among those one that
-//! fills nodes evenly. The network is that of Auvolat, Quelen et al., "An algorithm for the geo-distributed and
-//! redundant storage in Garage" (2022), which solves the same two problems in the same order.
+//! There are two steps, each optimal. The first finds how many shards a node may hold so that the
+//! cluster stores as much as possible. `flow` finds an assignment within these quotas that moves
+//! the fewest replicas, and among those one that fills nodes evenly. The network is that of
+//! Auvolat, Quelen et al., "An algorithm for the geo-distributed and redundant storage in Garage"
+//! (2022), which solves the same two problems in the same order.
 
 mod flow;
 #[cfg(test)]
@@ -48,7 +49,8 @@ pub enum AssignmentError {
         /// Nodes with a capacity.
         storage_nodes: usize,
     },
-    /// Replicas cannot be spread over more zones than there are, nor over more than there are replicas.
+    /// Replicas cannot be spread over more zones than there are, nor over more than there are
+    /// replicas.
     #[error(
         "replicas are to lie in at least {zones_wanted} zones, but {zones} are possible: change the zone redundancy"
     )]
@@ -78,8 +80,9 @@ pub enum AssignmentError {
 const MOVE_COST: i64 = 1 << 32;
 
 impl Assignment {
-    /// Assigns every shard to as many storage nodes as the parameters require, and leaves as many replicas as possible
-    /// where `before` has them. The same arguments give the same assignment on every node.
+    /// Assigns every shard to as many storage nodes as the parameters require, and leaves as many
+    /// replicas as possible where `before` has them. The same arguments give the same assignment on
+    /// every node.
     ///
     /// # Errors
     /// [`AssignmentError`] names what the roles lack.
@@ -89,7 +92,10 @@ impl Assignment {
         before: &Assignment,
     ) -> Result<Assignment, AssignmentError> {
         let (nodes, mut placements) = Assignment::placements(roles, parameters, before)?;
-        Ok(Assignment { nodes, table: placements.fill() })
+        Ok(Assignment {
+            nodes,
+            table: placements.fill(),
+        })
     }
 
     fn placements(
@@ -104,7 +110,10 @@ impl Assignment {
             .collect();
         let storage_nodes = storage.len();
         if replication_factor > storage_nodes {
-            return Err(AssignmentError::TooFewNodes { replication_factor, storage_nodes });
+            return Err(AssignmentError::TooFewNodes {
+                replication_factor,
+                storage_nodes,
+            });
         }
         let max = usize::from(u16::MAX);
         if storage_nodes > max {
@@ -117,21 +126,33 @@ impl Assignment {
             ZoneRedundancy::AtLeast(wanted) => usize::from(wanted),
         };
         if zones_wanted > zones {
-            return Err(AssignmentError::TooFewZones { zones_wanted, zones });
+            return Err(AssignmentError::TooFewZones {
+                zones_wanted,
+                zones,
+            });
         }
         let demand = Demand {
             shards: SHARD_COUNT as u64,
             replicas: replication_factor as u64,
             zones: zones_wanted as u64,
         };
-        let zone_of = |name| names.iter().position(|known| *known == name).unwrap_or_default();
+        let zone_of = |name| {
+            names
+                .iter()
+                .position(|known| *known == name)
+                .unwrap_or_default()
+        };
         let offers: Vec<StorageNode> = storage
             .iter()
-            .map(|&(_, zone, capacity_bytes)| StorageNode { zone: zone_of(zone), capacity_bytes })
+            .map(|&(_, zone, capacity_bytes)| StorageNode {
+                zone: zone_of(zone),
+                capacity_bytes,
+            })
             .collect();
-        let quotas = demand
-            .quotas(&offers)
-            .ok_or(AssignmentError::TooFewNodes { replication_factor, storage_nodes })?;
+        let quotas = demand.quotas(&offers).ok_or(AssignmentError::TooFewNodes {
+            replication_factor,
+            storage_nodes,
+        })?;
         let nodes: Vec<NodeId> = storage.iter().map(|(node, _, _)| *node).collect();
         let held_before = |shard, node: usize| before.holds(nodes[node], shard);
         let placements = Placements::new(demand, &offers, &quotas, held_before);
@@ -142,32 +163,50 @@ impl Assignment {
     pub fn holds(&self, node: NodeId, shard: ShardIndex) -> bool {
         let per_shard = self.table.len() / SHARD_COUNT;
         let replicas = &self.table[shard.index() * per_shard..][..per_shard];
-        replicas.iter().any(|index| self.nodes[usize::from(*index)] == node)
+        replicas
+            .iter()
+            .any(|index| self.nodes[usize::from(*index)] == node)
     }
 
-    /// The number of replicas that lie on a different node than in `before`, and so have to be copied.
+    /// The number of replicas that lie on a different node than in `before`, and so have to be
+    /// copied.
     pub fn moved_since(&self, before: &Assignment) -> usize {
         let per_shard = self.table.len() / SHARD_COUNT;
         let shards = ShardIndex::all().flat_map(|shard| std::iter::repeat_n(shard, per_shard));
         let placed = shards.zip(&self.table);
-        placed.filter(|(shard, index)| !before.holds(self.nodes[usize::from(**index)], *shard)).count()
+        placed
+            .filter(|(shard, index)| !before.holds(self.nodes[usize::from(**index)], *shard))
+            .count()
     }
 
     /// How many shards (replicas counted) lie on `node`.
     pub fn shards_on(&self, node: NodeId) -> usize {
-        let index = self.nodes.iter().position(|other| *other == node).and_then(|i| u16::try_from(i).ok());
-        index.map_or(0, |index| self.table.iter().filter(|entry| **entry == index).count())
+        let index = self
+            .nodes
+            .iter()
+            .position(|other| *other == node)
+            .and_then(|i| u16::try_from(i).ok());
+        index.map_or(0, |index| {
+            self.table.iter().filter(|entry| **entry == index).count()
+        })
     }
 
-    /// Whether it is well-formed: every index names a node, and every shard has the same number of replicas.
+    /// Whether it is well-formed: every index names a node, and every shard has the same number of
+    /// replicas.
     pub(crate) fn is_sound(&self) -> bool {
         self.table.len().is_multiple_of(SHARD_COUNT)
-            && self.table.iter().all(|index| usize::from(*index) < self.nodes.len())
+            && self
+                .table
+                .iter()
+                .all(|index| usize::from(*index) < self.nodes.len())
     }
 
     /// `table` with node ids in place of indices.
     pub(super) fn expand(&self) -> Arc<[NodeId]> {
-        self.table.iter().map(|index| self.nodes[usize::from(*index)]).collect()
+        self.table
+            .iter()
+            .map(|index| self.nodes[usize::from(*index)])
+            .collect()
     }
 }
 
@@ -212,17 +251,30 @@ impl Placements {
                 })
                 .collect();
             for (index, (offer, node)) in (0..).zip(offers.iter().zip(&nodes)) {
-                let cost = if held_before(shard, usize::from(index)) { 0 } else { MOVE_COST };
+                let cost = if held_before(shard, usize::from(index)) {
+                    0
+                } else {
+                    MOVE_COST
+                };
                 arcs.push((index, network.arc(zones[offer.zone], *node, 1, cost)));
             }
         }
-        Placements { network, source, sink, arcs }
+        Placements {
+            network,
+            source,
+            sink,
+            arcs,
+        }
     }
 
     /// One node's index for each replica, shard after shard.
     fn fill(&mut self) -> Vec<u16> {
         self.network.fill(self.source, self.sink);
-        self.arcs.iter().filter(|(_, arc)| self.network.flow(*arc) > 0).map(|(index, _)| *index).collect()
+        self.arcs
+            .iter()
+            .filter(|(_, arc)| self.network.flow(*arc) > 0)
+            .map(|(index, _)| *index)
+            .collect()
     }
 }
 
@@ -233,12 +285,13 @@ fn narrow(count: u64) -> u32 {
 
 // How many shards a node may hold at most, so that the cluster can store as much as possible.
 //
-// A cluster is full when one node is. If every shard has `s` bytes, a node of capacity `c` can hold `c / s` shards.
-// The largest `s` for which every shard can be placed determines the cluster's usable capacity. Placement is a flow
-// problem: each shard sends one unit to each of `zones` different zones and the rest to any zone, and each zone passes
-// as much as its nodes can hold. All shards are alike, so their flows add up to one flow, whose minimum cut is one of
-// the three sums in [`Demand::fits`] (max-flow min-cut). The sum is exact because shards can share a fractional flow
-// evenly and capacities are integers.
+// A cluster is full when one node is. If every shard has `s` bytes, a node of capacity `c` can hold
+// `c / s` shards. The largest `s` for which every shard can be placed determines the cluster's
+// usable capacity. Placement is a flow problem: each shard sends one unit to each of `zones`
+// different zones and the rest to any zone, and each zone passes as much as its nodes can hold. All
+// shards are alike, so their flows add up to one flow, whose minimum cut is one of the three sums
+// in [`Demand::fits`] (max-flow min-cut). The sum is exact because shards can share a fractional
+// flow evenly and capacities are integers.
 
 /// The placement requirements of all shards.
 #[derive(Clone, Copy, Debug)]
@@ -267,15 +320,19 @@ struct ShardQuotas {
     shard_size: u128,
 }
 
-/// Rounds that even out the nodes which do not limit the usable capacity. Each round settles at least one zone, so a
-/// cluster needs as many rounds as it has kinds of zones.
+/// Rounds that even out the nodes which do not limit the usable capacity. Each round settles at
+/// least one zone, so a cluster needs as many rounds as it has kinds of zones.
 const FAIRNESS_ROUNDS_MAX: usize = 8;
 
 impl Demand {
     /// The quotas of the largest shard size. `None` if there are too few nodes or zones for any.
     fn quotas(&self, offers: &[StorageNode]) -> Option<ShardQuotas> {
         let zone_count = offers.iter().map(|offer| offer.zone + 1).max().unwrap_or(0);
-        let largest = offers.iter().map(|offer| self.scaled(offer)).max().unwrap_or(0);
+        let largest = offers
+            .iter()
+            .map(|offer| self.scaled(offer))
+            .max()
+            .unwrap_or(0);
         let mut sizes = vec![1_u128; zone_count];
         if !self.fits(offers, &sizes) {
             return None;
@@ -300,7 +357,11 @@ impl Demand {
                 break;
             }
         }
-        Some(ShardQuotas { most, fair: self.shard_limits(offers, &sizes), shard_size })
+        Some(ShardQuotas {
+            most,
+            fair: self.shard_limits(offers, &sizes),
+            shard_size,
+        })
     }
 
     /// Raises the shard size of some zones' nodes, together, as far as the demand still fits.
@@ -323,24 +384,37 @@ impl Demand {
         zones.iter().for_each(|&zone| sizes[zone] = low);
     }
 
-    /// Capacity in units of 1 / shards of a byte, so that even the smallest node holds all shards of some size.
+    /// Capacity in units of 1 / shards of a byte, so that even the smallest node holds all shards
+    /// of some size.
     fn scaled(&self, offer: &StorageNode) -> u128 {
         u128::from(offer.capacity_bytes) * u128::from(self.shards)
     }
 
     fn shard_limits(&self, offers: &[StorageNode], sizes: &[u128]) -> Vec<u64> {
         let limit = |offer: &StorageNode| self.scaled(offer) / sizes[offer.zone];
-        offers.iter().map(|offer| u64::try_from(limit(offer)).unwrap_or(u64::MAX).min(self.shards)).collect()
+        offers
+            .iter()
+            .map(|offer| {
+                u64::try_from(limit(offer))
+                    .unwrap_or(u64::MAX)
+                    .min(self.shards)
+            })
+            .collect()
     }
 
-    /// Whether every shard can be placed if the shards on the nodes of zone `z` have size `sizes[z]`.
+    /// Whether every shard can be placed if the shards on the nodes of zone `z` have size
+    /// `sizes[z]`.
     fn fits(&self, offers: &[StorageNode], sizes: &[u128]) -> bool {
         let mut zones = vec![0_u64; sizes.len()];
         for (offer, limit) in offers.iter().zip(self.shard_limits(offers, sizes)) {
             zones[offer.zone] += limit;
         }
-        let passes =
-            |per_shard: u64| -> u64 { zones.iter().map(|&limit| limit.min(self.shards * per_shard)).sum() };
+        let passes = |per_shard: u64| -> u64 {
+            zones
+                .iter()
+                .map(|&limit| limit.min(self.shards * per_shard))
+                .sum()
+        };
         let spare = self.replicas - self.zones;
         passes(1 + spare) >= self.shards * self.replicas
             && passes(spare) >= self.shards * spare

@@ -2,7 +2,11 @@ use super::*;
 use proptest::prelude::*;
 
 fn role(zone: &str, capacity_bytes: Option<u64>) -> NodeRole {
-    NodeRole { zone: zone.to_owned(), capacity_bytes, tags: Vec::new() }
+    NodeRole {
+        zone: zone.to_owned(),
+        capacity_bytes,
+        tags: Vec::new(),
+    }
 }
 
 fn cluster(roles: impl IntoIterator<Item = NodeRole>) -> BTreeMap<NodeId, NodeRole> {
@@ -16,7 +20,10 @@ fn cluster(roles: impl IntoIterator<Item = NodeRole>) -> BTreeMap<NodeId, NodeRo
 
 fn parameters(zone_redundancy: ZoneRedundancy, factor: usize) -> LayoutParameters {
     let factor = u8::try_from(factor).unwrap();
-    LayoutParameters { zone_redundancy, ..LayoutParameters::replicated(factor) }
+    LayoutParameters {
+        zone_redundancy,
+        ..LayoutParameters::replicated(factor)
+    }
 }
 
 fn compute(
@@ -30,14 +37,24 @@ fn compute(
 
 /// The shards on each node, in the order of their ids; nodes without a shard included.
 fn loads(roles: &BTreeMap<NodeId, NodeRole>, assignment: &Assignment) -> Vec<usize> {
-    roles.keys().map(|node| assignment.shards_on(*node)).collect()
+    roles
+        .keys()
+        .map(|node| assignment.shards_on(*node))
+        .collect()
 }
 
 #[track_caller]
-fn check(roles: &[NodeRole], zone_redundancy: ZoneRedundancy, factor: usize, expect: Result<&[usize], &str>) {
+fn check(
+    roles: &[NodeRole],
+    zone_redundancy: ZoneRedundancy,
+    factor: usize,
+    expect: Result<&[usize], &str>,
+) {
     let roles = cluster(roles.iter().cloned());
     let assignment = compute(&roles, zone_redundancy, factor, &Assignment::default());
-    let found = assignment.map(|assignment| loads(&roles, &assignment)).map_err(|error| error.to_string());
+    let found = assignment
+        .map(|assignment| loads(&roles, &assignment))
+        .map_err(|error| error.to_string());
     assert_eq!(found, expect.map(<[usize]>::to_vec).map_err(str::to_owned));
 }
 
@@ -50,14 +67,28 @@ fn a_single_storage_node_holds_every_shard_whatever_gateways_there_are() {
 
 #[test]
 fn shards_follow_capacity() {
-    let roles = [role("a", Some(1000)), role("a", Some(3000)), role("a", Some(4000))];
+    let roles = [
+        role("a", Some(1000)),
+        role("a", Some(3000)),
+        role("a", Some(4000)),
+    ];
     check(&roles, ZoneRedundancy::Maximum, 1, Ok(&[128, 384, 512]));
 }
 
 #[test]
 fn three_zones_of_unequal_nodes_hold_a_replica_each() {
-    let roles = [role("a", Some(1000)), role("b", Some(2000)), role("b", Some(1000)), role("c", Some(9000))];
-    check(&roles, ZoneRedundancy::Maximum, 3, Ok(&[1024, 683, 341, 1024]));
+    let roles = [
+        role("a", Some(1000)),
+        role("b", Some(2000)),
+        role("b", Some(1000)),
+        role("c", Some(9000)),
+    ];
+    check(
+        &roles,
+        ZoneRedundancy::Maximum,
+        3,
+        Ok(&[1024, 683, 341, 1024]),
+    );
 }
 
 #[test]
@@ -79,11 +110,14 @@ fn more_zones_than_there_are_is_refused() {
         &[role("a", Some(1000))],
         ZoneRedundancy::AtLeast(2),
         1,
-        Err("replicas are to lie in at least 2 zones, but 1 are possible: change the zone redundancy"),
+        Err(
+            "replicas are to lie in at least 2 zones, but 1 are possible: change the zone redundancy",
+        ),
     );
 }
 
-/// Removing one of four equal nodes moves what it held and nothing else; adding it again moves as much back.
+/// Removing one of four equal nodes moves what it held and nothing else; adding it again moves as
+/// much back.
 #[test]
 fn only_what_has_to_move_moves() {
     let four = cluster(["a", "b", "c", "d"].map(|zone| role(zone, Some(1000))));
@@ -95,7 +129,10 @@ fn only_what_has_to_move_moves() {
     let second = compute(&three, redundancy, 3, &first).unwrap();
     assert_eq!(second.moved_since(&first), 768);
     let third = compute(&four, redundancy, 3, &second).unwrap();
-    assert_eq!((third.moved_since(&second), loads(&four, &third)), (768, vec![768; 4]));
+    assert_eq!(
+        (third.moved_since(&second), loads(&four, &third)),
+        (768, vec![768; 4])
+    );
     assert_eq!(compute(&four, redundancy, 3, &third).unwrap(), third);
 }
 
@@ -109,11 +146,21 @@ struct Case {
 
 /// A cluster of up to `nodes_max` nodes, and the same after up to three changes of roles.
 fn case(nodes_max: usize) -> impl Strategy<Value = Case> {
-    let node =
-        || (0..7_u8, 1_000..1_000_000_u64).prop_map(|(zone, bytes)| role(&zone.to_string(), Some(bytes)));
-    let changes = prop::collection::vec((any::<prop::sample::Index>(), prop::option::of(node())), 0..4);
-    (prop::collection::vec(node(), 3..=nodes_max), changes, 1..=3_usize, 0..=3_u8).prop_map(
-        |(nodes, changes, factor, zones)| {
+    let node = || {
+        (0..7_u8, 1_000..1_000_000_u64)
+            .prop_map(|(zone, bytes)| role(&zone.to_string(), Some(bytes)))
+    };
+    let changes = prop::collection::vec(
+        (any::<prop::sample::Index>(), prop::option::of(node())),
+        0..4,
+    );
+    (
+        prop::collection::vec(node(), 3..=nodes_max),
+        changes,
+        1..=3_usize,
+        0..=3_u8,
+    )
+        .prop_map(|(nodes, changes, factor, zones)| {
             let roles = cluster(nodes);
             let mut changed = roles.clone();
             for (index, role) in changes {
@@ -124,14 +171,22 @@ fn case(nodes_max: usize) -> impl Strategy<Value = Case> {
                     None => {}
                 }
             }
-            let zone_redundancy =
-                if zones == 0 { ZoneRedundancy::Maximum } else { ZoneRedundancy::AtLeast(zones) };
-            Case { roles, changed, zone_redundancy, factor }
-        },
-    )
+            let zone_redundancy = if zones == 0 {
+                ZoneRedundancy::Maximum
+            } else {
+                ZoneRedundancy::AtLeast(zones)
+            };
+            Case {
+                roles,
+                changed,
+                zone_redundancy,
+                factor,
+            }
+        })
 }
 
-/// Every shard on different nodes and in enough zones, no node above its quota, and no larger shard would fit.
+/// Every shard on different nodes and in enough zones, no node above its quota, and no larger shard
+/// would fit.
 fn check_assignment(
     roles: &BTreeMap<NodeId, NodeRole>,
     case: &Case,
@@ -144,7 +199,10 @@ fn check_assignment(
     };
     prop_assert_eq!(assignment.table.len(), SHARD_COUNT * case.factor);
     for replicas in assignment.table.chunks(case.factor) {
-        let nodes: BTreeSet<_> = replicas.iter().map(|index| assignment.nodes[usize::from(*index)]).collect();
+        let nodes: BTreeSet<_> = replicas
+            .iter()
+            .map(|index| assignment.nodes[usize::from(*index)])
+            .collect();
         let spread: BTreeSet<_> = nodes.iter().map(|node| roles[node].zone.as_str()).collect();
         prop_assert_eq!(nodes.len(), case.factor);
         prop_assert!(spread.len() >= wanted, "{} zones of {wanted}", spread.len());
@@ -160,16 +218,27 @@ fn check_assignment(
         .unwrap();
     let limits = |size: u128| {
         let limit = |role: &NodeRole| u128::from(role.capacity_bytes.unwrap()) * 1024 / size;
-        roles.values().map(|role| limit(role).min(1024) as u32).collect::<Vec<_>>()
+        roles
+            .values()
+            .map(|role| limit(role).min(1024) as u32)
+            .collect::<Vec<_>>()
     };
-    prop_assert!(flows(roles, wanted, case.factor, &limits(usable)), "the assignment itself is a flow");
+    prop_assert!(
+        flows(roles, wanted, case.factor, &limits(usable)),
+        "the assignment itself is a flow"
+    );
     // One per mille more would not flow: the usable capacity is within that of the bound.
-    prop_assert!(!flows(roles, wanted, case.factor, &limits(usable + usable / 1000 + 1)));
+    prop_assert!(!flows(
+        roles,
+        wanted,
+        case.factor,
+        &limits(usable + usable / 1000 + 1)
+    ));
     Ok(())
 }
 
-/// Whether the combined flow of all shards fits into these per-node limits: the max-flow bound, computed with an
-/// independent network.
+/// Whether the combined flow of all shards fits into these per-node limits: the max-flow bound,
+/// computed with an independent network.
 fn flows(roles: &BTreeMap<NodeId, NodeRole>, wanted: usize, factor: usize, limits: &[u32]) -> bool {
     let shards = SHARD_COUNT as u32;
     let mut network = Network::default();
@@ -200,7 +269,10 @@ fn check_case(case: &Case) -> Result<(), TestCaseError> {
             return Ok(());
         };
         let table = placements.fill();
-        prop_assert!(!placements.network.has_cheaper_flow(), "fewer replicas could have moved");
+        prop_assert!(
+            !placements.network.has_cheaper_flow(),
+            "fewer replicas could have moved"
+        );
         before = Assignment { nodes, table };
         check_assignment(roles, case, &before)?;
     }
@@ -217,24 +289,49 @@ proptest! {
 /// A case is expensive. `proptest!` would let `PROPTEST_CASES` replace the number of cases.
 #[test]
 fn assignments_of_up_to_a_hundred_nodes_are_optimal() {
-    let config = ProptestConfig { source_file: Some(file!()), ..ProptestConfig::with_cases(3) };
-    proptest::test_runner::TestRunner::new(config).run(&case(100), |case| check_case(&case)).unwrap();
+    let config = ProptestConfig {
+        source_file: Some(file!()),
+        ..ProptestConfig::with_cases(3)
+    };
+    proptest::test_runner::TestRunner::new(config)
+        .run(&case(100), |case| check_case(&case))
+        .unwrap();
 }
 
 mod quota {
     use super::super::*;
 
     fn check(replicas: u64, zones: u64, offers: &[(usize, u64)], most: &[u64], fair: &[u64]) {
-        let offers: Vec<_> =
-            offers.iter().map(|&(zone, capacity_bytes)| StorageNode { zone, capacity_bytes }).collect();
-        let quotas = Demand { shards: 1024, replicas, zones }.quotas(&offers).expect("it fits");
-        assert_eq!((quotas.most.as_slice(), quotas.fair.as_slice()), (most, fair));
+        let offers: Vec<_> = offers
+            .iter()
+            .map(|&(zone, capacity_bytes)| StorageNode {
+                zone,
+                capacity_bytes,
+            })
+            .collect();
+        let quotas = Demand {
+            shards: 1024,
+            replicas,
+            zones,
+        }
+        .quotas(&offers)
+        .expect("it fits");
+        assert_eq!(
+            (quotas.most.as_slice(), quotas.fair.as_slice()),
+            (most, fair)
+        );
     }
 
     #[test]
     fn equal_nodes_share_equally() {
         check(1, 1, &[(0, 1000), (0, 1000)], &[512, 512], &[512, 512]);
-        check(3, 3, &[(0, 1000), (1, 1000), (2, 1000)], &[1024; 3], &[1024; 3]);
+        check(
+            3,
+            3,
+            &[(0, 1000), (1, 1000), (2, 1000)],
+            &[1024; 3],
+            &[1024; 3],
+        );
         check(
             3,
             3,
@@ -246,20 +343,46 @@ mod quota {
 
     #[test]
     fn capacity_decides_and_no_node_holds_a_shard_twice() {
-        check(2, 1, &[(0, 1000), (0, 1000), (0, 2000)], &[512, 512, 1024], &[512, 512, 1024]);
-        check(2, 1, &[(0, 1000), (0, 1000), (0, 9000)], &[512, 512, 1024], &[512, 512, 1024]);
+        check(
+            2,
+            1,
+            &[(0, 1000), (0, 1000), (0, 2000)],
+            &[512, 512, 1024],
+            &[512, 512, 1024],
+        );
+        check(
+            2,
+            1,
+            &[(0, 1000), (0, 1000), (0, 9000)],
+            &[512, 512, 1024],
+            &[512, 512, 1024],
+        );
     }
 
-    /// Zone 0 limits the capacity. The two nodes of zone 1 have spare capacity and share their shards evenly.
+    /// Zone 0 limits the capacity. The two nodes of zone 1 have spare capacity and share their
+    /// shards evenly.
     #[test]
     fn nodes_with_spare_capacity_are_equally_full() {
-        check(2, 2, &[(0, 1000), (1, 5000), (1, 5000)], &[1024, 1024, 1024], &[1024, 512, 512]);
+        check(
+            2,
+            2,
+            &[(0, 1000), (1, 5000), (1, 5000)],
+            &[1024, 1024, 1024],
+            &[1024, 512, 512],
+        );
     }
 
     #[test]
     fn too_few_nodes_or_zones_do_not_fit() {
-        let offer = |zone| StorageNode { zone, capacity_bytes: 1000 };
-        let demand = |replicas, zones| Demand { shards: 1024, replicas, zones };
+        let offer = |zone| StorageNode {
+            zone,
+            capacity_bytes: 1000,
+        };
+        let demand = |replicas, zones| Demand {
+            shards: 1024,
+            replicas,
+            zones,
+        };
         assert_eq!(demand(3, 1).quotas(&[offer(0), offer(0)]), None);
         assert_eq!(demand(2, 2).quotas(&[offer(0), offer(0)]), None);
         assert_eq!(demand(1, 1).quotas(&[]), None);

@@ -1,5 +1,5 @@
-//! Random runs of layout changes. Every node's view of the others lags, and every acknowledged write must stay
-//! readable.
+//! Random runs of layout changes. Every node's view of the others lags, and every acknowledged
+//! write must stay readable.
 //!
 //! The runs follow one shard. Each write is a number that is stored on some of the nodes.
 
@@ -47,7 +47,12 @@ impl Cluster {
             writing: Vec::new(),
         };
         let members = (1..=NODES).map(|number| (node(number), member())).collect();
-        Cluster { versions, members, acknowledged: BTreeSet::new(), next_value: 0 }
+        Cluster {
+            versions,
+            members,
+            acknowledged: BTreeSet::new(),
+            next_value: 0,
+        }
     }
 
     fn member(&mut self, node: NodeId) -> &mut Member {
@@ -67,19 +72,39 @@ impl Cluster {
         let versions = self.versions.clone();
         let member = self.member(node);
         let progress = member.trackers.iter().map(|(node, tracker)| {
-            (*node, NodeProgress { tracker: tracker.clone(), ..NodeProgress::default() })
+            (
+                *node,
+                NodeProgress {
+                    tracker: tracker.clone(),
+                    ..NodeProgress::default()
+                },
+            )
         });
-        let retired = member.trackers.values().map(|tracker| tracker.retired).max().unwrap_or(0);
-        member.layout = Layout::of(versions[..member.known].to_vec(), progress.collect(), retired);
+        let retired = member
+            .trackers
+            .values()
+            .map(|tracker| tracker.retired)
+            .max()
+            .unwrap_or(0);
+        member.layout = Layout::of(
+            versions[..member.known].to_vec(),
+            progress.collect(),
+            retired,
+        );
     }
 
-    /// Control plane rows travel independently, so a tracker may arrive before the version that it refers to.
+    /// Control plane rows travel independently, so a tracker may arrive before the version that it
+    /// refers to.
     fn gossip(&mut self, from: NodeId, to: NodeId, with_versions: bool) {
         let known = self.members[&from].known;
         let trackers = self.members[&from].trackers.clone();
         let member = self.member(to);
         let before = (member.known, member.trackers.clone());
-        member.known = if with_versions { member.known.max(known) } else { member.known };
+        member.known = if with_versions {
+            member.known.max(known)
+        } else {
+            member.known
+        };
         for (node, tracker) in &trackers {
             member.trackers.entry(*node).or_default().join(tracker);
         }
@@ -90,7 +115,9 @@ impl Cluster {
 
     /// A write reaches a random write quorum of each set and then counts.
     fn end_write(&mut self, node: NodeId, random: &mut StdRng) {
-        let Some((layout, value)) = self.member(node).writing.pop() else { return };
+        let Some((layout, value)) = self.member(node).writing.pop() else {
+            return;
+        };
         for set in layout.write_sets(shard()) {
             for replica in set.nodes.iter().sample(random, set.write_quorum) {
                 self.member(*replica).data.insert(value);
@@ -101,12 +128,18 @@ impl Cluster {
 
     fn compare(&mut self, node: NodeId) {
         let layout = self.members[&node].layout.clone();
-        let Some(version) = layout.sync_version() else { return };
+        let Some(version) = layout.sync_version() else {
+            return;
+        };
         let shards = layout.to_sync(node);
-        // A node that had the shard in every older version keeps its data, unless all replicas must compare.
-        let older = layout.live_replicas(shard()).into_iter().filter(|(live, _)| *live <= version);
-        let stays =
-            older.map(|(live, nodes)| nodes.contains(&node) && !layout.comparing_all().contains(&live));
+        // A node that had the shard in every older version keeps its data, unless all replicas must
+        // compare.
+        let older = layout
+            .live_replicas(shard())
+            .into_iter()
+            .filter(|(live, _)| *live <= version);
+        let stays = older
+            .map(|(live, nodes)| nodes.contains(&node) && !layout.comparing_all().contains(&live));
         if shards.contains(&shard()) && !stays.fold(true, |all, stays| all & stays) {
             for source in layout.sources(shard(), version) {
                 let theirs = self.members[&source].data.clone();
@@ -114,7 +147,13 @@ impl Cluster {
             }
         }
         let synced = BTreeMap::from([(version, shards.into_iter().collect())]);
-        self.report(node, &Tracker { synced, ..Tracker::default() });
+        self.report(
+            node,
+            &Tracker {
+                synced,
+                ..Tracker::default()
+            },
+        );
     }
 
     fn step(&mut self, random: &mut StdRng) {
@@ -136,9 +175,12 @@ impl Cluster {
             50..65 => self.end_write(node, random),
             65..80 => {
                 let member = self.member(node);
-                let held = member.writing.iter().fold(LayoutsInUse::NONE, |held, (layout, _)| {
-                    held.with(layout.version().number, layout.watch().reads_by)
-                });
+                let held = member
+                    .writing
+                    .iter()
+                    .fold(LayoutsInUse::NONE, |held, (layout, _)| {
+                        held.with(layout.version().number, layout.watch().reads_by)
+                    });
                 let reported = member.layout.own_tracker(node, held);
                 self.report(node, &reported);
             }
@@ -154,21 +196,33 @@ impl Cluster {
 
     /// Whether every read quorum that some node might ask holds every acknowledged write.
     fn is_readable(&self) -> bool {
-        self.members.iter().filter(|(node, reader)| reader.layout.has_role(**node)).all(|(_, reader)| {
-            let set = reader.layout.read_set(shard());
-            let missing = |node: &&NodeId| !self.acknowledged.is_subset(&self.members[*node].data);
-            let behind: Vec<_> = set.nodes.iter().filter(missing).collect();
-            // Any replicas can form a read quorum, so a write is unreadable only if that many lack it.
-            let lacking =
-                |value: &u32| behind.iter().filter(|node| !self.members[**node].data.contains(value)).count();
-            behind.len() < set.read_quorum
-                || self.acknowledged.iter().all(|value| lacking(value) < set.read_quorum)
-        })
+        self.members
+            .iter()
+            .filter(|(node, reader)| reader.layout.has_role(**node))
+            .all(|(_, reader)| {
+                let set = reader.layout.read_set(shard());
+                let missing =
+                    |node: &&NodeId| !self.acknowledged.is_subset(&self.members[*node].data);
+                let behind: Vec<_> = set.nodes.iter().filter(missing).collect();
+                // Any replicas can form a read quorum, so a write is unreadable only if that many
+                // lack it.
+                let lacking = |value: &u32| {
+                    behind
+                        .iter()
+                        .filter(|node| !self.members[**node].data.contains(value))
+                        .count()
+                };
+                behind.len() < set.read_quorum
+                    || self
+                        .acknowledged
+                        .iter()
+                        .all(|value| lacking(value) < set.read_quorum)
+            })
     }
 }
 
-/// Returns the step at which a write became unreadable, if any, and otherwise the highest oldest live version among the
-/// nodes.
+/// Returns the step at which a write became unreadable, if any, and otherwise the highest oldest
+/// live version among the nodes.
 fn run(versions: &[Arc<LayoutVersion>], seed: u64, steps: usize) -> (Option<usize>, u64) {
     let mut random = StdRng::seed_from_u64(seed);
     let mut cluster = Cluster::new(versions.to_vec());
@@ -178,7 +232,15 @@ fn run(versions: &[Arc<LayoutVersion>], seed: u64, steps: usize) -> (Option<usiz
             return (Some(step), 0);
         }
     }
-    (None, cluster.members.values().map(|member| member.layout.oldest_live()).max().unwrap_or(0))
+    (
+        None,
+        cluster
+            .members
+            .values()
+            .map(|member| member.layout.oldest_live())
+            .max()
+            .unwrap_or(0),
+    )
 }
 
 fn two_changes() -> Vec<Arc<LayoutVersion>> {
@@ -202,14 +264,21 @@ fn fewer_copies() -> Vec<Arc<LayoutVersion>> {
 #[test]
 fn what_was_acknowledged_stays_readable_while_layouts_follow_each_other() {
     let histories = [two_changes, there_and_back, even_numbers, fewer_copies];
-    for versions in histories.iter().take(tried(histories.len(), 1)).map(|history| history()) {
+    for versions in histories
+        .iter()
+        .take(tried(histories.len(), 1))
+        .map(|history| history())
+    {
         let mut taken_over = 0;
         for seed in 0..tried(15, 2) {
             let (broken, oldest_live) = run(&versions, seed, 600);
             assert_eq!(broken, None, "seed {seed}");
             taken_over += u64::from(oldest_live > 1);
         }
-        assert!(taken_over > tried(3, 0), "hand-overs have to end for this test to see them: {taken_over}");
+        assert!(
+            taken_over > tried(3, 0),
+            "hand-overs have to end for this test to see them: {taken_over}"
+        );
     }
 }
 
@@ -219,11 +288,27 @@ fn every_hand_over_mutation_is_detected() {
     let fewer_copies = fewer_copies();
     // The search for each mutation begins at a seed that is known to detect it.
     for (mutation, versions, first) in [
-        (Mutation::ReadsMovedBeforeEveryReplicaSynced, &two_changes, 3),
-        (Mutation::WritesLeaveAVersionBeforeItsReaders, &two_changes, 5),
-        (Mutation::ShardDroppedBeforeTheVersionRetired, &two_changes, 0),
+        (
+            Mutation::ReadsMovedBeforeEveryReplicaSynced,
+            &two_changes,
+            3,
+        ),
+        (
+            Mutation::WritesLeaveAVersionBeforeItsReaders,
+            &two_changes,
+            5,
+        ),
+        (
+            Mutation::ShardDroppedBeforeTheVersionRetired,
+            &two_changes,
+            0,
+        ),
         (Mutation::LayoutAckBeforeOlderWritesEnded, &two_changes, 63),
-        (Mutation::FewerReplicasReadWithoutComparing, &fewer_copies, 0),
+        (
+            Mutation::FewerReplicasReadWithoutComparing,
+            &fewer_copies,
+            0,
+        ),
     ] {
         turn_on(Some(mutation));
         let found = (first..first + 2_000).any(|seed| run(versions, seed, 300).0.is_some());

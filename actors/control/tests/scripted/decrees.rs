@@ -15,7 +15,10 @@ fn a_change_is_answered_once_a_majority_holds_it_and_the_closing_of_a_bucket_onc
     assert_eq!(voter.answers(), []);
     assert_eq!(voter.receive(1, created).answers(), [Ok(())]);
     let closed = voter.choose(Command::CloseBucket { id: BUCKET });
-    assert_eq!([1, 2].map(|peer| voter.receive(peer, closed.clone()).answers()), [vec![], vec![Ok(())]]);
+    assert_eq!(
+        [1, 2].map(|peer| voter.receive(peer, closed.clone()).answers()),
+        [vec![], vec![Ok(())]]
+    );
     assert_eq!(voter.receive(2, keyed).answers(), [Ok(())]);
 }
 
@@ -24,19 +27,32 @@ fn an_unconfirmed_change_is_sent_again_until_its_time_is_up() {
     let mut voter = Voter::new();
     voter.choose(photos());
     assert_eq!(voter.tick(CONFIRM_MS - 1).told("Decided"), [1, 2]);
-    assert_eq!(voter.tick(1).answers(), [Err(ControlError::Unconfirmed { held: 1, needed: 2 })]);
+    assert_eq!(
+        voter.tick(1).answers(),
+        [Err(ControlError::Unconfirmed { held: 1, needed: 2 })]
+    );
 }
 
 #[test]
 fn one_command_is_proposed_at_a_time_and_each_fails_when_its_time_is_up() {
     let mut voter = Voter::new();
-    assert_eq!(voter.hold_disk().command(photos()).told("Prepare"), [1, 2], "the disk is not waited for");
-    voter.release_disk().step(Event::Link { peer: node(2), is_up: false });
+    assert_eq!(
+        voter.hold_disk().command(photos()).told("Prepare"),
+        [1, 2],
+        "the disk is not waited for"
+    );
+    voter.release_disk().step(Event::Link {
+        peer: node(2),
+        is_up: false,
+    });
     assert_eq!(voter.command(photos()).told("Prepare"), []);
     assert_eq!(voter.tick(CONFIRM_MS - 1).answers(), []);
     let needed = "a majority of the nodes that hold shards";
     let missing = |missing| Err(ControlError::NoMajority { needed, missing });
-    assert_eq!(voter.tick(1).answers(), [missing(vec![node(2)]), missing(vec![node(1), node(2)])]);
+    assert_eq!(
+        voter.tick(1).answers(),
+        [missing(vec![node(2)]), missing(vec![node(1), node(2)])]
+    );
 }
 
 #[test]
@@ -44,24 +60,46 @@ fn a_sole_voter_waits_for_its_disk_and_asks_no_acceptor() {
     let mut voter = Voter::of(&with_versions(&[&[ME]]));
     voter.is_disk_held = true;
     voter.receive(ME, gossip(&staged(99))).command(photos());
-    assert_eq!((voter.release_disk().writes(), voter.answers()), (1, vec![Ok(())]));
+    assert_eq!(
+        (voter.release_disk().writes(), voter.answers()),
+        (1, vec![Ok(())])
+    );
 }
 
 #[test]
 fn an_outbid_proposer_waits_for_the_next_tick() {
     let mut voter = Voter::new();
-    let DecreeMessage::Prepare { number, ballot } = voter.command(photos()).request("Prepare") else {
+    let DecreeMessage::Prepare { number, ballot } = voter.command(photos()).request("Prepare")
+    else {
         panic!()
     };
-    let refusal = DecreeMessage::Refused { number, ballot, promised: BALLOT };
-    assert_eq!(voter.receive(1, ControlMessage::Decree(refusal)).told("Prepare"), []);
+    let refusal = DecreeMessage::Refused {
+        number,
+        ballot,
+        promised: BALLOT,
+    };
+    assert_eq!(
+        voter
+            .receive(1, ControlMessage::Decree(refusal))
+            .told("Prepare"),
+        []
+    );
     assert!(
         matches!(voter.tick(1).request("Prepare"), DecreeMessage::Prepare { ballot, .. } if ballot > BALLOT)
     );
-    let promise = crate::decree::Acceptor::default().answer(voter.request("Prepare")).unwrap();
-    assert_eq!(voter.receive(1, ControlMessage::Decree(promise.clone())).told("Accept"), [1, 2]);
+    let promise = crate::decree::Acceptor::default()
+        .answer(voter.request("Prepare"))
+        .unwrap();
     assert_eq!(
-        voter.receive(2, ControlMessage::Decree(promise)).told("Accept"),
+        voter
+            .receive(1, ControlMessage::Decree(promise.clone()))
+            .told("Accept"),
+        [1, 2]
+    );
+    assert_eq!(
+        voter
+            .receive(2, ControlMessage::Decree(promise))
+            .told("Accept"),
         [],
         "they were asked already"
     );
@@ -70,61 +108,125 @@ fn an_outbid_proposer_waits_for_the_next_tick() {
 #[test]
 fn a_command_leaves_the_number_to_a_rival_for_a_tick_and_for_longer_on_a_slow_disk() {
     let mut voter = Voter::new();
-    assert_eq!(voter.receive(1, prepare(2)).command(photos()).told("Prepare"), []);
+    assert_eq!(
+        voter
+            .receive(1, prepare(2))
+            .command(photos())
+            .told("Prepare"),
+        []
+    );
     assert_eq!(voter.tick(1).told("Prepare"), [1, 2]);
 
     let mut voter = Voter::new();
     voter.receive(1, prepare(2)).command(photos());
-    voter.hold_disk().receive(1, accept(2, &named("aaa"))).tick(1);
+    voter
+        .hold_disk()
+        .receive(1, accept(2, &named("aaa")))
+        .tick(1);
     assert_eq!(voter.release_disk().tick(1).told("Prepare"), []);
-    assert_eq!(voter.receive(1, decided(2, &named("aaa"))).told("Prepare"), [1, 2]);
+    assert_eq!(
+        voter.receive(1, decided(2, &named("aaa"))).told("Prepare"),
+        [1, 2]
+    );
 }
 
 #[test]
 fn a_proposer_that_completes_the_decree_of_a_rival_announces_it() {
     let mut voter = Voter::new();
-    let DecreeMessage::Prepare { number, ballot } = voter.command(photos()).request("Prepare") else {
+    let DecreeMessage::Prepare { number, ballot } = voter.command(photos()).request("Prepare")
+    else {
         panic!()
     };
     let rivals = Box::new(decree(number, &named("aaa")));
-    let accepted = Some(crate::decree::Accepted { ballot: crate::decree::Ballot::ZERO, decree: rivals });
-    voter.receive(1, ControlMessage::Decree(DecreeMessage::Promise { number, ballot, accepted }));
+    let accepted = Some(crate::decree::Accepted {
+        ballot: crate::decree::Ballot::ZERO,
+        decree: rivals,
+    });
+    voter.receive(
+        1,
+        ControlMessage::Decree(DecreeMessage::Promise {
+            number,
+            ballot,
+            accepted,
+        }),
+    );
     voter.granted_by(&[1], "Accept");
-    assert_eq!((voter.told("Decided"), voter.told("Prepare")), (vec![1, 2], vec![1, 2]));
+    assert_eq!(
+        (voter.told("Decided"), voter.told("Prepare")),
+        (vec![1, 2], vec![1, 2])
+    );
 }
 
 #[test]
 fn a_proposer_recognises_its_decree_in_rows_that_come_by_gossip() {
     let mut voter = Voter::new();
     voter.command(photos()).granted_by(&[1], "Prepare");
-    let DecreeMessage::Accept { decree, .. } = voter.request("Accept") else { panic!() };
-    voter.receive(2, ControlMessage::Rows { is_broadcast: true, rows: decree.rows, whole: None });
+    let DecreeMessage::Accept { decree, .. } = voter.request("Accept") else {
+        panic!()
+    };
+    voter.receive(
+        2,
+        ControlMessage::Rows {
+            is_broadcast: true,
+            rows: decree.rows,
+            whole: None,
+        },
+    );
     assert_eq!(voter.peer_has_decided(2).told("Decided"), [1, 2]);
 }
 
 #[test]
 fn a_voter_helps_a_proposer_that_is_behind_and_catches_up_with_one_that_is_ahead() {
     let mut voter = Voter::new();
-    assert_eq!(voter.receive(1, decided(2, &named("aaa"))).told("Held"), [1]);
+    assert_eq!(
+        voter.receive(1, decided(2, &named("aaa"))).told("Held"),
+        [1]
+    );
     assert_eq!(voter.receive(2, prepare(2)).told("Decided"), [2]);
     voter.receive(2, prepare(4));
-    assert_eq!((voter.told("Summary"), voter.told("Promise")), (vec![2], vec![]));
+    assert_eq!(
+        (voter.told("Summary"), voter.told("Promise")),
+        (vec![2], vec![])
+    );
     assert_eq!(voter.receive(1, decided(4, &named("bbb"))).told("Held"), []);
-    assert_eq!((voter.holds(&named("bbb")), voter.position().decided), (true, 2));
-    let envelope = Envelope { decided: 4, ..voter.envelope(ControlMessage::Held { change: 99 }) };
-    assert_eq!(voter.tick(1).step(Event::Received { from: node(2), envelope }).told("Summary"), [2]);
+    assert_eq!(
+        (voter.holds(&named("bbb")), voter.position().decided),
+        (true, 2)
+    );
+    let envelope = Envelope {
+        decided: 4,
+        ..voter.envelope(ControlMessage::Held { change: 99 })
+    };
+    assert_eq!(
+        voter
+            .tick(1)
+            .step(Event::Received {
+                from: node(2),
+                envelope
+            })
+            .told("Summary"),
+        [2]
+    );
 }
 
 #[test]
 fn equal_rows_raise_the_count_of_decrees_with_one_write_and_never_lower_it() {
     let mut voter = Voter::new();
     assert!(
-        matches!(voter.peer_has_decided(2).effects[..], [Effect::Persist { .. }]),
+        matches!(
+            voter.peer_has_decided(2).effects[..],
+            [Effect::Persist { .. }]
+        ),
         "nothing is published"
     );
     voter.is_disk_held = true;
-    [5, 5, 4].into_iter().for_each(|decided| _ = voter.peer_has_decided(decided));
-    assert_eq!((voter.release_disk().writes(), voter.position().decided), (0, 5));
+    [5, 5, 4]
+        .into_iter()
+        .for_each(|decided| _ = voter.peer_has_decided(decided));
+    assert_eq!(
+        (voter.release_disk().writes(), voter.position().decided),
+        (0, 5)
+    );
     assert_eq!(voter.receive(1, prepare(6)).told("Promise"), [1]);
 }
 
@@ -132,11 +234,26 @@ fn equal_rows_raise_the_count_of_decrees_with_one_write_and_never_lower_it() {
 fn messages_beyond_the_inbox_and_digests_of_a_wrong_length_are_dropped() {
     let mut voter = Voter::new();
     assert!(
-        voter.receive(1, ControlMessage::Buckets { digests: vec![1], asked_ms: None }).effects.is_empty()
+        voter
+            .receive(
+                1,
+                ControlMessage::Buckets {
+                    digests: vec![1],
+                    asked_ms: None
+                }
+            )
+            .effects
+            .is_empty()
     );
-    let envelope = voter.hold_disk().envelope(decided(0, &ControlState::default()));
-    (0..=CONTROL_INBOX_MAX)
-        .for_each(|_| _ = voter.step(Event::Received { from: node(1), envelope: envelope.clone() }));
+    let envelope = voter
+        .hold_disk()
+        .envelope(decided(0, &ControlState::default()));
+    (0..=CONTROL_INBOX_MAX).for_each(|_| {
+        _ = voter.step(Event::Received {
+            from: node(1),
+            envelope: envelope.clone(),
+        })
+    });
     assert_eq!(voter.release_disk().told("Held").len(), CONTROL_INBOX_MAX);
 }
 
@@ -144,15 +261,32 @@ fn messages_beyond_the_inbox_and_digests_of_a_wrong_length_are_dropped() {
 fn the_voters_complete_an_abandoned_proposal_one_after_the_other() {
     for (mut voter, number, state) in [
         (Voter::new(), 2, named("aaa")),
-        (Voter::of(&ControlState::default()), 1, with_versions(&[&[1, 2, 3]])),
+        (
+            Voter::of(&ControlState::default()),
+            1,
+            with_versions(&[&[1, 2, 3]]),
+        ),
     ] {
-        assert_eq!(voter.receive(1, accept(number, &state)).told("Accepted"), [1]);
+        assert_eq!(
+            voter.receive(1, accept(number, &state)).told("Accepted"),
+            [1]
+        );
         let due_ms = DECREE_FINISHED_AFTER_MS + 2 * DECREE_STAGGER_MS;
-        assert_eq!([100, due_ms - 1].map(|ms| voter.tick(ms).told("Prepare")), [[]; 2]);
-        assert_eq!(BTreeSet::from_iter(voter.tick(1).told("Prepare")), [1, 2].into());
+        assert_eq!(
+            [100, due_ms - 1].map(|ms| voter.tick(ms).told("Prepare")),
+            [[]; 2]
+        );
+        assert_eq!(
+            BTreeSet::from_iter(voter.tick(1).told("Prepare")),
+            [1, 2].into()
+        );
         // The node's own acceptor has outbid the first ballot.
         voter.tick(1).granted_by(&[1], "Prepare");
-        assert_eq!(voter.told("Accept").is_empty(), number == 1, "the first decree needs every founder");
+        assert_eq!(
+            voter.told("Accept").is_empty(),
+            number == 1,
+            "the first decree needs every founder"
+        );
     }
 }
 
@@ -163,7 +297,10 @@ fn a_voter_promises_only_after_it_has_agreed_with_a_majority_and_leaves_a_trace_
     let trace = |voter: &Voter| voter.state().incarnations[&node(ME)].stamp();
     let before = trace(&voter);
     voter.agree(2).receive(1, prepare(2));
-    assert_eq!((voter.told("Rows"), voter.told("Promise")), (vec![1, 2], vec![1]));
+    assert_eq!(
+        (voter.told("Rows"), voter.told("Promise")),
+        (vec![1, 2], vec![1])
+    );
     assert!(trace(&voter) > before);
 }
 
@@ -171,7 +308,13 @@ fn a_voter_promises_only_after_it_has_agreed_with_a_majority_and_leaves_a_trace_
 fn forgetful() -> Voter {
     let mut voter = Voter::new();
     let incarnations = [(node(ME), latest(NOW.0 + 500, Incarnation(1)))].into();
-    voter.receive(1, gossip(&ControlState { incarnations, ..ControlState::default() }));
+    voter.receive(
+        1,
+        gossip(&ControlState {
+            incarnations,
+            ..ControlState::default()
+        }),
+    );
     assert_eq!(voter.receive(1, prepare(2)).told("Promise"), []);
     voter
 }
@@ -179,9 +322,19 @@ fn forgetful() -> Voter {
 #[test]
 fn a_voter_that_lost_its_promises_votes_again_after_two_rounds_with_the_others() {
     let mut voter = forgetful();
-    assert!(matches!(voter.tick(1).request("Prepare"), DecreeMessage::Prepare { number: 2, .. }));
-    assert_eq!(voter.granted_by(&[1], "Prepare").tick(1).told("Prepare"), [2]);
-    assert_eq!(voter.granted_by(&[2], "Prepare").tick(1).told("Prepare"), [1, 2], "the recovery goes on");
+    assert!(matches!(
+        voter.tick(1).request("Prepare"),
+        DecreeMessage::Prepare { number: 2, .. }
+    ));
+    assert_eq!(
+        voter.granted_by(&[1], "Prepare").tick(1).told("Prepare"),
+        [2]
+    );
+    assert_eq!(
+        voter.granted_by(&[2], "Prepare").tick(1).told("Prepare"),
+        [1, 2],
+        "the recovery goes on"
+    );
     assert_eq!(voter.granted_by(&[1, 2], "Prepare").writes(), 1);
     assert_eq!(voter.receive(1, prepare(2)).told("Promise"), [1]);
     assert_eq!(voter.tick(1).told("Prepare"), []);
@@ -190,35 +343,69 @@ fn a_voter_that_lost_its_promises_votes_again_after_two_rounds_with_the_others()
 #[test]
 fn an_operator_ends_the_recovery_of_promises() {
     let mut voter = forgetful();
-    assert_eq!(voter.tick(1).step(Event::PromisesLost).receive(1, prepare(2)).told("Promise"), [1]);
+    assert_eq!(
+        voter
+            .tick(1)
+            .step(Event::PromisesLost)
+            .receive(1, prepare(2))
+            .told("Promise"),
+        [1]
+    );
 }
 
 #[test]
 fn the_store_is_raised_once_with_the_next_write_or_tick_and_then_reported() {
-    let format = ClusterFormat { active: OLD.newest, target: OLD.next().newest };
-    let finalised = gossip(&ControlState { format, ..ControlState::default() });
+    let format = ClusterFormat {
+        active: OLD.newest,
+        target: OLD.next().newest,
+    };
+    let finalised = gossip(&ControlState {
+        format,
+        ..ControlState::default()
+    });
     let raises = |voter: &Voter| {
         let raise = |effect: &Effect| {
-            if let Effect::Persist { raise_to, .. } = effect { Some(*raise_to) } else { None }
+            if let Effect::Persist { raise_to, .. } = effect {
+                Some(*raise_to)
+            } else {
+                None
+            }
         };
         voter.effects.iter().filter_map(raise).collect::<Vec<_>>()
     };
     let mut voter = Voter::new();
     assert_eq!(voter.tick(1).told("StoreRaised"), []);
     assert_eq!(raises(voter.receive(1, finalised.clone())), [None]);
-    assert_eq!((raises(voter.tick(1)), voter.told("StoreRaised")), (vec![Some(format.target)], vec![]));
+    assert_eq!(
+        (raises(voter.tick(1)), voter.told("StoreRaised")),
+        (vec![Some(format.target)], vec![])
+    );
     assert_eq!(voter.tick(1).told("StoreRaised"), [1]);
 
     let mut voter = Voter::new();
-    assert_eq!(raises(voter.receive(1, finalised).hold_disk()), [Some(format.target)]);
+    assert_eq!(
+        raises(voter.receive(1, finalised).hold_disk()),
+        [Some(format.target)]
+    );
     assert_eq!(raises(voter.tick(1).release_disk()), []);
 }
 
 #[test]
 fn the_first_voter_activates_a_format_once_all_stores_are_raised() {
-    let format = ClusterFormat { active: OLD.newest, target: OLD.next().newest };
-    let mut voter = Voter::of(&ControlState { format, ..with_versions(&[&[3, 4]]) });
+    let format = ClusterFormat {
+        active: OLD.newest,
+        target: OLD.next().newest,
+    };
+    let mut voter = Voter::of(&ControlState {
+        format,
+        ..with_versions(&[&[3, 4]])
+    });
     assert_eq!(voter.agree(4).tick(1).tick(1).told("Prepare"), []);
-    voter.receive(4, ControlMessage::StoreRaised { version: format.target });
+    voter.receive(
+        4,
+        ControlMessage::StoreRaised {
+            version: format.target,
+        },
+    );
     assert_eq!(voter.tick(1).told("Prepare"), [4]);
 }

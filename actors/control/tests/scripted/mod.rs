@@ -30,18 +30,32 @@ fn role() -> StagedRole {
 }
 
 fn latest<T: Ord + Clone>(time_ms: u64, value: T) -> Latest<T> {
-    Latest::new(Stamp { time_ms, node: node(1) }, value)
+    Latest::new(
+        Stamp {
+            time_ms,
+            node: node(1),
+        },
+        value,
+    )
 }
 
 /// The layout versions 1, 2, … of these nodes. Those of the first one vote.
 fn with_versions(versions: &[&[u8]]) -> ControlState {
-    let mut state = ControlState { electorate: 1, ..ControlState::default() };
+    let mut state = ControlState {
+        electorate: 1,
+        ..ControlState::default()
+    };
     let mut before = Arc::new(LayoutVersion::empty());
     for nodes in versions {
         let removed = before.roles.keys().map(|node| (*node, StagedRole::Remove));
-        let staged: std::collections::BTreeMap<_, _> =
-            removed.chain(nodes.iter().map(|at| (node(*at), role()))).collect();
-        before = Arc::new(before.next(&staged, LayoutParameters::replicated(1)).unwrap());
+        let staged: std::collections::BTreeMap<_, _> = removed
+            .chain(nodes.iter().map(|at| (node(*at), role())))
+            .collect();
+        before = Arc::new(
+            before
+                .next(&staged, LayoutParameters::replicated(1))
+                .unwrap(),
+        );
         state.layouts.insert(before.number, Arc::clone(&before));
     }
     state
@@ -49,34 +63,64 @@ fn with_versions(versions: &[&[u8]]) -> ControlState {
 
 /// A change that no other row depends on.
 fn named(name: &str) -> ControlState {
-    ControlState { global_aliases: [(alias(name), latest(1, None))].into(), ..ControlState::default() }
+    ControlState {
+        global_aliases: [(alias(name), latest(1, None))].into(),
+        ..ControlState::default()
+    }
 }
 
 fn staged(number: u8) -> ControlState {
-    ControlState { staged_roles: [(node(number), latest(1, role()))].into(), ..ControlState::default() }
+    ControlState {
+        staged_roles: [(node(number), latest(1, role()))].into(),
+        ..ControlState::default()
+    }
 }
 
 fn gossip(state: &ControlState) -> ControlMessage {
-    ControlMessage::Rows { is_broadcast: true, rows: state.to_rows(), whole: None }
+    ControlMessage::Rows {
+        is_broadcast: true,
+        rows: state.to_rows(),
+        whole: None,
+    }
 }
 
 fn decree(number: u64, state: &ControlState) -> Decree {
-    let founders = if number == 1 { state.voters() } else { BTreeSet::new() };
-    Decree { number, founders, rows: state.to_rows() }
+    let founders = if number == 1 {
+        state.voters()
+    } else {
+        BTreeSet::new()
+    };
+    Decree {
+        number,
+        founders,
+        rows: state.to_rows(),
+    }
 }
 
 fn decided(number: u64, state: &ControlState) -> ControlMessage {
-    ControlMessage::Decided { change: Some(7), decree: decree(number, state) }
+    ControlMessage::Decided {
+        change: Some(7),
+        decree: decree(number, state),
+    }
 }
 
-const BALLOT: Ballot = Ballot { round: 1 << 62, node: NodeId([1; 32]) };
+const BALLOT: Ballot = Ballot {
+    round: 1 << 62,
+    node: NodeId([1; 32]),
+};
 
 fn prepare(number: u64) -> ControlMessage {
-    ControlMessage::Decree(DecreeMessage::Prepare { number, ballot: BALLOT })
+    ControlMessage::Decree(DecreeMessage::Prepare {
+        number,
+        ballot: BALLOT,
+    })
 }
 
 fn accept(number: u64, state: &ControlState) -> ControlMessage {
-    ControlMessage::Decree(DecreeMessage::Accept { ballot: BALLOT, decree: Box::new(decree(number, state)) })
+    ControlMessage::Decree(DecreeMessage::Accept {
+        ballot: BALLOT,
+        decree: Box::new(decree(number, state)),
+    })
 }
 
 /// The name of a message's variant.
@@ -104,15 +148,34 @@ impl Voter {
     /// A node that has these rows and decrees, and links to the nodes 1 and 2.
     fn load(state: &ControlState, decided: u64) -> Voter {
         let mut rows = state.to_rows();
-        rows.push(position_row(DecreePosition { cluster: state.cluster_id(), decided }));
+        rows.push(position_row(DecreePosition {
+            cluster: state.cluster_id(),
+            decided,
+        }));
         let core = ControlCore::load(node(ME), LayoutParameters::replicated(1), &rows).unwrap();
         let core = core.of_program(OLD.next()).signing_with(&[ME; 32]);
         let disk = rows.into_iter().collect();
         let effects = Vec::new();
-        let mut voter =
-            Voter { core, disk, is_disk_held: false, writing: None, uptime_ms: 0, status: None, effects };
-        voter.step(Event::Start { token_key: [9; 32], incarnation: Incarnation(1), has_peers: true });
-        [1, 2].into_iter().for_each(|peer| _ = voter.step(Event::Link { peer: node(peer), is_up: true }));
+        let mut voter = Voter {
+            core,
+            disk,
+            is_disk_held: false,
+            writing: None,
+            uptime_ms: 0,
+            status: None,
+            effects,
+        };
+        voter.step(Event::Start {
+            token_key: [9; 32],
+            incarnation: Incarnation(1),
+            has_peers: true,
+        });
+        [1, 2].into_iter().for_each(|peer| {
+            _ = voter.step(Event::Link {
+                peer: node(peer),
+                is_up: true,
+            })
+        });
         voter
     }
 
@@ -133,7 +196,9 @@ impl Voter {
         while let Some(event) = next {
             for effect in self.core.step(NOW, event) {
                 match &effect {
-                    Effect::Persist { rows, .. } => assert_eq!(self.writing.replace(rows.clone()), None),
+                    Effect::Persist { rows, .. } => {
+                        assert_eq!(self.writing.replace(rows.clone()), None)
+                    }
                     Effect::Report(status) => self.status = Some(status.clone()),
                     Effect::Publish(_) | Effect::Answer { .. } | Effect::Send { .. } => {}
                 }
@@ -145,7 +210,8 @@ impl Voter {
     }
 
     fn complete_write(&mut self) -> Option<Event> {
-        self.disk.extend(self.writing.take_if(|_| !self.is_disk_held)?);
+        self.disk
+            .extend(self.writing.take_if(|_| !self.is_disk_held)?);
         Some(Event::Persisted)
     }
 
@@ -163,42 +229,82 @@ impl Voter {
 
     fn tick(&mut self, passed_ms: u64) -> &mut Voter {
         self.uptime_ms += passed_ms;
-        self.step(Event::Tick { uptime_ms: self.uptime_ms })
+        self.step(Event::Tick {
+            uptime_ms: self.uptime_ms,
+        })
     }
 
     fn command(&mut self, command: Command) -> &mut Voter {
-        self.step(Event::Command { request: RequestId(0), command })
+        self.step(Event::Command {
+            request: RequestId(0),
+            command,
+        })
     }
 
     fn envelope(&self, message: ControlMessage) -> Envelope {
-        Envelope { cluster: self.position().cluster, decided: 0, decreed: 0, wall_ms: NOW.0, message }
+        Envelope {
+            cluster: self.position().cluster,
+            decided: 0,
+            decreed: 0,
+            wall_ms: NOW.0,
+            message,
+        }
     }
 
     fn receive(&mut self, from: u8, message: ControlMessage) -> &mut Voter {
         self.receive_in(self.position().cluster, from, message)
     }
 
-    fn receive_in(&mut self, cluster: Option<ClusterId>, from: u8, message: ControlMessage) -> &mut Voter {
+    fn receive_in(
+        &mut self,
+        cluster: Option<ClusterId>,
+        from: u8,
+        message: ControlMessage,
+    ) -> &mut Voter {
         self.step(Event::Received {
             from: node(from),
-            envelope: Envelope { cluster, ..self.envelope(message) },
+            envelope: Envelope {
+                cluster,
+                ..self.envelope(message)
+            },
         })
     }
 
     fn agree(&mut self, peer: u8) -> &mut Voter {
-        self.receive(peer, ControlMessage::Same { asked_ms: self.uptime_ms, is_intact: true })
+        self.receive(
+            peer,
+            ControlMessage::Same {
+                asked_ms: self.uptime_ms,
+                is_intact: true,
+            },
+        )
     }
 
     /// Node 2 has the same decreed rows, and this many decrees.
     fn peer_has_decided(&mut self, decided: u64) -> &mut Voter {
-        let decreed = self.step(Event::Link { peer: node(2), is_up: true }).sent_envelope("Summary").decreed;
-        let envelope = Envelope { decided, decreed, ..self.envelope(ControlMessage::Held { change: 99 }) };
-        self.step(Event::Received { from: node(2), envelope })
+        let decreed = self
+            .step(Event::Link {
+                peer: node(2),
+                is_up: true,
+            })
+            .sent_envelope("Summary")
+            .decreed;
+        let envelope = Envelope {
+            decided,
+            decreed,
+            ..self.envelope(ControlMessage::Held { change: 99 })
+        };
+        self.step(Event::Received {
+            from: node(2),
+            envelope,
+        })
     }
 
     fn sent(&self, name: &str) -> impl Iterator<Item = (u8, &Envelope)> {
         self.effects.iter().filter_map(move |effect| match effect {
-            Effect::Send { to, envelope } if kind(&envelope.message) == name => Some((to.0[0], envelope)),
+            Effect::Send { to, envelope } if kind(&envelope.message) == name => {
+                Some((to.0[0], envelope))
+            }
             _ => None,
         })
     }
@@ -209,25 +315,40 @@ impl Voter {
     }
 
     fn sent_envelope(&self, name: &str) -> Envelope {
-        self.sent(name).next().unwrap_or_else(|| panic!("no {name}: {:?}", self.effects)).1.clone()
+        self.sent(name)
+            .next()
+            .unwrap_or_else(|| panic!("no {name}: {:?}", self.effects))
+            .1
+            .clone()
     }
 
     fn request(&self, name: &str) -> DecreeMessage {
-        let ControlMessage::Decree(request) = self.sent_envelope(name).message else { panic!() };
+        let ControlMessage::Decree(request) = self.sent_envelope(name).message else {
+            panic!()
+        };
         request
     }
 
     /// These peers grant the request that was just sent, as acceptors without a past do.
     fn granted_by(&mut self, peers: &[u8], name: &str) -> &mut Voter {
-        let reply = crate::decree::Acceptor::default().answer(self.request(name)).unwrap();
-        peers.iter().for_each(|peer| _ = self.receive(*peer, ControlMessage::Decree(reply.clone())));
+        let reply = crate::decree::Acceptor::default()
+            .answer(self.request(name))
+            .unwrap();
+        peers
+            .iter()
+            .for_each(|peer| _ = self.receive(*peer, ControlMessage::Decree(reply.clone())));
         self
     }
 
     /// Has the command chosen. Returns the confirmation that the node then waits for.
     fn choose(&mut self, command: Command) -> ControlMessage {
-        self.command(command).granted_by(&[1], "Prepare").granted_by(&[1], "Accept");
-        let ControlMessage::Decided { change: Some(change), .. } = self.sent_envelope("Decided").message
+        self.command(command)
+            .granted_by(&[1], "Prepare")
+            .granted_by(&[1], "Accept");
+        let ControlMessage::Decided {
+            change: Some(change),
+            ..
+        } = self.sent_envelope("Decided").message
         else {
             panic!()
         };
@@ -236,13 +357,20 @@ impl Voter {
 
     fn answers(&self) -> Vec<Result<(), ControlError>> {
         let result = |effect: &Effect| {
-            if let Effect::Answer { result, .. } = effect { Some(result.clone()) } else { None }
+            if let Effect::Answer { result, .. } = effect {
+                Some(result.clone())
+            } else {
+                None
+            }
         };
         self.effects.iter().filter_map(result).collect()
     }
 
     fn writes(&self) -> usize {
-        self.effects.iter().filter(|effect| matches!(effect, Effect::Persist { .. })).count()
+        self.effects
+            .iter()
+            .filter(|effect| matches!(effect, Effect::Persist { .. }))
+            .count()
     }
 
     fn position(&self) -> DecreePosition {
@@ -254,7 +382,10 @@ impl Voter {
     }
 
     fn holds(&self, state: &ControlState) -> bool {
-        state.to_rows().iter().all(|(key, value)| self.disk.get(key) == Some(value))
+        state
+            .to_rows()
+            .iter()
+            .all(|(key, value)| self.disk.get(key) == Some(value))
     }
 
     fn readiness(&self) -> Readiness {
@@ -266,7 +397,12 @@ impl Voter {
 fn retired(mut state: ControlState) -> ControlState {
     let newest = state.current_layout().number;
     for node in state.layout().nodes() {
-        let tracker = Tracker { acked: newest, released: newest, retired: newest, ..Tracker::default() };
+        let tracker = Tracker {
+            acked: newest,
+            released: newest,
+            retired: newest,
+            ..Tracker::default()
+        };
         state.incarnations.insert(node, latest(1, Incarnation(1)));
         state.trackers.insert((node, Incarnation(1)), tracker);
     }

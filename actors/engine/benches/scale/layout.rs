@@ -1,7 +1,8 @@
-//! The time from an operator's command until every node uses a new layout version, and until the older one has retired.
+//! The time from an operator's command until every node uses a new layout version, and until the
+//! older one has retired.
 //!
-//! The cluster is founded with the commands that an operator uses, so the benchmark assumes nothing about the state
-//! that founding leaves behind.
+//! The cluster is founded with the commands that an operator uses, so the benchmark assumes nothing
+//! about the state that founding leaves behind.
 
 use crate::Figures;
 use crate::assignment::{ZONES, roles};
@@ -12,8 +13,8 @@ use troupe_base::ids::NodeId;
 use troupe_base::limits::CONTROL_TICK_MS;
 use troupe_control::layout::{Incarnation, Layout, LayoutParameters, ShardSet};
 use troupe_control::{
-    ClusterSecret, Command, ControlCore, ControlState, Effect, Event, PublishedLayouts, RequestId, Row,
-    Secrets, Stamp,
+    ClusterSecret, Command, ControlCore, ControlState, Effect, Event, PublishedLayouts, RequestId,
+    Row, Secrets, Stamp,
 };
 use troupe_test_kit::gossip::node_id;
 
@@ -29,7 +30,9 @@ pub(crate) fn measure(count: usize) -> Figures {
     let mut planes = Planes::new(count);
     planes.run_until(SECOND_US, |_| false);
     planes.apply_layout(0..count, 1);
-    planes.run_until(300 * SECOND_US, |layout| layout.version().number == 1).expect("the cluster is founded");
+    planes
+        .run_until(300 * SECOND_US, |layout| layout.version().number == 1)
+        .expect("the cluster is founded");
     planes.run_until(5 * SECOND_US, |_| false);
     let began_us = planes.now_us;
     let bytes = planes.bytes();
@@ -37,16 +40,29 @@ pub(crate) fn measure(count: usize) -> Figures {
     let known = planes.run_until(300 * SECOND_US, |layout| layout.version().number == 2);
     let retired = planes.run_until(300 * SECOND_US, |layout| layout.oldest_live() == 2);
     let nodes = planes.nodes.len();
-    let seconds = |us: Option<u64>| (us.expect("the change ends") - began_us) as f64 / SECOND_US as f64;
+    let seconds =
+        |us: Option<u64>| (us.expect("the change ends") - began_us) as f64 / SECOND_US as f64;
     vec![
-        ("new layout: all nodes use it", format!("{:.2} s", seconds(known))),
-        ("new layout: the old one has retired", format!("{:.2} s", seconds(retired))),
-        ("new layout: bytes sent", format!("{} KB", (planes.bytes() - bytes) / nodes as u64 / 1000)),
+        (
+            "new layout: all nodes use it",
+            format!("{:.2} s", seconds(known)),
+        ),
+        (
+            "new layout: the old one has retired",
+            format!("{:.2} s", seconds(retired)),
+        ),
+        (
+            "new layout: bytes sent",
+            format!("{} KB", (planes.bytes() - bytes) / nodes as u64 / 1000),
+        ),
     ]
 }
 
 fn command(request: u64, command: Command) -> Event {
-    Event::Command { request: RequestId(request), command }
+    Event::Command {
+        request: RequestId(request),
+        command,
+    }
 }
 
 struct Plane {
@@ -72,8 +88,12 @@ impl Planes {
         let nodes = count + ZONES;
         let rows = initial_rows();
         let plane = |node| Plane {
-            core: ControlCore::load(node_id(node), LayoutParameters::replicated(REPLICATION_FACTOR), &rows)
-                .unwrap(),
+            core: ControlCore::load(
+                node_id(node),
+                LayoutParameters::replicated(REPLICATION_FACTOR),
+                &rows,
+            )
+            .unwrap(),
             layout: None,
             published: PublishedLayouts::default(),
             bytes_sent: 0,
@@ -87,9 +107,22 @@ impl Planes {
         };
         for node in 0..nodes {
             let incarnation = Incarnation(node as u64);
-            planes.step(node, Event::Start { token_key: [1; 32], incarnation, has_peers: true });
+            planes.step(
+                node,
+                Event::Start {
+                    token_key: [1; 32],
+                    incarnation,
+                    has_peers: true,
+                },
+            );
             for peer in (0..nodes).filter(|peer| *peer != node) {
-                planes.step(node, Event::Link { peer: node_id(peer), is_up: true });
+                planes.step(
+                    node,
+                    Event::Link {
+                        peer: node_id(peer),
+                        is_up: true,
+                    },
+                );
             }
             let first_us = CONTROL_TICK_MS * 1000 * node as u64 / nodes as u64;
             planes.after(first_us, node, Event::Tick { uptime_ms: 0 });
@@ -100,8 +133,20 @@ impl Planes {
     /// Has an operator at the first node give roles to `nodes` and apply them as `version`.
     fn apply_layout(&mut self, nodes: Range<usize>, version: u64) {
         let roles = roles(nodes).into_iter().collect();
-        self.step(0, command(2 * version, Command::StageLayout { roles, parameters: None }));
-        self.step(0, command(2 * version + 1, Command::ApplyLayout { version }));
+        self.step(
+            0,
+            command(
+                2 * version,
+                Command::StageLayout {
+                    roles,
+                    parameters: None,
+                },
+            ),
+        );
+        self.step(
+            0,
+            command(2 * version + 1, Command::ApplyLayout { version }),
+        );
     }
 
     fn bytes(&self) -> u64 {
@@ -110,10 +155,12 @@ impl Planes {
 
     fn after(&mut self, delay_us: u64, node: usize, event: Event) {
         self.order += 1;
-        self.events.insert((self.now_us + delay_us, self.order), (node, event));
+        self.events
+            .insert((self.now_us + delay_us, self.order), (node, event));
     }
 
-    /// Runs until `holds` is true of every node's layout, and returns that time. `None` after `time_us`.
+    /// Runs until `holds` is true of every node's layout, and returns that time. `None` after
+    /// `time_us`.
     fn run_until(&mut self, time_us: u64, holds: impl Fn(&Layout) -> bool) -> Option<u64> {
         let until_us = self.now_us + time_us;
         let mut check_us = self.now_us;
@@ -122,7 +169,11 @@ impl Planes {
             self.step(node, event);
             if at_us >= check_us {
                 check_us = at_us + SECOND_US / 100;
-                if self.nodes.iter().all(|node| node.layout.as_ref().is_some_and(&holds)) {
+                if self
+                    .nodes
+                    .iter()
+                    .all(|node| node.layout.as_ref().is_some_and(&holds))
+                {
                     return Some(at_us);
                 }
             }
@@ -146,7 +197,14 @@ impl Planes {
                 Effect::Send { to, envelope } => {
                     self.nodes[node].bytes_sent += envelope.encode().len() as u64;
                     let to = self.index[&to];
-                    self.after(MESSAGE_US, to, Event::Received { from: node_id(node), envelope });
+                    self.after(
+                        MESSAGE_US,
+                        to,
+                        Event::Received {
+                            from: node_id(node),
+                            envelope,
+                        },
+                    );
                 }
                 Effect::Answer { result, .. } => result.expect("the cluster takes the change"),
                 Effect::Report(_) => {}
@@ -160,18 +218,35 @@ impl Planes {
             let layout = self.nodes[node].layout.as_ref();
             let synced = layout.and_then(|layout| {
                 let shards: ShardSet = layout.to_sync(node_id(node)).into_iter().collect();
-                Some(Event::Synced { version: layout.sync_version()?, shards }).filter(|_| !shards.is_empty())
+                Some(Event::Synced {
+                    version: layout.sync_version()?,
+                    shards,
+                })
+                .filter(|_| !shards.is_empty())
             });
-            synced.into_iter().for_each(|synced| self.step(node, synced));
+            synced
+                .into_iter()
+                .for_each(|synced| self.step(node, synced));
             let uptime_ms = (self.now_us / 1000) + CONTROL_TICK_MS;
             self.after(CONTROL_TICK_MS * 1000, node, Event::Tick { uptime_ms });
         }
     }
 }
 
-/// The rows that every node starts with: one shared secret, so that the nodes do not each generate and broadcast one.
+/// The rows that every node starts with: one shared secret, so that the nodes do not each generate
+/// and broadcast one.
 fn initial_rows() -> Vec<Row> {
-    let drawn = Stamp { time_ms: BEGAN_MS - 1, node: node_id(0) };
-    let secrets = Secrets::from_iter([ClusterSecret { drawn, token_key: [1; 32] }]);
-    ControlState { secrets, ..ControlState::default() }.to_rows()
+    let drawn = Stamp {
+        time_ms: BEGAN_MS - 1,
+        node: node_id(0),
+    };
+    let secrets = Secrets::from_iter([ClusterSecret {
+        drawn,
+        token_key: [1; 32],
+    }]);
+    ControlState {
+        secrets,
+        ..ControlState::default()
+    }
+    .to_rows()
 }

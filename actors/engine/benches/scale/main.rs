@@ -1,12 +1,12 @@
-//! The cost per node of a large cluster, measured with nodes without disks and sockets, in one process and virtual
-//! time.
+//! The cost per node of a large cluster, measured with nodes without disks and sockets, in one
+//! process and virtual time.
 //!
 //! ```text
 //! cargo bench -p troupe-engine --bench scale [-- NODES,NODES,…]
 //! ```
 //!
-//! Membership runs the code of a node, with a link between any two and 2 ms for each message. `docs/design/scale.md`
-//! has the table and explains its rows. The smallest size is 3.
+//! Membership runs the code of a node, with a link between any two and 2 ms for each message.
+//! `docs/design/scale.md` has the table and explains its rows. The smallest size is 3.
 
 #![expect(clippy::unwrap_used, reason = "a measurement that cannot go on stops")]
 
@@ -24,8 +24,8 @@ type Figures = Vec<(&'static str, String)>;
 
 type Measurement = fn(usize) -> Figures;
 
-/// Each measurement, and the largest cluster for which it fits into one process. Membership comes first: the measurement of its
-/// memory needs a heap that nothing else has used.
+/// Each measurement, and the largest cluster for which it fits into one process. Membership comes
+/// first: the measurement of its memory needs a heap that nothing else has used.
 const PARTS: [(Measurement, usize); 4] = [
     (membership::measure, usize::MAX),
     (assignment::measure, usize::MAX),
@@ -40,12 +40,21 @@ fn now() -> Instant {
 
 fn number_of_nodes(text: &str) -> usize {
     let count = text.parse().ok().filter(|count| *count >= 3);
-    count.unwrap_or_else(|| panic!("{text:?} is no number of nodes: give 3 or more, as in `-- 10,100`"))
+    count.unwrap_or_else(|| {
+        panic!("{text:?} is no number of nodes: give 3 or more, as in `-- 10,100`")
+    })
 }
 
 fn main() {
-    let given: Vec<String> = std::env::args().skip(1).filter(|given| !given.starts_with("--")).collect();
-    let mut counts: Vec<usize> = given.iter().flat_map(|list| list.split(',')).map(number_of_nodes).collect();
+    let given: Vec<String> = std::env::args()
+        .skip(1)
+        .filter(|given| !given.starts_with("--"))
+        .collect();
+    let mut counts: Vec<usize> = given
+        .iter()
+        .flat_map(|list| list.split(','))
+        .map(number_of_nodes)
+        .collect();
     if counts.is_empty() {
         counts = NODES.to_vec();
     }
@@ -54,11 +63,17 @@ fn main() {
     print("nodes", counts.iter().map(usize::to_string).collect());
     println!("|---|{}", "---|".repeat(counts.len()));
     for (measure, count_max) in PARTS {
-        let columns: Vec<Figures> =
-            counts.iter().filter(|count| **count <= count_max).map(|count| measure(*count)).collect();
+        let columns: Vec<Figures> = counts
+            .iter()
+            .filter(|count| **count <= count_max)
+            .map(|count| measure(*count))
+            .collect();
         for (row, (name, _)) in columns.first().into_iter().flatten().enumerate() {
-            let cell =
-                |at| columns.get(at).map_or_else(String::new, |column: &Figures| column[row].1.clone());
+            let cell = |at| {
+                columns
+                    .get(at)
+                    .map_or_else(String::new, |column: &Figures| column[row].1.clone())
+            };
             print(name, (0..counts.len()).map(cell).collect());
         }
     }

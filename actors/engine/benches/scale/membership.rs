@@ -16,7 +16,9 @@ const DISSEMINATION: Duration = Duration::from_secs(10);
 pub(crate) fn measure(count: usize) -> Figures {
     let memory = resident_bytes();
     let mut world = World::new(count, count as u64);
-    let met = world.time_until(120 * SECOND, World::is_converged).expect("all nodes meet");
+    let met = world
+        .time_until(120 * SECOND, World::is_converged)
+        .expect("all nodes meet");
     // Let the gossip about the start die down.
     world.run(60 * SECOND);
     let per_node = resident_bytes().saturating_sub(memory) / count as u64;
@@ -33,7 +35,9 @@ pub(crate) fn measure(count: usize) -> Figures {
         let bytes = bytes_sent(&world);
         let start = world.now;
         world.kill(failed);
-        let took = world.time_until(60 * SECOND, |world| world.all_see(failed, MemberState::Down));
+        let took = world.time_until(60 * SECOND, |world| {
+            world.all_see(failed, MemberState::Down)
+        });
         seen.push(took.expect("all nodes see it"));
         world.run((start + DISSEMINATION).saturating_sub(world.now));
         let time = (world.now - start).as_secs_f64();
@@ -44,13 +48,18 @@ pub(crate) fn measure(count: usize) -> Figures {
     let leaver = count - 1;
     world.step(leaver, Event::Leave);
     world.kill(leaver);
-    let left = world.time_until(60 * SECOND, |world| world.all_see(leaver, MemberState::Down));
+    let left = world.time_until(60 * SECOND, |world| {
+        world.all_see(leaver, MemberState::Down)
+    });
     let seconds = |time: Duration| format!("{:.1} s", time.as_secs_f64());
     vec![
         ("all nodes have met", seconds(met)),
         ("all see a failure: median", seconds(seen[seen.len() / 2])),
         ("all see a failure: worst", seconds(seen[seen.len() - 1])),
-        ("all see a node leave", seconds(left.expect("all nodes see it"))),
+        (
+            "all see a node leave",
+            seconds(left.expect("all nodes see it")),
+        ),
         ("gossip: bytes/s when idle", idle.to_string()),
         ("gossip: bytes/s after a failure", busiest.to_string()),
         ("gossip: memory", format!("{} KB", per_node / 1000)),
@@ -65,6 +74,9 @@ fn bytes_sent(world: &World) -> u64 {
 /// Memory of this process.
 fn resident_bytes() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmRSS:"))
+        .unwrap();
     line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1024
 }

@@ -1,5 +1,5 @@
-//! What one insert and one read cost the cluster: messages between nodes, their bytes, and how many nodes sync the
-//! item.
+//! What one insert and one read cost the cluster: messages between nodes, their bytes, and how many
+//! nodes sync the item.
 
 use crate::Figures;
 use actix::System;
@@ -21,15 +21,25 @@ async fn measure_in(cluster: &Cluster) -> Figures {
     let value = Value::Bytes(vec![b'v'; VALUE_BYTES].into());
     let inserts = per_request(cluster, async |request| {
         let (at, pk) = place(request);
-        cluster.write_to(at, &pk, "sort key", Context::empty(), value.clone()).await.unwrap();
+        cluster
+            .write_to(at, &pk, "sort key", Context::empty(), value.clone())
+            .await
+            .unwrap();
     });
     let inserts = inserts.await;
-    let holds = |at: usize, request| !cluster.held_of(at, &place(request).1, "sort key").is_empty();
+    let holds = |at: usize, request| {
+        !cluster
+            .held_of(at, &place(request).1, "sort key")
+            .is_empty()
+    };
     let holders = (0..REQUESTS).map(|request| (0..count).filter(|at| holds(*at, request)).count());
     let synced = holders.sum::<usize>() as f64 / REQUESTS as f64;
     let reads = per_request(cluster, async |request| {
         let (at, pk) = place(request);
-        let item = cluster.item_of((at + 1) % count, &pk, "sort key").await.unwrap();
+        let item = cluster
+            .item_of((at + 1) % count, &pk, "sort key")
+            .await
+            .unwrap();
         assert_eq!(item.sibling_count(), 1);
     });
     let reads = reads.await;
@@ -58,5 +68,8 @@ async fn per_request(cluster: &Cluster, request: impl AsyncFn(usize)) -> (f64, f
         traffic = now;
     }
     let each = |now: u64, before: u64| (now - before) as f64 / REQUESTS as f64;
-    (each(traffic.messages, before.messages), each(traffic.bytes, before.bytes))
+    (
+        each(traffic.messages, before.messages),
+        each(traffic.bytes, before.bytes),
+    )
 }

@@ -1,9 +1,10 @@
 //! Two to four replicas of one item, and every interleaving of their steps within some bounds.
 //!
-//! The search visits all states that the production cores can reach: every order of commits, deliveries and rounds,
-//! with messages that are lost, late or duplicated, and with replicas that crash, lose their disk or restore an older
-//! image. In each state it reads every read quorum of voting replicas: any two of three or four, and each one of two.
-//! The simulator covers what lies beyond the bounds.
+//! The search visits all states that the production cores can reach: every order of commits,
+//! deliveries and rounds, with messages that are lost, late or duplicated, and with replicas that
+//! crash, lose their disk or restore an older image. In each state it reads every read quorum of
+//! voting replicas: any two of three or four, and each one of two. The simulator covers what lies
+//! beyond the bounds.
 
 mod cluster;
 mod conditional;
@@ -46,10 +47,14 @@ const NONE: Bounds = Bounds {
     steps: 0,
 };
 
-/// The first node has written. The second node has stored the write and finished a round with the first, so its stored
-/// clock covers the write. The third node has received nothing.
+/// The first node has written. The second node has stored the write and finished a round with the
+/// first, so its stored clock covers the write. The third node has received nothing.
 const COMPARED: &[Step] = &[
-    Step::Write { at: 0, read_at: None, deletes: false },
+    Step::Write {
+        at: 0,
+        read_at: None,
+        deletes: false,
+    },
     Step::Commit { at: 0 },
     Step::Arrive { message: 0 },
     Step::Commit { at: 1 },
@@ -62,7 +67,12 @@ const SCENARIOS: &[Scenario] = &[
         name: "two writes, one of them perhaps a deletion, and late messages",
         copies: 3,
         before: &[],
-        bounds: Bounds { writes: 2, deletions: 1, steps: 30, ..NONE },
+        bounds: Bounds {
+            writes: 2,
+            deletions: 1,
+            steps: 30,
+            ..NONE
+        },
         mutations: &[
             Mutation::MergeReplaces,
             Mutation::MergeAcknowledgedBeforeTheCommit,
@@ -74,28 +84,58 @@ const SCENARIOS: &[Scenario] = &[
         name: "a write, a round, and a read that spans both",
         copies: 3,
         before: &[],
-        bounds: Bounds { writes: 1, rounds: 1, reads: 1, steps: 12, ..NONE },
+        bounds: Bounds {
+            writes: 1,
+            rounds: 1,
+            reads: 1,
+            steps: 12,
+            ..NONE
+        },
         mutations: &[Mutation::ClockOfWhatWasMinted],
     },
     Scenario {
         name: "a write and a disk that is lost",
         copies: 3,
         before: &[],
-        bounds: Bounds { writes: 1, rounds: 2, wipes: 1, steps: 9, ..NONE },
-        mutations: &[Mutation::RecoveringReplicaVotes, Mutation::AckOfAnEarlierIncarnationCounted],
+        bounds: Bounds {
+            writes: 1,
+            rounds: 2,
+            wipes: 1,
+            steps: 9,
+            ..NONE
+        },
+        mutations: &[
+            Mutation::RecoveringReplicaVotes,
+            Mutation::AckOfAnEarlierIncarnationCounted,
+        ],
     },
     Scenario {
         name: "two writes and an older image",
         copies: 3,
         before: &[],
-        bounds: Bounds { writes: 2, images: 1, steps: 9, ..NONE },
-        mutations: &[Mutation::RecoveringReplicaVotes, Mutation::WriterIdReusedAfterDataLoss],
+        bounds: Bounds {
+            writes: 2,
+            images: 1,
+            steps: 9,
+            ..NONE
+        },
+        mutations: &[
+            Mutation::RecoveringReplicaVotes,
+            Mutation::WriterIdReusedAfterDataLoss,
+        ],
     },
     Scenario {
         name: "a second write after a round, and a crash",
         copies: 3,
         before: COMPARED,
-        bounds: Bounds { writes: 2, crashes: 1, rounds: 1, is_ordered: true, steps: 8, ..NONE },
+        bounds: Bounds {
+            writes: 2,
+            crashes: 1,
+            rounds: 1,
+            is_ordered: true,
+            steps: 8,
+            ..NONE
+        },
         mutations: &[
             Mutation::StateSentStripped,
             Mutation::StrippedByAClockNotStored,
@@ -106,31 +146,66 @@ const SCENARIOS: &[Scenario] = &[
         name: "two replicas, of which each is read alone: two writes, a round, and a disk that is lost",
         copies: 2,
         before: &[],
-        bounds: Bounds { writes: 2, deletions: 1, rounds: 2, wipes: 1, steps: 11, ..NONE },
-        mutations: &[Mutation::RecoveringReplicaVotes, Mutation::MergeAcknowledgedBeforeTheCommit],
+        bounds: Bounds {
+            writes: 2,
+            deletions: 1,
+            rounds: 2,
+            wipes: 1,
+            steps: 11,
+            ..NONE
+        },
+        mutations: &[
+            Mutation::RecoveringReplicaVotes,
+            Mutation::MergeAcknowledgedBeforeTheCommit,
+        ],
     },
     Scenario {
         name: "two replicas, two writes and an older image",
         copies: 2,
         before: &[],
-        bounds: Bounds { writes: 2, rounds: 1, images: 1, steps: 11, ..NONE },
+        bounds: Bounds {
+            writes: 2,
+            rounds: 1,
+            images: 1,
+            steps: 11,
+            ..NONE
+        },
         mutations: &[Mutation::RecoveringReplicaVotes],
     },
     Scenario {
         name: "four replicas, of which any two are read: a write and a disk that is lost",
         copies: 4,
         before: &[],
-        bounds: Bounds { writes: 1, rounds: 2, wipes: 1, steps: 9, ..NONE },
-        mutations: &[Mutation::RecoveringReplicaVotes, Mutation::MergeAcknowledgedBeforeTheCommit],
+        bounds: Bounds {
+            writes: 1,
+            rounds: 2,
+            wipes: 1,
+            steps: 9,
+            ..NONE
+        },
+        mutations: &[
+            Mutation::RecoveringReplicaVotes,
+            Mutation::MergeAcknowledgedBeforeTheCommit,
+        ],
     },
 ];
 
 #[test]
 fn every_interleaving_keeps_every_promise() {
     for scenario in SCENARIOS {
-        let found = search(scenario.copies, scenario.before, scenario.bounds.scaled(), None);
+        let found = search(
+            scenario.copies,
+            scenario.before,
+            scenario.bounds.scaled(),
+            None,
+        );
         println!("{}: {} states", scenario.name, found.states);
-        assert!(found.broken.is_none(), "{}: {}", scenario.name, found.broken.unwrap_or_default());
+        assert!(
+            found.broken.is_none(),
+            "{}: {}",
+            scenario.name,
+            found.broken.unwrap_or_default()
+        );
     }
 }
 
@@ -138,11 +213,24 @@ fn every_interleaving_keeps_every_promise() {
 fn every_mutation_is_caught() {
     let missed: Vec<String> = SCENARIOS
         .iter()
-        .flat_map(|scenario| scenario.mutations().iter().map(move |mutation| (scenario, *mutation)))
+        .flat_map(|scenario| {
+            scenario
+                .mutations()
+                .iter()
+                .map(move |mutation| (scenario, *mutation))
+        })
         .filter_map(|(scenario, mutation)| {
-            let found = search(scenario.copies, scenario.before, scenario.bounds, Some(mutation));
+            let found = search(
+                scenario.copies,
+                scenario.before,
+                scenario.bounds,
+                Some(mutation),
+            );
             println!("{}: {mutation:?}: {} states", scenario.name, found.states);
-            found.broken.is_none().then(|| format!("{}: {mutation:?}", scenario.name))
+            found
+                .broken
+                .is_none()
+                .then(|| format!("{}: {mutation:?}", scenario.name))
         })
         .collect();
     assert!(missed.is_empty(), "these break nothing: {missed:#?}");

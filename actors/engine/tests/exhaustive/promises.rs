@@ -5,12 +5,22 @@ use crate::cluster::{Cluster, View};
 impl Cluster {
     /// Reads every quorum of voting replicas, and completes the open read at each replica.
     pub(crate) fn check_invariants(&self) -> Result<(), String> {
-        let acknowledged: Vec<bool> = self.writes().iter().map(|write| write.is_acknowledged).collect();
-        for (a, b) in self.read_quorums().into_iter().filter(|(a, b)| self.votes(*a) && self.votes(*b)) {
+        let acknowledged: Vec<bool> = self
+            .writes()
+            .iter()
+            .map(|write| write.is_acknowledged)
+            .collect();
+        for (a, b) in self
+            .read_quorums()
+            .into_iter()
+            .filter(|(a, b)| self.votes(*a) && self.votes(*b))
+        {
             self.check(&self.view(a), &self.view(b), &acknowledged)
                 .map_err(|what| format!("{what} at {a}, {b}"))?;
         }
-        let Some((at, early, acknowledged)) = self.read_under_way() else { return Ok(()) };
+        let Some((at, early, acknowledged)) = self.read_under_way() else {
+            return Ok(());
+        };
         for a in (0..self.copies()).filter(|a| *a != at && self.votes(*a)) {
             self.check(early, &self.view(a), acknowledged)
                 .map_err(|what| format!("{what} at {at} and later {a}"))?;
@@ -23,8 +33,12 @@ impl Cluster {
         let mut rested = self.clone();
         rested.comes_to_rest();
         rested.check_invariants()?;
-        let hashes: Vec<u64> = (0..self.copies()).map(|at| rested.view(at).state_hash()).collect();
-        if hashes.iter().any(|hash| *hash != hashes[0]) || (0..self.copies()).any(|at| !rested.votes(at)) {
+        let hashes: Vec<u64> = (0..self.copies())
+            .map(|at| rested.view(at).state_hash())
+            .collect();
+        if hashes.iter().any(|hash| *hash != hashes[0])
+            || (0..self.copies()).any(|at| !rested.votes(at))
+        {
             return Err(format!("replicas differ at rest: {hashes:?}"));
         }
         Ok(())

@@ -1,4 +1,5 @@
-//! A depth-first search. It visits each state once, unless it reaches the state again in fewer steps.
+//! A depth-first search. It visits each state once, unless it reaches the state again in fewer
+//! steps.
 
 use crate::cluster::Cluster;
 use crate::step::{Bounds, Step, possible_steps};
@@ -33,10 +34,17 @@ pub(crate) fn search(
     turn_on(mutation);
     let mut cluster = Cluster::new(copies);
     before.iter().for_each(|step| cluster.apply(*step));
-    let mut search = Search { bounds, seen: HashMap::new(), broken: None };
+    let mut search = Search {
+        bounds,
+        seen: HashMap::new(),
+        broken: None,
+    };
     search.visit(&cluster, bounds.steps, &mut Vec::new());
     turn_on(None);
-    SearchResult { states: search.seen.len(), broken: search.broken }
+    SearchResult {
+        states: search.seen.len(),
+        broken: search.broken,
+    }
 }
 
 impl Search {
@@ -48,7 +56,13 @@ impl Search {
             Entry::Vacant(unseen) => _ = unseen.insert(steps_left),
         }
         let is_left_to_rest = fingerprint.is_multiple_of(RESTS_EACH);
-        let rests = || if is_left_to_rest { cluster.becomes_equal() } else { Ok(()) };
+        let rests = || {
+            if is_left_to_rest {
+                cluster.becomes_equal()
+            } else {
+                Ok(())
+            }
+        };
         if let Err(promise) = cluster.check_invariants().and_then(|()| rests()) {
             let path: Vec<String> = path.iter().map(|step| format!("{step:?}")).collect();
             self.broken = Some(format!("{promise}, after {path:#?}"));

@@ -10,7 +10,11 @@ const STEPS_OF_A_SHORT_RUN: usize = 5;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Step {
     /// A client writes at a node, with the token of a read of these replicas or without one.
-    Write { at: usize, read_at: Option<(usize, usize)>, deletes: bool },
+    Write {
+        at: usize,
+        read_at: Option<(usize, usize)>,
+        deletes: bool,
+    },
     /// A node commits its oldest batch.
     Commit { at: usize },
     /// A message arrives. It may arrive again.
@@ -51,8 +55,13 @@ pub(crate) struct Bounds {
 impl Bounds {
     /// Adjusts the depth: `EXHAUSTIVE_STEPS=n` adds n steps, and a short test run has fewer.
     pub(crate) fn scaled(self) -> Bounds {
-        let more: Option<usize> = std::env::var("EXHAUSTIVE_STEPS").ok().and_then(|steps| steps.parse().ok());
-        Bounds { steps: tried(self.steps, STEPS_OF_A_SHORT_RUN) + more.unwrap_or(0), ..self }
+        let more: Option<usize> = std::env::var("EXHAUSTIVE_STEPS")
+            .ok()
+            .and_then(|steps| steps.parse().ok());
+        Bounds {
+            steps: tried(self.steps, STEPS_OF_A_SHORT_RUN) + more.unwrap_or(0),
+            ..self
+        }
     }
 }
 
@@ -72,15 +81,29 @@ pub(crate) fn possible_steps(cluster: &Cluster, bounds: Bounds) -> Vec<Step> {
     }
     if spent.writes < bounds.writes {
         // The nodes are symmetric, so the first write is at node 0.
-        let at_most = if spent.writes == 0 { 1 } else { cluster.copies() };
+        let at_most = if spent.writes == 0 {
+            1
+        } else {
+            cluster.copies()
+        };
         for at in 0..at_most {
             let quorums = cluster.read_quorums().into_iter();
-            let tokens = quorums.filter(|pair| cluster.returns_something(*pair)).map(Some);
+            let tokens = quorums
+                .filter(|pair| cluster.returns_something(*pair))
+                .map(Some);
             let needs_token = bounds.is_ordered && spent.writes > 0;
             for read_at in tokens.chain((!needs_token).then_some(None)) {
-                next.push(Step::Write { at, read_at, deletes: false });
+                next.push(Step::Write {
+                    at,
+                    read_at,
+                    deletes: false,
+                });
                 if spent.deletions < bounds.deletions && read_at.is_some() {
-                    next.push(Step::Write { at, read_at, deletes: true });
+                    next.push(Step::Write {
+                        at,
+                        read_at,
+                        deletes: true,
+                    });
                 }
             }
         }
@@ -90,10 +113,19 @@ pub(crate) fn possible_steps(cluster: &Cluster, bounds: Bounds) -> Vec<Step> {
         return next;
     }
     if spent.rounds < bounds.rounds {
-        next.extend(cluster.pairs().into_iter().map(|(a, b)| Step::RoundBegins { a, b }));
+        next.extend(
+            cluster
+                .pairs()
+                .into_iter()
+                .map(|(a, b)| Step::RoundBegins { a, b }),
+        );
     }
     if spent.reads < bounds.reads {
-        next.extend(nodes().filter(|at| cluster.votes(*at)).map(|at| Step::ReadBegins { at }));
+        next.extend(
+            nodes()
+                .filter(|at| cluster.votes(*at))
+                .map(|at| Step::ReadBegins { at }),
+        );
     }
     if spent.crashes < bounds.crashes {
         next.extend(nodes().map(|at| Step::Crash { at }));
@@ -101,7 +133,11 @@ pub(crate) fn possible_steps(cluster: &Cluster, bounds: Bounds) -> Vec<Step> {
     let all_vote = nodes().all(|at| cluster.votes(at));
     if spent.wipes < bounds.wipes && all_vote {
         // While only node 0 has written, the other nodes are symmetric.
-        let at_most = if bounds.writes == 1 { 2 } else { cluster.copies() };
+        let at_most = if bounds.writes == 1 {
+            2
+        } else {
+            cluster.copies()
+        };
         next.extend((0..at_most).map(|at| Step::Wipe { at }));
     }
     for at in nodes() {

@@ -1,5 +1,6 @@
-//! Reads of several ranges beside a writer of batches, through the real shells, under one seed and with paused time. No read
-//! may show a part of a batch, or an older batch than a read that ended before it began.
+//! Reads of several ranges beside a writer of batches, through the real shells, under one seed and
+//! with paused time. No read may show a part of a batch, or an older batch than a read that ended
+//! before it began.
 
 use crate::queues::simulate;
 use futures_util::future::{join, join_all};
@@ -43,15 +44,27 @@ fn run(replicas: u8, seed: u64, mutation: Option<Mutation>) -> BTreeSet<&'static
     simulate(replicas, mutation, async move |cluster| {
         let random = StdRng::seed_from_u64(seed).into();
         let broken = RefCell::default();
-        let run = Run { cluster, random, newest: Cell::new(0), is_over: Cell::new(false), broken };
+        let run = Run {
+            cluster,
+            random,
+            newest: Cell::new(0),
+            is_over: Cell::new(false),
+            broken,
+        };
         for number in 0..3 {
-            let written = run.cluster.write(0, &format!("filler{number}"), Context::empty(), "").await;
+            let written = run
+                .cluster
+                .write(0, &format!("filler{number}"), Context::empty(), "")
+                .await;
             written.expect("all replicas are up");
         }
         run.write_batch(0).await;
         let readers = (0..run.cluster.nodes.len()).map(|node| run.keep_reading(node));
         join(join_all(readers), run.keep_writing()).await;
-        assert!(run.newest.get() >= BATCHES / 2, "the readers saw few batches");
+        assert!(
+            run.newest.get() >= BATCHES / 2,
+            "the readers saw few batches"
+        );
         run.broken.take()
     })
 }
@@ -61,7 +74,8 @@ impl Run {
         Duration::from_millis(self.random.borrow_mut().random_range(0..bound_ms))
     }
 
-    /// Gives `first` and `last` the batch's number, and replaces the previous job by one with that number.
+    /// Gives `first` and `last` the batch's number, and replaces the previous job by one with that
+    /// number.
     async fn write_batch(&self, number: usize) {
         let write = |key: &str, value| ItemWrite {
             partition: partition("pk"),
@@ -70,23 +84,40 @@ impl Run {
             value,
         };
         let keys = ["first", "last", &format!("job{number:03}")];
-        let mut writes =
-            keys.map(|key| write(key, Value::Bytes(number.to_string().into_bytes().into()))).to_vec();
-        writes.extend(number.checked_sub(1).map(|done| write(&format!("job{done:03}"), Value::Tombstone)));
+        let mut writes = keys
+            .map(|key| write(key, Value::Bytes(number.to_string().into_bytes().into())))
+            .to_vec();
+        writes.extend(
+            number
+                .checked_sub(1)
+                .map(|done| write(&format!("job{done:03}"), Value::Tombstone)),
+        );
         let replicas = &self.cluster.nodes[0].replicas;
         let shard = partition("pk").shard();
-        replicas.write(&self.cluster.layout, shard, Arc::new(writes)).await.expect("all replicas are up");
+        replicas
+            .write(&self.cluster.layout, shard, Arc::new(writes))
+            .await
+            .expect("all replicas are up");
     }
 
-    /// The writer's messages take longer than the others, so that reads find the replicas different.
+    /// The writer's messages take longer than the others, so that reads find the replicas
+    /// different.
     async fn keep_writing(&self) {
         let nodes = &self.cluster.nodes;
         for number in 1..=BATCHES {
-            for (from, to) in (0..nodes.len()).flat_map(|from| (0..nodes.len()).map(move |to| (from, to))) {
+            for (from, to) in
+                (0..nodes.len()).flat_map(|from| (0..nodes.len()).map(move |to| (from, to)))
+            {
                 let delay = self.draw(if from == 0 { 12 } else { 3 });
-                self.cluster.network.delay(nodes[from].id, nodes[to].id, delay);
+                self.cluster
+                    .network
+                    .delay(nodes[from].id, nodes[to].id, delay);
             }
-            join(self.write_batch(number), sleep(self.draw(4) + Duration::from_millis(1))).await;
+            join(
+                self.write_batch(number),
+                sleep(self.draw(4) + Duration::from_millis(1)),
+            )
+            .await;
         }
         self.is_over.set(true);
     }
@@ -101,14 +132,19 @@ impl Run {
             } else if numbers[0] < before {
                 self.broken.borrow_mut().insert(MONOTONIC);
             }
-            self.newest.set(numbers.into_iter().fold(self.newest.get(), usize::max));
+            self.newest
+                .set(numbers.into_iter().fold(self.newest.get(), usize::max));
         }
     }
 
-    /// The numbers in the three items of a batch. The second query's filter passes nothing, so its first page is too short.
+    /// The numbers in the three items of a batch. The second query's filter passes nothing, so its
+    /// first page is too short.
     async fn read(&self, node: usize) -> Vec<usize> {
         let query = |prefix, conflicts_only, limit| {
-            let filter = ItemFilter { conflicts_only, ..ItemFilter::default() };
+            let filter = ItemFilter {
+                conflicts_only,
+                ..ItemFilter::default()
+            };
             ItemsReader::new(Selection::Range(KeyRange::prefix(prefix)), filter, limit)
         };
         let mut readers = [
@@ -121,14 +157,22 @@ impl Run {
         let mut numbers = Vec::new();
         let mut rest = &mut readers[..];
         let mut emit = |_, _: &str, item: &Item<'_>| {
-            numbers.extend(texts(item).iter().map(|text| text.parse::<usize>().expect("a number")));
+            numbers.extend(
+                texts(item)
+                    .iter()
+                    .map(|text| text.parse::<usize>().expect("a number")),
+            );
         };
         while !rest.is_empty() {
             let replicas = &self.cluster.nodes[node].replicas;
             let budget = &mut PageBudget::new(limits);
-            let read = replicas.read_ranges(&partition("pk"), rest, limits, budget, &mut emit).await;
-            let ended =
-                read.expect("a quorum").into_iter().filter(|progress| *progress != ReadProgress::More);
+            let read = replicas
+                .read_ranges(&partition("pk"), rest, limits, budget, &mut emit)
+                .await;
+            let ended = read
+                .expect("a quorum")
+                .into_iter()
+                .filter(|progress| *progress != ReadProgress::More);
             rest = &mut rest[ended.count()..];
         }
         numbers
@@ -137,19 +181,27 @@ impl Run {
 
 #[test]
 fn the_queries_of_a_partition_show_whole_batches_and_never_an_older_one() {
-    for (replicas, seed) in
-        tried(1..=3, 3..=3).flat_map(|replicas| (0..tried(SEEDS, 1)).map(move |seed| (replicas, seed)))
+    for (replicas, seed) in tried(1..=3, 3..=3)
+        .flat_map(|replicas| (0..tried(SEEDS, 1)).map(move |seed| (replicas, seed)))
     {
-        assert_eq!(run(replicas, seed, None), BTreeSet::new(), "{replicas} replicas, seed {seed}");
+        assert_eq!(
+            run(replicas, seed, None),
+            BTreeSet::new(),
+            "{replicas} replicas, seed {seed}"
+        );
     }
 }
 
 #[test]
 #[ignore = "slow: run `.ci/run`"]
 fn mutations_of_range_reads_are_detected() {
-    for (mutation, promise) in
-        [(Mutation::DifferencesFetchedFromALaterSnapshot, WHOLE), (Mutation::ShortPageContinued, WHOLE)]
-    {
-        assert!((0..SEEDS).any(|seed| run(3, seed, Some(mutation)).contains(promise)), "{mutation:?}");
+    for (mutation, promise) in [
+        (Mutation::DifferencesFetchedFromALaterSnapshot, WHOLE),
+        (Mutation::ShortPageContinued, WHOLE),
+    ] {
+        assert!(
+            (0..SEEDS).any(|seed| run(3, seed, Some(mutation)).contains(promise)),
+            "{mutation:?}"
+        );
     }
 }

@@ -9,26 +9,50 @@ use troupe_test_engines::{BUCKET, Cluster, with_nodes};
 
 /// Two neighbours take turns to change one row, so the third node never has their digest.
 async fn serves_throughout_a_stream(cluster: Cluster, far_flush: Duration) {
-    let [first, second, far] = &cluster.nodes[..] else { panic!("three nodes") };
-    let create = Command::CreateBucket { id: BUCKET, global_alias: None, local_alias: None };
-    first.control.change(create).await.expect("the control plane decides");
+    let [first, second, far] = &cluster.nodes[..] else {
+        panic!("three nodes")
+    };
+    let create = Command::CreateBucket {
+        id: BUCKET,
+        global_alias: None,
+        local_alias: None,
+    };
+    first
+        .control
+        .change(create)
+        .await
+        .expect("the control plane decides");
     for (near, delay_ms) in [(first, 200), (second, 350)] {
-        cluster.network.delay(near.id, far.id, Duration::from_millis(delay_ms));
-        cluster.network.delay(far.id, near.id, Duration::from_millis(delay_ms));
+        cluster
+            .network
+            .delay(near.id, far.id, Duration::from_millis(delay_ms));
+        cluster
+            .network
+            .delay(far.id, near.id, Duration::from_millis(delay_ms));
     }
     far.disk.set_flush(far_flush);
     let end = Instant::now() + Duration::from_millis(CUT_OFF_AFTER_MS * 3 / 2);
     let stream = async {
         for number in (1..).take_while(|_| Instant::now() < end) {
-            let quotas = Quotas { bytes_max: Some(number), items_max: None };
+            let quotas = Quotas {
+                bytes_max: Some(number),
+                items_max: None,
+            };
             let near = if number % 2 == 0 { first } else { second };
-            near.control.change(Command::SetQuotas { id: BUCKET, quotas }).await.expect("a majority");
+            near.control
+                .change(Command::SetQuotas { id: BUCKET, quotas })
+                .await
+                .expect("a majority");
             sleep(Duration::from_millis(50)).await;
         }
     };
     let probes = async {
         while Instant::now() < end {
-            assert!(far.control.is_current(), "{:?} before the end", end - Instant::now());
+            assert!(
+                far.control.is_current(),
+                "{:?} before the end",
+                end - Instant::now()
+            );
             sleep(Duration::from_secs(1)).await;
         }
     };

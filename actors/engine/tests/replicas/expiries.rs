@@ -25,14 +25,19 @@ fn expired(partition: &Partition, at_ms: usize) -> ItemWrite {
 
 async fn write(cluster: &Cluster, writes: Vec<ItemWrite>) {
     let shard = writes[0].partition.shard();
-    cluster.nodes[0].replicas.write(&cluster.layout, shard, Arc::new(writes)).await.expect("the node is up");
+    cluster.nodes[0]
+        .replicas
+        .write(&cluster.layout, shard, Arc::new(writes))
+        .await
+        .expect("the node is up");
 }
 
 #[test]
 fn an_expiry_overtakes_the_backlogs_of_two_other_users() {
     System::new().block_on(async {
         let cluster = Cluster::start_with_anti_entropy(1, 1, |network, id| network.node(id)).await;
-        // In one shard, one commit makes all values due, and positions tell the order of their deletions.
+        // In one shard, one commit makes all values due, and positions tell the order of their
+        // deletions.
         let eve = partition("u/eve/x");
         let [ann, bob] = ["ann", "bob"].map(|user| {
             let mut own = (0..100_000).map(|n| partition(&format!("u/{user}/{n}")));
@@ -59,12 +64,21 @@ fn a_long_index_omits_few_and_many_values_that_await_their_deletion() {
         let cluster = Cluster::start(1, 1).await;
         for n in 0..EXPIRY_INDEX_LOOKUPS_MAX {
             let value = Value::Bytes(b"x"[..].into());
-            cluster.write_to(0, &format!("u/ann/{n}"), "s", Context::empty(), value).await.unwrap();
+            cluster
+                .write_to(0, &format!("u/ann/{n}"), "s", Context::empty(), value)
+                .await
+                .unwrap();
         }
         let before = cluster.index(0).await.unwrap();
         write(&cluster, vec![expired(&partition("u/ann/7"), 1)]).await;
         for count in [1, 2 * EXPIRY_INDEX_LOOKUPS_MAX, EXPIRY_INDEX_ROWS_MAX] {
-            write(&cluster, (1..=count).map(|at| expired(&partition("u/eve/x"), at)).collect()).await;
+            write(
+                &cluster,
+                (1..=count)
+                    .map(|at| expired(&partition("u/eve/x"), at))
+                    .collect(),
+            )
+            .await;
             let jobs = || {
                 let stats = cluster.nodes[0].shards.readers().stats();
                 stats.reads + stats.in_flight as u64
@@ -84,10 +98,22 @@ fn an_expired_value_leaves_the_quota_only_when_it_may_leave_the_disk() {
     with_paused_time(async {
         let cluster = Cluster::start_with_anti_entropy(1, 1, |network, id| network.node(id)).await;
         let shards = &cluster.nodes[0].shards;
-        shards.time().resume(SavedTime { trusted: WallMs(1), doubted_ms: 0, jump_ms: 0 });
+        shards.time().resume(SavedTime {
+            trusted: WallMs(1),
+            doubted_ms: 0,
+            jump_ms: 0,
+        });
         write(&cluster, vec![expired(&partition("pk"), 900_000)]).await;
         sleep(Duration::from_secs(3)).await;
-        let counted = || shards.store().digests().buckets().of(BUCKET).counters.entries;
+        let counted = || {
+            shards
+                .store()
+                .digests()
+                .buckets()
+                .of(BUCKET)
+                .counters
+                .entries
+        };
         assert_eq!((counted(), cluster.index(0).await.unwrap().len()), (1, 0));
         shards.time().trust();
         until(|| counted() == 0).await;

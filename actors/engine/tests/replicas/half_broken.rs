@@ -1,5 +1,5 @@
-//! A node that answers its peers and is unfit to lead, under a seed and in paused time. The clients of the other nodes may
-//! wait no longer than they would for a dead one.
+//! A node that answers its peers and is unfit to lead, under a seed and in paused time. The clients
+//! of the other nodes may wait no longer than they would for a dead one.
 
 use crate::conditional::{Leading, operation};
 use crate::queues::{GAP_MAX, simulate};
@@ -50,13 +50,19 @@ struct Observed {
 
 /// The number in the ballots of the shard's present leader.
 fn leader(cluster: &Cluster) -> u64 {
-    let promises = cluster.nodes.iter().map(|node| node.shards.register(partition("pk").shard()).promised);
+    let promises = cluster
+        .nodes
+        .iter()
+        .map(|node| node.shards.register(partition("pk").shard()).promised);
     promises.max().expect("there are nodes").leader
 }
 
 async fn set(cluster: &Cluster, node: usize) -> Result<(), WriteError> {
     let set = ItemAction::Set(Value::Bytes(vec![b'v'; 3000].into()));
-    cluster.decide(node, vec![operation(&node.to_string(), Some(set))]).await.map(drop)
+    cluster
+        .decide(node, vec![operation(&node.to_string(), Some(set))])
+        .await
+        .map(drop)
 }
 
 fn strike(cluster: &Cluster, trouble: Trouble) {
@@ -66,7 +72,10 @@ fn strike(cluster: &Cluster, trouble: Trouble) {
     match trouble {
         Trouble::SlowLeader(ms) => first.disk.set_flush(Duration::from_millis(ms)),
         Trouble::SlowDisks(ms) => {
-            cluster.nodes.iter().for_each(|node| node.disk.set_flush(Duration::from_millis(ms)));
+            cluster
+                .nodes
+                .iter()
+                .for_each(|node| node.disk.set_flush(Duration::from_millis(ms)));
         }
         Trouble::Tunnel => cluster.nodes.iter().for_each(|node| tunnel(node.id)),
         Trouble::TunnelToOne => tunnel(cluster.nodes[leaders[1]].id),
@@ -77,7 +86,9 @@ async fn play(cluster: &Cluster, trouble: Trouble, seed: u64) -> Observed {
     let random = RefCell::new(StdRng::seed_from_u64(seed));
     let draw = |bound_ms| Duration::from_millis(random.borrow_mut().random_range(1..bound_ms));
     for (from, to) in (0..4).flat_map(|from| (0..4).map(move |to| (from, to))) {
-        cluster.network.delay(cluster.nodes[from].id, cluster.nodes[to].id, draw(10));
+        cluster
+            .network
+            .delay(cluster.nodes[from].id, cluster.nodes[to].id, draw(10));
     }
     cluster.network.measure_delays();
     let first = cluster.leaders()[0];
@@ -109,26 +120,44 @@ async fn play(cluster: &Cluster, trouble: Trouble, seed: u64) -> Observed {
         sleep_until(struck).await;
         strike(cluster, trouble);
     };
-    join(join_all((0..4).filter(|node| *node != first).map(client)), fault).await;
-    Observed { has_stayed: leader(cluster) == before, ..observed.take() }
+    join(
+        join_all((0..4).filter(|node| *node != first).map(client)),
+        fault,
+    )
+    .await;
+    Observed {
+        has_stayed: leader(cluster) == before,
+        ..observed.take()
+    }
 }
 
 fn run(trouble: Trouble, seed: u64, mutation: Option<Mutation>) -> Observed {
-    let observed = simulate(3, mutation, async move |cluster| play(&cluster, trouble, seed).await);
+    let observed = simulate(3, mutation, async move |cluster| {
+        play(&cluster, trouble, seed).await
+    });
     println!("{trouble:?}, seed {seed}, {mutation:?}: {observed:?}");
     observed
 }
 
 /// A lost link leaves the request on it unknown. The gap includes five transactions of 50 ms.
 fn is_kept(trouble: Trouble, seed: u64, mutation: Option<Mutation>) -> bool {
-    let Observed { gap, settled, unknown, .. } = run(trouble, seed, mutation);
+    let Observed {
+        gap,
+        settled,
+        unknown,
+        ..
+    } = run(trouble, seed, mutation);
     let unknown_max = usize::from(matches!(trouble, Trouble::Tunnel | Trouble::TunnelToOne));
     gap <= GAP_MAX + Duration::from_millis(250) && settled <= GAP_MAX / 10 && unknown <= unknown_max
 }
 
 fn check(troubles: &[Trouble]) {
-    let runs = troubles.iter().flat_map(|trouble| (0..seeds(3)).map(|seed| (*trouble, seed)));
-    let broken: Vec<_> = runs.filter(|(trouble, seed)| !is_kept(*trouble, *seed, None)).collect();
+    let runs = troubles
+        .iter()
+        .flat_map(|trouble| (0..seeds(3)).map(|seed| (*trouble, seed)));
+    let broken: Vec<_> = runs
+        .filter(|(trouble, seed)| !is_kept(*trouble, *seed, None))
+        .collect();
     assert_eq!(broken, []);
     assert!(!is_kept(troubles[0], 0, Some(Mutation::FailuresForgotten)));
 }
@@ -136,13 +165,19 @@ fn check(troubles: &[Trouble]) {
 #[test]
 fn a_leader_whose_disk_alone_is_slow_leads_last() {
     check(
-        &tried(vec![800, 300, 950, 1500], vec![800]).into_iter().map(Trouble::SlowLeader).collect::<Vec<_>>(),
+        &tried(vec![800, 300, 950, 1500], vec![800])
+            .into_iter()
+            .map(Trouble::SlowLeader)
+            .collect::<Vec<_>>(),
     );
 }
 
 #[test]
 fn a_leader_behind_a_tunnel_that_drops_large_packets_leads_last() {
-    check(&tried(vec![Trouble::Tunnel, Trouble::TunnelToOne], vec![Trouble::Tunnel]));
+    check(&tried(
+        vec![Trouble::Tunnel, Trouble::TunnelToOne],
+        vec![Trouble::Tunnel],
+    ));
 }
 
 #[test]
@@ -150,14 +185,18 @@ fn of_links_that_are_all_on_probation_the_one_that_failed_last_comes_last() {
     for seed in 0..seeds(3) {
         let observed = simulate(3, None, async move |cluster| {
             let [one, other] = [1, 2].map(|place| cluster.nodes[cluster.leaders()[place]].id);
-            // Two relapses make the probation between the sound replicas outlast the run, and it counts three losses.
+            // Two relapses make the probation between the sound replicas outlast the run, and it
+            // counts three losses.
             for pause_s in [0, PROBATION_S[0] + 1, 2 * PROBATION_S[0] + 1, 1, 1] {
                 sleep(Duration::from_secs(pause_s)).await;
                 cluster.network.flap(one, other);
             }
             play(&cluster, Trouble::Tunnel, seed).await
         });
-        assert!(observed.settled <= GAP_MAX / 10 && observed.unknown <= 1, "seed {seed}: {observed:?}");
+        assert!(
+            observed.settled <= GAP_MAX / 10 && observed.unknown <= 1,
+            "seed {seed}: {observed:?}"
+        );
     }
 }
 
@@ -179,7 +218,10 @@ fn a_node_whose_links_have_all_just_returned_keeps_the_order_of_the_leaders() {
 
 #[test]
 fn disks_that_are_all_slow_move_no_leader_for_good() {
-    for (ms, seed) in [300, 800].into_iter().flat_map(|ms| (0..seeds(3)).map(move |seed| (ms, seed))) {
+    for (ms, seed) in [300, 800]
+        .into_iter()
+        .flat_map(|ms| (0..seeds(3)).map(move |seed| (ms, seed)))
+    {
         let observed = run(Trouble::SlowDisks(ms), seed, None);
         assert!(observed.has_stayed && observed.unknown == 0, "{observed:?}");
     }
@@ -199,11 +241,18 @@ fn a_disk_that_has_recovered_leads_again_and_later_after_a_relapse() {
             cluster.nodes[first].disk.set_flush(Duration::ZERO);
             let recovered = Instant::now();
             while leader(&cluster) != own {
-                assert!(recovered.elapsed().as_secs() < term_s + 5, "it does not lead again");
+                assert!(
+                    recovered.elapsed().as_secs() < term_s + 5,
+                    "it does not lead again"
+                );
                 sleep(Duration::from_millis(500)).await;
                 set(&cluster, 3).await.expect("all are sound");
             }
-            assert!(recovered.elapsed().as_secs() + 2 >= term_s, "{:?}", recovered.elapsed());
+            assert!(
+                recovered.elapsed().as_secs() + 2 >= term_s,
+                "{:?}",
+                recovered.elapsed()
+            );
         }
     });
 }

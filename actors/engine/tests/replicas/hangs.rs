@@ -11,7 +11,8 @@ use troupe_shard::Condition;
 use troupe_test_engines::Cluster;
 use troupe_test_kit::effort::tried;
 
-/// The longest time until the transport gives up a link on which a request waits. Both of its timers may be a tick late.
+/// The longest time until the transport gives up a link on which a request waits. Both of its
+/// timers may be a tick late.
 const LINK_LOST_AFTER: Duration =
     Duration::from_millis(PING_INTERVAL_BUSY_MS + PING_TIMEOUT_MS + 2 * LINK_TICK_MS);
 
@@ -35,7 +36,10 @@ async fn longest_gap(succeeds: impl AsyncFn(usize) -> bool) -> Duration {
 async fn longest_gap_at(cluster: &Cluster, node: usize) -> Duration {
     let (plain, conditional, taken) = join3(
         longest_gap(async |number| {
-            cluster.write(node, &format!("job {node}.{number}"), Context::empty(), "").await.is_ok()
+            cluster
+                .write(node, &format!("job {node}.{number}"), Context::empty(), "")
+                .await
+                .is_ok()
         }),
         longest_gap(async |number| {
             let create = write_if(&format!("name {node}.{number}"), Condition::Absent, "");
@@ -52,20 +56,32 @@ fn no_client_goes_five_seconds_without_success_when_a_replica_hangs() {
     let hangs = (0..3).flat_map(|hung| [(hung, 3), (hung, 7), (hung, 70)]);
     for (hung, hangs_after_ms) in hangs.take(tried(usize::MAX, 1)) {
         let gaps = simulate(3, None, async move |cluster| {
-            for (from, to) in
-                cluster.nodes.iter().flat_map(|from| cluster.nodes.iter().map(move |to| (from, to)))
+            for (from, to) in cluster
+                .nodes
+                .iter()
+                .flat_map(|from| cluster.nodes.iter().map(move |to| (from, to)))
             {
-                cluster.network.delay(from.id, to.id, Duration::from_millis(1));
+                cluster
+                    .network
+                    .delay(from.id, to.id, Duration::from_millis(1));
             }
             let hang = async {
                 sleep(Duration::from_millis(hangs_after_ms)).await;
-                cluster.nodes.iter().for_each(|other| cluster.network.cut(cluster.nodes[hung].id, other.id));
+                cluster
+                    .nodes
+                    .iter()
+                    .for_each(|other| cluster.network.cut(cluster.nodes[hung].id, other.id));
                 sleep(LINK_LOST_AFTER).await;
                 cluster.sever(hung);
             };
-            let clients = (0..4).filter(|node| *node != hung).map(|node| longest_gap_at(&cluster, node));
+            let clients = (0..4)
+                .filter(|node| *node != hung)
+                .map(|node| longest_gap_at(&cluster, node));
             join(join_all(clients), hang).await.0
         });
-        assert!(gaps.iter().all(|gap| *gap < GAP_MAX), "node {hung} after {hangs_after_ms} ms: {gaps:?}");
+        assert!(
+            gaps.iter().all(|gap| *gap < GAP_MAX),
+            "node {hung} after {hangs_after_ms} ms: {gaps:?}"
+        );
     }
 }

@@ -23,7 +23,10 @@ fn a_hold_reaches_a_node_through_the_others() {
         until(|| !backup.reaches(ids[2])).await;
 
         let batch = writer.begin_batch(BUCKET).await;
-        assert!(!backup.hold_batches(&ids, BUCKET, 1).await, "a batch is running");
+        assert!(
+            !backup.hold_batches(&ids, BUCKET, 1).await,
+            "a batch is running"
+        );
         backup.release_batches(&ids, BUCKET, 1).await;
         drop(batch);
 
@@ -43,7 +46,10 @@ fn a_hold_passes_over_an_isolated_node_which_then_does_not_acknowledge_its_batch
         let isolated = writer.begin_batch(BUCKET).await;
         cluster.sever(2);
         until(|| !backup.reaches(ids[2])).await;
-        assert!(backup.hold_batches(&ids, BUCKET, 1).await && backup.release_batches(&ids, BUCKET, 1).await);
+        assert!(
+            backup.hold_batches(&ids, BUCKET, 1).await
+                && backup.release_batches(&ids, BUCKET, 1).await
+        );
 
         let connected = backup.begin_batch(BUCKET).await;
         cluster.reconnect(2);
@@ -61,10 +67,17 @@ fn a_node_that_was_cut_off_together_with_another_does_not_acknowledge_its_batch(
         let writer = &cluster.nodes[2].replicas;
         let batch = writer.begin_batch(BUCKET).await;
         let links = [(0, 2), (0, 3), (1, 2), (1, 3)].map(|(a, b)| (ids[a], ids[b]));
-        links.iter().for_each(|(a, b)| cluster.network.sever(*a, *b));
+        links
+            .iter()
+            .for_each(|(a, b)| cluster.network.sever(*a, *b));
         until(|| !backup.reaches(ids[2]) && !backup.reaches(ids[3])).await;
-        assert!(backup.hold_batches(&ids, BUCKET, 1).await && backup.release_batches(&ids, BUCKET, 1).await);
-        links.iter().for_each(|(a, b)| cluster.network.reconnect(*a, *b));
+        assert!(
+            backup.hold_batches(&ids, BUCKET, 1).await
+                && backup.release_batches(&ids, BUCKET, 1).await
+        );
+        links
+            .iter()
+            .for_each(|(a, b)| cluster.network.reconnect(*a, *b));
         assert!(writer.was_cut_off(&batch));
     });
 }
@@ -82,23 +95,42 @@ fn a_hold_has_not_lasted_if_a_node_has_died_or_was_back_for_a_moment() {
         cluster.reconnect(2);
         cluster.sever(2);
         assert!(!backup.release_batches(&ids, BUCKET, 2).await);
-        assert!(backup.hold_batches(&ids, BUCKET, 3).await && backup.release_batches(&ids, BUCKET, 3).await);
+        assert!(
+            backup.hold_batches(&ids, BUCKET, 3).await
+                && backup.release_batches(&ids, BUCKET, 3).await
+        );
     });
 }
 
-/// A node dies so long after it has received a transaction, while each commit takes 100 ms. It is the shard's leader, or
-/// only a gateway. Returns whether the transaction was stored at a surviving replica during the next hold, and in the end.
-fn stored_after_a_death(is_leader: bool, after_ms: u64, mutation: Option<Mutation>) -> (bool, bool) {
+/// A node dies so long after it has received a transaction, while each commit takes 100 ms. It is
+/// the shard's leader, or only a gateway. Returns whether the transaction was stored at a surviving
+/// replica during the next hold, and in the end.
+fn stored_after_a_death(
+    is_leader: bool,
+    after_ms: u64,
+    mutation: Option<Mutation>,
+) -> (bool, bool) {
     simulate(3, mutation, async move |cluster| {
         let ids: Vec<NodeId> = cluster.nodes.iter().map(|node| node.id).collect();
         let dying = if is_leader { cluster.leaders()[0] } else { 3 };
         let survivor = cluster.leaders()[2];
         let writer = &cluster.nodes[dying].replicas;
         let backup = &cluster.nodes[survivor].replicas;
-        cluster.decide(dying, vec![write_if("first", Condition::Absent, "")]).await.expect("it is new");
-        assert!(backup.hold_batches(&ids, BUCKET, 1).await && backup.release_batches(&ids, BUCKET, 1).await);
-        cluster.nodes.iter().for_each(|node| node.disk.set_flush(Duration::from_millis(100)));
-        let operations = ["a", "b"].map(|key| write_if(key, Condition::Absent, "late")).into();
+        cluster
+            .decide(dying, vec![write_if("first", Condition::Absent, "")])
+            .await
+            .expect("it is new");
+        assert!(
+            backup.hold_batches(&ids, BUCKET, 1).await
+                && backup.release_batches(&ids, BUCKET, 1).await
+        );
+        cluster
+            .nodes
+            .iter()
+            .for_each(|node| node.disk.set_flush(Duration::from_millis(100)));
+        let operations = ["a", "b"]
+            .map(|key| write_if(key, Condition::Absent, "late"))
+            .into();
         let transfer = Arc::new(transaction(TransactionBody::Operations(operations)));
         let mut outcome = Box::pin(writer.transact(transfer));
         let _ = timeout(Duration::from_millis(after_ms), &mut outcome).await;
@@ -118,10 +150,17 @@ fn stored_after_a_death(is_leader: bool, after_ms: u64, mutation: Option<Mutatio
 #[ignore = "slow: run `.ci/run`"]
 fn the_transaction_of_a_dead_node_is_stored_before_the_next_hold_succeeds() {
     for (is_leader, after_ms) in [(true, 10), (true, 150), (false, 10), (false, 150)] {
-        assert_eq!(stored_after_a_death(is_leader, after_ms, None), (true, true), "{is_leader} {after_ms}");
+        assert_eq!(
+            stored_after_a_death(is_leader, after_ms, None),
+            (true, true),
+            "{is_leader} {after_ms}"
+        );
     }
     for after_ms in [10, 150] {
-        assert_eq!(stored_after_a_death(true, after_ms, Some(Mutation::LostNodeNotAwaited)), (false, true));
+        assert_eq!(
+            stored_after_a_death(true, after_ms, Some(Mutation::LostNodeNotAwaited)),
+            (false, true)
+        );
     }
 }
 
@@ -132,20 +171,36 @@ fn a_hold_waits_for_the_transaction_of_a_client_that_has_hung_up() {
             let ids: Vec<NodeId> = cluster.nodes.iter().map(|node| node.id).collect();
             let writer = &cluster.nodes[gateway].replicas;
             let stall = Duration::from_millis(STALLED_AFTER_MS / 2);
-            cluster.decide(gateway, vec![write_if("first", Condition::Absent, "")]).await.expect("it is new");
+            cluster
+                .decide(gateway, vec![write_if("first", Condition::Absent, "")])
+                .await
+                .expect("it is new");
             cluster.nodes.iter().for_each(|node| node.disk.stall(stall));
-            let operations = ["a", "b"].map(|key| write_if(key, Condition::Absent, "late")).into();
+            let operations = ["a", "b"]
+                .map(|key| write_if(key, Condition::Absent, "late"))
+                .into();
             let transfer = Arc::new(transaction(TransactionBody::Operations(operations)));
             let mut batch = writer.begin_batch(BUCKET).await;
             let outcome = batch.decide(&transfer, writer.transact(Arc::clone(&transfer)));
-            timeout(stall / 2, outcome).await.expect_err("the disks stall");
+            timeout(stall / 2, outcome)
+                .await
+                .expect_err("the disks stall");
             drop(batch);
 
-            assert!(cluster.nodes[0].replicas.hold_batches(&ids, BUCKET, 1).await);
+            assert!(
+                cluster.nodes[0]
+                    .replicas
+                    .hold_batches(&ids, BUCKET, 1)
+                    .await
+            );
             let is_stored = |key| (0..ids.len()).any(|at| !cluster.held(at, key).is_empty());
             let during_hold = ["a", "b"].map(is_stored);
             sleep(20 * stall).await;
-            assert_eq!([during_hold, ["a", "b"].map(is_stored)], [[true; 2]; 2], "{replicas} {gateway}");
+            assert_eq!(
+                [during_hold, ["a", "b"].map(is_stored)],
+                [[true; 2]; 2],
+                "{replicas} {gateway}"
+            );
         });
     }
 }

@@ -14,13 +14,18 @@ use troupe_test_engines::{Cluster, PATIENCE, partition};
 use troupe_test_kit::effort::tried;
 use troupe_transport::{Link, Subsystem, Transport};
 
-/// The time of a flush and the delays of messages in milliseconds. Nodes go to three sites in turn, and the sum of the
-/// numbers of two sites selects the delay.
+/// The time of a flush and the delays of messages in milliseconds. Nodes go to three sites in turn,
+/// and the sum of the numbers of two sites selects the delay.
 type DisksAndLinks = (u64, [u64; 4]);
 
-/// Each with the percentage of a transaction at which the change comes. A short test run tries the first.
-const RUNS: [(DisksAndLinks, u32); 4] =
-    [((80, [1; 4]), 35), ((250, [1; 4]), 70), ((20, [50; 4]), 0), ((1, [1, 5, 50, 55]), 50)];
+/// Each with the percentage of a transaction at which the change comes. A short test run tries the
+/// first.
+const RUNS: [(DisksAndLinks, u32); 4] = [
+    ((80, [1; 4]), 35),
+    ((250, [1; 4]), 70),
+    ((20, [50; 4]), 0),
+    ((1, [1, 5, 50, 55]), 50),
+];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Change {
@@ -45,7 +50,12 @@ struct Observed {
 }
 
 async fn add(cluster: &Cluster, node: usize) -> RequestOutcome {
-    let add = ItemAction::Add { amount: 1, min: None, max: None, expiry: None };
+    let add = ItemAction::Add {
+        amount: 1,
+        min: None,
+        max: None,
+        expiry: None,
+    };
     cluster.decide(node, vec![operation("n", Some(add))]).await
 }
 
@@ -59,7 +69,11 @@ async fn play(
     let first = leaders[0];
     let slow_down = || {
         for (from, to) in (0..4).flat_map(|from| (0..4).map(move |to| (from, to))) {
-            let delay_ms = if from % 3 == to % 3 { delays_ms[0] } else { delays_ms[from % 3 + to % 3] };
+            let delay_ms = if from % 3 == to % 3 {
+                delays_ms[0]
+            } else {
+                delays_ms[from % 3 + to % 3]
+            };
             cluster.network.delay(
                 cluster.nodes[from].id,
                 cluster.nodes[to].id,
@@ -68,7 +82,10 @@ async fn play(
         }
     };
     slow_down();
-    cluster.nodes.iter().for_each(|node| node.disk.set_flush(Duration::from_millis(flush_ms)));
+    cluster
+        .nodes
+        .iter()
+        .for_each(|node| node.disk.set_flush(Duration::from_millis(flush_ms)));
     if change == Change::Return {
         cluster.sever(first);
     }
@@ -78,7 +95,10 @@ async fn play(
     let calm = began.elapsed();
     let changed = Instant::now() + 3 * calm + calm * percent / 100;
     let end = changed + 40 * calm;
-    let observed = RefCell::new(Observed { calm, ..Observed::default() });
+    let observed = RefCell::new(Observed {
+        calm,
+        ..Observed::default()
+    });
     let client = async |node: usize| {
         let mut succeeded = changed;
         while Instant::now() < end {
@@ -108,29 +128,50 @@ async fn play(
                 slow_down();
             }
             Change::Cut(other) => {
-                cluster.network.sever(cluster.nodes[first].id, cluster.nodes[leaders[other]].id);
+                cluster
+                    .network
+                    .sever(cluster.nodes[first].id, cluster.nodes[leaders[other]].id);
             }
         }
     };
     let nodes = (0..4).filter(|node| *node != first || matches!(change, Change::Cut(_)));
-    join(join_all(nodes.flat_map(|node| [client(node), client(node)])), fault).await;
+    join(
+        join_all(nodes.flat_map(|node| [client(node), client(node)])),
+        fault,
+    )
+    .await;
     observed.take()
 }
 
 /// The runs of `change` that break a promise.
 fn broken(change: Change) -> Vec<String> {
-    let broken = RUNS.into_iter().take(tried(RUNS.len(), 1)).filter_map(|(condition, percent)| {
-        let observed =
-            simulate(3, None, async move |cluster| play(cluster, condition, change, percent).await);
-        let Observed { calm, gap, unknown, settled } = observed;
-        println!("{change:?} {condition:?} {percent}: {observed:?}");
-        // A link that is lost leaves the requests on it unknown: those of one node's two clients.
-        let unknown_max = if matches!(change, Change::Cut(_)) { 2 } else { 0 };
-        // In a triangle, the next leader may be farther from every client.
-        let settled_max = 4 * calm.max(Duration::from_millis(4 * condition.1[3]));
-        let holds = unknown <= unknown_max && gap <= GAP_MAX + 5 * calm && settled <= settled_max;
-        (!holds).then(|| format!("{condition:?}, {percent} % into a transaction: {observed:?}"))
-    });
+    let broken = RUNS
+        .into_iter()
+        .take(tried(RUNS.len(), 1))
+        .filter_map(|(condition, percent)| {
+            let observed = simulate(3, None, async move |cluster| {
+                play(cluster, condition, change, percent).await
+            });
+            let Observed {
+                calm,
+                gap,
+                unknown,
+                settled,
+            } = observed;
+            println!("{change:?} {condition:?} {percent}: {observed:?}");
+            // A link that is lost leaves the requests on it unknown: those of one node's two
+            // clients.
+            let unknown_max = if matches!(change, Change::Cut(_)) {
+                2
+            } else {
+                0
+            };
+            // In a triangle, the next leader may be farther from every client.
+            let settled_max = 4 * calm.max(Duration::from_millis(4 * condition.1[3]));
+            let holds =
+                unknown <= unknown_max && gap <= GAP_MAX + 5 * calm && settled <= settled_max;
+            (!holds).then(|| format!("{condition:?}, {percent} % into a transaction: {observed:?}"))
+        });
     broken.collect()
 }
 
@@ -146,15 +187,22 @@ fn a_leader_that_returns_takes_over_without_an_unknown_outcome_or_a_long_gap() {
 
 #[test]
 fn a_node_that_is_cut_from_the_leader_goes_through_the_third_one() {
-    assert_eq!([1, 2].map(|other| broken(Change::Cut(other))).concat(), [""; 0]);
+    assert_eq!(
+        [1, 2].map(|other| broken(Change::Cut(other))).concat(),
+        [""; 0]
+    );
 }
 
-/// Regression: after a restart, the leader paused for seconds for a substitute that had already given way.
+/// Regression: after a restart, the leader paused for seconds for a substitute that had already
+/// given way.
 #[test]
 fn the_first_leader_does_not_wait_for_a_rival_that_has_gone() {
     simulate(3, None, async |cluster| {
         let first = cluster.leaders()[0];
-        cluster.nodes.iter().for_each(|node| node.disk.set_flush(Duration::from_millis(250)));
+        cluster
+            .nodes
+            .iter()
+            .for_each(|node| node.disk.set_flush(Duration::from_millis(250)));
         let timed = async || {
             let began = Instant::now();
             add(&cluster, first).await.expect("a majority is up");
@@ -163,7 +211,10 @@ fn the_first_leader_does_not_wait_for_a_rival_that_has_gone() {
         timed().await;
         let calm = timed().await;
         let rival = RegisterRequest::Prepare {
-            ballot: RegisterBallot { round: 99, leader: 9 },
+            ballot: RegisterBallot {
+                round: 99,
+                leader: 9,
+            },
             finished: ProposalId::default(),
             lineage: Lineage::default(),
             items: Vec::new(),
@@ -172,31 +223,51 @@ fn the_first_leader_does_not_wait_for_a_rival_that_has_gone() {
             offer: None,
         };
         let shards = &cluster.nodes[first].shards;
-        shards.ask_register(partition("pk").shard(), rival, false).await.expect("it promises");
+        shards
+            .ask_register(partition("pk").shard(), rival, false)
+            .await
+            .expect("it promises");
         let outbid = timed().await;
         assert!(outbid <= 4 * calm, "{outbid:?} after {calm:?}");
     });
 }
 
-/// Regression: the third replica took a ballot of its own for a substitute's proposal, and so three leaders competed.
+/// Regression: the third replica took a ballot of its own for a substitute's proposal, and so three
+/// leaders competed.
 #[test]
 fn a_replica_that_is_asked_to_settle_does_not_interrupt_the_leader() {
     simulate(3, None, async |cluster| {
-        let [first, second, third] = cluster.leaders()[..] else { panic!("three replicas") };
+        let [first, second, third] = cluster.leaders()[..] else {
+            panic!("three replicas")
+        };
         let shard = partition("pk").shard();
         add(&cluster, first).await.expect("a majority is up");
         let register = cluster.nodes[first].shards.register(shard);
         let ballot = register.promised;
-        let settle = Message::Settle { version: 1, shard, register: Box::new(register) }.encode();
+        let settle = Message::Settle {
+            version: 1,
+            shard,
+            register: Box::new(register),
+        }
+        .encode();
         let peers = cluster.network.node(cluster.nodes[second].id);
         let to = cluster.nodes[third].id;
-        let verdict = peers.request(to, Link::Request, Subsystem::Replication, settle.into(), PATIENCE).await;
+        let verdict = peers
+            .request(
+                to,
+                Link::Request,
+                Subsystem::Replication,
+                settle.into(),
+                PATIENCE,
+            )
+            .await;
         assert_eq!(verdict.as_deref(), Ok(&[1, 0][..]), "it is finished");
         assert_eq!(cluster.nodes[third].shards.register(shard).promised, ballot);
     });
 }
 
-/// Regression: takes walked page by page through the jobs that the replica still held, as the leader or as its nearest peer.
+/// Regression: takes walked page by page through the jobs that the replica still held, as the
+/// leader or as its nearest peer.
 #[test]
 fn a_replica_that_has_missed_many_takes_does_not_hold_up_the_next() {
     const MISSED: usize = 3_000;
@@ -206,13 +277,20 @@ fn a_replica_that_has_missed_many_takes_does_not_hold_up_the_next() {
             let key = |number: usize| format!("job {number:05}");
             let set_all = async |value: Value<'static>| {
                 for first in (0..MISSED).step_by(500) {
-                    let set = |number| operation(&key(number), Some(ItemAction::Set(value.clone())));
+                    let set =
+                        |number| operation(&key(number), Some(ItemAction::Set(value.clone())));
                     let operations = (first..first + 500).map(set).collect();
-                    cluster.decide(leaders[2], operations).await.expect("a majority is up");
+                    cluster
+                        .decide(leaders[2], operations)
+                        .await
+                        .expect("a majority is up");
                 }
             };
             set_all(Value::Bytes(b"done"[..].into())).await;
-            cluster.write(leaders[2], &key(MISSED), Context::empty(), "next").await.expect("all are up");
+            cluster
+                .write(leaders[2], &key(MISSED), Context::empty(), "next")
+                .await
+                .expect("all are up");
             sleep(Duration::from_secs(1)).await;
             cluster.sever(leaders[away]);
             set_all(Value::Tombstone).await;
@@ -220,10 +298,17 @@ fn a_replica_that_has_missed_many_takes_does_not_hold_up_the_next() {
             cluster.network.measure_delays();
             for (from, to) in (0..3).flat_map(|from| (0..3).map(move |to| (from, to))) {
                 let delay = Duration::from_millis(if from == 2 || to == 2 { 101 } else { 100 });
-                cluster.network.delay(cluster.nodes[leaders[from]].id, cluster.nodes[leaders[to]].id, delay);
+                cluster.network.delay(
+                    cluster.nodes[leaders[from]].id,
+                    cluster.nodes[leaders[to]].id,
+                    delay,
+                );
             }
             let began = Instant::now();
-            assert_eq!(take(&cluster, leaders[2]).await, Ok(vec!["next".to_owned()]));
+            assert_eq!(
+                take(&cluster, leaders[2]).await,
+                Ok(vec!["next".to_owned()])
+            );
             println!("{away}: {:?}", began.elapsed());
             assert!(began.elapsed() <= GAP_MAX, "{:?}", began.elapsed());
         });

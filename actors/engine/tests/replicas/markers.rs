@@ -1,4 +1,5 @@
-//! Followers of a quiet partition, while the tombstones of other partitions in its shard are collected.
+//! Followers of a quiet partition, while the tombstones of other partitions in its shard are
+//! collected.
 
 use crate::queues::simulate_with_limits;
 use crate::watches::follower::list_feed;
@@ -19,31 +20,45 @@ use troupe_test_engines::{Cluster, partition};
 const DELAY: Duration = Duration::from_secs(80);
 
 fn limits() -> ShardLimits {
-    ShardLimits { tombstone_delay_ms: DELAY.as_secs() * 1000, ..ShardLimits::default() }
+    ShardLimits {
+        tombstone_delay_ms: DELAY.as_secs() * 1000,
+        ..ShardLimits::default()
+    }
 }
 
-/// Runs `follow` while an item of a neighbouring partition is deleted, and its tombstone is collected after the delay.
+/// Runs `follow` while an item of a neighbouring partition is deleted, and its tombstone is
+/// collected after the delay.
 fn beside_a_collection<T: Send + 'static>(
     mutation: Option<Mutation>,
     follow: impl AsyncFnOnce(&Cluster, Instant) -> T + Send + 'static,
 ) -> T {
     simulate_with_limits(3, limits(), mutation, async |cluster| {
         let shard = partition("pk").shard();
-        let neighbour =
-            (0_u32..).map(|number| number.to_string()).find(|key| partition(key).shard() == shard);
+        let neighbour = (0_u32..)
+            .map(|number| number.to_string())
+            .find(|key| partition(key).shard() == shard);
         let neighbour = neighbour.expect("every shard has partitions");
-        cluster.write(0, "key", Context::empty(), "v").await.expect("all nodes are up");
+        cluster
+            .write(0, "key", Context::empty(), "v")
+            .await
+            .expect("all nodes are up");
         let collect = async {
             sleep(DELAY / 100).await;
-            let deletion = cluster.write_to(0, &neighbour, "key", Context::empty(), Value::Tombstone);
+            let deletion =
+                cluster.write_to(0, &neighbour, "key", Context::empty(), Value::Tombstone);
             deletion.await.expect("all nodes are up");
             let upto = Position(wall_now().0 + 1000);
             sleep(DELAY).await;
             for node in &cluster.nodes[..3] {
-                node.shards.allow_collection(shard, upto, false).await.expect("the shard runs");
+                node.shards
+                    .allow_collection(shard, upto, false)
+                    .await
+                    .expect("the shard runs");
             }
         };
-        futures_util::future::join(follow(&cluster, Instant::now() + DELAY * 5 / 4), collect).await.0
+        futures_util::future::join(follow(&cluster, Instant::now() + DELAY * 5 / 4), collect)
+            .await
+            .0
     })
 }
 
@@ -53,14 +68,22 @@ async fn poll(cluster: &Cluster, node: usize, seen: SeenMarker) -> Result<SeenMa
     let issued = wall_now();
     let mut next = SeenMarker::default();
     let mut has_items = false;
-    let mut changes = replicas.changes(&partition("pk"), KeyRange::all(), seen.clone()).await?;
+    let mut changes = replicas
+        .changes(&partition("pk"), KeyRange::all(), seen.clone())
+        .await?;
     let mut emit = |change: RangeChange<'_>| match change {
         RangeChange::Marker(marker) => next = marker.issued_at(issued),
         RangeChange::Item(..) => has_items = true,
     };
     let is_last = changes.next_page(usize::MAX, &mut emit).await?;
     let needs_marker = renewal_of(&seen, issued, replicas.marker_renewal()).is_none();
-    Ok(if PollVerdict::of(has_items, is_last, needs_marker) == PollVerdict::Respond { next } else { seen })
+    Ok(
+        if PollVerdict::of(has_items, is_last, needs_marker) == PollVerdict::Respond {
+            next
+        } else {
+            seen
+        },
+    )
 }
 
 #[test]
@@ -82,13 +105,17 @@ fn a_client_that_keeps_polling_never_loses_its_marker() {
     );
 }
 
-/// The replica that was away has no pair in the marker, whose other pairs are as old as the last write.
+/// The replica that was away has no pair in the marker, whose other pairs are as old as the last
+/// write.
 #[test]
 #[ignore = "slow: run `.ci/run`"]
 fn a_marker_that_was_renewed_without_a_replica_is_accepted_there() {
     let outcome = |mutation| {
         simulate_with_limits(3, limits(), mutation, async |cluster| {
-            cluster.write(0, "key", Context::empty(), "v").await.expect("all nodes are up");
+            cluster
+                .write(0, "key", Context::empty(), "v")
+                .await
+                .expect("all nodes are up");
             sleep(DELAY).await;
             cluster.sever(2);
             let marker = poll(&cluster, 3, SeenMarker::default()).await?;
@@ -117,7 +144,10 @@ fn a_watch_that_stayed_connected_resumes_without_a_reset() {
                     FeedEvent::Position(reached) => markers.clone_from(reached),
                     FeedEvent::Item(..) | FeedEvent::Prune { .. } | FeedEvent::Ready => {}
                 };
-                while !feed.next_page(usize::MAX, &mut emit).await.expect("all nodes are up")
+                while !feed
+                    .next_page(usize::MAX, &mut emit)
+                    .await
+                    .expect("all nodes are up")
                     || timeout_at(end, feed.changed()).await.is_ok()
                 {}
             }

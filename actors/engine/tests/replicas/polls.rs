@@ -23,9 +23,15 @@ fn item(sort_key: &str) -> Watched {
 fn a_poller_at_any_node_is_woken_by_a_write_through_any_other() {
     with_cluster(async |cluster| {
         for (waiter, writer) in [(0, 1), (1, 2), (3, 0), (3, 3)] {
-            let mut watch =
-                cluster.nodes[waiter].replicas.subscribe(item("key")).await.expect("nothing fails here");
-            cluster.write(writer, "key", Context::empty(), "v").await.expect("nothing fails here");
+            let mut watch = cluster.nodes[waiter]
+                .replicas
+                .subscribe(item("key"))
+                .await
+                .expect("nothing fails here");
+            cluster
+                .write(writer, "key", Context::empty(), "v")
+                .await
+                .expect("nothing fails here");
             let rung = tokio::time::timeout(PATIENCE, watch.wait()).await;
             assert_eq!(rung, Ok(WakeReason::Signalled), "{waiter} {writer}");
         }
@@ -35,23 +41,60 @@ fn a_poller_at_any_node_is_woken_by_a_write_through_any_other() {
 #[test]
 fn a_poller_is_woken_when_a_replica_is_lost() {
     with_cluster(async |cluster| {
-        let mut watch = cluster.nodes[3].replicas.subscribe(item("key")).await.expect("nothing fails here");
+        let mut watch = cluster.nodes[3]
+            .replicas
+            .subscribe(item("key"))
+            .await
+            .expect("nothing fails here");
         cluster.sever(3);
-        assert_eq!(tokio::time::timeout(PATIENCE, watch.wait()).await, Ok(WakeReason::Lost));
-        assert!(cluster.nodes[3].replicas.subscribe(item("key")).await.is_err());
+        assert_eq!(
+            tokio::time::timeout(PATIENCE, watch.wait()).await,
+            Ok(WakeReason::Lost)
+        );
+        assert!(
+            cluster.nodes[3]
+                .replicas
+                .subscribe(item("key"))
+                .await
+                .is_err()
+        );
         cluster.reconnect(3);
-        let mut watch = cluster.nodes[3].replicas.subscribe(item("key")).await.expect("nothing fails here");
-        cluster.write(0, "key", Context::empty(), "v").await.expect("nothing fails here");
-        assert_eq!(tokio::time::timeout(PATIENCE, watch.wait()).await, Ok(WakeReason::Signalled));
+        let mut watch = cluster.nodes[3]
+            .replicas
+            .subscribe(item("key"))
+            .await
+            .expect("nothing fails here");
+        cluster
+            .write(0, "key", Context::empty(), "v")
+            .await
+            .expect("nothing fails here");
+        assert_eq!(
+            tokio::time::timeout(PATIENCE, watch.wait()).await,
+            Ok(WakeReason::Signalled)
+        );
     });
 }
 
 #[test]
 fn a_poller_that_hangs_up_frees_its_places_at_the_replicas() {
     with_cluster(async |cluster| {
-        let count = || cluster.nodes.iter().map(|node| node.shards.poller_count()).sum::<usize>();
-        let watch = cluster.nodes[3].replicas.subscribe(item("key")).await.expect("nothing fails here");
-        let shared = cluster.nodes[3].replicas.subscribe(item("key")).await.expect("nothing fails here");
+        let count = || {
+            cluster
+                .nodes
+                .iter()
+                .map(|node| node.shards.poller_count())
+                .sum::<usize>()
+        };
+        let watch = cluster.nodes[3]
+            .replicas
+            .subscribe(item("key"))
+            .await
+            .expect("nothing fails here");
+        let shared = cluster.nodes[3]
+            .replicas
+            .subscribe(item("key"))
+            .await
+            .expect("nothing fails here");
         assert_eq!(count(), 2, "both share one place at each of two replicas");
         drop(watch);
         drop(shared);
@@ -61,11 +104,24 @@ fn a_poller_that_hangs_up_frees_its_places_at_the_replicas() {
     });
 }
 
-/// A subscription of the gateway, the replica that it leaves out, and a read quorum with that replica.
-async fn subscribe_and_read_elsewhere(cluster: &Cluster) -> (QuorumSubscription, usize, [NodeId; 2]) {
-    let watch = cluster.nodes[3].replicas.subscribe(item("key")).await.expect("nothing fails here");
-    let other = (0..3).find(|at| cluster.nodes[*at].shards.poller_count() == 0).expect("two of three");
-    (watch, other, [cluster.nodes[other].id, cluster.nodes[(other + 1) % 3].id])
+/// A subscription of the gateway, the replica that it leaves out, and a read quorum with that
+/// replica.
+async fn subscribe_and_read_elsewhere(
+    cluster: &Cluster,
+) -> (QuorumSubscription, usize, [NodeId; 2]) {
+    let watch = cluster.nodes[3]
+        .replicas
+        .subscribe(item("key"))
+        .await
+        .expect("nothing fails here");
+    let other = (0..3)
+        .find(|at| cluster.nodes[*at].shards.poller_count() == 0)
+        .expect("two of three");
+    (
+        watch,
+        other,
+        [cluster.nodes[other].id, cluster.nodes[(other + 1) % 3].id],
+    )
 }
 
 #[test]
@@ -74,13 +130,25 @@ fn a_poller_subscribes_at_a_replica_that_it_read() {
         let (mut watch, other, readers) = subscribe_and_read_elsewhere(&cluster).await;
         let replicas = &cluster.nodes[3].replicas;
 
-        replicas.subscribe_at_readers(&mut watch, &item("key"), &readers).await;
-        assert_eq!(tokio::time::timeout(PATIENCE, watch.wait()).await, Ok(WakeReason::Signalled));
-        replicas.subscribe_at_readers(&mut watch, &item("key"), &readers).await;
+        replicas
+            .subscribe_at_readers(&mut watch, &item("key"), &readers)
+            .await;
+        assert_eq!(
+            tokio::time::timeout(PATIENCE, watch.wait()).await,
+            Ok(WakeReason::Signalled)
+        );
+        replicas
+            .subscribe_at_readers(&mut watch, &item("key"), &readers)
+            .await;
         assert_eq!(watch.wait().now_or_never(), None, "nothing is missing now");
 
-        cluster.write_only_at(other, "key", Context::empty(), "v").await;
-        assert_eq!(tokio::time::timeout(PATIENCE, watch.wait()).await, Ok(WakeReason::Signalled));
+        cluster
+            .write_only_at(other, "key", Context::empty(), "v")
+            .await;
+        assert_eq!(
+            tokio::time::timeout(PATIENCE, watch.wait()).await,
+            Ok(WakeReason::Signalled)
+        );
     });
 }
 
@@ -89,11 +157,17 @@ fn a_poller_that_waits_only_at_unread_replicas_sleeps_through_a_write() {
     for mutation in [None, Some(Mutation::PollWaitsAtUnreadReplicas)] {
         let is_woken = simulate(3, mutation, async |cluster| {
             let (mut watch, other, readers) = subscribe_and_read_elsewhere(&cluster).await;
-            cluster.nodes[3].replicas.subscribe_at_readers(&mut watch, &item("key"), &readers).await;
+            cluster.nodes[3]
+                .replicas
+                .subscribe_at_readers(&mut watch, &item("key"), &readers)
+                .await;
             // The confirmation of a subscription is a signal too.
             let _ = tokio::time::timeout(Duration::from_secs(1), watch.wait()).await;
-            cluster.write_only_at(other, "key", Context::empty(), "v").await;
-            tokio::time::timeout(Duration::from_secs(1), watch.wait()).await == Ok(WakeReason::Signalled)
+            cluster
+                .write_only_at(other, "key", Context::empty(), "v")
+                .await;
+            tokio::time::timeout(Duration::from_secs(1), watch.wait()).await
+                == Ok(WakeReason::Signalled)
         });
         assert_eq!(is_woken, mutation.is_none());
     }
@@ -106,9 +180,15 @@ fn a_poller_that_cannot_subscribe_at_a_replica_that_it_read_begins_again_after_a
         cluster.network.sever(cluster.nodes[3].id, readers[0]);
         let began = tokio::time::Instant::now();
 
-        cluster.nodes[3].replicas.subscribe_at_readers(&mut watch, &item("key"), &readers).await;
+        cluster.nodes[3]
+            .replicas
+            .subscribe_at_readers(&mut watch, &item("key"), &readers)
+            .await;
         assert_eq!(watch.wait().await, WakeReason::Lost);
-        assert!(began.elapsed() >= Duration::from_millis(RESUBSCRIBE_PAUSE_MS), "in virtual time");
+        assert!(
+            began.elapsed() >= Duration::from_millis(RESUBSCRIBE_PAUSE_MS),
+            "in virtual time"
+        );
     });
 }
 
@@ -119,9 +199,15 @@ fn a_poller_begins_again_if_a_replica_that_it_read_does_not_answer_its_subscript
         cluster.network.cut(cluster.nodes[3].id, readers[0]);
         let began = tokio::time::Instant::now();
 
-        cluster.nodes[3].replicas.subscribe_at_readers(&mut watch, &item("key"), &readers).await;
+        cluster.nodes[3]
+            .replicas
+            .subscribe_at_readers(&mut watch, &item("key"), &readers)
+            .await;
         assert_eq!(watch.wait().await, WakeReason::Lost);
-        assert!(began.elapsed() >= Duration::from_millis(SUBSCRIBE_TIMEOUT_MS), "in virtual time");
+        assert!(
+            began.elapsed() >= Duration::from_millis(SUBSCRIBE_TIMEOUT_MS),
+            "in virtual time"
+        );
     });
 }
 
@@ -129,10 +215,19 @@ fn a_poller_begins_again_if_a_replica_that_it_read_does_not_answer_its_subscript
 fn a_poller_begins_again_if_the_replica_of_its_own_node_has_lost_its_vote_since_the_read() {
     with_cluster(async |cluster| {
         let own = &cluster.nodes[0];
-        own.shards.distrust(partition("pk").shard()).await.expect("the shard runs");
-        let mut watch = own.replicas.subscribe(item("key")).await.expect("the other two are a quorum");
+        own.shards
+            .distrust(partition("pk").shard())
+            .await
+            .expect("the shard runs");
+        let mut watch = own
+            .replicas
+            .subscribe(item("key"))
+            .await
+            .expect("the other two are a quorum");
 
-        own.replicas.subscribe_at_readers(&mut watch, &item("key"), &[own.id, cluster.nodes[1].id]).await;
+        own.replicas
+            .subscribe_at_readers(&mut watch, &item("key"), &[own.id, cluster.nodes[1].id])
+            .await;
         assert_eq!(watch.wait().now_or_never(), None, "it pauses first");
         assert_eq!(watch.wait().await, WakeReason::Lost);
         assert_eq!(own.shards.poller_count(), 0);
@@ -144,14 +239,27 @@ fn a_read_does_not_name_a_silent_replica_as_read() {
     with_cluster(async |cluster| {
         let replicas = &cluster.nodes[3].replicas;
         let partition = partition("pk");
-        let key = ItemKey { partition: partition.hash, sort_key: SortKey::new("key").expect("it is short") };
-        cluster.network.cut(cluster.nodes[3].id, cluster.nodes[0].id);
+        let key = ItemKey {
+            partition: partition.hash,
+            sort_key: SortKey::new("key").expect("it is short"),
+        };
+        cluster
+            .network
+            .cut(cluster.nodes[3].id, cluster.nodes[0].id);
         let expected = BTreeSet::from([cluster.nodes[1].id, cluster.nodes[2].id]);
 
-        let ((), readers) = replicas.read_item(&partition, &key, usize::MAX, |_| ()).await.expect("a quorum");
+        let ((), readers) = replicas
+            .read_item(&partition, &key, usize::MAX, |_| ())
+            .await
+            .expect("a quorum");
         assert_eq!(BTreeSet::from_iter(readers), expected);
-        let changes = replicas.changes(&partition, KeyRange::all(), SeenMarker::default()).await;
-        assert_eq!(BTreeSet::from_iter(changes.expect("a quorum").readers()), expected);
+        let changes = replicas
+            .changes(&partition, KeyRange::all(), SeenMarker::default())
+            .await;
+        assert_eq!(
+            BTreeSet::from_iter(changes.expect("a quorum").readers()),
+            expected
+        );
     });
 }
 
@@ -170,10 +278,16 @@ async fn read_all(mut changes: RangeChanges) -> (Vec<(String, Vec<String>)>, See
     let mut items = Vec::new();
     let mut marker = None;
     let mut emit = |change: RangeChange<'_>| match change {
-        RangeChange::Marker(next) => assert_eq!(marker.replace(next.clone()), None, "a second marker"),
+        RangeChange::Marker(next) => {
+            assert_eq!(marker.replace(next.clone()), None, "a second marker")
+        }
         RangeChange::Item(key, item) => items.push((key.to_owned(), texts(item))),
     };
-    while !changes.next_page(usize::MAX, &mut emit).await.expect("nothing fails here") {}
+    while !changes
+        .next_page(usize::MAX, &mut emit)
+        .await
+        .expect("nothing fails here")
+    {}
     (items, marker.expect("the first page brings a marker"))
 }
 
@@ -184,7 +298,10 @@ fn a_poll_of_a_range_returns_each_change_once_through_every_node() {
         assert!(shown.is_empty());
         for number in 0..12 {
             let key = format!("key{number:02}");
-            cluster.write(number % 4, &key, Context::empty(), "v").await.expect("nothing fails here");
+            cluster
+                .write(number % 4, &key, Context::empty(), "v")
+                .await
+                .expect("nothing fails here");
             let reader = (number + 1) % 4;
             let (shown, next) = changes(&cluster, reader, &marker).await;
             assert_eq!(shown, [key], "through {reader}");
@@ -200,10 +317,16 @@ fn a_poll_of_a_range_returns_each_change_once_through_every_node() {
 #[test]
 fn a_change_is_not_missed_while_a_replica_is_away() {
     with_cluster(async |cluster| {
-        cluster.write(0, "a", Context::empty(), "v").await.expect("nothing fails here");
+        cluster
+            .write(0, "a", Context::empty(), "v")
+            .await
+            .expect("nothing fails here");
         let (_, marker) = changes(&cluster, 0, &SeenMarker::default()).await;
         cluster.sever(0);
-        cluster.write(1, "b", Context::empty(), "v").await.expect("nothing fails here");
+        cluster
+            .write(1, "b", Context::empty(), "v")
+            .await
+            .expect("nothing fails here");
         let (shown, marker) = changes(&cluster, 1, &marker).await;
         assert_eq!(shown, ["b"]);
         cluster.reconnect(0);
@@ -211,17 +334,23 @@ fn a_change_is_not_missed_while_a_replica_is_away() {
         let (shown, marker) = changes(&cluster, 0, &marker).await;
         assert!(shown.is_empty(), "{shown:?}");
         cluster.reconnect(1);
-        cluster.write(2, "c", Context::empty(), "v").await.expect("nothing fails here");
+        cluster
+            .write(2, "c", Context::empty(), "v")
+            .await
+            .expect("nothing fails here");
         assert_eq!(changes(&cluster, 3, &marker).await.0, ["c"]);
     });
 }
 
-/// A replica receives a write between its list of changes and its page. It then has the merged state, in a row that it
-/// reported as unchanged.
+/// A replica receives a write between its list of changes and its page. It then has the merged
+/// state, in a row that it reported as unchanged.
 #[test]
 fn a_change_that_a_replica_receives_during_the_poll_is_returned() {
     with_cluster(async |cluster| {
-        cluster.write(0, "a", Context::empty(), "v").await.expect("nothing fails here");
+        cluster
+            .write(0, "a", Context::empty(), "v")
+            .await
+            .expect("nothing fails here");
         let (_, marker) = changes(&cluster, 0, &SeenMarker::default()).await;
         cluster.write_only_at(1, "b", Context::empty(), "v").await;
         let replicas = &cluster.nodes[0].replicas;
@@ -235,7 +364,12 @@ fn a_change_that_a_replica_receives_during_the_poll_is_returned() {
             cluster.item(3, "b").await.expect("nothing fails here");
             cluster.reconnect(0);
         }
-        let shown: Vec<_> = read_all(changes).await.0.into_iter().map(|(key, _)| key).collect();
+        let shown: Vec<_> = read_all(changes)
+            .await
+            .0
+            .into_iter()
+            .map(|(key, _)| key)
+            .collect();
         assert_eq!(shown, ["b"]);
     });
 }
@@ -252,25 +386,33 @@ impl Follower {
         let replicas = &cluster.nodes[at].replicas;
         let partition = partition("pk");
         let range = KeyRange::all();
-        let changes = replicas.changes(&partition, range, self.marker.clone()).await;
+        let changes = replicas
+            .changes(&partition, range, self.marker.clone())
+            .await;
         let (items, marker) = read_all(changes.expect("nothing fails here")).await;
         self.shown.extend(items);
         self.marker = marker;
     }
 }
 
-/// One replica has committed a write that the others lack. It reports the write, and the marker covers it, so the
-/// client must receive it whichever replicas are read.
+/// One replica has committed a write that the others lack. It reports the write, and the marker
+/// covers it, so the client must receive it whichever replicas are read.
 #[test]
 fn a_follower_receives_a_write_that_one_replica_had_first() {
     with_cluster(async |cluster| {
         let mut follower = Follower::default();
         let mut expected = BTreeMap::new();
-        for (first, through) in (0..3).flat_map(|first| (0..4).map(move |through| (first, through))) {
+        for (first, through) in (0..3).flat_map(|first| (0..4).map(move |through| (first, through)))
+        {
             let key = format!("first{first}{through}");
             let other = format!("other{first}{through}");
-            cluster.write_only_at(first, &key, Context::empty(), "v").await;
-            cluster.write(through, &other, Context::empty(), "v").await.expect("nothing fails here");
+            cluster
+                .write_only_at(first, &key, Context::empty(), "v")
+                .await;
+            cluster
+                .write(through, &other, Context::empty(), "v")
+                .await
+                .expect("nothing fails here");
             follower.poll(&cluster, through).await;
             while (0..3).any(|at| cluster.held(at, &key) != ["v"]) {
                 for away in 0..3 {
@@ -283,23 +425,34 @@ fn a_follower_receives_a_write_that_one_replica_had_first() {
             for through in 0..4 {
                 follower.poll(&cluster, through).await;
             }
-            assert_eq!(follower.shown, expected, "first at {first}, polled through {through}");
+            assert_eq!(
+                follower.shown, expected,
+                "first at {first}, polled through {through}"
+            );
         }
     });
 }
 
-/// The other replicas commit a write of the poller's node after they have been asked for their changes.
+/// The other replicas commit a write of the poller's node after they have been asked for their
+/// changes.
 #[test]
 fn a_replica_waits_for_a_commit_that_the_poller_has_but_no_longer_than_a_round_trip() {
     const ROUND_TRIP: Duration = Duration::from_millis(100);
     simulate(3, None, async |cluster| {
-        cluster.write(0, "a", Context::empty(), "v").await.expect("nothing fails here");
+        cluster
+            .write(0, "a", Context::empty(), "v")
+            .await
+            .expect("nothing fails here");
         tokio::time::sleep(ROUND_TRIP).await;
         let (_, marker) = changes(&cluster, 0, &SeenMarker::default()).await;
         cluster.network.measure_delays();
         for other in &cluster.nodes[1..3] {
-            cluster.network.delay(cluster.nodes[0].id, other.id, ROUND_TRIP / 2);
-            cluster.network.delay(other.id, cluster.nodes[0].id, ROUND_TRIP / 2);
+            cluster
+                .network
+                .delay(cluster.nodes[0].id, other.id, ROUND_TRIP / 2);
+            cluster
+                .network
+                .delay(other.id, cluster.nodes[0].id, ROUND_TRIP / 2);
             other.disk.set_flush(ROUND_TRIP / 4);
         }
         let timed = async |marker: &SeenMarker| {
@@ -310,11 +463,18 @@ fn a_replica_waits_for_a_commit_that_the_poller_has_but_no_longer_than_a_round_t
         };
         let write = cluster.write(0, "b", Context::empty(), "v");
         let (_, (shown, marker, trips)) = futures_util::future::join(write, timed(&marker)).await;
-        assert!(shown == ["b"] && trips < 1.5, "{shown:?} after {trips} round trips");
+        assert!(
+            shown == ["b"] && trips < 1.5,
+            "{shown:?} after {trips} round trips"
+        );
 
-        // No commit comes: one round trip each to ask, to wait, to compare, to fetch and to repair, and a flush.
+        // No commit comes: one round trip each to ask, to wait, to compare, to fetch and to repair,
+        // and a flush.
         cluster.write_only_at(0, "c", Context::empty(), "v").await;
         let (shown, _, trips) = timed(&marker).await;
-        assert!(shown == ["c"] && trips < 5.5, "{shown:?} after {trips} round trips");
+        assert!(
+            shown == ["c"] && trips < 5.5,
+            "{shown:?} after {trips} round trips"
+        );
     });
 }

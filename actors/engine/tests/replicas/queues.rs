@@ -1,5 +1,6 @@
-//! Takes and conditional writes through the real shells, under one seed and with paused time. The oracle checks safety
-//! (each job is taken once) and liveness (no outcome is unknown, and no client waits long).
+//! Takes and conditional writes through the real shells, under one seed and with paused time. The
+//! oracle checks safety (each job is taken once) and liveness (no outcome is unknown, and no client
+//! waits long).
 
 use crate::conditional::{Leading, transaction, write_if};
 use crate::seeded::seeds;
@@ -43,7 +44,8 @@ enum Trouble {
     StalledLeader,
     /// The same for another replica.
     StalledFollower,
-    /// The first two leaders cannot reach each other, so both lead until the second has found a relay.
+    /// The first two leaders cannot reach each other, so both lead until the second has found a
+    /// relay.
     CutLink,
 }
 
@@ -91,22 +93,43 @@ pub(crate) fn simulate_with_limits<T: Send + 'static>(
 /// Returns the promise that the run breaks.
 fn run(trouble: Trouble, seed: u64, mutation: Option<Mutation>) -> Result<(), String> {
     let observed = simulate(3, mutation, async move |cluster| {
-        let run = Run { cluster, random: StdRng::seed_from_u64(seed).into(), observed: RefCell::default() };
+        let run = Run {
+            cluster,
+            random: StdRng::seed_from_u64(seed).into(),
+            observed: RefCell::default(),
+        };
         run.play(trouble).await;
         run.observed.take()
     });
-    let Observed { queued, taken, unknown, wrong, gap } = observed;
+    let Observed {
+        queued,
+        taken,
+        unknown,
+        wrong,
+        gap,
+    } = observed;
     let distinct: BTreeSet<String> = taken.iter().cloned().collect();
     let promises = [
         (unknown == 0, "no outcome is unknown"),
         (wrong == 0, "a new key is created"),
-        (distinct.len() == taken.len() && !distinct.contains(GONE), "no job is taken twice"),
-        (!queued.is_empty() && queued.is_subset(&distinct), "no job is lost"),
+        (
+            distinct.len() == taken.len() && !distinct.contains(GONE),
+            "no job is taken twice",
+        ),
+        (
+            !queued.is_empty() && queued.is_subset(&distinct),
+            "no job is lost",
+        ),
         // Slow disks are no single fault.
-        (gap <= GAP_MAX || trouble == Trouble::SlowDisks, "no client waits long"),
+        (
+            gap <= GAP_MAX || trouble == Trouble::SlowDisks,
+            "no client waits long",
+        ),
     ];
     let broken = promises.iter().find(|(holds, _)| !holds);
-    broken.map_or(Ok(()), |(_, promise)| Err(format!("{promise}: {trouble:?}, seed {seed}, gap {gap:?}")))
+    broken.map_or(Ok(()), |(_, promise)| {
+        Err(format!("{promise}: {trouble:?}, seed {seed}, gap {gap:?}"))
+    })
 }
 
 impl Run {
@@ -116,7 +139,9 @@ impl Run {
 
     async fn play(&self, trouble: Trouble) {
         let cluster = &self.cluster;
-        let [leader, second, third] = cluster.leaders()[..] else { panic!("three replicas") };
+        let [leader, second, third] = cluster.leaders()[..] else {
+            panic!("three replicas")
+        };
         let stalled = match trouble {
             Trouble::StalledLeader => Some(leader),
             Trouble::StalledFollower => Some(second),
@@ -130,14 +155,24 @@ impl Run {
         );
         let fault = async {
             sleep(self.draw(300)).await;
-            stalled.iter().for_each(|node| cluster.nodes[*node].disk.stall(Duration::from_secs(600)));
+            stalled
+                .iter()
+                .for_each(|node| cluster.nodes[*node].disk.stall(Duration::from_secs(600)));
             if trouble == Trouble::CutLink {
-                cluster.network.sever(cluster.nodes[leader].id, cluster.nodes[second].id);
+                cluster
+                    .network
+                    .sever(cluster.nodes[leader].id, cluster.nodes[second].id);
             }
         };
-        // A link that is lost leaves the requests on it unknown, so the clients of that run begin after the cut.
+        // A link that is lost leaves the requests on it unknown, so the clients of that run begin
+        // after the cut.
         let clients = async {
-            sleep(Duration::from_millis(if trouble == Trouble::CutLink { 300 } else { 0 })).await;
+            sleep(Duration::from_millis(if trouble == Trouble::CutLink {
+                300
+            } else {
+                0
+            }))
+            .await;
             clients.await;
         };
         tokio::select! {
@@ -163,14 +198,19 @@ impl Run {
                 );
             }
             if trouble == Trouble::SlowDisks && self.draw(12).is_zero() {
-                nodes[self.draw(3).as_millis() as usize].disk.stall(self.draw(2 * STALLED_AFTER_MS));
+                nodes[self.draw(3).as_millis() as usize]
+                    .disk
+                    .stall(self.draw(2 * STALLED_AFTER_MS));
             }
             sleep(self.draw(100) + Duration::from_millis(1)).await;
         }
     }
 
     /// Repeats a request that was not applied.
-    async fn insist<T>(&self, request: impl AsyncFn() -> Result<T, WriteError>) -> Result<T, WriteError> {
+    async fn insist<T>(
+        &self,
+        request: impl AsyncFn() -> Result<T, WriteError>,
+    ) -> Result<T, WriteError> {
         sleep(self.draw(40)).await;
         let began = Instant::now();
         let outcome = loop {
@@ -206,11 +246,17 @@ impl Run {
     async fn keep_creating(&self, node: usize) {
         for number in 0..REQUESTS_PER_CLIENT {
             let key = format!("name {node}.{number}");
-            let create =
-                async || self.cluster.decide(node, vec![write_if(&key, Condition::Absent, &key)]).await;
+            let create = async || {
+                self.cluster
+                    .decide(node, vec![write_if(&key, Condition::Absent, &key)])
+                    .await
+            };
             let is_created = self.insist(create).await.is_ok();
-            let is_missing =
-                self.cluster.values(node, &key).await.is_ok_and(|values| values != [key.clone()]);
+            let is_missing = self
+                .cluster
+                .values(node, &key)
+                .await
+                .is_ok_and(|values| values != [key.clone()]);
             self.observed.borrow_mut().wrong += usize::from(!is_created || is_missing);
         }
     }
@@ -221,7 +267,12 @@ impl Run {
             sleep(self.draw(30)).await;
             let key = format!("job {}", number % 3);
             let job = number.to_string();
-            if self.cluster.write(node, &key, Context::empty(), &job).await.is_ok() {
+            if self
+                .cluster
+                .write(node, &key, Context::empty(), &job)
+                .await
+                .is_ok()
+            {
                 self.observed.borrow_mut().queued.insert(job);
             }
         }
@@ -229,9 +280,15 @@ impl Run {
 }
 
 pub(crate) async fn take(cluster: &Cluster, node: usize) -> Result<Vec<String>, WriteError> {
-    let query = TakeQuery { kind: TakeKind::Delete(KeyRange::prefix("job")), items_max: 1, will_wait: false };
-    let taken =
-        cluster.nodes[node].replicas.transact(transaction(TransactionBody::Take(query)).into()).await?;
+    let query = TakeQuery {
+        kind: TakeKind::Delete(KeyRange::prefix("job")),
+        items_max: 1,
+        will_wait: false,
+    };
+    let taken = cluster.nodes[node]
+        .replicas
+        .transact(transaction(TransactionBody::Take(query)).into())
+        .await?;
     let mut jobs = Vec::new();
     for item in taken {
         let values = item.values.iter().filter_map(Value::bytes);
@@ -252,7 +309,9 @@ fn one_sick_node_or_link_leaves_no_outcome_unknown_and_loses_no_job() {
         Trouble::CutLink,
     ];
     let troubles = tried(troubles.to_vec(), vec![Trouble::StalledLeader]);
-    let runs = troubles.into_iter().flat_map(|trouble| (0..seeds).map(move |seed| run(trouble, seed, None)));
+    let runs = troubles
+        .into_iter()
+        .flat_map(|trouble| (0..seeds).map(move |seed| run(trouble, seed, None)));
     let broken: Vec<String> = runs.filter_map(Result::err).collect();
     assert!(broken.is_empty(), "{broken:#?}");
 }
@@ -260,13 +319,26 @@ fn one_sick_node_or_link_leaves_no_outcome_unknown_and_loses_no_job() {
 #[test]
 fn every_mutation_of_takes_and_of_leaders_is_caught() {
     let mutations = [
-        (Mutation::TakeTrustsItsCandidates, Trouble::SlowNode, "no job is"),
-        (Mutation::StalledLeaderStays, Trouble::StalledLeader, "no outcome is unknown"),
-        (Mutation::OutbidLeaderGivesUp, Trouble::CutLink, "no outcome is unknown"),
+        (
+            Mutation::TakeTrustsItsCandidates,
+            Trouble::SlowNode,
+            "no job is",
+        ),
+        (
+            Mutation::StalledLeaderStays,
+            Trouble::StalledLeader,
+            "no outcome is unknown",
+        ),
+        (
+            Mutation::OutbidLeaderGivesUp,
+            Trouble::CutLink,
+            "no outcome is unknown",
+        ),
     ];
     for (mutation, trouble, promise) in mutations.into_iter().take(tried(mutations.len(), 1)) {
-        let is_caught =
-            |seed| run(trouble, seed, Some(mutation)).is_err_and(|broken| broken.starts_with(promise));
+        let is_caught = |seed| {
+            run(trouble, seed, Some(mutation)).is_err_and(|broken| broken.starts_with(promise))
+        };
         assert!((0..20).any(is_caught), "{mutation:?}");
     }
 }
@@ -277,31 +349,50 @@ fn nothing_is_proposed_for_a_client_that_has_gone() {
     let is_written = |mutation, through_gateway: bool| {
         simulate(3, mutation, async move |cluster| {
             let leader = cluster.leaders()[0];
-            cluster.nodes[leader].disk.stall(Duration::from_millis(STALLED_AFTER_MS / 2));
+            cluster.nodes[leader]
+                .disk
+                .stall(Duration::from_millis(STALLED_AFTER_MS / 2));
             let node = if through_gateway { 3 } else { leader };
             let create = cluster.decide(node, vec![write_if("key", Condition::Absent, "late")]);
-            timeout(Duration::from_millis(STALLED_AFTER_MS / 4), create).await.expect_err("the disk stalls");
+            timeout(Duration::from_millis(STALLED_AFTER_MS / 4), create)
+                .await
+                .expect_err("the disk stalls");
             sleep(2 * GAP_MAX).await;
-            !cluster.values(3, "key").await.expect("a quorum is up").is_empty()
+            !cluster
+                .values(3, "key")
+                .await
+                .expect("a quorum is up")
+                .is_empty()
         })
     };
     for through_gateway in [false, true] {
         assert!(!is_written(None, through_gateway));
-        assert!(is_written(Some(Mutation::AbandonedRequestEvaluated), through_gateway));
+        assert!(is_written(
+            Some(Mutation::AbandonedRequestEvaluated),
+            through_gateway
+        ));
     }
 }
 
 #[test]
 fn a_sole_replica_with_a_stalled_disk_takes_a_job_only_for_a_client_that_waits() {
     simulate(1, None, async |cluster| {
-        cluster.write(0, "job", Context::empty(), "work").await.expect("the disk works");
+        cluster
+            .write(0, "job", Context::empty(), "work")
+            .await
+            .expect("the disk works");
         cluster.nodes[0].disk.stall(2 * GAP_MAX);
         let stuck = cluster.write(0, "other", Context::empty(), "");
-        timeout(Duration::from_millis(LATE_COMMIT_MS + 1), stuck).await.expect_err("the disk stalls");
+        timeout(Duration::from_millis(LATE_COMMIT_MS + 1), stuck)
+            .await
+            .expect_err("the disk stalls");
         for node in [0, 1, 0, 1] {
-            timeout(Duration::from_millis(STALLED_AFTER_MS / 2), take(&cluster, node))
-                .await
-                .expect_err("the disk stalls");
+            timeout(
+                Duration::from_millis(STALLED_AFTER_MS / 2),
+                take(&cluster, node),
+            )
+            .await
+            .expect_err("the disk stalls");
         }
         assert_eq!(take(&cluster, 1).await, Ok(vec!["work".to_owned()]));
     });
@@ -311,7 +402,9 @@ fn a_sole_replica_with_a_stalled_disk_takes_a_job_only_for_a_client_that_waits()
 fn a_leader_that_stops_finishes_what_it_has_begun_and_sends_the_rest_to_the_next() {
     simulate(3, None, async |cluster| {
         let leader = cluster.leaders()[0];
-        cluster.nodes[leader].disk.stall(Duration::from_millis(STALLED_AFTER_MS / 2));
+        cluster.nodes[leader]
+            .disk
+            .stall(Duration::from_millis(STALLED_AFTER_MS / 2));
         let create = |key| cluster.decide(3, vec![write_if(key, Condition::Absent, key)]);
         let stop = async {
             sleep(Duration::from_millis(10)).await;
@@ -319,12 +412,16 @@ fn a_leader_that_stops_finishes_what_it_has_begun_and_sends_the_rest_to_the_next
             create("after").await.expect("the next replica leads");
             cluster.sever(leader);
         };
-        join(create("before"), stop).await.0.expect("the stop waits for it");
+        join(create("before"), stop)
+            .await
+            .0
+            .expect("the stop waits for it");
     });
 }
 
-/// Regression: the leader and the replica that checked its candidates had a tombstone and no row. The take found nothing,
-/// and a read at the replica without a row and at the third one then returned the item.
+/// Regression: the leader and the replica that checked its candidates had a tombstone and no row.
+/// The take found nothing, and a read at the replica without a row and at the third one then
+/// returned the item.
 #[test]
 fn an_item_that_a_take_has_reported_as_gone_stays_gone() {
     let comes_back = |mutation, deleter: usize, range: KeyRange| {
@@ -332,7 +429,10 @@ fn an_item_that_a_take_has_reported_as_gone_stays_gone() {
             let leaders = cluster.leaders();
             let deleting = &cluster.nodes[leaders[deleter]];
             cluster.sever(leaders[1 - deleter]);
-            cluster.write(leaders[2], "job", Context::empty(), "work").await.expect("a quorum is up");
+            cluster
+                .write(leaders[2], "job", Context::empty(), "work")
+                .await
+                .expect("a quorum is up");
             cluster.reconnect(leaders[1 - deleter]);
             cluster.sever(leaders[2]);
             let item = cluster.held_of(leaders[deleter], "pk", "job");
@@ -343,18 +443,33 @@ fn an_item_that_a_take_has_reported_as_gone_stays_gone() {
                 .write(write.partition.shard(), vec![write].into(), alone)
                 .await
                 .expect("it is up");
-            let query = TakeQuery { kind: TakeKind::Delete(range), items_max: 1, will_wait: false };
+            let query = TakeQuery {
+                kind: TakeKind::Delete(range),
+                items_max: 1,
+                will_wait: false,
+            };
             let take = transaction(TransactionBody::Take(query)).into();
-            assert_eq!(cluster.nodes[leaders[0]].replicas.transact(take).await, Ok(vec![]));
+            assert_eq!(
+                cluster.nodes[leaders[0]].replicas.transact(take).await,
+                Ok(vec![])
+            );
             cluster.reconnect(leaders[2]);
             cluster.sever(leaders[deleter]);
-            cluster.values(leaders[2], "job").await.expect("a quorum is up") == ["work"]
+            cluster
+                .values(leaders[2], "job")
+                .await
+                .expect("a quorum is up")
+                == ["work"]
         })
     };
     let mut single = KeyRange::prefix("job");
     single.end_at("job");
     for (deleter, range) in [(0, single), (1, KeyRange::all())] {
         assert!(!comes_back(None, deleter, range.clone()));
-        assert!(comes_back(Some(Mutation::OmittedTombstonesNotCompared), deleter, range));
+        assert!(comes_back(
+            Some(Mutation::OmittedTombstonesNotCompared),
+            deleter,
+            range
+        ));
     }
 }

@@ -16,12 +16,20 @@ use troupe_quorum::range_read::deletion;
 use troupe_replication::Replicas;
 use troupe_shard::{ItemWrite, WritePlan};
 use troupe_store::range::KeyRange;
-use troupe_test_engines::{Cluster, layout_of_copies, partition, with_cluster, with_nodes, with_paused_time};
+use troupe_test_engines::{
+    Cluster, layout_of_copies, partition, with_cluster, with_nodes, with_paused_time,
+};
 use troupe_test_kit::layouts::held_by;
 use troupe_transport::{Services, Subsystem};
 
 /// Writes `count` concurrent tombstones at one replica only.
-async fn delete_only_at(cluster: &Cluster, at: usize, sort_key: &str, context: &Context, count: usize) {
+async fn delete_only_at(
+    cluster: &Cluster,
+    at: usize,
+    sort_key: &str,
+    context: &Context,
+    count: usize,
+) {
     let write = |_| ItemWrite {
         partition: partition("pk"),
         sort_key: SortKey::new(sort_key).expect("it is short"),
@@ -31,30 +39,49 @@ async fn delete_only_at(cluster: &Cluster, at: usize, sort_key: &str, context: &
     let node = &cluster.nodes[at];
     let writes = Arc::new((0..count).map(write).collect());
     let plan = WritePlan::new(held_by(&[node.id]));
-    node.shards.write(partition("pk").shard(), writes, plan).await.expect("the replica is up");
+    node.shards
+        .write(partition("pk").shard(), writes, plan)
+        .await
+        .expect("the replica is up");
 }
 
 async fn keys(replicas: &Replicas, range: KeyRange) -> Option<Vec<String>> {
     let mut reader = deletion(range);
     let mut keys = Vec::new();
     let mut emit = |key: &str, _: &Item<'_>| keys.push(key.to_owned());
-    replicas.read_page(&partition("pk"), &mut reader, PageLimits::default(), &mut emit).await.ok()?;
+    replicas
+        .read_page(
+            &partition("pk"),
+            &mut reader,
+            PageLimits::default(),
+            &mut emit,
+        )
+        .await
+        .ok()?;
     Some(keys)
 }
 
 fn holders(cluster: &Cluster, sort_key: &str, value: &str) -> usize {
-    (0..cluster.nodes.len()).filter(|at| cluster.held(*at, sort_key) == [value]).count()
+    (0..cluster.nodes.len())
+        .filter(|at| cluster.held(*at, sort_key) == [value])
+        .count()
 }
 
 /// Replica 0 alone has the item `key`. Replica `at` answers reads, but stores no merge.
 async fn refuse_the_repair(cluster: &Cluster, at: usize) {
-    cluster.write_only_at(0, "key", Context::empty(), "new").await;
+    cluster
+        .write_only_at(0, "key", Context::empty(), "new")
+        .await;
     let node = &cluster.nodes[at];
     let layout = cluster.layout.clone();
     let peers = cluster.network.node(node.id);
     let layouts = Arc::new(move || layout.clone());
     let (_, service) = Replicas::new(node.id, node.shards.clone(), peers, layouts);
-    cluster.network.start(node.id, 2, Services::default().with(Subsystem::Replication, Arc::new(service)));
+    cluster.network.start(
+        node.id,
+        2,
+        Services::default().with(Subsystem::Replication, Arc::new(service)),
+    );
 }
 
 /// Whether the story returns `true` as the code is, and `false` with the mutation.
@@ -72,10 +99,21 @@ fn holds_only_without(mutation: Mutation, story: impl AsyncFn() -> bool) -> bool
 fn a_write_quorum_holds_what_a_range_read_returns() {
     for (copies, write_quorum) in [(2, 2), (3, 2), (4, 3), (5, 3)] {
         let is_held = holds_only_without(Mutation::PageReturnedBeforeTheRepair, async || {
-            let cluster = Cluster::with_layout(layout_of_copies(copies, copies, copies), copies).await;
-            cluster.write_only_at(0, "key", Context::empty(), "new").await;
-            cluster.nodes.iter().for_each(|node| node.disk.stall(Duration::from_millis(100)));
-            assert_eq!(keys(&cluster.nodes[0].replicas, KeyRange::all()).await.expect("a quorum"), ["key"]);
+            let cluster =
+                Cluster::with_layout(layout_of_copies(copies, copies, copies), copies).await;
+            cluster
+                .write_only_at(0, "key", Context::empty(), "new")
+                .await;
+            cluster
+                .nodes
+                .iter()
+                .for_each(|node| node.disk.stall(Duration::from_millis(100)));
+            assert_eq!(
+                keys(&cluster.nodes[0].replicas, KeyRange::all())
+                    .await
+                    .expect("a quorum"),
+                ["key"]
+            );
             holders(&cluster, "key", "new") >= write_quorum
         });
         assert!(is_held, "of {copies}");
@@ -85,40 +123,76 @@ fn a_write_quorum_holds_what_a_range_read_returns() {
 #[test]
 #[ignore = "slow: run `.ci/run`"]
 fn the_next_layout_version_holds_what_a_range_read_returns() {
-    assert!(holds_only_without(Mutation::PageNotSentToTheNextVersion, async || {
-        // The first three nodes hand everything over to the last three.
-        let all = layout_of_copies(6, 6, 3);
-        let first = layout_of_copies(3, 6, 3);
-        let all = all.version();
-        let first = first.version();
-        let change = |(node, role): (&NodeId, &NodeRole)| match first.roles[node].capacity_bytes {
-            Some(_) => (*node, StagedRole::Remove),
-            None => (*node, StagedRole::Assign(role.clone())),
-        };
-        let changes: BTreeMap<_, _> = all.roles.iter().map(change).collect();
-        let next = first.next(&changes, LayoutParameters::replicated(3)).expect("an assignment");
-        let layout = Layout::of([Arc::new(first.clone()), Arc::new(next)], BTreeMap::new(), 0);
-        let cluster = Cluster::with_layout(layout, 6).await;
-        cluster.write_only_at(0, "key", Context::empty(), "new").await;
-        assert_eq!(keys(&cluster.nodes[0].replicas, KeyRange::all()).await.expect("a quorum"), ["key"]);
-        (3..6).filter(|at| cluster.held(*at, "key") == ["new"]).count() >= 2
-    }));
+    assert!(holds_only_without(
+        Mutation::PageNotSentToTheNextVersion,
+        async || {
+            // The first three nodes hand everything over to the last three.
+            let all = layout_of_copies(6, 6, 3);
+            let first = layout_of_copies(3, 6, 3);
+            let all = all.version();
+            let first = first.version();
+            let change = |(node, role): (&NodeId, &NodeRole)| match first.roles[node].capacity_bytes
+            {
+                Some(_) => (*node, StagedRole::Remove),
+                None => (*node, StagedRole::Assign(role.clone())),
+            };
+            let changes: BTreeMap<_, _> = all.roles.iter().map(change).collect();
+            let next = first
+                .next(&changes, LayoutParameters::replicated(3))
+                .expect("an assignment");
+            let layout = Layout::of(
+                [Arc::new(first.clone()), Arc::new(next)],
+                BTreeMap::new(),
+                0,
+            );
+            let cluster = Cluster::with_layout(layout, 6).await;
+            cluster
+                .write_only_at(0, "key", Context::empty(), "new")
+                .await;
+            assert_eq!(
+                keys(&cluster.nodes[0].replicas, KeyRange::all())
+                    .await
+                    .expect("a quorum"),
+                ["key"]
+            );
+            (3..6)
+                .filter(|at| cluster.held(*at, "key") == ["new"])
+                .count()
+                >= 2
+        }
+    ));
 }
 
 #[test]
 fn a_value_that_a_listing_lacks_does_not_return_from_a_replica_that_it_did_not_read() {
-    assert!(holds_only_without(Mutation::OmittedTombstonesNotCompared, async || {
-        let cluster = Cluster::start(3, 3).await;
-        cluster.sever(1);
-        cluster.write(0, "key", Context::empty(), "old").await.expect("two replicas are up");
-        delete_only_at(&cluster, 0, "key", &cluster.held_of(0, "pk", "key").token_context(), 1).await;
-        cluster.reconnect(1);
-        cluster.sever(2);
-        assert_eq!(keys(&cluster.nodes[0].replicas, KeyRange::all()).await, Some(Vec::new()));
-        cluster.reconnect(2);
-        cluster.sever(0);
-        keys(&cluster.nodes[1].replicas, KeyRange::all()).await == Some(Vec::new())
-    }));
+    assert!(holds_only_without(
+        Mutation::OmittedTombstonesNotCompared,
+        async || {
+            let cluster = Cluster::start(3, 3).await;
+            cluster.sever(1);
+            cluster
+                .write(0, "key", Context::empty(), "old")
+                .await
+                .expect("two replicas are up");
+            delete_only_at(
+                &cluster,
+                0,
+                "key",
+                &cluster.held_of(0, "pk", "key").token_context(),
+                1,
+            )
+            .await;
+            cluster.reconnect(1);
+            cluster.sever(2);
+            assert_eq!(
+                keys(&cluster.nodes[0].replicas, KeyRange::all()).await,
+                Some(Vec::new())
+            );
+            cluster.reconnect(2);
+            cluster.sever(0);
+            keys(&cluster.nodes[1].replicas, KeyRange::all()).await == Some(Vec::new())
+        }
+    ));
 }
 
 #[test]
@@ -126,9 +200,12 @@ fn a_value_that_a_listing_lacks_does_not_return_from_a_replica_that_it_did_not_r
 fn replicas_that_differ_in_more_keys_than_a_page_holds_are_read() {
     with_cluster(async |cluster| {
         cluster.sever(2);
-        let names: Vec<String> = (0..2 * PAGE_ITEMS_MAX).map(|number| format!("{number:04}")).collect();
-        let write =
-            |(number, name): (usize, _)| cluster.write_only_at(number % 2, name, Context::empty(), "");
+        let names: Vec<String> = (0..2 * PAGE_ITEMS_MAX)
+            .map(|number| format!("{number:04}"))
+            .collect();
+        let write = |(number, name): (usize, _)| {
+            cluster.write_only_at(number % 2, name, Context::empty(), "")
+        };
         for chunk in names.chunks(50) {
             join_all(chunk.iter().map(String::as_str).enumerate().map(write)).await;
         }
@@ -138,7 +215,10 @@ fn replicas_that_differ_in_more_keys_than_a_page_holds_are_read() {
         let replicas = &cluster.nodes[0].replicas;
         let pk = partition("pk");
         let limits = PageLimits::default();
-        while replicas.read_page(&pk, &mut reader, limits, &mut emit).await.expect("a quorum")
+        while replicas
+            .read_page(&pk, &mut reader, limits, &mut emit)
+            .await
+            .expect("a quorum")
             != ReadProgress::End
         {}
         assert_eq!(listed, names);
@@ -149,8 +229,15 @@ fn replicas_that_differ_in_more_keys_than_a_page_holds_are_read() {
 fn half_of_an_even_number_of_replicas_still_lists() {
     with_nodes(2, 2, async |cluster| {
         cluster.sever(1);
-        cluster.write_only_at(0, "key", Context::empty(), "new").await;
-        assert_eq!(keys(&cluster.nodes[0].replicas, KeyRange::all()).await.expect("a quorum"), ["key"]);
+        cluster
+            .write_only_at(0, "key", Context::empty(), "new")
+            .await;
+        assert_eq!(
+            keys(&cluster.nodes[0].replicas, KeyRange::all())
+                .await
+                .expect("a quorum"),
+            ["key"]
+        );
     });
 }
 
@@ -158,9 +245,22 @@ fn half_of_an_even_number_of_replicas_still_lists() {
 fn a_value_that_a_listing_has_hidden_does_not_return() {
     with_cluster(async |cluster| {
         cluster.sever(2);
-        cluster.write(0, "key", Context::empty(), "old").await.expect("two replicas are up");
-        delete_only_at(&cluster, 0, "key", &cluster.held_of(0, "pk", "key").token_context(), 1).await;
-        assert_eq!(keys(&cluster.nodes[0].replicas, KeyRange::all()).await, Some(Vec::new()));
+        cluster
+            .write(0, "key", Context::empty(), "old")
+            .await
+            .expect("two replicas are up");
+        delete_only_at(
+            &cluster,
+            0,
+            "key",
+            &cluster.held_of(0, "pk", "key").token_context(),
+            1,
+        )
+        .await;
+        assert_eq!(
+            keys(&cluster.nodes[0].replicas, KeyRange::all()).await,
+            Some(Vec::new())
+        );
         assert_eq!(cluster.held(1, "key"), ["(deleted)"]);
     });
 }
@@ -171,8 +271,15 @@ fn a_query_for_one_item_repairs_a_replica_that_has_no_row() {
         cluster.sever(2);
         delete_only_at(&cluster, 0, "key", &Context::empty(), 1).await;
         let key = Bound::Included(b"key".to_vec());
-        let range = KeyRange { low: key.clone(), high: key, descending: false };
-        assert_eq!(keys(&cluster.nodes[0].replicas, range).await, Some(Vec::new()));
+        let range = KeyRange {
+            low: key.clone(),
+            high: key,
+            descending: false,
+        };
+        assert_eq!(
+            keys(&cluster.nodes[0].replicas, range).await,
+            Some(Vec::new())
+        );
         assert_eq!(cluster.held(1, "key"), ["(deleted)"]);
     });
 }
@@ -184,8 +291,15 @@ fn a_page_that_cannot_be_repaired_is_returned_only_to_a_non_monotonic_read() {
             cluster.sever(2);
             refuse_the_repair(&cluster, 1).await;
             let replicas = &cluster.nodes[0].replicas;
-            let replicas = if is_monotonic { replicas.clone() } else { replicas.non_monotonic() };
-            assert_eq!(keys(&replicas, KeyRange::all()).await.is_none(), is_monotonic);
+            let replicas = if is_monotonic {
+                replicas.clone()
+            } else {
+                replicas.non_monotonic()
+            };
+            assert_eq!(
+                keys(&replicas, KeyRange::all()).await.is_none(),
+                is_monotonic
+            );
         });
     }
 }
@@ -197,9 +311,17 @@ fn a_non_monotonic_read_of_an_item_does_not_wait_for_its_repair() {
         refuse_the_repair(&cluster, 1).await;
         let pk = partition("pk");
         let replicas = cluster.nodes[0].replicas.non_monotonic();
-        let key = ItemKey { partition: pk.hash, sort_key: SortKey::new("key").expect("it is short") };
-        let read = replicas.read_item(&pk, &key, usize::MAX, |item| item.siblings().count()).await;
-        assert_eq!((read.expect("a quorum").0, holders(&cluster, "key", "new")), (1, 1));
+        let key = ItemKey {
+            partition: pk.hash,
+            sort_key: SortKey::new("key").expect("it is short"),
+        };
+        let read = replicas
+            .read_item(&pk, &key, usize::MAX, |item| item.siblings().count())
+            .await;
+        assert_eq!(
+            (read.expect("a quorum").0, holders(&cluster, "key", "new")),
+            (1, 1)
+        );
     });
 }
 
@@ -208,7 +330,12 @@ fn another_replica_stands_in_for_one_that_does_not_store_the_repair() {
     for (refuses, other) in [(1, 2), (2, 1)] {
         with_cluster(async |cluster| {
             refuse_the_repair(&cluster, refuses).await;
-            assert_eq!(keys(&cluster.nodes[0].replicas, KeyRange::all()).await.expect("a quorum"), ["key"]);
+            assert_eq!(
+                keys(&cluster.nodes[0].replicas, KeyRange::all())
+                    .await
+                    .expect("a quorum"),
+                ["key"]
+            );
             assert_eq!(cluster.held(other, "key"), ["new"]);
         });
     }
@@ -223,15 +350,22 @@ fn siblings_are_charged_although_no_item_is_returned() {
         let limits = PageLimits::default();
         let replicas = &cluster.nodes[0].replicas;
         let pk = partition("pk");
-        // With the limit 0, each query decodes one item. Without tombstones, it decodes all of them.
+        // With the limit 0, each query decodes one item. Without tombstones, it decodes all of
+        // them.
         for (with_tombstones, expected) in [(true, PAGE_SIBLINGS_MAX / 250), (false, 1)] {
             let mut budget = PageBudget::new(limits);
             let mut queries = 0;
             while !budget.is_spent() && queries <= expected {
-                let filter = ItemFilter { with_tombstones, ..ItemFilter::default() };
-                let mut reader = ItemsReader::new(Selection::Range(KeyRange::all()), filter, Some(0));
+                let filter = ItemFilter {
+                    with_tombstones,
+                    ..ItemFilter::default()
+                };
+                let mut reader =
+                    ItemsReader::new(Selection::Range(KeyRange::all()), filter, Some(0));
                 let mut emit = |key: &str, _: &Item<'_>| assert_eq!(key, "", "nothing is returned");
-                let read = replicas.read_range(&pk, &mut reader, limits, &mut budget, &mut emit).await;
+                let read = replicas
+                    .read_range(&pk, &mut reader, limits, &mut budget, &mut emit)
+                    .await;
                 assert_ne!(read.expect("the replica is up"), ReadProgress::End);
                 queries += 1;
             }
@@ -248,7 +382,10 @@ fn pages_without_a_result_yield_also_if_no_other_node_is_asked() {
             cluster.sever(0);
             let mut pages = std::pin::pin!(async {
                 for _ in 0..10 {
-                    assert_eq!(keys(&cluster.nodes[0].replicas, KeyRange::all()).await, Some(Vec::new()));
+                    assert_eq!(
+                        keys(&cluster.nodes[0].replicas, KeyRange::all()).await,
+                        Some(Vec::new())
+                    );
                 }
             });
             let mut polls = 0;

@@ -22,17 +22,32 @@ const USERS: [&str; 3] = ["", "/", "u/ann/"];
 
 async fn revoke(cluster: &Cluster, at: usize, user: &str, up_to_ms: u64) -> bool {
     let prefix = PartitionKey::new(user).ok();
-    let revocation = Revocation { key: KEY, prefix, bucket: BUCKET, aliases: [].into(), up_to_ms };
-    cluster.nodes[at].replicas.revoke(revocation, None).await.is_ok()
+    let revocation = Revocation {
+        key: KEY,
+        prefix,
+        bucket: BUCKET,
+        aliases: [].into(),
+        up_to_ms,
+    };
+    cluster.nodes[at]
+        .replicas
+        .revoke(revocation, None)
+        .await
+        .is_ok()
 }
 
 async fn begin_request(cluster: &Cluster, at: usize, user: &str) -> UserRevocations {
-    cluster.nodes[at].replicas.revocations(KEY, PartitionKey::new(user).ok()).await
+    cluster.nodes[at]
+        .replicas
+        .revocations(KEY, PartitionKey::new(user).ok())
+        .await
 }
 
 /// `None` if the node cannot tell.
 fn is_revoked(request: &UserRevocations, issued_ms: u64) -> Option<bool> {
-    request.any(|revocation| revocation.covers("app", Some(BUCKET), issued_ms)).ok()
+    request
+        .any(|revocation| revocation.covers("app", Some(BUCKET), issued_ms))
+        .ok()
 }
 
 #[test]
@@ -43,8 +58,14 @@ fn a_revocation_wakes_the_requests_of_its_user_at_every_node_and_no_others() {
         let woken = join_all(requests.iter().map(UserRevocations::changed));
         assert!(revoke(&cluster, 1, "/", 5).await && revoke(&cluster, 2, "/", 3).await);
         timeout(Duration::from_secs(1), woken).await.unwrap();
-        for request in requests.iter().chain([&begin_request(&cluster, 3, "/").await]) {
-            assert_eq!([5, 6].map(|issued_ms| is_revoked(request, issued_ms)), [Some(true), Some(false)]);
+        for request in requests
+            .iter()
+            .chain([&begin_request(&cluster, 3, "/").await])
+        {
+            assert_eq!(
+                [5, 6].map(|issued_ms| is_revoked(request, issued_ms)),
+                [Some(true), Some(false)]
+            );
         }
         assert_eq!(is_revoked(&other, 0), Some(false));
     });
@@ -57,13 +78,27 @@ fn a_node_reads_for_the_users_whose_requests_are_under_way_and_for_no_others() {
         drop(begin_request(&cluster, 3, "idle/").await);
         cluster.sever(3);
         assert!(revoke(&cluster, 0, "waiting/", 5).await);
-        assert_eq!(is_revoked(&begin_request(&cluster, 3, "idle/").await, 0), Some(false), "it is cached");
-        assert_eq!(is_revoked(&begin_request(&cluster, 3, "new/").await, 0), None);
+        assert_eq!(
+            is_revoked(&begin_request(&cluster, 3, "idle/").await, 0),
+            Some(false),
+            "it is cached"
+        );
+        assert_eq!(
+            is_revoked(&begin_request(&cluster, 3, "new/").await, 0),
+            None
+        );
         cluster.reconnect(3);
         sleep(Duration::from_millis(REVOCATION_REFRESH_MS + 1000)).await;
-        assert_eq!([5, 6].map(|issued_ms| is_revoked(&waiting, issued_ms)), [Some(true), Some(false)]);
+        assert_eq!(
+            [5, 6].map(|issued_ms| is_revoked(&waiting, issued_ms)),
+            [Some(true), Some(false)]
+        );
         cluster.sever(3);
-        assert_eq!(is_revoked(&begin_request(&cluster, 3, "idle/").await, 0), None, "it was not read again");
+        assert_eq!(
+            is_revoked(&begin_request(&cluster, 3, "idle/").await, 0),
+            None,
+            "it was not read again"
+        );
     });
 }
 
@@ -73,9 +108,15 @@ fn a_read_that_a_revocation_overtakes_does_not_lift_it() {
         with_cluster(async |cluster| {
             turn_on(mutation);
             let [near, far, farther, gateway] = [0, 1, 2, 3].map(|at| cluster.nodes[at].id);
-            cluster.network.delay(far, gateway, Duration::from_millis(500));
-            cluster.network.delay(farther, gateway, Duration::from_millis(500));
-            cluster.network.delay(near, gateway, Duration::from_millis(500));
+            cluster
+                .network
+                .delay(far, gateway, Duration::from_millis(500));
+            cluster
+                .network
+                .delay(farther, gateway, Duration::from_millis(500));
+            cluster
+                .network
+                .delay(near, gateway, Duration::from_millis(500));
             let overtaking = async {
                 sleep(Duration::from_millis(300)).await;
                 cluster.network.delay(near, gateway, Duration::ZERO);
@@ -103,11 +144,18 @@ fn an_accepted_loss_of_data_revokes_all_credentials_also_without_a_majority() {
         let issued_ms = wall_now().0;
         let refuses = |at: usize| {
             let control = cluster.nodes[at].control.snapshot();
-            control.key_by_id(KEY).is_some_and(|key| key.revoked_up_to_ms >= Some(issued_ms))
+            control
+                .key_by_id(KEY)
+                .is_some_and(|key| key.revoked_up_to_ms >= Some(issued_ms))
         };
         cluster.sever(0);
         assert!(!refuses(0));
-        cluster.nodes[0].engine.data_loss.accept(troupe_base::clock::wall_now()).await.unwrap();
+        cluster.nodes[0]
+            .engine
+            .data_loss
+            .accept(troupe_base::clock::wall_now())
+            .await
+            .unwrap();
         assert!(refuses(0));
         cluster.reconnect(0);
         until(|| (0..NODES).all(refuses)).await;
@@ -132,7 +180,10 @@ struct Oracle {
 
 impl Oracle {
     fn check(&self, request: &UserRevocations) -> Result<(), String> {
-        let due = self.acknowledged.iter().filter(|(at, _)| at.elapsed() >= CUT_OFF_AFTER);
+        let due = self
+            .acknowledged
+            .iter()
+            .filter(|(at, _)| at.elapsed() >= CUT_OFF_AFTER);
         match due.map(|(_, up_to_ms)| *up_to_ms).max() {
             Some(issued_ms) if is_revoked(request, issued_ms) == Some(false) => {
                 Err(format!("admits {issued_ms}"))
@@ -145,8 +196,8 @@ impl Oracle {
     }
 }
 
-/// Backends revoke at random nodes, while nodes are cut off and messages are late or lost. Each node holds requests of each
-/// user, for short and long times.
+/// Backends revoke at random nodes, while nodes are cut off and messages are late or lost. Each
+/// node holds requests of each user, for short and long times.
 fn simulate(seed: u64, mutation: Option<Mutation>) -> Result<(), String> {
     let story = async move {
         let cluster = &Cluster::start(3, NODES as u8).await;
@@ -163,15 +214,21 @@ fn simulate(seed: u64, mutation: Option<Mutation>) -> Result<(), String> {
                 oracles[user].borrow_mut().asked_ms += 1;
                 let up_to_ms = oracles[user].borrow().asked_ms;
                 if revoke(cluster, draw(NODES), USERS[user], up_to_ms).await {
-                    oracles[user].borrow_mut().acknowledged.push((Instant::now(), up_to_ms));
+                    oracles[user]
+                        .borrow_mut()
+                        .acknowledged
+                        .push((Instant::now(), up_to_ms));
                 }
             }
         }));
         let faults = async {
             while Instant::now() < end {
                 let at = draw(NODES);
-                let [node, other] = [at, (at + 1 + draw(NODES - 1)) % NODES].map(|at| cluster.nodes[at].id);
-                cluster.network.delay(other, node, Duration::from_millis(draw(3000) as u64));
+                let [node, other] =
+                    [at, (at + 1 + draw(NODES - 1)) % NODES].map(|at| cluster.nodes[at].id);
+                cluster
+                    .network
+                    .delay(other, node, Duration::from_millis(draw(3000) as u64));
                 match draw(4) {
                     0 => cluster.network.lose(other, node),
                     1 => cluster.network.lose_next(other, node, draw(50)),
@@ -195,7 +252,11 @@ fn simulate(seed: u64, mutation: Option<Mutation>) -> Result<(), String> {
             }
             Ok::<_, String>(())
         }));
-        join(requests, join(backends, faults)).await.0.into_iter().collect::<Result<(), String>>()?;
+        join(requests, join(backends, faults))
+            .await
+            .0
+            .into_iter()
+            .collect::<Result<(), String>>()?;
         sleep(Duration::from_millis(2 * REVOCATION_REFRESH_MS)).await;
         for (user, oracle) in USERS.iter().zip(oracles) {
             let last_ms = oracle
@@ -206,7 +267,10 @@ fn simulate(seed: u64, mutation: Option<Mutation>) -> Result<(), String> {
                 .max()
                 .expect("there is one");
             for at in 0..NODES {
-                assert_eq!(is_revoked(&begin_request(cluster, at, user).await, last_ms), Some(true));
+                assert_eq!(
+                    is_revoked(&begin_request(cluster, at, user).await, last_ms),
+                    Some(true)
+                );
             }
         }
         Ok(())

@@ -1,5 +1,6 @@
 //! The real shells under one seed: the engines of four nodes, on one thread, with paused time and
-//! links whose delays and faults are drawn from the seed. `docs/design/simulator.md` says what this covers and what it cannot.
+//! links whose delays and faults are drawn from the seed. `docs/design/simulator.md` says what this
+//! covers and what it cannot.
 
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
@@ -34,9 +35,11 @@ const FAULTS: usize = 12;
 /// The virtual seconds that anti-entropy may take to make the replicas equal after the last fault.
 const CONVERGENCE_SECONDS_MAX: usize = 900;
 
-/// How many seeds to try: `TROUPE_SIM_SHELL_SEEDS`, or else `whole` in a whole test run and one in a short one.
+/// How many seeds to try: `TROUPE_SIM_SHELL_SEEDS`, or else `whole` in a whole test run and one in
+/// a short one.
 pub(crate) fn seeds(whole: u64) -> u64 {
-    std::env::var("TROUPE_SIM_SHELL_SEEDS").map_or(tried(whole, 1), |text| text.parse().expect("a number"))
+    std::env::var("TROUPE_SIM_SHELL_SEEDS")
+        .map_or(tried(whole, 1), |text| text.parse().expect("a number"))
 }
 
 #[test]
@@ -47,28 +50,44 @@ fn a_seed_gives_the_same_run_of_the_real_shells() {
     for seed in 0..seeds {
         let first = run(seed);
         let second = run(seed);
-        if let Some(line) = (0..first.len().max(second.len())).find(|at| first.get(*at) != second.get(*at)) {
+        if let Some(line) =
+            (0..first.len().max(second.len())).find(|at| first.get(*at) != second.get(*at))
+        {
             panic!(
                 "seed {seed}: two runs differ at line {line}:\n{:?}\n{:?}",
                 first.get(line),
                 second.get(line)
             );
         }
-        println!("seed {seed}: {} lines, trace {:016x}", first.len(), hash(&first));
-        assert!(hashes.insert(hash(&first)), "seed {seed} gave the same run as an earlier seed");
+        println!(
+            "seed {seed}: {} lines, trace {:016x}",
+            first.len(),
+            hash(&first)
+        );
+        assert!(
+            hashes.insert(hash(&first)),
+            "seed {seed} gave the same run as an earlier seed"
+        );
     }
 }
 
-/// Runs one seed on a thread of its own, so that no thread-local state carries over, and returns its trace.
+/// Runs one seed on a thread of its own, so that no thread-local state carries over, and returns
+/// its trace.
 fn run(seed: u64) -> Vec<String> {
     let thread = std::thread::spawn(move || with_paused_time(simulate(seed)));
-    thread.join().unwrap_or_else(|_| panic!("seed {seed} failed"))
+    thread
+        .join()
+        .unwrap_or_else(|_| panic!("seed {seed} failed"))
 }
 
 async fn simulate(seed: u64) -> Vec<String> {
     let run = Run::new(seed);
     let cluster = Cluster::start_with_anti_entropy(REPLICAS as u8, NODES as u8, |network, id| {
-        Arc::new(SeededLinks { id, network: network.clone(), run: run.clone() })
+        Arc::new(SeededLinks {
+            id,
+            network: network.clone(),
+            run: run.clone(),
+        })
     });
     let cluster = cluster.await;
     let oracles = KEYS.map(|_| RefCell::default());
@@ -77,9 +96,15 @@ async fn simulate(seed: u64) -> Vec<String> {
     converge(&cluster).await;
     for (key, oracle) in KEYS.iter().zip(&oracles) {
         let oracle: &Oracle = &oracle.borrow();
-        assert!(!oracle.acknowledged.is_empty(), "no write to {key} was acknowledged");
+        assert!(
+            !oracle.acknowledged.is_empty(),
+            "no write to {key} was acknowledged"
+        );
         oracle.check(oracle, &cluster.held(0, key));
-        run.note(format_args!("{key} ends as {:?}", cluster.held_of(0, "pk", key)));
+        run.note(format_args!(
+            "{key} ends as {:?}",
+            cluster.held_of(0, "pk", key)
+        ));
     }
     std::mem::take(&mut run.lock().trace)
 }
@@ -95,12 +120,15 @@ async fn client(cluster: &Cluster, run: &Run, oracles: &[RefCell<Oracle>], node:
         let oracle = &oracles[item];
         match run.draw(8) {
             0..3 => {
-                let (token, seen) =
-                    last_reads.remove(&item).unwrap_or_else(|| (Context::empty(), Vec::new()));
+                let (token, seen) = last_reads
+                    .remove(&item)
+                    .unwrap_or_else(|| (Context::empty(), Vec::new()));
                 let value = format!("{node}.{number}");
                 oracle.borrow_mut().perhaps_overwritten.extend(seen.clone());
                 let outcome = cluster.write(node, key, token, &value).await;
-                run.note(format_args!("client {node} writes {value} to {key}: {outcome:?}"));
+                run.note(format_args!(
+                    "client {node} writes {value} to {key}: {outcome:?}"
+                ));
                 if outcome.is_ok() {
                     oracle.borrow_mut().acknowledged.insert(value);
                     oracle.borrow_mut().overwritten.extend(seen);
@@ -126,7 +154,10 @@ async fn client(cluster: &Cluster, run: &Run, oracles: &[RefCell<Oracle>], node:
 
 async fn poll(cluster: &Cluster, run: &Run, node: usize, key: &str) {
     let sort_key = SortKey::new(key).expect("a short key");
-    let watched = Watched::Item(ItemKey { partition: partition("pk").hash, sort_key });
+    let watched = Watched::Item(ItemKey {
+        partition: partition("pk").hash,
+        sort_key,
+    });
     let outcome = match cluster.nodes[node].replicas.subscribe(watched).await {
         Ok(mut subscription) => Ok(timeout(Duration::from_millis(200), subscription.wait()).await),
         Err(error) => Err(error),
@@ -142,7 +173,9 @@ async fn faults(cluster: &Cluster, run: &Run) {
         if run.draw(3) == 0 {
             let other = (node + 1 + run.draw(NODES - 1)) % NODES;
             run.note(format_args!("node {node} loses messages to node {other}"));
-            cluster.network.lose_next(cluster.nodes[node].id, cluster.nodes[other].id, 2);
+            cluster
+                .network
+                .lose_next(cluster.nodes[node].id, cluster.nodes[other].id, 2);
         } else {
             run.note(format_args!("node {node} is cut off"));
             cluster.sever(node);
@@ -154,7 +187,8 @@ async fn faults(cluster: &Cluster, run: &Run) {
 
 /// Waits until anti-entropy has made the replicas equal.
 async fn converge(cluster: &Cluster) {
-    let is_equal = |key: &&str| (1..REPLICAS).all(|node| cluster.held(node, key) == cluster.held(0, key));
+    let is_equal =
+        |key: &&str| (1..REPLICAS).all(|node| cluster.held(node, key) == cluster.held(0, key));
     for _ in 0..CONVERGENCE_SECONDS_MAX {
         sleep(Duration::from_secs(1)).await;
         if KEYS.iter().all(is_equal) {
@@ -178,10 +212,16 @@ impl Oracle {
     /// Checks a read that began when the oracle was `before`, and that returns `values` now.
     fn check(&self, before: &Oracle, values: &[String]) {
         for value in before.acknowledged.difference(&self.perhaps_overwritten) {
-            assert!(values.contains(value), "the acknowledged value {value} is missing from {values:?}");
+            assert!(
+                values.contains(value),
+                "the acknowledged value {value} is missing from {values:?}"
+            );
         }
         for value in &before.overwritten {
-            assert!(!values.contains(value), "the overwritten value {value} is back in {values:?}");
+            assert!(
+                !values.contains(value),
+                "the overwritten value {value} is back in {values:?}"
+            );
         }
     }
 }
@@ -198,8 +238,11 @@ struct RunState {
 
 impl Run {
     fn new(seed: u64) -> Run {
-        let state =
-            RunState { random: StdRng::seed_from_u64(seed), began: Instant::now(), trace: Vec::new() };
+        let state = RunState {
+            random: StdRng::seed_from_u64(seed),
+            began: Instant::now(),
+            trace: Vec::new(),
+        };
         Run(Arc::new(Mutex::new(state)))
     }
 
@@ -215,11 +258,14 @@ impl Run {
     }
 
     fn lock(&self) -> MutexGuard<'_, RunState> {
-        self.0.lock().expect("nothing panics while it holds this lock")
+        self.0
+            .lock()
+            .expect("nothing panics while it holds this lock")
     }
 }
 
-/// The links of one node. Every request, answer and one-way message goes into the trace, and each send draws a new delay.
+/// The links of one node. Every request, answer and one-way message goes into the trace, and each
+/// send draws a new delay.
 struct SeededLinks {
     id: NodeId,
     network: MemoryNetwork,
@@ -230,8 +276,17 @@ impl SeededLinks {
     /// Returns the message's name in the trace.
     fn before_send(&self, to: NodeId, subsystem: Subsystem, body: &Bytes) -> String {
         let delay_ms_max = if self.run.draw(10) == 0 { 50 } else { 3 };
-        self.network.delay(self.id, to, Duration::from_millis(self.run.draw(delay_ms_max) as u64));
-        let name = format!("{} to {}, {subsystem:?}, body {:016x}", self.id, to, hash(body));
+        self.network.delay(
+            self.id,
+            to,
+            Duration::from_millis(self.run.draw(delay_ms_max) as u64),
+        );
+        let name = format!(
+            "{} to {}, {subsystem:?}, body {:016x}",
+            self.id,
+            to,
+            hash(body)
+        );
         self.run.note(format_args!("{name}"));
         name
     }
@@ -253,7 +308,9 @@ impl Transport for SeededLinks {
             run.note(format_args!("{name}: {:x?}", outcome.as_ref().map(hash)));
             on_outcome(outcome);
         });
-        self.network.node(self.id).ask(to, link, subsystem, body, deadline, traced)
+        self.network
+            .node(self.id)
+            .ask(to, link, subsystem, body, deadline, traced)
     }
 
     fn tell(&self, to: NodeId, subsystem: Subsystem, body: Bytes) -> Result<(), NotSent> {

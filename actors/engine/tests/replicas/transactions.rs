@@ -1,4 +1,5 @@
-//! Operations, request ids and leased takes through the real shells, with one replica and with three, in paused time.
+//! Operations, request ids and leased takes through the real shells, with one replica and with
+//! three, in paused time.
 
 use crate::conditional::{Leading, operation, transaction, write_if};
 use crate::queues::{simulate, simulate_with_limits};
@@ -15,8 +16,8 @@ use troupe_base::mutation::Mutation;
 use troupe_base::request_context::on_account;
 use troupe_causality::{Context, Expiry, Value};
 use troupe_quorum::message::transaction::{
-    Idempotency, ItemAction, ItemOperation, JobKey, OperationResult, RequestOutcome, RequeueReason, TakeKind,
-    TakeQuery, Transaction, TransactionBody,
+    Idempotency, ItemAction, ItemOperation, JobKey, OperationResult, RequestOutcome, RequeueReason,
+    TakeKind, TakeQuery, Transaction, TransactionBody,
 };
 use troupe_shard::{Condition, FailureReason, Quota, ShardLimits, WriteError};
 use troupe_store::outcomes::{self, KnownOutcome, TransactionId};
@@ -27,7 +28,9 @@ use troupe_transactions::outcomes::keep_purging;
 const LEASE: TakeKind = TakeKind::Lease { lease_ms: 1000 };
 
 fn with_one_replica_and_three(story: impl AsyncFnOnce(Cluster) + Copy + Send + 'static) {
-    [1, 3].into_iter().for_each(|replicas| simulate(replicas, None, story));
+    [1, 3]
+        .into_iter()
+        .for_each(|replicas| simulate(replicas, None, story));
 }
 
 fn value(text: &str) -> Value<'static> {
@@ -35,24 +38,54 @@ fn value(text: &str) -> Value<'static> {
 }
 
 fn add(key: &str, amount: i64) -> ItemOperation {
-    operation(key, Some(ItemAction::Add { amount, min: Some(0), max: Some(100), expiry: None }))
+    operation(
+        key,
+        Some(ItemAction::Add {
+            amount,
+            min: Some(0),
+            max: Some(100),
+            expiry: None,
+        }),
+    )
 }
 
 fn get(key: &str) -> ItemOperation {
-    ItemOperation { wants_values: true, ..operation(key, None) }
+    ItemOperation {
+        wants_values: true,
+        ..operation(key, None)
+    }
 }
 
 fn enqueue(name: &str, delay_ms: u64) -> ItemOperation {
-    operation(name, Some(ItemAction::Enqueue { value: value(name), delay_ms }))
+    operation(
+        name,
+        Some(ItemAction::Enqueue {
+            value: value(name),
+            delay_ms,
+        }),
+    )
 }
 
 fn lease(will_wait: bool) -> TransactionBody {
-    TransactionBody::Take(TakeQuery { kind: LEASE, items_max: 1, will_wait })
+    TransactionBody::Take(TakeQuery {
+        kind: LEASE,
+        items_max: 1,
+        will_wait,
+    })
 }
 
 fn once(number: u8, body: TransactionBody) -> Transaction {
-    let id = TransactionId { time_ms: wall_now().0, hash: [number; 16] };
-    Transaction { once: Some(Idempotency { id, fingerprint: [0; 8] }), ..transaction(body) }
+    let id = TransactionId {
+        time_ms: wall_now().0,
+        hash: [number; 16],
+    };
+    Transaction {
+        once: Some(Idempotency {
+            id,
+            fingerprint: [0; 8],
+        }),
+        ..transaction(body)
+    }
 }
 
 fn key_of(job: &OperationResult) -> &str {
@@ -60,7 +93,9 @@ fn key_of(job: &OperationResult) -> &str {
 }
 
 fn name_and_attempts(job: &OperationResult) -> (&str, u32) {
-    JobKey::parse(key_of(job)).map(|key| (key.name, key.attempts)).expect("the key of a job")
+    JobKey::parse(key_of(job))
+        .map(|key| (key.name, key.attempts))
+        .expect("the key of a job")
 }
 
 /// Transactions on the shard under test.
@@ -77,32 +112,54 @@ trait Transacting {
 
 impl Transacting for Cluster {
     async fn send(&self, at: usize, transaction: &Transaction) -> RequestOutcome {
-        self.nodes[at % self.nodes.len()].replicas.transact(Arc::new(transaction.clone())).await
+        self.nodes[at % self.nodes.len()]
+            .replicas
+            .transact(Arc::new(transaction.clone()))
+            .await
     }
 
     fn spread(&self, delay: Duration) {
-        for (from, to) in self.nodes.iter().flat_map(|from| self.nodes.iter().map(move |to| (from, to))) {
+        for (from, to) in self
+            .nodes
+            .iter()
+            .flat_map(|from| self.nodes.iter().map(move |to| (from, to)))
+        {
             self.network.delay(from.id, to.id, delay);
         }
     }
 
     async fn apply(&self, operation: ItemOperation) -> OperationResult {
-        self.decide(1, vec![operation]).await.expect("nothing refuses it").remove(0)
+        self.decide(1, vec![operation])
+            .await
+            .expect("nothing refuses it")
+            .remove(0)
     }
 
     async fn lease(&self, at: usize) -> Option<OperationResult> {
-        self.send(at, &transaction(lease(false))).await.expect("a majority is up").pop()
+        self.send(at, &transaction(lease(false)))
+            .await
+            .expect("a majority is up")
+            .pop()
     }
 }
 
 #[test]
 fn additions_that_are_each_sent_three_times_at_once_count_once() {
     with_one_replica_and_three(async |cluster| {
-        let requests: Vec<_> =
-            (0..50).map(|id| once(id, TransactionBody::Operations(vec![add("n", 1)]))).collect();
+        let requests: Vec<_> = (0..50)
+            .map(|id| once(id, TransactionBody::Operations(vec![add("n", 1)])))
+            .collect();
         let outcomes = join_all((0..150).map(|copy| cluster.send(copy, &requests[copy / 3]))).await;
-        assert!(outcomes.chunks(3).all(|copies| copies[0] == copies[1] && copies[1] == copies[2]));
-        let sums: BTreeSet<_> = outcomes.iter().flatten().filter_map(|results| results[0].sum).collect();
+        assert!(
+            outcomes
+                .chunks(3)
+                .all(|copies| copies[0] == copies[1] && copies[1] == copies[2])
+        );
+        let sums: BTreeSet<_> = outcomes
+            .iter()
+            .flatten()
+            .filter_map(|results| results[0].sum)
+            .collect();
         assert_eq!(sums, (1..=50).collect());
     });
 }
@@ -111,33 +168,67 @@ fn additions_that_are_each_sent_three_times_at_once_count_once() {
 fn a_refusal_names_each_item_that_failed_and_changes_no_other() {
     with_one_replica_and_three(async |cluster| {
         for (key, text) in [("text", "007"), ("two", "1"), ("two", "2"), ("full", "1")] {
-            cluster.write(0, key, Context::empty(), text).await.expect("a quorum is up");
+            cluster
+                .write(0, key, Context::empty(), text)
+                .await
+                .expect("a quorum is up");
         }
-        let amounts = [("fine", 1), ("text", 1), ("two", 1), ("full", i64::MAX), ("low", -1), ("high", 101)];
-        let outcome = cluster.decide(1, amounts.map(|(key, amount)| add(key, amount)).into()).await;
-        let Err(WriteError::ConditionFailed(failed)) = outcome else { panic!("{outcome:?}") };
+        let amounts = [
+            ("fine", 1),
+            ("text", 1),
+            ("two", 1),
+            ("full", i64::MAX),
+            ("low", -1),
+            ("high", 101),
+        ];
+        let outcome = cluster
+            .decide(1, amounts.map(|(key, amount)| add(key, amount)).into())
+            .await;
+        let Err(WriteError::ConditionFailed(failed)) = outcome else {
+            panic!("{outcome:?}")
+        };
         use FailureReason::{AboveMax, BelowMin, NotInteger, Overflow, SeveralValues};
         let reasons: Vec<_> = failed.iter().map(|item| item.reason).collect();
-        assert_eq!(reasons, [NotInteger, SeveralValues, Overflow, BelowMin, AboveMax]);
+        assert_eq!(
+            reasons,
+            [NotInteger, SeveralValues, Overflow, BelowMin, AboveMax]
+        );
         assert!(!cluster.apply(get("fine")).await.existed);
     });
 }
 
 #[test]
-fn a_touch_keeps_all_siblings_a_set_replaces_them_and_neither_a_touch_nor_a_deletion_creates_a_row() {
+fn a_touch_keeps_all_siblings_a_set_replaces_them_and_neither_a_touch_nor_a_deletion_creates_a_row()
+{
     with_one_replica_and_three(async |cluster| {
         let expiry = Expiry::at_ms(wall_now().0 + 5000);
         for action in [ItemAction::Touch(expiry), ItemAction::Set(Value::Tombstone)] {
             assert!(!cluster.apply(operation("k", Some(action))).await.existed);
-            assert!(cluster.item(1, "k").await.expect("a quorum is up").is_empty());
+            assert!(
+                cluster
+                    .item(1, "k")
+                    .await
+                    .expect("a quorum is up")
+                    .is_empty()
+            );
         }
         for text in ["a", "b"] {
-            cluster.write(0, "k", Context::empty(), text).await.expect("a quorum is up");
+            cluster
+                .write(0, "k", Context::empty(), text)
+                .await
+                .expect("a quorum is up");
         }
-        let touched = cluster.apply(operation("k", Some(ItemAction::Touch(expiry)))).await;
+        let touched = cluster
+            .apply(operation("k", Some(ItemAction::Touch(expiry))))
+            .await;
         assert_eq!(touched.expiry, expiry);
-        assert_eq!(cluster.values(1, "k").await.expect("a quorum is up"), ["a", "b"]);
-        cluster.apply(write_if("k", Condition::Matches(touched.receipt.etag), "c")).await;
+        assert_eq!(
+            cluster.values(1, "k").await.expect("a quorum is up"),
+            ["a", "b"]
+        );
+        cluster
+            .apply(write_if("k", Condition::Matches(touched.receipt.etag), "c"))
+            .await;
         assert_eq!(cluster.apply(get("k")).await.values, [value("c")]);
     });
 }
@@ -146,8 +237,12 @@ fn a_touch_keeps_all_siblings_a_set_replaces_them_and_neither_a_touch_nor_a_dele
 fn a_read_proposes_nothing() {
     with_one_replica_and_three(async |cluster| {
         cluster.apply(add("n", 1)).await;
-        let accepted =
-            || cluster.nodes[cluster.leaders()[0]].shards.register(partition("pk").shard()).accepted;
+        let accepted = || {
+            cluster.nodes[cluster.leaders()[0]]
+                .shards
+                .register(partition("pk").shard())
+                .accepted
+        };
         let before = accepted();
         assert_eq!(cluster.apply(get("n")).await.values, [value("1")]);
         assert_eq!(accepted(), before);
@@ -157,16 +252,26 @@ fn a_read_proposes_nothing() {
 #[test]
 fn a_leader_that_missed_a_refusal_repeats_it_although_the_condition_holds_by_now() {
     simulate(3, None, async |cluster| {
-        let [first, second, _] = cluster.leaders()[..] else { panic!("three replicas") };
+        let [first, second, _] = cluster.leaders()[..] else {
+            panic!("three replicas")
+        };
         cluster.sever(second);
-        let mut request =
-            once(1, TransactionBody::Operations(vec![write_if("k", Condition::Exists, "late")]));
+        let mut request = once(
+            1,
+            TransactionBody::Operations(vec![write_if("k", Condition::Exists, "late")]),
+        );
         let refusal = cluster.send(3, &request).await.expect_err("it is absent");
-        cluster.write(3, "k", Context::empty(), "plain").await.expect("a quorum is up");
+        cluster
+            .write(3, "k", Context::empty(), "plain")
+            .await
+            .expect("a quorum is up");
         cluster.reconnect(second);
         cluster.sever(first);
         assert_eq!(cluster.send(3, &request).await, Err(refusal));
-        request.once.iter_mut().for_each(|once| once.fingerprint = [1; 8]);
+        request
+            .once
+            .iter_mut()
+            .for_each(|once| once.fingerprint = [1; 8]);
         assert_eq!(cluster.send(3, &request).await, Err(WriteError::IdReused));
     });
 }
@@ -176,30 +281,58 @@ fn an_outcome_is_repeated_until_it_is_purged_and_its_request_is_never_evaluated_
     simulate(1, None, async |cluster| {
         actix::spawn(keep_purging(cluster.nodes[0].shards.clone()));
         let pass = Duration::from_secs(OUTCOME_PURGE_INTERVAL_S + 1);
-        let id =
-            TransactionId { time_ms: wall_now().0 - OUTCOME_KEPT_MS + 1500 * pass.as_secs(), hash: [1; 16] };
+        let id = TransactionId {
+            time_ms: wall_now().0 - OUTCOME_KEPT_MS + 1500 * pass.as_secs(),
+            hash: [1; 16],
+        };
         let addition = transaction(TransactionBody::Operations(vec![add("n", 1)]));
-        let request = Transaction { once: Some(Idempotency { id, fingerprint: [0; 8] }), ..addition };
-        let first = cluster.send(0, &request).await.expect("the id is young enough");
+        let request = Transaction {
+            once: Some(Idempotency {
+                id,
+                fingerprint: [0; 8],
+            }),
+            ..addition
+        };
+        let first = cluster
+            .send(0, &request)
+            .await
+            .expect("the id is young enough");
         sleep(pass).await;
         assert_eq!(cluster.send(0, &request).await, Ok(first));
         sleep(pass).await;
         assert_eq!(cluster.send(0, &request).await, Err(WriteError::IdExpired));
         let snapshot = cluster.nodes[0].store.snapshot().expect("it is in memory");
-        assert_eq!(outcomes::lookup(&snapshot, partition("pk").shard(), id), Ok(KnownOutcome::Forgotten));
+        assert_eq!(
+            outcomes::lookup(&snapshot, partition("pk").shard(), id),
+            Ok(KnownOutcome::Forgotten)
+        );
     });
 }
 
 #[test]
 fn an_answer_without_memory_is_refused_without_using_up_the_id() {
     with_one_replica_and_three(async |cluster| {
-        cluster.apply(write_if("k", Condition::Absent, "value")).await;
-        let pop = ItemOperation { action: Some(ItemAction::Set(Value::Tombstone)), ..get("k") };
+        cluster
+            .apply(write_if("k", Condition::Absent, "value"))
+            .await;
+        let pop = ItemOperation {
+            action: Some(ItemAction::Set(Value::Tombstone)),
+            ..get("k")
+        };
         let request = once(1, TransactionBody::Operations(vec![pop]));
         for _ in 0..2 {
-            let small = Transaction { answer_bytes_max: 4, ..request.clone() };
-            assert_eq!(cluster.send(1, &small).await, Err(WriteError::AnswerTooLarge { bytes: 5 }));
-            assert_eq!(cluster.send(1, &request).await.expect("it fits")[0].values, [value("value")]);
+            let small = Transaction {
+                answer_bytes_max: 4,
+                ..request.clone()
+            };
+            assert_eq!(
+                cluster.send(1, &small).await,
+                Err(WriteError::AnswerTooLarge { bytes: 5 })
+            );
+            assert_eq!(
+                cluster.send(1, &request).await.expect("it fits")[0].values,
+                [value("value")]
+            );
         }
     });
 }
@@ -207,25 +340,43 @@ fn an_answer_without_memory_is_refused_without_using_up_the_id() {
 #[test]
 fn a_job_comes_back_after_its_lease_and_the_late_worker_cannot_touch_it() {
     with_one_replica_and_three(async |cluster| {
-        cluster.write(0, "~job/0", Context::empty(), "no job").await.expect("a quorum is up");
-        cluster.decide(0, vec![enqueue("later", 1500), enqueue("now", 0)]).await.expect("a majority is up");
+        cluster
+            .write(0, "~job/0", Context::empty(), "no job")
+            .await
+            .expect("a quorum is up");
+        cluster
+            .decide(0, vec![enqueue("later", 1500), enqueue("now", 0)])
+            .await
+            .expect("a majority is up");
         let first = cluster.lease(1).await.expect("it is due");
-        assert_eq!((name_and_attempts(&first), &first.values[..]), (("now", 1), &[value("now")][..]));
+        assert_eq!(
+            (name_and_attempts(&first), &first.values[..]),
+            (("now", 1), &[value("now")][..])
+        );
         assert_eq!(cluster.lease(0).await, None);
         sleep(Duration::from_millis(1100)).await;
         let second = cluster.lease(0).await.expect("its lease has ended");
         assert_eq!(name_and_attempts(&second), ("now", 2));
         let extend = operation(
             key_of(&first),
-            Some(ItemAction::Requeue { delay_ms: 9, reason: RequeueReason::Extension }),
+            Some(ItemAction::Requeue {
+                delay_ms: 9,
+                reason: RequeueReason::Extension,
+            }),
         );
-        assert!(matches!(cluster.decide(0, vec![extend]).await, Err(WriteError::ConditionFailed(_))));
+        assert!(matches!(
+            cluster.decide(0, vec![extend]).await,
+            Err(WriteError::ConditionFailed(_))
+        ));
         for (job, is_held) in [(first, false), (second, true)] {
             let acknowledge = operation(key_of(&job), Some(ItemAction::Set(Value::Tombstone)));
             assert_eq!(cluster.apply(acknowledge).await.existed, is_held);
         }
         sleep(Duration::from_millis(1100)).await;
-        assert_eq!(name_and_attempts(&cluster.lease(0).await.expect("it is due")), ("later", 1));
+        assert_eq!(
+            name_and_attempts(&cluster.lease(0).await.expect("it is due")),
+            ("later", 1)
+        );
         assert_eq!(cluster.lease(0).await, None);
     });
 }
@@ -233,7 +384,11 @@ fn a_job_comes_back_after_its_lease_and_the_late_worker_cannot_touch_it() {
 #[test]
 fn a_deleting_take_leaves_jobs_alone_unless_it_asks_for_them() {
     with_one_replica_and_three(async |cluster| {
-        let items = vec![enqueue("a", 0), enqueue("b", 0), write_if("ü", Condition::Absent, "item")];
+        let items = vec![
+            enqueue("a", 0),
+            enqueue("b", 0),
+            write_if("ü", Condition::Absent, "item"),
+        ];
         cluster.decide(0, items).await.expect("a majority is up");
         for (prefix, expected) in [("", Some("item")), ("", None), ("~job/", Some("a"))] {
             let query = TakeQuery {
@@ -241,9 +396,14 @@ fn a_deleting_take_leaves_jobs_alone_unless_it_asks_for_them() {
                 items_max: 1,
                 will_wait: false,
             };
-            let mut taken =
-                cluster.send(1, &transaction(TransactionBody::Take(query))).await.expect("a majority is up");
-            assert_eq!(taken.pop().and_then(|mut item| item.values.pop()), expected.map(value));
+            let mut taken = cluster
+                .send(1, &transaction(TransactionBody::Take(query)))
+                .await
+                .expect("a majority is up");
+            assert_eq!(
+                taken.pop().and_then(|mut item| item.values.pop()),
+                expected.map(value)
+            );
         }
     });
 }
@@ -256,7 +416,11 @@ fn a_take_sees_all_of_a_transaction_that_is_decided_while_it_reads_or_waits() {
             cluster.spread(Duration::from_millis(2));
             let leader = cluster.leaders()[0];
             let set = |key, text| operation(key, Some(ItemAction::Set(value(text))));
-            let query = TakeQuery { kind: TakeKind::Delete(KeyRange::all()), items_max: 9, will_wait: false };
+            let query = TakeQuery {
+                kind: TakeKind::Delete(KeyRange::all()),
+                items_max: 9,
+                will_wait: false,
+            };
             let take = transaction(TransactionBody::Take(query));
             let mut sees_half = false;
             for round in 0..24 {
@@ -268,15 +432,24 @@ fn a_take_sees_all_of_a_transaction_that_is_decided_while_it_reads_or_waits() {
                 cluster.nodes[leader].disk.stall(Duration::from_millis(8));
                 let pair = async {
                     sleep(Duration::from_millis(6)).await;
-                    cluster.decide(leader, vec![set("a", "pair"), set("b", "pair")]).await
+                    cluster
+                        .decide(leader, vec![set("a", "pair"), set("b", "pair")])
+                        .await
                 };
                 let late_take = async {
                     sleep(Duration::from_millis(round % 12 * 2)).await;
                     cluster.send(leader, &take).await.expect("a majority is up")
                 };
-                let (_, (_, taken)) =
-                    join(cluster.decide(leader, vec![set("c", "busy")]), join(pair, late_take)).await;
-                sees_half |= taken.iter().filter(|item| item.values == [value("pair")]).count() == 1;
+                let (_, (_, taken)) = join(
+                    cluster.decide(leader, vec![set("c", "busy")]),
+                    join(pair, late_take),
+                )
+                .await;
+                sees_half |= taken
+                    .iter()
+                    .filter(|item| item.values == [value("pair")])
+                    .count()
+                    == 1;
                 cluster.send(leader, &take).await.expect("a majority is up");
             }
             sees_half
@@ -292,18 +465,32 @@ fn a_take_sees_all_of_a_transaction_that_is_decided_while_it_reads_or_waits() {
 fn a_take_finds_the_first_item_although_its_leader_lacks_it() {
     let first = |mutation| {
         simulate(3, mutation, async |cluster| {
-            let [leader, second, _] = cluster.leaders()[..] else { panic!("three replicas") };
+            let [leader, second, _] = cluster.leaders()[..] else {
+                panic!("three replicas")
+            };
             cluster.apply(write_if("b", Condition::Absent, "b")).await;
             cluster.sever(leader);
-            cluster.write(second, "a", Context::empty(), "a").await.expect("a quorum is up");
+            cluster
+                .write(second, "a", Context::empty(), "a")
+                .await
+                .expect("a quorum is up");
             cluster.reconnect(leader);
-            let query = TakeQuery { kind: TakeKind::Delete(KeyRange::all()), items_max: 1, will_wait: false };
-            let taken = cluster.send(leader, &transaction(TransactionBody::Take(query))).await;
+            let query = TakeQuery {
+                kind: TakeKind::Delete(KeyRange::all()),
+                items_max: 1,
+                will_wait: false,
+            };
+            let taken = cluster
+                .send(leader, &transaction(TransactionBody::Take(query)))
+                .await;
             taken.expect("a majority is up").remove(0).values
         })
     };
     assert_eq!(first(None), [value("a")]);
-    assert_eq!(first(Some(Mutation::TakeTrustsTheLeadersKeys)), [value("b")]);
+    assert_eq!(
+        first(Some(Mutation::TakeTrustsTheLeadersKeys)),
+        [value("b")]
+    );
 }
 
 /// The time is virtual, and only messages take any.
@@ -311,23 +498,39 @@ fn a_take_finds_the_first_item_although_its_leader_lacks_it() {
 fn a_transaction_and_a_take_need_two_round_trips_at_the_leader_and_three_elsewhere() {
     simulate(3, None, async |cluster| {
         cluster.spread(Duration::from_millis(50));
-        let [leader, second, third] = cluster.leaders()[..] else { panic!("three replicas") };
+        let [leader, second, third] = cluster.leaders()[..] else {
+            panic!("three replicas")
+        };
         let round_trips = async |at: usize, request: Transaction| {
             let began = Instant::now();
-            assert_eq!(cluster.send(at, &request).await.map(|results| results.len()), Ok(1));
+            assert_eq!(
+                cluster
+                    .send(at, &request)
+                    .await
+                    .map(|results| results.len()),
+                Ok(1)
+            );
             began.elapsed().as_millis() / 100
         };
         let of = |operation| TransactionBody::Operations(vec![operation]);
         cluster.apply(add("n", 1)).await;
         for (id, at, expected) in [(0, leader, 2), (10, second, 3), (20, third, 3)] {
             let requests = [
-                transaction(of(write_if(&id.to_string(), Condition::Absent, "without an id"))),
+                transaction(of(write_if(
+                    &id.to_string(),
+                    Condition::Absent,
+                    "without an id",
+                ))),
                 once(id, of(add("n", 1))),
                 once(id + 1, of(enqueue("job", 0))),
                 once(id + 2, lease(false)),
             ];
             for request in requests {
-                assert_eq!(round_trips(at, request.clone()).await, expected, "{request:?}");
+                assert_eq!(
+                    round_trips(at, request.clone()).await,
+                    expected,
+                    "{request:?}"
+                );
             }
         }
         let count = async |at: usize| {
@@ -337,7 +540,11 @@ fn a_transaction_and_a_take_need_two_round_trips_at_the_leader_and_three_elsewhe
             }
             most
         };
-        assert_eq!(join_all([leader, second, third].map(&count)).await[0], 4, "beside two others");
+        assert_eq!(
+            join_all([leader, second, third].map(&count)).await[0],
+            4,
+            "beside two others"
+        );
     });
 }
 
@@ -346,12 +553,20 @@ fn a_leader_sends_one_offer_and_two_merges_for_a_transaction_or_a_take() {
     simulate(3, None, async |cluster| {
         cluster.apply(add("n", 1)).await;
         sleep(Duration::from_millis(1)).await;
-        for request in [once(1, TransactionBody::Operations(vec![enqueue("job", 0)])), once(2, lease(false))]
-        {
+        for request in [
+            once(1, TransactionBody::Operations(vec![enqueue("job", 0)])),
+            once(2, lease(false)),
+        ] {
             let before = cluster.network.traffic().messages;
-            let results = cluster.send(cluster.leaders()[0], &request).await.expect("a majority is up");
+            let results = cluster
+                .send(cluster.leaders()[0], &request)
+                .await
+                .expect("a majority is up");
             sleep(Duration::from_millis(1)).await;
-            assert_eq!((results.len(), cluster.network.traffic().messages - before), (1, 2 * 3));
+            assert_eq!(
+                (results.len(), cluster.network.traffic().messages - before),
+                (1, 2 * 3)
+            );
         }
     });
 }
@@ -361,12 +576,26 @@ fn takes_with_the_largest_limit_share_a_group() {
     simulate(3, None, async |cluster| {
         cluster.spread(Duration::from_millis(50));
         cluster.apply(enqueue("job", 0)).await;
-        let query = TakeQuery { kind: LEASE, items_max: TAKE_ITEMS_MAX, will_wait: false };
+        let query = TakeQuery {
+            kind: LEASE,
+            items_max: TAKE_ITEMS_MAX,
+            will_wait: false,
+        };
         let take = transaction(TransactionBody::Take(query));
         let began = Instant::now();
         let taken = join_all((0..50).map(|_| cluster.send(cluster.leaders()[0], &take))).await;
-        assert_eq!(taken.into_iter().map(|jobs| jobs.expect("a majority is up").len()).sum::<usize>(), 1);
-        assert!(began.elapsed().as_millis() / 100 <= 3, "round trips: {:?}", began.elapsed());
+        assert_eq!(
+            taken
+                .into_iter()
+                .map(|jobs| jobs.expect("a majority is up").len())
+                .sum::<usize>(),
+            1
+        );
+        assert!(
+            began.elapsed().as_millis() / 100 <= 3,
+            "round trips: {:?}",
+            began.elapsed()
+        );
     });
 }
 
@@ -375,37 +604,63 @@ fn a_value_goes_to_each_replica_once() {
     simulate(3, None, async |cluster| {
         const BYTES: usize = 200_000;
         cluster.spread(Duration::from_millis(50));
-        let [leader, second, third] = cluster.leaders()[..] else { panic!("three replicas") };
+        let [leader, second, third] = cluster.leaders()[..] else {
+            panic!("three replicas")
+        };
         let copies_sent = async |text: &str| {
             let before = cluster.network.traffic().bytes;
             let set = operation("k", Some(ItemAction::Set(value(&text.repeat(BYTES)))));
-            cluster.decide(leader, vec![set]).await.expect("a majority is up");
+            cluster
+                .decide(leader, vec![set])
+                .await
+                .expect("a majority is up");
             sleep(Duration::from_secs(5)).await;
-            assert!([second, third].iter().all(|at| cluster.held(*at, "k") == [text.repeat(BYTES)]));
+            assert!(
+                [second, third]
+                    .iter()
+                    .all(|at| cluster.held(*at, "k") == [text.repeat(BYTES)])
+            );
             (cluster.network.traffic().bytes - before) / BYTES as u64
         };
         assert_eq!(copies_sent("a").await, 2, "under a new ballot");
         assert_eq!(copies_sent("b").await, 2, "with an offer");
         for at in [second, third] {
-            cluster.write_only_at(at, "k", Context::empty(), "short").await;
+            cluster
+                .write_only_at(at, "k", Context::empty(), "short")
+                .await;
         }
         let before = cluster.network.traffic().bytes;
         cluster
-            .decide(leader, vec![operation("k", Some(ItemAction::Set(Value::Tombstone)))])
+            .decide(
+                leader,
+                vec![operation("k", Some(ItemAction::Set(Value::Tombstone)))],
+            )
             .await
             .expect("a majority is up");
-        assert!(cluster.network.traffic().bytes - before < BYTES as u64, "the leader has the long value");
+        assert!(
+            cluster.network.traffic().bytes - before < BYTES as u64,
+            "the leader has the long value"
+        );
     });
 }
 
 #[test]
 fn a_take_is_charged_to_its_own_account_although_it_shares_the_read_of_another() {
     simulate(1, None, async |cluster| {
-        let outcomes = troupe_shard::OutcomeLimits { user: Some(1), ..Default::default() };
-        let quota = Some(Quota { outcomes, ..Quota::default() });
+        let outcomes = troupe_shard::OutcomeLimits {
+            user: Some(1),
+            ..Default::default()
+        };
+        let quota = Some(Quota {
+            outcomes,
+            ..Quota::default()
+        });
         let take = |user: &'static str, id| {
             let account = Account::of_key([1; 12]).user("app", user);
-            let request = Arc::new(Transaction { quota, ..once(id, lease(false)) });
+            let request = Arc::new(Transaction {
+                quota,
+                ..once(id, lease(false))
+            });
             on_account(Some(account), cluster.nodes[0].replicas.transact(request))
         };
         assert_eq!(take("eve", 1).await, Ok(vec![]));
@@ -420,8 +675,14 @@ fn an_empty_take_is_an_outcome_unless_its_caller_waits() {
     with_one_replica_and_three(async |cluster| {
         let ended = once(1, lease(false));
         let waiting = once(2, lease(true));
-        assert_eq!(join(cluster.send(0, &ended), cluster.send(0, &waiting)).await, (Ok(vec![]), Ok(vec![])));
-        cluster.decide(0, vec![enqueue("a", 0), enqueue("b", 0)]).await.expect("a majority is up");
+        assert_eq!(
+            join(cluster.send(0, &ended), cluster.send(0, &waiting)).await,
+            (Ok(vec![]), Ok(vec![]))
+        );
+        cluster
+            .decide(0, vec![enqueue("a", 0), enqueue("b", 0)])
+            .await
+            .expect("a majority is up");
         assert_eq!(cluster.send(1, &ended).await, Ok(vec![]));
         let taken = cluster.send(1, &waiting).await.expect("a majority is up");
         assert_eq!(name_and_attempts(&taken[0]), ("a", 1));
@@ -431,12 +692,27 @@ fn an_empty_take_is_an_outcome_unless_its_caller_waits() {
 
 #[test]
 fn each_of_many_workers_gets_its_own_job_although_few_fit_into_a_proposal() {
-    let limits = ShardLimits { proposal_bytes_max: 300, ..ShardLimits::default() };
+    let limits = ShardLimits {
+        proposal_bytes_max: 300,
+        ..ShardLimits::default()
+    };
     simulate_with_limits(3, limits, None, async |cluster| {
         join_all((0..60).map(|number| cluster.apply(enqueue(&format!("{number:050}"), 0)))).await;
-        let jobs: Vec<_> =
-            join_all((0..70).map(|at| cluster.lease(at))).await.into_iter().flatten().collect();
-        assert_eq!((jobs.len(), jobs.iter().map(name_and_attempts).collect::<BTreeSet<_>>().len()), (60, 60));
+        let jobs: Vec<_> = join_all((0..70).map(|at| cluster.lease(at)))
+            .await
+            .into_iter()
+            .flatten()
+            .collect();
+        assert_eq!(
+            (
+                jobs.len(),
+                jobs.iter()
+                    .map(name_and_attempts)
+                    .collect::<BTreeSet<_>>()
+                    .len()
+            ),
+            (60, 60)
+        );
     });
 }
 
@@ -446,7 +722,9 @@ fn a_job_wakes_one_of_many_waiters_when_it_arrives_or_becomes_due() {
         let attempts = Cell::new(0);
         let taken = Cell::new(0);
         let work = async |_| {
-            let mut waiter = cluster.nodes[1].replicas.take_waiter(&partition("pk"), &LEASE);
+            let mut waiter = cluster.nodes[1]
+                .replicas
+                .take_waiter(&partition("pk"), &LEASE);
             while cluster.lease(1).await.is_none() {
                 waiter.ready().await.expect("a quorum is up");
                 attempts.set(attempts.get() + 1);
@@ -461,7 +739,9 @@ fn a_job_wakes_one_of_many_waiters_when_it_arrives_or_becomes_due() {
             }
         };
         let all = join(join_all((0..100).map(&work)), produce);
-        timeout(Duration::from_millis(700), all).await.expect_err("most workers still wait");
+        timeout(Duration::from_millis(700), all)
+            .await
+            .expect_err("most workers still wait");
         assert_eq!(taken.get(), 2);
         assert!(attempts.get() < 20, "{attempts:?}");
     });

@@ -4,7 +4,8 @@ use troupe_causality::{CLOSED, Context, Item, Value};
 use troupe_shard::clock::{Moment, PeerSide};
 use troupe_shard::message::{MergeAnswer, MergeRequest};
 use troupe_shard::{
-    BatchPart, ItemState, ItemWrite, MergeServer, RoundEnd, ShardLimits, States, UnknownCause, WriteError,
+    BatchPart, ItemState, ItemWrite, MergeServer, RoundEnd, ShardLimits, States, UnknownCause,
+    WriteError,
 };
 use troupe_test_engines::{Cluster, partition, texts, with_cluster, with_nodes, with_paused_time};
 use troupe_transport::PeerService;
@@ -14,10 +15,16 @@ fn what_one_node_acknowledged_is_read_by_every_other_at_once() {
     with_cluster(async |cluster| {
         for at in 0..4 {
             let key = format!("key{at}");
-            cluster.write(at, &key, Context::empty(), "value").await.expect("nothing fails here");
+            cluster
+                .write(at, &key, Context::empty(), "value")
+                .await
+                .expect("nothing fails here");
             for reader in 0..4 {
                 assert_eq!(
-                    cluster.values(reader, &key).await.expect("nothing fails here"),
+                    cluster
+                        .values(reader, &key)
+                        .await
+                        .expect("nothing fails here"),
                     ["value"],
                     "{at} {reader}"
                 );
@@ -29,15 +36,34 @@ fn what_one_node_acknowledged_is_read_by_every_other_at_once() {
 #[test]
 fn a_write_and_its_read_do_not_miss_a_replica_that_is_away() {
     with_cluster(async |cluster| {
-        cluster.write(0, "key", Context::empty(), "first").await.expect("nothing fails here");
+        cluster
+            .write(0, "key", Context::empty(), "first")
+            .await
+            .expect("nothing fails here");
         cluster.sever(1);
-        let context = cluster.item(3, "key").await.expect("nothing fails here").token_context();
-        cluster.write(3, "key", context, "second").await.expect("nothing fails here");
+        let context = cluster
+            .item(3, "key")
+            .await
+            .expect("nothing fails here")
+            .token_context();
+        cluster
+            .write(3, "key", context, "second")
+            .await
+            .expect("nothing fails here");
         for reader in [0, 2, 3] {
-            assert_eq!(cluster.values(reader, "key").await.expect("nothing fails here"), ["second"]);
+            assert_eq!(
+                cluster
+                    .values(reader, "key")
+                    .await
+                    .expect("nothing fails here"),
+                ["second"]
+            );
         }
         cluster.reconnect(1);
-        assert_eq!(cluster.values(1, "key").await.expect("nothing fails here"), ["second"]);
+        assert_eq!(
+            cluster.values(1, "key").await.expect("nothing fails here"),
+            ["second"]
+        );
     });
 }
 
@@ -87,8 +113,16 @@ fn batch(value: &str) -> Vec<BatchPart> {
         let sort_key = SortKey::new("key").expect("nothing fails here");
         let value = Value::Bytes(value.as_bytes().to_vec().into());
         let shard = partition.shard();
-        let write = ItemWrite { partition, sort_key, context: Context::empty(), value };
-        BatchPart { shard, writes: Arc::new(vec![write]) }
+        let write = ItemWrite {
+            partition,
+            sort_key,
+            context: Context::empty(),
+            value,
+        };
+        BatchPart {
+            shard,
+            writes: Arc::new(vec![write]),
+        }
     };
     (0..PARTITIONS).map(part).collect()
 }
@@ -97,8 +131,13 @@ const PARTITIONS: usize = 60;
 
 async fn write_all(cluster: &Cluster, at: usize, value: &str) {
     let replicas = &cluster.nodes[at].replicas;
-    replicas.check_all(&cluster.layout, &batch(value)).await.expect("nothing speaks against it");
-    let outcomes = replicas.write_all(&cluster.layout, batch(value), false).await;
+    replicas
+        .check_all(&cluster.layout, &batch(value))
+        .await
+        .expect("nothing speaks against it");
+    let outcomes = replicas
+        .write_all(&cluster.layout, batch(value), false)
+        .await;
     assert_eq!(outcomes, vec![Ok(vec![]); PARTITIONS], "through {at}");
 }
 
@@ -116,7 +155,10 @@ fn a_batch_over_many_shards_is_stored_through_every_node_also_while_one_is_away(
             write_all(&cluster, at, &at.to_string()).await;
         }
         for number in 0..PARTITIONS {
-            let item = cluster.item_of(0, &format!("p{number}"), "key").await.expect("nothing fails here");
+            let item = cluster
+                .item_of(0, &format!("p{number}"), "key")
+                .await
+                .expect("nothing fails here");
             assert_eq!(texts(&item), ["0", "1", "2", "3", "4"], "p{number}");
         }
     });
@@ -132,13 +174,20 @@ fn of_merges_that_share_a_message_those_of_shards_that_are_elsewhere_are_refused
             .iter()
             .flat_map(|name| {
                 let sort_key = SortKey::new("key").expect("nothing fails here");
-                let state = ItemState::new(partition(name), sort_key, Item::empty().encode().into());
+                let state =
+                    ItemState::new(partition(name), sort_key, Item::empty().encode().into());
                 let states = States::new(Context::empty(), state.into_iter().collect());
                 MergeRequest::encode(partition(name).shard(), &states)
             })
             .collect();
-        let server = MergeServer::new(node.shards.clone(), Arc::new(move |shard| shard != elsewhere));
-        let answer = server.serve(cluster.nodes[1].id, body.into()).await.expect("it is well-formed");
+        let server = MergeServer::new(
+            node.shards.clone(),
+            Arc::new(move |shard| shard != elsewhere),
+        );
+        let answer = server
+            .serve(cluster.nodes[1].id, body.into())
+            .await
+            .expect("it is well-formed");
         let refused = MergeAnswer::Refused(WriteError::NotHere);
         let expected = vec![MergeAnswer::Stored, refused, MergeAnswer::Stored];
         assert_eq!(MergeAnswer::decode_all(&answer, names.len()), Ok(expected));
@@ -149,7 +198,13 @@ fn of_merges_that_share_a_message_those_of_shards_that_are_elsewhere_are_refused
 pub(crate) fn round_with(peer: NodeId, clock: Context) -> RoundEnd {
     RoundEnd {
         began: Moment(1),
-        side: PeerSide { peer, writer: WriterId(0), committed: 0, is_complete: true, finished: 0 },
+        side: PeerSide {
+            peer,
+            writer: WriterId(0),
+            committed: 0,
+            is_complete: true,
+            finished: 0,
+        },
         register: Default::default(),
         others: [peer].into(),
         under_way: [].into(),
@@ -166,14 +221,29 @@ fn replicas_acknowledge_writes_whichever_writers_each_has_closed() {
         cluster.sever(2);
         for (at, closed) in [(0, 1..100), (1, 1..100), (1, 100..110), (0, 105..120)] {
             let node = &cluster.nodes[at];
-            let pairs = closed.clone().map(|writer| (WriterId(writer), CLOSED)).collect();
-            let end = round_with(cluster.nodes[2].id, Context::from_ascending(pairs).expect("they ascend"));
-            node.shards.round_is_stored(shard, end).await.expect("the shard runs");
+            let pairs = closed
+                .clone()
+                .map(|writer| (WriterId(writer), CLOSED))
+                .collect();
+            let end = round_with(
+                cluster.nodes[2].id,
+                Context::from_ascending(pairs).expect("they ascend"),
+            );
+            node.shards
+                .round_is_stored(shard, end)
+                .await
+                .expect("the shard runs");
             for write in 0..3 {
                 let key = format!("{at} {closed:?} {write}");
-                cluster.write(0, &key, Context::empty(), "value").await.expect("node 1 stores it");
+                cluster
+                    .write(0, &key, Context::empty(), "value")
+                    .await
+                    .expect("node 1 stores it");
             }
-            assert_eq!(node.shards.clock(shard).time_of(WriterId(closed.start)), CLOSED);
+            assert_eq!(
+                node.shards.clock(shard).time_of(WriterId(closed.start)),
+                CLOSED
+            );
         }
     });
 }
@@ -183,29 +253,48 @@ async fn save(cluster: &Cluster, at: usize, context: Context, text: String) -> C
     let partition = partition("pk");
     let shard = partition.shard();
     let sort_key = SortKey::new("note").expect("it is short");
-    let write = ItemWrite { partition, sort_key, context, value: Value::Bytes(text.into_bytes().into()) };
-    let receipts = cluster.nodes[at].replicas.write(&cluster.layout, shard, Arc::new(vec![write])).await;
+    let write = ItemWrite {
+        partition,
+        sort_key,
+        context,
+        value: Value::Bytes(text.into_bytes().into()),
+    };
+    let receipts = cluster.nodes[at]
+        .replicas
+        .write(&cluster.layout, shard, Arc::new(vec![write]))
+        .await;
     receipts.expect("a quorum stores it").remove(0).context
 }
 
-/// Nodes 1 and 2 have no link, so each coordinates saves whose predecessor it has not received, and holds values that
-/// are overwritten.
+/// Nodes 1 and 2 have no link, so each coordinates saves whose predecessor it has not received, and
+/// holds values that are overwritten.
 #[test]
 fn devices_that_save_with_their_own_last_tokens_leave_one_value_each_whichever_node_coordinates() {
     with_paused_time(async {
-        let limits = ShardLimits { concurrent_values_max: 5, ..ShardLimits::default() };
+        let limits = ShardLimits {
+            concurrent_values_max: 5,
+            ..ShardLimits::default()
+        };
         let cluster = Cluster::start_with_limits(3, 3, limits).await;
-        cluster.network.sever(cluster.nodes[1].id, cluster.nodes[2].id);
+        cluster
+            .network
+            .sever(cluster.nodes[1].id, cluster.nodes[2].id);
         save(&cluster, 1, Context::empty(), "other".to_owned()).await;
         let mut ann = Context::empty();
         let mut bob = Context::empty();
         for turn in 0..40 {
             ann = save(&cluster, 1 + turn % 2, ann, format!("ann {turn}")).await;
             bob = save(&cluster, 1 + turn / 3 % 2, bob, format!("bob {turn}")).await;
-            assert_eq!(cluster.held(0, "note"), [&format!("ann {turn}"), &format!("bob {turn}"), "other"]);
+            assert_eq!(
+                cluster.held(0, "note"),
+                [&format!("ann {turn}"), &format!("bob {turn}"), "other"]
+            );
         }
         for at in 0..3 {
-            assert_eq!(cluster.values(at, "note").await.expect("a quorum"), ["ann 39", "bob 39", "other"]);
+            assert_eq!(
+                cluster.values(at, "note").await.expect("a quorum"),
+                ["ann 39", "bob 39", "other"]
+            );
         }
     });
 }

@@ -9,7 +9,10 @@ use troupe_base::mutation::Mutation;
 use troupe_test_kit::effort::tried;
 
 fn shape() -> Shape {
-    Shape { has_deleted_runs: true, ..Shape::whole() }
+    Shape {
+        has_deleted_runs: true,
+        ..Shape::whole()
+    }
 }
 
 #[test]
@@ -24,7 +27,10 @@ fn listings_that_omit_tombstones_keep_every_promise_of_a_cluster() {
 
 #[test]
 fn a_value_that_is_left_in_a_run_is_caught() {
-    let caught = (Mutation::ValueLeftInDeletedRun, &[pages::WHOLE, pages::LIMIT][..]);
+    let caught = (
+        Mutation::ValueLeftInDeletedRun,
+        &[pages::WHOLE, pages::LIMIT][..],
+    );
     assert_eq!(catch(NODE, caught, 0, MUTATION_SEEDS_MAX, &shape()), None);
 }
 
@@ -32,5 +38,8 @@ fn a_value_that_is_left_in_a_run_is_caught() {
 #[ignore = "long: run `.ci/run simulator`"]
 fn an_omitted_tombstone_that_is_taken_for_no_row_is_caught() {
     let caught = (Mutation::OmittedTombstoneTakenForNoRow, &[JOINED][..]);
-    assert_eq!(catch(CLUSTER, caught, 5, MUTATION_SEEDS_MAX, &shape()), None);
+    assert_eq!(
+        catch(CLUSTER, caught, 5, MUTATION_SEEDS_MAX, &shape()),
+        None
+    );
 }

@@ -13,9 +13,11 @@ pub(crate) struct Follower {
     pub(crate) marker: Option<SeenMarker>,
     /// For each item, the last state that the follower received.
     pub(crate) view: [Writes; ITEM_COUNT],
-    /// For each item, every write that the follower ever received, or that a restore has brought back.
+    /// For each item, every write that the follower ever received, or that a restore has brought
+    /// back.
     pub(crate) seen: [Writes; ITEM_COUNT],
-    /// Items that a restore rolled back. The follower's copy of such an item may differ until the next write to it.
+    /// Items that a restore rolled back. The follower's copy of such an item may differ until the
+    /// next write to it.
     pub(crate) excused: [bool; ITEM_COUNT],
     pub(crate) repeats: u32,
     /// The node's last commit and its number of starts at the last answer.
@@ -24,7 +26,11 @@ pub(crate) struct Follower {
 
 impl Follower {
     pub(crate) fn new(random: &mut Random) -> Follower {
-        let range = if random.percent(60) { KeyRange::all() } else { KeyRange::prefix("a") };
+        let range = if random.percent(60) {
+            KeyRange::all()
+        } else {
+            KeyRange::prefix("a")
+        };
         Follower {
             partition: random.below(PARTITION_COUNT),
             range,

@@ -1,5 +1,5 @@
-//! Disk failures in the middle of a commit. After a given number of operations one is done in part, and all later ones
-//! fail.
+//! Disk failures in the middle of a commit. After a given number of operations one is done in part,
+//! and all later ones fail.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
@@ -24,7 +24,10 @@ pub(crate) enum Done {
 
 impl Default for Fuse {
     fn default() -> Fuse {
-        Fuse { left: AtomicU32::new(NEVER), parts: AtomicU64::new(0) }
+        Fuse {
+            left: AtomicU32::new(NEVER),
+            parts: AtomicU64::new(0),
+        }
     }
 }
 

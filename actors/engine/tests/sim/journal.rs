@@ -21,7 +21,10 @@ pub(crate) struct Records {
 impl Records {
     pub(crate) fn none(header: JournalHeader) -> Records {
         let sectors = header.capacity as usize / SECTOR_BYTES;
-        Records { written: vec![[0; SECTOR_BYTES]; sectors], unsynced: BTreeMap::new() }
+        Records {
+            written: vec![[0; SECTOR_BYTES]; sectors],
+            unsynced: BTreeMap::new(),
+        }
     }
 }
 
@@ -34,15 +37,22 @@ pub(crate) struct DiskJournal {
 
 impl DiskJournal {
     pub(crate) fn new(records: Records, fuse: Arc<Fuse>) -> DiskJournal {
-        DiskJournal { records: Arc::new(Mutex::new(records)), fuse }
+        DiskJournal {
+            records: Arc::new(Mutex::new(records)),
+            fuse,
+        }
     }
 
     /// The contents that a backup of the file reads.
     pub(crate) fn read(&self) -> Records {
-        Records { written: self.lock().written.clone(), unsynced: BTreeMap::new() }
+        Records {
+            written: self.lock().written.clone(),
+            unsynced: BTreeMap::new(),
+        }
     }
 
-    /// The synced and unsynced contents, which the operating system keeps when the process is killed.
+    /// The synced and unsynced contents, which the operating system keeps when the process is
+    /// killed.
     pub(crate) fn left(&self) -> Records {
         self.lock().clone()
     }
@@ -66,7 +76,9 @@ impl DiskJournal {
     }
 
     fn lock(&self) -> MutexGuard<'_, Records> {
-        self.records.lock().expect("nothing panics while it holds this lock")
+        self.records
+            .lock()
+            .expect("nothing panics while it holds this lock")
     }
 }
 
@@ -91,13 +103,20 @@ impl JournalFile for DiskJournal {
                 Done::Nothing => false,
             };
             if is_done {
-                let Records { written: sectors, unsynced } = &mut *records;
+                let Records {
+                    written: sectors,
+                    unsynced,
+                } = &mut *records;
                 let sector = &mut sectors[first + at];
                 unsynced.entry(first + at).or_insert(*sector);
                 sector[..written.len()].copy_from_slice(written);
             }
         }
-        if done == Done::Whole { Ok(()) } else { Err(failed()) }
+        if done == Done::Whole {
+            Ok(())
+        } else {
+            Err(failed())
+        }
     }
 
     fn sync(&self) -> io::Result<()> {

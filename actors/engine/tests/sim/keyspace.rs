@@ -15,11 +15,16 @@ pub(crate) struct ItemIndex(pub(crate) usize);
 
 /// Two partitions that share a shard, and one that lies elsewhere.
 pub(crate) static PARTITIONS: LazyLock<Vec<Partition>> = LazyLock::new(|| {
-    let named = |name: String| Partition::new(BUCKET, PartitionKey::new(&name).expect("a short name"));
+    let named =
+        |name: String| Partition::new(BUCKET, PartitionKey::new(&name).expect("a short name"));
     let first = named("first".to_owned());
     let mut others = (0..).map(|n| named(format!("other{n}")));
-    let together = others.find(|other| other.shard() == first.shard()).expect("endless");
-    let apart = others.find(|other| other.shard() != first.shard()).expect("endless");
+    let together = others
+        .find(|other| other.shard() == first.shard())
+        .expect("endless");
+    let apart = others
+        .find(|other| other.shard() != first.shard())
+        .expect("endless");
     vec![first, together, apart]
 });
 
@@ -29,17 +34,29 @@ pub(crate) static SHARDS: LazyLock<Vec<ShardIndex>> =
 
 /// The partition that only transactions write (`bank.rs`). It has no [`ItemIndex`].
 pub(crate) static BANK: LazyLock<Partition> = LazyLock::new(|| {
-    let named = |n| Partition::new(BUCKET, PartitionKey::new(&format!("bank{n}")).expect("a short name"));
-    (0..).map(named).find(|bank| bank.shard() == SHARDS[BANK_SHARD]).expect("endless")
+    let named = |n| {
+        Partition::new(
+            BUCKET,
+            PartitionKey::new(&format!("bank{n}")).expect("a short name"),
+        )
+    };
+    (0..)
+        .map(named)
+        .find(|bank| bank.shard() == SHARDS[BANK_SHARD])
+        .expect("endless")
 });
 
 /// Which of [`SHARDS`] holds it.
 pub(crate) const BANK_SHARD: usize = 0;
 
 static ITEMS: LazyLock<Vec<ItemKey>> = LazyLock::new(|| {
-    let keys = PARTITIONS.iter().flat_map(|partition| SORT_KEYS.map(|sort_key| (partition.hash, sort_key)));
-    let key =
-        |(partition, sort_key)| ItemKey { partition, sort_key: SortKey::new(sort_key).expect("a short key") };
+    let keys = PARTITIONS
+        .iter()
+        .flat_map(|partition| SORT_KEYS.map(|sort_key| (partition.hash, sort_key)));
+    let key = |(partition, sort_key)| ItemKey {
+        partition,
+        sort_key: SortKey::new(sort_key).expect("a short key"),
+    };
     keys.map(key).collect()
 });
 

@@ -1,4 +1,5 @@
-//! The oracle's view of a journal: its contents after each group, and the groups that must survive a crash.
+//! The oracle's view of a journal: its contents after each group, and the groups that must survive
+//! a crash.
 
 use crate::oracle::{Histories, WriteId};
 use std::collections::BTreeMap;
@@ -23,13 +24,25 @@ pub(crate) struct Entry {
 impl Ledger {
     /// The ledger of a new environment.
     pub(crate) fn new() -> Ledger {
-        let nothing = Entry { held: Histories::default(), ids: Vec::new() };
-        Ledger { promised: 0, after: BTreeMap::from([(0, nothing)]) }
+        let nothing = Entry {
+            held: Histories::default(),
+            ids: Vec::new(),
+        };
+        Ledger {
+            promised: 0,
+            after: BTreeMap::from([(0, nothing)]),
+        }
     }
 
     /// Records a group that is being committed. The disk holds `held` after it.
     pub(crate) fn begin(&mut self, group: u64, held: Histories, ids: &[WriteId]) {
-        self.after.insert(group, Entry { held, ids: ids.to_vec() });
+        self.after.insert(
+            group,
+            Entry {
+                held,
+                ids: ids.to_vec(),
+            },
+        );
     }
 
     /// Removes a group that was refused.
@@ -47,7 +60,8 @@ impl Ledger {
         self.promised
     }
 
-    /// The contents after a group. `None` if the group never existed, or if a later one must survive.
+    /// The contents after a group. `None` if the group never existed, or if a later one must
+    /// survive.
     pub(crate) fn after(&self, group: u64) -> Option<&Entry> {
         self.after.get(&group)
     }

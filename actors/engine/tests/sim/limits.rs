@@ -14,10 +14,12 @@ pub(crate) const SHARD_LIMITS: ShardLimits = ShardLimits {
     proposal_bytes_max: 150,
 };
 
-/// Milliseconds between two tombstone collection passes. A reader takes less from its first page to its last.
+/// Milliseconds between two tombstone collection passes. A reader takes less from its first page to
+/// its last.
 pub(crate) const TOMBSTONE_PASS_INTERVAL_MS: [u64; 2] = [200, 2_000];
 
-/// Journal sizes that wrap around every few groups. Some groups are larger than half of the smallest one.
+/// Journal sizes that wrap around every few groups. Some groups are larger than half of the
+/// smallest one.
 pub(crate) const JOURNAL_BYTES: [u64; 3] = [2 << 10, 4 << 10, 12 << 10];
 
 /// Pages of two or three items, or of fewer where their values fill it.

@@ -31,7 +31,12 @@ impl StoredShards for LocalShards<'_> {
         let clock = self.core(shard).clock();
         let writer = clock.writer();
         let committed = clock.committed();
-        Ok(View { snapshot: Store::snapshot(self.store)?, clock: clock.advertised(), writer, committed })
+        Ok(View {
+            snapshot: Store::snapshot(self.store)?,
+            clock: clock.advertised(),
+            writer,
+            committed,
+        })
     }
 
     fn moment(&self, shard: ShardIndex) -> Moment {
@@ -60,5 +65,8 @@ impl StoredShards for LocalShards<'_> {
 }
 
 pub(crate) fn number_of(shard: ShardIndex) -> usize {
-    SHARDS.iter().position(|known| *known == shard).expect("a shard of this world")
+    SHARDS
+        .iter()
+        .position(|known| *known == shard)
+        .expect("a shard of this world")
 }

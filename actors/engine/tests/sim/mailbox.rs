@@ -43,7 +43,10 @@ impl<P> Lane<P> {
     /// A batch is put into the mailbox.
     pub(crate) fn arrives(&mut self, batch: Batch<P>) {
         self.arrived += 1;
-        self.mailbox.push_back(Batch { order: self.arrived, ..batch });
+        self.mailbox.push_back(Batch {
+            order: self.arrived,
+            ..batch
+        });
     }
 
     /// Returns whether the thread needs to be scheduled, and marks it as scheduled.

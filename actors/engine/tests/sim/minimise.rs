@@ -5,8 +5,8 @@ use crate::simulation::Simulation;
 use troupe_base::mutation::Mutation;
 use troupe_test_kit::effort::tried;
 
-/// The number of seeds to try for each smaller shape, in a whole and in a short test run. Without a part, the same seed
-/// gives another run.
+/// The number of seeds to try for each smaller shape, in a whole and in a short test run. Without a
+/// part, the same seed gives another run.
 const SEEDS_PER_SHAPE: [u64; 2] = [300, 50];
 
 /// A run that breaks an invariant.
@@ -24,8 +24,15 @@ pub(crate) fn minimise(
     mutation: Option<Mutation>,
     shape: Shape,
 ) -> Option<Failing> {
-    let invariant = simulation.run(seed, mutation, &shape, false).violation?.invariant;
-    let mut best = Failing { seed, shape, invariant };
+    let invariant = simulation
+        .run(seed, mutation, &shape, false)
+        .violation?
+        .invariant;
+    let mut best = Failing {
+        seed,
+        shape,
+        invariant,
+    };
     for part in simulation.parts {
         let mut shape = best.shape.clone();
         shape.without.push(*part);
@@ -33,8 +40,13 @@ pub(crate) fn minimise(
     }
     let mut requests_max = 100;
     while requests_max > 0 {
-        let shape = Shape { requests_max, ..best.shape.clone() };
-        let Some(found) = smaller(simulation, &best, &shape, mutation) else { break };
+        let shape = Shape {
+            requests_max,
+            ..best.shape.clone()
+        };
+        let Some(found) = smaller(simulation, &best, &shape, mutation) else {
+            break;
+        };
         best = found;
         requests_max = (requests_max * 3 / 4).min(requests_max - 1);
     }
@@ -54,5 +66,9 @@ fn smaller(
     let [whole, part] = SEEDS_PER_SHAPE;
     let mut seeds = (0..tried(whole, part)).map(|step| best.seed.wrapping_add(step));
     let seed = seeds.find(breaks_it)?;
-    Some(Failing { seed, shape: shape.clone(), invariant: best.invariant })
+    Some(Failing {
+        seed,
+        shape: shape.clone(),
+        invariant: best.invariant,
+    })
 }

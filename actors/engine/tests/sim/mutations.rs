@@ -1,18 +1,32 @@
-//! The invariants that each mutation must break. A simulator that misses a known bug would miss unknown ones too.
+//! The invariants that each mutation must break. A simulator that misses a known bug would miss
+//! unknown ones too.
 
 use crate::cluster::invariants as of_a_cluster;
 use crate::invariants::{
-    control, counters, digests, dots, pages, polls, ranges, recovered, refused, rest, snapshots, tokens,
+    control, counters, digests, dots, pages, polls, ranges, recovered, refused, rest, snapshots,
+    tokens,
 };
 use crate::shape::Shape;
 use troupe_base::mutation::Mutation;
 
 /// The invariants that break when a writer id mints a dot a second time.
-const MINTED: &[&str] = &[dots::ONCE, dots::ALIVE, of_a_cluster::held::EXACT, tokens::EXACT, rest::SOUND];
+const MINTED: &[&str] = &[
+    dots::ONCE,
+    dots::ALIVE,
+    of_a_cluster::held::EXACT,
+    tokens::EXACT,
+    rest::SOUND,
+];
 
 /// The same when a shard resumes below the dots or the markers that it gave out.
-const RESUMED: &[&str] =
-    &[dots::ONCE, dots::ALIVE, of_a_cluster::held::EXACT, tokens::EXACT, ranges::FINAL, polls::CURRENT];
+const RESUMED: &[&str] = &[
+    dots::ONCE,
+    dots::ALIVE,
+    of_a_cluster::held::EXACT,
+    tokens::EXACT,
+    ranges::FINAL,
+    polls::CURRENT,
+];
 
 /// Mutations that a single node catches, each with the invariants of which it must break one.
 pub(crate) const OF_A_NODE: &[(Mutation, &[&str])] = &[
@@ -22,7 +36,15 @@ pub(crate) const OF_A_NODE: &[(Mutation, &[&str])] = &[
     (Mutation::EndEpochSkipped, MINTED),
     (Mutation::WatermarkIgnored, RESUMED),
     (Mutation::WatermarkNotAhead, RESUMED),
-    (Mutation::OverlayIgnored, &[of_a_cluster::held::EXACT, dots::ALIVE, counters::EXACT, digests::EXACT]),
+    (
+        Mutation::OverlayIgnored,
+        &[
+            of_a_cluster::held::EXACT,
+            dots::ALIVE,
+            counters::EXACT,
+            digests::EXACT,
+        ],
+    ),
     (
         Mutation::OverlayKeptAfterRefusal,
         &[
@@ -33,31 +55,64 @@ pub(crate) const OF_A_NODE: &[(Mutation, &[&str])] = &[
             digests::EXACT,
         ],
     ),
-    (Mutation::NotifyBeforeCommit, &[polls::AWAKE, polls::CURRENT, ranges::FINAL]),
-    (Mutation::SignalDuringReadIgnored, &[polls::AWAKE, polls::CURRENT, ranges::FINAL]),
-    (Mutation::SubscribeAfterRead, &[polls::AWAKE, polls::CURRENT, ranges::FINAL, rest::FORGOTTEN]),
-    (Mutation::CollectedDeletionNotReported, &[polls::CURRENT, ranges::FINAL]),
-    (Mutation::RingFloorNotRaised, &[polls::CURRENT, ranges::FINAL]),
-    (Mutation::MarkerOfWhatWasMinted, &[polls::CURRENT, ranges::FINAL]),
+    (
+        Mutation::NotifyBeforeCommit,
+        &[polls::AWAKE, polls::CURRENT, ranges::FINAL],
+    ),
+    (
+        Mutation::SignalDuringReadIgnored,
+        &[polls::AWAKE, polls::CURRENT, ranges::FINAL],
+    ),
+    (
+        Mutation::SubscribeAfterRead,
+        &[polls::AWAKE, polls::CURRENT, ranges::FINAL, rest::FORGOTTEN],
+    ),
+    (
+        Mutation::CollectedDeletionNotReported,
+        &[polls::CURRENT, ranges::FINAL],
+    ),
+    (
+        Mutation::RingFloorNotRaised,
+        &[polls::CURRENT, ranges::FINAL],
+    ),
+    (
+        Mutation::MarkerOfWhatWasMinted,
+        &[polls::CURRENT, ranges::FINAL],
+    ),
     (Mutation::PageCursorOffByOne, &[pages::ONCE]),
     (Mutation::IndexCursorOffByOne, &[pages::ONCE]),
     (Mutation::LimitBeforeFilter, &[pages::LIMIT]),
-    (Mutation::PublishBeforePersist, &[control::DURABLE, control::MADE]),
-    (Mutation::RefusedChangeMade, &[control::DURABLE, control::MADE]),
+    (
+        Mutation::PublishBeforePersist,
+        &[control::DURABLE, control::MADE],
+    ),
+    (
+        Mutation::RefusedChangeMade,
+        &[control::DURABLE, control::MADE],
+    ),
     (Mutation::NewTombstoneTakesReserve, &[rest::DELETABLE]),
     (Mutation::DeletionCountsAsGrowth, &[rest::DELETABLE]),
-    (Mutation::CountersOutsideTheTransaction, &[counters::EXACT, digests::EXACT]),
+    (
+        Mutation::CountersOutsideTheTransaction,
+        &[counters::EXACT, digests::EXACT],
+    ),
     (Mutation::DigestsBehindTheCommits, &[digests::EXACT]),
-    (Mutation::BatchSplitOverTransactions, &[recovered::KEPT, recovered::OPENED, counters::EXACT]),
+    (
+        Mutation::BatchSplitOverTransactions,
+        &[recovered::KEPT, recovered::OPENED, counters::EXACT],
+    ),
     (Mutation::TokenOfAnotherItemAccepted, &[tokens::BOUND]),
     (Mutation::AcknowledgedBeforeTheSync, &[recovered::KEPT]),
     (Mutation::ReplayStopsOneRecordEarly, &[recovered::KEPT]),
-    (Mutation::JournalReusedBeforeTheCheckpoint, &[recovered::KEPT, recovered::OPENED]),
+    (
+        Mutation::JournalReusedBeforeTheCheckpoint,
+        &[recovered::KEPT, recovered::OPENED],
+    ),
     (Mutation::OldTableHidesNewerTree, &[snapshots::MOMENT]),
 ];
 
-/// Those of them that take more than a few runs to catch, each with a seed that catches it. The search begins at that
-/// seed.
+/// Those of them that take more than a few runs to catch, each with a seed that catches it. The
+/// search begins at that seed.
 pub(crate) const SLOW_IN_A_NODE: &[(Mutation, u64)] = &[
     (Mutation::UnknownDotOfMineTaken, 46),
     (Mutation::WitnessAlwaysTrue, 90),
@@ -118,7 +173,8 @@ pub(crate) fn shape_of_rare(mutation: Mutation) -> Shape {
     }
 }
 
-/// The invariants that break when a poller misses a change, or receives one that later reads do not return.
+/// The invariants that break when a poller misses a change, or receives one that later reads do not
+/// return.
 const FOLLOWED: &[&str] = &[
     of_a_cluster::acknowledged::READ,
     polls::CURRENT,
@@ -137,28 +193,62 @@ const REMEMBERED: &[&str] = &[
     of_a_cluster::converged::GAINED,
 ];
 
-/// Mutations that a cluster catches, each with the invariants of which it must break one. `AnsweredWithoutTheRepair`,
-/// `ClosedOverWhatIsUnderWay`, `ClocklessRowsTakenForEqual`, `DecreeWithoutMajority`, `DroppedWithoutTheClock`,
-/// `IncompleteReplicaClosesWriters`, `LayoutAckBeforeOlderWritesEnded`, `NewIncarnationNotAnnounced`,
-/// `PollWaitsAtUnreadReplicas`, `ReceivingReplicaCoordinates` and `ReceivedUnderTheSameWriter` are too rare for it.
-/// Other tests cover them.
+/// Mutations that a cluster catches, each with the invariants of which it must break one.
+/// `AnsweredWithoutTheRepair`, `ClosedOverWhatIsUnderWay`, `ClocklessRowsTakenForEqual`,
+/// `DecreeWithoutMajority`, `DroppedWithoutTheClock`, `IncompleteReplicaClosesWriters`,
+/// `LayoutAckBeforeOlderWritesEnded`, `NewIncarnationNotAnnounced`, `PollWaitsAtUnreadReplicas`,
+/// `ReceivingReplicaCoordinates` and `ReceivedUnderTheSameWriter` are too rare for it. Other tests
+/// cover them.
 pub(crate) const OF_A_CLUSTER: &[(Mutation, &[&str])] = &[
     (
         Mutation::WriterIdReusedAfterDataLoss,
-        &[dots::ONCE, dots::ALIVE, of_a_cluster::held::EXACT, of_a_cluster::context::TRUE],
+        &[
+            dots::ONCE,
+            dots::ALIVE,
+            of_a_cluster::held::EXACT,
+            of_a_cluster::context::TRUE,
+        ],
     ),
-    (Mutation::OverlayIgnored, &[of_a_cluster::held::EXACT, counters::EXACT]),
+    (
+        Mutation::OverlayIgnored,
+        &[of_a_cluster::held::EXACT, counters::EXACT],
+    ),
     (Mutation::TokenOfAnotherItemAccepted, &[tokens::BOUND]),
     (Mutation::AcknowledgedBeforeTheSync, &[recovered::KEPT]),
-    (Mutation::QuorumCountedOverVersionsTogether, &[of_a_cluster::acknowledged::DURABLE]),
-    (Mutation::SecondCoordinatorAfterSilence, &[of_a_cluster::readable::ONCE, refused::HONEST]),
+    (
+        Mutation::QuorumCountedOverVersionsTogether,
+        &[of_a_cluster::acknowledged::DURABLE],
+    ),
+    (
+        Mutation::SecondCoordinatorAfterSilence,
+        &[of_a_cluster::readable::ONCE, refused::HONEST],
+    ),
     (Mutation::IdentityNotRenewed, &[of_a_cluster::members::UP]),
-    (Mutation::MergeWithoutTheClock, &[of_a_cluster::readable::DEAD]),
-    (Mutation::ItemFromOneReplica, &[of_a_cluster::readable::READABLE, of_a_cluster::readable::DEAD]),
-    (Mutation::RepairedOnAReadQuorum, &[of_a_cluster::readable::READABLE, of_a_cluster::readable::DEAD]),
+    (
+        Mutation::MergeWithoutTheClock,
+        &[of_a_cluster::readable::DEAD],
+    ),
+    (
+        Mutation::ItemFromOneReplica,
+        &[
+            of_a_cluster::readable::READABLE,
+            of_a_cluster::readable::DEAD,
+        ],
+    ),
+    (
+        Mutation::RepairedOnAReadQuorum,
+        &[
+            of_a_cluster::readable::READABLE,
+            of_a_cluster::readable::DEAD,
+        ],
+    ),
     (
         Mutation::FewerReplicasReadWithoutComparing,
-        &[of_a_cluster::readable::READABLE, of_a_cluster::readable::DEAD, of_a_cluster::acknowledged::READ],
+        &[
+            of_a_cluster::readable::READABLE,
+            of_a_cluster::readable::DEAD,
+            of_a_cluster::acknowledged::READ,
+        ],
     ),
     (Mutation::FilterBeforeMerge, &[of_a_cluster::readable::DEAD]),
     (Mutation::RecoveringReplicaVotes, REMEMBERED),
@@ -168,10 +258,17 @@ pub(crate) const OF_A_CLUSTER: &[(Mutation, &[&str])] = &[
     (Mutation::AckOfAnEarlierIncarnationCounted, REMEMBERED),
     (
         Mutation::MissingRowsVouchedFor,
-        &[of_a_cluster::context::TRUE, of_a_cluster::held::EXACT, counters::EXACT],
+        &[
+            of_a_cluster::context::TRUE,
+            of_a_cluster::held::EXACT,
+            counters::EXACT,
+        ],
     ),
     (Mutation::ShardDroppedBeforeTheVersionRetired, REMEMBERED),
-    (Mutation::ClockOfWhatWasMinted, &[of_a_cluster::context::TRUE]),
+    (
+        Mutation::ClockOfWhatWasMinted,
+        &[of_a_cluster::context::TRUE],
+    ),
     (
         Mutation::StrippedByAClockNotStored,
         &[
@@ -193,20 +290,43 @@ pub(crate) const OF_A_CLUSTER: &[(Mutation, &[&str])] = &[
             of_a_cluster::converged::EQUAL,
         ],
     ),
-    (Mutation::StateSentStripped, &[of_a_cluster::held::EXACT, of_a_cluster::readable::DEAD]),
-    (Mutation::MergeSentAsDelta, &[of_a_cluster::held::EXACT, of_a_cluster::readable::READABLE]),
-    (Mutation::OwnClockLeftOutOfMerges, &[of_a_cluster::held::EXACT, of_a_cluster::readable::DEAD]),
-    (Mutation::OverwrittenDotForgotten, &[of_a_cluster::held::EXACT, of_a_cluster::readable::DEAD]),
-    (Mutation::MergeReplaces, &[of_a_cluster::held::EXACT, of_a_cluster::readable::READABLE]),
+    (
+        Mutation::StateSentStripped,
+        &[of_a_cluster::held::EXACT, of_a_cluster::readable::DEAD],
+    ),
+    (
+        Mutation::MergeSentAsDelta,
+        &[of_a_cluster::held::EXACT, of_a_cluster::readable::READABLE],
+    ),
+    (
+        Mutation::OwnClockLeftOutOfMerges,
+        &[of_a_cluster::held::EXACT, of_a_cluster::readable::DEAD],
+    ),
+    (
+        Mutation::OverwrittenDotForgotten,
+        &[of_a_cluster::held::EXACT, of_a_cluster::readable::DEAD],
+    ),
+    (
+        Mutation::MergeReplaces,
+        &[of_a_cluster::held::EXACT, of_a_cluster::readable::READABLE],
+    ),
     (
         Mutation::MergeAcknowledgedBeforeTheCommit,
-        &[of_a_cluster::acknowledged::DURABLE, of_a_cluster::readable::READABLE],
+        &[
+            of_a_cluster::acknowledged::DURABLE,
+            of_a_cluster::readable::READABLE,
+        ],
     ),
 ];
 
-/// The invariants that break when two conditional writes take effect and neither has seen the other.
-const DECIDED: &[&str] =
-    &[of_a_cluster::decided::ORDERED, of_a_cluster::serial::SERIAL, of_a_cluster::context::TRUE, dots::ONCE];
+/// The invariants that break when two conditional writes take effect and neither has seen the
+/// other.
+const DECIDED: &[&str] = &[
+    of_a_cluster::decided::ORDERED,
+    of_a_cluster::serial::SERIAL,
+    of_a_cluster::context::TRUE,
+    dots::ONCE,
+];
 
 /// Mutations that a cluster with conditional writes catches.
 pub(crate) const OF_CONDITIONAL_WRITES: &[(Mutation, &[&str])] = &[
@@ -214,22 +334,56 @@ pub(crate) const OF_CONDITIONAL_WRITES: &[(Mutation, &[&str])] = &[
     (Mutation::OpenProposalIgnored, DECIDED),
     (
         Mutation::ConditionCheckedAtTheLeaderOnly,
-        &[of_a_cluster::decided::ORDERED, of_a_cluster::decided::CURRENT, of_a_cluster::serial::SERIAL],
+        &[
+            of_a_cluster::decided::ORDERED,
+            of_a_cluster::decided::CURRENT,
+            of_a_cluster::serial::SERIAL,
+        ],
     ),
-    (Mutation::AnsweredBeforeTheStore, &[of_a_cluster::acknowledged::DURABLE]),
+    (
+        Mutation::AnsweredBeforeTheStore,
+        &[of_a_cluster::acknowledged::DURABLE],
+    ),
     (
         Mutation::ProposalKnownByItsBallot,
-        &[of_a_cluster::acknowledged::DURABLE, of_a_cluster::serial::CHOSEN],
+        &[
+            of_a_cluster::acknowledged::DURABLE,
+            of_a_cluster::serial::CHOSEN,
+        ],
     ),
-    (Mutation::RegisterCoveredByAMinority, &[of_a_cluster::context::TRUE, of_a_cluster::serial::STORED]),
-    (Mutation::RefusedWithoutTheRepair, &[of_a_cluster::acknowledged::READ]),
-    (Mutation::RefusalNotRecorded, &[of_a_cluster::serial::CHOSEN, of_a_cluster::serial::KEPT]),
-    (Mutation::OutcomeReadAtTheLeaderOnly, &[of_a_cluster::serial::ONCE]),
-    (Mutation::IdEvaluatedTwiceInAGroup, &[of_a_cluster::serial::ONCE]),
+    (
+        Mutation::RegisterCoveredByAMinority,
+        &[of_a_cluster::context::TRUE, of_a_cluster::serial::STORED],
+    ),
+    (
+        Mutation::RefusedWithoutTheRepair,
+        &[of_a_cluster::acknowledged::READ],
+    ),
+    (
+        Mutation::RefusalNotRecorded,
+        &[of_a_cluster::serial::CHOSEN, of_a_cluster::serial::KEPT],
+    ),
+    (
+        Mutation::OutcomeReadAtTheLeaderOnly,
+        &[of_a_cluster::serial::ONCE],
+    ),
+    (
+        Mutation::IdEvaluatedTwiceInAGroup,
+        &[of_a_cluster::serial::ONCE],
+    ),
     (Mutation::OutcomesNotCopied, &[of_a_cluster::serial::KEPT]),
-    (Mutation::PurgedIdEvaluatedAnew, &[of_a_cluster::serial::ONCE]),
-    (Mutation::TakeTrustsItsCandidates, &[of_a_cluster::serial::SERIAL]),
-    (Mutation::TakeMissesNewItems, &[of_a_cluster::serial::SERIAL]),
+    (
+        Mutation::PurgedIdEvaluatedAnew,
+        &[of_a_cluster::serial::ONCE],
+    ),
+    (
+        Mutation::TakeTrustsItsCandidates,
+        &[of_a_cluster::serial::SERIAL],
+    ),
+    (
+        Mutation::TakeMissesNewItems,
+        &[of_a_cluster::serial::SERIAL],
+    ),
 ];
 
 /// Those of them that a short test run tries.

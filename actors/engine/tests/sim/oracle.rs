@@ -1,7 +1,7 @@
 //! The oracle: causal histories as plain sets, without vectors or clocks.
 //!
-//! Every write that a client tries has a number and the set of writes that its token covered. A store must return those
-//! of an item's applied writes that no other applied write covers.
+//! Every write that a client tries has a number and the set of writes that its token covered. A
+//! store must return those of an item's applied writes that no other applied write covers.
 
 use crate::keyspace::{ITEM_COUNT, ItemIndex};
 use crate::token::Token;
@@ -61,9 +61,15 @@ impl Writes {
     }
 
     pub(crate) fn iter(self) -> impl Iterator<Item = WriteId> {
-        let words = self.0.into_iter().enumerate().filter(|(_, word)| *word != 0);
+        let words = self
+            .0
+            .into_iter()
+            .enumerate()
+            .filter(|(_, word)| *word != 0);
         words.flat_map(|(at, word)| {
-            (0..64).filter(move |bit| word & (1 << bit) != 0).map(move |bit| WriteId(at * 64 + bit))
+            (0..64)
+                .filter(move |bit| word & (1 << bit) != 0)
+                .map(move |bit| WriteId(at * 64 + bit))
         })
     }
 }
@@ -124,7 +130,10 @@ impl History {
 
     /// The history in which all `known` writes but the `live` ones are overwritten.
     pub(crate) fn with_live(known: Writes, live: &Writes) -> History {
-        History { known, covered: known.without(live) }
+        History {
+            known,
+            covered: known.without(live),
+        }
     }
 
     /// Adds the history of another replica.
@@ -133,7 +142,8 @@ impl History {
         self.covered.extend(&other.covered);
     }
 
-    /// Marks as overwritten the writes that another replica does not know although it has closed their writer id.
+    /// Marks as overwritten the writes that another replica does not know although it has closed
+    /// their writer id.
     pub(crate) fn bury(&mut self, oracle: &Oracle, known_there: &Writes, closed_there: &Context) {
         for id in self.known.without(known_there).iter() {
             let dot = oracle.tried(id).dot;
@@ -169,8 +179,9 @@ impl Histories {
         self.0[item.0].covered = self.0[item.0].known;
     }
 
-    /// Accepts `returned` as the live ones among these writes. Some replicas still hold them and others know that they are
-    /// overwritten, so either answer is valid until the replicas converge.
+    /// Accepts `returned` as the live ones among these writes. Some replicas still hold them and
+    /// others know that they are overwritten, so either answer is valid until the replicas
+    /// converge.
     pub(crate) fn accept_as_live(&mut self, item: ItemIndex, unsure: &Writes, returned: &Writes) {
         let history = &mut self.0[item.0];
         let unsure = history.known.both(unsure);
@@ -181,7 +192,10 @@ impl Histories {
     /// Removes these writes from the item's history. Other replicas still know them.
     pub(crate) fn remove_from_history(&mut self, item: ItemIndex, writes: &Writes) {
         let history = &mut self.0[item.0];
-        *history = History { known: history.known.without(writes), covered: history.covered.without(writes) };
+        *history = History {
+            known: history.known.without(writes),
+            covered: history.covered.without(writes),
+        };
     }
 
     /// Merges another replica's history of an item.
@@ -198,11 +212,11 @@ pub(crate) struct Oracle {
     /// The writes that some disk held at some time.
     pub(crate) ever_held: Writes,
     pub(crate) acknowledged: Writes,
-    /// Tombstones that some replica collected, and the writes that they covered. Every replica may treat them as
-    /// overwritten.
+    /// Tombstones that some replica collected, and the writes that they covered. Every replica may
+    /// treat them as overwritten.
     pub(crate) buried: Writes,
-    /// Writes that were promised to no client, on a disk that lost its shard clock. The values that they overwrote may
-    /// reappear beside them.
+    /// Writes that were promised to no client, on a disk that lost its shard clock. The values that
+    /// they overwrote may reappear beside them.
     pub(crate) torn: Writes,
 }
 
@@ -216,7 +230,14 @@ impl Oracle {
         // Values differ in length, so that a wrong byte counter is detected.
         let value = format!("{:0width$}", id.0, width = 4 + id.0 % 5).into_bytes();
         let value = (!is_delete).then_some(value);
-        self.tried.push(Tried { item, value, past, dot: None, fate: Fate::Open, receipt: None });
+        self.tried.push(Tried {
+            item,
+            value,
+            past,
+            dot: None,
+            fate: Fate::Open,
+            receipt: None,
+        });
         id
     }
 
@@ -231,14 +252,20 @@ impl Oracle {
     /// The writes of an item that are covered by the token of a write that may have been applied.
     pub(crate) fn covered(&self, item: ItemIndex) -> Writes {
         let mut covered = Writes::default();
-        let tried = self.tried.iter().filter(|tried| tried.item == item && tried.fate != Fate::Refused);
+        let tried = self
+            .tried
+            .iter()
+            .filter(|tried| tried.item == item && tried.fate != Fate::Refused);
         tried.for_each(|tried| covered.extend(&tried.past));
         covered
     }
 
     /// The times of every dot that a writer id minted.
     pub(crate) fn minted(&self, writer: WriterId) -> impl Iterator<Item = u64> {
-        self.by_dot.keys().filter(move |dot| dot.writer == writer).map(|dot| dot.time)
+        self.by_dot
+            .keys()
+            .filter(move |dot| dot.writer == writer)
+            .map(|dot| dot.time)
     }
 
     /// Every dot that was minted, and for which write.

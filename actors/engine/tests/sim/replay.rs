@@ -1,4 +1,5 @@
-//! Replays one run and prints its trace. The environment variable `TROUPE_SIM_REPLAY` holds the options:
+//! Replays one run and prints its trace. The environment variable `TROUPE_SIM_REPLAY` holds the
+//! options:
 //!
 //! ```text
 //! TROUPE_SIM_REPLAY='--cluster --seed 42' cargo test --workspace --test sim replay_one_run -- --nocapture
@@ -9,7 +10,8 @@
 //! * `--conditional` simulates a cluster with conditional writes and transactions.
 //! * `--under CONDITION` adds a standing condition (`standing.rs`).
 //! * `--mutation NAME` switches on a mutation (`actors/base/mutation.rs`).
-//! * `--search SEEDS` tries that many seeds from `N` on, and replays the first that breaks an invariant.
+//! * `--search SEEDS` tries that many seeds from `N` on, and replays the first that breaks an
+//!   invariant.
 //! * `--minimise` shrinks a run that breaks an invariant, and replays the smallest run found.
 //! * `--requests N` and `--without PART` shrink a run by hand.
 //!
@@ -45,8 +47,12 @@ fn replay_one_run() {
     let mut seed = options.seed;
     let mut shape = options.shape;
     if let Some(seeds_max) = options.seeds_max {
-        let breaks_one =
-            |seed: &u64| simulation.run(*seed, options.mutation, &shape, false).violation.is_some();
+        let breaks_one = |seed: &u64| {
+            simulation
+                .run(*seed, options.mutation, &shape, false)
+                .violation
+                .is_some()
+        };
         match (seed..seed.saturating_add(seeds_max)).find(breaks_one) {
             Some(found) => seed = found,
             None => return println!("none of {seeds_max} seeds from {seed} breaks an invariant"),
@@ -54,7 +60,11 @@ fn replay_one_run() {
     }
     if options.wants_minimal {
         match minimise(simulation, seed, options.mutation, shape.clone()) {
-            Some(Failing { seed: found, shape: smaller, .. }) => {
+            Some(Failing {
+                seed: found,
+                shape: smaller,
+                ..
+            }) => {
                 seed = found;
                 shape = smaller;
             }
@@ -66,7 +76,10 @@ fn replay_one_run() {
     if given.is_some() {
         println!("{}\n", outcome.trace.into_text());
     }
-    println!("{}   # trace {hash:016x}", command(simulation, seed, options.mutation, &shape));
+    println!(
+        "{}   # trace {hash:016x}",
+        command(simulation, seed, options.mutation, &shape)
+    );
     if let Some(violation) = outcome.violation {
         panic!("broken: {}\n{}", violation.invariant, violation.what);
     }
@@ -100,8 +113,17 @@ pub(crate) fn command(
 }
 
 fn usage() -> String {
-    let names = |parts: &[Part]| parts.iter().map(|part| format!("{part:?}")).collect::<Vec<_>>().join(", ");
-    let mutations: Vec<String> = Mutation::ALL.iter().map(|mutation| format!("{mutation:?}")).collect();
+    let names = |parts: &[Part]| {
+        parts
+            .iter()
+            .map(|part| format!("{part:?}"))
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
+    let mutations: Vec<String> = Mutation::ALL
+        .iter()
+        .map(|mutation| format!("{mutation:?}"))
+        .collect();
     format!(
         "usage: {OPTIONS}='[--cluster | --conditional] [--deleted-runs] [--under CONDITION] --seed N [--search SEEDS] [--mutation NAME] [--requests N] [--without PART]… [--minimise]'\n\
          conditions: {:?}\nparts: {}\nparts of a cluster: {}\nmutations: {}",
@@ -128,7 +150,9 @@ fn parse<'t>(mut arguments: impl Iterator<Item = &'t str>) -> Result<Options, St
             "--search" => seeds_max = Some(number(value()?)?),
             "--mutation" => {
                 let name = value()?;
-                let known = Mutation::ALL.iter().find(|mutation| format!("{mutation:?}") == name);
+                let known = Mutation::ALL
+                    .iter()
+                    .find(|mutation| format!("{mutation:?}") == name);
                 mutation = Some(*known.ok_or(format!("there is no mutation {name}"))?);
             }
             "--requests" => {
@@ -138,11 +162,15 @@ fn parse<'t>(mut arguments: impl Iterator<Item = &'t str>) -> Result<Options, St
                 let name = value()?;
                 let mut parts = Part::OF_A_NODE.iter().chain(Part::OF_A_CLUSTER).copied();
                 let part = parts.find(|part| format!("{part:?}") == name);
-                shape.without.push(part.ok_or(format!("there is no part {name}"))?);
+                shape
+                    .without
+                    .push(part.ok_or(format!("there is no part {name}"))?);
             }
             "--under" => {
                 let name = value()?;
-                let known = StandingCondition::ALL.into_iter().find(|known| format!("{known:?}") == name);
+                let known = StandingCondition::ALL
+                    .into_iter()
+                    .find(|known| format!("{known:?}") == name);
                 shape.standing = known.ok_or(format!("there is no standing condition {name}"))?;
             }
             "--deleted-runs" => shape.has_deleted_runs = true,
@@ -172,9 +200,17 @@ fn the_printed_replay_command_parses() {
         has_deleted_runs: true,
         standing: StandingCondition::Triangle,
     };
-    let printed = command(simulation::CLUSTER, 5, Some(Mutation::MergeReplaces), &shape);
+    let printed = command(
+        simulation::CLUSTER,
+        5,
+        Some(Mutation::MergeReplaces),
+        &shape,
+    );
     let arguments = printed.split('\'').nth(1).expect("the options are quoted");
     let options = parse(arguments.split_whitespace()).expect("its own command");
-    assert_eq!((options.seed, options.mutation, options.shape), (5, Some(Mutation::MergeReplaces), shape));
+    assert_eq!(
+        (options.seed, options.mutation, options.shape),
+        (5, Some(Mutation::MergeReplaces), shape)
+    );
     assert_eq!(options.simulation.option, simulation::CLUSTER.option);
 }

@@ -10,7 +10,8 @@ struct Delivery<M> {
     message: M,
 }
 
-/// The queue of all messages in flight. A channel `C` keeps its messages in order. Others may overtake each other.
+/// The queue of all messages in flight. A channel `C` keeps its messages in order. Others may
+/// overtake each other.
 pub(crate) struct Scheduler<M, C> {
     now_us: u64,
     sent: u64,
@@ -20,7 +21,12 @@ pub(crate) struct Scheduler<M, C> {
 
 impl<M, C: Ord> Scheduler<M, C> {
     pub(crate) fn new() -> Scheduler<M, C> {
-        Scheduler { now_us: 0, sent: 0, queue: BinaryHeap::new(), last_on: BTreeMap::new() }
+        Scheduler {
+            now_us: 0,
+            sent: 0,
+            queue: BinaryHeap::new(),
+            last_on: BTreeMap::new(),
+        }
     }
 
     pub(crate) fn now_us(&self) -> u64 {
@@ -29,7 +35,11 @@ impl<M, C: Ord> Scheduler<M, C> {
 
     pub(crate) fn send(&mut self, delay_us: u64, message: M) {
         self.sent += 1;
-        self.queue.push(Delivery { at_us: self.now_us + delay_us, number: self.sent, message });
+        self.queue.push(Delivery {
+            at_us: self.now_us + delay_us,
+            number: self.sent,
+            message,
+        });
     }
 
     /// As [`Scheduler::send`], but never before what was sent earlier on the same channel.
@@ -49,7 +59,11 @@ impl<M, C: Ord> Scheduler<M, C> {
 
     /// Takes the next message if it is due by `at_us`. Otherwise advances time to `at_us`.
     pub(crate) fn next_until(&mut self, at_us: u64) -> Option<M> {
-        if self.queue.peek().is_some_and(|delivery| delivery.at_us <= at_us) {
+        if self
+            .queue
+            .peek()
+            .is_some_and(|delivery| delivery.at_us <= at_us)
+        {
             return self.next();
         }
         self.now_us = self.now_us.max(at_us);

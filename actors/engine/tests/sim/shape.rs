@@ -3,8 +3,8 @@
 use crate::standing::StandingCondition;
 use troupe_base::limits::DELETED_RUN_ROWS_MIN;
 
-/// A kind of fault or client that a run can leave out. Its random choices are still drawn, so that the rest of the run
-/// changes little.
+/// A kind of fault or client that a run can leave out. Its random choices are still drawn, so that
+/// the rest of the run changes little.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Part {
     Crashes,
@@ -34,9 +34,11 @@ pub(crate) enum Part {
     Withdrawals,
     /// Layout changes that begin while a node is recovering lost data.
     LayoutsDuringRecovery,
-    /// A poll subscribes at a read quorum of the replicas that it has read. Without this part, at one of them.
+    /// A poll subscribes at a read quorum of the replicas that it has read. Without this part, at
+    /// one of them.
     PollQuorums,
-    /// Transactions with ids, their repetitions, and purges. Only runs with conditional writes have them.
+    /// Transactions with ids, their repetitions, and purges. Only runs with conditional writes have
+    /// them.
     Transactions,
     /// Writes with the token of the client's last write.
     Saves,
@@ -99,8 +101,8 @@ pub(crate) struct Shape {
     /// The most requests that clients make.
     pub(crate) requests_max: u32,
     pub(crate) without: Vec<Part>,
-    /// Whether stores record runs of one or two tombstones, and replicas omit tombstones from the pages of ranges. Such
-    /// runs have seeds of their own (`deleted_runs.rs`).
+    /// Whether stores record runs of one or two tombstones, and replicas omit tombstones from the
+    /// pages of ranges. Such runs have seeds of their own (`deleted_runs.rs`).
     pub(crate) has_deleted_runs: bool,
     pub(crate) standing: StandingCondition,
 }
@@ -115,7 +117,8 @@ impl Shape {
         }
     }
 
-    /// The shape of the recorded seeds: without the parts that were added after those seeds were found.
+    /// The shape of the recorded seeds: without the parts that were added after those seeds were
+    /// found.
     pub(crate) fn of_kept_runs() -> Shape {
         Shape {
             without: vec![
@@ -129,15 +132,25 @@ impl Shape {
         }
     }
 
-    /// How many tombstones make a deleted run. No partition has as many items as a real store needs.
+    /// How many tombstones make a deleted run. No partition has as many items as a real store
+    /// needs.
     pub(crate) fn deleted_run_rows_min(&self, seed: u64) -> usize {
-        if self.has_deleted_runs { 1 + (seed % 2) as usize } else { DELETED_RUN_ROWS_MIN }
+        if self.has_deleted_runs {
+            1 + (seed % 2) as usize
+        } else {
+            DELETED_RUN_ROWS_MIN
+        }
     }
 
     /// This shape in a simulation that has only these parts.
     pub(crate) fn within(&self, parts: &[Part]) -> Shape {
         let all = Part::OF_A_NODE.iter().chain(Part::OF_A_CLUSTER).copied();
-        Shape { without: all.filter(|part| !parts.contains(part) || !self.has(*part)).collect(), ..*self }
+        Shape {
+            without: all
+                .filter(|part| !parts.contains(part) || !self.has(*part))
+                .collect(),
+            ..*self
+        }
     }
 
     pub(crate) fn has(&self, part: Part) -> bool {

@@ -66,8 +66,17 @@ impl Simulation {
         is_recorded: bool,
     ) -> Outcome {
         turn_on(mutation);
-        let (trace, violation) = cluster::run(self, seed, &shape.within(self.parts), Trace::new(is_recorded));
+        let (trace, violation) = cluster::run(
+            self,
+            seed,
+            &shape.within(self.parts),
+            Trace::new(is_recorded),
+        );
         turn_on(None);
-        Outcome { trace, violation, reached: coverage::take_counts() }
+        Outcome {
+            trace,
+            violation,
+            reached: coverage::take_counts(),
+        }
     }
 }

@@ -1,5 +1,6 @@
-//! Standing conditions: distance, thin uplinks, slow disks, a wrong clock and a half-broken node. Unlike a fault, such a condition lasts from the
-//! first message of a run to its last check. These runs have seeds of their own.
+//! Standing conditions: distance, thin uplinks, slow disks, a wrong clock and a half-broken node.
+//! Unlike a fault, such a condition lasts from the first message of a run to its last check. These
+//! runs have seeds of their own.
 
 use crate::check;
 use crate::shape::Shape;
@@ -17,8 +18,8 @@ const UPLINK_BITS_PER_S: u64 = 2_000_000;
 const FLUSH_US: u64 = 100_000;
 const HOUR_MS: u64 = 3_600_000;
 
-/// Faults, deadlines and the ticks of the simulated shells are made for round trips of a millisecond. Without this factor
-/// no request would end between two faults.
+/// Faults, deadlines and the ticks of the simulated shells are made for round trips of a
+/// millisecond. Without this factor no request would end between two faults.
 const STRETCH: u64 = 20;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -30,7 +31,8 @@ pub(crate) enum StandingCondition {
     ThinUplink,
     SlowFlush,
     WrongClock,
-    /// The first node alone has slow flushes, and its links lose large messages until the faults end.
+    /// The first node alone has slow flushes, and its links lose large messages until the faults
+    /// end.
     HalfBroken,
 }
 
@@ -61,24 +63,41 @@ impl StandingCondition {
 
     /// How long a message occupies its sender's uplink.
     pub(crate) fn sending_us(self, bytes: usize) -> u64 {
-        if self == Self::ThinUplink { bytes as u64 * 8_000_000 / UPLINK_BITS_PER_S } else { 0 }
+        if self == Self::ThinUplink {
+            bytes as u64 * 8_000_000 / UPLINK_BITS_PER_S
+        } else {
+            0
+        }
     }
 
     /// What each flush of a node takes at least.
     pub(crate) fn flush_us(self, node: usize) -> u64 {
-        if self == Self::SlowFlush || (self == Self::HalfBroken && node == 0) { FLUSH_US } else { 0 }
+        if self == Self::SlowFlush || (self == Self::HalfBroken && node == 0) {
+            FLUSH_US
+        } else {
+            0
+        }
     }
 
-    /// How far a node's clock is ahead. One of the first three nodes is ahead of all others, or behind them.
+    /// How far a node's clock is ahead. One of the first three nodes is ahead of all others, or
+    /// behind them.
     pub(crate) fn clock_ahead_ms(self, seed: u64, node: u8) -> u64 {
         let is_wrong = u64::from(node) == seed % 3;
         let is_ahead = (seed / 3).is_multiple_of(2);
-        if self == Self::WrongClock && is_wrong == is_ahead { HOUR_MS } else { 0 }
+        if self == Self::WrongClock && is_wrong == is_ahead {
+            HOUR_MS
+        } else {
+            0
+        }
     }
 
     /// The factor of the simulator's own pauses and deadlines.
     pub(crate) fn stretch(self) -> u64 {
-        if matches!(self, Self::None | Self::WrongClock) { 1 } else { STRETCH }
+        if matches!(self, Self::None | Self::WrongClock) {
+            1
+        } else {
+            STRETCH
+        }
     }
 }
 
@@ -94,14 +113,24 @@ fn conditional_writes_keep_every_promise_under_each_standing_condition() {
 
 #[test]
 fn conditional_writes_keep_every_promise_beside_a_half_broken_node() {
-    check(CONDITIONAL, 1, &Shape { standing: StandingCondition::HalfBroken, ..Shape::whole() });
+    check(
+        CONDITIONAL,
+        1,
+        &Shape {
+            standing: StandingCondition::HalfBroken,
+            ..Shape::whole()
+        },
+    );
 }
 
 /// A short test run tries only the condition `sampled`.
 fn check_each(simulation: Simulation, sampled: StandingCondition) {
     let conditions = (0..).zip(StandingCondition::ALL);
     for (number, standing) in conditions.filter(|(_, standing)| tried(true, *standing == sampled)) {
-        let shape = Shape { standing, ..Shape::whole() };
+        let shape = Shape {
+            standing,
+            ..Shape::whole()
+        };
         let seeds = (0..tried(SEEDS[0], SEEDS[1])).map(|step| number + 5 * step);
         seeds.for_each(|seed| _ = check(simulation, seed, &shape));
     }

@@ -23,7 +23,8 @@ impl Token {
 
     /// The token with this context, from a replica that knows `known`.
     pub(crate) fn with(context: Context, oracle: &Oracle, known: &Writes) -> Token {
-        let is_covered = |id: &WriteId| oracle.tried(*id).dot.is_some_and(|dot| context.covers(dot));
+        let is_covered =
+            |id: &WriteId| oracle.tried(*id).dot.is_some_and(|dot| context.covers(dot));
         let seen = known.iter().filter(is_covered).collect();
         Token { context, seen }
     }
@@ -49,6 +50,8 @@ impl SentToken {
 
     pub(crate) fn open(&self, item: ItemIndex) -> Option<Context> {
         let key = item.key();
-        TOKEN_KEY.open_token(key.partition, key.sort_key.as_str(), &self.text).ok()
+        TOKEN_KEY
+            .open_token(key.partition, key.sort_key.as_str(), &self.text)
+            .ok()
     }
 }

@@ -9,11 +9,14 @@ pub(crate) struct Trace {
 
 impl Trace {
     pub(crate) fn new(is_recorded: bool) -> Trace {
-        Trace { hash: 0xcbf2_9ce4_8422_2325, lines: is_recorded.then(Vec::new) }
+        Trace {
+            hash: 0xcbf2_9ce4_8422_2325,
+            lines: is_recorded.then(Vec::new),
+        }
     }
 
-    /// Records an event. `what` has a placeholder for each number: `{}` prints the number, and `{?one|other}` prints
-    /// the word with that index.
+    /// Records an event. `what` has a placeholder for each number: `{}` prints the number, and
+    /// `{?one|other}` prints the word with that index.
     pub(crate) fn note(&mut self, at_us: u64, what: &'static str, numbers: &[u64]) {
         for byte in what.bytes() {
             self.mix(u64::from(byte));
@@ -23,7 +26,11 @@ impl Trace {
             self.mix(number);
         }
         if let Some(lines) = &mut self.lines {
-            lines.push(format!("{:>14.3} ms  {}", at_us as f64 / 1000.0, sentence(what, numbers)));
+            lines.push(format!(
+                "{:>14.3} ms  {}",
+                at_us as f64 / 1000.0,
+                sentence(what, numbers)
+            ));
         }
     }
 
@@ -57,7 +64,10 @@ fn sentence(what: &str, numbers: &[u64]) -> String {
         let number = numbers.next().expect("each place has a number");
         match place.strip_prefix('?') {
             Some(words) => {
-                let word = words.split('|').nth(*number as usize).unwrap_or("something else");
+                let word = words
+                    .split('|')
+                    .nth(*number as usize)
+                    .unwrap_or("something else");
                 sentence.push_str(word);
             }
             None => sentence.push_str(&number.to_string()),
@@ -69,6 +79,9 @@ fn sentence(what: &str, numbers: &[u64]) -> String {
 
 #[test]
 fn numbers_become_words_where_a_place_has_them() {
-    assert_eq!(sentence("poll {}: {?asleep|awake}", &[7, 1]), "poll 7: awake");
+    assert_eq!(
+        sentence("poll {}: {?asleep|awake}", &[7, 1]),
+        "poll 7: awake"
+    );
     assert_eq!(sentence("done{?|, badly}", &[0]), "done");
 }

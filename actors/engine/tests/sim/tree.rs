@@ -1,4 +1,5 @@
-//! The tree behind the journal. It can fill up, fail, and run a hook just before a reader takes a view.
+//! The tree behind the journal. It can fill up, fail, and run a hook just before a reader takes a
+//! view.
 
 use crate::fuse::{Done, Fuse, failed};
 use crate::space::Space;
@@ -15,7 +16,8 @@ pub(crate) struct DiskTree {
     space: Mutex<Space>,
     fuse: Arc<Fuse>,
     meanwhile: Mutex<Option<Hook>>,
-    /// The rows before the first failed transaction. As in LMDB, only the next opening finds what that one has stored.
+    /// The rows before the first failed transaction. As in LMDB, only the next opening finds what
+    /// that one has stored.
     before_failure: OnceLock<MemorySnapshot>,
 }
 
@@ -56,14 +58,21 @@ impl Tree for DiskTree {
         if let Some(meanwhile) = meanwhile {
             meanwhile();
         }
-        self.before_failure.get().cloned().map_or_else(|| self.rows.view(), Ok)
+        self.before_failure
+            .get()
+            .cloned()
+            .map_or_else(|| self.rows.view(), Ok)
     }
 
     fn apply(&self, rows: &mut dyn Iterator<Item = RowChange<'_>>) -> Result<(), CommitError> {
         let rows: Vec<RowChange<'_>> = rows.collect();
         // The environment's own rows are updated in place and need no space.
-        let taking = rows.iter().filter(|row| row.keyspace != Keyspace::Environment);
-        let written = taking.map(|row| (row.key.len() + row.value.map_or(0, <[u8]>::len)) as u64).sum();
+        let taking = rows
+            .iter()
+            .filter(|row| row.keyspace != Keyspace::Environment);
+        let written = taking
+            .map(|row| (row.key.len() + row.value.map_or(0, <[u8]>::len)) as u64)
+            .sum();
         if written > 0 {
             lock(&self.space).take(self.image().bytes(), written, false)?;
         }
@@ -75,11 +84,19 @@ impl Tree for DiskTree {
         if matches!(done, Done::Whole) || matches!(done, Done::Parts(parts) if parts & 1 != 0) {
             self.rows.apply(&mut rows.into_iter())?;
         }
-        if done == Done::Whole { Ok(()) } else { Err(FailureCause::Io(failed()).into()) }
+        if done == Done::Whole {
+            Ok(())
+        } else {
+            Err(FailureCause::Io(failed()).into())
+        }
     }
 
     fn reserve_space(&self, need: SpaceNeed) -> Result<(), CommitError> {
-        lock(&self.space).take(self.image().bytes(), need.shared_bytes + need.own_bytes, true)
+        lock(&self.space).take(
+            self.image().bytes(),
+            need.shared_bytes + need.own_bytes,
+            true,
+        )
     }
 
     fn epoch(&self) -> Epoch {
@@ -92,5 +109,7 @@ impl Tree for DiskTree {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("nothing panics while it holds this lock")
+    mutex
+        .lock()
+        .expect("nothing panics while it holds this lock")
 }

@@ -69,7 +69,10 @@ struct Node {
 async fn start(network: &MemoryNetwork, home: &Path, id: NodeId, boot: u64, sequence: u64) -> Node {
     let sequence = Arc::new(AtomicU64::new(sequence));
     let status = Arc::clone(&sequence);
-    let store = move || Environment { id: 1, sequence: status.load(Ordering::SeqCst) };
+    let store = move || Environment {
+        id: 1,
+        sequence: status.load(Ordering::SeqCst),
+    };
     let opened = OpenedIncarnation::open(home, store(), boot, boot).unwrap();
     let shards = Arc::new(Shards::default());
     let parts = IncarnationParts {
@@ -86,8 +89,14 @@ async fn start(network: &MemoryNetwork, home: &Path, id: NodeId, boot: u64, sequ
         Services::default().with(Subsystem::Membership, Arc::new(Port(incarnation.clone()))),
     );
     let peer = if id == A { B } else { A };
-    incarnation.set_replicas(BTreeSet::from([BTreeSet::from([peer])])).await;
-    Node { incarnation, sequence, shards }
+    incarnation
+        .set_replicas(BTreeSet::from([BTreeSet::from([peer])]))
+        .await;
+    Node {
+        incarnation,
+        sequence,
+        shards,
+    }
 }
 
 async fn until(node: &Node, holds: impl Fn(DataState) -> bool) {
@@ -114,8 +123,14 @@ async fn an_older_image_of_a_running_node_is_detected_and_recovers() {
     drop(b);
     let voided = a.shards.voiding.load(Ordering::SeqCst);
     let b = start(&network, b_home.path(), B, 2, 7).await;
-    until(&b, |data_state| data_state == DataState::Lost(DataLoss::RolledBack { heard: 9, mine: 7 })).await;
-    assert!(a.shards.voiding.load(Ordering::SeqCst) > voided, "shards of A knew before B was answered");
+    until(&b, |data_state| {
+        data_state == DataState::Lost(DataLoss::RolledBack { heard: 9, mine: 7 })
+    })
+    .await;
+    assert!(
+        a.shards.voiding.load(Ordering::SeqCst) > voided,
+        "shards of A knew before B was answered"
+    );
     b.shards.recovered.notify_one();
     until(&b, |data_state| data_state == DataState::Intact).await;
     assert_eq!(b.shards.lost.load(Ordering::SeqCst), 1);
@@ -127,6 +142,11 @@ async fn an_older_image_of_a_running_node_is_detected_and_recovers() {
 async fn a_damaged_file_keeps_a_node_from_starting() {
     let home = tempfile::tempdir().unwrap();
     std::fs::write(home.path().join("incarnation"), b"TRPI").unwrap();
-    let refused = OpenedIncarnation::open(home.path(), Environment { id: 1, sequence: 0 }, 1, 1).unwrap_err();
-    assert!(refused.to_string().ends_with("until its data was compared with its peers'"));
+    let refused =
+        OpenedIncarnation::open(home.path(), Environment { id: 1, sequence: 0 }, 1, 1).unwrap_err();
+    assert!(
+        refused
+            .to_string()
+            .ends_with("until its data was compared with its peers'")
+    );
 }

@@ -1,4 +1,5 @@
-//! A model cluster with one shard of plain values, which nodes commit, acknowledge, lose and recover.
+//! A model cluster with one shard of plain values, which nodes commit, acknowledge, lose and
+//! recover.
 
 use super::chance::Chance;
 use crate::incarnation::{
@@ -81,7 +82,12 @@ impl World {
         let count = [3, 3, 4, 5][chance.below(4)];
         let lost_percent = [0, 20, 60][chance.below(3)];
         let nodes = (0..count).map(|_| {
-            let disk = Disk { environment: chance.next(), sequence: 0, values: BTreeSet::new(), file: None };
+            let disk = Disk {
+                environment: chance.next(),
+                sequence: 0,
+                values: BTreeSet::new(),
+                file: None,
+            };
             Node {
                 core: None,
                 disk,
@@ -98,8 +104,16 @@ impl World {
         let sent = Vec::new();
         let acknowledged = BTreeSet::new();
         let history = Vec::new();
-        let mut world =
-            World { chance, nodes, sent, acknowledged, next_value: 1, lost_percent, disks_lost: 0, history };
+        let mut world = World {
+            chance,
+            nodes,
+            sent,
+            acknowledged,
+            next_value: 1,
+            lost_percent,
+            disks_lost: 0,
+            history,
+        };
         (0..count).for_each(|node| world.start(node));
         world
     }
@@ -146,29 +160,45 @@ impl World {
             }
         }
         match (0..self.nodes.len()).find(|node| self.data_state(*node) != Some(DataState::Intact)) {
-            Some(node) => {
-                Err(format!("node {node} is not intact after the faults ended: {:?}", self.data_state(node)))
-            }
+            Some(node) => Err(format!(
+                "node {node} is not intact after the faults ended: {:?}",
+                self.data_state(node)
+            )),
             None => Ok(()),
         }
     }
 
     fn data_state(&self, node: usize) -> Option<DataState> {
-        self.nodes[node].core.as_ref().map(IncarnationCore::data_state)
+        self.nodes[node]
+            .core
+            .as_ref()
+            .map(IncarnationCore::data_state)
     }
 
-    /// Checks that a node that lacks data does not vote, and that every quorum of voters has every acknowledged value.
+    /// Checks that a node that lacks data does not vote, and that every quorum of voters has every
+    /// acknowledged value.
     fn check(&self) -> Result<(), String> {
         let may_vote = |node: &usize| self.data_state(*node).is_some_and(DataState::may_vote);
         let voters: Vec<_> = (0..self.nodes.len()).filter(may_vote).collect();
         if let Some(lacking) = voters.iter().find(|node| self.nodes[**node].lacks_data) {
-            return Err(format!("node {lacking} votes, and lacks something that it had"));
+            return Err(format!(
+                "node {lacking} votes, and lacks something that it had"
+            ));
         }
         let lacking = |value: &u64| {
-            voters.iter().filter(|node| !self.nodes[**node].disk.values.contains(value)).count()
+            voters
+                .iter()
+                .filter(|node| !self.nodes[**node].disk.values.contains(value))
+                .count()
         };
-        match self.acknowledged.iter().find(|value| lacking(value) >= self.majority()) {
-            Some(value) => Err(format!("value {value} was acknowledged, and a quorum of voters lacks it")),
+        match self
+            .acknowledged
+            .iter()
+            .find(|value| lacking(value) >= self.majority())
+        {
+            Some(value) => Err(format!(
+                "value {value} was acknowledged, and a quorum of voters lacks it"
+            )),
             None => Ok(()),
         }
     }
@@ -183,7 +213,10 @@ impl World {
 
     fn store(&self, node: usize) -> Environment {
         let disk = &self.nodes[node].disk;
-        Environment { id: disk.environment, sequence: disk.sequence }
+        Environment {
+            id: disk.environment,
+            sequence: disk.sequence,
+        }
     }
 
     fn start(&mut self, node: usize) {
@@ -193,7 +226,12 @@ impl World {
         self.nodes[node].boot += 1;
         let boot = self.nodes[node].boot;
         let fresh = self.chance.next();
-        let core = IncarnationCore::new(self.nodes[node].disk.file.clone(), self.store(node), boot, fresh);
+        let core = IncarnationCore::new(
+            self.nodes[node].disk.file.clone(),
+            self.store(node),
+            boot,
+            fresh,
+        );
         self.nodes[node].disk.file = Some(core.state().clone());
         self.log(format!("node {node} starts: {:?}", core.state().saved));
         self.nodes[node].core = Some(core);
@@ -222,45 +260,78 @@ impl World {
         (0..self.nodes.len()).for_each(|peer| self.give(peer, Event::LinkDown(id(node))));
     }
 
-    /// Rolls a disk back or wipes it, but only if every majority of peers includes one that recorded a later commit.
+    /// Rolls a disk back or wipes it, but only if every majority of peers includes one that
+    /// recorded a later commit.
     fn lose_disk(&mut self, node: usize) {
         if self.is_up(node) || self.nodes.iter().any(|other| other.lacks_data) {
             return;
         }
         let environment = self.chance.next();
         let pick = self.chance.below(4);
-        let fresh = Disk { environment, sequence: 0, values: BTreeSet::new(), file: None };
+        let fresh = Disk {
+            environment,
+            sequence: 0,
+            values: BTreeSet::new(),
+            file: None,
+        };
         let image = match self.nodes[node].images.len() {
             0 => fresh,
             _ if pick == 0 => fresh,
             count => {
                 let image = self.nodes[node].images[self.chance.below(count)].clone();
                 // Restore the store alone, or the incarnation file as well.
-                let file = if pick == 1 { self.nodes[node].disk.file.clone() } else { image.file };
-                // A disk that ran on while a copy of it acted as this node has more commits than any peer recorded.
-                let ahead = if pick == 2 { self.nodes[node].disk.sequence + 10 } else { 0 };
-                Disk { file, sequence: image.sequence.max(ahead), ..image }
+                let file = if pick == 1 {
+                    self.nodes[node].disk.file.clone()
+                } else {
+                    image.file
+                };
+                // A disk that ran on while a copy of it acted as this node has more commits than
+                // any peer recorded.
+                let ahead = if pick == 2 {
+                    self.nodes[node].disk.sequence + 10
+                } else {
+                    0
+                };
+                Disk {
+                    file,
+                    sequence: image.sequence.max(ahead),
+                    ..image
+                }
             }
         };
         let state = self.nodes[node].disk.file.as_ref();
-        let incarnation = image.file.as_ref().map_or_else(Default::default, |file| file.incarnation);
-        let starts = image.file.as_ref().map_or_else(Vec::new, |file| file.starts.clone());
-        let store = Environment { id: image.environment, sequence: image.sequence };
+        let incarnation = image
+            .file
+            .as_ref()
+            .map_or_else(Default::default, |file| file.incarnation);
+        let starts = image
+            .file
+            .as_ref()
+            .map_or_else(Vec::new, |file| file.starts.clone());
+        let store = Environment {
+            id: image.environment,
+            sequence: image.sequence,
+        };
         let has_recorded = |peer: &usize| {
             let file = self.nodes[*peer].disk.file.as_ref();
             let heard = file.and_then(|file| file.heard.get(&id(node)));
-            let is_of_a_copy =
-                |heard: &CommitReport| heard.incarnation == incarnation && !starts.contains(&heard.boot);
+            let is_of_a_copy = |heard: &CommitReport| {
+                heard.incarnation == incarnation && !starts.contains(&heard.boot)
+            };
             heard.is_some_and(|heard| heard.contradicts(incarnation, store) || is_of_a_copy(heard))
         };
         let witnesses = (0..self.nodes.len()).filter(has_recorded).count();
         let had_everything = image.values.is_superset(&self.nodes[node].disk.values)
             && image.environment == self.nodes[node].disk.environment;
-        if had_everything || state.is_none() || witnesses < self.nodes.len() - self.nodes.len() / 2 {
+        if had_everything || state.is_none() || witnesses < self.nodes.len() - self.nodes.len() / 2
+        {
             return;
         }
         self.disks_lost += 1;
-        self.log(format!("node {node} gets a disk that ends at {}", image.sequence));
+        self.log(format!(
+            "node {node} gets a disk that ends at {}",
+            image.sequence
+        ));
         let state = &mut self.nodes[node];
         state.disk = image;
         state.lacks_data = true;
@@ -313,22 +384,39 @@ impl World {
         }
         let counts = |here: usize, there: usize| {
             let core = self.nodes[here].core.as_ref();
-            let has_answered = core.is_some_and(|core| core.answered().any(|peer| peer == id(there)));
-            self.nodes[here].has_begun && has_answered && self.data_state(there) == Some(DataState::Intact)
+            let has_answered =
+                core.is_some_and(|core| core.answered().any(|peer| peer == id(there)));
+            self.nodes[here].has_begun
+                && has_answered
+                && self.data_state(there) == Some(DataState::Intact)
         };
         let counts_here = counts(node, peer);
         let counts_there = counts(peer, node);
         let values = &self.nodes[node].disk.values | &self.nodes[peer].disk.values;
         let boots = (self.nodes[node].boot, self.nodes[peer].boot);
-        let envelope = Envelope::Round { values, counts_here, counts_there };
-        self.sent.push(Sent { from: node, to: peer, boots, envelope });
+        let envelope = Envelope::Round {
+            values,
+            counts_here,
+            counts_there,
+        };
+        self.sent.push(Sent {
+            from: node,
+            to: peer,
+            boots,
+            envelope,
+        });
     }
 
     fn send(&mut self, from: usize, to: usize, envelope: Envelope) {
         let is_lost = from != to && self.chance.percent(self.lost_percent);
         if !is_lost && self.is_up(from) && self.is_up(to) {
             let boots = (self.nodes[from].boot, self.nodes[to].boot);
-            self.sent.push(Sent { from, to, boots, envelope });
+            self.sent.push(Sent {
+                from,
+                to,
+                boots,
+                envelope,
+            });
         }
     }
 
@@ -336,13 +424,27 @@ impl World {
         if self.sent.is_empty() {
             return;
         }
-        let Sent { from, to, boots, envelope } = self.sent.remove(self.chance.below(self.sent.len()));
+        let Sent {
+            from,
+            to,
+            boots,
+            envelope,
+        } = self.sent.remove(self.chance.below(self.sent.len()));
         // Messages from an old link are dropped.
-        if (self.nodes[from].boot, self.nodes[to].boot) != boots || !self.is_up(from) || !self.is_up(to) {
+        if (self.nodes[from].boot, self.nodes[to].boot) != boots
+            || !self.is_up(from)
+            || !self.is_up(to)
+        {
             return;
         }
         match envelope {
-            Envelope::CommitReport(message) => self.give(to, Event::Received { from: id(from), message }),
+            Envelope::CommitReport(message) => self.give(
+                to,
+                Event::Received {
+                    from: id(from),
+                    message,
+                },
+            ),
             Envelope::Merge(value) => self.nodes[to].pending.push((value, from)),
             Envelope::Ack(value) => self.acknowledge(to, value, from),
             Envelope::AcksVoided(peer) => self.give(to, Event::AcksVoided(id(peer))),
@@ -350,7 +452,11 @@ impl World {
                 self.nodes[to].disk.file = Some(state);
                 self.give(to, Event::Saved);
             }
-            Envelope::Round { values, counts_here, counts_there } => {
+            Envelope::Round {
+                values,
+                counts_here,
+                counts_there,
+            } => {
                 self.end_round(from, to, &values, counts_here);
                 self.end_round(to, from, &values, counts_there);
             }
@@ -363,7 +469,11 @@ impl World {
         state.disk.values.extend(values);
         state.disk.sequence += 1;
         // A comparison that began before the loss was known does not count.
-        if counts && state.has_begun && state.compared.insert(peer) && state.compared.len() == others {
+        if counts
+            && state.has_begun
+            && state.compared.insert(peer)
+            && state.compared.len() == others
+        {
             state.lacks_data = false;
             self.log(format!("node {node} is complete"));
             self.give(node, Event::Recovered);
@@ -372,14 +482,21 @@ impl World {
 
     fn give(&mut self, node: usize, event: Event) {
         let store = self.store(node);
-        let Some(core) = &mut self.nodes[node].core else { return };
+        let Some(core) = &mut self.nodes[node].core else {
+            return;
+        };
         for effect in core.step(store, event) {
             match effect {
-                Effect::Send { to, message } => self.send(node, index(to), Envelope::CommitReport(message)),
+                Effect::Send { to, message } => {
+                    self.send(node, index(to), Envelope::CommitReport(message))
+                }
                 Effect::Save(state) => self.send(node, node, Envelope::Saved(state)),
                 Effect::VoidAcks(peer) => {
                     let peer = index(peer);
-                    self.nodes[node].open.values_mut().for_each(|acks| _ = acks.remove(&peer));
+                    self.nodes[node]
+                        .open
+                        .values_mut()
+                        .for_each(|acks| _ = acks.remove(&peer));
                     self.send(node, node, Envelope::AcksVoided(peer));
                 }
                 Effect::Recover => {

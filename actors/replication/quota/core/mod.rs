@@ -1,10 +1,11 @@
-//! What a node knows of a caller's usage, when it has to count again, and which quota follows for a write.
+//! What a node knows of a caller's usage, when it has to count again, and which quota follows for a
+//! write.
 
 use troupe_base::ids::{BucketId, PartitionKey};
 use troupe_base::limits::{
-    JOB_QUOTA_LEFT_DIVISOR, QUOTA_ALLOWANCE_BYTES_MIN, QUOTA_COUNT_AGE_MS_MAX, QUOTA_CREDIT_DIVISOR,
-    QUOTA_JOB_KEY_BYTES, QUOTA_PAGE_PAUSE_MS, QUOTA_PAGE_ROWS, QUOTA_USER_ALLOWANCE_BYTES_MIN,
-    SORT_KEY_BYTES_MAX,
+    JOB_QUOTA_LEFT_DIVISOR, QUOTA_ALLOWANCE_BYTES_MIN, QUOTA_COUNT_AGE_MS_MAX,
+    QUOTA_CREDIT_DIVISOR, QUOTA_JOB_KEY_BYTES, QUOTA_PAGE_PAUSE_MS, QUOTA_PAGE_ROWS,
+    QUOTA_USER_ALLOWANCE_BYTES_MIN, SORT_KEY_BYTES_MAX,
 };
 use troupe_causality::Value;
 use troupe_control::AccessKey;
@@ -48,7 +49,8 @@ pub(super) struct ScopeCount {
     pub(super) is_partial: bool,
 }
 
-/// A node's upper estimate of one scope's usage: the last count, and what the node has admitted since it began.
+/// A node's upper estimate of one scope's usage: the last count, and what the node has admitted
+/// since it began.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ScopeUsage {
     /// With the time at which it ended.
@@ -77,8 +79,16 @@ impl QuotaScope {
 
     /// The partitions that a key may write to.
     pub fn of_key(key: &AccessKey) -> QuotaScope {
-        let prefix = |bucket| key.prefixes(bucket).write.as_ref().map_or("", PartitionKey::as_str).to_owned();
-        let writable = key.buckets().filter(|bucket| key.permissions(*bucket).write);
+        let prefix = |bucket| {
+            key.prefixes(bucket)
+                .write
+                .as_ref()
+                .map_or("", PartitionKey::as_str)
+                .to_owned()
+        };
+        let writable = key
+            .buckets()
+            .filter(|bucket| key.permissions(*bucket).write);
         let mut areas: Vec<_> = writable.map(|bucket| (bucket, prefix(bucket))).collect();
         areas.sort_unstable();
         QuotaScope(areas)
@@ -86,8 +96,8 @@ impl QuotaScope {
 }
 
 impl CallerQuotas {
-    /// The quotas of the key, the user and the bucket, given their usage. The shards count the bucket, so only its writes in
-    /// flight are added to `bucket`.
+    /// The quotas of the key, the user and the bucket, given their usage. The shards count the
+    /// bucket, so only its writes in flight are added to `bucket`.
     pub(super) fn quotas(
         &self,
         bucket: Quota,
@@ -100,55 +110,118 @@ impl CallerQuotas {
         let mut of_key = Quota::new(QuotaOwner::Key, None, key_max, key.estimate(), free_bytes);
         of_key.outcomes.key = key_max.map(|max| max.max(QUOTA_ALLOWANCE_BYTES_MIN));
         let unshared = |of_user: Quota| [of_key, of_user, bucket].map(|quota| quota.times(factor));
-        let Some((_, bytes_max)) = self.user else { return unshared(Quota::default()) };
-        let mut own = Quota::new(QuotaOwner::User, None, bytes_max, user.estimate(), free_bytes);
-        let smallest = [bucket, of_key, own].into_iter().filter_map(|quota| Some(quota.bytes?.max)).min();
+        let Some((_, bytes_max)) = self.user else {
+            return unshared(Quota::default());
+        };
+        let mut own = Quota::new(
+            QuotaOwner::User,
+            None,
+            bytes_max,
+            user.estimate(),
+            free_bytes,
+        );
+        let smallest = [bucket, of_key, own]
+            .into_iter()
+            .filter_map(|quota| Some(quota.bytes?.max))
+            .min();
         own.outcomes.user = smallest.map(|max| max.max(QUOTA_USER_ALLOWANCE_BYTES_MIN));
         if !self.has_neighbours {
             return unshared(own);
         }
-        [of_key, own.times(factor).and(share(bucket.and(of_key), user, bytes_max, factor > 1)), bucket]
+        [
+            of_key,
+            own.times(factor)
+                .and(share(bucket.and(of_key), user, bytes_max, factor > 1)),
+            bucket,
+        ]
     }
 }
 
-/// A user's part of the `common` quotas: half of what the others leave, and more for moves of jobs. It is at least the
-/// user's own limit of bytes.
+/// A user's part of the `common` quotas: half of what the others leave, and more for moves of jobs.
+/// It is at least the user's own limit of bytes.
 fn share(mut common: Quota, user: ScopeUsage, bytes_max: Option<u64>, is_move: bool) -> Quota {
     let part = |common: QuotaLimit, counted: i64| {
         let available = common.room().saturating_add(counted).unsigned_abs();
-        let left = if is_move { available.div_ceil(JOB_QUOTA_LEFT_DIVISOR) } else { available / 2 };
-        QuotaLimit { max: available - left, used: 0, owner: QuotaOwner::UserShare }
+        let left = if is_move {
+            available.div_ceil(JOB_QUOTA_LEFT_DIVISOR)
+        } else {
+            available / 2
+        };
+        QuotaLimit {
+            max: available - left,
+            used: 0,
+            owner: QuotaOwner::UserShare,
+        }
     };
-    // A user's allowance can be far above its limit. A few greedy ones must not use up what the limits promise to the others.
-    if let Some(tombstones) = common.tombstone_bytes.as_mut().filter(|_| bytes_max.is_some()) {
+    // A user's allowance can be far above its limit. A few greedy ones must not use up what the
+    // limits promise to the others.
+    if let Some(tombstones) = common
+        .tombstone_bytes
+        .as_mut()
+        .filter(|_| bytes_max.is_some())
+    {
         tombstones.max /= 2;
     }
     let assured = bytes_max.map_or(0, |max| i64::try_from(max).unwrap_or(i64::MAX));
-    let at_least =
-        |share: QuotaLimit, least: i64| QuotaLimit { max: share.max.max(least.unsigned_abs()), ..share };
-    let share = common.map(user.counted(), part).map(user.estimate(), add_used);
-    share.map(Growth { items: 0, bytes: assured, tombstone_bytes: assured }, at_least)
+    let at_least = |share: QuotaLimit, least: i64| QuotaLimit {
+        max: share.max.max(least.unsigned_abs()),
+        ..share
+    };
+    let share = common
+        .map(user.counted(), part)
+        .map(user.estimate(), add_used);
+    share.map(
+        Growth {
+            items: 0,
+            bytes: assured,
+            tombstone_bytes: assured,
+        },
+        at_least,
+    )
 }
 
 fn add_used(limit: QuotaLimit, more: i64) -> QuotaLimit {
-    QuotaLimit { used: limit.used.saturating_add_signed(more), ..limit }
+    QuotaLimit {
+        used: limit.used.saturating_add_signed(more),
+        ..limit
+    }
 }
 
 impl WriteDemand {
     /// The demand of plain writes.
     pub fn of_writes<'w>(writes: impl IntoIterator<Item = &'w ItemWrite>) -> WriteDemand {
-        let growth = |ItemWrite { partition, sort_key, value, .. }: &ItemWrite| {
+        let growth = |ItemWrite {
+                          partition,
+                          sort_key,
+                          value,
+                          ..
+                      }: &ItemWrite| {
             let bytes = value.bytes().map_or(0, <[u8]>::len);
-            Growth::of_new_item(partition, sort_key.as_str().len(), bytes, value.expiry().is_some())
+            Growth::of_new_item(
+                partition,
+                sort_key.as_str().len(),
+                bytes,
+                value.expiry().is_some(),
+            )
         };
-        WriteDemand { growth: writes.into_iter().map(growth).fold(Growth::default(), Growth::and), factor: 1 }
+        WriteDemand {
+            growth: writes
+                .into_iter()
+                .map(growth)
+                .fold(Growth::default(), Growth::and),
+            factor: 1,
+        }
     }
 
     pub fn of_transaction(transaction: &Transaction) -> WriteDemand {
         let item = |key_bytes, bytes, expires| {
             Growth::of_new_item(&transaction.partition, key_bytes, bytes, expires)
         };
-        let moved = |key_bytes| Growth { items: 0, bytes: 0, ..item(key_bytes, 0, false) };
+        let moved = |key_bytes| Growth {
+            items: 0,
+            bytes: 0,
+            ..item(key_bytes, 0, false)
+        };
         let growth = |operation: &ItemOperation| {
             let key_bytes = operation.sort_key.as_str().len();
             let bytes = operation.value_bytes();
@@ -160,21 +233,34 @@ impl WriteDemand {
                 Some(ItemAction::Add { expiry, .. } | ItemAction::Touch(expiry)) => {
                     item(key_bytes, "-9223372036854775808".len(), expiry.is_some())
                 }
-                Some(ItemAction::Enqueue { value, .. }) => {
-                    item(key_bytes + QUOTA_JOB_KEY_BYTES, bytes, value.expiry().is_some())
-                }
+                Some(ItemAction::Enqueue { value, .. }) => item(
+                    key_bytes + QUOTA_JOB_KEY_BYTES,
+                    bytes,
+                    value.expiry().is_some(),
+                ),
                 Some(ItemAction::Requeue { .. }) => moved(key_bytes),
             }
         };
         let leased = match transaction.body {
-            TransactionBody::Take(TakeQuery { kind: TakeKind::Lease { .. }, items_max, .. }) => items_max,
+            TransactionBody::Take(TakeQuery {
+                kind: TakeKind::Lease { .. },
+                items_max,
+                ..
+            }) => items_max,
             TransactionBody::Take(_) | TransactionBody::Operations(_) => 0,
         };
         // Only the leader knows the keys of the jobs.
         let moves = std::iter::repeat_n(moved(SORT_KEY_BYTES_MAX), leased);
-        let growth =
-            transaction.operations().iter().map(growth).chain(moves).fold(Growth::default(), Growth::and);
-        WriteDemand { growth, factor: transaction.quota_factor() }
+        let growth = transaction
+            .operations()
+            .iter()
+            .map(growth)
+            .chain(moves)
+            .fold(Growth::default(), Growth::and);
+        WriteDemand {
+            growth,
+            factor: transaction.quota_factor(),
+        }
     }
 
     /// What has to be reserved. The coordinator refuses more than `quota` has room for.
@@ -185,18 +271,26 @@ impl WriteDemand {
 
 impl ScopeUsage {
     pub(super) fn counted(&self) -> Growth {
-        self.last_count.map(|(count, _)| count.stored).unwrap_or_default()
+        self.last_count
+            .map(|(count, _)| count.stored)
+            .unwrap_or_default()
     }
 
     pub(super) fn counts_begun(&self) -> u64 {
         self.counts_begun
     }
 
-    /// Whether this node may admit `growth` without a new count. The other `nodes` do not learn what it admits, so it gets
-    /// only a part of the room.
+    /// Whether this node may admit `growth` without a new count. The other `nodes` do not learn
+    /// what it admits, so it gets only a part of the room.
     pub(super) fn has_credit(&self, quota: Quota, growth: Growth, nodes: usize) -> bool {
         let parts = (QUOTA_CREDIT_DIVISOR * nodes.max(1) as u64).cast_signed();
-        quota.check(self.admitted().and(growth).map(|amount| amount.saturating_mul(parts))).is_ok()
+        quota
+            .check(
+                self.admitted()
+                    .and(growth)
+                    .map(|amount| amount.saturating_mul(parts)),
+            )
+            .is_ok()
     }
 
     /// Whether a write has ended that no count includes.
@@ -205,22 +299,27 @@ impl ScopeUsage {
     }
 
     pub(super) fn recount(&self, now_ms: u64, is_wanted: bool) -> Recount {
-        let Some((count, ended_ms)) = self.last_count else { return Recount::BeforeTheWrite };
+        let Some((count, ended_ms)) = self.last_count else {
+            return Recount::BeforeTheWrite;
+        };
         let age_ms = now_ms.saturating_sub(ended_ms);
         let pages = count.scanned / QUOTA_PAGE_ROWS as u64;
         if is_wanted && pages == 0 {
             Recount::BeforeTheWrite
-        } else if (is_wanted || age_ms >= QUOTA_COUNT_AGE_MS_MAX) && self.pause_left_ms(now_ms) == 0 {
+        } else if (is_wanted || age_ms >= QUOTA_COUNT_AGE_MS_MAX) && self.pause_left_ms(now_ms) == 0
+        {
             Recount::InBackground
         } else {
             Recount::NotYet
         }
     }
 
-    /// How long the next count has to wait, so that the writes of a full caller do not keep a thread counting.
+    /// How long the next count has to wait, so that the writes of a full caller do not keep a
+    /// thread counting.
     pub(super) fn pause_left_ms(&self, now_ms: u64) -> u64 {
         let (count, ended_ms) = self.last_count.unwrap_or_default();
-        (ended_ms + count.scanned * QUOTA_PAGE_PAUSE_MS / QUOTA_PAGE_ROWS as u64).saturating_sub(now_ms)
+        (ended_ms + count.scanned * QUOTA_PAGE_PAUSE_MS / QUOTA_PAGE_ROWS as u64)
+            .saturating_sub(now_ms)
     }
 
     pub(super) fn begin_count(&mut self) {

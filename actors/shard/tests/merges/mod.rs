@@ -37,7 +37,14 @@ impl Replica {
         let rows = BTreeMap::new();
         let meta = None;
         let pending = Vec::new();
-        Replica { core: shard(), rows, meta, register: None, pending, requests: 0 }
+        Replica {
+            core: shard(),
+            rows,
+            meta,
+            register: None,
+            pending,
+            requests: 0,
+        }
     }
 
     fn step(&mut self, event: Event) -> Vec<Effect> {
@@ -59,16 +66,31 @@ impl Replica {
         let Request { writes, .. } = write(0, key, context, value, None);
         let plan = replicated_plan();
         let rows = &self.rows;
-        let staged = self.core.stage(NOW, &writes, plan, &mut |key| Ok(rows.get(key).cloned())).unwrap();
-        self.step(Event::Submit { request: RequestId(self.requests), staged })
+        let staged = self
+            .core
+            .stage(NOW, &writes, plan, &mut |key| Ok(rows.get(key).cloned()))
+            .unwrap();
+        self.step(Event::Submit {
+            request: RequestId(self.requests),
+            staged,
+        })
     }
 
     fn merge(&mut self, states: &States) -> Vec<Effect> {
         self.requests += 1;
-        let stored = |item: &Item<'static>| StoredItem { changed: Position(0), item: item.clone() };
+        let stored = |item: &Item<'static>| StoredItem {
+            changed: Position(0),
+            item: item.clone(),
+        };
         let rows = &self.rows;
-        let staged = self.core.stage_merge(NOW, states, &mut |key| Ok(rows.get(key).map(stored))).unwrap();
-        self.step(Event::Submit { request: RequestId(self.requests), staged })
+        let staged = self
+            .core
+            .stage_merge(NOW, states, &mut |key| Ok(rows.get(key).map(stored)))
+            .unwrap();
+        self.step(Event::Submit {
+            request: RequestId(self.requests),
+            staged,
+        })
     }
 
     /// Commits every pending batch.
@@ -77,15 +99,33 @@ impl Replica {
         for (batch, writes) in std::mem::take(&mut self.pending) {
             for write in writes {
                 match write {
-                    Write::PutItem { partition, sort_key, row, .. } => {
-                        let key = ItemKey { partition: partition.hash, sort_key };
-                        self.rows.insert(key, Item::decode(&row.item()).unwrap().into_owned());
+                    Write::PutItem {
+                        partition,
+                        sort_key,
+                        row,
+                        ..
+                    } => {
+                        let key = ItemKey {
+                            partition: partition.hash,
+                            sort_key,
+                        };
+                        self.rows
+                            .insert(key, Item::decode(&row.item()).unwrap().into_owned());
                     }
-                    Write::RemoveItem { partition, sort_key, .. } => {
-                        self.rows.remove(&ItemKey { partition: partition.hash, sort_key });
+                    Write::RemoveItem {
+                        partition,
+                        sort_key,
+                        ..
+                    } => {
+                        self.rows.remove(&ItemKey {
+                            partition: partition.hash,
+                            sort_key,
+                        });
                     }
                     Write::PutShardMeta { meta, .. } => self.meta = Some(meta),
-                    Write::PutRegister { register, .. } => self.register = Register::decode(&register),
+                    Write::PutRegister { register, .. } => {
+                        self.register = Register::decode(&register)
+                    }
                     Write::Outcomes { .. }
                     | Write::PutControl { .. }
                     | Write::RaiseFormat(_)
@@ -102,13 +142,19 @@ impl Replica {
 
     fn submit(&mut self, staged: Staged) -> Vec<Effect> {
         self.requests += 1;
-        self.step(Event::Submit { request: RequestId(self.requests), staged })
+        self.step(Event::Submit {
+            request: RequestId(self.requests),
+            staged,
+        })
     }
 
     /// Refuses every pending batch, as a full disk does.
     fn refuse(&mut self) {
         for (batch, _) in std::mem::take(&mut self.pending) {
-            self.step(Event::Persisted { batch, outcome: Err(PersistError::Full(CommitError::MapFull)) });
+            self.step(Event::Persisted {
+                batch,
+                outcome: Err(PersistError::Full(CommitError::MapFull)),
+            });
         }
     }
 
@@ -139,22 +185,39 @@ fn context(pairs: &[(WriterId, u64)]) -> Context {
 
 fn value(writer: WriterId, time: u64, text: &'static [u8]) -> Item<'static> {
     let mut item = Item::empty();
-    item.write(Dot { writer, time }, &Context::empty(), Value::Bytes(text.into()));
+    item.write(
+        Dot { writer, time },
+        &Context::empty(),
+        Value::Bytes(text.into()),
+    );
     item
 }
 
 fn states(key: &str, item: &Item<'_>, clock: Context) -> States {
-    let ItemWrite { partition, sort_key, .. } = item_write(key);
-    States::new(clock, vec![ItemState::new(partition, sort_key, item.encode().into()).unwrap()])
+    let ItemWrite {
+        partition,
+        sort_key,
+        ..
+    } = item_write(key);
+    States::new(
+        clock,
+        vec![ItemState::new(partition, sort_key, item.encode().into()).unwrap()],
+    )
 }
 
 /// The result of reading a row that holds `item`.
 fn found(item: &Item<'static>) -> Result<Option<StoredItem<'static>>, StoreError> {
-    Ok(Some(StoredItem { changed: Position(1), item: item.clone() }))
+    Ok(Some(StoredItem {
+        changed: Position(1),
+        item: item.clone(),
+    }))
 }
 
 fn damaged(_: &ItemKey) -> Result<Option<StoredItem<'static>>, StoreError> {
-    Err(StoreError::Corrupt { keyspace: "items", key: String::new() })
+    Err(StoreError::Corrupt {
+        keyspace: "items",
+        key: String::new(),
+    })
 }
 
 /// What the state of an item counts towards the bytes in flight, under keys of one letter.
@@ -163,7 +226,10 @@ fn row_bytes(item: &Item<'_>) -> usize {
 }
 
 fn ok(request: u64) -> Effect {
-    Effect::Answer { request: RequestId(request), outcome: Ok(()) }
+    Effect::Answer {
+        request: RequestId(request),
+        outcome: Ok(()),
+    }
 }
 
 fn round(side: PeerSide, began: Moment) -> Event {
@@ -182,7 +248,13 @@ fn round(side: PeerSide, began: Moment) -> Event {
 }
 
 fn side(peer: NodeId, writer: WriterId, committed: u64) -> PeerSide {
-    PeerSide { peer, writer, committed, is_complete: true, finished: 0 }
+    PeerSide {
+        peer,
+        writer,
+        committed,
+        is_complete: true,
+        finished: 0,
+    }
 }
 
 #[test]
@@ -190,19 +262,36 @@ fn a_merge_is_acknowledged_after_its_commit_and_so_is_one_that_changes_nothing()
     let mut replica = Replica::new();
     let sent = states("k", &value(THEIRS, 5, b"v"), context(&[(THEIRS, 4)]));
     assert_eq!(replica.merge(&sent), vec![]);
-    assert_eq!(replica.merge(&sent), vec![], "what it found is not stored yet");
+    assert_eq!(
+        replica.merge(&sent),
+        vec![],
+        "what it found is not stored yet"
+    );
     assert_eq!(replica.pending.len(), 1);
     assert_eq!(replica.commit(), vec![ok(1), ok(2)]);
-    assert_eq!(replica.merge(&sent), vec![ok(3)], "nothing is left to be stored");
+    assert_eq!(
+        replica.merge(&sent),
+        vec![ok(3)],
+        "nothing is left to be stored"
+    );
     assert_eq!(values(&replica.row("k")), [b"v"]);
 }
 
 #[test]
 fn a_merge_wakes_pollers_after_its_commit() {
     let mut replica = Replica::new();
-    replica.step(Event::Subscribe { poll: PollId(4), watched: Watched::Item(item_key("k")) });
-    assert_eq!(replica.merge(&states("k", &value(THEIRS, 5, b"v"), Context::empty())), vec![]);
-    assert_eq!(replica.commit(), vec![ok(1), Effect::Wake { poll: PollId(4) }]);
+    replica.step(Event::Subscribe {
+        poll: PollId(4),
+        watched: Watched::Item(item_key("k")),
+    });
+    assert_eq!(
+        replica.merge(&states("k", &value(THEIRS, 5, b"v"), Context::empty())),
+        vec![]
+    );
+    assert_eq!(
+        replica.commit(),
+        vec![ok(1), Effect::Wake { poll: PollId(4) }]
+    );
 }
 
 #[test]
@@ -210,7 +299,14 @@ fn more_values_than_a_client_may_write_are_merged() {
     let mut replica = Replica::new();
     let mut many = Item::empty();
     for time in 1..20 {
-        many.write(Dot { writer: THEIRS, time }, &Context::empty(), Value::Bytes(vec![time as u8].into()));
+        many.write(
+            Dot {
+                writer: THEIRS,
+                time,
+            },
+            &Context::empty(),
+            Value::Bytes(vec![time as u8].into()),
+        );
     }
     replica.merge(&states("k", &many, Context::empty()));
     assert_eq!(replica.commit(), vec![ok(1)]);
@@ -225,8 +321,14 @@ fn a_refused_merge_fails_together_with_the_merges_that_wait_for_it() {
     replica.merge(&sent);
     replica.pending.clear();
     let full = PersistError::Full(CommitError::MapFull);
-    let effects = replica.step(Event::Persisted { batch: BatchId(0), outcome: Err(full.clone()) });
-    let refused = |request| Effect::Answer { request: RequestId(request), outcome: Err(full.clone().into()) };
+    let effects = replica.step(Event::Persisted {
+        batch: BatchId(0),
+        outcome: Err(full.clone()),
+    });
+    let refused = |request| Effect::Answer {
+        request: RequestId(request),
+        outcome: Err(full.clone().into()),
+    };
     assert_eq!(effects, vec![refused(1), refused(2)]);
     replica.merge(&sent);
     assert_eq!(replica.commit(), vec![ok(3)]);
@@ -245,8 +347,8 @@ fn a_value_that_was_overwritten_here_does_not_come_back_with_a_late_message() {
     assert_eq!(replica.merge(&late), vec![ok(3)]);
     assert_eq!(values(&replica.row("k")), [b"new"]);
 
-    // Once this replica has everything that the writer id's node committed, the clock covers the writer id and the item can
-    // drop its entry.
+    // Once this replica has everything that the writer id's node committed, the clock covers the
+    // writer id and the item can drop its entry.
     let began = replica.core.clock().moment();
     replica.step(round(side(B, THEIRS, 9), began));
     assert!(replica.core.has_row_to_store());
@@ -292,12 +394,21 @@ fn states_are_sent_whole_and_with_the_clock_that_stripped_them() {
     replica.write("k", &Context::empty(), b"one");
     replica.commit();
     let effects = replica.write("k", &Context::empty(), b"two");
-    let [Effect::SendMerge { peers, states, .. }, ..] = effects.as_slice() else { panic!("{effects:?}") };
+    let [Effect::SendMerge { peers, states, .. }, ..] = effects.as_slice() else {
+        panic!("{effects:?}")
+    };
     assert_eq!(*peers, [B, C]);
     assert_eq!(values(&states.items[0].item()), [b"one", b"two"]);
     let clock = replica.core.clock();
-    assert_eq!(states.clock, context(&[(clock.writer(), NOW.0)]), "of the own writer what is committed");
-    assert_eq!(*states, States::new(clock.advertised(), states.items.clone()));
+    assert_eq!(
+        states.clock,
+        context(&[(clock.writer(), NOW.0)]),
+        "of the own writer what is committed"
+    );
+    assert_eq!(
+        *states,
+        States::new(clock.advertised(), states.items.clone())
+    );
 }
 
 /// The disk was rolled back without the store noticing, or a batch was refused after it was sent.
@@ -312,26 +423,46 @@ fn a_merged_unknown_dot_of_the_own_writer_retires_it_and_is_kept() {
 
     let mut replica = Replica::new();
     let mine = replica.core.clock().writer();
-    replica.merge(&states("k", &value(THEIRS, 5, b"v"), context(&[(THEIRS, 4), (mine, 500)])));
-    assert_ne!(replica.core.clock().writer(), mine, "their clock knows of dots of mine that were lost");
+    replica.merge(&states(
+        "k",
+        &value(THEIRS, 5, b"v"),
+        context(&[(THEIRS, 4), (mine, 500)]),
+    ));
+    assert_ne!(
+        replica.core.clock().writer(),
+        mine,
+        "their clock knows of dots of mine that were lost"
+    );
 }
 
-/// The lane refused a merge, and will also refuse the write queued behind it. Peers already have that write, so a write
-/// made before the second refusal arrives must not cover it.
+/// The lane refused a merge, and will also refuse the write queued behind it. Peers already have
+/// that write, so a write made before the second refusal arrives must not cover it.
 #[test]
 fn a_write_does_not_cover_an_earlier_one_that_only_peers_hold() {
     let mut replica = Replica::new();
     let mine = replica.core.clock().writer();
-    replica.merge(&states("other", &value(THEIRS, 5, b"theirs"), Context::empty()));
+    replica.merge(&states(
+        "other",
+        &value(THEIRS, 5, b"theirs"),
+        Context::empty(),
+    ));
     replica.write("k", &Context::empty(), b"one");
     let full = PersistError::Full(CommitError::DiskFull);
-    replica.step(Event::Persisted { batch: BatchId(0), outcome: Err(full) });
+    replica.step(Event::Persisted {
+        batch: BatchId(0),
+        outcome: Err(full),
+    });
     let effects = replica.write("k", &Context::empty(), b"two");
-    let [Effect::SendMerge { states, .. }, ..] = effects.as_slice() else { panic!("{effects:?}") };
+    let [Effect::SendMerge { states, .. }, ..] = effects.as_slice() else {
+        panic!("{effects:?}")
+    };
     let mut sent = states.items[0].item().into_owned();
     sent.fill(&states.clock);
     assert_eq!(values(&sent), [b"two"]);
-    assert!(sent.branches().iter().all(|branch| branch.writer != mine), "{sent:?}");
+    assert!(
+        sent.branches().iter().all(|branch| branch.writer != mine),
+        "{sent:?}"
+    );
 }
 
 #[test]
@@ -339,10 +470,15 @@ fn a_batch_that_was_refused_here_and_sent_to_peers_retires_the_writer() {
     let mut replica = Replica::new();
     let mine = replica.core.clock().writer();
     let effects = replica.write("k", &Context::empty(), b"sent");
-    let [Effect::SendMerge { states, .. }, ..] = effects.as_slice() else { panic!("{effects:?}") };
+    let [Effect::SendMerge { states, .. }, ..] = effects.as_slice() else {
+        panic!("{effects:?}")
+    };
     replica.pending.clear();
     let outcome = Err(PersistError::Full(CommitError::MapFull));
-    replica.step(Event::Persisted { batch: BatchId(0), outcome });
+    replica.step(Event::Persisted {
+        batch: BatchId(0),
+        outcome,
+    });
     assert_ne!(replica.core.clock().writer(), mine);
     // The peers have the write, and send it back.
     replica.merge(states);
@@ -352,13 +488,21 @@ fn a_batch_that_was_refused_here_and_sent_to_peers_retires_the_writer() {
 
 #[test]
 fn an_acknowledgement_from_before_a_data_loss_does_not_count() {
-    let answered = |peer| Event::PeerAnswered { batch: BatchId(0), peer, durable: true };
+    let answered = |peer| Event::PeerAnswered {
+        batch: BatchId(0),
+        peer,
+        durable: true,
+    };
     let mut replica = Replica::new();
     replica.write("k", &Context::empty(), b"v");
     assert_eq!(replica.step(answered(B)), vec![]);
     assert_eq!(replica.step(Event::PeerLostData { peer: B }), vec![]);
     assert_eq!(replica.commit(), vec![]);
-    assert_eq!(replica.step(answered(B)), vec![], "it answers a request from before the loss");
+    assert_eq!(
+        replica.step(answered(B)),
+        vec![],
+        "it answers a request from before the loss"
+    );
     assert_eq!(replica.step(answered(C)), vec![ok(1)]);
 
     let mut replica = Replica::new();
@@ -373,14 +517,28 @@ fn an_acknowledgement_from_before_a_data_loss_does_not_count() {
 #[test]
 fn the_quorum_of_each_layout_version_has_to_be_durable() {
     const D: NodeId = NodeId([4; 32]);
-    let plan = WritePlan::new(Layout::of(versions(&[&[1, 2, 3], &[2, 3, 4]]), BTreeMap::new(), 0));
+    let plan = WritePlan::new(Layout::of(
+        versions(&[&[1, 2, 3], &[2, 3, 4]]),
+        BTreeMap::new(),
+        0,
+    ));
     let outcome_after = |answers: &[(NodeId, bool)]| {
         let mut shard = shard();
-        let request = Request { plan: plan.clone(), ..write(1, "k", &Context::empty(), b"v", None) };
+        let request = Request {
+            plan: plan.clone(),
+            ..write(1, "k", &Context::empty(), b"v", None)
+        };
         shard.feed(NOW, request);
         let mut effects = shard.feed(NOW, persisted(0));
         for &(peer, durable) in answers {
-            effects.extend(shard.feed(NOW, Event::PeerAnswered { batch: BatchId(0), peer, durable }));
+            effects.extend(shard.feed(
+                NOW,
+                Event::PeerAnswered {
+                    batch: BatchId(0),
+                    peer,
+                    durable,
+                },
+            ));
         }
         effects.into_iter().find_map(|effect| match effect {
             Effect::Answer { outcome, .. } => Some(outcome.is_ok()),
@@ -390,23 +548,43 @@ fn the_quorum_of_each_layout_version_has_to_be_durable() {
             | Effect::Wake { .. } => None,
         })
     };
-    assert_eq!(outcome_after(&[(B, true)]), None, "two of the old version, one of the new one");
+    assert_eq!(
+        outcome_after(&[(B, true)]),
+        None,
+        "two of the old version, one of the new one"
+    );
     assert_eq!(outcome_after(&[(B, true), (D, true)]), Some(true));
     assert_eq!(outcome_after(&[(B, true), (C, true)]), Some(true));
     assert_eq!(outcome_after(&[(B, false), (C, false)]), Some(false));
-    assert_eq!(outcome_after(&[(D, true), (B, false), (C, false)]), Some(false), "the old version lacks one");
+    assert_eq!(
+        outcome_after(&[(D, true), (B, false), (C, false)]),
+        Some(false),
+        "the old version lacks one"
+    );
     turn_on(Some(Mutation::QuorumCountedOverVersionsTogether));
-    assert_eq!(outcome_after(&[(D, true)]), Some(true), "the mutation is detected");
+    assert_eq!(
+        outcome_after(&[(D, true)]),
+        Some(true),
+        "the mutation is detected"
+    );
     turn_on(None);
 }
 
 #[test]
 fn only_a_replica_of_the_shard_coordinates() {
     let mut shard = shard();
-    let request =
-        Request { plan: WritePlan::new(held_by(&[B, C])), ..write(1, "k", &Context::empty(), b"v", None) };
+    let request = Request {
+        plan: WritePlan::new(held_by(&[B, C])),
+        ..write(1, "k", &Context::empty(), b"v", None)
+    };
     let outcome = Err(WriteError::NotHere);
-    assert_eq!(shard.feed(NOW, request), vec![Effect::Answer { request: RequestId(1), outcome }]);
+    assert_eq!(
+        shard.feed(NOW, request),
+        vec![Effect::Answer {
+            request: RequestId(1),
+            outcome
+        }]
+    );
 }
 
 /// The disk has lost some of the rows that it once stored.
@@ -417,7 +595,10 @@ fn what_a_distrusted_clock_covered_is_not_dead_because_it_is_missing() {
     replica.step(round(side(B, THEIRS, 9), began));
     let sent = states("k", &value(THEIRS, 5, b"v"), Context::empty());
     replica.merge(&sent);
-    assert!(replica.row("k").is_empty(), "whatever is missing was overwritten");
+    assert!(
+        replica.row("k").is_empty(),
+        "whatever is missing was overwritten"
+    );
     let writer = replica.core.clock().writer();
     replica.step(Event::Distrusted);
     assert!(!replica.core.status().may_vote());
@@ -426,7 +607,10 @@ fn what_a_distrusted_clock_covered_is_not_dead_because_it_is_missing() {
     replica.commit();
     assert_eq!(values(&replica.row("k")), [b"v"]);
     let meta = replica.meta.unwrap();
-    assert_eq!((meta.state, meta.clock.time_of(THEIRS)), (ShardState::Clockless, 0));
+    assert_eq!(
+        (meta.state, meta.clock.time_of(THEIRS)),
+        (ShardState::Clockless, 0)
+    );
 }
 
 #[test]
@@ -434,14 +618,18 @@ fn the_states_of_one_item_in_a_message_become_one_row() {
     let mut replica = Replica::new();
     let mut sent = States::default();
     for (key, writer, text) in [("a", 1, b"1"), ("b", 2, b"2"), ("a", 3, b"3")] {
-        sent.items.extend(states(key, &value(WriterId(writer), 5, text), Context::empty()).items);
+        sent.items
+            .extend(states(key, &value(WriterId(writer), 5, text), Context::empty()).items);
     }
     replica.merge(&sent);
     let bytes = replica.core.bytes_in_flight();
     replica.commit();
     let a = replica.row("a");
     let b = replica.row("b");
-    assert_eq!((values(&a), values(&b)), (vec![&b"1"[..], b"3"], vec![&b"2"[..]]));
+    assert_eq!(
+        (values(&a), values(&b)),
+        (vec![&b"1"[..], b"3"], vec![&b"2"[..]])
+    );
     assert_eq!(bytes, row_bytes(&a) + row_bytes(&b));
 }
 
@@ -452,7 +640,10 @@ fn a_damaged_row_refuses_a_merge_and_takes_a_replacement_that_the_clock_covers()
     replica.step(round(side(B, THEIRS, 9), replica.core.clock().moment()));
     let sent = states("k", &item, Context::empty());
     assert!(replica.core.stage_merge(NOW, &sent, &mut damaged).is_err());
-    let staged = replica.core.stage_replacement(NOW, &sent, &mut damaged).unwrap();
+    let staged = replica
+        .core
+        .stage_replacement(NOW, &sent, &mut damaged)
+        .unwrap();
     replica.submit(staged);
     replica.commit();
     assert_eq!(values(&replica.row("k")), [b"v"]);
@@ -463,7 +654,10 @@ fn a_known_dot_of_the_own_writer_does_not_retire_it_and_each_retirement_draws_a_
     let mut replica = Replica::new();
     let first = replica.core.clock().writer();
     replica.write("k", &Context::empty(), b"v");
-    let minted = Context::of(Dot { writer: first, time: NOW.0 });
+    let minted = Context::of(Dot {
+        writer: first,
+        time: NOW.0,
+    });
     replica.merge(&states("other", &value(THEIRS, 5, b"v"), minted));
     let mut writers = BTreeSet::from([replica.core.clock().writer()]);
     assert_eq!(writers, [first].into());

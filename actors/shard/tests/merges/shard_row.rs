@@ -11,10 +11,19 @@ fn each_change_of_the_shards_row_is_stored_and_again_after_a_refusal() {
             |replica| round(side(B, THEIRS, 9), replica.core.clock().moment()),
             |meta| meta.clock.time_of(THEIRS) == 9,
         ),
-        (|_| Event::Transition(Transition::DataLost), |meta| meta.state == ShardState::Recovering),
-        (|_| Event::Removed, |meta| meta.state == ShardState::Receiving),
         (
-            |_| Event::AllowCollection { upto: Position(9), is_sole_replica: false },
+            |_| Event::Transition(Transition::DataLost),
+            |meta| meta.state == ShardState::Recovering,
+        ),
+        (
+            |_| Event::Removed,
+            |meta| meta.state == ShardState::Receiving,
+        ),
+        (
+            |_| Event::AllowCollection {
+                upto: Position(9),
+                is_sole_replica: false,
+            },
             |meta| meta.collected_upto == Position(9),
         ),
     ];
@@ -27,7 +36,11 @@ fn each_change_of_the_shards_row_is_stored_and_again_after_a_refusal() {
         assert_eq!(replica.pending.len(), 1);
         replica.refuse();
         assert!(replica.store_row());
-        assert!(replica.meta.as_ref().is_some_and(is_stored), "{:?}", replica.meta);
+        assert!(
+            replica.meta.as_ref().is_some_and(is_stored),
+            "{:?}",
+            replica.meta
+        );
         assert!(!replica.store_row());
     }
 }
@@ -47,16 +60,20 @@ fn a_clean_restart_counts_everything_up_to_the_watermark_as_committed() {
     let committed = |epoch| {
         let meta = Some(meta.clone());
         let limits = ShardLimits::default();
-        ShardCore::open(index(), NODE, meta, Epoch(epoch), limits, FENCE, [7; 32]).clock().committed()
+        ShardCore::open(index(), NODE, meta, Epoch(epoch), limits, FENCE, [7; 32])
+            .clock()
+            .committed()
     };
     assert_eq!([1, 2].map(committed), [9_000, 0]);
 }
 
 #[test]
 fn a_refused_watermark_is_raised_again_and_one_that_is_only_reached_is_not() {
-    let mut dots = crate::dots::Dots::open(index(), None, Epoch(1), ShardLimits::default(), [7; 32]);
+    let mut dots =
+        crate::dots::Dots::open(index(), None, Epoch(1), ShardLimits::default(), [7; 32]);
     let watermark = |dots: &mut crate::dots::Dots| {
-        dots.for_row(Context::empty(), ShardState::Live, Position(0)).watermark
+        dots.for_row(Context::empty(), ShardState::Live, Position(0))
+            .watermark
     };
     dots.mint_position(NOW);
     let stored = watermark(&mut dots);

@@ -5,21 +5,45 @@ use super::*;
 /// Collects a tombstone, and returns the writes of that batch.
 fn collect(replica: &mut Replica) -> Vec<Write> {
     let mut deleted = Item::empty();
-    deleted.write(Dot { writer: THEIRS, time: 5 }, &context(&[(THEIRS, 4)]), Value::Tombstone);
+    deleted.write(
+        Dot {
+            writer: THEIRS,
+            time: 5,
+        },
+        &context(&[(THEIRS, 4)]),
+        Value::Tombstone,
+    );
     replica.merge(&states("k", &deleted, Context::empty()));
     replica.commit();
     let began = replica.core.clock().moment();
     replica.step(round(side(B, THEIRS, 9), began));
-    replica.step(Event::AllowCollection { upto: Position(u64::MAX), is_sole_replica: false });
+    replica.step(Event::AllowCollection {
+        upto: Position(u64::MAX),
+        is_sole_replica: false,
+    });
     replica.step(Event::StoreRow);
     replica.commit();
 
-    let ItemWrite { partition, sort_key, .. } = item_write("k");
+    let ItemWrite {
+        partition,
+        sort_key,
+        ..
+    } = item_write("k");
     let item = replica.row("k");
-    let mut read = |_: &ItemKey| Ok(Some(StoredItem { changed: Position(1), item: item.clone() }));
-    let staged =
-        replica.core.stage_removal(NOW, Removal::Collected, &[(partition, sort_key)], &mut read).unwrap();
-    replica.step(Event::Submit { request: RequestId(9), staged });
+    let mut read = |_: &ItemKey| {
+        Ok(Some(StoredItem {
+            changed: Position(1),
+            item: item.clone(),
+        }))
+    };
+    let staged = replica
+        .core
+        .stage_removal(NOW, Removal::Collected, &[(partition, sort_key)], &mut read)
+        .unwrap();
+    replica.step(Event::Submit {
+        request: RequestId(9),
+        staged,
+    });
     replica.pending.last().unwrap().1.clone()
 }
 
@@ -51,9 +75,12 @@ impl Replica {
         keys: &[&str],
         item: &Item<'static>,
     ) -> Result<Staged, WriteError> {
-        let rows: Vec<_> =
-            keys.iter().map(|key| (item_write(key).partition, item_key(key).sort_key)).collect();
-        self.core.stage_removal(NOW, why, &rows, &mut |_| found(item))
+        let rows: Vec<_> = keys
+            .iter()
+            .map(|key| (item_write(key).partition, item_key(key).sort_key))
+            .collect();
+        self.core
+            .stage_removal(NOW, why, &rows, &mut |_| found(item))
     }
 }
 
@@ -61,14 +88,24 @@ impl Replica {
 fn a_live_value_is_removed_only_with_its_shard() {
     let mut replica = Replica::new();
     let item = value(THEIRS, 5, b"v");
-    replica.step(Event::AllowCollection { upto: Position(u64::MAX), is_sole_replica: false });
+    replica.step(Event::AllowCollection {
+        upto: Position(u64::MAX),
+        is_sole_replica: false,
+    });
     replica.store_row();
     for why in [Removal::Collected, Removal::Dropped] {
-        assert!(!replica.stage_removal(why, &["k"], &item).unwrap().needs_lane());
+        assert!(
+            !replica
+                .stage_removal(why, &["k"], &item)
+                .unwrap()
+                .needs_lane()
+        );
         assert!(!replica.core.has_row_to_store());
     }
     replica.step(Event::Transition(Transition::Dropped));
-    let staged = replica.stage_removal(Removal::Dropped, &["k"], &item).unwrap();
+    let staged = replica
+        .stage_removal(Removal::Dropped, &["k"], &item)
+        .unwrap();
     let bytes = staged.bytes();
     replica.submit(staged);
     assert!(
@@ -80,11 +117,18 @@ fn a_live_value_is_removed_only_with_its_shard() {
 fn the_removal_of_no_rows_is_never_refused_and_waits_for_all_earlier_batches() {
     let mut replica = Replica::new();
     for request in 0..troupe_base::limits::SHARD_WRITES_IN_FLIGHT_MAX as u64 {
-        replica.step(Event::RowsMissing { request: RequestId(request), recounts: Vec::new() });
+        replica.step(Event::RowsMissing {
+            request: RequestId(request),
+            recounts: Vec::new(),
+        });
     }
-    let refusal = replica.stage_removal(Removal::Dropped, &["k"], &Item::empty()).err();
+    let refusal = replica
+        .stage_removal(Removal::Dropped, &["k"], &Item::empty())
+        .err();
     assert_eq!(refusal, Some(WriteError::Overloaded));
-    let staged = replica.stage_removal(Removal::Dropped, &[], &Item::empty()).unwrap();
+    let staged = replica
+        .stage_removal(Removal::Dropped, &[], &Item::empty())
+        .unwrap();
     assert_eq!(replica.submit(staged), []);
     assert_eq!(replica.commit().last(), Some(&ok(1)));
 }

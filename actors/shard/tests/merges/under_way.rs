@@ -4,11 +4,18 @@ use super::*;
 use troupe_causality::CLOSED;
 
 fn refused(batch: u64) -> Event {
-    Event::Persisted { batch: BatchId(batch), outcome: Err(PersistError::Full(CommitError::MapFull)) }
+    Event::Persisted {
+        batch: BatchId(batch),
+        outcome: Err(PersistError::Full(CommitError::MapFull)),
+    }
 }
 
 fn answered(batch: u64, peer: NodeId) -> Event {
-    Event::PeerAnswered { batch: BatchId(batch), peer, durable: true }
+    Event::PeerAnswered {
+        batch: BatchId(batch),
+        peer,
+        durable: true,
+    }
 }
 
 impl Replica {
@@ -51,8 +58,8 @@ fn values_are_under_way_until_they_are_stored() {
     assert_eq!(replica.under_way(), vec![], "nothing is new");
 }
 
-/// Regression: a replica closed its writer id at once, and so declared dead a value that another replica was about to store
-/// and return.
+/// Regression: a replica closed its writer id at once, and so declared dead a value that another
+/// replica was about to store and return.
 #[test]
 fn a_writer_stays_open_while_other_replicas_may_store_what_was_refused_here() {
     let mut replica = Replica::new();
@@ -76,7 +83,10 @@ fn a_refused_merge_is_under_way_with_a_write_that_was_built_on_it() {
     replica.write("k", &Context::empty(), b"mine");
     replica.step(refused(0));
     replica.step(refused(1));
-    assert!(replica.under_way().contains(&THEIRS), "the write took it to B and C");
+    assert!(
+        replica.under_way().contains(&THEIRS),
+        "the write took it to B and C"
+    );
     replica.step(answered(1, B));
     replica.step(answered(1, C));
     assert_eq!(replica.under_way(), vec![]);

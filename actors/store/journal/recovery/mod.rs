@@ -1,8 +1,9 @@
 //! Recovery: finds the records that the tree lacks, and distinguishes a crash from corruption.
 //!
-//! A crash may lose or tear any sector written after the last sync, so the journal ends at the first missing or damaged
-//! record. Intact records after it are either old ones or were written before any later sync. But if such a record
-//! names the missing one as *durable*, the disk lost synced data. The journal is then corrupt and is refused.
+//! A crash may lose or tear any sector written after the last sync, so the journal ends at the
+//! first missing or damaged record. Intact records after it are either old ones or were written
+//! before any later sync. But if such a record names the missing one as *durable*, the disk lost
+//! synced data. The journal is then corrupt and is refused.
 
 use super::header::HEADER_BYTES;
 use super::record::{self, CHECKSUM, HEAD_BYTES, LENGTH, RecordHead};
@@ -82,7 +83,10 @@ pub(crate) fn scan<F: JournalFile>(
             && let Some(record) = read(file, offset, end)?
             && record.head.environment == environment
         {
-            let intact = IntactRecord { head: record.head, offset };
+            let intact = IntactRecord {
+                head: record.head,
+                offset,
+            };
             found.push(intact);
             offset = intact.end();
         } else {
@@ -92,7 +96,8 @@ pub(crate) fn scan<F: JournalFile>(
     Ok(found)
 }
 
-/// Returns the unbroken chain of records after `applied`. The tree may hold some rows of records up to `written`.
+/// Returns the unbroken chain of records after `applied`. The tree may hold some rows of records up
+/// to `written`.
 ///
 /// # Errors
 /// [`JournalGap`] if durable records are missing.
@@ -109,7 +114,8 @@ pub(crate) fn follow(
     for record in &found {
         let stamp = record.head.stamp;
         let follows = stamp.sequence == last.sequence + 1 && stamp.opening >= last.opening;
-        let replaces = !chain.is_empty() && stamp.sequence == last.sequence && stamp.opening > last.opening;
+        let replaces =
+            !chain.is_empty() && stamp.sequence == last.sequence && stamp.opening > last.opening;
         if replaces {
             chain.pop();
         }
@@ -123,7 +129,9 @@ pub(crate) fn follow(
     }
     let missing = last.sequence + 1;
     coverage::reach_if(Situation::RecordBehindTornTail, || {
-        found.iter().any(|record| record.head.stamp.sequence > missing)
+        found
+            .iter()
+            .any(|record| record.head.stamp.sequence > missing)
     });
     let proof = found
         .iter()
@@ -131,10 +139,19 @@ pub(crate) fn follow(
     if let Some(later) = proof {
         let later_at = later.offset;
         let later = later.head.stamp.sequence;
-        return Err(JournalGap::Damaged { missing, expected_at, later, later_at });
+        return Err(JournalGap::Damaged {
+            missing,
+            expected_at,
+            later,
+            later_at,
+        });
     }
     if last.sequence < written {
-        return Err(JournalGap::Older { missing, expected_at, written });
+        return Err(JournalGap::Older {
+            missing,
+            expected_at,
+            written,
+        });
     }
     Ok(chain)
 }
@@ -144,11 +161,12 @@ mod tests;
 
 // Reads a record, and corrects one flipped bit in it.
 //
-// No later record proves that the last one was durable. If a flipped bit made it count as torn, its acknowledged writes
-// would vanish without an error.
+// No later record proves that the last one was durable. If a flipped bit made it count as torn, its
+// acknowledged writes would vanish without an error.
 //
-// A CRC is linear, so the difference between the stored and the computed CRC32C names the flipped bit. The difference of
-// a long torn record may name a bit by chance. The record's second checksum rejects that correction.
+// A CRC is linear, so the difference between the stored and the computed CRC32C names the flipped
+// bit. The difference of a long torn record may name a bit by chance. The record's second checksum
+// rejects that correction.
 
 /// The polynomial of CRC32C, with its lowest bit first.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
@@ -161,30 +179,46 @@ pub(super) struct ReadRecord {
 }
 
 /// The record that begins at `offset` and ends by `end`; `None` if more than one bit is wrong.
-pub(super) fn read(file: &impl JournalFile, offset: u64, end: u64) -> io::Result<Option<ReadRecord>> {
+pub(super) fn read(
+    file: &impl JournalFile,
+    offset: u64,
+    end: u64,
+) -> io::Result<Option<ReadRecord>> {
     let mut stored = [0; HEAD_BYTES];
     file.read_at(&mut stored, offset)?;
-    // The checksum cannot locate a bit of the magic, which it does not cover, or of the length, on which it depends.
+    // The checksum cannot locate a bit of the magic, which it does not cover, or of the length, on
+    // which it depends.
     let guesses = (0..CHECKSUM.start * 8).chain(LENGTH.start * 8..LENGTH.end * 8);
     for guess in std::iter::once(None).chain(guesses.map(Some)) {
         let mut bytes = stored.to_vec();
         flip(&mut bytes, guess);
-        let Some(head) = RecordHead::decode(&bytes).filter(|head| head.bytes() as u64 <= end - offset) else {
+        let Some(head) =
+            RecordHead::decode(&bytes).filter(|head| head.bytes() as u64 <= end - offset)
+        else {
             continue;
         };
         bytes.resize(head.bytes(), 0);
         file.read_at(&mut bytes[HEAD_BYTES..], offset + HEAD_BYTES as u64)?;
-        let located = if guess.is_none() { locate(&bytes) } else { None };
+        let located = if guess.is_none() {
+            locate(&bytes)
+        } else {
+            None
+        };
         flip(&mut bytes, located);
         if record::is_intact(&bytes) {
             let is_corrected = guess.or(located).is_some();
-            return Ok(RecordHead::decode(&bytes).map(|head| ReadRecord { head, bytes, is_corrected }));
+            return Ok(RecordHead::decode(&bytes).map(|head| ReadRecord {
+                head,
+                bytes,
+                is_corrected,
+            }));
         }
     }
     Ok(None)
 }
 
-/// The bit whose flip makes the CRC32C match; `None` if it matches already, or if there is no such bit.
+/// The bit whose flip makes the CRC32C match; `None` if it matches already, or if there is no such
+/// bit.
 fn locate(record: &[u8]) -> Option<usize> {
     let stored = u32::from_be_bytes(record[CHECKSUM].try_into().ok()?);
     let difference = stored ^ crc32c::crc32c(&record[CHECKSUM.end..]);
@@ -192,11 +226,13 @@ fn locate(record: &[u8]) -> Option<usize> {
         0 => None,
         1 => Some(CHECKSUM.start * 8 + difference.swap_bytes().trailing_zeros() as usize),
         _ => {
-            // A flip of the last bit changes the CRC by the polynomial. Each earlier bit is divided once more.
+            // A flip of the last bit changes the CRC by the polynomial. Each earlier bit is divided
+            // once more.
             let divide = |rest: &u32| Some((rest >> 1) ^ ((rest & 1) * POLYNOMIAL));
             let changes = std::iter::successors(Some(POLYNOMIAL), divide);
             let bits = (CHECKSUM.end * 8..record.len() * 8).rev();
-            bits.zip(changes).find_map(|(bit, change)| (change == difference).then_some(bit))
+            bits.zip(changes)
+                .find_map(|(bit, change)| (change == difference).then_some(bit))
         }
     }
 }

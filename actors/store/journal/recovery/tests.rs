@@ -11,7 +11,10 @@ use std::sync::{Arc, Mutex};
 use troupe_test_kit::effort::tried;
 
 const CAPACITY: u64 = 16 * SECTOR_BYTES as u64;
-const HEADER: JournalHeader = JournalHeader { environment: 0x7e57, capacity: CAPACITY };
+const HEADER: JournalHeader = JournalHeader {
+    environment: 0x7e57,
+    capacity: CAPACITY,
+};
 
 /// A disk that separates synced content from the sectors written since.
 #[derive(Clone, Debug)]
@@ -22,7 +25,10 @@ type Unsynced = BTreeMap<u64, Vec<u8>>;
 
 impl Disk {
     fn new() -> Disk {
-        Disk(Arc::new(Mutex::new((vec![0; (HEADER_BYTES + CAPACITY) as usize], BTreeMap::new()))))
+        Disk(Arc::new(Mutex::new((
+            vec![0; (HEADER_BYTES + CAPACITY) as usize],
+            BTreeMap::new(),
+        ))))
     }
 
     /// The disk after a crash. `keeps` decides for each unsynced sector whether it survives.
@@ -55,7 +61,10 @@ impl JournalFile for Disk {
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let mut state = self.0.lock().unwrap();
-        for (at, sector) in (offset..).step_by(SECTOR_BYTES).zip(bytes.chunks(SECTOR_BYTES)) {
+        for (at, sector) in (offset..)
+            .step_by(SECTOR_BYTES)
+            .zip(bytes.chunks(SECTOR_BYTES))
+        {
             state.1.insert(at, sector.to_vec());
         }
         Ok(())
@@ -74,13 +83,19 @@ fn replay(disk: &Disk, known: ReplayStart) -> Result<(Journal<Disk>, Vec<u64>), 
     let mut replayed = Vec::new();
     let journal = Journal::replay(disk.clone(), HEADER, known, |bytes, _| {
         let (row, _) = record::row_at(&bytes, record::HEAD_BYTES).unwrap();
-        replayed.push(u64::from_be_bytes(row.value.unwrap()[..8].try_into().unwrap()));
+        replayed.push(u64::from_be_bytes(
+            row.value.unwrap()[..8].try_into().unwrap(),
+        ));
     })?;
     Ok((journal, replayed))
 }
 
 fn known(applied: RecordStamp, openings: u64) -> ReplayStart {
-    ReplayStart { applied, written: applied.sequence, openings }
+    ReplayStart {
+        applied,
+        written: applied.sequence,
+        openings,
+    }
 }
 
 /// Appends a record whose row holds `content`, over this many sectors.
@@ -88,7 +103,11 @@ fn append(journal: &mut Journal<Disk>, content: u64, sectors: usize) -> Option<R
     let mut value = content.to_be_bytes().to_vec();
     value.resize(8 + (sectors - 1) * SECTOR_BYTES, content as u8);
     let mut builder = RecordBuilder::with_capacity(value.len());
-    builder.push(&RowChange { keyspace: Keyspace::Items, key: b"k", value: Some(&value) });
+    builder.push(&RowChange {
+        keyspace: Keyspace::Items,
+        key: b"k",
+        value: Some(&value),
+    });
     journal.append(builder).unwrap().map(|(_, stamp)| stamp)
 }
 
@@ -118,7 +137,12 @@ fn offset_of(record: u64) -> u64 {
 
 #[test]
 fn a_journal_that_was_never_written_to_is_empty() {
-    assert_eq!(replay(&Disk::new(), known(RecordStamp::default(), 0)).unwrap().1, []);
+    assert_eq!(
+        replay(&Disk::new(), known(RecordStamp::default(), 0))
+            .unwrap()
+            .1,
+        []
+    );
 }
 
 #[test]
@@ -132,8 +156,13 @@ fn applied_records_are_not_replayed() {
 fn any_one_flipped_bit_of_a_record_is_corrected() {
     let records = |disk: Disk| {
         let mut records = Vec::new();
-        Journal::replay(disk, HEADER, known(RecordStamp::default(), 1), |bytes, _| records.push(bytes))
-            .unwrap();
+        Journal::replay(
+            disk,
+            HEADER,
+            known(RecordStamp::default(), 1),
+            |bytes, _| records.push(bytes),
+        )
+        .unwrap();
         records
     };
     let written = records(filled(2));
@@ -153,7 +182,10 @@ fn damage_that_the_first_checksum_takes_for_one_bit_is_not_corrected() {
         disk.flip(offset_of(2) + at, bits);
     }
     disk.flip(offset_of(2) + 200, 1);
-    assert_eq!(replay(&disk, known(RecordStamp::default(), 1)).unwrap().1, [1]);
+    assert_eq!(
+        replay(&disk, known(RecordStamp::default(), 1)).unwrap().1,
+        [1]
+    );
 }
 
 #[test]
@@ -172,11 +204,23 @@ fn a_damaged_record_followed_by_others_is_refused_with_its_offset() {
         let disk = filled(5);
         disk.damage(offset_of(damaged) + 60);
         let error = replay(&disk, known(RecordStamp::default(), 1)).unwrap_err();
-        let ReplayError::Gap(JournalGap::Damaged { missing, expected_at, later, later_at }) = error else {
+        let ReplayError::Gap(JournalGap::Damaged {
+            missing,
+            expected_at,
+            later,
+            later_at,
+        }) = error
+        else {
             panic!("{error}")
         };
-        assert_eq!((missing, later, later_at), (damaged, damaged + 1, offset_of(damaged + 1)));
-        assert_eq!(expected_at, if damaged == 1 { 0 } else { offset_of(damaged) });
+        assert_eq!(
+            (missing, later, later_at),
+            (damaged, damaged + 1, offset_of(damaged + 1))
+        );
+        assert_eq!(
+            expected_at,
+            if damaged == 1 { 0 } else { offset_of(damaged) }
+        );
     }
 }
 
@@ -212,16 +256,33 @@ fn a_tree_that_is_older_than_its_journal_is_refused() {
         journal.release(journal.head());
     });
     let error = replay(&disk, known(stamp(1, 2), 1)).unwrap_err();
-    assert!(matches!(error, ReplayError::Gap(JournalGap::Damaged { missing: 3, .. })), "{error}");
+    assert!(
+        matches!(
+            error,
+            ReplayError::Gap(JournalGap::Damaged { missing: 3, .. })
+        ),
+        "{error}"
+    );
 }
 
 #[test]
 fn a_journal_that_is_older_than_its_tree_is_refused() {
     let disk = filled(3);
-    let known = ReplayStart { applied: stamp(1, 2), written: 5, openings: 1 };
+    let known = ReplayStart {
+        applied: stamp(1, 2),
+        written: 5,
+        openings: 1,
+    };
     let error = replay(&disk, known).unwrap_err();
-    let expected = JournalGap::Older { missing: 4, expected_at: offset_of(4), written: 5 };
-    assert!(matches!(error, ReplayError::Gap(gap) if gap == expected), "{error}");
+    let expected = JournalGap::Older {
+        missing: 4,
+        expected_at: offset_of(4),
+        written: 5,
+    };
+    assert!(
+        matches!(error, ReplayError::Gap(gap) if gap == expected),
+        "{error}"
+    );
 }
 
 #[test]
@@ -323,18 +384,36 @@ proptest! {
 
 /// An intact record of no rows, whose offset is unique.
 fn intact(opening: u64, sequence: u64, durable: u64) -> IntactRecord {
-    let head = RecordHead { environment: 0, stamp: stamp(opening, sequence), durable, rows_bytes: 0 };
-    IntactRecord { head, offset: (opening * 10 + sequence) * SECTOR_BYTES as u64 }
+    let head = RecordHead {
+        environment: 0,
+        stamp: stamp(opening, sequence),
+        durable,
+        rows_bytes: 0,
+    };
+    IntactRecord {
+        head,
+        offset: (opening * 10 + sequence) * SECTOR_BYTES as u64,
+    }
 }
 
 #[test]
-fn of_two_records_with_one_sequence_the_later_opening_counts_unless_the_tree_has_applied_the_other() {
+fn of_two_records_with_one_sequence_the_later_opening_counts_unless_the_tree_has_applied_the_other()
+{
     let chain = |found: &[(u64, u64)], applied| {
-        let found = found.iter().map(|(opening, sequence)| intact(*opening, *sequence, 0)).collect();
+        let found = found
+            .iter()
+            .map(|(opening, sequence)| intact(*opening, *sequence, 0))
+            .collect();
         let chain = follow(found, applied, 0).unwrap();
-        chain.iter().map(|record| (record.head.stamp.opening, record.head.stamp.sequence)).collect::<Vec<_>>()
+        chain
+            .iter()
+            .map(|record| (record.head.stamp.opening, record.head.stamp.sequence))
+            .collect::<Vec<_>>()
     };
-    assert_eq!(chain(&[(1, 1), (1, 2), (2, 2), (1, 3)], stamp(0, 0)), [(1, 1), (2, 2)]);
+    assert_eq!(
+        chain(&[(1, 1), (1, 2), (2, 2), (1, 3)], stamp(0, 0)),
+        [(1, 1), (2, 2)]
+    );
     assert_eq!(chain(&[(1, 1), (2, 1), (1, 2)], stamp(1, 1)), [(1, 2)]);
 }
 

@@ -29,32 +29,35 @@ pub enum Event<B> {
 /// An action for the shell. Effects run in order.
 #[derive(PartialEq, Eq, Debug)]
 pub enum Effect<B> {
-    /// Send [`Event::Flush`] once the mailbox is drained. At most one is pending. Also follows a commit that left
-    /// batches waiting, because smaller ones may have arrived meanwhile.
+    /// Send [`Event::Flush`] once the mailbox is drained. At most one is pending. Also follows a
+    /// commit that left batches waiting, because smaller ones may have arrived meanwhile.
     ScheduleFlush,
-    /// Store the group in one transaction, then send [`Event::Committed`]. Always the last effect of a step, and the
-    /// only one that blocks.
+    /// Store the group in one transaction, then send [`Event::Committed`]. Always the last effect
+    /// of a step, and the only one that blocks.
     Commit(Vec<Batch<B>>),
-    /// Make the next opening begin a new epoch, because a shard minted dots for a refused batch. Precedes the refusal's
-    /// answer.
+    /// Make the next opening begin a new epoch, because a shard minted dots for a refused batch.
+    /// Precedes the refusal's answer.
     EndEpoch,
-    /// Answer a batch: a success after its commit, a refusal after all earlier batches of its owner were answered.
-    /// After a refusal the owner continues from the stored state.
+    /// Answer a batch: a success after its commit, a refusal after all earlier batches of its owner
+    /// were answered. After a refusal the owner continues from the stored state.
     Answer(Batch<B>, Result<(), PersistError>),
-    /// End the process, because the store is broken. Precedes every answer that reports the failure.
+    /// End the process, because the store is broken. Precedes every answer that reports the
+    /// failure.
     ReportBroken(Failure),
 }
 
 #[derive(Debug)]
 pub struct LaneCore<B> {
     pending: BatchQueue<B>,
-    /// Groups that ran out of space, to be retried without growing batches or in halves. They precede `pending`.
+    /// Groups that ran out of space, to be retried without growing batches or in halves. They
+    /// precede `pending`.
     retries: VecDeque<Vec<Batch<B>>>,
     /// Refused batches, answered once no earlier batch awaits a retry.
     refusals: Vec<(Batch<B>, PersistError)>,
     flush_is_scheduled: bool,
     is_committing: bool,
-    /// The fence and arrival order of each owner's refused batch. Later batches under that fence are refused too.
+    /// The fence and arrival order of each owner's refused batch. Later batches under that fence
+    /// are refused too.
     refused: BTreeMap<Owner, (Fence, u64)>,
     condition: StoreHealth,
 }
@@ -65,7 +68,10 @@ enum StoreHealth {
     /// All writes are accepted.
     Writable,
     /// The last growing group ran out of space.
-    Full { cause: CommitError, probe_at_ms: u64 },
+    Full {
+        cause: CommitError,
+        probe_at_ms: u64,
+    },
     /// A commit failed fatally.
     Broken(Failure),
 }
@@ -110,11 +116,14 @@ impl<B> LaneCore<B> {
 
     /// Whether nothing waits for a transaction or an answer.
     pub fn is_idle(&self) -> bool {
-        self.pending.is_empty() && self.retries.is_empty() && self.refusals.is_empty() && !self.is_committing
+        self.pending.is_empty()
+            && self.retries.is_empty()
+            && self.refusals.is_empty()
+            && !self.is_committing
     }
 
-    /// Queues a batch. Groups are formed only once the mailbox is drained, so that small batches at its end are
-    /// included.
+    /// Queues a batch. Groups are formed only once the mailbox is drained, so that small batches at
+    /// its end are included.
     fn arrived(&mut self, batch: Batch<B>, effects: &mut Vec<Effect<B>>) {
         self.pending.push(batch);
         self.schedule_flush(effects);
@@ -159,7 +168,12 @@ impl<B> LaneCore<B> {
         }
     }
 
-    fn try_to_store(&mut self, now_ms: u64, candidates: Vec<Batch<B>>, effects: &mut Vec<Effect<B>>) {
+    fn try_to_store(
+        &mut self,
+        now_ms: u64,
+        candidates: Vec<Batch<B>>,
+        effects: &mut Vec<Effect<B>>,
+    ) {
         debug_assert!(!self.is_committing, "one group commits at a time");
         let group = self.admit(now_ms, candidates);
         if !group.is_empty() {
@@ -169,13 +183,23 @@ impl<B> LaneCore<B> {
     }
 
     fn answer_refusals(&mut self, effects: &mut Vec<Effect<B>>) {
-        debug_assert!(self.retries.is_empty(), "a refusal waits for the earlier batches");
+        debug_assert!(
+            self.retries.is_empty(),
+            "a refusal waits for the earlier batches"
+        );
         self.refusals.sort_by_key(|(batch, _)| batch.order);
-        let minted = self.refusals.iter().any(|(batch, _)| matches!(batch.owner, Owner::Shard(_)));
+        let minted = self
+            .refusals
+            .iter()
+            .any(|(batch, _)| matches!(batch.owner, Owner::Shard(_)));
         if minted && !is_on(Mutation::EndEpochSkipped) {
             effects.push(Effect::EndEpoch);
         }
-        effects.extend(self.refusals.drain(..).map(|(batch, error)| Effect::Answer(batch, Err(error))));
+        effects.extend(
+            self.refusals
+                .drain(..)
+                .map(|(batch, error)| Effect::Answer(batch, Err(error))),
+        );
     }
 
     /// Refuses the batches that cannot be stored, in order, and returns the others.
@@ -192,7 +216,8 @@ impl<B> LaneCore<B> {
             StoreHealth::Full { cause, .. } => Some(PersistError::Full(cause.clone())),
             StoreHealth::Broken(failure) => {
                 let error = PersistError::Broken(failure.clone());
-                self.refusals.extend(group.into_iter().map(|batch| (batch, error.clone())));
+                self.refusals
+                    .extend(group.into_iter().map(|batch| (batch, error.clone())));
                 return Vec::new();
             }
         };
@@ -211,9 +236,11 @@ impl<B> LaneCore<B> {
     }
 
     fn is_fenced(&self, batch: &Batch<B>) -> bool {
-        self.refused.get(&batch.owner).is_some_and(|&(fence, order)| {
-            batch.fence < fence || (batch.fence == fence && batch.order > order)
-        })
+        self.refused
+            .get(&batch.owner)
+            .is_some_and(|&(fence, order)| {
+                batch.fence < fence || (batch.fence == fence && batch.order > order)
+            })
     }
 
     /// Refuses a batch and fences off the batches that depend on it.
@@ -252,8 +279,8 @@ impl<B> LaneCore<B> {
         }
     }
 
-    /// Handles a group that ran out of space. Growing batches are refused and the others retried. A group without
-    /// growing batches is retried in halves.
+    /// Handles a group that ran out of space. Growing batches are refused and the others retried. A
+    /// group without growing batches is retried in halves.
     fn out_of_space(&mut self, now_ms: u64, mut group: Vec<Batch<B>>, cause: CommitError) {
         if group.iter().any(|batch| batch.grows) {
             let probe_at_ms = now_ms.saturating_add(FULL_PROBE_INTERVAL_MS);
@@ -273,9 +300,9 @@ impl<B> LaneCore<B> {
 
 // Selects the waiting batches for the next commit.
 //
-// The oldest batch is always taken, however large, so that none starves. The smallest ones follow, up to
-// [`GROUP_BYTES_MAX`], so that a small write does not wait for all large ones before it. An owner's batches keep their
-// order: a batch is a candidate only after its predecessors are taken.
+// The oldest batch is always taken, however large, so that none starves. The smallest ones follow,
+// up to [`GROUP_BYTES_MAX`], so that a small write does not wait for all large ones before it. An
+// owner's batches keep their order: a batch is a candidate only after its predecessors are taken.
 
 /// Batches in the order of arrival.
 #[derive(Debug)]
@@ -305,14 +332,23 @@ impl<B> BatchQueue<B> {
         let mut group = Vec::with_capacity(chosen.len());
         let mut rest = VecDeque::with_capacity(self.0.len() - chosen.len());
         for (at, batch) in std::mem::take(&mut self.0).into_iter().enumerate() {
-            if chosen.contains(&at) { group.push(batch) } else { rest.push_back(batch) }
+            if chosen.contains(&at) {
+                group.push(batch)
+            } else {
+                rest.push_back(batch)
+            }
         }
         self.0 = rest;
         group
     }
 
     fn fits_whole(&self) -> bool {
-        let bytes = self.0.iter().skip(1).map(|batch| batch.bytes).fold(0, usize::saturating_add);
+        let bytes = self
+            .0
+            .iter()
+            .skip(1)
+            .map(|batch| batch.bytes)
+            .fold(0, usize::saturating_add);
         self.0.len() <= GROUP_BATCHES_MAX && bytes <= GROUP_BYTES_MAX
     }
 
@@ -338,7 +374,9 @@ impl<B> BatchQueue<B> {
                 break;
             }
             chosen.insert(at);
-            let next = of_owner.get_mut(&self.0[at].owner).and_then(VecDeque::pop_front);
+            let next = of_owner
+                .get_mut(&self.0[at].owner)
+                .and_then(VecDeque::pop_front);
             heads.extend(next.map(|at| (self.0[at].bytes, at)));
         }
         chosen

@@ -1,7 +1,8 @@
 //! Keeps the pages of a scan ahead of its cursor.
 //!
-//! The leaves of a range lie anywhere in the file, so the kernel cannot read ahead for a scan. Their numbers are in the
-//! branches. A scan takes a *window* of them at a time, and the next, larger one when it enters the last leaf.
+//! The leaves of a range lie anywhere in the file, so the kernel cannot read ahead for a scan.
+//! Their numbers are in the branches. A scan takes a *window* of them at a time, and the next,
+//! larger one when it enters the last leaf.
 
 use super::page::{Page, Root, may_have_own_pages};
 use super::page_cache::{OnMiss, PageCache};
@@ -13,8 +14,8 @@ use troupe_base::limits::{READ_AHEAD_AFTER_BYTES, READ_AHEAD_PAGES};
 #[derive(Debug)]
 pub(super) struct Absent;
 
-/// The state of one scan. With [`OnMiss::Wait`] it fetches each window. With [`OnMiss::Fail`] it checks that the window
-/// is in memory.
+/// The state of one scan. With [`OnMiss::Wait`] it fetches each window. With [`OnMiss::Fail`] it
+/// checks that the window is in memory.
 pub(super) struct ReadAhead<'c> {
     cache: &'c PageCache,
     keyspace: Keyspace,
@@ -23,7 +24,8 @@ pub(super) struct ReadAhead<'c> {
     /// Where the scan ends. Whether that key belongs to it makes no difference to the pages.
     end: Option<Vec<u8>>,
     window_pages: u64,
-    /// Whether the scan has met a value with pages of its own. Only then are leaves read to find more of them.
+    /// Whether the scan has met a value with pages of its own. Only then are leaves read to find
+    /// more of them.
     has_large_values: bool,
     next: NextWindow,
 }
@@ -58,14 +60,21 @@ impl<'c> ReadAhead<'c> {
         is_descending: bool,
         on_miss: OnMiss,
     ) -> Result<ReadAhead<'c>, Absent> {
-        let (from, end) = if is_descending { (&bounds.1, &bounds.0) } else { (&bounds.0, &bounds.1) };
+        let (from, end) = if is_descending {
+            (&bounds.1, &bounds.0)
+        } else {
+            (&bounds.0, &bounds.1)
+        };
         let from = key_of(from);
         let end = key_of(end);
         if let Some(high) = from.filter(|_| is_descending && on_miss == OnMiss::Fail) {
             // The cursor begins at the first row behind the range.
             ReadAhead::upto(cache, keyspace, Some(high), on_miss).advance(Some(high))?;
         }
-        let mut scan = ReadAhead { is_descending, ..ReadAhead::upto(cache, keyspace, end, on_miss) };
+        let mut scan = ReadAhead {
+            is_descending,
+            ..ReadAhead::upto(cache, keyspace, end, on_miss)
+        };
         if on_miss == OnMiss::Fail || cache.is_check_due() {
             scan.advance(from)?;
         }
@@ -79,7 +88,8 @@ impl<'c> ReadAhead<'c> {
         (key, value): RawRow<'_>,
         on_miss: OnMiss,
     ) -> Result<(), Absent> {
-        let is_due = || on_miss == OnMiss::Fail || value.len() >= READ_AHEAD_AFTER_BYTES || cache.is_cold();
+        let is_due =
+            || on_miss == OnMiss::Fail || value.len() >= READ_AHEAD_AFTER_BYTES || cache.is_cold();
         if may_have_own_pages(key, value, cache.page_bytes()) && is_due() {
             let scan = ReadAhead::upto(cache, keyspace, Some(key), on_miss);
             scan.window(Some(key), true)?;
@@ -96,13 +106,24 @@ impl<'c> ReadAhead<'c> {
                 *bytes = bytes.saturating_sub(key.len() + value.len());
                 *bytes == 0
             }
-            NextWindow::AtKey(at) => is_first_large || key == at || (key > &at[..]) != self.is_descending,
+            NextWindow::AtKey(at) => {
+                is_first_large || key == at || (key > &at[..]) != self.is_descending
+            }
             NextWindow::Never => is_first_large,
         };
-        if is_due { self.advance(Some(key)) } else { Ok(()) }
+        if is_due {
+            self.advance(Some(key))
+        } else {
+            Ok(())
+        }
     }
 
-    fn upto(cache: &'c PageCache, keyspace: Keyspace, end: Option<&[u8]>, on_miss: OnMiss) -> ReadAhead<'c> {
+    fn upto(
+        cache: &'c PageCache,
+        keyspace: Keyspace,
+        end: Option<&[u8]>,
+        on_miss: OnMiss,
+    ) -> ReadAhead<'c> {
         ReadAhead {
             cache,
             keyspace,
@@ -147,7 +168,11 @@ impl<'c> ReadAhead<'c> {
 
     /// Whether the scan comes to `key` only after `other`.
     fn is_later(&self, key: &[u8], other: &[u8]) -> bool {
-        if self.is_descending { key < other } else { key > other }
+        if self.is_descending {
+            key < other
+        } else {
+            key > other
+        }
     }
 
     fn is_past_end(&self, key: &[u8]) -> bool {
@@ -178,7 +203,11 @@ impl Window<'_> {
         };
         let first = self.from.map(|from| branch.node_of(from));
         for (visited, node) in scan.nodes(&branch, first).enumerate() {
-            let edge = if visited == 0 { edge } else { branch.key(node + usize::from(scan.is_descending)) };
+            let edge = if visited == 0 {
+                edge
+            } else {
+                branch.key(node + usize::from(scan.is_descending))
+            };
             if visited > 0 && scan.is_past_end(edge) && !self.may_overrun {
                 return ControlFlow::Break(NextWindow::Never);
             }
@@ -204,14 +233,21 @@ impl Window<'_> {
             return ControlFlow::Break(NextWindow::AtKey(edge.to_vec()));
         }
         self.may_overrun = leaf.is_some() && scan.on_miss == OnMiss::Fail;
-        let Some(leaf) = leaf else { return ControlFlow::Continue(()) };
+        let Some(leaf) = leaf else {
+            return ControlFlow::Continue(());
+        };
         for node in scan.nodes(&leaf, None) {
             let key = leaf.key(node);
             if scan.is_past_end(key) {
                 return ControlFlow::Break(NextWindow::Never);
             }
             let is_ahead = self.from.is_none_or(|from| !scan.is_later(from, key));
-            let Some(pages) = leaf.own_pages(node).filter(|_| self.with_values && is_ahead) else { continue };
+            let Some(pages) = leaf
+                .own_pages(node)
+                .filter(|_| self.with_values && is_ahead)
+            else {
+                continue;
+            };
             if self.pages_left == 0 {
                 return ControlFlow::Break(NextWindow::AtKey(key.to_vec()));
             }
@@ -231,7 +267,9 @@ impl Window<'_> {
         } else if pages.end == self.run.start {
             self.run.start = pages.start;
         } else {
-            self.scan.cache.fetch(std::mem::replace(&mut self.run, pages));
+            self.scan
+                .cache
+                .fetch(std::mem::replace(&mut self.run, pages));
         }
     }
 }

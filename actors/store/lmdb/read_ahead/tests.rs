@@ -1,4 +1,5 @@
-//! A real store whose file is not in the page cache. The kernel counts what the test's thread reads from the disk.
+//! A real store whose file is not in the page cache. The kernel counts what the test's thread reads
+//! from the disk.
 
 use crate::Epoch;
 use crate::lmdb::{LmdbOptions, LmdbTree};
@@ -27,41 +28,86 @@ fn scattered(turn: u32) -> u32 {
 /// Rows written in random order, so that adjacent leaves lie apart.
 fn cold_tree(value_bytes: fn(u32) -> usize) -> (LmdbTree, TempDir) {
     let dir = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
-    let options = LmdbOptions { map_size: 1 << 30, fresh_epoch: Epoch(1) };
+    let options = LmdbOptions {
+        map_size: 1 << 30,
+        fresh_epoch: Epoch(1),
+    };
     let tree = LmdbTree::open(dir.path(), &options).unwrap();
-    let rows: Vec<_> = (0..ROWS).map(scattered).map(|row| (key(row), vec![7; value_bytes(row)])).collect();
-    let change = |(key, value)| RowChange { keyspace: Keyspace::Items, key, value: Some(value) };
-    tree.apply(&mut rows.iter().map(|(key, value)| change((&key[..], &value[..])))).unwrap();
+    let rows: Vec<_> = (0..ROWS)
+        .map(scattered)
+        .map(|row| (key(row), vec![7; value_bytes(row)]))
+        .collect();
+    let change = |(key, value)| RowChange {
+        keyspace: Keyspace::Items,
+        key,
+        value: Some(value),
+    };
+    tree.apply(
+        &mut rows
+            .iter()
+            .map(|(key, value)| change((&key[..], &value[..]))),
+    )
+    .unwrap();
     drop(tree);
-    fadvise(File::open(dir.path().join("data.mdb")).unwrap(), 0, None, Advice::DontNeed).unwrap();
+    fadvise(
+        File::open(dir.path().join("data.mdb")).unwrap(),
+        0,
+        None,
+        Advice::DontNeed,
+    )
+    .unwrap();
     let before = pages_read();
     let tree = LmdbTree::open(dir.path(), &options).unwrap();
     let has_page_cache = pages_read() > before && tree.probe(&AtomicBool::new(false)).is_some();
-    assert!(has_page_cache, "the file system cannot tell which pages are in memory");
+    assert!(
+        has_page_cache,
+        "the file system cannot tell which pages are in memory"
+    );
     (tree, dir)
 }
 
 fn pages_read() -> u64 {
     let io = fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
-    io.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse::<u64>().ok()).unwrap_or(0)
+    io.lines()
+        .find_map(|line| line.strip_prefix("read_bytes: ")?.parse::<u64>().ok())
+        .unwrap_or(0)
         / PAGE_BYTES
 }
 
 fn major_faults() -> u64 {
     let stat = fs::read_to_string("/proc/thread-self/stat").unwrap();
-    stat.rsplit_once(") ").unwrap().1.split(' ').nth(9).unwrap().parse().unwrap()
+    stat.rsplit_once(") ")
+        .unwrap()
+        .1
+        .split(' ')
+        .nth(9)
+        .unwrap()
+        .parse()
+        .unwrap()
 }
 
 /// Touches every page of a value.
 fn check(value: &[u8]) {
-    assert!(value.iter().step_by(512).chain(value.last()).all(|byte| *byte == 7));
+    assert!(
+        value
+            .iter()
+            .step_by(512)
+            .chain(value.last())
+            .all(|byte| *byte == 7)
+    );
 }
 
 /// Reads up to `rows` rows from `low` to `high`. Returns how many it got.
 fn scan(view: &impl RowView, (low, high): (u32, u32), is_descending: bool, rows: usize) -> usize {
     let bounds = (Bound::Included(key(low)), Bound::Excluded(key(high)));
-    let Ok(found) = view.range(Keyspace::Items, bounds, is_descending) else { return 0 };
-    found.take(rows).flatten().inspect(|(_, value)| check(value)).count()
+    let Ok(found) = view.range(Keyspace::Items, bounds, is_descending) else {
+        return 0;
+    };
+    found
+        .take(rows)
+        .flatten()
+        .inspect(|(_, value)| check(value))
+        .count()
 }
 
 #[test]
@@ -79,7 +125,10 @@ fn a_lookup_fetches_its_own_pages_and_a_short_range_few_more() {
     // The first trial may also fetch this program's own code.
     trial();
     let (lookup, range) = trial();
-    assert!((1..=4).contains(&lookup) && range <= 6, "{lookup} and {range} pages");
+    assert!(
+        (1..=4).contains(&lookup) && range <= 6,
+        "{lookup} and {range} pages"
+    );
 }
 
 #[test]
@@ -100,18 +149,32 @@ fn a_scan_has_fetched_the_rows_that_come_next_in_either_direction_and_with_large
 #[test]
 #[ignore = "needs ext4 or XFS"]
 fn neither_a_probe_nor_the_read_after_a_clean_probe_faults() {
-    let (tree, _dir) = cold_tree(|row| [200, 200, 900, 200, 200, 2100, 200, 9000][row as usize % 8]);
+    let (tree, _dir) =
+        cold_tree(|row| [200, 200, 900, 200, 200, 2100, 200, 9000][row as usize % 8]);
     let faults = major_faults();
     let mut misses = 0;
     for turn in 0..300 {
         let low = scattered(turn);
         let read = |view: &crate::lmdb::LmdbSnapshot<'_>| match turn % 3 {
-            0 => view.row(Keyspace::Items, &key(low)).ok().flatten().map(check).iter().count(),
-            kind => scan(view, (low, low + 1 + turn % 29), kind == 2, 1 + turn as usize % 20),
+            0 => view
+                .row(Keyspace::Items, &key(low))
+                .ok()
+                .flatten()
+                .map(check)
+                .iter()
+                .count(),
+            kind => scan(
+                view,
+                (low, low + 1 + turn % 29),
+                kind == 2,
+                1 + turn as usize % 20,
+            ),
         };
         loop {
             let has_missed = AtomicBool::new(false);
-            let Some(probe) = tree.probe(&has_missed) else { continue };
+            let Some(probe) = tree.probe(&has_missed) else {
+                continue;
+            };
             let rows = read(&probe);
             drop(probe);
             if has_missed.into_inner() {
@@ -125,7 +188,11 @@ fn neither_a_probe_nor_the_read_after_a_clean_probe_faults() {
     }
     assert!(misses >= 200, "{misses}");
     // The machine may evict any page at any time.
-    assert!(major_faults() - faults <= 3, "{} faults", major_faults() - faults);
+    assert!(
+        major_faults() - faults <= 3,
+        "{} faults",
+        major_faults() - faults
+    );
 }
 
 #[test]
@@ -138,7 +205,11 @@ fn a_store_in_memory_checks_a_sample_of_its_reads_until_one_of_them_misses() {
     assert_eq!(probes(10 * CHECKED_READS_ONE_IN), 10);
     // A disk may be quick enough to deliver a page at once.
     let sampled = (0..ROWS).filter_map(|turn| {
-        Some(tree.probe(&has_missed)?.row(Keyspace::Items, &key(scattered(turn))).is_err())
+        Some(
+            tree.probe(&has_missed)?
+                .row(Keyspace::Items, &key(scattered(turn)))
+                .is_err(),
+        )
     });
     assert!(sampled.take(100).any(|has_missed| has_missed));
     assert_eq!(probes(1000), 1000);
@@ -149,8 +220,21 @@ fn a_store_in_memory_checks_a_sample_of_its_reads_until_one_of_them_misses() {
 fn probes_of_a_cold_store_leave_most_reads_to_the_readers_and_still_find_a_hot_row() {
     let (tree, _dir) = cold_tree(|_| 200);
     let has_missed = AtomicBool::new(false);
-    let finds = |row| tree.probe(&has_missed).unwrap().row(Keyspace::Items, &key(row)).is_ok();
-    let read = |row| check(tree.view().unwrap().row(Keyspace::Items, &key(row)).unwrap().unwrap());
+    let finds = |row| {
+        tree.probe(&has_missed)
+            .unwrap()
+            .row(Keyspace::Items, &key(row))
+            .is_ok()
+    };
+    let read = |row| {
+        check(
+            tree.view()
+                .unwrap()
+                .row(Keyspace::Items, &key(row))
+                .unwrap()
+                .unwrap(),
+        )
+    };
     // These bring the branches into memory.
     (0..ROWS).step_by(60).for_each(read);
     assert!(finds(0));
@@ -158,6 +242,10 @@ fn probes_of_a_cold_store_leave_most_reads_to_the_readers_and_still_find_a_hot_r
     let misses = (30..ROWS).step_by(60).filter(|row| !finds(*row)).count() as u64;
     // A disk may be quick enough to deliver a page at once.
     let delivered = u64::from(ROWS / 60) - misses;
-    assert!(pages_read() - before <= delivered + misses.div_ceil(2), "{} pages", pages_read() - before);
+    assert!(
+        pages_read() - before <= delivered + misses.div_ceil(2),
+        "{} pages",
+        pages_read() - before
+    );
     assert!(finds(0));
 }

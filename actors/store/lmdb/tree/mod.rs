@@ -64,8 +64,8 @@ impl LmdbTree {
         let reserve = DiskReserve::find(dir).map_err(io)?;
         let set_up = || {
             let env = open_environment(dir, options.map_size)?;
-            // After a failed write of a root page, LMDB puts the older root back without a sync. The disk may still hold
-            // the newer one, whose pages the first transaction reuses.
+            // After a failed write of a root page, LMDB puts the older root back without a sync.
+            // The disk may still hold the newer one, whose pages the first transaction reuses.
             env.force_sync().map_err(OpenAbort::Lmdb)?;
             clear_stale_readers(&env, dir);
             set_up_tables(dir, &env, options, data_file).map(|(tables, epoch)| (env, tables, epoch))
@@ -79,10 +79,14 @@ impl LmdbTree {
         };
         let (env, tables, epoch) = opened.map_err(|abort| abort.at(dir))?;
         // The removal of the clean mark must be durable before anything else is written.
-        env.force_sync().map_err(|error| OpenError::lmdb(dir, error))?;
+        env.force_sync()
+            .map_err(|error| OpenError::lmdb(dir, error))?;
         sync_dir(dir).map_err(io)?;
         if !reserve.take() {
-            log::warn!("{}: the disk is almost full: writes that grow may be refused", dir.display());
+            log::warn!(
+                "{}: the disk is almost full: writes that grow may be refused",
+                dir.display()
+            );
         }
         let page_bytes = env.unnamed_database_stat().page_size as usize;
         let tree = LmdbTree {
@@ -103,8 +107,9 @@ impl LmdbTree {
         Ok(tree)
     }
 
-    /// Marks the environment as closed cleanly, so that the next opening resumes the epoch, unless [`Tree::end_epoch`]
-    /// was called. All writers must have stopped. Dropping the tree then closes it.
+    /// Marks the environment as closed cleanly, so that the next opening resumes the epoch, unless
+    /// [`Tree::end_epoch`] was called. All writers must have stopped. Dropping the tree then closes
+    /// it.
     ///
     /// # Errors
     /// The mark was not written, and the next opening begins a new epoch. No data is lost.
@@ -112,7 +117,8 @@ impl LmdbTree {
         if self.epoch_ends.load(Ordering::Acquire) {
             return Ok(());
         }
-        self.mark_clean().map_err(|source| OpenError::lmdb(&self.dir, source))?;
+        self.mark_clean()
+            .map_err(|source| OpenError::lmdb(&self.dir, source))?;
         if let Err(error) = self.compactor().install(self.nonce, InstallStep::CleanedUp) {
             log::warn!("the compacted file could not replace the store's file: {error}");
         }
@@ -147,7 +153,9 @@ impl LmdbTree {
     /// [`CopyError`]; the compaction is cancelled, and no data is lost.
     pub fn compact_step(&self) -> Result<CompactionStep, CopyError> {
         let mut compactor = self.compactor();
-        let source = self.stats().and_then(|stats| Ok((stats.used_bytes, self.view()?)));
+        let source = self
+            .stats()
+            .and_then(|stats| Ok((stats.used_bytes, self.view()?)));
         let (used_bytes, view) = source.inspect_err(|_| compactor.cancel())?;
         compactor.step(&view, used_bytes, &self.reserve)
     }
@@ -158,13 +166,17 @@ impl LmdbTree {
     }
 
     fn compactor(&self) -> MutexGuard<'_, Compactor> {
-        self.compactor.lock().unwrap_or_else(PoisonError::into_inner)
+        self.compactor
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     fn mark_clean(&self) -> heed::Result<()> {
         let mut txn = self.env.write_txn()?;
         let nonce = environment::encode_u64(self.nonce);
-        self.tables.of(Keyspace::Environment).put(&mut txn, environment::CLEAN_KEY, &nonce)?;
+        self.tables
+            .of(Keyspace::Environment)
+            .put(&mut txn, environment::CLEAN_KEY, &nonce)?;
         txn.commit()?;
         self.env.force_sync()
     }
@@ -172,40 +184,62 @@ impl LmdbTree {
     /// Writes `rows` in one transaction.
     fn write(&self, rows: &[RowChange<'_>], may_shift: bool) -> Result<(), CommitError> {
         let mut txn = self.env.write_txn()?;
-        for rows in rows.chunk_by(|a, b| a.keyspace == b.keyspace).filter(|_| may_shift) {
-            shifting::make_room(&self.cache, self.tables.of(rows[0].keyspace), &mut txn, rows)?;
+        for rows in rows
+            .chunk_by(|a, b| a.keyspace == b.keyspace)
+            .filter(|_| may_shift)
+        {
+            shifting::make_room(
+                &self.cache,
+                self.tables.of(rows[0].keyspace),
+                &mut txn,
+                rows,
+            )?;
         }
         let rows = rows.iter().copied();
-        packing::apply(&self.tables, &mut txn, &*self.env.read_txn()?, self.cache.page_bytes(), rows)?;
+        packing::apply(
+            &self.tables,
+            &mut txn,
+            &*self.env.read_txn()?,
+            self.cache.page_bytes(),
+            rows,
+        )?;
         if self.reserve.take() {
             let pages = PageUse::of(&self.env);
             if let Err(error) = self.file.grow_ahead(pages.file_bytes, pages.map_bytes) {
                 log::debug!("{}: {error}", self.dir.display());
             }
         }
-        txn.commit().map_err(|error| self.classify_failed_commit(error))?;
+        txn.commit()
+            .map_err(|error| self.classify_failed_commit(error))?;
         self.cache.committed();
         self.extend_to_root();
         Ok(())
     }
 
-    /// Has the disk read the pages that `rows` will change all at once, instead of one fault after the other.
+    /// Has the disk read the pages that `rows` will change all at once, instead of one fault after
+    /// the other.
     fn fetch_leaves(&self, rows: &[RowChange<'_>]) {
         for rows in rows.chunk_by(|a, b| a.keyspace == b.keyspace) {
             let keys: Vec<&[u8]> = rows.iter().map(|row| row.key).collect();
-            self.cache.fetch_leaves(self.cache.root(rows[0].keyspace), &keys);
+            self.cache
+                .fetch_leaves(self.cache.root(rows[0].keyspace), &keys);
         }
     }
 
-    /// Keeps the file as long as its root page states, so that its free pages have blocks on the disk.
+    /// Keeps the file as long as its root page states, so that its free pages have blocks on the
+    /// disk.
     fn extend_to_root(&self) {
         if let Err(error) = self.file.extend_to(PageUse::of(&self.env).file_bytes) {
-            log::warn!("{}: the file cannot be made longer: {error}", self.dir.display());
+            log::warn!(
+                "{}: the file cannot be made longer: {error}",
+                self.dir.display()
+            );
         }
     }
 
-    /// A full disk is survivable even during the sync: no root reaches the transaction's pages, and every earlier
-    /// transaction was synced before its root was written. Any other I/O error breaks the store.
+    /// A full disk is survivable even during the sync: no root reaches the transaction's pages, and
+    /// every earlier transaction was synced before its root was written. Any other I/O error breaks
+    /// the store.
     fn classify_failed_commit(&self, error: heed::Error) -> CommitError {
         if !self.reserve.is_disk_full(&error) {
             return CommitError::from(error);
@@ -223,11 +257,19 @@ impl Tree for LmdbTree {
     type View<'t> = LmdbSnapshot<'t>;
 
     fn view(&self) -> Result<LmdbSnapshot<'_>, StoreError> {
-        Ok(LmdbSnapshot::new(self.env.read_txn()?, self.tables, &self.damage, &self.cache))
+        Ok(LmdbSnapshot::new(
+            self.env.read_txn()?,
+            self.tables,
+            &self.damage,
+            &self.cache,
+        ))
     }
 
     fn probe<'t>(&'t self, has_missed: &'t AtomicBool) -> Option<LmdbSnapshot<'t>> {
-        self.cache.is_check_due().then(|| Some(self.view().ok()?.into_probe(has_missed))).flatten()
+        self.cache
+            .is_check_due()
+            .then(|| Some(self.view().ok()?.into_probe(has_missed)))
+            .flatten()
     }
 
     fn has_disk(&self) -> bool {
@@ -240,7 +282,11 @@ impl Tree for LmdbTree {
             self.fetch_leaves(&rows);
         }
         let mut compactor = self.compactor();
-        let to_mirror: Vec<_> = rows.iter().copied().filter(|row| compactor.has_passed(row)).collect();
+        let to_mirror: Vec<_> = rows
+            .iter()
+            .copied()
+            .filter(|row| compactor.has_passed(row))
+            .collect();
         // No space was reserved for the leaves that a shift rewrites.
         let written = match self.write(&rows, self.reserve.is_ample()) {
             Err(CommitError::MapFull) => self.write(&rows, false),
@@ -257,53 +303,90 @@ impl Tree for LmdbTree {
     fn reserve_space(&self, need: SpaceNeed) -> Result<(), CommitError> {
         let txn = self.env.read_txn()?;
         let pages = PageUse::of(&self.env);
-        let used = pages.used_bytes(&self.tables, &txn)?.saturating_add(need.pages_bytes());
+        let used = pages
+            .used_bytes(&self.tables, &txn)?
+            .saturating_add(need.pages_bytes());
         let fits = |bytes: u64| used.saturating_add(map_reserve_bytes(bytes)) <= bytes;
         if !fits(pages.map_bytes) {
             return Err(CommitError::MapFull);
         }
         // Without the reserve the disk may be full, so only the file's own pages count.
         if !self.reserve.take() {
-            return if fits(pages.file_bytes) { Ok(()) } else { Err(CommitError::DiskFull) };
+            return if fits(pages.file_bytes) {
+                Ok(())
+            } else {
+                Err(CommitError::DiskFull)
+            };
         }
-        // Free pages in the file serve small rows. A large row needs contiguous pages, so it is counted past the end.
-        let end = if need.own_bytes == 0 { 0 } else { pages.file_bytes.saturating_add(need.own_bytes) };
-        match self.file.reserve(used.max(end).saturating_add(STORE_HEADROOM_BYTES)) {
+        // Free pages in the file serve small rows. A large row needs contiguous pages, so it is
+        // counted past the end.
+        let end = if need.own_bytes == 0 {
+            0
+        } else {
+            pages.file_bytes.saturating_add(need.own_bytes)
+        };
+        match self
+            .file
+            .reserve(used.max(end).saturating_add(STORE_HEADROOM_BYTES))
+        {
             Reservation::Made => Ok(()),
-            // Deletions freed pages inside the file. If a large row finds no contiguous ones, it stays durable in the
-            // journal, and growing writes are refused until there is space.
+            // Deletions freed pages inside the file. If a large row finds no contiguous ones, it
+            // stays durable in the journal, and growing writes are refused until there is space.
             Reservation::NoSpace if fits(pages.file_bytes) => Ok(()),
             Reservation::NoSpace => Err(CommitError::DiskFull),
             Reservation::Unsupported => {
                 let missing = used.saturating_sub(pages.file_bytes);
-                if self.reserve.has_left(missing) { Ok(()) } else { Err(CommitError::DiskFull) }
+                if self.reserve.has_left(missing) {
+                    Ok(())
+                } else {
+                    Err(CommitError::DiskFull)
+                }
             }
         }
     }
 
     fn is_low_on_space(&self) -> bool {
-        let Ok(txn) = self.env.read_txn() else { return true };
+        let Ok(txn) = self.env.read_txn() else {
+            return true;
+        };
         let pages = PageUse::of(&self.env);
-        let Ok(used) = pages.used_bytes(&self.tables, &txn) else { return true };
+        let Ok(used) = pages.used_bytes(&self.tables, &txn) else {
+            return true;
+        };
         let margin = 2 * (STORE_HEADROOM_BYTES + map_reserve_bytes(pages.map_bytes));
         used.saturating_add(margin) > pages.map_bytes || !self.reserve.is_ample()
     }
 
     fn free_bytes(&self) -> u64 {
         let pages = PageUse::of(&self.env);
-        let used = self.env.read_txn().ok().and_then(|txn| pages.used_bytes(&self.tables, &txn).ok());
-        let size = pages.map_bytes.min(pages.file_bytes.saturating_add(self.reserve.left()));
-        used.map_or(0, |used| (size - map_reserve_bytes(size)).saturating_sub(used))
+        let used = self
+            .env
+            .read_txn()
+            .ok()
+            .and_then(|txn| pages.used_bytes(&self.tables, &txn).ok());
+        let size = pages
+            .map_bytes
+            .min(pages.file_bytes.saturating_add(self.reserve.left()));
+        used.map_or(0, |used| {
+            (size - map_reserve_bytes(size)).saturating_sub(used)
+        })
     }
 
     fn outcome_bytes(&self) -> u64 {
-        let stat = self.env.read_txn().and_then(|txn| self.tables.of(Keyspace::Outcomes).stat(&txn));
-        stat.map_or(0, |stat| super::data_file::pages(&stat) * u64::from(stat.page_size))
+        let stat = self
+            .env
+            .read_txn()
+            .and_then(|txn| self.tables.of(Keyspace::Outcomes).stat(&txn));
+        stat.map_or(0, |stat| {
+            super::data_file::pages(&stat) * u64::from(stat.page_size)
+        })
     }
 
     fn release_space(&self) {
         // Only the holder of the write transaction may set the file's length.
-        let Ok(_txn) = self.env.write_txn() else { return };
+        let Ok(_txn) = self.env.write_txn() else {
+            return;
+        };
         if let Err(error) = self.file.release() {
             log::debug!("{}: {error}", self.dir.display());
         }
@@ -337,9 +420,13 @@ fn set_up_tables(
     Ok((tables, epoch))
 }
 
-/// Refuses a format that this version cannot read, before anything is changed. A new store gets the oldest one, because
-/// its cluster may still use that.
-fn check_format(dir: &Path, txn: &mut RwTxn<'_>, environment: RowTable<'_>) -> Result<(), OpenAbort> {
+/// Refuses a format that this version cannot read, before anything is changed. A new store gets the
+/// oldest one, because its cluster may still use that.
+fn check_format(
+    dir: &Path,
+    txn: &mut RwTxn<'_>,
+    environment: RowTable<'_>,
+) -> Result<(), OpenAbort> {
     let Some(row) = environment.get(txn, environment::FORMAT_KEY)? else {
         return Ok(environment.put(
             txn,
@@ -358,8 +445,8 @@ fn check_format(dir: &Path, txn: &mut RwTxn<'_>, environment: RowTable<'_>) -> R
     }))
 }
 
-/// Resumes the epoch if the same file was closed cleanly, and begins a new one otherwise. In both cases it removes the
-/// evidence of the clean close.
+/// Resumes the epoch if the same file was closed cleanly, and begins a new one otherwise. In both
+/// cases it removes the evidence of the clean close.
 fn begin_epoch(
     dir: &Path,
     txn: &mut RwTxn<'_>,
@@ -367,17 +454,32 @@ fn begin_epoch(
     fresh: Epoch,
     data_file: Option<FileIdentity>,
 ) -> Result<Epoch, OpenAbort> {
-    let stored = table.get(txn, environment::EPOCH_KEY)?.and_then(environment::decode_u64);
-    let mark = table.get(txn, environment::CLEAN_KEY)?.and_then(environment::decode_u64);
-    let evidence =
-        CloseEvidence { epoch: stored.map(Epoch), mark, witness: lost_files::read(dir), file: data_file };
+    let stored = table
+        .get(txn, environment::EPOCH_KEY)?
+        .and_then(environment::decode_u64);
+    let mark = table
+        .get(txn, environment::CLEAN_KEY)?
+        .and_then(environment::decode_u64);
+    let evidence = CloseEvidence {
+        epoch: stored.map(Epoch),
+        mark,
+        witness: lost_files::read(dir),
+        file: data_file,
+    };
     let epoch = evidence.epoch(fresh);
     lost_files::remove(dir).map_err(|source| OpenAbort::Known(OpenError::io(dir, source)))?;
     table.delete(txn, environment::CLEAN_KEY)?;
-    table.put(txn, environment::EPOCH_KEY, &environment::encode_u64(epoch.0))?;
+    table.put(
+        txn,
+        environment::EPOCH_KEY,
+        &environment::encode_u64(epoch.0),
+    )?;
     Ok(epoch)
 }
 
 fn corrupt(dir: &Path, row: &'static str) -> OpenAbort {
-    OpenAbort::Known(OpenError::Corrupt { dir: dir.to_path_buf(), row })
+    OpenAbort::Known(OpenError::Corrupt {
+        dir: dir.to_path_buf(),
+        row,
+    })
 }

@@ -1,5 +1,5 @@
-//! A journal file that records a crash point at every write and sync. A sync fails as it does on Linux: some sectors
-//! miss the disk, reads still return them, and no later sync stores them.
+//! A journal file that records a crash point at every write and sync. A sync fails as it does on
+//! Linux: some sectors miss the disk, reads still return them, and no later sync stores them.
 
 use super::moment::Moments;
 use std::collections::BTreeMap;
@@ -36,14 +36,22 @@ impl FileState {
     }
 
     fn on_disk(bytes: Vec<u8>) -> FileState {
-        FileState { written: bytes.clone(), synced: bytes, unsynced: BTreeMap::new(), failure: None }
+        FileState {
+            written: bytes.clone(),
+            synced: bytes,
+            unsynced: BTreeMap::new(),
+            failure: None,
+        }
     }
 
-    /// The file for the next process on the same machine. `evicts` decides for each synced sector whether the kernel
-    /// reads it from the disk again.
+    /// The file for the next process on the same machine. `evicts` decides for each synced sector
+    /// whether the kernel reads it from the disk again.
     pub(crate) fn after_exit(&self, mut evicts: impl FnMut() -> bool) -> FileState {
         let mut state = self.clone();
-        let sectors = state.written.chunks_mut(SECTOR_BYTES).zip(self.synced.chunks(SECTOR_BYTES));
+        let sectors = state
+            .written
+            .chunks_mut(SECTOR_BYTES)
+            .zip(self.synced.chunks(SECTOR_BYTES));
         for (at, (cached, stored)) in (0..).step_by(SECTOR_BYTES).zip(sectors) {
             if !self.unsynced.contains_key(&at) && evicts() {
                 cached.copy_from_slice(stored);
@@ -64,7 +72,10 @@ impl FileState {
 
 impl CrashFile {
     pub(crate) fn new(state: FileState, moments: Arc<Moments>) -> CrashFile {
-        CrashFile { state: Arc::new(Mutex::new(state)), moments }
+        CrashFile {
+            state: Arc::new(Mutex::new(state)),
+            moments,
+        }
     }
 
     /// Makes the next sync fail. `stored` has a bit for each sector that reaches the disk.
@@ -80,7 +91,10 @@ impl CrashFile {
 impl JournalFile for CrashFile {
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
         let state = self.lock();
-        let from = state.written.get(offset as usize..).and_then(|rest| rest.get(..bytes.len()));
+        let from = state
+            .written
+            .get(offset as usize..)
+            .and_then(|rest| rest.get(..bytes.len()));
         bytes.copy_from_slice(from.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
     }
@@ -88,7 +102,10 @@ impl JournalFile for CrashFile {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let mut state = self.lock();
         state.written[offset as usize..][..bytes.len()].copy_from_slice(bytes);
-        for (at, sector) in (offset as usize..).step_by(SECTOR_BYTES).zip(bytes.chunks(SECTOR_BYTES)) {
+        for (at, sector) in (offset as usize..)
+            .step_by(SECTOR_BYTES)
+            .zip(bytes.chunks(SECTOR_BYTES))
+        {
             state.unsynced.insert(at, sector.to_vec());
         }
         self.moments.journal(&state);
@@ -104,6 +121,10 @@ impl JournalFile for CrashFile {
             }
         }
         self.moments.journal(&state);
-        if failure.is_some() { Err(io::Error::other("the disk failed")) } else { Ok(()) }
+        if failure.is_some() {
+            Err(io::Error::other("the disk failed"))
+        } else {
+            Ok(())
+        }
     }
 }

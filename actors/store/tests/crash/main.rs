@@ -1,10 +1,12 @@
-//! Crashes at every point. The journal and tree files track which sectors are synced, and a crash keeps or loses each
-//! of the others. The reopened store must hold every acknowledged group, and each other group completely or not at all.
-//! Some runs end with a failed sync instead, and the next one begins with the page cache that it left.
+//! Crashes at every point. The journal and tree files track which sectors are synced, and a crash
+//! keeps or loses each of the others. The reopened store must hold every acknowledged group, and
+//! each other group completely or not at all. Some runs end with a failed sync instead, and the
+//! next one begins with the page cache that it left.
 //!
 //! `TROUPE_TEST_CRASH_IMAGES` sets the number of crash images.
 //!
-//! This is a separate program because a process forked by another test would hold the file locks until it calls `exec`.
+//! This is a separate program because a process forked by another test would hold the file locks
+//! until it calls `exec`.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -35,7 +37,10 @@ const IMAGES_DEFAULT: [usize; 2] = [10_000, 300];
 const MUTATION_IMAGES_MAX: usize = 3_000;
 
 /// Small enough to wrap around every few groups.
-const HEADER: JournalHeader = JournalHeader { environment: 0xC4A5, capacity: 12 << 10 };
+const HEADER: JournalHeader = JournalHeader {
+    environment: 0xC4A5,
+    capacity: 12 << 10,
+};
 
 /// The most operations between two crashes.
 const STEPS_MAX: usize = 14;
@@ -54,13 +59,23 @@ struct CrashScenario {
 }
 
 impl CrashScenario {
-    /// Runs the store repeatedly, each time from a crash image of the previous run. Returns the number of images
-    /// checked.
+    /// Runs the store repeatedly, each time from a crash image of the previous run. Returns the
+    /// number of images checked.
     fn run(seed: u64, dir: &Path, new_tree: &[u8], images_max: usize) -> usize {
         let mut random = StdRng::seed_from_u64(seed);
-        let durability = if random.random_bool(0.5) { Durability::Commit } else { Durability::Relaxed };
+        let durability = if random.random_bool(0.5) {
+            Durability::Commit
+        } else {
+            Durability::Relaxed
+        };
         let models = vec![Model::default()];
-        let mut scenario = CrashScenario { random, durability, models, promised: 0, images: 0 };
+        let mut scenario = CrashScenario {
+            random,
+            durability,
+            models,
+            promised: 0,
+            images: 0,
+        };
         let mut disk = (new_tree.to_vec(), FileState::new(HEADER));
         while scenario.images < images_max && scenario.models.len() < 80 {
             disk = scenario.run_once(dir, &disk);
@@ -68,12 +83,16 @@ impl CrashScenario {
         scenario.images
     }
 
-    /// Opens the store, runs some operations, checks a crash image for each crash point, and returns the disk for
-    /// the next run.
+    /// Opens the store, runs some operations, checks a crash image for each crash point, and
+    /// returns the disk for the next run.
     fn run_once(&mut self, dir: &Path, disk: &(Vec<u8>, FileState)) -> (Vec<u8>, FileState) {
         let (store, file, moments) = self.open(dir, disk, self.promised).unwrap();
         let groups = store.last_commit().sequence as usize;
-        assert!(groups >= self.promised, "{groups} groups are left of {}", self.promised);
+        assert!(
+            groups >= self.promised,
+            "{groups} groups are left of {}",
+            self.promised
+        );
         self.models.truncate(groups + 1);
         for _ in 0..self.random.random_range(1..=STEPS_MAX) {
             self.step(&store, &moments);
@@ -117,20 +136,36 @@ impl CrashScenario {
         // A relaxed commit does not sync.
         let _ = store.commit(&mut writes.iter());
         assert!(store.sync_journal().is_err());
-        assert!(store.sync_journal().is_err(), "a sync after a failed one proves nothing");
+        assert!(
+            store.sync_journal().is_err(),
+            "a sync after a failed one proves nothing"
+        );
     }
 
-    /// Checks that a crash image holds every group acknowledged at that point. Returns the number of groups in it.
-    fn check(&mut self, dir: &Path, disk: &(Vec<u8>, FileState), moment: &Moment, all: &[Model]) -> usize {
+    /// Checks that a crash image holds every group acknowledged at that point. Returns the number
+    /// of groups in it.
+    fn check(
+        &mut self,
+        dir: &Path,
+        disk: &(Vec<u8>, FileState),
+        moment: &Moment,
+        all: &[Model],
+    ) -> usize {
         self.images += 1;
-        let (store, ..) = self.open(dir, disk, 0).unwrap_or_else(|error| panic!("not opened: {error}"));
+        let (store, ..) = self
+            .open(dir, disk, 0)
+            .unwrap_or_else(|error| panic!("not opened: {error}"));
         let groups = store.last_commit().sequence as usize;
         assert!(
             groups >= moment.promised,
             "{groups} groups are left of {} that were promised",
             moment.promised
         );
-        assert!(groups < all.len(), "{groups} groups of {} that were ever written", all.len() - 1);
+        assert!(
+            groups < all.len(),
+            "{groups} groups of {} that were ever written",
+            all.len() - 1
+        );
         all[groups].check(&store);
         if self.random.random_bool(0.2) {
             store.checkpoint().unwrap();
@@ -154,7 +189,11 @@ impl CrashScenario {
                 opened => break opened.unwrap(),
             }
         };
-        let now = Moment { journal: journal.clone(), tree: TreeState::of(dir), promised };
+        let now = Moment {
+            journal: journal.clone(),
+            tree: TreeState::of(dir),
+            promised,
+        };
         let moments = Arc::new(Moments::new(now));
         let tree = CrashTree::new(tree, dir, Arc::clone(&moments));
         let file = CrashFile::new(journal.clone(), Arc::clone(&moments));
@@ -187,7 +226,9 @@ impl CrashScenario {
     /// The next group. It is added to the models.
     fn group(&mut self) -> Vec<Write> {
         let mut model = self.models.last().unwrap().clone();
-        let writes = (0..self.random.random_range(1..4)).map(|_| self.write(&mut model)).collect();
+        let writes = (0..self.random.random_range(1..4))
+            .map(|_| self.write(&mut model))
+            .collect();
         self.models.push(model);
         writes
     }
@@ -195,7 +236,11 @@ impl CrashScenario {
     fn write(&mut self, model: &mut Model) -> Write {
         let partition = ["p", "q"][self.random.random_range(0..2)];
         let sort_key = self.random.random_range(0..6);
-        let length = if self.random.random_bool(0.1) { 2500 } else { self.random.random_range(0..300) };
+        let length = if self.random.random_bool(0.1) {
+            2500
+        } else {
+            self.random.random_range(0..300)
+        };
         let value = vec![self.random.next_u32() as u8; length];
         let value = self.random.random_bool(0.8).then_some(value.as_slice());
         model.put(partition, &sort_key.to_string(), value)
@@ -212,7 +257,11 @@ fn clear(dir: &Path) {
 /// A folder in memory if possible, because each image is synced several times.
 fn folder() -> tempfile::TempDir {
     let in_memory = Path::new("/dev/shm");
-    if in_memory.is_dir() { tempfile::tempdir_in(in_memory).unwrap() } else { tempfile::tempdir().unwrap() }
+    if in_memory.is_dir() {
+        tempfile::tempdir_in(in_memory).unwrap()
+    } else {
+        tempfile::tempdir().unwrap()
+    }
 }
 
 /// Runs scenarios until `images_max` images are checked.
@@ -223,8 +272,9 @@ fn run_scenarios(first_seed: u64, images_max: usize) {
     let mut images = 0;
     let mut seed = first_seed;
     while images < images_max {
-        let checked =
-            std::panic::catch_unwind(|| CrashScenario::run(seed, dir.path(), &new_tree, images_max - images));
+        let checked = std::panic::catch_unwind(|| {
+            CrashScenario::run(seed, dir.path(), &new_tree, images_max - images)
+        });
         images += checked.unwrap_or_else(|panic| {
             println!("the scenario of seed {seed} failed");
             std::panic::resume_unwind(panic)

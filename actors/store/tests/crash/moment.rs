@@ -1,4 +1,5 @@
-//! Crash points: the disk's state and the acknowledged groups at each point where a machine could stop.
+//! Crash points: the disk's state and the acknowledged groups at each point where a machine could
+//! stop.
 
 use super::file::FileState;
 use super::tree::TreeState;
@@ -24,7 +25,10 @@ struct State {
 
 impl Moments {
     pub(crate) fn new(now: Moment) -> Moments {
-        Moments(Mutex::new(State { now, past: Vec::new() }))
+        Moments(Mutex::new(State {
+            now,
+            past: Vec::new(),
+        }))
     }
 
     /// The journal's file changed.

@@ -1,6 +1,6 @@
-//! Crash points of the tree's file. LMDB writes the file itself, so they are derived from its content before and after
-//! each transaction: first the new pages are in flight under the old root, then they are synced, then the root follows
-//! in one sector.
+//! Crash points of the tree's file. LMDB writes the file itself, so they are derived from its
+//! content before and after each transaction: first the new pages are in flight under the old root,
+//! then they are synced, then the root follows in one sector.
 
 use super::moment::Moments;
 use std::fs;
@@ -24,13 +24,18 @@ pub(crate) struct TreeState {
 
 impl TreeState {
     pub(crate) fn of(dir: &Path) -> TreeState {
-        TreeState { bytes: Arc::new(read(dir)), coming: None }
+        TreeState {
+            bytes: Arc::new(read(dir)),
+            coming: None,
+        }
     }
 
     /// The file after a crash. `keeps` decides for each sector in flight whether it survives.
     pub(crate) fn after_crash(&self, mut keeps: impl FnMut() -> bool) -> Vec<u8> {
         let mut bytes = self.bytes.to_vec();
-        let Some(coming) = &self.coming else { return bytes };
+        let Some(coming) = &self.coming else {
+            return bytes;
+        };
         bytes.resize(bytes.len().max(coming.len()), 0);
         for (at, sector) in (0..).step_by(SECTOR_BYTES).zip(coming.chunks(SECTOR_BYTES)) {
             if bytes[at..at + SECTOR_BYTES] != *sector && keeps() {
@@ -44,7 +49,9 @@ impl TreeState {
 /// The file without the trailing zero pages that it was grown by.
 fn read(dir: &Path) -> Vec<u8> {
     let mut bytes = fs::read(dir.join("data.mdb")).unwrap();
-    let pages = bytes.chunks(PAGE_BYTES).rposition(|page| page != &[0; PAGE_BYTES][..page.len()]);
+    let pages = bytes
+        .chunks(PAGE_BYTES)
+        .rposition(|page| page != &[0; PAGE_BYTES][..page.len()]);
     bytes.truncate(pages.map_or(0, |last| last + 1) * PAGE_BYTES);
     bytes
 }
@@ -58,7 +65,11 @@ pub(crate) struct CrashTree {
 
 impl CrashTree {
     pub(crate) fn new(tree: LmdbTree, dir: &Path, moments: Arc<Moments>) -> CrashTree {
-        CrashTree { tree, dir: dir.to_path_buf(), moments }
+        CrashTree {
+            tree,
+            dir: dir.to_path_buf(),
+            moments,
+        }
     }
 }
 
@@ -77,9 +88,18 @@ impl Tree for CrashTree {
         let mut pages = after.clone();
         pages[..2 * PAGE_BYTES].copy_from_slice(&before[..2 * PAGE_BYTES]);
         let pages = Arc::new(pages);
-        self.moments.tree(TreeState { bytes: Arc::clone(&before), coming: Some(Arc::clone(&pages)) });
-        self.moments.tree(TreeState { bytes: pages, coming: None });
-        self.moments.tree(TreeState { bytes: Arc::new(after), coming: None });
+        self.moments.tree(TreeState {
+            bytes: Arc::clone(&before),
+            coming: Some(Arc::clone(&pages)),
+        });
+        self.moments.tree(TreeState {
+            bytes: pages,
+            coming: None,
+        });
+        self.moments.tree(TreeState {
+            bytes: Arc::new(after),
+            coming: None,
+        });
         Ok(())
     }
 

@@ -12,9 +12,14 @@ fn a_compacted_store_holds_what_it_held_in_a_shorter_file() {
     let mut model = Model::default();
     let store = open_journalled(dir.path(), 1);
     for n in 0..300 {
-        commit(&store, &[model.put("p", &format!("{n:03}"), Some(&[1; 100_000]))]);
+        commit(
+            &store,
+            &[model.put("p", &format!("{n:03}"), Some(&[1; 100_000]))],
+        );
     }
-    let deleted: Vec<_> = (0..170).map(|n| model.put("p", &format!("{n:03}"), None)).collect();
+    let deleted: Vec<_> = (0..170)
+        .map(|n| model.put("p", &format!("{n:03}"), None))
+        .collect();
     commit(&store, &deleted);
     store.checkpoint().unwrap();
     let before = length();
@@ -32,7 +37,13 @@ fn a_compacted_store_holds_what_it_held_in_a_shorter_file() {
         store.checkpoint().unwrap();
     }
     assert!(steps > 0);
-    commit(&store, &[model.put("p", "299", Some(b"after the last step")), model.remove("p", "001")]);
+    commit(
+        &store,
+        &[
+            model.put("p", "299", Some(b"after the last step")),
+            model.remove("p", "001"),
+        ],
+    );
     model.check(&store);
     store.close_clean().unwrap();
     drop(store);

@@ -22,7 +22,10 @@ fn open(home: &Path, epoch: u64) -> Result<NodeStore, OpenError> {
 fn fill(store: &NodeStore) -> Model {
     let mut model = Model::default();
     for n in 0..120 {
-        commit(store, &[model.put(&format!("p{}", n % 3), &format!("{n}"), Some(&[n; 100_000]))]);
+        commit(
+            store,
+            &[model.put(&format!("p{}", n % 3), &format!("{n}"), Some(&[n; 100_000]))],
+        );
     }
     model
 }
@@ -37,13 +40,25 @@ fn a_copy_is_consistent_despite_concurrent_commits_and_checkpoints() {
     store.checkpoint().unwrap();
     // Some of it is in the journal only.
     let mut before = before;
-    commit(store, &[before.put("p0", "0", None), before.put("p9", "new", Some(b"v"))]);
+    commit(
+        store,
+        &[
+            before.put("p0", "0", None),
+            before.put("p9", "new", Some(b"v")),
+        ],
+    );
 
     let mut now = before.clone();
     let mut steps = 0;
     let mut on_progress = |_| {
         steps += 1;
-        commit(store, &[now.put("p0", "3", None), now.put("late", &steps.to_string(), Some(b"late"))]);
+        commit(
+            store,
+            &[
+                now.put("p0", "3", None),
+                now.put("late", &steps.to_string(), Some(b"late")),
+            ],
+        );
         store.checkpoint().unwrap();
         ControlFlow::Continue(())
     };
@@ -53,7 +68,11 @@ fn a_copy_is_consistent_despite_concurrent_commits_and_checkpoints() {
 
     let copied = open(&copy, 2).unwrap();
     before.check(&copied);
-    assert_eq!(copied.epoch(), Epoch(2), "it may lack what its epoch minted since");
+    assert_eq!(
+        copied.epoch(),
+        Epoch(2),
+        "it may lack what its epoch minted since"
+    );
     assert_ne!(copied.environment_number(), store.environment_number());
     // The copy works as a normal store.
     commit(&copied, &[before.put("p0", "0", Some(b"again"))]);
@@ -69,9 +88,15 @@ fn a_copy_that_was_cut_short_is_never_taken_for_a_store() {
     fill(&store);
     let copy = dir.path().join("half");
     let cut_short = store.copy_to(&copy, &mut |_| ControlFlow::Break(()));
-    assert!(matches!(cut_short, Err(CopyError::Cancelled)), "{cut_short:?}");
+    assert!(
+        matches!(cut_short, Err(CopyError::Cancelled)),
+        "{cut_short:?}"
+    );
     let refused = open(&copy, 2).unwrap_err();
-    assert!(matches!(refused, OpenError::Corrupt { row: "format", .. }), "{refused}");
+    assert!(
+        matches!(refused, OpenError::Corrupt { row: "format", .. }),
+        "{refused}"
+    );
 
     // The copy ended before it created the folder of the files.
     std::fs::remove_dir_all(copy.join("store/lane-0-of-1")).unwrap();

@@ -28,7 +28,11 @@ fn steps() -> impl Strategy<Value = Vec<Vec<Step>>> {
 }
 
 pub(crate) fn counters_equal_a_full_count_whatever_is_written<S: Store>(open: impl Fn(&Path) -> S) {
-    let mut runner = TestRunner::new(Config { cases: 24, failure_persistence: None, ..Config::default() });
+    let mut runner = TestRunner::new(Config {
+        cases: 24,
+        failure_persistence: None,
+        ..Config::default()
+    });
     let outcome = runner.run(&steps(), |commits| {
         let dir = tempfile::tempdir().unwrap();
         let store = open(dir.path());
@@ -50,7 +54,11 @@ pub(crate) fn counters_equal_a_full_count_whatever_is_written<S: Store>(open: im
             for partition in ["p", "q", "r"].map(partition) {
                 let is_there = model.partitions().contains_key(partition.key.as_str());
                 let stored = store.snapshot().unwrap().partition(partition.hash).unwrap();
-                assert_eq!(stored.is_some(), is_there, "its names are kept with its last row, and no longer");
+                assert_eq!(
+                    stored.is_some(),
+                    is_there,
+                    "its names are kept with its last row, and no longer"
+                );
             }
         }
         Ok(())

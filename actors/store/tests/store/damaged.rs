@@ -13,12 +13,25 @@ use troupe_test_kit::store::{MemoryStore, memory_store};
 fn damaged() -> MemoryStore {
     let store = memory_store(Epoch(1));
     let mut model = Model::default();
-    commit(&store, &["a", "b", "c"].map(|name| model.put("p", name, Some(b"value"))));
+    commit(
+        &store,
+        &["a", "b", "c"].map(|name| model.put("p", name, Some(b"value"))),
+    );
     let mut raw = partition("p").hash.0.to_vec();
     raw.push(b'b');
-    let mut row = store.snapshot().unwrap().row(Keyspace::Items, &raw).unwrap().unwrap().to_vec();
+    let mut row = store
+        .snapshot()
+        .unwrap()
+        .row(Keyspace::Items, &raw)
+        .unwrap()
+        .unwrap()
+        .to_vec();
     *row.last_mut().unwrap() ^= 1;
-    let change = RowChange { keyspace: Keyspace::Items, key: &raw, value: Some(&row) };
+    let change = RowChange {
+        keyspace: Keyspace::Items,
+        key: &raw,
+        value: Some(&row),
+    };
     store.checkpoint().unwrap();
     store.tree().apply(&mut std::iter::once(change)).unwrap();
     store
@@ -42,18 +55,26 @@ fn a_scan_reports_a_damaged_item_and_continues() {
     let expected = [("a", true), ("b", false), ("c", true)];
     let mut scanned = Vec::new();
     snapshot
-        .scan_items(partition("p").hash, &KeyRange::all(), &mut |sort_key, item| {
-            scanned.push((sort_key, item.is_ok()));
-            ControlFlow::Continue(())
-        })
+        .scan_items(
+            partition("p").hash,
+            &KeyRange::all(),
+            &mut |sort_key, item| {
+                scanned.push((sort_key, item.is_ok()));
+                ControlFlow::Continue(())
+            },
+        )
         .unwrap();
     assert_eq!(scanned, expected);
     scanned.clear();
     snapshot
-        .scan_segment(Segment::of(partition("p").hash), None, &mut |_, sort_key, item| {
-            scanned.push((sort_key, item.is_ok()));
-            ControlFlow::Continue(())
-        })
+        .scan_segment(
+            Segment::of(partition("p").hash),
+            None,
+            &mut |_, sort_key, item| {
+                scanned.push((sort_key, item.is_ok()));
+                ControlFlow::Continue(())
+            },
+        )
         .unwrap();
     assert_eq!(scanned, expected);
 }

@@ -8,7 +8,10 @@ use troupe_test_kit::model::{Model, commit, open_journalled as open};
 /// Opens the store, writes to it, closes it cleanly, and returns its epoch.
 fn session(dir: &Path, fresh_epoch: u64) -> Epoch {
     let store = open(dir, fresh_epoch);
-    commit(&store, &[Model::default().put("p", &format!("s{fresh_epoch}"), Some(b"v"))]);
+    commit(
+        &store,
+        &[Model::default().put("p", &format!("s{fresh_epoch}"), Some(b"v"))],
+    );
     store.close_clean().unwrap();
     store.epoch()
 }
@@ -71,14 +74,22 @@ fn a_whole_folder_that_is_copied_back_begins_a_new_epoch() {
     copy(dir.path(), backup.path());
     session(dir.path(), 2);
     copy(backup.path(), dir.path());
-    assert_eq!(session(dir.path(), 3), Epoch(3), "copied over the files that were there");
+    assert_eq!(
+        session(dir.path(), 3),
+        Epoch(3),
+        "copied over the files that were there"
+    );
 
     copy(dir.path(), backup.path());
     session(dir.path(), 4);
     fs::remove_dir_all(dir.path()).unwrap();
     fs::create_dir(dir.path()).unwrap();
     copy(backup.path(), dir.path());
-    assert_eq!(session(dir.path(), 5), Epoch(5), "copied into an empty folder");
+    assert_eq!(
+        session(dir.path(), 5),
+        Epoch(5),
+        "copied into an empty folder"
+    );
 }
 
 #[test]
@@ -98,7 +109,13 @@ fn what_was_committed_is_there_after_clean_and_unclean_closes() {
     for round in 0..6u64 {
         let store = open(dir.path(), round);
         model.check(&store);
-        commit(&store, &[model.put("p", &format!("s{round}"), Some(b"v")), model.put("q", "s", Some(b"v"))]);
+        commit(
+            &store,
+            &[
+                model.put("p", &format!("s{round}"), Some(b"v")),
+                model.put("q", "s", Some(b"v")),
+            ],
+        );
         if round % 2 == 0 {
             store.close_clean().unwrap();
         }

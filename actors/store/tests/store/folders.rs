@@ -20,7 +20,16 @@ fn a_file_that_is_no_store_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("data.mdb"), vec![b'x'; 40_000]).unwrap();
     let refused = LmdbTree::open(dir.path(), &options(1));
-    assert!(matches!(refused, Err(OpenError::Lost { loss: FileLoss::Damaged, .. })), "{refused:?}");
+    assert!(
+        matches!(
+            refused,
+            Err(OpenError::Lost {
+                loss: FileLoss::Damaged,
+                ..
+            })
+        ),
+        "{refused:?}"
+    );
 }
 
 #[test]
@@ -28,9 +37,14 @@ fn a_store_reports_its_size() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path(), 1);
     let empty = store.stats().unwrap().tree;
-    assert_eq!((empty.map_bytes, empty.items, empty.partitions), (64 << 20, 0, 0));
+    assert_eq!(
+        (empty.map_bytes, empty.items, empty.partitions),
+        (64 << 20, 0, 0)
+    );
     let mut model = Model::default();
-    let writes: Vec<_> = (0..100).map(|n| model.put("p", &format!("{n}"), Some(&[1; 10_000]))).collect();
+    let writes: Vec<_> = (0..100)
+        .map(|n| model.put("p", &format!("{n}"), Some(&[1; 10_000])))
+        .collect();
     commit(&store, &writes);
     store.checkpoint().unwrap();
     let full = store.stats().unwrap().tree;

@@ -1,4 +1,5 @@
-//! A full store refuses growing writes, loses nothing acknowledged, serves reads and deletions, and regains space.
+//! A full store refuses growing writes, loses nothing acknowledged, serves reads and deletions, and
+//! regains space.
 
 use std::path::Path;
 use std::process::Command;
@@ -15,14 +16,20 @@ const GROUP: usize = 50;
 /// Writes groups until one is refused.
 fn fill(store: &impl Store, model: &mut Model, round: usize) -> CommitError {
     for group in 0..100_000 {
-        let names: Vec<_> =
-            (0..GROUP).map(|n| (format!("p{}", n % 7), format!("{round}-{group}-{n:03}"))).collect();
-        let before: Vec<_> = names.iter().map(|(name, sort_key)| model.item(name, sort_key)).collect();
+        let names: Vec<_> = (0..GROUP)
+            .map(|n| (format!("p{}", n % 7), format!("{round}-{group}-{n:03}")))
+            .collect();
+        let before: Vec<_> = names
+            .iter()
+            .map(|(name, sort_key)| model.item(name, sort_key))
+            .collect();
         let put = |(name, sort_key): &(String, String)| model.put(name, sort_key, Some(&VALUE));
         let writes: Vec<Write> = names.iter().map(put).collect();
         if let Err(refused) = store.commit(&mut writes.iter()) {
             assert!(before.iter().all(Item::is_empty));
-            names.iter().for_each(|(name, sort_key)| model.forget(name, sort_key));
+            names
+                .iter()
+                .for_each(|(name, sort_key)| model.forget(name, sort_key));
             return refused;
         }
     }
@@ -34,12 +41,18 @@ fn empty(store: &impl Store, model: &mut Model) -> usize {
     let names: Vec<_> = (0..7)
         .map(|partition| format!("p{partition}"))
         .flat_map(|name| {
-            model.items(&name).into_iter().map(move |(sort_key, item)| (name.clone(), sort_key, item))
+            model
+                .items(&name)
+                .into_iter()
+                .map(move |(sort_key, item)| (name.clone(), sort_key, item))
         })
         .filter(|(_, _, item)| !item.is_tombstone())
         .collect();
     for some in names.chunks(GROUP) {
-        let writes: Vec<_> = some.iter().map(|(name, sort_key, _)| model.put(name, sort_key, None)).collect();
+        let writes: Vec<_> = some
+            .iter()
+            .map(|(name, sort_key, _)| model.put(name, sort_key, None))
+            .collect();
         commit(store, &writes);
     }
     names.len()
@@ -50,9 +63,17 @@ fn check(open: impl Fn() -> NodeStore, expected: &CommitError) {
     let mut store = open();
     let mut model = Model::default();
     for round in 0..3 {
-        assert_eq!(fill(&store, &mut model, 2 * round), *expected, "round {round}");
+        assert_eq!(
+            fill(&store, &mut model, 2 * round),
+            *expected,
+            "round {round}"
+        );
         model.check(&store);
-        assert_eq!(fill(&store, &mut model, 2 * round + 1), *expected, "still full");
+        assert_eq!(
+            fill(&store, &mut model, 2 * round + 1),
+            *expected,
+            "still full"
+        );
         drop(store);
         store = open();
         model.check(&store);
@@ -66,18 +87,30 @@ fn open(dir: &Path, options: &LmdbOptions) -> NodeStore {
     NodeStore::open(dir, options, JOURNAL).unwrap()
 }
 
-/// Regression: such a tombstone adds a row but did not count as growth, so tombstones used up the reserve.
+/// Regression: such a tombstone adds a row but did not count as growth, so tombstones used up the
+/// reserve.
 #[test]
 #[ignore = "slow: run `.ci/run`"]
 fn tombstones_for_unwritten_keys_fill_the_map_but_not_the_reserve() {
     let dir = tempfile::tempdir().unwrap();
-    let store = open(dir.path(), &LmdbOptions { map_size: 4 << 20, ..options(1) });
+    let store = open(
+        dir.path(),
+        &LmdbOptions {
+            map_size: 4 << 20,
+            ..options(1)
+        },
+    );
     let mut model = Model::default();
-    let values: Vec<_> = (0..100).map(|n| model.put("p0", &format!("{n:03}"), Some(&VALUE))).collect();
+    let values: Vec<_> = (0..100)
+        .map(|n| model.put("p0", &format!("{n:03}"), Some(&VALUE)))
+        .collect();
     commit(&store, &values);
     let refused = (0..100_000).find_map(|group| {
         let names: Vec<_> = (0..GROUP).map(|n| format!("never-{group}-{n}")).collect();
-        let writes: Vec<_> = names.iter().map(|name| model.put("p1", name, None)).collect();
+        let writes: Vec<_> = names
+            .iter()
+            .map(|name| model.put("p1", name, None))
+            .collect();
         let refused = store.commit(&mut writes.iter()).err()?;
         names.iter().for_each(|name| model.forget("p1", name));
         Some(refused)
@@ -92,7 +125,10 @@ fn tombstones_for_unwritten_keys_fill_the_map_but_not_the_reserve() {
 #[ignore = "slow: run `.ci/run`"]
 fn a_full_map_refuses_what_grows_and_takes_deletions() {
     let dir = tempfile::tempdir().unwrap();
-    let options = LmdbOptions { map_size: 4 << 20, ..options(1) };
+    let options = LmdbOptions {
+        map_size: 4 << 20,
+        ..options(1)
+    };
     check(|| open(dir.path(), &options), &CommitError::MapFull);
 }
 
@@ -107,17 +143,27 @@ impl SmallDisk {
     fn mount_of(mib: u64) -> SmallDisk {
         let dir = tempfile::tempdir().unwrap();
         let mut mount = Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", &format!("size={mib}m"), "tmpfs"]).arg(dir.path());
+        mount
+            .args(["-t", "tmpfs", "-o", &format!("size={mib}m"), "tmpfs"])
+            .arg(dir.path());
         let output = mount.output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        assert!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         SmallDisk(dir)
     }
 }
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Lazily: a child that another test starts at this moment has the files open until it runs its program.
-        let unmounted = Command::new("umount").arg("--lazy").arg(self.0.path()).status();
+        // Lazily: a child that another test starts at this moment has the files open until it runs
+        // its program.
+        let unmounted = Command::new("umount")
+            .arg("--lazy")
+            .arg(self.0.path())
+            .status();
         assert!(unmounted.is_ok_and(|status| status.success()) || std::thread::panicking());
     }
 }
@@ -126,7 +172,10 @@ impl Drop for SmallDisk {
 #[ignore = "needs root"]
 fn a_full_disk_refuses_what_grows_and_takes_deletions() {
     let disk = SmallDisk::mount();
-    check(|| open(&disk.0.path().join("store"), &options(1)), &CommitError::DiskFull);
+    check(
+        || open(&disk.0.path().join("store"), &options(1)),
+        &CommitError::DiskFull,
+    );
 }
 
 #[test]
@@ -135,7 +184,9 @@ fn a_disk_that_others_filled_takes_deletions_and_inserts_once_they_leave() {
     let disk = SmallDisk::mount();
     let store = open(&disk.0.path().join("store"), &options(1));
     let mut model = Model::default();
-    let writes: Vec<_> = (0..500).map(|n| model.put("p1", &format!("{n:03}"), Some(&VALUE))).collect();
+    let writes: Vec<_> = (0..500)
+        .map(|n| model.put("p1", &format!("{n:03}"), Some(&VALUE)))
+        .collect();
     commit(&store, &writes);
     let filler = disk.0.path().join("stranger");
     // This write fills the disk.
@@ -145,7 +196,9 @@ fn a_disk_that_others_filled_takes_deletions_and_inserts_once_they_leave() {
     assert!(empty(&store, &mut model) >= 500);
     model.check(&store);
     std::fs::remove_file(&filler).unwrap();
-    let writes: Vec<_> = (0..500).map(|n| model.put("p2", &format!("{n:03}"), Some(&VALUE))).collect();
+    let writes: Vec<_> = (0..500)
+        .map(|n| model.put("p2", &format!("{n:03}"), Some(&VALUE)))
+        .collect();
     commit(&store, &writes);
     model.check(&store);
 }
@@ -157,13 +210,17 @@ fn what_was_acknowledged_reaches_the_tree_of_a_disk_that_others_fill_meanwhile()
     let disk = SmallDisk::mount_of(32);
     let dir = disk.0.path().join("store");
     let filler = disk.0.path().join("stranger");
-    let journal = JournalOptions { bytes_max: 4 << 20, ..JOURNAL };
+    let journal = JournalOptions {
+        bytes_max: 4 << 20,
+        ..JOURNAL
+    };
     let open = |epoch| NodeStore::open(&dir, &options(epoch), journal).unwrap();
     let mut store = open(1);
     let mut model = Model::default();
     let mut write = |store: &NodeStore, value: &[u8], count: usize| {
         for n in 0..count {
-            let writes = (0..10).map(|i| model.put(&format!("p{}", n % 7), &format!("{n}-{i}"), Some(value)));
+            let writes = (0..10)
+                .map(|i| model.put(&format!("p{}", n % 7), &format!("{n}-{i}"), Some(value)));
             commit(store, &writes.collect::<Vec<_>>());
         }
         model.clone()
@@ -172,7 +229,10 @@ fn what_was_acknowledged_reaches_the_tree_of_a_disk_that_others_fill_meanwhile()
     for (value, count) in steps {
         store.checkpoint().unwrap();
         let written = write(&store, value, count);
-        assert!(store.journal_stats().journal_bytes > 1 << 20, "it waits in the journal");
+        assert!(
+            store.journal_stats().journal_bytes > 1 << 20,
+            "it waits in the journal"
+        );
         // As if deletions or another process had used up the reserve.
         std::fs::remove_file(dir.join("reserve")).unwrap();
         // This write fills the disk.
@@ -196,8 +256,14 @@ fn a_store_opens_on_a_disk_that_others_filled() {
     let filler = disk.0.path().join("stranger");
     assert!(std::fs::write(&filler, vec![1; 8 << 20]).is_err());
     let store = store_over(LmdbTree::open(&dir, &options(2)).unwrap()).unwrap();
-    assert!(!dir.join("reserve").exists(), "opening did not use the reserve");
-    assert_eq!(fill(&store, &mut Model::default(), 0), CommitError::DiskFull);
+    assert!(
+        !dir.join("reserve").exists(),
+        "opening did not use the reserve"
+    );
+    assert_eq!(
+        fill(&store, &mut Model::default(), 0),
+        CommitError::DiskFull
+    );
     std::fs::remove_file(&filler).unwrap();
     let mut model = Model::default();
     commit(&store, &[model.put("p", "s", Some(&VALUE))]);

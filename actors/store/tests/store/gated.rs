@@ -13,13 +13,21 @@ pub(crate) struct GatedStore {
 }
 
 impl GatedStore {
-    /// Returns the store, a receiver for the number of writes in each started commit, and a sender that releases a
-    /// commit.
+    /// Returns the store, a receiver for the number of writes in each started commit, and a sender
+    /// that releases a commit.
     pub(crate) fn new() -> (GatedStore, Receiver<usize>, Sender<()>) {
         let (began, begun) = channel();
         let (go_on, may_go_on) = channel();
         let inner = memory_store(Epoch(1));
-        (GatedStore { inner, began, may_go_on: Mutex::new(may_go_on) }, begun, go_on)
+        (
+            GatedStore {
+                inner,
+                began,
+                may_go_on: Mutex::new(may_go_on),
+            },
+            begun,
+            go_on,
+        )
     }
 }
 

@@ -11,13 +11,21 @@ use troupe_store::journalled::{CheckpointStep, Durability, JournalledStore, Node
 use troupe_store::lmdb::OpenError;
 use troupe_store::tree::{SpaceNeed, Tree};
 use troupe_store::{Epoch, Snapshot, Store};
-use troupe_test_kit::model::{JOURNAL, JOURNAL_BYTES, Model, commit, key, open_journalled, options};
+use troupe_test_kit::model::{
+    JOURNAL, JOURNAL_BYTES, Model, commit, key, open_journalled, options,
+};
 use troupe_test_kit::store::MemoryTree;
 
 /// Commits so many groups of three items.
 fn write_groups(store: &NodeStore, model: &mut Model, groups: std::ops::Range<usize>) {
     for group in groups {
-        let put = |n: usize| model.put(["p", "q", "r"][n], &format!("{group:04}"), Some(&[n as u8; 100]));
+        let put = |n: usize| {
+            model.put(
+                ["p", "q", "r"][n],
+                &format!("{group:04}"),
+                Some(&[n as u8; 100]),
+            )
+        };
         let writes: Vec<_> = (0..3).map(put).collect();
         commit(store, &writes);
     }
@@ -52,7 +60,10 @@ fn the_journal_wraps_around_and_is_recovered_at_any_position() {
     for round in 0..30 {
         let store = open_journalled(dir.path(), 1);
         for n in 0..3 {
-            commit(&store, &[model.put("p", &format!("{}", n % 2), Some(&value[..round * 600]))]);
+            commit(
+                &store,
+                &[model.put("p", &format!("{}", n % 2), Some(&value[..round * 600]))],
+            );
         }
         model.check(&store);
     }
@@ -65,7 +76,13 @@ fn a_group_larger_than_the_journal_goes_to_the_tree_after_all_before_it() {
     let huge = vec![9; JOURNAL_BYTES as usize];
     let store = open_journalled(dir.path(), 1);
     write_groups(&store, &mut model, 0..3);
-    commit(&store, &[model.put("p", "huge", Some(&huge)), model.put("p", "0001", None)]);
+    commit(
+        &store,
+        &[
+            model.put("p", "huge", Some(&huge)),
+            model.put("p", "0001", None),
+        ],
+    );
     assert_eq!(store.journal_stats().journal_bytes, 0);
     model.check(&store);
     write_groups(&store, &mut model, 3..5);
@@ -78,7 +95,10 @@ fn a_group_larger_than_the_journal_goes_to_the_tree_after_all_before_it() {
 
 #[test]
 fn a_commit_whose_sync_failed_is_not_the_last_commit() {
-    let header = JournalHeader { environment: 7, capacity: 32 << 10 };
+    let header = JournalHeader {
+        environment: 7,
+        capacity: 32 << 10,
+    };
     let file = RecordedFile::new(header);
     let tree = MemoryTree::new(Epoch(1));
     let store = JournalledStore::recover(tree, file.clone(), header, Durability::Commit).unwrap();
@@ -119,7 +139,10 @@ fn a_snapshot_is_consistent_during_checkpoints() {
         while !is_done.load(Ordering::Acquire) {
             let snapshot = store.snapshot().unwrap();
             let seen = names.map(|name| number(snapshot.item(&key("p", name)).unwrap()));
-            assert!(seen.iter().all(|n| *n == seen[0]), "parts of several groups: {seen:?}");
+            assert!(
+                seen.iter().all(|n| *n == seen[0]),
+                "parts of several groups: {seen:?}"
+            );
             assert!(seen[0] >= newest, "{} after {newest}", seen[0]);
             newest = seen[0];
         }
@@ -137,7 +160,10 @@ fn checkpoints_in_the_background_keep_the_journal_from_filling_up() {
         // Ten times what the journal holds.
         let value = vec![1; JOURNAL_BYTES as usize / 16];
         for n in 0..160 {
-            commit(&store, &[model.put("p", &format!("{}", n % 20), Some(&value))]);
+            commit(
+                &store,
+                &[model.put("p", &format!("{}", n % 20), Some(&value))],
+            );
         }
         store.stop_background();
         checkpoints.join().unwrap().unwrap();
@@ -156,14 +182,23 @@ fn reserved_space_is_released_after_a_checkpoint() {
         let found = fs::metadata(dir.path().join("data.mdb")).unwrap();
         (found.blocks() * 512).saturating_sub(found.len())
     };
-    store.tree().reserve_space(SpaceNeed { shared_bytes: 8 << 20, own_bytes: 0 }).unwrap();
+    store
+        .tree()
+        .reserve_space(SpaceNeed {
+            shared_bytes: 8 << 20,
+            own_bytes: 0,
+        })
+        .unwrap();
     let promised = behind_the_end();
     commit(&store, &[model.put("p", "s", Some(b"v"))]);
     assert_eq!(behind_the_end(), promised, "a row waits");
     store.checkpoint().unwrap();
     let left = behind_the_end();
     // Some file systems cannot preallocate.
-    assert!(promised == 0 || left < promised / 4, "{left} of {promised} bytes are left");
+    assert!(
+        promised == 0 || left < promised / 4,
+        "{left} of {promised} bytes are left"
+    );
     model.check(&store);
 }
 
@@ -225,7 +260,11 @@ fn a_damaged_record_before_intact_ones_is_refused_with_its_offset() {
     let mut model = Model::default();
     write_groups(&open_journalled(dir.path(), 1), &mut model, 0..3);
     let journal = dir.path().join("journal");
-    let file = fs::File::options().read(true).write(true).open(&journal).unwrap();
+    let file = fs::File::options()
+        .read(true)
+        .write(true)
+        .open(&journal)
+        .unwrap();
     // Each group takes two sectors, after the header page.
     let at = 4096 + 1024 + 100;
     let mut byte = [0];
@@ -234,7 +273,10 @@ fn a_damaged_record_before_intact_ones_is_refused_with_its_offset() {
     let error = refusal(dir.path());
     let text = error.to_string();
     assert!(matches!(error, JournalError::Gap(_)), "{error}");
-    assert!(text.contains("record 2 should begin at byte 5120"), "{text}");
+    assert!(
+        text.contains("record 2 should begin at byte 5120"),
+        "{text}"
+    );
     file.write_all_at(&byte, at).unwrap();
     model.check(&open_journalled(dir.path(), 3));
 }

@@ -10,9 +10,13 @@ use troupe_base::limits::{LANE_BATCHES_MAX, LANE_BYTES_MAX};
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_store::journalled::NodeStore;
 use troupe_store::lane::actor::{Drain, LaneActor};
-use troupe_store::lane::{Batch, BatchId, Completion, Fence, LaneHandle, Owner, PersistError, Persisted};
+use troupe_store::lane::{
+    Batch, BatchId, Completion, Fence, LaneHandle, Owner, PersistError, Persisted,
+};
 use troupe_store::lmdb::LmdbOptions;
-use troupe_store::{CommitError, Epoch, Failure, FailureCause, Position, ShardMeta, Snapshot, Store, Write};
+use troupe_store::{
+    CommitError, Epoch, Failure, FailureCause, Position, ShardMeta, Snapshot, Store, Write,
+};
 use troupe_test_kit::model::{JOURNAL, Model, open_journalled as open};
 use troupe_test_kit::store::memory_store;
 
@@ -25,9 +29,22 @@ fn partition() -> Partition {
 fn put(number: u64) -> Write {
     let mut item = Item::empty();
     let value = Value::Bytes(number.to_be_bytes().to_vec().into());
-    item.write(Dot { writer: WriterId(1), time: number + 1 }, &Context::empty(), value);
+    item.write(
+        Dot {
+            writer: WriterId(1),
+            time: number + 1,
+        },
+        &Context::empty(),
+        value,
+    );
     let sort_key = SortKey::new(&format!("{number:06}")).unwrap();
-    Write::put_item(partition(), sort_key, Position(number), &Item::empty(), &item)
+    Write::put_item(
+        partition(),
+        sort_key,
+        Position(number),
+        &Item::empty(),
+        &item,
+    )
 }
 
 /// A shard's end of its lane.
@@ -40,7 +57,13 @@ struct TestSender {
 impl TestSender {
     fn new(lane: &actix::Addr<LaneActor>) -> (TestSender, Outcomes) {
         let (done, answers) = mpsc::unbounded_channel();
-        (TestSender { lane: LaneHandle::new(lane.clone().recipient()), done }, Outcomes(answers))
+        (
+            TestSender {
+                lane: LaneHandle::new(lane.clone().recipient()),
+                done,
+            },
+            Outcomes(answers),
+        )
     }
 
     fn send(&self, number: u64) {
@@ -48,9 +71,21 @@ impl TestSender {
     }
 
     fn send_writes(&self, shard: ShardIndex, fence: Fence, number: u64, writes: Vec<Write>) {
-        let permit = self.lane.reserve(writes.iter().map(Write::bytes).sum()).unwrap();
-        let completion = Completion { batch: BatchId(number), permit, done: Arc::new(self.done.clone()) };
-        self.lane.send_all(vec![Batch::new(Owner::Shard(shard), fence, writes, completion)]);
+        let permit = self
+            .lane
+            .reserve(writes.iter().map(Write::bytes).sum())
+            .unwrap();
+        let completion = Completion {
+            batch: BatchId(number),
+            permit,
+            done: Arc::new(self.done.clone()),
+        };
+        self.lane.send_all(vec![Batch::new(
+            Owner::Shard(shard),
+            fence,
+            writes,
+            completion,
+        )]);
     }
 }
 
@@ -61,11 +96,17 @@ type BatchOutcome = (u64, Result<(), PersistError>);
 
 impl Outcomes {
     async fn next(&mut self) -> Option<BatchOutcome> {
-        self.0.recv().await.map(|persisted| (persisted.batch.0, persisted.outcome))
+        self.0
+            .recv()
+            .await
+            .map(|persisted| (persisted.batch.0, persisted.outcome))
     }
 
     fn ready(&mut self) -> Option<BatchOutcome> {
-        self.0.try_recv().ok().map(|persisted| (persisted.batch.0, persisted.outcome))
+        self.0
+            .try_recv()
+            .ok()
+            .map(|persisted| (persisted.batch.0, persisted.outcome))
     }
 }
 
@@ -77,7 +118,11 @@ fn with_lane<S: Store>(
 ) {
     System::new().block_on(async {
         let arbiter = Arbiter::new();
-        let lane = LaneActor::start_on(&arbiter.handle(), Arc::clone(store) as _, Box::new(on_broken));
+        let lane = LaneActor::start_on(
+            &arbiter.handle(),
+            Arc::clone(store) as _,
+            Box::new(on_broken),
+        );
         scenario(lane).await;
         arbiter.stop();
         arbiter.join().unwrap();
@@ -112,7 +157,10 @@ fn every_answered_batch_is_there_after_a_drain_and_a_clean_close() {
     let snapshot = store.snapshot().unwrap();
     for number in 0..count {
         let sort_key = SortKey::new(&format!("{number:06}")).unwrap();
-        let key = ItemKey { partition: partition().hash, sort_key };
+        let key = ItemKey {
+            partition: partition().hash,
+            sort_key,
+        };
         assert!(snapshot.item(&key).unwrap().is_some());
     }
 }
@@ -134,14 +182,19 @@ fn a_batch_after_a_refused_one_is_refused_and_the_next_fence_is_accepted() {
             assert_eq!(answers.next().await, Some((2, Err(PersistError::Fenced))));
             let shard = partition().shard();
             let meta = ShardMeta::new(Epoch(1), vec![WriterId(1)], 9);
-            sender.send_writes(shard, FENCE.raised(), 3, vec![Write::PutShardMeta { shard, meta }]);
+            sender.send_writes(
+                shard,
+                FENCE.raised(),
+                3,
+                vec![Write::PutShardMeta { shard, meta }],
+            );
             assert_eq!(answers.next().await, Some((3, Ok(()))));
         },
     );
 }
 
-/// The dots of a refused batch were minted and perhaps sent to other replicas. A node that resumed the epoch would mint
-/// them again.
+/// The dots of a refused batch were minted and perhaps sent to other replicas. A node that resumed
+/// the epoch would mint them again.
 #[test]
 fn a_store_that_refused_a_batch_begins_a_new_epoch_even_if_it_was_closed_cleanly() {
     let dir = tempfile::tempdir().unwrap();
@@ -175,11 +228,17 @@ fn a_broken_store_is_reported_and_takes_nothing_more() {
         store.tree().fail(Some(CommitError::Broken(eio.clone())));
         for batch in [1, 2] {
             sender.send(batch);
-            assert_eq!(answers.next().await, Some((batch, Err(PersistError::Broken(eio.clone())))));
+            assert_eq!(
+                answers.next().await,
+                Some((batch, Err(PersistError::Broken(eio.clone()))))
+            );
             store.tree().fail(None);
         }
     });
-    assert_eq!(reported.iter().collect::<Vec<_>>(), [CommitError::Broken(eio)]);
+    assert_eq!(
+        reported.iter().collect::<Vec<_>>(),
+        [CommitError::Broken(eio)]
+    );
 }
 
 #[test]
@@ -217,13 +276,26 @@ fn a_small_write_is_in_the_next_transaction_whatever_large_ones_wait_before_it()
             let large = |number: u64| {
                 let mut item = Item::empty();
                 let value = Value::Bytes(vec![7; 4 << 20].into());
-                item.write(Dot { writer: WriterId(1), time: number + 1 }, &Context::empty(), value);
+                item.write(
+                    Dot {
+                        writer: WriterId(1),
+                        time: number + 1,
+                    },
+                    &Context::empty(),
+                    value,
+                );
                 let of_partition = troupe_test_kit::model::partition(&format!("large-{number}"));
                 let shard = of_partition.shard();
                 let sort_key = SortKey::new("k").unwrap();
                 (
                     shard,
-                    vec![Write::put_item(of_partition, sort_key, Position(number), &Item::empty(), &item)],
+                    vec![Write::put_item(
+                        of_partition,
+                        sort_key,
+                        Position(number),
+                        &Item::empty(),
+                        &item,
+                    )],
                 )
             };
             sender.send(0);
@@ -236,7 +308,11 @@ fn a_small_write_is_in_the_next_transaction_whatever_large_ones_wait_before_it()
             go_on.send(()).unwrap();
             assert_eq!(begun.recv(), Ok(2), "the oldest, and the small one");
             go_on.send(()).unwrap();
-            let answered = [answers.next().await, answers.next().await, answers.next().await];
+            let answered = [
+                answers.next().await,
+                answers.next().await,
+                answers.next().await,
+            ];
             assert_eq!(answered.map(|answer| answer.unwrap().0), [0, 1, 21]);
             for number in 2..=20 {
                 assert_eq!(begun.recv(), Ok(1));
@@ -281,7 +357,10 @@ impl Node {
     async fn send(&mut self, batches: Vec<(Partition, Vec<Write>)>) -> Vec<bool> {
         let (sender, mut answers) = TestSender::new(&self.lane);
         let mut kept = vec![false; batches.len()];
-        let shards: Vec<_> = batches.iter().map(|(partition, _)| partition.shard()).collect();
+        let shards: Vec<_> = batches
+            .iter()
+            .map(|(partition, _)| partition.shard())
+            .collect();
         for (batch, (partition, writes)) in (0..).zip(batches) {
             let shard = partition.shard();
             let fence = *self.fences.entry(shard).or_insert(FENCE);
@@ -292,12 +371,16 @@ impl Node {
             match outcome {
                 Ok(()) => kept[batch as usize] = true,
                 Err(PersistError::Full(_) | PersistError::Fenced) => {}
-                Err(error @ (PersistError::Broken(_) | PersistError::Stopping)) => panic!("{error}"),
+                Err(error @ (PersistError::Broken(_) | PersistError::Stopping)) => {
+                    panic!("{error}")
+                }
             }
         }
         for (shard, kept) in shards.iter().zip(&kept) {
             if !kept {
-                self.fences.entry(*shard).and_modify(|fence| *fence = fence.raised());
+                self.fences
+                    .entry(*shard)
+                    .and_modify(|fence| *fence = fence.raised());
             }
         }
         kept
@@ -308,13 +391,20 @@ impl Node {
         let names: Vec<_> = (0..200).map(|number| format!("p{number}")).collect();
         let sort_keys: Vec<_> = (0..2).map(|number| format!("{round}-{number}")).collect();
         let put = |name: &String, model: &mut Model| {
-            sort_keys.iter().map(|sort_key| model.put(name, sort_key, Some(&[1; 900]))).collect()
+            sort_keys
+                .iter()
+                .map(|sort_key| model.put(name, sort_key, Some(&[1; 900])))
+                .collect()
         };
-        let batches =
-            names.iter().map(|name| (troupe_test_kit::model::partition(name), put(name, model))).collect();
+        let batches = names
+            .iter()
+            .map(|name| (troupe_test_kit::model::partition(name), put(name, model)))
+            .collect();
         let kept = self.send(batches).await;
         for (name, _) in names.iter().zip(&kept).filter(|(_, kept)| !**kept) {
-            sort_keys.iter().for_each(|sort_key| model.forget(name, sort_key));
+            sort_keys
+                .iter()
+                .for_each(|sort_key| model.forget(name, sort_key));
         }
         kept.into_iter().filter(|kept| *kept).count()
     }
@@ -323,14 +413,20 @@ impl Node {
 #[test]
 fn a_lane_over_a_full_map_loses_nothing_and_recovers_by_deletions() {
     let dir = tempfile::tempdir().unwrap();
-    let small = LmdbOptions { map_size: 4 << 20, ..troupe_test_kit::model::options(1) };
+    let small = LmdbOptions {
+        map_size: 4 << 20,
+        ..troupe_test_kit::model::options(1)
+    };
     let store = Arc::new(NodeStore::open(dir.path(), &small, JOURNAL).unwrap());
     let mut model = Model::default();
     with_lane(
         &store,
         |reason| panic!("{reason}"),
         async |lane| {
-            let mut node = Node { lane, fences: BTreeMap::new() };
+            let mut node = Node {
+                lane,
+                fences: BTreeMap::new(),
+            };
             let mut round = 0;
             while node.put(&mut model, round).await > 0 {
                 round += 1;
@@ -347,7 +443,10 @@ fn a_lane_over_a_full_map_loses_nothing_and_recovers_by_deletions() {
                 }
             }
             assert!(deletions.len() > 1000, "{} items fitted", deletions.len());
-            assert!(node.send(deletions).await.into_iter().all(|kept| kept), "a deletion was refused");
+            assert!(
+                node.send(deletions).await.into_iter().all(|kept| kept),
+                "a deletion was refused"
+            );
             model.check(&*store);
 
             // The lane refuses growing batches until its next probe.

@@ -19,7 +19,10 @@ const OPTIONS: StoreOptions = StoreOptions {
 /// Creates and closes the store of a node.
 fn stopped_node() -> tempfile::TempDir {
     let home = tempfile::tempdir().unwrap();
-    NodeStore::open_in(home.path(), &OPTIONS).unwrap().close_clean().unwrap();
+    NodeStore::open_in(home.path(), &OPTIONS)
+        .unwrap()
+        .close_clean()
+        .unwrap();
     home
 }
 
@@ -27,12 +30,20 @@ fn stopped_node() -> tempfile::TempDir {
 #[track_caller]
 fn refusal(home: &Path, expect: FileLoss) -> String {
     let error = NodeStore::open_in(home, &OPTIONS).unwrap_err();
-    assert!(matches!(&error, OpenError::Lost { loss, .. } if *loss == expect), "{error}");
+    assert!(
+        matches!(&error, OpenError::Lost { loss, .. } if *loss == expect),
+        "{error}"
+    );
     error.to_string()
 }
 
 fn truncate(file: &Path, bytes: u64) {
-    File::options().write(true).open(file).unwrap().set_len(bytes).unwrap();
+    File::options()
+        .write(true)
+        .open(file)
+        .unwrap()
+        .set_len(bytes)
+        .unwrap();
 }
 
 #[test]
@@ -63,7 +74,10 @@ fn a_node_whose_whole_store_is_gone_is_refused_until_its_folder_is_removed() {
     fs::remove_dir_all(home.path().join("store")).unwrap();
     let message = refusal(home.path(), FileLoss::Folder);
     assert!(message.contains("Restore it from a backup"), "{message}");
-    assert!(message.ends_with(&format!("remove {}", home.path().display())), "{message}");
+    assert!(
+        message.ends_with(&format!("remove {}", home.path().display())),
+        "{message}"
+    );
     fs::remove_dir_all(home.path()).unwrap();
     drop(NodeStore::open_in(home.path(), &OPTIONS).unwrap());
 }
@@ -74,7 +88,9 @@ fn a_store_file_that_was_cut_short_is_refused_before_it_is_mapped() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path(), 1);
     let mut model = Model::default();
-    let writes: Vec<_> = (0..300).map(|n| model.put("p", &format!("{n}"), Some(&[1; 9000]))).collect();
+    let writes: Vec<_> = (0..300)
+        .map(|n| model.put("p", &format!("{n}"), Some(&[1; 9000])))
+        .collect();
     commit(&store, &writes);
     store.checkpoint().unwrap();
     let needed_bytes = store.stats().unwrap().tree.file_bytes;
@@ -82,15 +98,34 @@ fn a_store_file_that_was_cut_short_is_refused_before_it_is_mapped() {
 
     let data = dir.path().join("data.mdb");
     let whole = fs::read(&data).unwrap();
-    for bytes in [1, 151, 152, 4096, 8192, 100_000, needed_bytes / 2, needed_bytes - 1] {
+    for bytes in [
+        1,
+        151,
+        152,
+        4096,
+        8192,
+        100_000,
+        needed_bytes / 2,
+        needed_bytes - 1,
+    ] {
         truncate(&data, bytes);
         let error = LmdbTree::open(dir.path(), &options(2)).unwrap_err();
-        let OpenError::Lost { loss: FileLoss::Short { bytes: found, needed_bytes: needed }, .. } = error
+        let OpenError::Lost {
+            loss:
+                FileLoss::Short {
+                    bytes: found,
+                    needed_bytes: needed,
+                },
+            ..
+        } = error
         else {
             panic!("{bytes}: {error}")
         };
         assert_eq!(found, bytes);
-        assert!(needed == needed_bytes || bytes <= 4096, "{needed} instead of {needed_bytes}");
+        assert!(
+            needed == needed_bytes || bytes <= 4096,
+            "{needed} instead of {needed_bytes}"
+        );
         assert_eq!(fs::metadata(&data).unwrap().len(), bytes, "left as it was");
         fs::write(&data, &whole).unwrap();
     }

@@ -1,4 +1,5 @@
-//! Tests of the store through its public interface: the contract, recovery, epochs, folders and full disks.
+//! Tests of the store through its public interface: the contract, recovery, epochs, folders and
+//! full disks.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 

@@ -50,10 +50,14 @@ impl Tree for InterruptedTree {
     }
 }
 
-/// Commits `before` and checkpoints `rows_before` of its rows. Then takes a snapshot that is interrupted by a commit of
-/// `after` and by `steps_meanwhile` checkpoint steps. The snapshot must contain all of `after` or none of it.
+/// Commits `before` and checkpoints `rows_before` of its rows. Then takes a snapshot that is
+/// interrupted by a commit of `after` and by `steps_meanwhile` checkpoint steps. The snapshot must
+/// contain all of `after` or none of it.
 fn check(rows_before: usize, steps_meanwhile: usize) {
-    let header = JournalHeader { environment: 7, capacity: 64 << 10 };
+    let header = JournalHeader {
+        environment: 7,
+        capacity: 64 << 10,
+    };
     let place = Arc::new(OnceLock::new());
     let tree = InterruptedTree {
         tree: MemoryTree::new(Epoch(1)),
@@ -61,12 +65,15 @@ fn check(rows_before: usize, steps_meanwhile: usize) {
         meanwhile: Mutex::new(None),
     };
     let store = Arc::new(
-        JournalledStore::recover(tree, RecordedFile::new(header), header, Durability::Commit).unwrap(),
+        JournalledStore::recover(tree, RecordedFile::new(header), header, Durability::Commit)
+            .unwrap(),
     );
     place.set(Arc::clone(&store)).ok().unwrap();
     let mut model = Model::default();
     let mut group = |value: &[u8]| -> Vec<Write> {
-        ["a", "b", "c", "d"].map(|name| model.put("p", name, Some(value))).to_vec()
+        ["a", "b", "c", "d"]
+            .map(|name| model.put("p", name, Some(value)))
+            .to_vec()
     };
     let before = group(b"before");
     let after = group(b"after");
@@ -82,19 +89,33 @@ fn check(rows_before: usize, steps_meanwhile: usize) {
     };
     *store.tree().meanwhile.lock().unwrap() = Some(Box::new(meanwhile));
     let snapshot = store.snapshot().unwrap();
-    let scanned = troupe_test_kit::model::items(&snapshot, "p", &troupe_store::range::KeyRange::all());
-    let values: Vec<_> = scanned.iter().map(|(_, item)| item.values()[0].bytes().unwrap()).collect();
+    let scanned =
+        troupe_test_kit::model::items(&snapshot, "p", &troupe_store::range::KeyRange::all());
+    let values: Vec<_> = scanned
+        .iter()
+        .map(|(_, item)| item.values()[0].bytes().unwrap())
+        .collect();
     let is_whole = values == vec![&b"before"[..]; 4] || values == vec![&b"after"[..]; 4];
-    assert!(is_whole, "{rows_before} rows before, {steps_meanwhile} steps: {values:?}");
+    assert!(
+        is_whole,
+        "{rows_before} rows before, {steps_meanwhile} steps: {values:?}"
+    );
 }
 
 #[test]
 fn a_relaxed_journal_is_synced_in_the_background() {
-    let header = JournalHeader { environment: 7, capacity: 64 << 10 };
+    let header = JournalHeader {
+        environment: 7,
+        capacity: 64 << 10,
+    };
     let file = RecordedFile::new(header);
-    let store =
-        JournalledStore::recover(MemoryTree::new(Epoch(1)), file.clone(), header, Durability::Relaxed)
-            .unwrap();
+    let store = JournalledStore::recover(
+        MemoryTree::new(Epoch(1)),
+        file.clone(),
+        header,
+        Durability::Relaxed,
+    )
+    .unwrap();
     let is_synced = || file.state().1.is_empty();
     commit(&store, &[Model::default().put("p", "s", Some(b"v"))]);
     assert!(!is_synced(), "a commit waits for no sync");
@@ -107,18 +128,28 @@ fn a_relaxed_journal_is_synced_in_the_background() {
     });
 }
 
-/// A power cut once took the note and left the backup, which the cluster then refused for good as that of a copy.
+/// A power cut once took the note and left the backup, which the cluster then refused for good as
+/// that of a copy.
 #[test]
 fn a_relaxed_journal_syncs_the_note_of_a_backup_before_the_commit_returns() {
-    let header = JournalHeader { environment: 7, capacity: 64 << 10 };
+    let header = JournalHeader {
+        environment: 7,
+        capacity: 64 << 10,
+    };
     let file = RecordedFile::new(header);
-    let store =
-        JournalledStore::recover(MemoryTree::new(Epoch(1)), file.clone(), header, Durability::Relaxed)
-            .unwrap();
+    let store = JournalledStore::recover(
+        MemoryTree::new(Epoch(1)),
+        file.clone(),
+        header,
+        Durability::Relaxed,
+    )
+    .unwrap();
     let mut model = Model::default();
     for time in [b"1", b"2"] {
         let mut note = model.put("runs", "run", Some(time));
-        let Write::PutItem { partition, .. } = &mut note else { panic!("it is an item") };
+        let Write::PutItem { partition, .. } = &mut note else {
+            panic!("it is an item")
+        };
         *partition = Partition::new(BACKUP_NOTES, partition.key.clone());
         commit(&store, &[note]);
         assert!(file.state().1.is_empty());
@@ -127,11 +158,18 @@ fn a_relaxed_journal_syncs_the_note_of_a_backup_before_the_commit_returns() {
 
 #[test]
 fn no_row_of_a_relaxed_journal_reaches_the_tree_before_its_record_is_synced() {
-    let header = JournalHeader { environment: 7, capacity: 64 << 10 };
+    let header = JournalHeader {
+        environment: 7,
+        capacity: 64 << 10,
+    };
     let file = RecordedFile::new(header);
-    let store =
-        JournalledStore::recover(MemoryTree::new(Epoch(1)), file.clone(), header, Durability::Relaxed)
-            .unwrap();
+    let store = JournalledStore::recover(
+        MemoryTree::new(Epoch(1)),
+        file.clone(),
+        header,
+        Durability::Relaxed,
+    )
+    .unwrap();
     commit(&store, &[Model::default().put("p", "s", Some(b"v"))]);
     store.checkpoint_step(1).unwrap();
     assert!(file.state().1.is_empty());

@@ -24,7 +24,11 @@ impl RecordedFile {
         let mut synced = vec![0; (HEADER_BYTES + header.capacity) as usize];
         let first = header.encode();
         synced[..first.len()].copy_from_slice(&first);
-        RecordedFile(Arc::new(Mutex::new(State { synced, unsynced: BTreeMap::new(), is_broken: false })))
+        RecordedFile(Arc::new(Mutex::new(State {
+            synced,
+            unsynced: BTreeMap::new(),
+            is_broken: false,
+        })))
     }
 
     /// The disk fails from now on.
@@ -44,21 +48,30 @@ impl RecordedFile {
         for (at, sector) in unsynced.into_iter().filter(|_| keeps()) {
             synced[at..at + sector.len()].copy_from_slice(&sector);
         }
-        RecordedFile(Arc::new(Mutex::new(State { synced, unsynced: BTreeMap::new(), is_broken: false })))
+        RecordedFile(Arc::new(Mutex::new(State {
+            synced,
+            unsynced: BTreeMap::new(),
+            is_broken: false,
+        })))
     }
 }
 
 impl JournalFile for RecordedFile {
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
         let (whole, _) = self.after_crash(|| true).state();
-        let from = whole.get(offset as usize..).and_then(|rest| rest.get(..bytes.len()));
+        let from = whole
+            .get(offset as usize..)
+            .and_then(|rest| rest.get(..bytes.len()));
         bytes.copy_from_slice(from.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let mut state = self.0.lock().unwrap();
-        for (at, sector) in (offset as usize..).step_by(SECTOR_BYTES).zip(bytes.chunks(SECTOR_BYTES)) {
+        for (at, sector) in (offset as usize..)
+            .step_by(SECTOR_BYTES)
+            .zip(bytes.chunks(SECTOR_BYTES))
+        {
             state.unsynced.insert(at, sector.to_vec());
         }
         Ok(())
@@ -70,7 +83,11 @@ impl JournalFile for RecordedFile {
         }
         let synced = self.after_crash(|| true).state().0;
         let mut state = self.0.lock().unwrap();
-        *state = State { synced, unsynced: BTreeMap::new(), is_broken: false };
+        *state = State {
+            synced,
+            unsynced: BTreeMap::new(),
+            is_broken: false,
+        };
         Ok(())
     }
 }

@@ -1,5 +1,5 @@
-//! Trees that fail. If another process fills the disk, acknowledged rows wait in the journal and no writer blocks
-//! forever. A transaction that reports an error may still have been applied.
+//! Trees that fail. If another process fills the disk, acknowledged rows wait in the journal and no
+//! writer blocks forever. A transaction that reports an error may still have been applied.
 
 use crate::recorded::RecordedFile;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +11,10 @@ use troupe_store::{CommitError, Epoch, FailureCause, Snapshot, Store, StoreError
 use troupe_test_kit::model::{Model, commit, key};
 use troupe_test_kit::store::{MemorySnapshot, MemoryTree};
 
-const HEADER: JournalHeader = JournalHeader { environment: 7, capacity: 32 << 10 };
+const HEADER: JournalHeader = JournalHeader {
+    environment: 7,
+    capacity: 32 << 10,
+};
 
 struct TroubledTree {
     tree: MemoryTree,
@@ -39,7 +42,11 @@ impl Tree for TroubledTree {
     }
 
     fn reserve_space(&self, _: SpaceNeed) -> Result<(), CommitError> {
-        if self.is_full.load(Ordering::Acquire) { Err(CommitError::DiskFull) } else { Ok(()) }
+        if self.is_full.load(Ordering::Acquire) {
+            Err(CommitError::DiskFull)
+        } else {
+            Ok(())
+        }
     }
 
     fn epoch(&self) -> Epoch {
@@ -56,7 +63,11 @@ fn store() -> JournalledStore<TroubledTree, RecordedFile> {
 }
 
 fn open(tree: MemoryTree, file: RecordedFile) -> JournalledStore<TroubledTree, RecordedFile> {
-    let tree = TroubledTree { tree, is_full: AtomicBool::new(false), fails_late: AtomicBool::new(false) };
+    let tree = TroubledTree {
+        tree,
+        is_full: AtomicBool::new(false),
+        fails_late: AtomicBool::new(false),
+    };
     JournalledStore::recover(tree, file, HEADER, Durability::Commit).unwrap()
 }
 
@@ -83,9 +94,15 @@ fn what_was_acknowledged_waits_in_the_journal_for_a_tree_that_is_full() {
     assert_eq!(store.checkpoint(), Err(CommitError::DiskFull));
     model.check(&store);
     let grows = put(&mut model.clone(), 11);
-    assert_eq!(store.commit(&mut std::iter::once(&grows)), Err(CommitError::DiskFull));
+    assert_eq!(
+        store.commit(&mut std::iter::once(&grows)),
+        Err(CommitError::DiskFull)
+    );
     // Deletions succeed until the journal is full.
-    assert_eq!(delete_until_refused(&store, &mut model), CommitError::DiskFull);
+    assert_eq!(
+        delete_until_refused(&store, &mut model),
+        CommitError::DiskFull
+    );
     model.check(&store);
     store.tree().is_full.store(false, Ordering::Release);
     commit(&store, &[put(&mut model, 12)]);
@@ -105,11 +122,15 @@ fn a_writer_that_waits_for_journal_space_fails_when_the_tree_is_full() {
     };
     std::thread::scope(|scope| {
         let checkpoints = scope.spawn(|| store.run_checkpoints());
-        // More than a quarter of the journal triggers a checkpoint, which proves that the thread runs.
+        // More than a quarter of the journal triggers a checkpoint, which proves that the thread
+        // runs.
         (0..20).for_each(|n| commit(&store, &[model.put("p", &n.to_string(), Some(b"v"))]));
         wait_for_a_checkpoint(20);
         store.tree().is_full.store(true, Ordering::Release);
-        assert_eq!(delete_until_refused(&store, &mut model), CommitError::DiskFull);
+        assert_eq!(
+            delete_until_refused(&store, &mut model),
+            CommitError::DiskFull
+        );
         let lag_groups = store.journal_stats().lag_groups;
         store.tree().is_full.store(false, Ordering::Release);
         wait_for_a_checkpoint(lag_groups);
@@ -132,10 +153,21 @@ fn a_tree_that_failed_takes_nothing_more_before_the_next_start() {
     assert!(matches!(failed, Err(CommitError::Broken(_))), "{failed:?}");
     // Until the process ends, a writer may still trigger a checkpoint.
     assert_eq!(store.checkpoint(), failed.clone().map(|_| ()));
-    let refused = store.commit(&mut std::iter::once(&model.clone().put("p", "5", Some(b"v"))));
+    let refused = store.commit(&mut std::iter::once(&model.clone().put(
+        "p",
+        "5",
+        Some(b"v"),
+    )));
     assert_eq!(refused, failed.map(|_| ()));
-    let store = open(MemoryTree::from_image(store.tree().tree.image(), Epoch(2)), file);
+    let store = open(
+        MemoryTree::from_image(store.tree().tree.image(), Epoch(2)),
+        file,
+    );
     model.check(&store);
     let shard = key("p", "0").partition.shard();
-    assert_eq!(store.snapshot().unwrap().shard_meta(shard), Ok(None), "nothing was lost of it");
+    assert_eq!(
+        store.snapshot().unwrap().shard_meta(shard),
+        Ok(None),
+        "nothing was lost of it"
+    );
 }

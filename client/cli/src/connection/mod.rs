@@ -1,8 +1,8 @@
 //! Resolves the connection settings from options, profiles and the environment.
 //!
-//! The order of precedence is: options, a named profile, the environment, the default profile, built-in defaults. A
-//! named profile overrides the environment so that `--profile work` never signs with the exported keys of another
-//! server.
+//! The order of precedence is: options, a named profile, the environment, the default profile,
+//! built-in defaults. A named profile overrides the environment so that `--profile work` never
+//! signs with the exported keys of another server.
 
 mod profile;
 
@@ -63,7 +63,8 @@ pub(crate) struct Connection {
     pub(crate) request_timeout: Option<Duration>,
 }
 
-/// The names of the environment variables of one connection. `copy` has two connections with different names.
+/// The names of the environment variables of one connection. `copy` has two connections with
+/// different names.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Names {
     pub(crate) profile: &'static str,
@@ -88,16 +89,25 @@ pub(crate) const NAMES: Names = Names {
     bucket: "K2V_BUCKET",
 };
 
-/// Reads an environment variable. A trailing line end is removed, and an empty variable counts as unset.
+/// Reads an environment variable. A trailing line end is removed, and an empty variable counts as
+/// unset.
 pub(crate) fn environment(name: &str) -> Option<String> {
-    std::env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
+    std::env::var(name)
+        .ok()
+        .map(|value| value.trim().to_owned())
+        .filter(|value| !value.is_empty())
 }
 
 /// The names of the profiles, for Tab.
 pub(crate) fn profile_names() -> ArgValueCandidates {
     ArgValueCandidates::new(|| {
-        let file = profile_path(&environment).and_then(|path| load_profiles(&path).ok()).unwrap_or_default();
-        file.profile.into_keys().map(CompletionCandidate::new).collect()
+        let file = profile_path(&environment)
+            .and_then(|path| load_profiles(&path).ok())
+            .unwrap_or_default();
+        file.profile
+            .into_keys()
+            .map(CompletionCandidate::new)
+            .collect()
     })
 }
 
@@ -113,7 +123,9 @@ pub(crate) fn with_url(
 ) -> Result<impl Fn(&str) -> Option<String>, Failure> {
     let mut parts = BTreeMap::new();
     if let Some(url) = env(names.url) {
-        let url = url.parse::<ConnectionUrl>().map_err(|error| Failure::Settings(error.to_string()))?;
+        let url = url
+            .parse::<ConnectionUrl>()
+            .map_err(|error| Failure::Settings(error.to_string()))?;
         if env(names.endpoint).is_some_and(|endpoints| !url.shares_a_node_with(&endpoints)) {
             return Err(contradiction(names, names.endpoint, "servers"));
         }
@@ -130,7 +142,14 @@ pub(crate) fn with_url(
 }
 
 fn contradiction(names: Names, other: &'static str, what: &'static str) -> Failure {
-    Failure::Settings(InvalidArgument::Contradiction { url: names.url, other, what }.to_string())
+    Failure::Settings(
+        InvalidArgument::Contradiction {
+            url: names.url,
+            other,
+            what,
+        }
+        .to_string(),
+    )
 }
 
 /// Refuses a setting that holds a URL with a secret, because messages repeat settings.
@@ -152,7 +171,8 @@ pub(crate) fn resolve(
     remark: &mut dyn FnMut(String),
 ) -> Result<Connection, Failure> {
     let (named, default) = profiles(options, names, env, remark)?;
-    let meant_bucket = env(names.bucket).filter(|_| options.bucket.is_none() && named.bucket.is_none());
+    let meant_bucket =
+        env(names.bucket).filter(|_| options.bucket.is_none() && named.bucket.is_none());
     let env = with_url(names, env)?;
     // In `K2V_BUCKET=other k2v-cli rm …`, the URL's bucket was not meant.
     if meant_bucket.is_some() && meant_bucket != env(names.bucket) {
@@ -160,7 +180,10 @@ pub(crate) fn resolve(
     }
     let named_secret = named.secret()?;
     let default_secret = default.secret()?;
-    let timeout = options.request_timeout.or(named.request_timeout).or(default.request_timeout);
+    let timeout = options
+        .request_timeout
+        .or(named.request_timeout)
+        .or(default.request_timeout);
     let missing = |what, option, variable| {
         Failure::Settings(format!(
             "{what} is not known: give {option}, set {variable}, or write it into a profile of ~/.config/k2v/config.toml"
@@ -170,26 +193,68 @@ pub(crate) fn resolve(
     let is_secret_from_environment =
         options.secret.is_none() && named_secret.is_none() && env(names.secret).is_some();
     let connection = Connection {
-        endpoint: first([&options.endpoint, &named.endpoint, &env(names.endpoint), &default.endpoint])
-            .ok_or_else(|| missing("the server's address", "--endpoint http://HOST:PORT", names.endpoint))?,
-        region: first([&options.region, &named.region, &env(names.region), &default.region])
-            .unwrap_or(Setting { value: "garage".into(), origin: Origin::BuiltIn }),
-        key_id: first([&options.key_id, &named.key_id, &env(names.key_id), &default.key_id])
-            .ok_or_else(|| missing("the id of the access key", "--key-id ID", names.key_id))?,
+        endpoint: first([
+            &options.endpoint,
+            &named.endpoint,
+            &env(names.endpoint),
+            &default.endpoint,
+        ])
+        .ok_or_else(|| {
+            missing(
+                "the server's address",
+                "--endpoint http://HOST:PORT",
+                names.endpoint,
+            )
+        })?,
+        region: first([
+            &options.region,
+            &named.region,
+            &env(names.region),
+            &default.region,
+        ])
+        .unwrap_or(Setting {
+            value: "garage".into(),
+            origin: Origin::BuiltIn,
+        }),
+        key_id: first([
+            &options.key_id,
+            &named.key_id,
+            &env(names.key_id),
+            &default.key_id,
+        ])
+        .ok_or_else(|| missing("the id of the access key", "--key-id ID", names.key_id))?,
         secret: first([
             &options.secret,
             &named_secret,
             &env(names.secret).map(Secret::from),
             &default_secret,
         ])
-        .ok_or_else(|| missing("the secret of the access key", "--secret SECRET", names.secret))?,
-        session_token: env(names.session_token).filter(|_| is_secret_from_environment).map(Secret::from),
-        bucket: first([&options.bucket, &named.bucket, &env(names.bucket), &default.bucket]),
-        ca_file: options.ca_file.clone().or(named.ca_file).or(default.ca_file),
+        .ok_or_else(|| {
+            missing(
+                "the secret of the access key",
+                "--secret SECRET",
+                names.secret,
+            )
+        })?,
+        session_token: env(names.session_token)
+            .filter(|_| is_secret_from_environment)
+            .map(Secret::from),
+        bucket: first([
+            &options.bucket,
+            &named.bucket,
+            &env(names.bucket),
+            &default.bucket,
+        ]),
+        ca_file: options
+            .ca_file
+            .clone()
+            .or(named.ca_file)
+            .or(default.ca_file),
         request_timeout: timeout.map(Duration::from_secs),
     };
-    for shown in
-        [&connection.endpoint, &connection.region, &connection.key_id].into_iter().chain(&connection.bucket)
+    for shown in [&connection.endpoint, &connection.region, &connection.key_id]
+        .into_iter()
+        .chain(&connection.bucket)
     {
         refuse_secret(&shown.value, names)?;
     }
@@ -205,7 +270,12 @@ fn first<T: Clone>([option, named, environment, default]: [&Option<T>; 4]) -> Op
         (default, Origin::DefaultProfile),
     ]
     .into_iter()
-    .find_map(|(value, origin)| Some(Setting { value: value.clone()?, origin }))
+    .find_map(|(value, origin)| {
+        Some(Setting {
+            value: value.clone()?,
+            origin,
+        })
+    })
 }
 
 /// The named profile and the default profile. One of the two is empty.
@@ -226,9 +296,16 @@ fn profiles(
         };
     };
     let file = profile::load(&path)?;
-    if file.profile.values().any(|profile| profile.secret.is_some()) && profile::is_readable_by_others(&path)
+    if file
+        .profile
+        .values()
+        .any(|profile| profile.secret.is_some())
+        && profile::is_readable_by_others(&path)
     {
-        remark(format!("others can read the secrets in {0}: run `chmod 600 {0}`", path.display()));
+        remark(format!(
+            "others can read the secrets in {0}: run `chmod 600 {0}`",
+            path.display()
+        ));
     }
     match (name, &file.default) {
         (Some(name), _) => Ok((file.get(&name, &path)?, Profile::default())),
@@ -242,15 +319,26 @@ impl Connection {
     pub(crate) fn nodes(&self) -> impl Iterator<Item = Self> {
         let Setting { value, origin } = &self.endpoint;
         value.split(',').map(|node| {
-            let endpoint = Setting { value: node.trim().to_owned(), origin: *origin };
-            Self { endpoint, ..self.clone() }
+            let endpoint = Setting {
+                value: node.trim().to_owned(),
+                origin: *origin,
+            };
+            Self {
+                endpoint,
+                ..self.clone()
+            }
         })
     }
 
     /// A client with the library's defaults.
     pub(crate) fn client(&self) -> Result<K2vClient, Failure> {
-        let deadline = self.request_timeout.map_or(limits::DEADLINE, |timeout| timeout * limits::COPIES_MIN);
-        self.client_with(RetryPolicy { deadline, ..RetryPolicy::default() })
+        let deadline = self
+            .request_timeout
+            .map_or(limits::DEADLINE, |timeout| timeout * limits::COPIES_MIN);
+        self.client_with(RetryPolicy {
+            deadline,
+            ..RetryPolicy::default()
+        })
     }
 
     /// A client that retries every write, for commands that verify the result afterwards.
@@ -314,8 +402,8 @@ pub(crate) struct ConnectionOptions {
     /// Use this profile of ~/.config/k2v/config.toml [env: K2V_PROFILE]
     #[arg(long, global = true, value_name = "NAME", add = profile_names())]
     pub(crate) profile: Option<String>,
-    /// The server, such as http://localhost:3902, or a comma-separated list of nodes of one cluster, of which the nearest
-    /// healthy one is used; -e before the command [env: K2V_ENDPOINT]
+    /// The server, such as http://localhost:3902, or a comma-separated list of nodes of one
+    /// cluster, of which the nearest healthy one is used; -e before the command [env: K2V_ENDPOINT]
     #[arg(long, global = true, value_name = "URL")]
     pub(crate) endpoint: Option<String>,
     /// The region to sign for; -r before the command [env: AWS_REGION] [default: garage]
@@ -324,8 +412,8 @@ pub(crate) struct ConnectionOptions {
     /// The access key's id; -k before the command [env: AWS_ACCESS_KEY_ID]
     #[arg(long, global = true, value_name = "ID")]
     pub(crate) key_id: Option<String>,
-    /// The access key's secret; -s before the command. Other users of this machine can see it in the process list:
-    /// prefer a profile or the environment [env: AWS_SECRET_ACCESS_KEY]
+    /// The access key's secret; -s before the command. Other users of this machine can see it in
+    /// the process list: prefer a profile or the environment [env: AWS_SECRET_ACCESS_KEY]
     #[arg(long, global = true, value_name = "SECRET")]
     pub(crate) secret: Option<Secret>,
     /// The bucket; -b before the command [env: K2V_BUCKET]
@@ -334,8 +422,8 @@ pub(crate) struct ConnectionOptions {
     /// Trust the certificate authorities in this PEM file instead of the system's
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) ca_file: Option<PathBuf>,
-    /// How long the server may be silent, in seconds [default: 30]; a write that is applied once, or a call beyond a rate
-    /// limit, has four times as long [default: 60]
+    /// How long the server may be silent, in seconds [default: 30]; a write that is applied once,
+    /// or a call beyond a rate limit, has four times as long [default: 60]
     #[arg(long, global = true, value_name = "SECS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub(crate) request_timeout: Option<u64>,
 }
@@ -344,7 +432,10 @@ impl ConnectionOptions {
     /// Merges the long options with their short forms.
     pub(crate) fn or_short(&self, short: &ShortConnectionOptions) -> Self {
         Self {
-            endpoint: self.endpoint.clone().or_else(|| short.endpoint_short.clone()),
+            endpoint: self
+                .endpoint
+                .clone()
+                .or_else(|| short.endpoint_short.clone()),
             region: self.region.clone().or_else(|| short.region_short.clone()),
             key_id: self.key_id.clone().or_else(|| short.key_id_short.clone()),
             secret: self.secret.clone().or_else(|| short.secret_short.clone()),
@@ -357,14 +448,34 @@ impl ConnectionOptions {
 /// The short forms of the connection options, which are valid only before the command.
 #[derive(Debug, Default, Args)]
 pub(crate) struct ShortConnectionOptions {
-    #[arg(short = 'e', hide = true, value_name = "URL", conflicts_with = "endpoint")]
+    #[arg(
+        short = 'e',
+        hide = true,
+        value_name = "URL",
+        conflicts_with = "endpoint"
+    )]
     pub(crate) endpoint_short: Option<String>,
-    #[arg(short = 'r', hide = true, value_name = "NAME", conflicts_with = "region")]
+    #[arg(
+        short = 'r',
+        hide = true,
+        value_name = "NAME",
+        conflicts_with = "region"
+    )]
     pub(crate) region_short: Option<String>,
     #[arg(short = 'k', hide = true, value_name = "ID", conflicts_with = "key_id")]
     key_id_short: Option<String>,
-    #[arg(short = 's', hide = true, value_name = "SECRET", conflicts_with = "secret")]
+    #[arg(
+        short = 's',
+        hide = true,
+        value_name = "SECRET",
+        conflicts_with = "secret"
+    )]
     secret_short: Option<Secret>,
-    #[arg(short = 'b', hide = true, value_name = "NAME", conflicts_with = "bucket")]
+    #[arg(
+        short = 'b',
+        hide = true,
+        value_name = "NAME",
+        conflicts_with = "bucket"
+    )]
     bucket_short: Option<String>,
 }

@@ -78,7 +78,9 @@ fn malformed(path: &Path, line: usize, message: &str) -> Failure {
 fn parse(path: &Path, text: &str) -> Result<ProfileFile, Failure> {
     toml::from_str(text).map_err(|error| {
         let offset = error.span().map_or(0, |span| span.start);
-        let line = text.get(..offset).map_or(1, |before| before.matches('\n').count() + 1);
+        let line = text
+            .get(..offset)
+            .map_or(1, |before| before.matches('\n').count() + 1);
         malformed(path, line, error.message())
     })
 }
@@ -87,12 +89,20 @@ impl ProfileFile {
     pub(crate) fn get(&self, name: &str, path: &Path) -> Result<Profile, Failure> {
         let Some(profile) = self.profile.get(name) else {
             let names: Vec<_> = self.profile.keys().map(String::as_str).collect();
-            let known = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-            let message = format!("there is no profile {name:?} in {}: it has {known}", path.display());
+            let known = if names.is_empty() {
+                "none".to_owned()
+            } else {
+                names.join(", ")
+            };
+            let message = format!(
+                "there is no profile {name:?} in {}: it has {known}",
+                path.display()
+            );
             return Err(Failure::Settings(message));
         };
         if profile.secret.is_some() && profile.secret_file.is_some() {
-            let message = format!("the profile {name:?} gives both `secret` and `secret_file`: keep one");
+            let message =
+                format!("the profile {name:?} gives both `secret` and `secret_file`: keep one");
             return Err(Failure::Settings(message));
         }
         Ok(profile.clone())
@@ -102,7 +112,9 @@ impl ProfileFile {
 impl Profile {
     /// The secret, from the profile itself or from the file it names.
     pub(crate) fn secret(&self) -> Result<Option<Secret>, Failure> {
-        let Some(path) = &self.secret_file else { return Ok(self.secret.clone()) };
+        let Some(path) = &self.secret_file else {
+            return Ok(self.secret.clone());
+        };
         let text = read_text(path).map_err(|error| unreadable(path, &error))?;
         Ok(Some(Secret::from(text)))
     }
@@ -122,7 +134,12 @@ pub(crate) fn is_readable_by_others(_path: &Path) -> bool {
 }
 
 /// Adds a profile. The first one becomes the default. Returns whether it is the default now.
-pub(crate) fn add(path: &Path, name: &str, profile: &Profile, is_replacement: bool) -> Result<bool, Failure> {
+pub(crate) fn add(
+    path: &Path,
+    name: &str,
+    profile: &Profile,
+    is_replacement: bool,
+) -> Result<bool, Failure> {
     let known = load(path)?;
     if known.profile.contains_key(name) && !is_replacement {
         return Err(Failure::usage(format!(
@@ -160,7 +177,9 @@ pub(crate) fn set_default(path: &Path, name: &str) -> Result<(), Failure> {
 }
 
 fn document(path: &Path) -> Result<DocumentMut, Failure> {
-    text_or_empty(path)?.parse().map_err(|error: toml_edit::TomlError| malformed(path, 1, error.message()))
+    text_or_empty(path)?
+        .parse()
+        .map_err(|error: toml_edit::TomlError| malformed(path, 1, error.message()))
 }
 
 fn table_of(profile: &Profile) -> Table {
@@ -170,7 +189,13 @@ fn table_of(profile: &Profile) -> Table {
         ("endpoint", profile.endpoint.clone()),
         ("region", profile.region.clone()),
         ("key_id", profile.key_id.clone()),
-        ("secret", profile.secret.as_ref().map(|secret| secret.reveal().to_owned())),
+        (
+            "secret",
+            profile
+                .secret
+                .as_ref()
+                .map(|secret| secret.reveal().to_owned()),
+        ),
         ("secret_file", path(&profile.secret_file)),
         ("bucket", profile.bucket.clone()),
         ("ca_file", path(&profile.ca_file)),
@@ -180,7 +205,10 @@ fn table_of(profile: &Profile) -> Table {
             table.insert(name, value(text));
         }
     }
-    if let Some(seconds) = profile.request_timeout.and_then(|seconds| i64::try_from(seconds).ok()) {
+    if let Some(seconds) = profile
+        .request_timeout
+        .and_then(|seconds| i64::try_from(seconds).ok())
+    {
         table.insert("request_timeout", value(seconds));
     }
     table
@@ -188,20 +216,26 @@ fn table_of(profile: &Profile) -> Table {
 
 /// Replaces the file as a whole, readable by its owner only.
 fn write(path: &Path, document: &DocumentMut) -> Result<(), Failure> {
-    let failed = |source| Failure::Io { doing: format!("write {}", path.display()), source };
+    let failed = |source| Failure::Io {
+        doing: format!("write {}", path.display()),
+        source,
+    };
     // A link to a file elsewhere stays a link.
     let target = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let directory = target.parent().unwrap_or(Path::new("."));
     fs::create_dir_all(directory).map_err(failed)?;
     // Temporary files have the mode 0600.
     let mut file = tempfile::NamedTempFile::new_in(directory).map_err(failed)?;
-    let written = file.write_all(document.to_string().as_bytes()).and_then(|()| file.as_file().sync_all());
+    let written = file
+        .write_all(document.to_string().as_bytes())
+        .and_then(|()| file.as_file().sync_all());
     written.map_err(failed)?;
     file.persist(&target).map_err(|error| failed(error.error))?;
     Ok(())
 }
 
-/// The secret half of an access key. Its `Debug` form, which error messages may contain, is redacted.
+/// The secret half of an access key. Its `Debug` form, which error messages may contain, is
+/// redacted.
 #[derive(Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct Secret(String);
@@ -239,14 +273,20 @@ mod tests {
         assert_eq!(profile.endpoint.as_deref(), Some("http://h"));
         assert_eq!(profile.secret().unwrap().unwrap().reveal(), "hush");
         let unknown = file.get("c", Path::new(FILE)).unwrap_err().to_string();
-        assert_eq!(unknown, "there is no profile \"c\" in config.toml: it has a, b");
+        assert_eq!(
+            unknown,
+            "there is no profile \"c\" in config.toml: it has a, b"
+        );
     }
 
     #[test]
     fn an_error_names_the_line_and_never_quotes_it() {
         let text = "[profile.a]\nsecret = \"hush\" hush\n";
         let error = parse(Path::new(FILE), text).unwrap_err();
-        assert!(error.to_string().starts_with("config.toml line 2: "), "{error}");
+        assert!(
+            error.to_string().starts_with("config.toml line 2: "),
+            "{error}"
+        );
         assert!(!format!("{error} {error:?}").contains("hush"));
         let unknown = parse(Path::new(FILE), "[profile.a]\nsekret = \"hush\"\n").unwrap_err();
         assert!(unknown.to_string().contains("sekret"));
@@ -257,7 +297,12 @@ mod tests {
     fn a_profile_with_two_secrets_is_refused() {
         let text = "[profile.a]\nsecret = \"hush\"\nsecret_file = \"f\"\n";
         let file = parse(Path::new(FILE), text).unwrap();
-        assert!(file.get("a", Path::new(FILE)).unwrap_err().to_string().contains("gives both"));
+        assert!(
+            file.get("a", Path::new(FILE))
+                .unwrap_err()
+                .to_string()
+                .contains("gives both")
+        );
     }
 
     fn profile(endpoint: &str) -> Profile {
@@ -281,7 +326,10 @@ mod tests {
         assert!(!add(&path, "my work", &profile("http://work"), false).unwrap());
         set_default(&path, "my work").unwrap();
         let text = fs::read_to_string(&path).unwrap();
-        assert!(text.starts_with("# mine\ndefault = \"my work\"\n"), "{text}");
+        assert!(
+            text.starts_with("# mine\ndefault = \"my work\"\n"),
+            "{text}"
+        );
         assert!(text.contains("[profile.\"my work\"]"), "{text}");
         let file = load(&path).unwrap();
         assert_eq!(file.profile.keys().collect::<Vec<_>>(), ["home", "my work"]);
@@ -293,9 +341,15 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("config.toml");
         add(&path, "home", &profile("http://one"), false).unwrap();
-        assert!(matches!(add(&path, "home", &profile("http://two"), false), Err(Failure::Usage(_))));
+        assert!(matches!(
+            add(&path, "home", &profile("http://two"), false),
+            Err(Failure::Usage(_))
+        ));
         assert!(add(&path, "home", &profile("http://two"), true).unwrap());
-        assert_eq!(load(&path).unwrap().profile["home"].endpoint.as_deref(), Some("http://two"));
+        assert_eq!(
+            load(&path).unwrap().profile["home"].endpoint.as_deref(),
+            Some("http://two")
+        );
         assert!(set_default(&path, "nobody").is_err());
     }
 
@@ -308,6 +362,9 @@ mod tests {
         fs::write(&path, "").unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
         add(&path, "home", &profile("http://home"), false).unwrap();
-        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(
+            fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+            0o600
+        );
     }
 }

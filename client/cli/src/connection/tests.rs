@@ -34,8 +34,20 @@ const PROFILES: &str = "default = \"home\"\n\
 #[test]
 fn the_environment_is_enough() {
     let (connection, _) = resolve_with(&ConnectionOptions::default(), &VARIABLES, "").unwrap();
-    assert_eq!(connection.endpoint, Setting { value: "http://env".into(), origin: Origin::Environment });
-    assert_eq!(connection.region, Setting { value: "garage".into(), origin: Origin::BuiltIn });
+    assert_eq!(
+        connection.endpoint,
+        Setting {
+            value: "http://env".into(),
+            origin: Origin::Environment
+        }
+    );
+    assert_eq!(
+        connection.region,
+        Setting {
+            value: "garage".into(),
+            origin: Origin::BuiltIn
+        }
+    );
     assert_eq!(connection.bucket_name().unwrap(), "env-bucket");
 }
 
@@ -48,24 +60,44 @@ fn options_win_and_a_named_profile_wins_over_the_environment() {
         ..ConnectionOptions::default()
     };
     let (connection, _) = resolve_with(&options, &VARIABLES, PROFILES).unwrap();
-    assert_eq!(connection.endpoint, Setting { value: "http://option".into(), origin: Origin::Option });
-    assert_eq!(connection.key_id, Setting { value: "GKwork".into(), origin: Origin::NamedProfile });
+    assert_eq!(
+        connection.endpoint,
+        Setting {
+            value: "http://option".into(),
+            origin: Origin::Option
+        }
+    );
+    assert_eq!(
+        connection.key_id,
+        Setting {
+            value: "GKwork".into(),
+            origin: Origin::NamedProfile
+        }
+    );
     assert_eq!(connection.secret.value.reveal(), "hush-work");
     assert_eq!(connection.bucket_name().unwrap(), "mine");
 }
 
 #[test]
 fn the_default_profile_is_weaker_than_the_environment() {
-    let (connection, _) = resolve_with(&ConnectionOptions::default(), &VARIABLES[..1], PROFILES).unwrap();
+    let (connection, _) =
+        resolve_with(&ConnectionOptions::default(), &VARIABLES[..1], PROFILES).unwrap();
     assert_eq!(connection.endpoint.origin, Origin::Environment);
-    assert_eq!(connection.key_id, Setting { value: "GKhome".into(), origin: Origin::DefaultProfile });
+    assert_eq!(
+        connection.key_id,
+        Setting {
+            value: "GKhome".into(),
+            origin: Origin::DefaultProfile
+        }
+    );
     assert_eq!(connection.region.value, "moon");
 }
 
 #[test]
 fn a_profile_may_be_named_by_the_environment() {
     let variables = [("K2V_PROFILE", "work"), ("AWS_ACCESS_KEY_ID", "GKenv")];
-    let (connection, _) = resolve_with(&ConnectionOptions::default(), &variables, PROFILES).unwrap();
+    let (connection, _) =
+        resolve_with(&ConnectionOptions::default(), &variables, PROFILES).unwrap();
     assert_eq!(connection.key_id.value, "GKwork");
 }
 
@@ -74,17 +106,26 @@ fn a_missing_setting_is_a_usage_error_that_says_how_to_give_it() {
     let failure = resolve_with(&ConnectionOptions::default(), &VARIABLES[1..], "").unwrap_err();
     assert_eq!(failure.exit(), crate::failure::Exit::Usage);
     assert!(failure.to_string().contains("K2V_ENDPOINT"), "{failure}");
-    let options = ConnectionOptions { profile: Some("nobody".into()), ..ConnectionOptions::default() };
+    let options = ConnectionOptions {
+        profile: Some("nobody".into()),
+        ..ConnectionOptions::default()
+    };
     let failure = resolve_with(&options, &VARIABLES, PROFILES).unwrap_err();
-    assert!(failure.to_string().contains("it has home, work"), "{failure}");
+    assert!(
+        failure.to_string().contains("it has home, work"),
+        "{failure}"
+    );
 }
 
 #[test]
 fn nothing_that_can_be_printed_holds_a_secret() {
-    let (connection, _) = resolve_with(&ConnectionOptions::default(), &VARIABLES, PROFILES).unwrap();
+    let (connection, _) =
+        resolve_with(&ConnectionOptions::default(), &VARIABLES, PROFILES).unwrap();
     assert!(!format!("{connection:?}").contains("hush"));
-    let options =
-        ConnectionOptions { secret: Some("hush".to_owned().into()), ..ConnectionOptions::default() };
+    let options = ConnectionOptions {
+        secret: Some("hush".to_owned().into()),
+        ..ConnectionOptions::default()
+    };
     assert!(!format!("{options:?}").contains("hush"));
 }
 

@@ -53,7 +53,10 @@ pub(crate) enum Failure {
 /// A library error counts as that of a read. Use [`Failure::write`] for writes.
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        Self::K2v { error, kind: CallKind::Read }
+        Self::K2v {
+            error,
+            kind: CallKind::Read,
+        }
     }
 }
 
@@ -80,7 +83,10 @@ impl Failure {
 
     /// For `map_err`: the error of a call that may have changed something.
     pub(crate) fn write(error: Error) -> Self {
-        Self::K2v { error, kind: CallKind::Write }
+        Self::K2v {
+            error,
+            kind: CallKind::Write,
+        }
     }
 
     /// For `map_err`: adds the action that failed.
@@ -94,7 +100,10 @@ impl Failure {
         if source.kind() == io::ErrorKind::BrokenPipe {
             Self::OutputClosed
         } else {
-            Self::Io { doing: "write the results".into(), source }
+            Self::Io {
+                doing: "write the results".into(),
+                source,
+            }
         }
     }
 
@@ -116,8 +125,8 @@ impl Failure {
         }
     }
 
-    /// Whether the failure is transient, so that the same command may succeed later: it came from the server, the
-    /// network or a disk.
+    /// Whether the failure is transient, so that the same command may succeed later: it came from
+    /// the server, the network or a disk.
     pub(crate) fn is_transient(&self) -> bool {
         matches!(self.exit(), Exit::Unavailable | Exit::Timeout) || matches!(self, Self::Io { .. })
     }
@@ -147,7 +156,10 @@ impl Failure {
             message: self.to_string(),
             hint: self.hint(),
             exit_code: self.exit() as u8,
-            request_id: self.library_error().and_then(Error::request_id).map(str::to_owned),
+            request_id: self
+                .library_error()
+                .and_then(Error::request_id)
+                .map(str::to_owned),
         }
     }
 
@@ -215,10 +227,14 @@ impl From<&Error> for Exit {
     fn from(error: &Error) -> Self {
         match error {
             Error::NoSuchKey(_) | Error::NoSuchBucket(_) => Self::NotFound,
-            Error::Conflict(_) | Error::StillConflicting { .. } | Error::Siblings { .. } => Self::Conflict,
+            Error::Conflict(_) | Error::StillConflicting { .. } | Error::Siblings { .. } => {
+                Self::Conflict
+            }
             Error::PreconditionFailed(_) => Self::PreconditionFailed,
             // No other code may stand for a write that was perhaps applied.
-            Error::OutcomeUnknown(cause) if matches!(**cause, Error::Timeout { .. }) => Self::Timeout,
+            Error::OutcomeUnknown(cause) if matches!(**cause, Error::Timeout { .. }) => {
+                Self::Timeout
+            }
             Error::OutcomeUnknown(_) => Self::Unavailable,
             Error::AccessDenied(_)
             | Error::ClockSkew(_)
@@ -271,7 +287,8 @@ const SHORTEN_KEYS: &str = "Shorten the keys: the server's limits are in its man
 
 const REVOKED: &str = "The temporary credentials were revoked: ask their issuer for new ones.";
 
-const SLOW_DOWN: &str = "Try again later, wait longer with --request-timeout, or have the limit raised.";
+const SLOW_DOWN: &str =
+    "Try again later, wait longer with --request-timeout, or have the limit raised.";
 
 /// The next step after an error, if there is one to name.
 fn hint_of(error: &Error, kind: CallKind) -> Option<&'static str> {
@@ -309,8 +326,12 @@ fn hint_of(error: &Error, kind: CallKind) -> Option<&'static str> {
         (Error::Conflict(_), _) => {
             "`k2v-cli conflicts ls PK` shows such items, `k2v-cli resolve PK SK` merges the values of one."
         }
-        (Error::StillConflicting { .. }, _) => "Other writers are faster: try again, or stop them first.",
-        (Error::PreconditionFailed(remote), _) => refusal_hint(remote.failed.first().map(|item| item.reason)),
+        (Error::StillConflicting { .. }, _) => {
+            "Other writers are faster: try again, or stop them first."
+        }
+        (Error::PreconditionFailed(remote), _) => {
+            refusal_hint(remote.failed.first().map(|item| item.reason))
+        }
         (Error::Unsupported, _) => {
             "This needs a Troupe server. `get`, `rm`, and `put` without an expiry work with any."
         }
@@ -335,14 +356,20 @@ fn hint_of(error: &Error, kind: CallKind) -> Option<&'static str> {
         (Error::Unavailable(_) | Error::Disconnected(..), CallKind::Write) => {
             "Nothing was written. Try again; if it persists, check the server's log."
         }
-        (Error::InsufficientStorage(_), _) => "Nothing was written. Free space on the server's disk.",
+        (Error::InsufficientStorage(_), _) => {
+            "Nothing was written. Free space on the server's disk."
+        }
         (Error::QuotaExceeded(_), _) => "`k2v-cli du` shows what is stored, without deleted items.",
-        (Error::Timeout { .. }, CallKind::Read) => "Try again, or allow more time with --request-timeout.",
+        (Error::Timeout { .. }, CallKind::Read) => {
+            "Try again, or allow more time with --request-timeout."
+        }
         (Error::Timeout { .. }, CallKind::Write) => {
             "Nothing was written. Try again, or allow more time with --request-timeout."
         }
         (Error::Connect { .. }, _) => CHECK_ENDPOINT,
-        (Error::Tls { .. }, _) => "Give the authority that signed the server's certificate with --ca-file.",
+        (Error::Tls { .. }, _) => {
+            "Give the authority that signed the server's certificate with --ca-file."
+        }
         (Error::ResponseTooLarge { .. }, CallKind::Read) => {
             "Ask for less at once: a narrower range, or fewer items."
         }

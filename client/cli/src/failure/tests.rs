@@ -4,7 +4,12 @@ use std::time::Duration;
 
 fn remote() -> Box<RemoteError> {
     let status = http::StatusCode::BAD_REQUEST;
-    Box::new(RemoteError { status, code: "C".into(), message: "m".into(), ..RemoteError::default() })
+    Box::new(RemoteError {
+        status,
+        code: "C".into(),
+        message: "m".into(),
+        ..RemoteError::default()
+    })
 }
 
 fn check(error: Error, exit: u8) {
@@ -24,13 +29,32 @@ fn every_kind_of_error_has_the_code_that_scripts_rely_on() {
     check(Error::Unavailable(remote()), 6);
     check(Error::SlowDown(remote()), 6);
     check(Error::InsufficientStorage(remote()), 6);
-    check(Error::Connect { endpoint: "e".into(), source: "refused".into() }, 6);
+    check(
+        Error::Connect {
+            endpoint: "e".into(),
+            source: "refused".into(),
+        },
+        6,
+    );
     check(Error::Disconnected("reset".into(), None), 6);
-    check(Error::Timeout { after: Duration::ZERO }, 7);
-    check(Error::OutcomeUnknown(Box::new(Error::Timeout { after: Duration::ZERO })), 7);
+    check(
+        Error::Timeout {
+            after: Duration::ZERO,
+        },
+        7,
+    );
+    check(
+        Error::OutcomeUnknown(Box::new(Error::Timeout {
+            after: Duration::ZERO,
+        })),
+        7,
+    );
     check(Error::OutcomeUnknown(Box::new(Error::Server(remote()))), 6);
     check(Error::PreconditionFailed(remote()), 8);
-    check(Error::InvalidArgument(k2v_client::InvalidArgument::EmptySortKey), 2);
+    check(
+        Error::InvalidArgument(k2v_client::InvalidArgument::EmptySortKey),
+        2,
+    );
     check(Error::Server(remote()), 1);
     check(Error::TooLarge(remote()), 1);
     check(Error::InvalidRequest(remote()), 1);
@@ -38,27 +62,50 @@ fn every_kind_of_error_has_the_code_that_scripts_rely_on() {
 
 #[test]
 fn a_sentence_names_the_cause_once() {
-    let error = Error::Connect { endpoint: "http://h".into(), source: "connection refused".into() };
-    assert_eq!(Failure::from(error).to_string(), "cannot connect to http://h: connection refused");
+    let error = Error::Connect {
+        endpoint: "http://h".into(),
+        source: "connection refused".into(),
+    };
+    assert_eq!(
+        Failure::from(error).to_string(),
+        "cannot connect to http://h: connection refused"
+    );
 }
 
 #[test]
 fn a_failure_in_json_has_the_servers_code_or_the_name_of_its_exit_code() {
     let json = |failure: Failure| serde_json::to_value(failure.to_json()).unwrap();
     let refused = json(Failure::from(Error::NoSuchKey(remote())));
-    assert_eq!((refused["code"].as_str(), refused["exit_code"].as_u64()), (Some("C"), Some(3)));
+    assert_eq!(
+        (refused["code"].as_str(), refused["exit_code"].as_u64()),
+        (Some("C"), Some(3))
+    );
     assert!(refused["hint"].as_str().unwrap().contains("k2v-cli ls"));
     let usage = json(Failure::usage("no"));
-    assert_eq!((usage["code"].as_str(), usage["message"].as_str()), (Some("Usage"), Some("no")));
+    assert_eq!(
+        (usage["code"].as_str(), usage["message"].as_str()),
+        (Some("Usage"), Some("no"))
+    );
     let with_hint = json(Failure::usage("no").with_hint("yes"));
-    assert_eq!((with_hint["hint"].as_str(), with_hint["exit_code"].as_u64()), (Some("yes"), Some(2)));
+    assert_eq!(
+        (with_hint["hint"].as_str(), with_hint["exit_code"].as_u64()),
+        (Some("yes"), Some(2))
+    );
 }
 
 #[test]
 fn a_failure_names_its_request() {
-    let remote = RemoteError { request_id: Some("1f".into()), ..*remote() };
-    let json = Failure::from(Error::SlowDown(Box::new(remote))).with_hint("wait").to_json();
-    assert_eq!(json.message, "over the rate limit: try again in 1 s (400 C: m [request 1f])");
+    let remote = RemoteError {
+        request_id: Some("1f".into()),
+        ..*remote()
+    };
+    let json = Failure::from(Error::SlowDown(Box::new(remote)))
+        .with_hint("wait")
+        .to_json();
+    assert_eq!(
+        json.message,
+        "over the rate limit: try again in 1 s (400 C: m [request 1f])"
+    );
     assert_eq!(json.request_id.as_deref(), Some("1f"));
 }
 
@@ -66,17 +113,28 @@ fn a_failure_names_its_request() {
 fn the_hint_for_a_read_never_mentions_writes() {
     let remote = || {
         let status = http::StatusCode::SERVICE_UNAVAILABLE;
-        Box::new(RemoteError { status, code: "C".into(), message: "m".into(), ..RemoteError::default() })
+        Box::new(RemoteError {
+            status,
+            code: "C".into(),
+            message: "m".into(),
+            ..RemoteError::default()
+        })
     };
     for error in [
         Error::Unavailable(remote()),
         Error::AccessDenied(remote()),
         Error::TooLarge(remote()),
-        Error::Timeout { after: Duration::ZERO },
+        Error::Timeout {
+            after: Duration::ZERO,
+        },
         Error::Disconnected("reset".into(), None),
     ] {
         let hint = |kind| hint_of(&error, kind).unwrap().to_lowercase();
-        assert!(!hint(CallKind::Read).contains("writ"), "{error}: {}", hint(CallKind::Read));
+        assert!(
+            !hint(CallKind::Read).contains("writ"),
+            "{error}: {}",
+            hint(CallKind::Read)
+        );
         assert_ne!(hint(CallKind::Read), hint(CallKind::Write), "{error}");
     }
 }

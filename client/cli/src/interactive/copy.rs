@@ -1,6 +1,8 @@
 //! `copy`: a bucket from one server to another.
 
-use crate::connection::{self, Connection, ConnectionOptions, Names, Secret, Setting, profile_names};
+use crate::connection::{
+    self, Connection, ConnectionOptions, Names, Secret, Setting, profile_names,
+};
 use crate::failure::Failure;
 use crate::output::count;
 use crate::session::Session;
@@ -11,14 +13,15 @@ use tokio::time::Instant;
 
 /// Copy a bucket to another one, of the same or another server
 ///
-/// The source is given as usual (options, profile, environment). The target is given by --to-… options, a profile,
-/// K2V_TO_URL, or the variables K2V_TO_ENDPOINT, K2V_TO_REGION, K2V_TO_ACCESS_KEY_ID, K2V_TO_SECRET_ACCESS_KEY,
-/// K2V_TO_SESSION_TOKEN and K2V_TO_BUCKET; omitted settings are those of the source. Concurrent values, tombstones and
-/// times of expiry are kept.
+/// The source is given as usual (options, profile, environment). The target is given by --to-…
+/// options, a profile, K2V_TO_URL, or the variables K2V_TO_ENDPOINT, K2V_TO_REGION,
+/// K2V_TO_ACCESS_KEY_ID, K2V_TO_SECRET_ACCESS_KEY, K2V_TO_SESSION_TOKEN and K2V_TO_BUCKET; omitted
+/// settings are those of the source. Concurrent values, tombstones and times of expiry are kept.
 ///
-/// A copy can be repeated, also in the other direction. It brings the source's writes and deletes, and keeps those of the
-/// target. To tell them apart it needs the records of the earlier copies, in the folder of --state. At the end both
-/// buckets are compared, item by item. The exit code is 0 only if they are equal.
+/// A copy can be repeated, also in the other direction. It brings the source's writes and deletes,
+/// and keeps those of the target. To tell them apart it needs the records of the earlier copies, in
+/// the folder of --state. At the end both buckets are compared, item by item. The exit code is 0
+/// only if they are equal.
 #[derive(Debug, Args)]
 pub(crate) struct Copy {
     /// The target's profile [env: K2V_TO_PROFILE]
@@ -71,13 +74,21 @@ impl Copy {
                 "source and target are the same bucket: name another with --to-bucket",
             ));
         }
-        let source = source.client_with(retry_policy())?.bucket(source.bucket_name()?);
-        let target = target.client_with(retry_policy())?.bucket(target.bucket_name()?);
+        let source = source
+            .client_with(retry_policy())?
+            .bucket(source.bucket_name()?);
+        let target = target
+            .client_with(retry_policy())?
+            .bucket(target.bucket_name()?);
         let copier = Copier {
             source: &source,
             from,
             to,
-            limits: target.client().item_limits().await.map_err(Side::Target.failed())?,
+            limits: target
+                .client()
+                .item_limits()
+                .await
+                .map_err(Side::Target.failed())?,
             prefix: self.prefix.as_deref().unwrap_or_default(),
             is_dedicated: false,
             options: &self.options,
@@ -105,7 +116,8 @@ impl Copy {
     }
 
     fn target(&self, session: &Session, source: &Connection) -> Result<Connection, Failure> {
-        // An empty variable counts as unset, but must not make the source's server or bucket name the target.
+        // An empty variable counts as unset, but must not make the source's server or bucket name
+        // the target.
         for (option, name) in [
             (&self.to_profile, NAMES.profile),
             (&self.to_endpoint, NAMES.url),
@@ -113,14 +125,20 @@ impl Copy {
             (&self.to_bucket, NAMES.bucket),
         ] {
             if option.is_none() && connection::is_empty(name) {
-                return Err(Failure::Settings(format!("{name} is empty: give it a value, or unset it")));
+                return Err(Failure::Settings(format!(
+                    "{name} is empty: give it a value, or unset it"
+                )));
             }
         }
         let has_profile = self.to_profile.is_some()
-            || [NAMES.profile, NAMES.url].into_iter().any(|name| connection::environment(name).is_some());
-        let shares_secret =
-            !has_profile && self.to_secret.is_none() && connection::environment(NAMES.secret).is_none();
-        // With a target profile or URL, only the bucket name falls back to the source, further below.
+            || [NAMES.profile, NAMES.url]
+                .into_iter()
+                .any(|name| connection::environment(name).is_some());
+        let shares_secret = !has_profile
+            && self.to_secret.is_none()
+            && connection::environment(NAMES.secret).is_none();
+        // With a target profile or URL, only the bucket name falls back to the source, further
+        // below.
         let or_source = |value: &Option<String>, name: &str, source: &Setting<String>| {
             let fallback = || connection::environment(name).unwrap_or_else(|| source.value.clone());
             value.clone().or_else(|| (!has_profile).then(fallback))
@@ -130,15 +148,19 @@ impl Copy {
             endpoint: or_source(&self.to_endpoint, NAMES.endpoint, &source.endpoint),
             region: or_source(&self.to_region, NAMES.region, &source.region),
             key_id: or_source(&self.to_key_id, NAMES.key_id, &source.key_id),
-            secret: self.to_secret.clone().or_else(|| shares_secret.then(|| source.secret.value.clone())),
+            secret: self
+                .to_secret
+                .clone()
+                .or_else(|| shares_secret.then(|| source.secret.value.clone())),
             bucket: self.to_bucket.clone(),
             ca_file: source.ca_file.clone().filter(|_| !has_profile),
             request_timeout: None,
         };
         let terminal = session.terminal;
-        let mut target = connection::resolve(&options, NAMES, &connection::environment, &mut |remark| {
-            terminal.remark(&remark);
-        })?;
+        let mut target =
+            connection::resolve(&options, NAMES, &connection::environment, &mut |remark| {
+                terminal.remark(&remark);
+            })?;
         if shares_secret {
             target.session_token.clone_from(&source.session_token);
         }
@@ -153,18 +175,30 @@ impl Copy {
     fn print(&self, session: &mut Session, report: &Report) -> Result<(), Failure> {
         let copied = count(report.copied, "item");
         if self.dry_run {
-            session.out.line(&format!("{copied} would be copied, {} the same already", report.equal))?;
+            session.out.line(&format!(
+                "{copied} would be copied, {} the same already",
+                report.equal
+            ))?;
         } else {
-            report.examples.iter().try_for_each(|finding| session.out.line(&finding.to_string()))?;
-            let equal =
-                if report.equal == report.compared() { "all".into() } else { report.equal.to_string() };
+            report
+                .examples
+                .iter()
+                .try_for_each(|finding| session.out.line(&finding.to_string()))?;
+            let equal = if report.equal == report.compared() {
+                "all".into()
+            } else {
+                report.equal.to_string()
+            };
             let compared = count(report.compared(), "item");
-            session.out.line(&format!("{copied} copied; {compared} compared, {equal} the same"))?;
+            session.out.line(&format!(
+                "{copied} copied; {compared} compared, {equal} the same"
+            ))?;
         }
         if report.deleted > 0 {
-            session
-                .terminal
-                .remark(&format!("That includes {} at the target.", count(report.deleted, "deletion")));
+            session.terminal.remark(&format!(
+                "That includes {} at the target.",
+                count(report.deleted, "deletion")
+            ));
         }
         report.advice().try_for_each(|line| session.out.line(&line))
     }
@@ -181,7 +215,9 @@ impl Copy {
         if report.differences.is_empty() {
             Ok(())
         } else if self.dry_run {
-            Err(Failure::other(format!("the buckets would still differ in {items}")))
+            Err(Failure::other(format!(
+                "the buckets would still differ in {items}"
+            )))
         } else {
             Err(Failure::other(format!("the buckets differ in {items}"))
                 .with_hint("--dry-run lists all of them."))
@@ -191,9 +227,17 @@ impl Copy {
 
 impl From<CopyError> for Failure {
     fn from(error: CopyError) -> Self {
-        let CopyError::Server(side, error) = error else { return Self::other(error.to_string()) };
-        let cause = if side == Side::Target { Self::write(error) } else { error.into() };
-        let hint = cause.hint().unwrap_or_else(|| "The next copy resumes where this one stopped.".into());
+        let CopyError::Server(side, error) = error else {
+            return Self::other(error.to_string());
+        };
+        let cause = if side == Side::Target {
+            Self::write(error)
+        } else {
+            error.into()
+        };
+        let hint = cause
+            .hint()
+            .unwrap_or_else(|| "The next copy resumes where this one stopped.".into());
         Self::Explained(Box::new((cause.exit(), format!("at the {side}: {cause}")))).with_hint(hint)
     }
 }

@@ -1,6 +1,7 @@
 //! `doctor`: checks the setup and explains failures.
 //!
-//! Each check depends on the ones before it. The first failure is explained, and the remaining checks are skipped.
+//! Each check depends on the ones before it. The first failure is explained, and the remaining
+//! checks are skipped.
 
 use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
@@ -16,9 +17,10 @@ use std::time::{Duration, SystemTime};
 
 /// Check server, key and bucket, and explain what does not work
 ///
-/// It checks the endpoint (each node of a list), the clock, any proxy in between, the access key, the bucket, the
-/// permissions and a round trip. The round trip writes one item in the partition k2v-cli-doctor, reads it, and deletes
-/// it. With temporary credentials, the partition begins with their prefix.
+/// It checks the endpoint (each node of a list), the clock, any proxy in between, the access key,
+/// the bucket, the permissions and a round trip. The round trip writes one item in the partition
+/// k2v-cli-doctor, reads it, and deletes it. With temporary credentials, the partition begins with
+/// their prefix.
 #[derive(Debug, Args)]
 pub(crate) struct Doctor {
     /// Change nothing: skip the round trip
@@ -60,12 +62,24 @@ struct Finding {
 
 impl Finding {
     fn good(check: &'static str, message: impl Into<String>) -> Self {
-        Self { check, verdict: Verdict::Good, message: message.into(), advice: None, exit: None }
+        Self {
+            check,
+            verdict: Verdict::Good,
+            message: message.into(),
+            advice: None,
+            exit: None,
+        }
     }
 
     fn odd(check: &'static str, message: impl Into<String>, advice: impl Into<String>) -> Self {
         let advice = Some(advice.into());
-        Self { check, verdict: Verdict::Odd, message: message.into(), advice, exit: None }
+        Self {
+            check,
+            verdict: Verdict::Odd,
+            message: message.into(),
+            advice,
+            exit: None,
+        }
     }
 
     fn bad(check: &'static str, failure: &Failure) -> Self {
@@ -94,11 +108,17 @@ impl Doctor {
             findings.push(Finding::bad(check, &failure));
         }
         print(session, &findings)?;
-        match findings.into_iter().find(|finding| finding.verdict == Verdict::Bad) {
+        match findings
+            .into_iter()
+            .find(|finding| finding.verdict == Verdict::Bad)
+        {
             None => Ok(()),
             Some(bad) => {
                 let message = format!("the {} check failed", bad.check);
-                Err(Failure::Explained(Box::new((bad.exit.unwrap_or(Exit::Other), message))))
+                Err(Failure::Explained(Box::new((
+                    bad.exit.unwrap_or(Exit::Other),
+                    message,
+                ))))
             }
         }
     }
@@ -108,8 +128,13 @@ impl Doctor {
         session: &Session,
         findings: &mut Vec<Finding>,
     ) -> Result<(), (&'static str, Failure)> {
-        let connection = session.connection().map_err(|failure| ("settings", failure))?;
-        let name = connection.bucket_name().map_err(|failure| ("settings", failure))?.to_owned();
+        let connection = session
+            .connection()
+            .map_err(|failure| ("settings", failure))?;
+        let name = connection
+            .bucket_name()
+            .map_err(|failure| ("settings", failure))?
+            .to_owned();
         findings.push(Finding::good("settings", describe(&connection, &name)));
 
         let mut answering = Vec::new();
@@ -129,7 +154,9 @@ impl Doctor {
         // The remaining checks concern the key and the bucket, so any responsive node will do.
         let mut connection = connection;
         connection.endpoint.value = answering.join(",");
-        let client = connection.client_with(RetryPolicy::none()).map_err(|failure| ("endpoint", failure))?;
+        let client = connection
+            .client_with(RetryPolicy::none())
+            .map_err(|failure| ("endpoint", failure))?;
         let bucket = client.bucket(name);
         findings.push(check_reading(&bucket).await?);
         if self.read_only {
@@ -143,7 +170,9 @@ impl Doctor {
 
 /// The prefix in the policy of temporary credentials.
 fn delegated_prefix(connection: &Connection) -> Option<String> {
-    let policy = BASE64_URL_SAFE_NO_PAD.decode(connection.session_token.as_ref()?.reveal().trim()).ok()?;
+    let policy = BASE64_URL_SAFE_NO_PAD
+        .decode(connection.session_token.as_ref()?.reveal().trim())
+        .ok()?;
     let policy: serde_json::Value = serde_json::from_slice(&policy).ok()?;
     policy.get("prefix")?.as_str().map(str::to_owned)
 }
@@ -161,35 +190,64 @@ fn describe(connection: &Connection, bucket: &str) -> String {
 }
 
 /// Checks that the endpoint responds, and returns its time.
-async fn reach(connection: &Connection, bucket: &str) -> Result<(Finding, Option<Finding>), Failure> {
+async fn reach(
+    connection: &Connection,
+    bucket: &str,
+) -> Result<(Finding, Option<Finding>), Failure> {
     let client = connection.client_with(RetryPolicy::none())?;
     let call = Call::read_index(bucket, &KeyRange::all().limit(1)).map_err(Error::from)?;
     let request = client.signed_request(&call)?;
     let started = SystemTime::now();
     let after = connection.request_timeout.unwrap_or(ANSWER_TIMEOUT);
     let Ok(sent) = tokio::time::timeout(after, client.http_client().send(request)).await else {
-        let message =
-            format!("{} accepts connections but did not respond within {after:?}", connection.endpoint.value);
+        let message = format!(
+            "{} accepts connections but did not respond within {after:?}",
+            connection.endpoint.value
+        );
         return Err(Failure::Explained(Box::new((Exit::Timeout, message)))
             .with_hint("The process may be stopped or hanging: check its log, and restart it."));
     };
     let Ok(response) = sent else {
         // Retry through the library, which reports transport errors more precisely.
-        client.bucket(bucket).read_index(&KeyRange::all().limit(1)).await?;
-        return Ok((Finding::good("endpoint", "it answers, at the second attempt"), None));
+        client
+            .bucket(bucket)
+            .read_index(&KeyRange::all().limit(1))
+            .await?;
+        return Ok((
+            Finding::good("endpoint", "it answers, at the second attempt"),
+            None,
+        ));
     };
     let took = started.elapsed().unwrap_or_default();
-    let server = response.headers().get("server").and_then(|name| name.to_str().ok());
-    let name = server.map(|name| format!(" ({})", printable(name))).unwrap_or_default();
-    let endpoint =
-        Finding::good("endpoint", format!("{} answers{name} after {took:.1?}", connection.endpoint.value));
-    let date = response.headers().get(DATE).and_then(|date| date.to_str().ok());
+    let server = response
+        .headers()
+        .get("server")
+        .and_then(|name| name.to_str().ok());
+    let name = server
+        .map(|name| format!(" ({})", printable(name)))
+        .unwrap_or_default();
+    let endpoint = Finding::good(
+        "endpoint",
+        format!(
+            "{} answers{name} after {took:.1?}",
+            connection.endpoint.value
+        ),
+    );
+    let date = response
+        .headers()
+        .get(DATE)
+        .and_then(|date| date.to_str().ok());
     let clock = date.and_then(http_date);
-    Ok((endpoint, clock.map(|clock| check_clock(SystemTime::now(), clock))))
+    Ok((
+        endpoint,
+        clock.map(|clock| check_clock(SystemTime::now(), clock)),
+    ))
 }
 
 fn http_date(text: &str) -> Option<SystemTime> {
-    jiff::fmt::rfc2822::parse(text).ok().map(|date| date.timestamp().into())
+    jiff::fmt::rfc2822::parse(text)
+        .ok()
+        .map(|date| date.timestamp().into())
 }
 
 fn check_clock(here: SystemTime, there: SystemTime) -> Finding {
@@ -201,7 +259,10 @@ fn check_clock(here: SystemTime, there: SystemTime) -> Finding {
     if skew < Duration::from_secs(2) {
         return Finding::good("clock", "this machine's clock and the server's agree");
     }
-    let message = format!("this machine's clock is {} s {word} the server's", skew.as_secs());
+    let message = format!(
+        "this machine's clock is {} s {word} the server's",
+        skew.as_secs()
+    );
     if skew < SKEW_ODD {
         return Finding::good("clock", message);
     }
@@ -215,7 +276,10 @@ fn check_clock(here: SystemTime, there: SystemTime) -> Finding {
 async fn check_reading(bucket: &Bucket) -> Result<Finding, (&'static str, Failure)> {
     let listed = bucket.partitions().limit(1).try_collect::<Vec<_>>().await;
     match listed {
-        Ok(_) => Ok(Finding::good("reading", "the key is known, the bucket exists, and the key may read it")),
+        Ok(_) => Ok(Finding::good(
+            "reading",
+            "the key is known, the bucket exists, and the key may read it",
+        )),
         Err(error @ Error::NoSuchBucket(_)) => Err(("bucket", error.into())),
         Err(Error::AccessDenied(remote)) if remote.code == "HostRewritten" => {
             Err(("proxy", Error::AccessDenied(remote).into()))
@@ -232,25 +296,38 @@ async fn check_round_trip(bucket: &Bucket, pk: &str) -> Result<Finding, (&'stati
     let sk = format!("{:032x}", rand::random::<u128>());
     let value = format!("written by k2v-cli doctor {sk}");
     let started = SystemTime::now();
-    bucket.insert_item(pk, &sk, &value, None).await.map_err(|error| ("writing", Failure::write(error)))?;
+    bucket
+        .insert_item(pk, &sk, &value, None)
+        .await
+        .map_err(|error| ("writing", Failure::write(error)))?;
     let result = read_and_delete(bucket, pk, &sk, &value).await;
     result.map_err(|failure| ("round trip", failure))?;
     let took = started.elapsed().unwrap_or_default();
-    Ok(Finding::good("round trip", format!("an item was written, read and deleted in {took:.1?}")))
+    Ok(Finding::good(
+        "round trip",
+        format!("an item was written, read and deleted in {took:.1?}"),
+    ))
 }
 
 async fn read_and_delete(bucket: &Bucket, pk: &str, sk: &str, value: &str) -> Result<(), Failure> {
     let item = bucket.read_item(pk, sk).await?;
     let is_same = item.values == [value.into()];
-    bucket.delete_item(pk, sk, &item.token).await.map_err(Failure::write)?;
+    bucket
+        .delete_item(pk, sk, &item.token)
+        .await
+        .map_err(Failure::write)?;
     if !is_same {
-        return Err(Failure::other("what was read is not what was written: do not trust this server"));
+        return Err(Failure::other(
+            "what was read is not what was written: do not trust this server",
+        ));
     }
     let after = bucket.read_item(pk, sk).await?;
     if after.is_tombstone() {
         Ok(())
     } else {
-        Err(Failure::other("the item is still there after it was deleted: do not trust this server"))
+        Err(Failure::other(
+            "the item is still there after it was deleted: do not trust this server",
+        ))
     }
 }
 
@@ -258,7 +335,11 @@ fn print(session: &mut Session, findings: &[Finding]) -> Result<(), Failure> {
     let out = &mut session.out;
     match out.format_or(Format::Table) {
         Format::Json => return out.json_document(&findings),
-        Format::Jsonl => return findings.iter().try_for_each(|finding| out.json_line(finding)),
+        Format::Jsonl => {
+            return findings
+                .iter()
+                .try_for_each(|finding| out.json_line(finding));
+        }
         Format::Table | Format::Raw => {}
     }
     for finding in findings {
@@ -269,7 +350,11 @@ fn print(session: &mut Session, findings: &[Finding]) -> Result<(), Failure> {
         };
         let mut head = format!("{mark} {:<12} ", finding.check);
         let texts = [Some(&finding.message), finding.advice.as_ref()];
-        let lines: Vec<_> = texts.into_iter().flatten().flat_map(|text| out.wrapped(text, INDENT)).collect();
+        let lines: Vec<_> = texts
+            .into_iter()
+            .flatten()
+            .flat_map(|text| out.wrapped(text, INDENT))
+            .collect();
         for line in lines {
             out.line(&format!("{head}{line}"))?;
             head = " ".repeat(INDENT);

@@ -83,7 +83,11 @@ impl Du {
             partitions = stream::iter(all).map(Ok).boxed_local();
         }
         while let Some(partition) = partitions.try_next().await? {
-            if self.pk.as_ref().is_some_and(|pk| *pk != partition.partition_key) {
+            if self
+                .pk
+                .as_ref()
+                .is_some_and(|pk| *pk != partition.partition_key)
+            {
                 break;
             }
             let is_first = total.partitions == 0;
@@ -107,8 +111,13 @@ impl Du {
         match format {
             Format::Table => {
                 let noun = crate::output::count(total.partitions, "partition");
-                table
-                    .push(out, self.row(total, Cell::styled(format!("(total of {noun})"), text::HEADING)))?;
+                table.push(
+                    out,
+                    self.row(
+                        total,
+                        Cell::styled(format!("(total of {noun})"), text::HEADING),
+                    ),
+                )?;
                 table.finish(out)
             }
             Format::Json => {
@@ -131,7 +140,11 @@ impl Du {
     }
 
     fn row(&self, total: Total, key: Cell) -> Vec<Cell> {
-        let size = if self.bytes { total.bytes.to_string() } else { bytes(total.bytes) };
+        let size = if self.bytes {
+            total.bytes.to_string()
+        } else {
+            bytes(total.bytes)
+        };
         vec![
             Cell::plain(size),
             Cell::number(total.entries),

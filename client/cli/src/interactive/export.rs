@@ -13,12 +13,14 @@ use std::path::{Path, PathBuf};
 
 /// Export a bucket, or some of its partitions, as JSON lines
 ///
-/// Each line is an item: {"pk":…,"sk":…,"v":[BASE64 or null,…]}, in the order of the keys, with all concurrent values.
+/// Each line is an item: {"pk":…,"sk":…,"v":[BASE64 or null,…]}, in the order of the keys, with all
+/// concurrent values.
 ///
-/// With --file NAME, the export is written to NAME.partial and renamed when it is complete. NAME.partial.run records
-/// its source. An interrupted export resumes when the same command is run again. With another bucket, server or
-/// selection it is refused, so that no file mixes two exports. Items that were exported before the interruption are not
-/// read again: --restart starts over.
+/// With --file NAME, the export is written to NAME.partial and renamed when it is complete.
+/// NAME.partial.run records its source. An interrupted export resumes when the same command is run
+/// again. With another bucket, server or selection it is refused, so that no file mixes two
+/// exports. Items that were exported before the interruption are not read again: --restart starts
+/// over.
 #[derive(Debug, Args)]
 pub(crate) struct Export {
     /// Only these partitions
@@ -51,13 +53,25 @@ impl Export {
             true => ProgressBar::hidden(),
             false => self.bar(session, &bucket).await?,
         };
-        let exported =
-            self.export(session.terminal, &bucket, &mut |line| session.out.json_line(line), None, &bar).await;
+        let exported = self
+            .export(
+                session.terminal,
+                &bucket,
+                &mut |line| session.out.json_line(line),
+                None,
+                &bar,
+            )
+            .await;
         bar.finish_and_clear();
         exported.map(|_| ())
     }
 
-    async fn export_to_file(&self, session: &Session, bucket: &Bucket, path: &Path) -> Result<(), Failure> {
+    async fn export_to_file(
+        &self,
+        session: &Session,
+        bucket: &Bucket,
+        path: &Path,
+    ) -> Result<(), Failure> {
         let subject = ExportSource {
             endpoint: session.connection()?.endpoint.value,
             bucket: bucket.name().to_owned(),
@@ -72,7 +86,15 @@ impl Export {
         let bar = self.bar(session, bucket).await?;
         bar.inc(file.lines_before);
         let last = file.last.take();
-        let exported = self.export(session.terminal, bucket, &mut |line| file.line(line), last, &bar).await;
+        let exported = self
+            .export(
+                session.terminal,
+                bucket,
+                &mut |line| file.line(line),
+                last,
+                &bar,
+            )
+            .await;
         bar.finish_and_clear();
         // Save the lines before an error too, so that the next attempt resumes after them.
         file.save()?;
@@ -128,15 +150,24 @@ impl Export {
             let mut partitions = bucket.partitions().range(range);
             while let Some(partition) = partitions.try_next().await? {
                 let pk = partition.partition_key;
-                exported += self.export_partition(bucket, &pk, sink, last.as_ref(), bar).await?;
+                exported += self
+                    .export_partition(bucket, &pk, sink, last.as_ref(), bar)
+                    .await?;
             }
             return Ok(exported);
         }
         let keys = self.partitions();
-        for pk in keys.iter().filter(|pk| last.as_ref().is_none_or(|line| **pk >= line.pk)) {
-            let of_partition = self.export_partition(bucket, pk, sink, last.as_ref(), bar).await?;
+        for pk in keys
+            .iter()
+            .filter(|pk| last.as_ref().is_none_or(|line| **pk >= line.pk))
+        {
+            let of_partition = self
+                .export_partition(bucket, pk, sink, last.as_ref(), bar)
+                .await?;
             if of_partition == 0 && last.as_ref().is_none_or(|line| line.pk != *pk) {
-                bar.suspend(|| terminal.remark(&format!("the partition {} holds nothing", key(pk))));
+                bar.suspend(|| {
+                    terminal.remark(&format!("the partition {} holds nothing", key(pk)))
+                });
             }
             exported += of_partition;
         }
@@ -161,8 +192,12 @@ impl Export {
         }
         let mut exported = 0;
         while let Some(entry) = items.try_next().await? {
-            // Tokens are omitted: they are useless elsewhere, and without them equal buckets give equal exports.
-            sink(&Line { ct: None, ..Line::new(pk, entry) })?;
+            // Tokens are omitted: they are useless elsewhere, and without them equal buckets give
+            // equal exports.
+            sink(&Line {
+                ct: None,
+                ..Line::new(pk, entry)
+            })?;
             exported += 1;
             bar.inc(1);
         }

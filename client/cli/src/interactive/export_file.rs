@@ -52,7 +52,11 @@ pub(super) struct ExportFile {
 
 impl ExportFile {
     /// Starts an export, or resumes an interrupted one.
-    pub(super) fn open(path: &Path, subject: ExportSource, is_restart: bool) -> Result<Self, Failure> {
+    pub(super) fn open(
+        path: &Path,
+        subject: ExportSource,
+        is_restart: bool,
+    ) -> Result<Self, Failure> {
         let partial = path.with_added_extension("partial");
         let run_path = partial.with_added_extension("run");
         let doing = |path: &Path| Failure::io(format!("write {}", path.display()));
@@ -72,7 +76,11 @@ impl ExportFile {
             new_run(&mut run_file, subject).map_err(doing(&run_path))?
         };
         let open = || -> io::Result<_> {
-            let file = OpenOptions::new().create(true).read(true).append(true).open(&partial)?;
+            let file = OpenOptions::new()
+                .create(true)
+                .read(true)
+                .append(true)
+                .open(&partial)?;
             let kept = complete_lines(&mut BufReader::new(&file))?;
             file.set_len(kept.bytes)?;
             Ok((BufWriter::new(file), kept))
@@ -94,8 +102,9 @@ impl ExportFile {
     pub(super) fn resumed(&self) -> Option<String> {
         let Run { run, started, .. } = &self.run;
         let items = count(self.lines_before, "item");
-        (self.lines_before > 0)
-            .then(|| format!("resuming the export that was started {started} (run {run}), after its {items}"))
+        (self.lines_before > 0).then(|| {
+            format!("resuming the export that was started {started} (run {run}), after its {items}")
+        })
     }
 
     pub(super) fn line(&mut self, line: &Line) -> Result<(), Failure> {
@@ -107,11 +116,15 @@ impl ExportFile {
 
     /// Makes the lines written so far durable.
     pub(super) fn save(&mut self) -> Result<(), Failure> {
-        let saved = self.lines.flush().and_then(|()| self.lines.get_ref().sync_all());
+        let saved = self
+            .lines
+            .flush()
+            .and_then(|()| self.lines.get_ref().sync_all());
         saved.map_err(Failure::io(format!("write {}", self.partial.display())))
     }
 
-    /// Renames the saved file to its final name. An export without items, as of a mistyped partition, replaces no content.
+    /// Renames the saved file to its final name. An export without items, as of a mistyped
+    /// partition, replaces no content.
     pub(super) fn complete(self) -> Result<(), Failure> {
         let has_content = |path: &Path| fs::metadata(path).is_ok_and(|file| file.len() > 0);
         if !has_content(&self.partial) && has_content(&self.path) {
@@ -136,13 +149,22 @@ fn lock(path: &Path) -> Result<File, Failure> {
     let doing = || Failure::io(format!("write {}", path.display()));
     loop {
         let mut options = OpenOptions::new();
-        let file = options.read(true).write(true).create(true).truncate(false).open(path).map_err(doing())?;
+        let file = options
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(path)
+            .map_err(doing())?;
         match file.try_lock() {
             // An export that finished meanwhile has removed the file.
             Ok(()) if !path.exists() => {}
             Ok(()) => return Ok(file),
             Err(TryLockError::WouldBlock) => {
-                let message = format!("another export is writing {}: wait for its end", path.display());
+                let message = format!(
+                    "another export is writing {}: wait for its end",
+                    path.display()
+                );
                 return Err(Failure::other(message));
             }
             Err(TryLockError::Error(error)) => return Err(doing()(error)),
@@ -153,7 +175,8 @@ fn lock(path: &Path) -> Result<File, Failure> {
 /// The run that wrote the existing lines, if it has the same source and selection.
 fn same_run(file: &mut File, partial: &Path, subject: &ExportSource) -> Result<Run, Failure> {
     let mut text = String::new();
-    file.read_to_string(&mut text).map_err(Failure::io("read what an interrupted export is of"))?;
+    file.read_to_string(&mut text)
+        .map_err(Failure::io("read what an interrupted export is of"))?;
     let ways = "finish that one with its own command, or drop it with --restart";
     let partial = partial.display();
     match serde_json::from_str::<Run>(&text) {
@@ -172,7 +195,9 @@ fn same_run(file: &mut File, partial: &Path, subject: &ExportSource) -> Result<R
 fn new_run(file: &mut File, subject: ExportSource) -> io::Result<Run> {
     let run = Run {
         run: format!("{:08x}", rand::random::<u32>()),
-        started: jiff::Timestamp::now().strftime("%a, %d %b %Y %H:%M:%S GMT").to_string(),
+        started: jiff::Timestamp::now()
+            .strftime("%a, %d %b %Y %H:%M:%S GMT")
+            .to_string(),
         subject,
     };
     file.set_len(0)?;
@@ -190,8 +215,15 @@ impl ExportSource {
             (None, []) => String::new(),
             (None, partitions) => format!(", partitions {}", partitions.join(", ")),
         };
-        let tombstones = if self.tombstones { ", with tombstones" } else { "" };
-        format!("bucket {} at {}{choice}{tombstones}", self.bucket, self.endpoint)
+        let tombstones = if self.tombstones {
+            ", with tombstones"
+        } else {
+            ""
+        };
+        format!(
+            "bucket {} at {}{choice}{tombstones}",
+            self.bucket, self.endpoint
+        )
     }
 }
 
@@ -204,8 +236,14 @@ fn remove(path: &Path) -> io::Result<()> {
 
 /// A rename is durable only once its directory is synced.
 fn sync_directory_of(path: &Path) -> io::Result<()> {
-    let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
-    if cfg!(unix) { File::open(directory.unwrap_or(Path::new(".")))?.sync_all() } else { Ok(()) }
+    let directory = path
+        .parent()
+        .filter(|directory| !directory.as_os_str().is_empty());
+    if cfg!(unix) {
+        File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
+    } else {
+        Ok(())
+    }
 }
 
 /// The intact part of an interrupted export.
@@ -226,8 +264,14 @@ fn complete_lines(reader: &mut dyn BufRead) -> io::Result<IntactPart> {
         if text.last() != Some(&b'\n') {
             return Ok(whole);
         }
-        let Ok(line) = serde_json::from_slice(&text) else { return Ok(whole) };
-        whole = IntactPart { bytes: whole.bytes + read as u64, lines: whole.lines + 1, last: Some(line) };
+        let Ok(line) = serde_json::from_slice(&text) else {
+            return Ok(whole);
+        };
+        whole = IntactPart {
+            bytes: whole.bytes + read as u64,
+            lines: whole.lines + 1,
+            last: Some(line),
+        };
     }
 }
 
@@ -237,9 +281,13 @@ mod tests {
 
     #[test]
     fn a_truncated_export_resumes_after_its_last_complete_line() {
-        assert_eq!(complete_lines(&mut io::empty()).unwrap(), IntactPart::default());
+        assert_eq!(
+            complete_lines(&mut io::empty()).unwrap(),
+            IntactPart::default()
+        );
         let whole = "{\"pk\":\"p\",\"sk\":\"a\",\"v\":[null]}\n";
-        let found = complete_lines(&mut format!("{whole}{{\"pk\":\"p\",\"sk\":").as_bytes()).unwrap();
+        let found =
+            complete_lines(&mut format!("{whole}{{\"pk\":\"p\",\"sk\":").as_bytes()).unwrap();
         assert_eq!((found.bytes, found.lines), (whole.len() as u64, 1));
         assert_eq!(found.last.unwrap().sk, "a");
     }

@@ -14,9 +14,10 @@ use std::time::Duration;
 
 /// Print the value of an item, byte for byte
 ///
-/// At a terminal, control characters are escaped and binary values are shown in base64; `-o raw` prints the bytes
-/// unchanged. If the item holds concurrent values, they are listed with how to resolve them, and the exit code is 4;
-/// `-o json` prints them all. `-o table` and `-o json` also show the ETag and when the value expires.
+/// At a terminal, control characters are escaped and binary values are shown in base64; `-o raw`
+/// prints the bytes unchanged. If the item holds concurrent values, they are listed with how to
+/// resolve them, and the exit code is 4; `-o json` prints them all. `-o table` and `-o json` also
+/// show the ETag and when the value expires.
 #[derive(Debug, Args)]
 pub(crate) struct Get {
     /// The partition key
@@ -52,32 +53,51 @@ pub(crate) struct GetMany {
 
 impl GetMany {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
-        let items = session.bucket()?.partition(&self.pk).get_many(self.sk).await?;
+        let items = session
+            .bucket()?
+            .partition(&self.pk)
+            .get_many(self.sk)
+            .await?;
         let mut listing = Listing::new::<Line>(session.out.format_or(Format::Table));
         let mut missing = Vec::new();
         for (sort_key, item) in items {
             if item.is_tombstone() {
                 missing.push(key(&sort_key).into_owned());
             } else {
-                listing.push(&mut session.out, &Line::new(&self.pk, Entry { sort_key, item }))?;
+                listing.push(
+                    &mut session.out,
+                    &Line::new(&self.pk, Entry { sort_key, item }),
+                )?;
             }
         }
         listing.finish(&mut session.out)?;
         if missing.is_empty() {
             return Ok(());
         }
-        Err(Failure::NotFound(format!("not in {}: {}", key(&self.pk), missing.join(", "))))
+        Err(Failure::NotFound(format!(
+            "not in {}: {}",
+            key(&self.pk),
+            missing.join(", ")
+        )))
     }
 }
 
 fn line(get: Get, item: Item) -> Line {
-    Line::new(&get.pk, Entry { sort_key: get.sk, item })
+    Line::new(
+        &get.pk,
+        Entry {
+            sort_key: get.sk,
+            item,
+        },
+    )
 }
 
 fn print_value(session: &mut Session, pk: &str, sk: &str, item: &Item) -> Result<(), Failure> {
     match item.values.as_slice() {
         [Value::Data(data)] => print_data(session, data),
-        [Value::Tombstone] => Err(Failure::NotFound("the item is deleted, or has expired".into())),
+        [Value::Tombstone] => Err(Failure::NotFound(
+            "the item is deleted, or has expired".into(),
+        )),
         _ => Err(conflict(pk, sk, item)),
     }
 }
@@ -91,7 +111,8 @@ fn print_data(session: &mut Session, data: &[u8]) -> Result<(), Failure> {
     }
 }
 
-/// Prints a value at a terminal: it must not move the cursor, and the next prompt must start on a new line.
+/// Prints a value at a terminal: it must not move the cursor, and the next prompt must start on a
+/// new line.
 fn show_value(session: &mut Session, data: &[u8]) -> Result<(), Failure> {
     let text = readable(data).unwrap_or_else(|| STANDARD.encode(data));
     session.out.text(&text)?;
@@ -100,14 +121,17 @@ fn show_value(session: &mut Session, data: &[u8]) -> Result<(), Failure> {
     }
     if text.as_bytes() != data {
         session.out.flush()?;
-        session.terminal.remark("(not plain text, so not shown as it is; `-o raw` prints the bytes)");
+        session
+            .terminal
+            .remark("(not plain text, so not shown as it is; `-o raw` prints the bytes)");
     }
     Ok(())
 }
 
 /// Print and delete an item in one step
 ///
-/// Of several callers, one gets the value, and the others exit with 3. It is printed as `take` prints it.
+/// Of several callers, one gets the value, and the others exit with 3. It is printed as `take`
+/// prints it.
 #[derive(Debug, Args)]
 pub(crate) struct Pop {
     /// The partition key
@@ -119,18 +143,24 @@ pub(crate) struct Pop {
 impl Pop {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         let format = lossless(session.out.format_or(Format::Raw))?;
-        let taken = session.bucket()?.partition(&self.pk).pop(self.sk).await.map_err(Failure::write)?;
+        let taken = session
+            .bucket()?
+            .partition(&self.pk)
+            .pop(self.sk)
+            .await
+            .map_err(Failure::write)?;
         print(session, format, &self.pk, Vec::from_iter(taken))
     }
 }
 
 /// Print and delete the first items of a range
 ///
-/// Each value goes to at most one taker, however many there are. The exit code is 3 if there is nothing to take. After
-/// exit code 6 or 7, or an interruption, an item may be deleted that no taker has received. `work` loses no job.
+/// Each value goes to at most one taker, however many there are. The exit code is 3 if there is
+/// nothing to take. After exit code 6 or 7, or an interruption, an item may be deleted that no
+/// taker has received. `work` loses no job.
 ///
-/// The value is printed as `get` prints it, and concurrent values with a line feed between them. With --limit, the
-/// items are printed as JSON lines, which `import` reads.
+/// The value is printed as `get` prints it, and concurrent values with a line feed between them.
+/// With --limit, the items are printed as JSON lines, which `import` reads.
 #[derive(Debug, Args)]
 pub(crate) struct Take {
     /// The partition key
@@ -155,34 +185,62 @@ impl Take {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         self.span.refuse_empty_bounds()?;
         if self.span.is_everything() && !self.first && self.limit.is_none() && !self.reverse {
-            return Err(Failure::usage("say what to take: --first, --limit, --prefix, --start or --end"));
+            return Err(Failure::usage(
+                "say what to take: --first, --limit, --prefix, --start or --end",
+            ));
         }
-        let format =
-            lossless(session.out.format_or(if self.limit.is_some() { Format::Jsonl } else { Format::Raw }))?;
+        let format = lossless(session.out.format_or(if self.limit.is_some() {
+            Format::Jsonl
+        } else {
+            Format::Raw
+        }))?;
         let partition = session.bucket()?.partition(&self.pk);
-        let range = KeyRange { limit: self.limit, reverse: self.reverse, ..self.span.key_range() };
-        let taken = partition.take_waiting(&range, self.wait).await.map_err(Failure::write)?;
+        let range = KeyRange {
+            limit: self.limit,
+            reverse: self.reverse,
+            ..self.span.key_range()
+        };
+        let taken = partition
+            .take_waiting(&range, self.wait)
+            .await
+            .map_err(Failure::write)?;
         print(session, format, &self.pk, taken)
     }
 }
 
 fn lossless(format: Format) -> Result<Format, Failure> {
     if format == Format::Table {
-        return Err(Failure::usage("a table would cut the values that are taken: choose raw, json or jsonl"));
+        return Err(Failure::usage(
+            "a table would cut the values that are taken: choose raw, json or jsonl",
+        ));
     }
     Ok(format)
 }
 
-fn print(session: &mut Session, format: Format, pk: &str, taken: Vec<Taken>) -> Result<(), Failure> {
+fn print(
+    session: &mut Session,
+    format: Format,
+    pk: &str,
+    taken: Vec<Taken>,
+) -> Result<(), Failure> {
     if taken.is_empty() {
         return Err(Failure::NotFound("there is nothing to take".into()));
     }
     if format == Format::Raw {
-        let values: Vec<&[u8]> = taken.iter().flat_map(|item| &item.values).map(|data| &data[..]).collect();
+        let values: Vec<&[u8]> = taken
+            .iter()
+            .flat_map(|item| &item.values)
+            .map(|data| &data[..])
+            .collect();
         return print_data(session, &values.join(&b'\n'));
     }
     let mut listing = Listing::new::<Line>(format);
-    for Taken { sort_key, values, expires } in taken {
+    for Taken {
+        sort_key,
+        values,
+        expires,
+    } in taken
+    {
         let values = with_expiry(values.into_iter().map(Value::Data).collect(), &expires);
         listing.push(&mut session.out, &Line::of_values(pk, sort_key, values))?;
     }

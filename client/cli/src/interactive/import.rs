@@ -16,20 +16,21 @@ use std::io::{self, BufRead, BufReader, IsTerminal, Read};
 
 /// Import JSON lines, as `export` writes them
 ///
-/// Each line is an item: {"pk":…,"sk":…,"v":[BASE64 or null,…]}. Existing items are compared first and skipped if they
-/// are equal. So an import is idempotent, and an interrupted one resumes when it is run again. A key that occurs in
-/// several lines is imported once for each, in their order.
+/// Each line is an item: {"pk":…,"sk":…,"v":[BASE64 or null,…]}. Existing items are compared first
+/// and skipped if they are equal. So an import is idempotent, and an interrupted one resumes when
+/// it is run again. A key that occurs in several lines is imported once for each, in their order.
 ///
-/// Only acknowledged writes are counted as written. A line that is not an item, or that the server refuses, is reported
-/// and ends the import, or is skipped with --skip-errors; the exit code is 1 in both cases. With `-o json` or `jsonl`,
-/// the output is a line {"skipped":LINE,…} for each such line and one with the counts.
+/// Only acknowledged writes are counted as written. A line that is not an item, or that the server
+/// refuses, is reported and ends the import, or is skipped with --skip-errors; the exit code is 1
+/// in both cases. With `-o json` or `jsonl`, the output is a line {"skipped":LINE,…} for each such
+/// line and one with the counts.
 #[derive(Debug, Args)]
 pub(crate) struct Import {
     /// The file; - is the standard input
     #[arg(default_value = "-")]
     file: String,
-    /// What to do with existing items that differ. Without this option, those that hold a value are kept, and the exit
-    /// code is 1
+    /// What to do with existing items that differ. Without this option, those that hold a value are
+    /// kept, and the exit code is 1
     #[arg(long, value_enum, value_name = "HOW")]
     existing: Option<Existing>,
     /// Continue after invalid lines and after items that the server refuses
@@ -65,16 +66,26 @@ struct Run<'a> {
 impl Import {
     /// The name of the input, for messages.
     fn name(&self) -> &str {
-        if self.file == "-" { "the standard input" } else { &self.file }
+        if self.file == "-" {
+            "the standard input"
+        } else {
+            &self.file
+        }
     }
 
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         let bucket = session.persistent_bucket()?;
         if self.file == "-" && io::stdin().is_terminal() {
-            session.terminal.remark("reading items from the terminal, a line each; Ctrl-D ends them");
+            session
+                .terminal
+                .remark("reading items from the terminal, a line each; Ctrl-D ends them");
         }
         let (mut input, length) = open(&self.file)?;
-        let on_refusal = if self.skip_errors { OnRefusal::Continue } else { OnRefusal::Stop };
+        let on_refusal = if self.skip_errors {
+            OnRefusal::Continue
+        } else {
+            OnRefusal::Stop
+        };
         let mut run = Run {
             import: &self,
             bar: session.terminal.byte_bar(length),
@@ -104,16 +115,23 @@ impl Run<'_> {
             }
             number += 1;
             if let Some(foreign) = foreign(&text).filter(|_| number == 1) {
-                return Err(Failure::other(format!("{} is {foreign}", self.import.name())));
+                return Err(Failure::other(format!(
+                    "{} is {foreign}",
+                    self.import.name()
+                )));
             }
             if length as u64 == LINE_BYTES_MAX {
                 self.apply().await?;
-                return Err(Failure::other(format!("line {number} is longer than {LINE_BYTES_MAX} bytes")));
+                return Err(Failure::other(format!(
+                    "line {number} is longer than {LINE_BYTES_MAX} bytes"
+                )));
             }
             if !text.trim_ascii().is_empty() {
                 match parse(&text, number) {
                     Ok(line) => self.take(Numbered { number, line }).await?,
-                    Err(failure) if self.import.skip_errors => self.skip(number, &failure.to_string())?,
+                    Err(failure) if self.import.skip_errors => {
+                        self.skip(number, &failure.to_string())?
+                    }
                     Err(failure) => {
                         // Import the buffered lines first.
                         self.apply().await?;
@@ -137,20 +155,31 @@ impl Run<'_> {
     /// Compares the group with the stored items, and writes those that differ.
     async fn apply(&mut self) -> Result<(), Failure> {
         let items = std::mem::take(&mut self.group).items;
-        let queries: Vec<_> =
-            items.iter().map(|item| BatchRead::item(&item.line.pk, &item.line.sk).tombstones()).collect();
+        let queries: Vec<_> = items
+            .iter()
+            .map(|item| BatchRead::item(&item.line.pk, &item.line.sk).tombstones())
+            .collect();
         let pages = read_all(&self.bucket, &queries).await?;
         for (Numbered { number, line }, page) in items.into_iter().zip(pages) {
             let page = match page {
                 Ok(page) => page,
                 Err(error) => {
-                    let refusal = Refusal { number, pk: line.pk, sk: line.sk, error };
+                    let refusal = Refusal {
+                        number,
+                        pk: line.pk,
+                        sk: line.sk,
+                        error,
+                    };
                     self.writer.refuse(refusal)?;
                     continue;
                 }
             };
             let held = page.items.into_iter().next().map(|entry| entry.item);
-            match plan(&line, held.as_ref(), self.import.existing.unwrap_or(Existing::Missing)) {
+            match plan(
+                &line,
+                held.as_ref(),
+                self.import.existing.unwrap_or(Existing::Missing),
+            ) {
                 Plan::Unchanged => self.tally.unchanged += 1,
                 Plan::Kept => self.tally.kept += 1,
                 Plan::Write(_) if self.import.dry_run => self.tally.written += 1,
@@ -170,7 +199,10 @@ impl Run<'_> {
     fn skip(&mut self, number: u64, why: &str) -> Result<(), Failure> {
         self.skipped.push(number);
         if self.is_json() {
-            return self.session.out.json_line(&json!({ "skipped": number, "message": why }));
+            return self
+                .session
+                .out
+                .json_line(&json!({ "skipped": number, "message": why }));
         }
         self.bar.suspend(|| self.session.terminal.error(why));
         Ok(())
@@ -192,10 +224,21 @@ impl Run<'_> {
                 "skipped": self.skipped.len(),
             }))?;
         }
-        let did = if self.import.dry_run { "would be written" } else { "written" };
-        let kept = if self.tally.kept == 0 { String::new() } else { format!(", {} kept", self.tally.kept) };
-        let skipped =
-            if self.skipped.is_empty() { String::new() } else { format!(", {} skipped", self.skipped.len()) };
+        let did = if self.import.dry_run {
+            "would be written"
+        } else {
+            "written"
+        };
+        let kept = if self.tally.kept == 0 {
+            String::new()
+        } else {
+            format!(", {} kept", self.tally.kept)
+        };
+        let skipped = if self.skipped.is_empty() {
+            String::new()
+        } else {
+            format!(", {} skipped", self.skipped.len())
+        };
         terminal.remark(&format!(
             "{} read: {} {did}, {} the same already{kept}{skipped}",
             count(self.tally.total() + self.skipped.len() as u64, "item"),
@@ -214,17 +257,29 @@ impl Run<'_> {
         }
         if self.import.existing.is_none() && self.tally.kept > 0 {
             let kept = count(self.tally.kept, "item");
-            return Err(Failure::other(format!("{kept} not imported: the bucket holds other values"))
-                .with_hint(
-                    "Start the import again with --existing replace, missing, keep or merge.".to_owned(),
-                ));
+            return Err(Failure::other(format!(
+                "{kept} not imported: the bucket holds other values"
+            ))
+            .with_hint(
+                "Start the import again with --existing replace, missing, keep or merge."
+                    .to_owned(),
+            ));
         }
         if self.skipped.is_empty() {
             return Ok(());
         }
         self.skipped.sort_unstable();
-        let listed: Vec<_> = self.skipped.iter().take(LINES_LISTED_MAX).map(u64::to_string).collect();
-        let dots = if self.skipped.len() > LINES_LISTED_MAX { ", …" } else { "" };
+        let listed: Vec<_> = self
+            .skipped
+            .iter()
+            .take(LINES_LISTED_MAX)
+            .map(u64::to_string)
+            .collect();
+        let dots = if self.skipped.len() > LINES_LISTED_MAX {
+            ", …"
+        } else {
+            ""
+        };
         Err(Failure::other(format!(
             "{} not imported: {}{dots}",
             count(self.skipped.len() as u64, "line"),
@@ -238,10 +293,14 @@ fn parse(text: &[u8], number: u64) -> Result<Line, Failure> {
     let line: Line = serde_json::from_slice(without_mark(text))
         .map_err(|error| bad_line(format!("line {number} is not an exported item ({error})")))?;
     if line.v.is_empty() {
-        return Err(bad_line(format!("line {number} has no value, not even null")));
+        return Err(bad_line(format!(
+            "line {number} has no value, not even null"
+        )));
     }
     if !line.expires.is_empty() && line.expires.len() != line.v.len() {
-        return Err(bad_line(format!("line {number} needs one entry in `expires` for each value")));
+        return Err(bad_line(format!(
+            "line {number} needs one entry in `expires` for each value"
+        )));
     }
     Ok(line)
 }
@@ -251,8 +310,19 @@ fn bad_line(message: String) -> Failure {
 }
 
 /// Describes a refused item and the reason, as part of a sentence.
-fn describe(Refusal { number, pk, sk, error }: &Refusal) -> String {
-    format!("line {number}, item {} / {}: {error}", short_key(pk), short_key(sk))
+fn describe(
+    Refusal {
+        number,
+        pk,
+        sk,
+        error,
+    }: &Refusal,
+) -> String {
+    format!(
+        "line {number}, item {} / {}: {error}",
+        short_key(pk),
+        short_key(sk)
+    )
 }
 
 impl From<WriteFailure> for Failure {
@@ -261,7 +331,10 @@ impl From<WriteFailure> for Failure {
             WriteFailure::Failed(error) => Self::write(error),
             WriteFailure::Refused(refusal) => {
                 let message = describe(&refusal);
-                let hint = Self::write(refusal.error).hint().map(|hint| hint + " ").unwrap_or_default();
+                let hint = Self::write(refusal.error)
+                    .hint()
+                    .map(|hint| hint + " ")
+                    .unwrap_or_default();
                 Self::Explained(Box::new((Exit::Other, message))).with_hint(hint + SKIP)
             }
         }
@@ -274,7 +347,9 @@ pub(super) fn open(path: &str) -> Result<(Box<dyn BufRead>, Option<u64>), Failur
         return Ok((Box::new(BufReader::new(io::stdin())), None));
     }
     let file = File::open(path).map_err(Failure::io(format!("open {path}")))?;
-    let metadata = file.metadata().map_err(Failure::io(format!("read the metadata of {path}")))?;
+    let metadata = file
+        .metadata()
+        .map_err(Failure::io(format!("read the metadata of {path}")))?;
     let length = metadata.is_file().then_some(metadata.len());
     Ok((Box::new(BufReader::new(file)), length))
 }
@@ -301,8 +376,15 @@ struct Group {
 
 impl Group {
     fn push(&mut self, item: Numbered) {
-        self.bytes += item.line.v.iter().filter_map(Value::data).map(Bytes::len).sum::<usize>();
-        self.keys.insert((item.line.pk.clone(), item.line.sk.clone()));
+        self.bytes += item
+            .line
+            .v
+            .iter()
+            .filter_map(Value::data)
+            .map(Bytes::len)
+            .sum::<usize>();
+        self.keys
+            .insert((item.line.pk.clone(), item.line.sk.clone()));
         self.items.push(item);
     }
 
@@ -373,7 +455,11 @@ pub(crate) fn plan(wanted: &Line, held: Option<&Item>, existing: Existing) -> Pl
         (Some(_), Existing::Keep) => return Plan::Kept,
         (Some(_), Existing::Merge) => write(None).into_iter().filter(is_new).collect(),
     };
-    if writes.is_empty() { Plan::Unchanged } else { Plan::Write(writes) }
+    if writes.is_empty() {
+        Plan::Unchanged
+    } else {
+        Plan::Write(writes)
+    }
 }
 
 #[cfg(test)]
@@ -383,7 +469,11 @@ mod tests {
     use std::time::{Duration, UNIX_EPOCH};
 
     fn line(values: &[&str]) -> Line {
-        Line::of_values("p", "s".into(), values.iter().map(|&text| (text.into(), None)).collect())
+        Line::of_values(
+            "p",
+            "s".into(),
+            values.iter().map(|&text| (text.into(), None)).collect(),
+        )
     }
 
     fn item(values: &[&str]) -> Item {
@@ -406,7 +496,11 @@ mod tests {
             .iter()
             .map(|write| {
                 let text = String::from_utf8(write.value.data().unwrap().to_vec()).unwrap();
-                let token = write.token.as_ref().map(|token| format!("@{token}")).unwrap_or_default();
+                let token = write
+                    .token
+                    .as_ref()
+                    .map(|token| format!("@{token}"))
+                    .unwrap_or_default();
                 text + &token
             })
             .collect();
@@ -423,9 +517,15 @@ mod tests {
     fn the_mode_missing_fills_absent_and_deleted_items_only() {
         check(&["a"], None, Existing::Missing, &["a"]);
         check(&["a"], Some(&["newer"]), Existing::Missing, &[]);
-        let deleted = Item { values: vec![Value::Tombstone], ..item(&[]) };
+        let deleted = Item {
+            values: vec![Value::Tombstone],
+            ..item(&[])
+        };
         let write = BatchInsert::new("p", "s", "a").token(&"tok".into());
-        assert_eq!(plan(&line(&["a"]), Some(&deleted), Existing::Missing), Plan::Write(vec![write]));
+        assert_eq!(
+            plan(&line(&["a"]), Some(&deleted), Existing::Missing),
+            Plan::Write(vec![write])
+        );
     }
 
     #[test]
@@ -436,7 +536,12 @@ mod tests {
 
     #[test]
     fn a_differing_item_is_replaced_kept_or_merged() {
-        check(&["a", "b"], Some(&["b", "c"]), Existing::Replace, &["a@tok", "b@tok"]);
+        check(
+            &["a", "b"],
+            Some(&["b", "c"]),
+            Existing::Replace,
+            &["a@tok", "b@tok"],
+        );
         check(&["a", "b"], Some(&["b", "c"]), Existing::Keep, &[]);
         check(&["a", "b"], Some(&["b", "c"]), Existing::Merge, &["a"]);
         check(&["a"], Some(&["a", "b"]), Existing::Merge, &[]);
@@ -445,17 +550,37 @@ mod tests {
     #[test]
     fn a_value_with_another_time_of_expiry_differs() {
         let time = UNIX_EPOCH + Duration::from_millis(7_001);
-        let wanted = Line { expires: vec![Some(time.into())], ..line(&["a"]) };
-        let write = BatchInsert::new("p", "s", "a").token(&"tok".into()).expires_at(time);
-        assert_eq!(plan(&wanted, Some(&item(&["a"])), Existing::Replace), Plan::Write(vec![write]));
-        let expiring = Item { expires: vec![Some(time)], ..item(&["a"]) };
-        assert_eq!(plan(&wanted, Some(&expiring), Existing::Replace), Plan::Unchanged);
-        assert_eq!(plan(&wanted, Some(&item(&["a"])), Existing::Merge), Plan::Unchanged);
+        let wanted = Line {
+            expires: vec![Some(time.into())],
+            ..line(&["a"])
+        };
+        let write = BatchInsert::new("p", "s", "a")
+            .token(&"tok".into())
+            .expires_at(time);
+        assert_eq!(
+            plan(&wanted, Some(&item(&["a"])), Existing::Replace),
+            Plan::Write(vec![write])
+        );
+        let expiring = Item {
+            expires: vec![Some(time)],
+            ..item(&["a"])
+        };
+        assert_eq!(
+            plan(&wanted, Some(&expiring), Existing::Replace),
+            Plan::Unchanged
+        );
+        assert_eq!(
+            plan(&wanted, Some(&item(&["a"])), Existing::Merge),
+            Plan::Unchanged
+        );
     }
 
     #[test]
     fn a_tombstone_is_a_value_like_any_other() {
-        let wanted = Line { v: vec![Value::Tombstone, "a".into()], ..line(&[]) };
+        let wanted = Line {
+            v: vec![Value::Tombstone, "a".into()],
+            ..line(&[])
+        };
         let Plan::Write(writes) = plan(&wanted, Some(&item(&["a"])), Existing::Replace) else {
             panic!("it differs");
         };

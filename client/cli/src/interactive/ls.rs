@@ -34,8 +34,14 @@ pub(crate) struct Ls {
 impl Ls {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         let bucket = session.bucket()?;
-        let range = KeyRange { limit: self.limit, reverse: self.reverse, ..self.span.key_range() };
-        let Some(pk) = &self.pk else { return list_partitions(session, &bucket, range).await };
+        let range = KeyRange {
+            limit: self.limit,
+            reverse: self.reverse,
+            ..self.span.key_range()
+        };
+        let Some(pk) = &self.pk else {
+            return list_partitions(session, &bucket, range).await;
+        };
         let query = BatchRead {
             conflicts_only: self.conflicts_only,
             tombstones: self.tombstones,
@@ -46,7 +52,9 @@ impl Ls {
 }
 
 pub(crate) fn items(bucket: &Bucket, query: &BatchRead) -> Items {
-    let mut items = bucket.items(&query.partition_key).range(query.range.clone());
+    let mut items = bucket
+        .items(&query.partition_key)
+        .range(query.range.clone());
     if query.conflicts_only {
         items = items.conflicts_only();
     }
@@ -70,7 +78,9 @@ pub(crate) async fn list_items(
         return Ok(());
     }
     let lines = items(bucket, query).map_ok(|entry| Line::new(&query.partition_key, entry));
-    list(out, lines).await.map(|rows| remark_if_empty(session, rows))
+    list(out, lines)
+        .await
+        .map(|rows| remark_if_empty(session, rows))
 }
 
 pub(crate) async fn list_partitions(
@@ -78,7 +88,9 @@ pub(crate) async fn list_partitions(
     bucket: &Bucket,
     range: KeyRange,
 ) -> Result<(), Failure> {
-    list(&mut session.out, bucket.partitions().range(range)).await.map(|rows| remark_if_empty(session, rows))
+    list(&mut session.out, bucket.partitions().range(range))
+        .await
+        .map(|rows| remark_if_empty(session, rows))
 }
 
 fn remark_if_empty(session: &Session, rows: u64) {
@@ -101,7 +113,11 @@ impl Row for PartitionCounts {
         vec![
             Cell::styled(key(&self.partition_key), text::KEY),
             Cell::number(self.entries),
-            if self.conflicts == 0 { Cell::plain(conflicts) } else { Cell::styled(conflicts, text::ODD) },
+            if self.conflicts == 0 {
+                Cell::plain(conflicts)
+            } else {
+                Cell::styled(conflicts, text::ODD)
+            },
             Cell::number(self.values),
             Cell::plain(bytes(self.bytes)),
         ]

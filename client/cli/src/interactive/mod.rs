@@ -64,7 +64,11 @@ impl ExpiryOptions {
 /// Seconds with up to three decimals, or such a number with s, m, h or d.
 fn parse_duration(text: &str) -> Result<Duration, &'static str> {
     let units = [("s", 1), ("m", 60), ("h", 3_600), ("d", 86_400), ("", 1)];
-    let in_unit = |(unit, seconds)| Seconds::parse(text.strip_suffix(unit)?)?.duration().checked_mul(seconds);
+    let in_unit = |(unit, seconds)| {
+        Seconds::parse(text.strip_suffix(unit)?)?
+            .duration()
+            .checked_mul(seconds)
+    };
     units
         .into_iter()
         .find_map(in_unit)
@@ -89,15 +93,18 @@ fn parse_delay(text: &str) -> Result<Duration, &'static str> {
 
 /// Refuses the past: a duration that is given here by mistake would delete the item.
 fn parse_time(text: &str) -> Result<SystemTime, &'static str> {
-    let time = Seconds::parse(text).and_then(Seconds::time).map_or_else(|| text.parse(), Timestamp::try_from);
-    let time =
-        time.map_err(|_| "give Unix seconds, or a date with its zone, such as 2100-01-31T12:00:00Z")?;
+    let time = Seconds::parse(text)
+        .and_then(Seconds::time)
+        .map_or_else(|| text.parse(), Timestamp::try_from);
+    let time = time
+        .map_err(|_| "give Unix seconds, or a date with its zone, such as 2100-01-31T12:00:00Z")?;
     Some(SystemTime::from(time))
         .filter(|time| *time > SystemTime::now())
         .ok_or("this time has passed: --ttl takes a duration, and `rm` deletes")
 }
 
-/// The failure of a command that needs a single value. The siblings are numbered as `resolve --keep` counts them.
+/// The failure of a command that needs a single value. The siblings are numbered as
+/// `resolve --keep` counts them.
 pub(crate) fn conflict(pk: &str, sk: &str, item: &Item) -> Failure {
     let siblings = sorted(item.values.clone());
     let resolve = format!("k2v-cli resolve {} {}", quoted(pk), quoted(sk));
@@ -107,14 +114,20 @@ pub(crate) fn conflict(pk: &str, sk: &str, item: &Item) -> Failure {
         ),
         _ => format!("`{resolve} --keep N` keeps one of them; `-o json` prints them whole."),
     };
-    Failure::Conflict { message: explain(&siblings), hint }
+    Failure::Conflict {
+        message: explain(&siblings),
+        hint,
+    }
 }
 
 /// The failure of a write that would replace concurrent values which the user has not seen.
 fn refused_write(pk: &str, sk: &str, item: &Item) -> Failure {
     let resolve = format!("k2v-cli resolve {} {}", quoted(pk), quoted(sk));
     Failure::Conflict {
-        message: format!("nothing was written: {}", explain(&sorted(item.values.clone()))),
+        message: format!(
+            "nothing was written: {}",
+            explain(&sorted(item.values.clone()))
+        ),
         hint: format!(
             "`put --force` or `{resolve} --value TEXT` replaces them all with one value; `put --blind` adds a concurrent one."
         ),
@@ -150,7 +163,12 @@ struct ValueSource {
     #[arg(short, long, value_name = "FILE", conflicts_with_all = ["value", "base64"])]
     file: Option<String>,
     /// The value, in base64
-    #[arg(long, value_name = "BASE64", allow_hyphen_values = true, conflicts_with = "value")]
+    #[arg(
+        long,
+        value_name = "BASE64",
+        allow_hyphen_values = true,
+        conflicts_with = "value"
+    )]
     base64: Option<String>,
 }
 
@@ -168,7 +186,8 @@ impl ValueSource {
         }
         if let Some(base64) = &self.base64 {
             let decoded = STANDARD.decode(base64.trim());
-            return decoded.map_err(|error| Failure::usage(format!("the value is not base64: {error}")));
+            return decoded
+                .map_err(|error| Failure::usage(format!("the value is not base64: {error}")));
         }
         if let Some(path) = &self.file {
             return read_input(path);
@@ -189,9 +208,13 @@ impl ValueSource {
     }
 }
 
-/// The existing file that a value seems to name, including in the notations that other programs use for file input.
+/// The existing file that a value seems to name, including in the notations that other programs use
+/// for file input.
 fn named_file(value: &str) -> Option<&str> {
-    let path = ["@", "file://"].into_iter().find_map(|before| value.strip_prefix(before)).unwrap_or(value);
+    let path = ["@", "file://"]
+        .into_iter()
+        .find_map(|before| value.strip_prefix(before))
+        .unwrap_or(value);
     Path::new(path).is_file().then_some(path)
 }
 
@@ -201,15 +224,40 @@ mod tests {
 
     #[test]
     fn a_unix_time_is_not_a_duration() {
-        assert_eq!(["10950d", "1798761600"].map(|text| parse_positive(text).is_ok()), [true, false]);
-        assert_eq!(["0", "3650d", "3651d"].map(|text| parse_delay(text).is_ok()), [true, true, false]);
+        assert_eq!(
+            ["10950d", "1798761600"].map(|text| parse_positive(text).is_ok()),
+            [true, false]
+        );
+        assert_eq!(
+            ["0", "3650d", "3651d"].map(|text| parse_delay(text).is_ok()),
+            [true, true, false]
+        );
     }
 
     #[test]
     fn a_time_to_live_is_positive_and_may_have_a_unit() {
         let seconds = |text| parse_positive(text).ok().map(|ttl| ttl.as_secs());
-        assert_eq!(["90", "90s", "2m", "1h", "7d"].map(seconds), [90, 90, 120, 3_600, 604_800].map(Some));
-        assert_eq!(["0.25", "1.5m"].map(parse_positive), [250, 90_000].map(Duration::from_millis).map(Ok));
-        assert_eq!(["", "0", "0h", "-5", "1,5h", "1w", "h", "999999999999999999d"].map(seconds), [None; 8]);
+        assert_eq!(
+            ["90", "90s", "2m", "1h", "7d"].map(seconds),
+            [90, 90, 120, 3_600, 604_800].map(Some)
+        );
+        assert_eq!(
+            ["0.25", "1.5m"].map(parse_positive),
+            [250, 90_000].map(Duration::from_millis).map(Ok)
+        );
+        assert_eq!(
+            [
+                "",
+                "0",
+                "0h",
+                "-5",
+                "1,5h",
+                "1w",
+                "h",
+                "999999999999999999d"
+            ]
+            .map(seconds),
+            [None; 8]
+        );
     }
 }

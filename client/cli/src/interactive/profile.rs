@@ -12,8 +12,9 @@ use std::path::{Path, PathBuf};
 
 /// Manage named profiles of servers and keys
 ///
-/// Profiles are stored in ~/.config/k2v/config.toml, which only its owner can read. `--profile NAME` selects one for a
-/// command. The default profile supplies the settings that neither options nor the environment give.
+/// Profiles are stored in ~/.config/k2v/config.toml, which only its owner can read.
+/// `--profile NAME` selects one for a command. The default profile supplies the settings that
+/// neither options nor the environment give.
 #[derive(Debug, Args)]
 #[command(name = "profile")]
 pub(crate) struct Profiles {
@@ -30,13 +31,14 @@ enum Command {
 
 /// Add a profile, from the options or the environment
 ///
-/// `k2v-cli profile add home` saves the variables that `troupe dev` prints. The first profile becomes the default one.
+/// `k2v-cli profile add home` saves the variables that `troupe dev` prints. The first profile
+/// becomes the default one.
 #[derive(Debug, Args)]
 struct Add {
     /// The name
     name: String,
-    /// A file with the secret, which the profile then refers to instead of storing it; - reads the secret from the
-    /// standard input
+    /// A file with the secret, which the profile then refers to instead of storing it; - reads the
+    /// secret from the standard input
     #[arg(long, value_name = "FILE")]
     secret_file: Option<PathBuf>,
     /// Replace an existing profile of this name
@@ -106,7 +108,9 @@ impl Profiles {
             Command::Ls(_) => list(session, &path),
             Command::Use(chosen) => {
                 connection::set_default_profile(&path, &chosen.name)?;
-                session.terminal.remark(&format!("{} is the default profile now", key(&chosen.name)));
+                session
+                    .terminal
+                    .remark(&format!("{} is the default profile now", key(&chosen.name)));
                 Ok(())
             }
         }
@@ -120,8 +124,16 @@ impl Add {
         }
         let profile = self.profile(session)?;
         let is_default = connection::add_profile(path, &self.name, &profile, self.replace)?;
-        let default = if is_default { "; it is the default one" } else { "" };
-        session.terminal.remark(&format!("{} is in {}{default}", key(&self.name), path.display()));
+        let default = if is_default {
+            "; it is the default one"
+        } else {
+            ""
+        };
+        session.terminal.remark(&format!(
+            "{} is in {}{default}",
+            key(&self.name),
+            path.display()
+        ));
         Ok(())
     }
 
@@ -129,18 +141,23 @@ impl Add {
         let options = session.globals.options.or_short(&session.globals.short);
         let env = connection::with_url(NAMES, &connection::environment)?;
         let missing = |what: &str, option: &str, variable: &str| {
-            Failure::Settings(format!("{what} is not known: give {option}, or set {variable}"))
+            Failure::Settings(format!(
+                "{what} is not known: give {option}, or set {variable}"
+            ))
         };
         let endpoint = options.endpoint.or_else(|| env(NAMES.endpoint));
         let key_id = options.key_id.or_else(|| env(NAMES.key_id));
         if options.secret.is_some() && self.secret_file.is_some() {
-            return Err(Failure::usage("--secret and --secret-file both give a secret: keep one"));
+            return Err(Failure::usage(
+                "--secret and --secret-file both give a secret: keep one",
+            ));
         }
         let (secret, secret_file) = match &self.secret_file {
             Some(file) if file.as_os_str() == "-" => (Some(read_secret()?), None),
             Some(file) => {
                 // A relative path would mean another file in another directory.
-                let file = std::path::absolute(file).map_err(Failure::io("find the file of the secret"))?;
+                let file = std::path::absolute(file)
+                    .map_err(Failure::io("find the file of the secret"))?;
                 (None, Some(file))
             }
             None if options.secret.is_none() && env(NAMES.session_token).is_some() => {
@@ -148,18 +165,33 @@ impl Add {
                     "AWS_SESSION_TOKEN is set, and a profile cannot hold temporary credentials: give --secret-file",
                 ));
             }
-            None => (options.secret.or_else(|| env(NAMES.secret).map(Secret::from)), None),
+            None => (
+                options
+                    .secret
+                    .or_else(|| env(NAMES.secret).map(Secret::from)),
+                None,
+            ),
         };
         if secret.is_none() && secret_file.is_none() {
             let option = "--secret-file FILE (- is the standard input)";
-            return Err(missing("the secret of the access key", option, NAMES.secret));
+            return Err(missing(
+                "the secret of the access key",
+                option,
+                NAMES.secret,
+            ));
         }
         Ok(Profile {
             endpoint: Some(endpoint.ok_or_else(|| {
-                missing("the server's address", "--endpoint http://HOST:PORT", NAMES.endpoint)
+                missing(
+                    "the server's address",
+                    "--endpoint http://HOST:PORT",
+                    NAMES.endpoint,
+                )
             })?),
             key_id: Some(
-                key_id.ok_or_else(|| missing("the id of the access key", "--key-id ID", NAMES.key_id))?,
+                key_id.ok_or_else(|| {
+                    missing("the id of the access key", "--key-id ID", NAMES.key_id)
+                })?,
             ),
             region: options.region.or_else(|| env(NAMES.region)),
             secret,
@@ -177,11 +209,15 @@ const SECRET_BYTES_MAX: u64 = 4_096;
 fn read_secret() -> Result<Secret, Failure> {
     let stdin = io::stdin();
     if stdin.is_terminal() {
-        return Err(Failure::usage("the secret would be seen on the terminal: pipe it in, or name a file"));
+        return Err(Failure::usage(
+            "the secret would be seen on the terminal: pipe it in, or name a file",
+        ));
     }
     let mut bytes = Vec::new();
     let read = stdin.lock().take(SECRET_BYTES_MAX).read_to_end(&mut bytes);
-    let text = read.and_then(|_| text_of(&bytes)).map_err(Failure::io("read the secret"))?;
+    let text = read
+        .and_then(|_| text_of(&bytes))
+        .map_err(Failure::io("read the secret"))?;
     match text.trim() {
         "" => Err(Failure::usage("the standard input holds no secret")),
         secret => Ok(Secret::from(secret.to_owned())),
@@ -204,7 +240,9 @@ fn list(session: &mut Session, path: &Path) -> Result<(), Failure> {
         listing.push(out, &row)?;
     }
     if listing.rows == 0 && out.is_terminal() {
-        session.terminal.remark("there are no profiles; `k2v-cli profile add NAME` makes one");
+        session
+            .terminal
+            .remark("there are no profiles; `k2v-cli profile add NAME` makes one");
     }
     listing.finish(out)
 }

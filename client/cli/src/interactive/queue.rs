@@ -30,13 +30,18 @@ pub(crate) struct Enqueue {
 impl Enqueue {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         let queue = Queue::new(&session.bucket()?.partition(self.pk));
-        queue.put_delayed(self.source.read(session)?, self.delay).await.map(drop).map_err(Failure::write)
+        queue
+            .put_delayed(self.source.read(session)?, self.delay)
+            .await
+            .map(drop)
+            .map_err(Failure::write)
     }
 }
 
 /// Count the jobs of a queue
 ///
-/// It prints how many are due, delayed, leased and dead, and for how many seconds the oldest has been due.
+/// It prints how many are due, delayed, leased and dead, and for how many seconds the oldest has
+/// been due.
 #[derive(Debug, Args)]
 pub(crate) struct Stats {
     /// The partition key of the queue
@@ -71,23 +76,25 @@ impl Stats {
 
 /// Run a command for each job of a queue
 ///
-/// The command reads the job from its standard input, and finds K2V_JOB (its name) and K2V_ATTEMPTS in the environment.
-/// The lease is extended while it or its descendants run. If it succeeds, the job is deleted, and otherwise tried
-/// again. So no job is lost, and one may run twice.
+/// The command reads the job from its standard input, and finds K2V_JOB (its name) and K2V_ATTEMPTS
+/// in the environment. The lease is extended while it or its descendants run. If it succeeds, the
+/// job is deleted, and otherwise tried again. So no job is lost, and one may run twice.
 ///
-/// A signal ends the worker after the command. The first SIGTERM lets the command finish, and other signals are passed
-/// on to it. The worker outlasts an outage of the cluster.
+/// A signal ends the worker after the command. The first SIGTERM lets the command finish, and other
+/// signals are passed on to it. The worker outlasts an outage of the cluster.
 #[derive(Debug, Args)]
 pub(crate) struct Work {
     /// The partition key of the queue
     pk: String,
-    /// After this time, the job of a worker that has crashed goes to another. Below 10s, the fault of one node can do that too
+    /// After this time, the job of a worker that has crashed goes to another. Below 10s, the fault
+    /// of one node can do that too
     #[arg(long, value_name = "TIME", value_parser = parse_positive, default_value = "30s")]
     lease: Duration,
     /// After this time, a job that has failed is due again
     #[arg(long, value_name = "TIME", value_parser = parse_delay, default_value = "30s")]
     retry_after: Duration,
-    /// End when no job was due for this time, or 10s later with 7 if no node answers [default: keep waiting]
+    /// End when no job was due for this time, or 10s later with 7 if no node answers [default: keep
+    /// waiting]
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     wait: Option<Duration>,
     /// Move a job to --dead-letter after this many attempts
@@ -115,7 +122,10 @@ impl Work {
         let mut supervisor = Supervisor::new()?.letting_finish();
         let wait = self.wait.unwrap_or(Duration::MAX);
         let report_move = |name: String| {
-            terminal.remark(&format!("job {} has no attempt left: moved to the dead letters", key(&name)));
+            terminal.remark(&format!(
+                "job {} has no attempt left: moved to the dead letters",
+                key(&name)
+            ));
         };
         loop {
             let mut jobs = tokio::select! {
@@ -123,7 +133,9 @@ impl Work {
                 code = supervisor.interrupted() => return Err(Failure::Command(code)),
                 jobs = queue.take_reporting(wait, 1, report_move) => jobs.map_err(Failure::write)?,
             };
-            let Some(job) = jobs.pop().map(Job::keep) else { return Ok(()) };
+            let Some(job) = jobs.pop().map(Job::keep) else {
+                return Ok(());
+            };
             let name = job.name.clone();
             let is_last_attempt = job.is_last_attempt();
             let code = self.run_job(&mut supervisor, &job).await?;
@@ -134,7 +146,10 @@ impl Work {
                 job.retry(self.retry_after).await
             };
             if !settled.map_err(Failure::write)? {
-                terminal.remark(&format!("the lease of job {} has ended: it may run again", key(&name)));
+                terminal.remark(&format!(
+                    "the lease of job {} has ended: it may run again",
+                    key(&name)
+                ));
             } else if code != 0 && is_last_attempt {
                 report_move(name);
             }
@@ -143,10 +158,13 @@ impl Work {
 
     /// Returns the exit code of the command.
     async fn run_job(&self, supervisor: &mut Supervisor, job: &Job) -> Result<u8, Failure> {
-        let input = input_file(&job.value).map_err(Failure::io("write the job to a temporary file"))?;
+        let input =
+            input_file(&job.value).map_err(Failure::io("write the job to a temporary file"))?;
         // An environment variable cannot hold a zero byte.
-        let variables =
-            [("K2V_JOB", job.name.replace('\0', "\u{fffd}")), ("K2V_ATTEMPTS", job.attempts.to_string())];
+        let variables = [
+            ("K2V_JOB", job.name.replace('\0', "\u{fffd}")),
+            ("K2V_ATTEMPTS", job.attempts.to_string()),
+        ];
         supervisor.run(&self.command, &variables, Some(input)).await
     }
 }

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 /// Count a hit, and fail if there were too many
 ///
-/// A window begins with its first hit. A hit beyond the limit is not counted, and the exit code is 8. `-o json` prints
-/// `allowed`, `remaining`, and `retry_after` in seconds.
+/// A window begins with its first hit. A hit beyond the limit is not counted, and the exit code
+/// is 8. `-o json` prints `allowed`, `remaining`, and `retry_after` in seconds.
 #[derive(Debug, Args)]
 pub(crate) struct RateLimit {
     /// The partition key
@@ -34,21 +34,28 @@ pub(crate) struct RateLimit {
 
 impl RateLimit {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
-        let limit =
-            k2v_client::RateLimit::new(&session.bucket()?.partition(self.pk), self.limit, self.window);
+        let limit = k2v_client::RateLimit::new(
+            &session.bucket()?.partition(self.pk),
+            self.limit,
+            self.window,
+        );
         if self.reset {
             return limit.reset(self.key).await.map_err(Failure::write);
         }
-        let hit = limit.hit(self.key, self.cost).await.map_err(Failure::write)?;
+        let hit = limit
+            .hit(self.key, self.cost)
+            .await
+            .map_err(Failure::write)?;
         let retry_after = Seconds::from(hit.retry_after);
         if session.out.format().is_some_and(Format::is_json) {
-            let verdict =
-                json!({"allowed": hit.allowed, "remaining": hit.remaining, "retry_after": retry_after});
+            let verdict = json!({"allowed": hit.allowed, "remaining": hit.remaining, "retry_after": retry_after});
             session.out.json_line(&verdict)?;
         }
         if hit.allowed {
             return Ok(());
         }
-        Err(Failure::Refused(format!("the limit is reached: try again in {retry_after} s")))
+        Err(Failure::Refused(format!(
+            "the limit is reached: try again in {retry_after} s"
+        )))
     }
 }

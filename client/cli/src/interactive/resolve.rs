@@ -3,7 +3,8 @@
 use super::{ExpiryOptions, conflict};
 use crate::failure::Failure;
 use crate::output::{
-    Cell, Column, Line, Row, conflict_preview, count, key, list, preview, quoted, short_key, sorted, text,
+    Cell, Column, Line, Row, conflict_preview, count, key, list, preview, quoted, short_key,
+    sorted, text,
 };
 use crate::session::Session;
 use crate::{connection, terminal};
@@ -18,12 +19,14 @@ use std::thread;
 
 /// Merge an item's concurrent values into one
 ///
-/// The siblings are numbered as `get` and `conflicts ls` print them. Without an option, at a terminal, all of them are
-/// opened in the editor that VISUAL or EDITOR names, and the edited text is written; an empty or unchanged file changes
-/// nothing. If neither variable is set, the command asks for a number. If all siblings expire, the result expires
-/// with the last of them, unless an option gives another expiry.
+/// The siblings are numbered as `get` and `conflicts ls` print them. Without an option, at a
+/// terminal, all of them are opened in the editor that VISUAL or EDITOR names, and the edited text
+/// is written; an empty or unchanged file changes nothing. If neither variable is set, the command
+/// asks for a number. If all siblings expire, the result expires with the last of them, unless an
+/// option gives another expiry.
 ///
-/// An item without concurrent values is left unchanged; the exit code is 1 if it differs from the requested value.
+/// An item without concurrent values is left unchanged; the exit code is 1 if it differs from the
+/// requested value.
 #[derive(Debug, Args)]
 pub(crate) struct Resolve {
     /// The partition key
@@ -60,8 +63,9 @@ struct Choice {
     /// Write this text instead
     #[arg(short, long, value_name = "TEXT", allow_hyphen_values = true)]
     value: Option<String>,
-    /// Write what this shell command prints. It reads the siblings as JSON lines {"v":BASE64 or null,"text":TEXT};
-    /// K2V_PARTITION_KEY and K2V_SORT_KEY are set. If it fails, nothing is written
+    /// Write what this shell command prints. It reads the siblings as JSON lines {"v":BASE64 or
+    /// null,"text":TEXT}; K2V_PARTITION_KEY and K2V_SORT_KEY are set. If it fails, nothing is
+    /// written
     #[arg(short, long, value_name = "COMMAND")]
     merge: Option<String>,
     /// Open the editor, also without a terminal
@@ -92,21 +96,32 @@ impl Resolve {
         for pk in partitions_with_conflicts(&bucket, self.pk.clone()).await? {
             let conflicts: Vec<Entry> = bucket.items(&pk).conflicts_only().try_collect().await?;
             for entry in conflicts {
-                self.resolve(session, &bucket, &pk, &entry.sort_key, entry.item).await?;
+                self.resolve(session, &bucket, &pk, &entry.sort_key, entry.item)
+                    .await?;
                 resolved += 1;
             }
         }
-        let verb = if self.dry_run { "would be resolved" } else { "resolved" };
-        session.terminal.remark(&format!("{} {verb}", count(resolved, "conflict")));
+        let verb = if self.dry_run {
+            "would be resolved"
+        } else {
+            "resolved"
+        };
+        session
+            .terminal
+            .remark(&format!("{} {verb}", count(resolved, "conflict")));
         Ok(())
     }
 
     /// Leaves an item with a single value unchanged. Fails if a different value was requested.
     fn leave(&self, session: &Session, pk: &str, sk: &str, value: &Value) -> Result<(), Failure> {
         let is_as_wanted = match &self.choice {
-            Choice { value: Some(text), .. } => *value == Value::from(text),
+            Choice {
+                value: Some(text), ..
+            } => *value == Value::from(text),
             Choice { delete: true, .. } => value.is_tombstone(),
-            Choice { keep: Some(number), .. } => *number == 1,
+            Choice {
+                keep: Some(number), ..
+            } => *number == 1,
             _ => true,
         };
         let pk = quoted(pk);
@@ -141,22 +156,39 @@ impl Resolve {
                 let value = preview(&value);
                 return session.out.line(&format!("would write {sk}: {value}"));
             }
-            let kept = item.expires_at().filter(|_| !self.never_expires).map(Expiry::At);
-            let expiry = self.expiry.given().or(kept).filter(|_| !value.is_tombstone());
-            let write = BatchInsert { expiry, ..BatchInsert::new(pk, sk, value).token(&item.token) };
-            bucket.insert_batch(&[write]).await.map_err(Failure::write)?;
+            let kept = item
+                .expires_at()
+                .filter(|_| !self.never_expires)
+                .map(Expiry::At);
+            let expiry = self
+                .expiry
+                .given()
+                .or(kept)
+                .filter(|_| !value.is_tombstone());
+            let write = BatchInsert {
+                expiry,
+                ..BatchInsert::new(pk, sk, value).token(&item.token)
+            };
+            bucket
+                .insert_batch(&[write])
+                .await
+                .map_err(Failure::write)?;
             item = bucket.read_item(pk, sk).await?;
             if !item.is_conflict() {
                 return Ok(());
             }
-            // Only a merge can include the new values. Any other choice was made without seeing them.
+            // Only a merge can include the new values. Any other choice was made without seeing
+            // them.
             if self.choice.merge.is_none() {
                 break;
             }
         }
         let failure = conflict(pk, sk, &item);
         let message = format!("another writer added a value meanwhile; {failure}");
-        Err(Failure::Conflict { message, hint: failure.hint().unwrap_or_default() })
+        Err(Failure::Conflict {
+            message,
+            hint: failure.hint().unwrap_or_default(),
+        })
     }
 
     fn decide(&self, session: &Session, pk: &str, sk: &str, item: &Item) -> Result<Value, Failure> {
@@ -164,11 +196,18 @@ impl Resolve {
         if let Some(command) = &self.choice.merge {
             let merged = run(command, pk, sk, &siblings)?;
             // Empty output usually means that the command did not work.
-            if merged.is_empty() && !siblings.iter().any(|value| value.data().is_some_and(Bytes::is_empty)) {
-                let message =
-                    format!("nothing was written: the command of --merge printed nothing for {}", key(sk));
-                return Err(Failure::other(message)
-                    .with_hint("`--value \"\"` writes a value of no bytes, `--delete` deletes the item."));
+            if merged.is_empty()
+                && !siblings
+                    .iter()
+                    .any(|value| value.data().is_some_and(Bytes::is_empty))
+            {
+                let message = format!(
+                    "nothing was written: the command of --merge printed nothing for {}",
+                    key(sk)
+                );
+                return Err(Failure::other(message).with_hint(
+                    "`--value \"\"` writes a value of no bytes, `--delete` deletes the item.",
+                ));
             }
             return Ok(Value::from(merged));
         }
@@ -179,8 +218,12 @@ impl Resolve {
             return Ok(Value::Tombstone);
         }
         let can_ask = session.terminal.is_interactive();
-        let editor = connection::environment("VISUAL").or_else(|| connection::environment("EDITOR"));
-        let is_text = siblings.iter().filter_map(Value::data).all(|data| std::str::from_utf8(data).is_ok());
+        let editor =
+            connection::environment("VISUAL").or_else(|| connection::environment("EDITOR"));
+        let is_text = siblings
+            .iter()
+            .filter_map(Value::data)
+            .all(|data| std::str::from_utf8(data).is_ok());
         let number = match (self.choice.keep, editor) {
             (Some(number), _) => number,
             (None, editor) if self.choice.edit => {
@@ -197,17 +240,23 @@ impl Resolve {
                 ));
             }
         };
-        number.checked_sub(1).and_then(|index| siblings.get(index)).cloned().ok_or_else(|| {
-            let message = conflict(pk, sk, item);
-            Failure::usage(format!("there is no value {number} to keep; {message}"))
-        })
+        number
+            .checked_sub(1)
+            .and_then(|index| siblings.get(index))
+            .cloned()
+            .ok_or_else(|| {
+                let message = conflict(pk, sk, item);
+                Failure::usage(format!("there is no value {number} to keep; {message}"))
+            })
     }
 }
 
 fn ask_which(session: &Session, pk: &str, sk: &str, item: &Item) -> Result<usize, Failure> {
     session.terminal.remark(&conflict(pk, sk, item).to_string());
     let answer = terminal::ask("Keep which one? [1, 2, …; nothing to leave it] ")?;
-    answer.parse().map_err(|_| Failure::other("nothing was done: the answer is not a number"))
+    answer
+        .parse()
+        .map_err(|_| Failure::other("nothing was done: the answer is not a number"))
 }
 
 /// Find the items that hold concurrent values
@@ -237,8 +286,11 @@ struct Ls {
 struct Conflict(Line);
 
 impl Row for Conflict {
-    const COLUMNS: &'static [Column] =
-        &[Column::key("PARTITION KEY"), Column::key("SORT KEY"), Column::text("VALUES")];
+    const COLUMNS: &'static [Column] = &[
+        Column::key("PARTITION KEY"),
+        Column::key("SORT KEY"),
+        Column::text("VALUES"),
+    ];
 
     fn cells(&self) -> Vec<Cell> {
         vec![
@@ -257,20 +309,29 @@ impl Conflicts {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         let ConflictsCommand::Ls(ls) = self.command.unwrap_or(ConflictsCommand::Ls(Ls::default()));
         let bucket = session.bucket()?;
-        let conflicts = stream::iter(partitions_with_conflicts(&bucket, ls.pk).await?).flat_map(|pk| {
-            bucket.items(&pk).conflicts_only().map_ok(move |entry| Conflict(Line::new(&pk, entry)))
-        });
+        let conflicts =
+            stream::iter(partitions_with_conflicts(&bucket, ls.pk).await?).flat_map(|pk| {
+                bucket
+                    .items(&pk)
+                    .conflicts_only()
+                    .map_ok(move |entry| Conflict(Line::new(&pk, entry)))
+            });
         let found = list(&mut session.out, conflicts).await?;
         if session.out.is_terminal() {
             session.out.flush()?;
-            session.terminal.remark(&format!("{} with concurrent values", count(found, "item")));
+            session
+                .terminal
+                .remark(&format!("{} with concurrent values", count(found, "item")));
         }
         Ok(())
     }
 }
 
 /// The keys of the partitions with conflicts. They are few enough to collect in memory.
-async fn partitions_with_conflicts(bucket: &Bucket, only: Option<String>) -> Result<Vec<String>, Failure> {
+async fn partitions_with_conflicts(
+    bucket: &Bucket,
+    only: Option<String>,
+) -> Result<Vec<String>, Failure> {
     if let Some(pk) = only {
         return Ok(vec![pk]);
     }
@@ -296,8 +357,14 @@ struct SiblingLine<'a> {
 /// The largest value that a command may print.
 const OUTPUT_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
-/// Runs the command in a shell: siblings as JSON lines on its standard input, the new value on its standard output.
-pub(crate) fn run(command: &str, pk: &str, sk: &str, siblings: &[Value]) -> Result<Vec<u8>, Failure> {
+/// Runs the command in a shell: siblings as JSON lines on its standard input, the new value on its
+/// standard output.
+pub(crate) fn run(
+    command: &str,
+    pk: &str,
+    sk: &str,
+    siblings: &[Value],
+) -> Result<Vec<u8>, Failure> {
     let input = input_of(siblings)?;
     let mut child = Command::new("sh")
         .args(["-c", command])
@@ -312,10 +379,14 @@ pub(crate) fn run(command: &str, pk: &str, sk: &str, siblings: &[Value]) -> Resu
         // The command may be blocked on its output, which is no longer needed.
         let _ = child.kill();
     }
-    let status = child.wait().map_err(Failure::io("wait for the merge command"))?;
+    let status = child
+        .wait()
+        .map_err(Failure::io("wait for the merge command"))?;
     let output = output.map_err(Failure::io("talk with the merge command"))?;
     if !status.success() {
-        return Err(Failure::other(format!("the merge command failed ({status}): nothing was written")));
+        return Err(Failure::other(format!(
+            "the merge command failed ({status}): nothing was written"
+        )));
     }
     Ok(output)
 }
@@ -323,14 +394,19 @@ pub(crate) fn run(command: &str, pk: &str, sk: &str, siblings: &[Value]) -> Resu
 fn input_of(siblings: &[Value]) -> Result<Vec<u8>, Failure> {
     let mut input = Vec::new();
     for value in siblings {
-        let line = SiblingLine { v: value, text: value.data().and_then(|data| str::from_utf8(data).ok()) };
-        serde_json::to_writer(&mut input, &line).map_err(|error| Failure::io("write JSON")(error.into()))?;
+        let line = SiblingLine {
+            v: value,
+            text: value.data().and_then(|data| str::from_utf8(data).ok()),
+        };
+        serde_json::to_writer(&mut input, &line)
+            .map_err(|error| Failure::io("write JSON")(error.into()))?;
         input.push(b'\n');
     }
     Ok(input)
 }
 
-/// Writes and reads concurrently, or a command that prints before it has read everything would deadlock.
+/// Writes and reads concurrently, or a command that prints before it has read everything would
+/// deadlock.
 fn pipe_through(child: &mut Child, input: &[u8]) -> io::Result<Vec<u8>> {
     let stdin = child.stdin.take();
     let stdout = child.stdout.take();
@@ -345,9 +421,13 @@ fn pipe_through(child: &mut Child, input: &[u8]) -> io::Result<Vec<u8>> {
         });
         let mut output = Vec::new();
         stdout.take(OUTPUT_BYTES_MAX + 1).read_to_end(&mut output)?;
-        writer.join().unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))?;
+        writer
+            .join()
+            .unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))?;
         if output.len() as u64 > OUTPUT_BYTES_MAX {
-            return Err(io::Error::other(format!("it printed more than {OUTPUT_BYTES_MAX} bytes")));
+            return Err(io::Error::other(format!(
+                "it printed more than {OUTPUT_BYTES_MAX} bytes"
+            )));
         }
         Ok(output)
     })
@@ -364,7 +444,9 @@ fn edit(editor: &str, pk: &str, sk: &str, siblings: &[Value]) -> Result<Vec<u8>,
         .suffix(".txt")
         .tempfile()
         .map_err(Failure::io("make a file to edit"))?;
-    let written = file.write_all(buffer.text.as_bytes()).and_then(|()| file.flush());
+    let written = file
+        .write_all(buffer.text.as_bytes())
+        .and_then(|()| file.flush());
     written.map_err(Failure::io("write the file to edit"))?;
     // The variables may contain arguments, so a shell runs them.
     let status = Command::new("sh")
@@ -375,11 +457,16 @@ fn edit(editor: &str, pk: &str, sk: &str, siblings: &[Value]) -> Result<Vec<u8>,
         .status()
         .map_err(Failure::io(format!("start the editor {editor}")))?;
     if !status.success() {
-        return Err(Failure::other(format!("nothing was done: the editor failed ({status})")));
+        return Err(Failure::other(format!(
+            "nothing was done: the editor failed ({status})"
+        )));
     }
     // Reopen by path, because many editors save by renaming a new file.
-    let edited = std::fs::read_to_string(file.path()).map_err(Failure::io("read the edited file"))?;
-    buffer.value_of(&edited).map_err(|why| Failure::other(format!("nothing was done: {why}")))
+    let edited =
+        std::fs::read_to_string(file.path()).map_err(Failure::io("read the edited file"))?;
+    buffer
+        .value_of(&edited)
+        .map_err(|why| Failure::other(format!("nothing was done: {why}")))
 }
 
 /// The text to edit.
@@ -405,7 +492,10 @@ impl Buffer {
             })
             .collect::<Result<Vec<_>, _>>()?;
         let begins_a_line = |comment: &&str| {
-            texts.iter().flatten().any(|text| text.lines().any(|line| line.starts_with(comment)))
+            texts
+                .iter()
+                .flatten()
+                .any(|text| text.lines().any(|line| line.starts_with(comment)))
         };
         let Some(comment) = COMMENTS.into_iter().find(|comment| !begins_a_line(comment)) else {
             return Err(Failure::usage(
@@ -422,7 +512,11 @@ impl Buffer {
         );
         for (index, value) in texts.iter().enumerate() {
             let what = if value.is_none() { " (deleted)" } else { "" };
-            text.push_str(&format!("{comment} --- value {} of {}{what}\n", index + 1, texts.len()));
+            text.push_str(&format!(
+                "{comment} --- value {} of {}{what}\n",
+                index + 1,
+                texts.len()
+            ));
             if let Some(value) = value.filter(|value| !value.is_empty()) {
                 text.push_str(value);
                 if !value.ends_with('\n') {
@@ -431,7 +525,11 @@ impl Buffer {
             }
         }
         let ends_in_line_feed = texts.iter().flatten().any(|text| text.ends_with('\n'));
-        Ok(Self { text, comment, ends_in_line_feed })
+        Ok(Self {
+            text,
+            comment,
+            ends_in_line_feed,
+        })
     }
 
     /// Extracts the value from the edited file, or returns the reason to refuse it.
@@ -439,13 +537,19 @@ impl Buffer {
         if edited == self.text {
             return Err("the file was not changed");
         }
-        let lines = edited.split_inclusive('\n').filter(|line| !line.starts_with(self.comment));
+        let lines = edited
+            .split_inclusive('\n')
+            .filter(|line| !line.starts_with(self.comment));
         let value: String = lines.collect();
         let value = match value.strip_suffix('\n') {
             Some(value) if !self.ends_in_line_feed => value,
             _ => value.as_str(),
         };
-        if value.trim().is_empty() { Err("the file was empty") } else { Ok(value.as_bytes().to_vec()) }
+        if value.trim().is_empty() {
+            Err("the file was empty")
+        } else {
+            Ok(value.as_bytes().to_vec())
+        }
     }
 }
 
@@ -461,12 +565,21 @@ mod tests {
     fn check(values: &[&str], edit: impl Fn(String) -> String, expected: Result<&str, &str>) {
         let buffer = buffer(values);
         let found = buffer.value_of(&edit(buffer.text.clone()));
-        assert_eq!(found, expected.map(|text| text.as_bytes().to_vec()), "{}", buffer.text);
+        assert_eq!(
+            found,
+            expected.map(|text| text.as_bytes().to_vec()),
+            "{}",
+            buffer.text
+        );
     }
 
     #[test]
     fn the_edited_text_is_the_value() {
-        check(&["apple", "pear"], |text| text.replace("pear\n", ""), Ok("apple"));
+        check(
+            &["apple", "pear"],
+            |text| text.replace("pear\n", ""),
+            Ok("apple"),
+        );
         check(
             &["apple", "pear"],
             |text| text.replace("apple\n", "").replace("pear", "plum\npear"),
@@ -478,7 +591,11 @@ mod tests {
 
     #[test]
     fn a_value_ends_as_its_siblings_did() {
-        check(&["a\nb\n", "c\n"], |text| text.replace("c\n", ""), Ok("a\nb\n"));
+        check(
+            &["a\nb\n", "c\n"],
+            |text| text.replace("c\n", ""),
+            Ok("a\nb\n"),
+        );
         check(&["a", "c"], |_| "x\n\n".into(), Ok("x\n"));
     }
 
@@ -495,7 +612,11 @@ mod tests {
 
     #[test]
     fn lines_that_look_like_comments_are_kept() {
-        check(&["# a title", "b"], |text| text.replace("\nb\n", "\n"), Ok("# a title"));
+        check(
+            &["# a title", "b"],
+            |text| text.replace("\nb\n", "\n"),
+            Ok("# a title"),
+        );
         assert!(buffer(&["# a", "; b"]).text.starts_with("% Item"));
         let values = ["# a", "; b", "% c", "#k2v# d"].map(Value::from);
         assert!(Buffer::new("pk", "sk", &values).is_err());
@@ -505,12 +626,20 @@ mod tests {
     fn a_deletion_is_named_and_bytes_are_refused() {
         let buffer = Buffer::new("pk", "sk", &[Value::Tombstone, "b".into()]).unwrap();
         assert!(
-            buffer.text.contains("# --- value 1 of 2 (deleted)\n# --- value 2 of 2\nb\n"),
+            buffer
+                .text
+                .contains("# --- value 1 of 2 (deleted)\n# --- value 2 of 2\nb\n"),
             "{}",
             buffer.text
         );
         let refused = Buffer::new("pk", "sk", &["a".into(), [0xff_u8].into()]);
-        assert!(refused.err().unwrap().to_string().starts_with("value 2 is not text"));
+        assert!(
+            refused
+                .err()
+                .unwrap()
+                .to_string()
+                .starts_with("value 2 is not text")
+        );
     }
 
     #[cfg(unix)]
@@ -518,26 +647,46 @@ mod tests {
         use super::super::*;
 
         fn merge(command: &str) -> Result<Vec<u8>, Failure> {
-            run(command, "pk", "sk", &["one".into(), Value::Tombstone, [0xff_u8].into()])
+            run(
+                command,
+                "pk",
+                "sk",
+                &["one".into(), Value::Tombstone, [0xff_u8].into()],
+            )
         }
 
         #[test]
         fn the_command_reads_siblings_and_prints_the_value() {
             let lines = String::from_utf8(merge("cat").unwrap()).unwrap();
-            assert_eq!(lines, "{\"v\":\"b25l\",\"text\":\"one\"}\n{\"v\":null}\n{\"v\":\"/w==\"}\n");
-            assert_eq!(merge("printf %s/%s \"$K2V_PARTITION_KEY\" \"$K2V_SORT_KEY\"").unwrap(), b"pk/sk");
+            assert_eq!(
+                lines,
+                "{\"v\":\"b25l\",\"text\":\"one\"}\n{\"v\":null}\n{\"v\":\"/w==\"}\n"
+            );
+            assert_eq!(
+                merge("printf %s/%s \"$K2V_PARTITION_KEY\" \"$K2V_SORT_KEY\"").unwrap(),
+                b"pk/sk"
+            );
         }
 
         #[test]
         fn a_command_that_fails_yields_no_value() {
             let failure = merge("echo half; exit 3").unwrap_err();
-            assert!(failure.to_string().contains("nothing was written"), "{failure}");
+            assert!(
+                failure.to_string().contains("nothing was written"),
+                "{failure}"
+            );
         }
 
         #[test]
         fn a_command_that_prints_before_it_reads_does_not_block() {
             let siblings = vec![Value::from("x".repeat(1_000_000)); 3];
-            let output = run("head -c 3000000 /dev/zero; cat >/dev/null", "pk", "sk", &siblings).unwrap();
+            let output = run(
+                "head -c 3000000 /dev/zero; cat >/dev/null",
+                "pk",
+                "sk",
+                &siblings,
+            )
+            .unwrap();
             assert_eq!(output.len(), 3_000_000);
             assert_eq!(run("true", "pk", "sk", &siblings).unwrap(), b"");
         }

@@ -12,10 +12,11 @@ use k2v_client::{
 
 /// Delete items
 ///
-/// `rm PK SK…` deletes items; `rm PK --prefix X`, `--start`, `--end` or `--all` deletes a range; `rm --all-partitions`
-/// empties the bucket. A value that is written meanwhile may stay.
+/// `rm PK SK…` deletes items; `rm PK --prefix X`, `--start`, `--end` or `--all` deletes a range;
+/// `rm --all-partitions` empties the bucket. A value that is written meanwhile may stay.
 ///
-/// At a terminal, deleting a range asks for confirmation. Without one, --all and --all-partitions need --yes.
+/// At a terminal, deleting a range asks for confirmation. Without one, --all and --all-partitions
+/// need --yes.
 #[derive(Debug, Args)]
 pub(crate) struct Rm {
     /// The partition key
@@ -45,13 +46,20 @@ pub(crate) struct Rm {
 
 impl Rm {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
-        let Some(pk) = &self.pk else { return run(session, self.dry_run, self.yes).await };
+        let Some(pk) = &self.pk else {
+            return run(session, self.dry_run, self.yes).await;
+        };
         if let Some(etag) = &self.if_match {
             let [sk] = self.sk.as_slice() else {
                 return Err(Failure::usage("--if-match needs exactly one sort key"));
             };
             let partition = session.bucket()?.partition(pk);
-            return partition.delete(sk).if_match(etag).await.map(drop).map_err(Failure::write);
+            return partition
+                .delete(sk)
+                .if_match(etag)
+                .await
+                .map(drop)
+                .map_err(Failure::write);
         }
         if self.sk.is_empty() {
             return self.delete_range(session, pk).await;
@@ -81,7 +89,11 @@ impl Rm {
         if missing.is_empty() {
             return Ok(());
         }
-        Err(Failure::NotFound(format!("not in {}, or deleted already: {}", key(pk), missing.join(", "))))
+        Err(Failure::NotFound(format!(
+            "not in {}, or deleted already: {}",
+            key(pk),
+            missing.join(", ")
+        )))
     }
 
     /// Deletes the range of a partition that the options select.
@@ -98,31 +110,51 @@ impl Rm {
         }
         if session.terminal.is_interactive() && !self.yes {
             let items = count(self.count(&bucket, pk).await?, "item");
-            session.terminal.confirm(&format!("Delete {items} of {}?", key(pk)))?;
+            session
+                .terminal
+                .confirm(&format!("Delete {items} of {}?", key(pk)))?;
         } else if self.all && !self.yes {
             return Err(Failure::usage(
                 "there is no terminal to ask at: `rm PK --all` deletes the whole partition only with --yes",
             ));
         }
-        let deleted = bucket.delete_batch(&[self.span.batch_delete(pk)]).await.map_err(Failure::write)?;
+        let deleted = bucket
+            .delete_batch(&[self.span.batch_delete(pk)])
+            .await
+            .map_err(Failure::write)?;
         report(session, deleted.into_iter().sum())
     }
 
     /// How many items will be deleted. The index counts whole partitions; ranges are read.
     async fn count(&self, bucket: &Bucket, pk: &str) -> Result<u64, Error> {
         if self.all {
-            let page = bucket.read_index(&KeyRange::all().start(pk).limit(1)).await?;
-            let found = page.items.into_iter().find(|partition| partition.partition_key == pk);
+            let page = bucket
+                .read_index(&KeyRange::all().start(pk).limit(1))
+                .await?;
+            let found = page
+                .items
+                .into_iter()
+                .find(|partition| partition.partition_key == pk);
             return Ok(found.map_or(0, |partition| partition.entries));
         }
-        bucket.items(pk).range(self.span.key_range()).try_fold(0, async |items, _| Ok(items + 1)).await
+        bucket
+            .items(pk)
+            .range(self.span.key_range())
+            .try_fold(0, async |items, _| Ok(items + 1))
+            .await
     }
 
     async fn list(&self, session: &mut Session, bucket: &Bucket, pk: &str) -> Result<(), Failure> {
-        let lines = bucket.items(pk).range(self.span.key_range()).map_ok(|entry| Line::new(pk, entry));
+        let lines = bucket
+            .items(pk)
+            .range(self.span.key_range())
+            .map_ok(|entry| Line::new(pk, entry));
         let found = output::list(&mut session.out, lines).await?;
         session.out.flush()?;
-        session.terminal.remark(&format!("{} would be deleted; nothing was", count(found, "item")));
+        session.terminal.remark(&format!(
+            "{} would be deleted; nothing was",
+            count(found, "item")
+        ));
         Ok(())
     }
 }
@@ -152,7 +184,11 @@ async fn live_token(bucket: &Bucket, pk: &str, sk: &str) -> Result<Option<Causal
 const PARTITIONS_AT_ONCE: usize = 20;
 
 /// Empties the bucket, after asking for confirmation at a terminal.
-pub(super) async fn run(session: &mut Session, is_dry_run: bool, is_granted: bool) -> Result<(), Failure> {
+pub(super) async fn run(
+    session: &mut Session,
+    is_dry_run: bool,
+    is_granted: bool,
+) -> Result<(), Failure> {
     let bucket = session.bucket()?;
     let name = key(bucket.name()).into_owned();
     if is_dry_run {
@@ -167,13 +203,18 @@ pub(super) async fn run(session: &mut Session, is_dry_run: bool, is_granted: boo
         let (partitions, items) = count_all(&bucket).await?;
         let partitions = count(partitions, "partition");
         let items = count(items, "item");
-        session.terminal.confirm(&format!("Delete all {items} in {partitions} of the bucket {name}?"))?;
+        session.terminal.confirm(&format!(
+            "Delete all {items} in {partitions} of the bucket {name}?"
+        ))?;
     }
     let (deleted, done) = delete_all(session, &bucket).await;
     match done {
         Ok(()) => report(session, deleted),
         Err(failure) => {
-            session.terminal.remark(&format!("{} deleted before the failure", count(deleted, "item")));
+            session.terminal.remark(&format!(
+                "{} deleted before the failure",
+                count(deleted, "item")
+            ));
             Err(failure)
         }
     }
@@ -197,8 +238,10 @@ async fn delete_all(session: &Session, bucket: &Bucket) -> (u64, Result<(), Fail
             Ok(None) => break Ok(()),
             Err(error) => break Err(error.1.into()),
         };
-        let queries: Vec<_> =
-            partitions.into_iter().map(|partition| BatchDelete::all(partition.partition_key)).collect();
+        let queries: Vec<_> = partitions
+            .into_iter()
+            .map(|partition| BatchDelete::all(partition.partition_key))
+            .collect();
         match bucket.delete_batch(&queries).await {
             Ok(counts) => deleted += counts.into_iter().sum::<u64>(),
             Err(error) => break Err(Failure::write(error)),
@@ -211,22 +254,27 @@ async fn delete_all(session: &Session, bucket: &Bucket) -> (u64, Result<(), Fail
 
 async fn list(session: &mut Session, bucket: &Bucket) -> Result<(), Failure> {
     let mut items = 0_u64;
-    let partitions =
-        bucket.partitions().inspect_ok(|partition| items = items.saturating_add(partition.entries));
+    let partitions = bucket
+        .partitions()
+        .inspect_ok(|partition| items = items.saturating_add(partition.entries));
     let found = output::list(&mut session.out, partitions).await?;
     session.out.flush()?;
     let partitions = count(found, "partition");
     let items = count(items, "item");
-    session.terminal.remark(&format!("{items} in {partitions} would be deleted; nothing was"));
+    session.terminal.remark(&format!(
+        "{items} in {partitions} would be deleted; nothing was"
+    ));
     Ok(())
 }
 
 pub(super) fn report(session: &mut Session, deleted: u64) -> Result<(), Failure> {
     match session.out.format_or(Format::Table) {
-        Format::Table => session.out.line(&format!("{} deleted", count(deleted, "item"))),
+        Format::Table => session
+            .out
+            .line(&format!("{} deleted", count(deleted, "item"))),
         Format::Raw => session.out.line(&deleted.to_string()),
-        Format::Json | Format::Jsonl => {
-            session.out.json_line(&serde_json::json!({ "deletedItems": deleted }))
-        }
+        Format::Json | Format::Jsonl => session
+            .out
+            .json_line(&serde_json::json!({ "deletedItems": deleted })),
     }
 }

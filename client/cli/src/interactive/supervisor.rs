@@ -1,5 +1,5 @@
-//! Runs the user's command under a lease. A signal that ended only this program would leave the command running
-//! without one, so such signals are caught and passed on.
+//! Runs the user's command under a lease. A signal that ended only this program would leave the
+//! command running without one, so such signals are caught and passed on.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -17,23 +17,38 @@ use tokio::signal::unix::{self, SignalKind};
 
 use crate::failure::Failure;
 
-const PASSED_ON: [Signal; 6] =
-    [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2];
+const PASSED_ON: [Signal; 6] = [
+    Signal::HUP,
+    Signal::INT,
+    Signal::QUIT,
+    Signal::TERM,
+    Signal::USR1,
+    Signal::USR2,
+];
 
-/// How often the command's processes are checked. Only the end of a child of this program causes a signal.
+/// How often the command's processes are checked. Only the end of a child of this program causes a
+/// signal.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Fails unless the first word names an executable file, by its path or in `PATH`.
 pub(super) fn check_program(words: &[OsString]) -> Result<(), Failure> {
-    let Some(program) = words.first() else { return Ok(()) };
+    let Some(program) = words.first() else {
+        return Ok(());
+    };
     let has_folder = program.as_encoded_bytes().contains(&b'/');
     let path = std::env::var_os("PATH").unwrap_or("/bin:/usr/bin".into());
-    let folders = if has_folder { vec![PathBuf::new()] } else { std::env::split_paths(&path).collect() };
+    let folders = if has_folder {
+        vec![PathBuf::new()]
+    } else {
+        std::env::split_paths(&path).collect()
+    };
     let mut files = folders.iter().map(|folder| folder.join(program));
     if files.any(|file| file.is_file() && access(&file, Access::EXEC_OK).is_ok()) {
         return Ok(());
     }
-    Err(Failure::io(format!("start {}", program.display()))(io::Error::other("no such executable file")))
+    Err(Failure::io(format!("start {}", program.display()))(
+        io::Error::other("no such executable file"),
+    ))
 }
 
 pub(super) struct Supervisor {
@@ -48,13 +63,22 @@ impl Supervisor {
         // Orphans become children of this program, so it can find them.
         #[cfg(target_os = "linux")]
         let _ = process::set_child_subreaper(Some(process::getpid()));
-        let listeners = PASSED_ON.into_iter().map(|signal| Ok((signal, listen(signal)?)));
-        Ok(Self { listeners: listeners.collect::<Result<_, Failure>>()?, received: None, lets_finish: false })
+        let listeners = PASSED_ON
+            .into_iter()
+            .map(|signal| Ok((signal, listen(signal)?)));
+        Ok(Self {
+            listeners: listeners.collect::<Result<_, Failure>>()?,
+            received: None,
+            lets_finish: false,
+        })
     }
 
     /// The first SIGTERM is not passed on.
     pub(super) fn letting_finish(self) -> Self {
-        Self { lets_finish: true, ..self }
+        Self {
+            lets_finish: true,
+            ..self
+        }
     }
 
     /// Returns once a signal has come, also an earlier one, with the exit code that stands for it.
@@ -66,15 +90,17 @@ impl Supervisor {
         code_of_signal(signal.as_raw())
     }
 
-    /// Runs a program with its arguments, and returns its exit code once the processes that it has left behind have
-    /// ended too. If the future is dropped, they are all killed.
+    /// Runs a program with its arguments, and returns its exit code once the processes that it has
+    /// left behind have ended too. If the future is dropped, they are all killed.
     pub(super) async fn run(
         &mut self,
         words: &[OsString],
         variables: &[(&str, String)],
         input: Option<File>,
     ) -> Result<u8, Failure> {
-        let [program, arguments @ ..] = words else { return Err(Failure::usage("give a command after --")) };
+        let [program, arguments @ ..] = words else {
+            return Err(Failure::usage("give a command after --"));
+        };
         let mut command = Command::new(program);
         // Only the foreground process group may read the terminal.
         let has_own_group = input.is_some() || !io::stdin().is_terminal();
@@ -87,9 +113,16 @@ impl Supervisor {
             .stdin(input.map_or_else(Stdio::inherit, Stdio::from));
         let mut exits = listen(Signal::CHILD)?;
         let inherited = children(process::getpid());
-        let child = command.spawn().map_err(Failure::io(format!("start {}", program.display())))?;
+        let child = command
+            .spawn()
+            .map_err(Failure::io(format!("start {}", program.display())))?;
         let pid = Pid::from_child(&child);
-        let mut running = Running { pid, group: has_own_group.then_some(pid), inherited, code: None };
+        let mut running = Running {
+            pid,
+            group: has_own_group.then_some(pid),
+            inherited,
+            code: None,
+        };
         loop {
             if let Some(code) = running.outcome() {
                 return Ok(code);
@@ -111,8 +144,9 @@ impl Supervisor {
     async fn next_signal(&mut self) -> Signal {
         let next = std::future::poll_fn(|cx| {
             let mut listeners = self.listeners.iter_mut();
-            let ready =
-                listeners.find_map(|(signal, listener)| listener.poll_recv(cx).is_ready().then_some(*signal));
+            let ready = listeners.find_map(|(signal, listener)| {
+                listener.poll_recv(cx).is_ready().then_some(*signal)
+            });
             ready.map_or(Poll::Pending, Poll::Ready)
         });
         let signal = next.await;
@@ -131,16 +165,21 @@ struct Running {
 }
 
 impl Running {
-    /// Reaps the children that have ended. Returns the command's exit code if none of its processes is left.
+    /// Reaps the children that have ended. Returns the command's exit code if none of its processes
+    /// is left.
     fn outcome(&mut self) -> Option<u8> {
         while let Ok(Some((pid, status))) = process::wait(WaitOptions::NOHANG) {
             if pid == self.pid && self.code.is_none() {
                 let code = status.exit_status().and_then(|code| code.try_into().ok());
-                self.code = code.or(status.terminating_signal().map(code_of_signal)).or(Some(1));
+                self.code = code
+                    .or(status.terminating_signal().map(code_of_signal))
+                    .or(Some(1));
             }
         }
-        self.group.take_if(|group| process::test_kill_process_group(*group) == Err(Errno::SRCH));
-        self.code.filter(|_| self.group.is_none() && self.processes().is_empty())
+        self.group
+            .take_if(|group| process::test_kill_process_group(*group) == Err(Errno::SRCH));
+        self.code
+            .filter(|_| self.group.is_none() && self.processes().is_empty())
     }
 
     /// The command and its descendants.
@@ -158,11 +197,14 @@ impl Running {
         found
     }
 
-    /// Signals each process once, except those of the group `spared`. False if all have ended or are another user's.
+    /// Signals each process once, except those of the group `spared`. False if all have ended or
+    /// are another user's.
     fn signal(&self, signal: Signal, spared: Option<Pid>) -> bool {
         let mut others = self.processes();
         others.retain(|pid| process::getpgid(Some(*pid)).ok() != self.group.or(spared));
-        let mut was_sent = self.group.is_some_and(|group| process::kill_process_group(group, signal).is_ok());
+        let mut was_sent = self
+            .group
+            .is_some_and(|group| process::kill_process_group(group, signal).is_ok());
         for pid in others {
             was_sent |= process::kill_process(pid, signal).is_ok();
         }
@@ -181,10 +223,16 @@ impl Drop for Running {
 
 /// Only Linux lists them.
 fn children(parent: Pid) -> Vec<Pid> {
-    let threads = fs::read_dir(format!("/proc/{}/task", parent.as_raw_pid())).into_iter().flatten().flatten();
-    let list: String =
-        threads.flat_map(|thread| fs::read_to_string(thread.path().join("children"))).collect();
-    list.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)).collect()
+    let threads = fs::read_dir(format!("/proc/{}/task", parent.as_raw_pid()))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let list: String = threads
+        .flat_map(|thread| fs::read_to_string(thread.path().join("children")))
+        .collect();
+    list.split_whitespace()
+        .filter_map(|pid| Pid::from_raw(pid.parse().ok()?))
+        .collect()
 }
 
 fn listen(signal: Signal) -> Result<unix::Signal, Failure> {

@@ -15,24 +15,27 @@ use std::process::{Command, Stdio};
 
 /// Show what a partition holds, then every change
 ///
-/// The output is a table at a terminal, and otherwise JSON lines with the fields pk, sk, ct (causality token), v
-/// (values in base64, null for a deleted one) and `event`: "snapshot" for the initial content, "change" for later
-/// changes. `-o` overrides the format.
+/// The output is a table at a terminal, and otherwise JSON lines with the fields pk, sk, ct
+/// (causality token), v (values in base64, null for a deleted one) and `event`: "snapshot" for the
+/// initial content, "change" for later changes. `-o` overrides the format.
 ///
-/// The watch resumes after lost connections and server restarts. A change may then come twice, but none is missed. It
-/// ends only on a permanent error. If it has to start over, {"event":"reset","reason":…} precedes a new snapshot. With
-/// "expired", what the snapshot lacks was deleted. With "lost", the store may have lost it, as by a restore.
+/// The watch resumes after lost connections and server restarts. A change may then come twice, but
+/// none is missed. It ends only on a permanent error. If it has to start over,
+/// {"event":"reset","reason":…} precedes a new snapshot. With "expired", what the snapshot lacks
+/// was deleted. With "lost", the store may have lost it, as by a restore.
 #[derive(Debug, Args)]
 pub(crate) struct Watch {
     /// The partition key
     pk: String,
     #[command(flatten)]
     span: Span,
-    /// Run this shell command for each item in turn instead of printing it. It reads the JSON line; K2V_EVENT,
-    /// K2V_PARTITION_KEY and K2V_SORT_KEY are set. A failure is reported, and the watch continues
+    /// Run this shell command for each item in turn instead of printing it. It reads the JSON line;
+    /// K2V_EVENT, K2V_PARTITION_KEY and K2V_SORT_KEY are set. A failure is reported, and the watch
+    /// continues
     #[arg(short = 'x', long, value_name = "COMMAND")]
     exec: Option<String>,
-    /// Resume an earlier watch from the marker that it printed: no snapshot, only the changes since then
+    /// Resume an earlier watch from the marker that it printed: no snapshot, only the changes since
+    /// then
     #[arg(short = 'S', long, value_name = "MARKER", allow_hyphen_values = true)]
     since: Option<SeenMarker>,
     /// Print a JSON line {"event":"seen","marker":…} after each group of changes, for --since
@@ -40,10 +43,15 @@ pub(crate) struct Watch {
     markers: bool,
 }
 
-const COLUMNS: &[Column] =
-    &[Column::text("EVENT"), Column::key("SORT KEY"), Column::number("SIZE"), Column::text("VALUE")];
+const COLUMNS: &[Column] = &[
+    Column::text("EVENT"),
+    Column::key("SORT KEY"),
+    Column::number("SIZE"),
+    Column::text("VALUE"),
+];
 
-/// Minimum column widths that suit most rows, because later rows are unknown when the first ones are printed.
+/// Minimum column widths that suit most rows, because later rows are unknown when the first ones
+/// are printed.
 const WIDTHS_MIN: [usize; 3] = ["snapshot".len(), 20, "1000.0 KiB".len()];
 
 impl Watch {
@@ -52,12 +60,15 @@ impl Watch {
         let mut table = Table::new(COLUMNS).at_least(&WIDTHS_MIN);
         let bucket = session.bucket()?;
         let terminal = session.terminal;
-        let remark =
-            move |error: &Error| terminal.remark(&format!("interrupted ({}); trying again", Sentence(error)));
+        let remark = move |error: &Error| {
+            terminal.remark(&format!("interrupted ({}); trying again", Sentence(error)))
+        };
         let mut events = self.events(&bucket, remark).await;
         let mut event = "change";
-        while let Some(received) =
-            events.try_next().await.map_err(|error| explain(error, self.since.is_some()))?
+        while let Some(received) = events
+            .try_next()
+            .await
+            .map_err(|error| explain(error, self.since.is_some()))?
         {
             match received {
                 Received::Reset { reason, .. } => {
@@ -71,11 +82,16 @@ impl Watch {
                         "starting over ({reason}): the following items are the complete content"
                     ));
                     if format.is_some_and(Format::is_json) {
-                        session.out.json_line(&json!({ "event": "reset", "reason": reason }))?;
+                        session
+                            .out
+                            .json_line(&json!({ "event": "reset", "reason": reason }))?;
                     }
                 }
                 Received::Item { entry, .. } => {
-                    let event = Event { event, line: Line::new(&self.pk, entry) };
+                    let event = Event {
+                        event,
+                        line: Line::new(&self.pk, entry),
+                    };
                     if let Some(command) = &self.exec
                         && let Err(failure) = tokio::task::block_in_place(|| run(command, &event))
                     {
@@ -93,7 +109,9 @@ impl Watch {
                 // A later watch could not tell a part of the snapshot from a change.
                 Received::Cursor(marker) if event == "change" => {
                     if self.markers {
-                        session.out.json_line(&json!({ "event": "seen", "marker": marker }))?;
+                        session
+                            .out
+                            .json_line(&json!({ "event": "seen", "marker": marker }))?;
                     }
                     table.print_so_far(&mut session.out)?;
                     session.out.flush()?;
@@ -104,19 +122,27 @@ impl Watch {
         Ok(())
     }
 
-    /// The server's events, which also resume a listing. Polls serve a part of a partition, and Garage.
+    /// The server's events, which also resume a listing. Polls serve a part of a partition, and
+    /// Garage.
     async fn events(
         &self,
         bucket: &Bucket,
         remark: impl FnMut(&Error) + Copy + Send + 'static,
     ) -> BoxStream<'static, Result<Received, Error>> {
         let open = |events: Events| {
-            self.since.clone().into_iter().fold(events, Events::since).on_interruption(remark)
+            self.since
+                .clone()
+                .into_iter()
+                .fold(events, Events::since)
+                .on_interruption(remark)
         };
         if self.span.is_everything() {
             let mut events = open(bucket.watch_partitions([&self.pk]));
             let first = events.next().await;
-            if !matches!(first, Some(Err(Error::Unsupported | Error::AccessDenied(_)))) {
+            if !matches!(
+                first,
+                Some(Err(Error::Unsupported | Error::AccessDenied(_)))
+            ) {
                 return stream::iter(first).chain(events).boxed();
             }
         }
@@ -125,12 +151,16 @@ impl Watch {
 
     /// `None` if events are not printed.
     fn format(&self, out: &Out) -> Result<Option<Format>, Failure> {
-        let suited = if out.is_terminal() && !self.markers { Format::Table } else { Format::Jsonl };
+        let suited = if out.is_terminal() && !self.markers {
+            Format::Table
+        } else {
+            Format::Jsonl
+        };
         match out.format() {
             None if self.exec.is_some() => Ok(None),
-            Some(Format::Table | Format::Raw) if self.markers => {
-                Err(Failure::usage("--markers prints JSON lines: leave --output out, or choose jsonl"))
-            }
+            Some(Format::Table | Format::Raw) if self.markers => Err(Failure::usage(
+                "--markers prints JSON lines: leave --output out, or choose jsonl",
+            )),
             format => Ok(format.or(Some(suited))),
         }
     }
@@ -158,24 +188,38 @@ pub(super) struct Event {
 
 impl Event {
     fn cells(&self) -> Vec<Cell> {
-        let style = if self.event == "change" { text::GOOD } else { text::FAINT };
+        let style = if self.event == "change" {
+            text::GOOD
+        } else {
+            text::FAINT
+        };
         [vec![Cell::styled(self.event, style)], self.line.cells()].concat()
     }
 }
 
-/// Runs the command in a shell, with the event as a JSON line on its standard input, and waits for its end.
+/// Runs the command in a shell, with the event as a JSON line on its standard input, and waits for
+/// its end.
 pub(super) fn run(command: &str, event: &Event) -> Result<(), Failure> {
-    let mut input = serde_json::to_vec(event).map_err(|error| Failure::io("write JSON")(error.into()))?;
+    let mut input =
+        serde_json::to_vec(event).map_err(|error| Failure::io("write JSON")(error.into()))?;
     input.push(b'\n');
     let mut shell = Command::new("sh");
-    shell.args(["-c", command]).stdin(Stdio::piped()).env("K2V_EVENT", event.event);
-    for (name, value) in [("K2V_PARTITION_KEY", &event.line.pk), ("K2V_SORT_KEY", &event.line.sk)] {
+    shell
+        .args(["-c", command])
+        .stdin(Stdio::piped())
+        .env("K2V_EVENT", event.event);
+    for (name, value) in [
+        ("K2V_PARTITION_KEY", &event.line.pk),
+        ("K2V_SORT_KEY", &event.line.sk),
+    ] {
         // An environment variable cannot hold a zero byte. The JSON line still has the key.
         if !value.contains('\0') {
             shell.env(name, value);
         }
     }
-    let mut child = shell.spawn().map_err(Failure::io("start the command of --exec"))?;
+    let mut child = shell
+        .spawn()
+        .map_err(Failure::io("start the command of --exec"))?;
     if let Some(mut stdin) = child.stdin.take() {
         match stdin.write_all(&input) {
             // The command is free to ignore its input.
@@ -187,9 +231,14 @@ pub(super) fn run(command: &str, event: &Event) -> Result<(), Failure> {
             _ => {}
         }
     }
-    let status = child.wait().map_err(Failure::io("wait for the command of --exec"))?;
+    let status = child
+        .wait()
+        .map_err(Failure::io("wait for the command of --exec"))?;
     if status.success() {
         return Ok(());
     }
-    Err(Failure::other(format!("the command of --exec failed for {} ({status})", key(&event.line.sk))))
+    Err(Failure::other(format!(
+        "the command of --exec failed for {} ({status})",
+        key(&event.line.sk)
+    )))
 }

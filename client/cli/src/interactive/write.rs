@@ -11,8 +11,9 @@ use serde_json::json;
 
 /// Write a value
 ///
-/// The value is the third argument, a file, or the standard input. It replaces all values of the item, and their
-/// expiry. Put a value that looks like an option after `--`. `-o json` prints the new causality token and ETag.
+/// The value is the third argument, a file, or the standard input. It replaces all values of the
+/// item, and their expiry. Put a value that looks like an option after `--`. `-o json` prints the
+/// new causality token and ETag.
 ///
 /// With a condition (--if-…), one of several racing writers succeeds, and the others exit with 8.
 #[derive(Debug, Args)]
@@ -36,7 +37,9 @@ pub(crate) struct Set {
 impl Set {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         let partition = session.bucket()?.partition(self.pk);
-        let write = partition.set(self.sk, self.source.read(session)?).expiry(self.expiry.or_never());
+        let write = partition
+            .set(self.sk, self.source.read(session)?)
+            .expiry(self.expiry.or_never());
         let write = match &self.if_match {
             Some(etag) => write.if_match(etag),
             None if self.if_absent => write.if_absent(),
@@ -44,7 +47,9 @@ impl Set {
         };
         let written = write.await.map_err(Failure::write)?;
         if session.out.format().is_some_and(Format::is_json) {
-            session.out.json_line(&json!({"ct": written.token, "etag": written.etag}))?;
+            session
+                .out
+                .json_line(&json!({"ct": written.token, "etag": written.etag}))?;
         }
         Ok(())
     }
@@ -56,7 +61,11 @@ pub(crate) struct SetMany {
     /// The partition key
     pk: String,
     /// Each sort key, followed by its value as text
-    #[arg(required = true, value_name = "SK VALUE", allow_negative_numbers = true)]
+    #[arg(
+        required = true,
+        value_name = "SK VALUE",
+        allow_negative_numbers = true
+    )]
     pairs: Vec<String>,
     #[command(flatten)]
     expiry: ExpiryOptions,
@@ -65,22 +74,29 @@ pub(crate) struct SetMany {
 impl SetMany {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         let (pairs, []) = self.pairs.as_chunks::<2>() else {
-            return Err(Failure::usage("a sort key has no value: write \"\" for a value of no bytes"));
+            return Err(Failure::usage(
+                "a sort key has no value: write \"\" for a value of no bytes",
+            ));
         };
         let partition = session.bucket()?.partition(self.pk);
         let items = pairs.iter().map(|[sk, value]| (sk, value));
-        partition.set_many(items, self.expiry.or_never()).await.map(drop).map_err(Failure::write)
+        partition
+            .set_many(items, self.expiry.or_never())
+            .await
+            .map(drop)
+            .map_err(Failure::write)
     }
 }
 
 /// Write a value, and keep those of concurrent writers
 ///
-/// The value is the third argument, a file, or the standard input. It replaces the current value: the item is read
-/// first, and its causality token is sent with the write. A value that is written in between stays as a concurrent one.
-/// If the item already holds concurrent values, nothing is written, and the exit code is 4. Put a value that looks like
-/// an option after `--`.
+/// The value is the third argument, a file, or the standard input. It replaces the current value:
+/// the item is read first, and its causality token is sent with the write. A value that is written
+/// in between stays as a concurrent one. If the item already holds concurrent values, nothing is
+/// written, and the exit code is 4. Put a value that looks like an option after `--`.
 ///
-/// Unlike `set`, this works with every K2V server. After exit code 6 or 7, the value may have been written.
+/// Unlike `set`, this works with every K2V server. After exit code 6 or 7, the value may have been
+/// written.
 #[derive(Debug, Args)]
 pub(crate) struct Put {
     /// The partition key
@@ -93,7 +109,13 @@ pub(crate) struct Put {
     #[arg(long, group = "mode")]
     blind: bool,
     /// Replace what this causality token covers, instead of reading the item first
-    #[arg(short, long, value_name = "TOKEN", allow_hyphen_values = true, group = "mode")]
+    #[arg(
+        short,
+        long,
+        value_name = "TOKEN",
+        allow_hyphen_values = true,
+        group = "mode"
+    )]
     causality: Option<CausalityToken>,
     /// Replace concurrent values too
     #[arg(long, group = "mode")]
@@ -127,7 +149,9 @@ impl Put {
     /// The token of the item's values; `None` if the item was never written.
     async fn current_token(&self, bucket: &Bucket) -> Result<Option<CausalityToken>, Failure> {
         match bucket.read_item(&self.pk, &self.sk).await {
-            Ok(item) if item.is_conflict() && !self.force => Err(refused_write(&self.pk, &self.sk, &item)),
+            Ok(item) if item.is_conflict() && !self.force => {
+                Err(refused_write(&self.pk, &self.sk, &item))
+            }
             Ok(item) => Ok(Some(item.token)),
             Err(Error::NoSuchKey(_)) => Ok(None),
             Err(error) => Err(error.into()),
@@ -137,8 +161,8 @@ impl Put {
 
 /// Add to an integer, and print the sum
 ///
-/// A missing item counts as 0, and only then does an expiry apply. If the item is not an integer, or the sum would
-/// leave its bounds, nothing changes and the exit code is 8.
+/// A missing item counts as 0, and only then does an expiry apply. If the item is not an integer,
+/// or the sum would leave its bounds, nothing changes and the exit code is 8.
 #[derive(Debug, Args)]
 #[command(allow_negative_numbers = true)]
 pub(crate) struct Incr {
@@ -162,8 +186,13 @@ pub(crate) struct Incr {
 impl Incr {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         let partition = session.bucket()?.partition(self.pk);
-        let addition = partition.incr(self.sk, self.by).expiry(self.expiry.or_never());
-        let sum = addition.min(self.min.unwrap_or(i64::MIN)).max(self.max.unwrap_or(i64::MAX)).await;
+        let addition = partition
+            .incr(self.sk, self.by)
+            .expiry(self.expiry.or_never());
+        let sum = addition
+            .min(self.min.unwrap_or(i64::MIN))
+            .max(self.max.unwrap_or(i64::MAX))
+            .await;
         session.out.json_line(&sum.map_err(Failure::write)?)
     }
 }
@@ -188,20 +217,28 @@ pub(crate) struct Touch {
 impl Touch {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         let partition = session.bucket()?.partition(self.pk);
-        if partition.touch(self.sk, self.expiry.or_never()).await.map_err(Failure::write)? {
+        if partition
+            .touch(self.sk, self.expiry.or_never())
+            .await
+            .map_err(Failure::write)?
+        {
             return Ok(());
         }
-        Err(Failure::NotFound("the item was never written, is deleted, or has expired".into()))
+        Err(Failure::NotFound(
+            "the item was never written, is deleted, or has expired".into(),
+        ))
     }
 }
 
 /// Read, check and write items of a partition, all or none
 ///
-/// An operation is an object as in the K2V API. It has "sk", optionally "if" ("absent", "exists" or an ETag) and
-/// "get":true, and at most one action: "set":BASE64, "delete":true, "add":N (with "min", "max"), "touch":true,
-/// "enqueue":BASE64 or "requeue":true (with "delay"). "ttl" or "expires" give an expiry, in seconds.
+/// An operation is an object as in the K2V API. It has "sk", optionally "if" ("absent", "exists" or
+/// an ETag) and "get":true, and at most one action: "set":BASE64, "delete":true, "add":N (with
+/// "min", "max"), "touch":true, "enqueue":BASE64 or "requeue":true (with "delay"). "ttl" or
+/// "expires" give an expiry, in seconds.
 ///
-/// The results are printed as a JSON list. If an operation fails, nothing changes and the exit code is 8.
+/// The results are printed as a JSON list. If an operation fails, nothing changes and the exit code
+/// is 8.
 #[derive(Debug, Args)]
 pub(crate) struct Transact {
     /// The partition key
@@ -213,18 +250,31 @@ pub(crate) struct Transact {
 impl Transact {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         let partition = session.bucket()?.partition(self.pk);
-        let json = self.ops.map_or_else(|| read_input("-"), |ops| Ok(ops.into_bytes()))?;
+        let json = self
+            .ops
+            .map_or_else(|| read_input("-"), |ops| Ok(ops.into_bytes()))?;
         let ops: Vec<Op> = serde_json::from_slice(&json).map_err(|error| {
-            Failure::usage(format!("the operations are not a JSON list of objects: {error}"))
+            Failure::usage(format!(
+                "the operations are not a JSON list of objects: {error}"
+            ))
         })?;
-        session.out.json_document(&partition.transact(&ops).await.map_err(naming_items)?)
+        session
+            .out
+            .json_document(&partition.transact(&ops).await.map_err(naming_items)?)
     }
 }
 
 /// The server's message names no keys.
 fn naming_items(error: Error) -> Failure {
-    let Error::PreconditionFailed(refusal) = &error else { return Failure::write(error) };
-    let items = refusal.failed.iter().map(|item| key(&item.sort_key)).collect::<Vec<_>>().join(", ");
+    let Error::PreconditionFailed(refusal) = &error else {
+        return Failure::write(error);
+    };
+    let items = refusal
+        .failed
+        .iter()
+        .map(|item| key(&item.sort_key))
+        .collect::<Vec<_>>()
+        .join(", ");
     let failure = Failure::write(error);
     let hint = format!("Failed: {items}. {}", failure.hint().unwrap_or_default());
     failure.with_hint(hint)

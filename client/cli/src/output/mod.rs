@@ -16,8 +16,9 @@ use k2v_client::{Entry, Error, Item, Seconds, Value};
 use k2v_copy::{TimedValue, with_expiry};
 use serde::{Deserialize, Serialize};
 
-/// An item with its address: a row of `ls` and `conflicts ls`, and a line of `export` and `watch`. Its fields have the protocol's names:
-/// partition key, sort key, causality token, ETag, values in base64 (`null` for a tombstone), times of expiry.
+/// An item with its address: a row of `ls` and `conflicts ls`, and a line of `export` and `watch`.
+/// Its fields have the protocol's names: partition key, sort key, causality token, ETag, values in
+/// base64 (`null` for a tombstone), times of expiry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Line {
@@ -36,7 +37,11 @@ pub(crate) struct Line {
 impl Line {
     pub(crate) fn new(pk: &str, Entry { sort_key, item }: Entry) -> Self {
         let line = Self::of_values(pk, sort_key, with_expiry(item.values, &item.expires));
-        Self { ct: Some(item.token.into()), etag: item.etag.map(String::from), ..line }
+        Self {
+            ct: Some(item.token.into()),
+            etag: item.etag.map(String::from),
+            ..line
+        }
     }
 
     /// A line without token and ETag. The values are [`sorted`].
@@ -46,28 +51,50 @@ impl Line {
         if expires.iter().all(Option::is_none) {
             expires.clear();
         }
-        Self { pk: pk.to_owned(), sk, ct: None, etag: None, v, expires }
+        Self {
+            pk: pk.to_owned(),
+            sk,
+            ct: None,
+            etag: None,
+            v,
+            expires,
+        }
     }
 
     pub(crate) fn timed_values(&self) -> Vec<TimedValue> {
-        let expiry =
-            |index: usize, value: &Value| value.data().and(self.expires.get(index).copied().flatten());
-        self.v.iter().enumerate().map(|(index, value)| (value.clone(), expiry(index, value))).collect()
+        let expiry = |index: usize, value: &Value| {
+            value.data().and(self.expires.get(index).copied().flatten())
+        };
+        self.v
+            .iter()
+            .enumerate()
+            .map(|(index, value)| (value.clone(), expiry(index, value)))
+            .collect()
     }
 }
 
 /// A time of expiry in UTC, or in Unix seconds if it lies beyond the calendar.
 fn date(seconds: Seconds) -> String {
-    let time = seconds.time().and_then(|time| jiff::Timestamp::try_from(time).ok());
+    let time = seconds
+        .time()
+        .and_then(|time| jiff::Timestamp::try_from(time).ok());
     time.map_or_else(|| seconds.to_string(), |time| time.to_string())
 }
 
 impl Row for Line {
-    const COLUMNS: &'static [Column] =
-        &[Column::key("SORT KEY"), Column::number("SIZE"), Column::text("VALUE")];
+    const COLUMNS: &'static [Column] = &[
+        Column::key("SORT KEY"),
+        Column::number("SIZE"),
+        Column::text("VALUE"),
+    ];
 
     fn cells(&self) -> Vec<Cell> {
-        let size = self.v.iter().filter_map(Value::data).map(|data| data.len() as u64).sum();
+        let size = self
+            .v
+            .iter()
+            .filter_map(Value::data)
+            .map(|data| data.len() as u64)
+            .sum();
         let mut value = match self.v.as_slice() {
             [single @ Value::Tombstone] => Cell::styled(preview(single), text::FAINT),
             [single] => Cell::plain(preview(single)),
@@ -77,7 +104,11 @@ impl Row for Line {
         if let Some(seconds) = self.expires.iter().flatten().min() {
             value.text = format!("(expires {}) {}", date(*seconds), value.text);
         }
-        vec![Cell::styled(key(&self.sk), text::KEY), Cell::plain(bytes(size)), value]
+        vec![
+            Cell::styled(key(&self.sk), text::KEY),
+            Cell::plain(bytes(size)),
+            value,
+        ]
     }
 
     fn raw(&self) -> String {
@@ -107,7 +138,11 @@ pub(crate) fn describe(out: &mut Out, item: &Item) -> Result<(), Failure> {
     }
     let several = values.len() > 1;
     for (index, (value, expiry)) in values.iter().enumerate() {
-        let number = if several { format!(" {}", index + 1) } else { String::new() };
+        let number = if several {
+            format!(" {}", index + 1)
+        } else {
+            String::new()
+        };
         // The text before the colon is always a label, never part of the value.
         let line = match value.data().map(|data| (data, readable(data))) {
             None => format!("value{number} is {}", out.styled(text::FAINT, "deleted")),
@@ -123,16 +158,25 @@ pub(crate) fn describe(out: &mut Out, item: &Item) -> Result<(), Failure> {
         }
     }
     if several {
-        let warning = format!("{} concurrent values: `k2v-cli resolve` makes one of them", values.len());
+        let warning = format!(
+            "{} concurrent values: `k2v-cli resolve` makes one of them",
+            values.len()
+        );
         out.line(&out.styled(text::ODD, &warning))?;
     }
     Ok(())
 }
 
-/// The text with all control characters escaped except line feeds and tabs; `None` if it is not UTF-8.
+/// The text with all control characters escaped except line feeds and tabs; `None` if it is not
+/// UTF-8.
 pub(crate) fn readable(data: &[u8]) -> Option<String> {
     let text = std::str::from_utf8(data).ok()?;
-    let line = |line: &str| line.split('\t').map(printable).collect::<Vec<_>>().join("\t");
+    let line = |line: &str| {
+        line.split('\t')
+            .map(printable)
+            .collect::<Vec<_>>()
+            .join("\t")
+    };
     Some(text.split('\n').map(line).collect::<Vec<_>>().join("\n"))
 }
 
@@ -167,7 +211,11 @@ pub(crate) struct Listing {
 
 impl Listing {
     pub(crate) fn new<R: Row>(format: Format) -> Self {
-        Self { format, table: Table::new(R::COLUMNS), rows: 0 }
+        Self {
+            format,
+            table: Table::new(R::COLUMNS),
+            rows: 0,
+        }
     }
 
     pub(crate) fn push(&mut self, out: &mut Out, row: &impl Row) -> Result<(), Failure> {

@@ -9,8 +9,8 @@ use terminal_size::{Height, Width};
 
 /// The standard output, as a command sees it.
 ///
-/// It writes bytes unchanged. Unwanted colours are never emitted in the first place, so escape sequences inside a value
-/// are not filtered out.
+/// It writes bytes unchanged. Unwanted colours are never emitted in the first place, so escape
+/// sequences inside a value are not filtered out.
 pub(crate) struct Out {
     writer: BufWriter<Stdout>,
     format: Option<Format>,
@@ -74,7 +74,11 @@ impl Out {
 
     /// The text in a style, if colours are wanted.
     pub(crate) fn styled(&self, style: anstyle::Style, text: &str) -> String {
-        if self.has_colours { format!("{style}{text}{style:#}") } else { text.to_owned() }
+        if self.has_colours {
+            format!("{style}{text}{style:#}")
+        } else {
+            text.to_owned()
+        }
     }
 
     pub(crate) fn bytes(&mut self, bytes: &[u8]) -> Result<(), Failure> {
@@ -102,9 +106,15 @@ impl Out {
         self.text("\n")
     }
 
-    /// One JSON value over several lines, all but the first indented by `spaces`, without a line end.
-    pub(crate) fn json_indented(&mut self, value: &impl Serialize, spaces: usize) -> Result<(), Failure> {
-        let text = serde_json::to_string_pretty(value).map_err(|error| Failure::output(error.into()))?;
+    /// One JSON value over several lines, all but the first indented by `spaces`, without a line
+    /// end.
+    pub(crate) fn json_indented(
+        &mut self,
+        value: &impl Serialize,
+        spaces: usize,
+    ) -> Result<(), Failure> {
+        let text =
+            serde_json::to_string_pretty(value).map_err(|error| Failure::output(error.into()))?;
         // Within strings, line feeds are escaped.
         self.text(&printable_json(&text).replace('\n', &format!("\n{}", " ".repeat(spaces))))
     }

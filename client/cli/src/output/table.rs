@@ -1,5 +1,5 @@
-//! Tables. The first rows determine the column widths and later rows are streamed, so memory does not grow with a
-//! listing.
+//! Tables. The first rows determine the column widths and later rows are streamed, so memory does
+//! not grow with a listing.
 
 use super::out::Out;
 use super::text;
@@ -25,15 +25,24 @@ pub(crate) enum Shape {
 
 impl Column {
     pub(crate) const fn text(title: &'static str) -> Self {
-        Self { title, shape: Shape::Text }
+        Self {
+            title,
+            shape: Shape::Text,
+        }
     }
 
     pub(crate) const fn key(title: &'static str) -> Self {
-        Self { title, shape: Shape::Key }
+        Self {
+            title,
+            shape: Shape::Key,
+        }
     }
 
     pub(crate) const fn number(title: &'static str) -> Self {
-        Self { title, shape: Shape::Number }
+        Self {
+            title,
+            shape: Shape::Number,
+        }
     }
 }
 
@@ -46,11 +55,17 @@ pub(crate) struct Cell {
 
 impl Cell {
     pub(crate) fn plain(text: impl Into<String>) -> Self {
-        Self { text: text.into(), style: anstyle::Style::new() }
+        Self {
+            text: text.into(),
+            style: anstyle::Style::new(),
+        }
     }
 
     pub(crate) fn styled(text: impl Into<String>, style: anstyle::Style) -> Self {
-        Self { text: text.into(), style }
+        Self {
+            text: text.into(),
+            style,
+        }
     }
 
     pub(crate) fn number(number: u64) -> Self {
@@ -61,7 +76,8 @@ impl Cell {
 /// How many rows decide the widths.
 const ROWS_MEASURED: usize = 500;
 
-/// The same for a [plain](Table::plain) table, in which a later text that is longer shifts the rest of its line.
+/// The same for a [plain](Table::plain) table, in which a later text that is longer shifts the rest
+/// of its line.
 const PLAIN_ROWS_MEASURED: usize = 10_000;
 
 /// No text column gets narrower than this.
@@ -82,12 +98,22 @@ pub(crate) struct Table {
 impl Table {
     pub(crate) fn new(columns: &'static [Column]) -> Self {
         let widths_min = columns.iter().map(|column| column.title.width()).collect();
-        Self { columns, widths_min, waiting: Vec::new(), widths: None, is_plain: false }
+        Self {
+            columns,
+            widths_min,
+            waiting: Vec::new(),
+            widths: None,
+            is_plain: false,
+        }
     }
 
-    /// A table for scripts: nothing is truncated or coloured, and the header is printed even without rows.
+    /// A table for scripts: nothing is truncated or coloured, and the header is printed even
+    /// without rows.
     pub(crate) fn plain(columns: &'static [Column]) -> Self {
-        Self { is_plain: true, ..Self::new(columns) }
+        Self {
+            is_plain: true,
+            ..Self::new(columns)
+        }
     }
 
     /// Sets minimum column widths, for a table that is printed before all of its rows are known.
@@ -100,7 +126,11 @@ impl Table {
 
     /// Prints the buffered rows, and fixes the widths for later ones.
     pub(crate) fn print_so_far(&mut self, out: &mut Out) -> Result<(), Failure> {
-        if self.waiting.is_empty() { Ok(()) } else { self.print_waiting(out) }
+        if self.waiting.is_empty() {
+            Ok(())
+        } else {
+            self.print_waiting(out)
+        }
     }
 
     pub(crate) fn push(&mut self, out: &mut Out, row: Vec<Cell>) -> Result<(), Failure> {
@@ -108,13 +138,25 @@ impl Table {
             return print_row(out, self.columns, widths, self.available(out), &row);
         }
         self.waiting.push(row);
-        let measured = if self.is_plain { PLAIN_ROWS_MEASURED } else { ROWS_MEASURED };
-        if self.waiting.len() == measured { self.print_waiting(out) } else { Ok(()) }
+        let measured = if self.is_plain {
+            PLAIN_ROWS_MEASURED
+        } else {
+            ROWS_MEASURED
+        };
+        if self.waiting.len() == measured {
+            self.print_waiting(out)
+        } else {
+            Ok(())
+        }
     }
 
     /// Prints the buffered rows. Without rows, only a plain table prints its header.
     pub(crate) fn finish(mut self, out: &mut Out) -> Result<(), Failure> {
-        if self.is_plain && self.widths.is_none() { self.print_waiting(out) } else { self.print_so_far(out) }
+        if self.is_plain && self.widths.is_none() {
+            self.print_waiting(out)
+        } else {
+            self.print_so_far(out)
+        }
     }
 
     /// The width at which lines are truncated.
@@ -133,8 +175,16 @@ impl Table {
         if let Some(available) = available {
             fit(self.columns, &mut widths, available);
         }
-        let style = if self.is_plain { anstyle::Style::new() } else { text::HEADING };
-        let head: Vec<Cell> = self.columns.iter().map(|column| Cell::styled(column.title, style)).collect();
+        let style = if self.is_plain {
+            anstyle::Style::new()
+        } else {
+            text::HEADING
+        };
+        let head: Vec<Cell> = self
+            .columns
+            .iter()
+            .map(|column| Cell::styled(column.title, style))
+            .collect();
         print_row(out, self.columns, &widths, available, &head)?;
         for row in self.waiting.drain(..) {
             print_row(out, self.columns, &widths, available, &row)?;
@@ -152,8 +202,13 @@ fn fit(columns: &[Column], widths: &mut [usize], available: usize) {
         if total <= available {
             return;
         }
-        let texts = columns.iter().zip(widths.iter_mut()).filter(|(column, _)| column.shape != Shape::Number);
-        let Some((_, widest)) = texts.max_by_key(|(_, width)| **width) else { return };
+        let texts = columns
+            .iter()
+            .zip(widths.iter_mut())
+            .filter(|(column, _)| column.shape != Shape::Number);
+        let Some((_, widest)) = texts.max_by_key(|(_, width)| **width) else {
+            return;
+        };
         if *widest <= TEXT_WIDTH_MIN {
             return;
         }
@@ -192,11 +247,15 @@ fn print_row(
     if let Some(available) = available {
         cut_line(&mut pieces, available);
     }
-    let line: String = pieces.iter().map(|piece| out.styled(piece.style, &piece.text)).collect();
+    let line: String = pieces
+        .iter()
+        .map(|piece| out.styled(piece.style, &piece.text))
+        .collect();
     out.line(&line)
 }
 
-/// Truncates a line that is still too wide because of its numbers. A wrapped line would be harder to read.
+/// Truncates a line that is still too wide because of its numbers. A wrapped line would be harder
+/// to read.
 fn cut_line(pieces: &mut Vec<Cell>, available: usize) {
     let mut room = available;
     for index in 0..pieces.len() {
@@ -260,7 +319,11 @@ mod tests {
 
     #[test]
     fn wide_columns_give_way_and_numbers_stay() {
-        let columns = [Column::text("key"), Column::number("bytes"), Column::text("value")];
+        let columns = [
+            Column::text("key"),
+            Column::number("bytes"),
+            Column::text("value"),
+        ];
         let mut widths = [20, 30, 100];
         fit(&columns, &mut widths, 80);
         assert_eq!(widths, [20, 30, 26]);

@@ -6,8 +6,8 @@ use std::borrow::Cow;
 use std::fmt::Write;
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
-/// Escapes every control character. Keys and values are untrusted: printed raw, they could move the cursor, hide lines
-/// or rename the window.
+/// Escapes every control character. Keys and values are untrusted: printed raw, they could move the
+/// cursor, hide lines or rename the window.
 pub(crate) fn printable(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for character in text.chars() {
@@ -34,21 +34,25 @@ pub(crate) fn printable_json(json: &str) -> String {
     out
 }
 
-/// Whether a terminal only prints the character. Unicode's directional overrides are not control characters, but they
-/// reorder the displayed text.
+/// Whether a terminal only prints the character. Unicode's directional overrides are not control
+/// characters, but they reorder the displayed text.
 fn is_harmless(character: char) -> bool {
     !character.is_control()
         && !matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Formats a key for a table or a message: unchanged if it is unambiguous, otherwise quoted and escaped. No two keys
-/// have the same form.
+/// Formats a key for a table or a message: unchanged if it is unambiguous, otherwise quoted and
+/// escaped. No two keys have the same form.
 ///
-/// Quotes are used for empty keys, for spaces that would be invisible (at an end, or two in a row), and for characters
-/// that are invisible, that combine with the previous one, or that the tables use themselves (`…`, and `"` or `(` at
-/// the start).
+/// Quotes are used for empty keys, for spaces that would be invisible (at an end, or two in a row),
+/// and for characters that are invisible, that combine with the previous one, or that the tables
+/// use themselves (`…`, and `"` or `(` at the start).
 pub(crate) fn key(text: &str) -> Cow<'_, str> {
-    if is_unmistakable(text) { Cow::Borrowed(text) } else { Cow::Owned(in_quotes(text)) }
+    if is_unmistakable(text) {
+        Cow::Borrowed(text)
+    } else {
+        Cow::Owned(in_quotes(text))
+    }
 }
 
 /// The longest key that a message quotes in full.
@@ -72,7 +76,8 @@ fn is_unmistakable(text: &str) -> bool {
 
 /// Whether every character of a text is visible and unambiguous.
 fn can_be_typed(text: &str) -> bool {
-    text.chars().all(|character| character == ' ' || is_visible(character))
+    text.chars()
+        .all(|character| character == ' ' || is_visible(character))
 }
 
 fn in_quotes(text: &str) -> String {
@@ -91,12 +96,20 @@ fn in_quotes(text: &str) -> String {
 
 /// Whether a terminal prints a distinct glyph for the character and does nothing else.
 ///
-/// This excludes control characters, white space, directional marks, zero-width characters (joiners, combining accents,
-/// variation selectors), blank letters, and the ellipsis that marks a truncation.
+/// This excludes control characters, white space, directional marks, zero-width characters
+/// (joiners, combining accents, variation selectors), blank letters, and the ellipsis that marks a
+/// truncation.
 fn is_visible(character: char) -> bool {
     match character {
-        '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{206f}' => false,
-        '\u{115f}' | '\u{1160}' | '\u{3164}' | '\u{ffa0}' | '\u{2800}' | '\u{fff9}'..='\u{fffb}' => false,
+        '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{206f}' => {
+            false
+        }
+        '\u{115f}'
+        | '\u{1160}'
+        | '\u{3164}'
+        | '\u{ffa0}'
+        | '\u{2800}'
+        | '\u{fff9}'..='\u{fffb}' => false,
         '\u{e000}'..='\u{f8ff}' | '\u{f0000}'.. | '…' => false,
         _ => !character.is_control() && !character.is_whitespace() && character.width() > Some(0),
     }
@@ -105,10 +118,12 @@ fn is_visible(character: char) -> bool {
 /// The longest preview in a table without a width limit.
 const PREVIEW_CHARS_MAX: usize = 200;
 
-/// A one-line preview of a value. Text in parentheses is always a description, because a value that starts with one is
-/// quoted.
+/// A one-line preview of a value. Text in parentheses is always a description, because a value that
+/// starts with one is quoted.
 pub(crate) fn preview(value: &Value) -> String {
-    let Some(data) = value.data() else { return "(deleted)".into() };
+    let Some(data) = value.data() else {
+        return "(deleted)".into();
+    };
     if data.is_empty() {
         return "(empty)".into();
     }
@@ -125,7 +140,11 @@ pub(crate) fn preview(value: &Value) -> String {
     let dots = if shown.len() < data.len() { "…" } else { "" };
     // Quote text that resembles the separators of a row with several values.
     let looks_like_siblings = shown.contains(" | ") || shown.contains(" siblings: ");
-    let shown = if looks_like_siblings { Cow::Owned(in_quotes(&shown)) } else { key(&shown) };
+    let shown = if looks_like_siblings {
+        Cow::Owned(in_quotes(&shown))
+    } else {
+        key(&shown)
+    };
     format!("{shown}{dots}")
 }
 
@@ -182,12 +201,14 @@ pub(crate) const GOOD: Style = AnsiColor::Green.on_default();
 pub(crate) const BAD: Style = AnsiColor::Red.on_default().bold();
 pub(crate) const ODD: Style = AnsiColor::Yellow.on_default();
 
-/// Quotes a key as one shell word: bare, in single quotes, or as `$'…'` (bash and zsh) if it has characters that cannot
-/// be typed.
+/// Quotes a key as one shell word: bare, in single quotes, or as `$'…'` (bash and zsh) if it has
+/// characters that cannot be typed.
 pub(crate) fn quoted(key: &str) -> String {
     let is_plain = !key.is_empty()
         && !key.starts_with('-')
-        && key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./:@%+=,".contains(&byte));
+        && key
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_./:@%+=,".contains(&byte));
     if is_plain {
         return key.to_owned();
     }
@@ -209,12 +230,25 @@ mod tests {
 
     #[test]
     fn control_characters_are_escaped() {
-        assert_eq!(printable("a\x1b[2Jb\n\u{202e}c é🦀"), "a\\u{1b}[2Jb\\n\\u{202e}c é🦀");
+        assert_eq!(
+            printable("a\x1b[2Jb\n\u{202e}c é🦀"),
+            "a\\u{1b}[2Jb\\n\\u{202e}c é🦀"
+        );
     }
 
     #[test]
     fn similar_keys_are_printed_differently() {
-        for plain in ["a", "a b", "it's", "C:\\dir", "日本語", "é", "a\"b", "a(b)", "🦀"] {
+        for plain in [
+            "a",
+            "a b",
+            "it's",
+            "C:\\dir",
+            "日本語",
+            "é",
+            "a\"b",
+            "a(b)",
+            "🦀",
+        ] {
             assert_eq!(key(plain), plain);
         }
         for (text, shown) in [
@@ -253,10 +287,16 @@ mod tests {
         assert_eq!(preview(&"(deleted)".into()), "\"(deleted)\"");
         assert_eq!(preview(&"".into()), "(empty)");
         assert_eq!(preview(&"one\ntwo".into()), "\"one\\ntwo\"");
-        assert_eq!(preview(&"2 siblings: a | b".into()), "\"2 siblings: a | b\"");
+        assert_eq!(
+            preview(&"2 siblings: a | b".into()),
+            "\"2 siblings: a | b\""
+        );
         assert_eq!(preview(&[0xff_u8, 0].into()), "(binary) ff00");
         let long = "é".repeat(1_000);
-        assert_eq!(preview(&long.into()), format!("{}…", "é".repeat(PREVIEW_CHARS_MAX)));
+        assert_eq!(
+            preview(&long.into()),
+            format!("{}…", "é".repeat(PREVIEW_CHARS_MAX))
+        );
     }
 
     #[test]
@@ -268,7 +308,10 @@ mod tests {
     fn texts_are_broken_between_words() {
         assert_eq!(wrap("one two three", Some(7)), ["one two", "three"]);
         assert_eq!(wrap("far too long", Some(2)), ["far", "too", "long"]);
-        assert_eq!(wrap("a:\n  1: x  y\n\nb", Some(80)), ["a:", "  1: x  y", "", "b"]);
+        assert_eq!(
+            wrap("a:\n  1: x  y\n\nb", Some(80)),
+            ["a:", "  1: x  y", "", "b"]
+        );
         assert_eq!(wrap("one two", None), ["one two"]);
     }
 
@@ -287,15 +330,27 @@ mod tests {
         assert_eq!(quoted("-x"), "'-x'");
         assert_eq!(quoted("it's here"), "'it'\\''s here'");
         assert_eq!(quoted(""), "''");
-        assert_eq!(quoted("line\nit's\u{200b}"), "$'line\\x0ait\\'s\\xe2\\x80\\x8b'");
+        assert_eq!(
+            quoted("line\nit's\u{200b}"),
+            "$'line\\x0ait\\'s\\xe2\\x80\\x8b'"
+        );
     }
 
     /// If bash is installed, it must parse each quoted key back to the original.
     #[test]
     fn bash_reads_the_key_back() {
-        for key in ["it's", "line\nfeed", "tab\tand '\\' 🦀", "\u{202e}", "$HOME `x`"] {
+        for key in [
+            "it's",
+            "line\nfeed",
+            "tab\tand '\\' 🦀",
+            "\u{202e}",
+            "$HOME `x`",
+        ] {
             let script = format!("printf %s {}", quoted(key));
-            let Ok(output) = std::process::Command::new("bash").args(["-c", &script]).output() else {
+            let Ok(output) = std::process::Command::new("bash")
+                .args(["-c", &script])
+                .output()
+            else {
                 return;
             };
             assert_eq!(String::from_utf8_lossy(&output.stdout), key);

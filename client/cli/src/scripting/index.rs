@@ -15,8 +15,8 @@ use serde_json::json;
 
 /// List the partitions of a bucket, with counts
 ///
-/// The output is in ascending key order even with --reverse, which only changes what --start, --end and --limit select.
-/// With --limit, the start key of the next page is printed too.
+/// The output is in ascending key order even with --reverse, which only changes what --start, --end
+/// and --limit select. With --limit, the start key of the next page is printed too.
 #[derive(Debug, Args)]
 pub(crate) struct ReadIndex {
     #[command(flatten)]
@@ -38,12 +38,24 @@ impl ReadIndex {
             return print(out, format, Head::NextKey(None), partitions).await;
         }
         // These are buffered, as in `read-range`.
-        let Page { mut items, next_start } = match self.page.limit {
+        let Page {
+            mut items,
+            next_start,
+        } = match self.page.limit {
             Some(_) => bucket.read_index(&self.page.key_range()).await?,
-            None => Page { items: partitions.try_collect().await?, next_start: None },
+            None => Page {
+                items: partitions.try_collect().await?,
+                next_start: None,
+            },
         };
         items.sort_by(|a, b| a.partition_key.cmp(&b.partition_key));
-        print(out, format, Head::NextKey(next_start), stream::iter(items.into_iter().map(Ok))).await
+        print(
+            out,
+            format,
+            Head::NextKey(next_start),
+            stream::iter(items.into_iter().map(Ok)),
+        )
+        .await
     }
 }
 
@@ -67,7 +79,13 @@ async fn print(
         print_head(out, &head)?;
         let mut table = Table::plain(COLUMNS);
         while let Some(partition) = partitions.try_next().await? {
-            let PartitionCounts { partition_key, entries, conflicts, values, bytes } = partition;
+            let PartitionCounts {
+                partition_key,
+                entries,
+                conflicts,
+                values,
+                bytes,
+            } = partition;
             let mut row = vec![Cell::plain(key_text(out, &partition_key))];
             row.extend([entries, conflicts, values, bytes].map(Cell::number));
             table.push(out, row)?;
@@ -76,7 +94,13 @@ async fn print(
     }
     let mut list = JsonList::begin(out, &head)?;
     while let Some(partition) = partitions.try_next().await? {
-        let PartitionCounts { partition_key, entries, conflicts, values, bytes } = partition;
+        let PartitionCounts {
+            partition_key,
+            entries,
+            conflicts,
+            values,
+            bytes,
+        } = partition;
         let row = json!({
             "bytes": bytes,
             "conflicts": conflicts,

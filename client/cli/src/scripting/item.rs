@@ -15,7 +15,8 @@ use std::time::Duration;
 
 /// Read one item
 ///
-/// Fails with 3 if the item was never written. An item that was deleted exists: it reads as a tombstone.
+/// Fails with 3 if the item was never written. An item that was deleted exists: it reads as a
+/// tombstone.
 #[derive(Debug, Args)]
 pub(crate) struct Read {
     #[command(flatten)]
@@ -27,15 +28,17 @@ pub(crate) struct Read {
 impl Read {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         let bucket = session.bucket()?;
-        let item = bucket.read_item(self.address.pk(), self.address.sk()).await?;
+        let item = bucket
+            .read_item(self.address.pk(), self.address.sk())
+            .await?;
         self.output.print(&mut session.out, &item)
     }
 }
 
 /// Wait until an item changes, then print it
 ///
-/// Returns as soon as the item has a value that the token does not cover, or at once if it already has one. On a
-/// timeout it prints a notice (with --json: null), and the exit code is 0.
+/// Returns as soon as the item has a value that the token does not cover, or at once if it already
+/// has one. On a timeout it prints a notice (with --json: null), and the exit code is 0.
 #[derive(Debug, Args)]
 pub(crate) struct PollItem {
     #[command(flatten)]
@@ -67,8 +70,8 @@ impl PollItem {
 
 /// Write one value
 ///
-/// Without a causality token, the value is added as a concurrent one. With the token of a read, it replaces the values
-/// that were read. (`put` reads and passes the token automatically.)
+/// Without a causality token, the value is added as a concurrent one. With the token of a read, it
+/// replaces the values that were read. (`put` reads and passes the token automatically.)
 #[derive(Debug, Args)]
 pub(crate) struct Insert {
     #[command(flatten)]
@@ -86,7 +89,10 @@ impl Insert {
         let value = self.value.read()?;
         let pk = self.address.pk();
         let sk = self.address.sk();
-        bucket.insert_item(pk, sk, value, self.causality.as_ref()).await.map_err(Failure::write)
+        bucket
+            .insert_item(pk, sk, value, self.causality.as_ref())
+            .await
+            .map_err(Failure::write)
     }
 }
 
@@ -111,7 +117,10 @@ impl Delete {
             Some(token) => token,
             None => bucket.read_item(pk, sk).await?.token,
         };
-        bucket.delete_item(pk, sk, &token).await.map_err(Failure::write)
+        bucket
+            .delete_item(pk, sk, &token)
+            .await
+            .map_err(Failure::write)
     }
 }
 
@@ -119,10 +128,12 @@ impl Delete {
 #[derive(Clone, Copy, Debug, Args)]
 #[group(multiple = false)]
 struct ItemOutput {
-    /// The causality token on the first line, then each value in base64 on a line; the line of a tombstone is empty
+    /// The causality token on the first line, then each value in base64 on a line; the line of a
+    /// tombstone is empty
     #[arg(short, long, conflicts_with = "output")]
     b64: bool,
-    /// The bytes of the value, and nothing else; fails with 4 if there are several, with 2 if the item is deleted
+    /// The bytes of the value, and nothing else; fails with 4 if there are several, with 2 if the
+    /// item is deleted
     #[arg(short, long, conflicts_with = "output")]
     raw: bool,
     /// Human-readable: the causality token and the values
@@ -148,8 +159,17 @@ impl ItemOutput {
         }
         match self.format(out) {
             Format::Raw => print_raw(out, &values),
-            Format::Json => out.json_indented(&ItemJson { causality, value: &values }, 0),
-            Format::Jsonl => out.json_line(&ItemJson { causality, value: &values }),
+            Format::Json => out.json_indented(
+                &ItemJson {
+                    causality,
+                    value: &values,
+                },
+                0,
+            ),
+            Format::Jsonl => out.json_line(&ItemJson {
+                causality,
+                value: &values,
+            }),
             Format::Table => print_text(out, causality, &values),
         }
     }
@@ -177,7 +197,12 @@ fn print_text(out: &mut Out, causality: &str, values: &[Value]) -> Result<(), Fa
 fn print_base64(out: &mut Out, causality: &str, values: &[Value]) -> Result<(), Failure> {
     out.line(causality)?;
     for value in values {
-        out.line(&value.data().map(|data| STANDARD.encode(data)).unwrap_or_default())?;
+        out.line(
+            &value
+                .data()
+                .map(|data| STANDARD.encode(data))
+                .unwrap_or_default(),
+        )?;
     }
     Ok(())
 }
@@ -186,13 +211,17 @@ fn print_base64(out: &mut Out, causality: &str, values: &[Value]) -> Result<(), 
 fn print_raw(out: &mut Out, values: &[Value]) -> Result<(), Failure> {
     match values {
         [Value::Data(data)] => out.bytes(data),
-        // Scripts distinguish a deleted item from a conflict by this exit code, as with the older `k2v-cli`.
+        // Scripts distinguish a deleted item from a conflict by this exit code, as with the older
+        // `k2v-cli`.
         [Value::Tombstone] => Err(Failure::Explained(Box::new((
             Exit::Usage,
             "the item is deleted: it has no bytes to print".to_owned(),
         )))),
         several => Err(Failure::Conflict {
-            message: format!("the item holds {} concurrent values, not one", several.len()),
+            message: format!(
+                "the item holds {} concurrent values, not one",
+                several.len()
+            ),
             hint: "Print them all with --json, or make one of them with `k2v-cli resolve`.".into(),
         }),
     }
@@ -224,7 +253,9 @@ impl ValueInput {
         }
         if let Some(base64) = self.b64 {
             return STANDARD.decode(base64.trim()).map_err(|error| {
-                Failure::usage(format!("the value is not base64 ({error}): use --text for a text"))
+                Failure::usage(format!(
+                    "the value is not base64 ({error}): use --text for a text"
+                ))
             });
         }
         Ok(self.text.or(self.value).unwrap_or_default().into_bytes())

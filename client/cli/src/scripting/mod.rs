@@ -1,5 +1,6 @@
-//! The commands for scripts. Their names, options and output must not change: `list` follows Garage's public guide, and
-//! the others match the older `k2v-cli`. `tests/rust_client/recorded` holds its output and replays it.
+//! The commands for scripts. Their names, options and output must not change: `list` follows
+//! Garage's public guide, and the others match the older `k2v-cli`. `tests/rust_client/recorded`
+//! holds its output and replays it.
 
 pub(crate) mod index;
 pub(crate) mod item;
@@ -59,7 +60,8 @@ fn print_unchanged(out: &mut Out, format: Format) -> Result<(), Failure> {
 // }
 // ```
 //
-// Fields are in alphabetical order, each nested value is indented by two spaces, and no line feed follows.
+// Fields are in alphabetical order, each nested value is indented by two spaces, and no line feed
+// follows.
 
 /// The fields that precede the values of a list.
 #[derive(Clone, Debug)]
@@ -79,7 +81,11 @@ struct EntryJson {
 impl From<Entry> for EntryJson {
     fn from(entry: Entry) -> Self {
         let Entry { sort_key, item } = entry;
-        Self { causality: item.token.into(), sort_key, value: sorted(item.values) }
+        Self {
+            causality: item.token.into(),
+            sort_key,
+            value: sorted(item.values),
+        }
     }
 }
 
@@ -122,10 +128,12 @@ enum Heading {
     List,
 }
 
-/// The line of a value, without its line end. Text is printed unchanged, line feeds included, but control characters
-/// are escaped at a terminal.
+/// The line of a value, without its line end. Text is printed unchanged, line feeds included, but
+/// control characters are escaped at a terminal.
 fn value_line(value: &Value, heading: Heading, is_terminal: bool) -> String {
-    let Some(data) = value.data() else { return "  tombstone".to_owned() };
+    let Some(data) = value.data() else {
+        return "  tombstone".to_owned();
+    };
     let (encoding, text) = match std::str::from_utf8(data) {
         Ok(_) if is_terminal => ("utf-8", readable(data).unwrap_or_default()),
         Ok(text) => ("utf-8", text.to_owned()),
@@ -139,7 +147,11 @@ fn value_line(value: &Value, heading: Heading, is_terminal: bool) -> String {
 
 /// A key, with control characters escaped at a terminal.
 fn key_text(out: &Out, key: &str) -> String {
-    if out.is_terminal() { printable(key) } else { key.to_owned() }
+    if out.is_terminal() {
+        printable(key)
+    } else {
+        key.to_owned()
+    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,8 @@
 //! `read-range`, `poll-range` and `delete-range`: the commands for the items of a partition.
 
-use super::{EntryJson, Head, Heading, JsonList, ListOutput, key_text, print_unchanged, value_line};
+use super::{
+    EntryJson, Head, Heading, JsonList, ListOutput, key_text, print_unchanged, value_line,
+};
 use crate::address::PartitionAddress;
 use crate::failure::Failure;
 use crate::filter::{Filter, Keys};
@@ -15,8 +17,8 @@ use std::time::Duration;
 
 /// Read the items of a partition that a filter selects
 ///
-/// The output is in ascending key order even with --reverse, which only changes what --start, --end and --limit select.
-/// With --limit, the start key of the next page is printed too.
+/// The output is in ascending key order even with --reverse, which only changes what --start, --end
+/// and --limit select. With --limit, the start key of the next page is printed too.
 #[derive(Debug, Args)]
 pub(crate) struct ReadRange {
     #[command(flatten)]
@@ -40,14 +42,26 @@ impl ReadRange {
             let items = ls::items(&bucket, &query);
             return print_entries(out, format, Head::NextKey(None), items).await;
         }
-        // These are buffered: one page, because only the server knows where the next one starts, or a whole range in
-        // reverse order.
-        let Page { mut items, next_start } = match query.range.limit {
+        // These are buffered: one page, because only the server knows where the next one starts, or
+        // a whole range in reverse order.
+        let Page {
+            mut items,
+            next_start,
+        } = match query.range.limit {
             Some(_) => bucket.read_batch(&[query]).await?.remove(0),
-            None => Page { items: ls::items(&bucket, &query).try_collect().await?, next_start: None },
+            None => Page {
+                items: ls::items(&bucket, &query).try_collect().await?,
+                next_start: None,
+            },
         };
         items.sort_by(|a, b| a.sort_key.cmp(&b.sort_key));
-        print_entries(out, format, Head::NextKey(next_start), stream::iter(items.into_iter().map(Ok))).await
+        print_entries(
+            out,
+            format,
+            Head::NextKey(next_start),
+            stream::iter(items.into_iter().map(Ok)),
+        )
+        .await
     }
 }
 
@@ -88,9 +102,9 @@ pub(super) fn print_head(out: &mut Out, head: &Head) -> Result<(), Failure> {
 
 /// Wait until items of a partition change, then print them
 ///
-/// Without a seen marker, it prints the whole range at once, with a marker. With one, it prints the changes since that
-/// marker as soon as there are any. On a timeout it prints a notice (with --json: null), and the exit code
-/// is 0. (`watch` does this in a loop.)
+/// Without a seen marker, it prints the whole range at once, with a marker. With one, it prints the
+/// changes since that marker as soon as there are any. On a timeout it prints a notice (with
+/// --json: null), and the exit code is 0. (`watch` does this in a loop.)
 #[derive(Debug, Args)]
 pub(crate) struct PollRange {
     #[command(flatten)]
@@ -113,7 +127,9 @@ impl PollRange {
         let pk = self.address.pk();
         let range = self.keys.span.poll_range();
         let timeout = self.timeout.map(Duration::from_secs);
-        let changes = bucket.poll_range(pk, &range, self.seen_marker.as_ref(), timeout).await?;
+        let changes = bucket
+            .poll_range(pk, &range, self.seen_marker.as_ref(), timeout)
+            .await?;
         let out = &mut session.out;
         let format = self.output.format(out);
         match changes {
@@ -124,7 +140,9 @@ impl PollRange {
 }
 
 async fn print(out: &mut Out, format: Format, changes: Changes) -> Result<(), Failure> {
-    let Changes { mut items, marker, .. } = changes;
+    let Changes {
+        mut items, marker, ..
+    } = changes;
     items.sort_by(|a, b| a.sort_key.cmp(&b.sort_key));
     match format {
         Format::Table | Format::Json => {
@@ -141,8 +159,9 @@ async fn print(out: &mut Out, format: Format, changes: Changes) -> Result<(), Fa
 
 /// Delete the items of a partition that a filter selects
 ///
-/// --prefix, --start and --end select a range, and --all the whole partition. Prints how many items were deleted. It
-/// never asks for confirmation, because scripts also run at terminals. (`rm` asks.)
+/// --prefix, --start and --end select a range, and --all the whole partition. Prints how many items
+/// were deleted. It never asks for confirmation, because scripts also run at terminals. (`rm`
+/// asks.)
 #[derive(Debug, Args)]
 pub(crate) struct DeleteRange {
     #[command(flatten)]
@@ -163,7 +182,9 @@ impl DeleteRange {
             ));
         }
         let bucket = session.bucket()?;
-        let deleted = bucket.delete_batch(&[span.batch_delete(self.address.pk())]).await;
+        let deleted = bucket
+            .delete_batch(&[span.batch_delete(self.address.pk())])
+            .await;
         let deleted = deleted.map_err(Failure::write)?;
         let deleted: u64 = deleted.into_iter().sum();
         match self.output.format(&session.out) {

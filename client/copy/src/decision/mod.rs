@@ -1,4 +1,5 @@
-//! The three-way decision for one item: from the source, the target, and the record of their last common state.
+//! The three-way decision for one item: from the source, the target, and the record of their last
+//! common state.
 
 #[cfg(test)]
 mod tests;
@@ -18,7 +19,8 @@ pub enum Difference {
     Newer,
     /// Both sides have changed it, or no record tells which.
     Conflict,
-    /// It was copied, and the target has not even a tombstone. The target was emptied, or deleted it long ago.
+    /// It was copied, and the target has not even a tombstone. The target was emptied, or deleted
+    /// it long ago.
     GoneFromTarget,
     /// The same at the source.
     GoneFromSource,
@@ -33,7 +35,8 @@ pub enum Difference {
 pub(crate) enum Decision {
     /// Record the common state.
     Equal,
-    /// Record the intent durably. Then write the source's values, or a tombstone, with the token that was read.
+    /// Record the intent durably. Then write the source's values, or a tombstone, with the token
+    /// that was read.
     Write,
     /// Leave the item and its record alone.
     Keep(Difference),
@@ -49,7 +52,8 @@ pub(crate) struct Observation {
     bucket: Digest,
     /// Of the values. `None` if the item is deleted or absent.
     content: Option<Digest>,
-    /// Of the values and the token, so it also changes when the same value is written again. `None` if the item is absent.
+    /// Of the values and the token, so it also changes when the same value is written again. `None`
+    /// if the item is absent.
     version: Option<Digest>,
 }
 
@@ -66,7 +70,8 @@ pub(crate) struct Record {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Base {
     content: Option<Digest>,
-    /// Its versions in the two buckets, in any order. No third bucket has these tokens, so a foreign record matches nothing.
+    /// Its versions in the two buckets, in any order. No third bucket has these tokens, so a
+    /// foreign record matches nothing.
     versions: [Option<Digest>; 2],
 }
 
@@ -89,14 +94,27 @@ pub(crate) fn decide(
 ) -> Decision {
     if source.content == target.content {
         // A tombstone is copied once, for clients that poll across the move.
-        let lacks_tombstone = source.is_present() && !target.is_present() && record == Record::default();
-        return if lacks_tombstone { Decision::Write } else { Decision::Equal };
+        let lacks_tombstone =
+            source.is_present() && !target.is_present() && record == Record::default();
+        return if lacks_tombstone {
+            Decision::Write
+        } else {
+            Decision::Equal
+        };
     }
-    let write_if =
-        |is_allowed, otherwise| if is_allowed { Decision::Write } else { Decision::Keep(otherwise) };
+    let write_if = |is_allowed, otherwise| {
+        if is_allowed {
+            Decision::Write
+        } else {
+            Decision::Keep(otherwise)
+        }
+    };
     if !target.is_present() {
         let is_allowed = options.add_missing || options.overwrite;
-        return write_if(is_allowed || !record.may_be_collected(now_s), Difference::GoneFromTarget);
+        return write_if(
+            is_allowed || !record.may_be_collected(now_s),
+            Difference::GoneFromTarget,
+        );
     }
     for (side, seen) in [(Side::Source, source), (Side::Target, target)] {
         if !options.overwrite
@@ -108,31 +126,56 @@ pub(crate) fn decide(
         }
     }
     if options.overwrite || record.is_base(target) {
-        return write_if(source.is_present() || options.delete, Difference::GoneFromSource);
+        return write_if(
+            source.is_present() || options.delete,
+            Difference::GoneFromSource,
+        );
     }
-    let has_source_changed = record.base.map_or(source.is_present(), |base| base.content != source.content);
-    Decision::Keep(if has_source_changed { Difference::Conflict } else { Difference::Newer })
+    let has_source_changed = record
+        .base
+        .map_or(source.is_present(), |base| base.content != source.content);
+    Decision::Keep(if has_source_changed {
+        Difference::Conflict
+    } else {
+        Difference::Newer
+    })
 }
 
 impl Record {
-    /// The record of two equal items. It is empty, and so removed, once both have collected their tombstones.
+    /// The record of two equal items. It is empty, and so removed, once both have collected their
+    /// tombstones.
     pub(crate) fn equal(self, source: Observation, target: Observation) -> Self {
-        let base = Base { content: source.content, versions: [source.version, target.version] };
-        if source.is_present() || target.is_present() { self.with_base(base) } else { Self::default() }
+        let base = Base {
+            content: source.content,
+            versions: [source.version, target.version],
+        };
+        if source.is_present() || target.is_present() {
+            self.with_base(base)
+        } else {
+            Self::default()
+        }
     }
 
     /// The record before a write is sent.
     pub(crate) fn intend(self, source: Observation, target: Observation, at_s: u64) -> Self {
-        let intent =
-            Intent { bucket: target.bucket, content: source.content, source_version: source.version, at_s };
-        Self { intent: Some(intent), ..self }
+        let intent = Intent {
+            bucket: target.bucket,
+            content: source.content,
+            source_version: source.version,
+            at_s,
+        };
+        Self {
+            intent: Some(intent),
+            ..self
+        }
     }
 
     /// Takes the intended write as applied if its bucket shows its content.
     pub(crate) fn observe(self, seen: Observation) -> Self {
         match self.intent {
             Some(intent)
-                if seen.is_present() && (intent.bucket, intent.content) == (seen.bucket, seen.content) =>
+                if seen.is_present()
+                    && (intent.bucket, intent.content) == (seen.bucket, seen.content) =>
             {
                 self.with_base(intent.applied(seen.version))
             }
@@ -140,50 +183,85 @@ impl Record {
         }
     }
 
-    /// The record after the write was acknowledged and read back. A client may have changed the item in between.
+    /// The record after the write was acknowledged and read back. A client may have changed the
+    /// item in between.
     pub(crate) fn acknowledge(self, read_back: Observation) -> Self {
         let record = self.observe(read_back);
-        record.intent.map_or(record, |intent| record.with_base(intent.applied(None)))
+        record
+            .intent
+            .map_or(record, |intent| record.with_base(intent.applied(None)))
     }
 
     /// The record after the write was refused.
     pub(crate) fn withdraw(self) -> Self {
-        Self { intent: None, ..self }
+        Self {
+            intent: None,
+            ..self
+        }
     }
 
     /// Whether the item is unchanged since the common state.
     pub(crate) fn is_base(self, seen: Observation) -> bool {
-        seen.is_present() && self.base.is_some_and(|base| base.versions.contains(&seen.version))
+        seen.is_present()
+            && self
+                .base
+                .is_some_and(|base| base.versions.contains(&seen.version))
     }
 
     fn with_base(self, base: Base) -> Self {
-        let replaced =
-            self.base.filter(|old| old.content != base.content).map_or(self.replaced, |old| old.versions);
-        Self { base: Some(base), intent: None, replaced }
+        let replaced = self
+            .base
+            .filter(|old| old.content != base.content)
+            .map_or(self.replaced, |old| old.versions);
+        Self {
+            base: Some(base),
+            intent: None,
+            replaced,
+        }
     }
 
     /// Whether an absent item may have held a value, whose tombstone was collected since.
     fn may_be_collected(self, now_s: u64) -> bool {
         self.base.is_some_and(|base| base.content.is_some())
-            || self.intent.is_some_and(|intent| now_s.abs_diff(intent.at_s) >= TOMBSTONE_LIFE_S)
+            || self
+                .intent
+                .is_some_and(|intent| now_s.abs_diff(intent.at_s) >= TOMBSTONE_LIFE_S)
     }
 }
 
 impl Intent {
     fn applied(self, version: Option<Digest>) -> Base {
-        Base { content: self.content, versions: [self.source_version, version] }
+        Base {
+            content: self.content,
+            versions: [self.source_version, version],
+        }
     }
 }
 
 impl Observation {
     pub(crate) fn new(bucket: Digest, item: Option<&Item>) -> Self {
-        let Some(item) = item else { return Self { bucket, content: None, version: None } };
-        let content = Digest::of(ValueSet::of(Some(item)).values().iter().map(|(value, expiry)| {
-            let expiry = expiry.map_or(u64::MAX, Seconds::millis).to_be_bytes();
-            value.data().map_or(0, |data| Digest::of([&data[..], &expiry]).0).to_be_bytes()
-        }));
+        let Some(item) = item else {
+            return Self {
+                bucket,
+                content: None,
+                version: None,
+            };
+        };
+        let content = Digest::of(ValueSet::of(Some(item)).values().iter().map(
+            |(value, expiry)| {
+                let expiry = expiry.map_or(u64::MAX, Seconds::millis).to_be_bytes();
+                value
+                    .data()
+                    .map_or(0, |data| Digest::of([&data[..], &expiry]).0)
+                    .to_be_bytes()
+            },
+        ));
         let version = Digest::of([item.token.as_str().as_bytes(), &content.0.to_be_bytes()]);
-        Self { bucket, content: (!item.is_tombstone()).then_some(content), version: Some(version) }
+        Self {
+            bucket,
+            content: (!item.is_tombstone()).then_some(content),
+            version: Some(version),
+        }
     }
 
     /// Whether the bucket holds a value or a tombstone.
@@ -203,7 +281,12 @@ impl Digest {
             hash.update((part.as_ref().len() as u64).to_be_bytes());
             hash.update(part);
         }
-        Self(hash.finalize().iter().take(16).fold(0, |half, byte| half << 8 | u128::from(*byte)))
+        Self(
+            hash.finalize()
+                .iter()
+                .take(16)
+                .fold(0, |half, byte| half << 8 | u128::from(*byte)),
+        )
     }
 }
 
@@ -226,7 +309,9 @@ pub struct ValueSet(Vec<TimedValue>);
 impl ValueSet {
     /// The content of an item that was read.
     pub fn of(item: Option<&Item>) -> Self {
-        item.into_iter().flat_map(|item| with_expiry(item.values.clone(), &item.expires)).collect()
+        item.into_iter()
+            .flat_map(|item| with_expiry(item.values.clone(), &item.expires))
+            .collect()
     }
 
     /// The values, tombstones included.
@@ -234,8 +319,8 @@ impl ValueSet {
         &self.0
     }
 
-    /// The writes that store this set. All carry the same token, so the first replaces what it covers, and the others
-    /// become its siblings.
+    /// The writes that store this set. All carry the same token, so the first replaces what it
+    /// covers, and the others become its siblings.
     pub fn writes(&self, pk: &str, sk: &str, token: Option<&CausalityToken>) -> Vec<BatchInsert> {
         let write = |(value, expiry): &TimedValue| BatchInsert {
             token: token.cloned(),
@@ -247,7 +332,10 @@ impl ValueSet {
 
     /// The length of each live value.
     pub(crate) fn lengths(&self) -> impl Iterator<Item = usize> {
-        self.0.iter().filter_map(|(value, _)| value.data()).map(Bytes::len)
+        self.0
+            .iter()
+            .filter_map(|(value, _)| value.data())
+            .map(Bytes::len)
     }
 }
 
@@ -260,7 +348,8 @@ impl FromIterator<TimedValue> for ValueSet {
     }
 }
 
-/// Pairs values with their times of expiry, of which there are none or one each. A tombstone has none.
+/// Pairs values with their times of expiry, of which there are none or one each. A tombstone has
+/// none.
 pub fn with_expiry(values: Vec<Value>, expires: &[Option<SystemTime>]) -> Vec<TimedValue> {
     let seconds = |index: usize| expires.get(index).copied().flatten().map(Seconds::from);
     let timed = |(index, value): (usize, Value)| {
@@ -273,27 +362,37 @@ pub fn with_expiry(values: Vec<Value>, expires: &[Option<SystemTime>]) -> Vec<Ti
 /// What a copy may do beyond the safe default.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct Options {
-    /// Also delete copied items of which the source has no tombstone any more; an import after the switch needs it for every deletion
+    /// Also delete copied items of which the source has no tombstone any more; an import after the
+    /// switch needs it for every deletion
     #[arg(long)]
     pub delete: bool,
     /// Write items that the target lacks, even if it may have deleted them
     #[arg(long)]
     pub add_missing: bool,
-    /// Undo the target's own writes and deletes; with --delete, also remove the items that it has added
+    /// Undo the target's own writes and deletes; with --delete, also remove the items that it has
+    /// added
     #[arg(long)]
     pub overwrite: bool,
     /// Continue after items that a server refuses; the exit code is still 1
     #[arg(long)]
     pub skip_errors: bool,
-    /// The folder for the records of what was copied [default: k2v-copy in $XDG_STATE_HOME or ~/.local/state]
+    /// The folder for the records of what was copied [default: k2v-copy in $XDG_STATE_HOME or
+    /// ~/.local/state]
     #[arg(long, value_name = "FOLDER")]
     pub state: Option<PathBuf>,
 }
 
 impl Options {
     pub(crate) fn state_folder(&self) -> Option<PathBuf> {
-        let variable = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-        let default = variable("XDG_STATE_HOME").or_else(|| Some(variable("HOME")?.join(".local/state")));
-        self.state.clone().or_else(|| Some(default?.join("k2v-copy")))
+        let variable = |name| {
+            std::env::var_os(name)
+                .map(PathBuf::from)
+                .filter(|path| path.is_absolute())
+        };
+        let default =
+            variable("XDG_STATE_HOME").or_else(|| Some(variable("HOME")?.join(".local/state")));
+        self.state
+            .clone()
+            .or_else(|| Some(default?.join("k2v-copy")))
     }
 }

@@ -1,5 +1,6 @@
-//! Seeded histories of one item in two buckets: clients on both, copies in both directions that race with them or crash,
-//! collected tombstones and lost records. An oracle that sees every write checks the promises.
+//! Seeded histories of one item in two buckets: clients on both, copies in both directions that
+//! race with them or crash, collected tombstones and lost records. An oracle that sees every write
+//! checks the promises.
 
 use k2v_client::Value;
 use rand::rngs::StdRng;
@@ -14,7 +15,8 @@ struct World {
     dots: u64,
     now_s: u64,
     record: Record,
-    /// The oracle: whether a client has written to the bucket since it last held what the other one held.
+    /// The oracle: whether a client has written to the bucket since it last held what the other one
+    /// held.
     has_own_write: [bool; 2],
     /// Whether a copy has put or found a value in both buckets, and its record still exists.
     has_shared_value: bool,
@@ -28,7 +30,10 @@ impl World {
     fn read(&self, side: usize) -> Observation {
         let item = self.buckets[side].last().map(|(dot, _)| Item {
             token: dot.to_string().into(),
-            values: self.buckets[side].iter().map(|(_, value)| value.clone()).collect(),
+            values: self.buckets[side]
+                .iter()
+                .map(|(_, value)| value.clone())
+                .collect(),
             etag: None,
             expires: Vec::new(),
         });
@@ -43,8 +48,13 @@ impl World {
 
     /// There are few values, so that an item often returns to an earlier one.
     fn client_writes(&mut self, side: usize) {
-        let value = [Value::Tombstone, "a".into(), "b".into()][self.random.random_range(0..3)].clone();
-        let token = if self.random.random_bool(0.2) { 0 } else { self.dots };
+        let value =
+            [Value::Tombstone, "a".into(), "b".into()][self.random.random_range(0..3)].clone();
+        let token = if self.random.random_bool(0.2) {
+            0
+        } else {
+            self.dots
+        };
         self.write(side, token, value);
         self.has_own_write[side] = true;
     }
@@ -63,11 +73,16 @@ impl World {
             self.open_write = None;
             self.is_tracked = true;
         }
-        let options = Options { delete: true, ..Options::default() };
+        let options = Options {
+            delete: true,
+            ..Options::default()
+        };
         // A delete leaves no trace only if its tombstone is gone and no copy knows of the value.
         let is_protected = self.has_own_write[to] && (target.is_present() || self.has_shared_value);
         match decide(source, target, self.record, &options, self.now_s) {
-            Decision::Equal if source.content != target.content => return Err("a difference is hidden"),
+            Decision::Equal if source.content != target.content => {
+                return Err("a difference is hidden");
+            }
             Decision::Equal => {
                 self.record = self.record.equal(source, target);
                 self.open_write = None;
@@ -79,7 +94,9 @@ impl World {
                 return Err("a write is undone");
             }
             Decision::Write => self.transfer(from, to),
-            Decision::Keep(_) if self.is_tracked && !self.has_own_write[to] && target.is_present() => {
+            Decision::Keep(_)
+                if self.is_tracked && !self.has_own_write[to] && target.is_present() =>
+            {
                 return Err("a change does not arrive");
             }
             Decision::Keep(_) => {}
@@ -104,8 +121,15 @@ impl World {
         if self.random.random_bool(0.15) {
             self.client_writes(to);
         }
-        let values: Vec<_> = self.buckets[from].iter().map(|(_, value)| value.clone()).collect();
-        for value in if values.is_empty() { vec![Value::Tombstone] } else { values } {
+        let values: Vec<_> = self.buckets[from]
+            .iter()
+            .map(|(_, value)| value.clone())
+            .collect();
+        for value in if values.is_empty() {
+            vec![Value::Tombstone]
+        } else {
+            values
+        } {
             self.write(to, token, value);
         }
         if self.random.random_bool(0.15) {
@@ -172,8 +196,10 @@ fn a_bucket_that_was_set_back_is_not_taken_for_the_newer_one() {
         version: Some(Digest(10 * bucket + value)),
     };
     let first = Record::default().equal(seen(1, 1), seen(2, 1));
-    let record =
-        first.intend(seen(1, 2), seen(2, 1), 0).acknowledge(seen(2, 2)).equal(seen(1, 2), seen(2, 2));
+    let record = first
+        .intend(seen(1, 2), seen(2, 1), 0)
+        .acknowledge(seen(2, 2))
+        .equal(seen(1, 2), seen(2, 2));
     let current = seen(1, 2);
     let restored = seen(2, 1);
     let options = &Options::default();

@@ -44,15 +44,17 @@ pub struct ClientBuilder {
 }
 
 impl K2vClient {
-    /// A client for the server at `endpoint`, such as `http://localhost:3902`. For several nodes of one cluster,
-    /// separate their URLs with commas: see [`ClientBuilder::also_at`]. Nothing is sent yet.
+    /// A client for the server at `endpoint`, such as `http://localhost:3902`. For several nodes of
+    /// one cluster, separate their URLs with commas: see [`ClientBuilder::also_at`]. Nothing is
+    /// sent yet.
     ///
-    /// The region is part of every signature and must match the server's configuration (by default `garage`).
-    /// Surrounding white space is removed from the arguments, because files and variables often contain it.
+    /// The region is part of every signature and must match the server's configuration (by default
+    /// `garage`). Surrounding white space is removed from the arguments, because files and
+    /// variables often contain it.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if the endpoint is not a URL, or if it is `https` and the system has no
-    /// root certificates.
+    /// [`Error::InvalidArgument`] if the endpoint is not a URL, or if it is `https` and the system
+    /// has no root certificates.
     pub fn new(
         region: impl AsRef<str>,
         endpoint: impl AsRef<str>,
@@ -62,14 +64,20 @@ impl K2vClient {
         Self::builder(region, endpoint, key, secret).build()
     }
 
-    /// A builder for a client with other timeouts, retries, certificates or HTTP client than the defaults.
+    /// A builder for a client with other timeouts, retries, certificates or HTTP client than the
+    /// defaults.
     pub fn builder(
         region: impl AsRef<str>,
         endpoint: impl AsRef<str>,
         key: impl AsRef<str>,
         secret: impl AsRef<str>,
     ) -> ClientBuilder {
-        ClientBuilder::new(region.as_ref(), endpoint.as_ref(), key.as_ref(), secret.as_ref())
+        ClientBuilder::new(
+            region.as_ref(),
+            endpoint.as_ref(),
+            key.as_ref(),
+            secret.as_ref(),
+        )
     }
 }
 
@@ -92,8 +100,8 @@ impl ClientBuilder {
         }
     }
 
-    /// Adds another node of the same cluster, which is used when those before it are down. The first endpoint may also
-    /// be a comma-separated list of URLs.
+    /// Adds another node of the same cluster, which is used when those before it are down. The
+    /// first endpoint may also be a comma-separated list of URLs.
     ///
     /// ```
     /// # use k2v_client::K2vClient;
@@ -107,39 +115,43 @@ impl ClientBuilder {
     /// # }
     /// ```
     ///
-    /// Calls go to the first endpoint, until background reads find a nearer one. Their pauses grow from a second to half a
-    /// minute. An endpoint that is unreachable, stops responding or returns 503 is avoided until such a read finds it
-    /// back. A failed call fails over to the next endpoint without a pause, under the same [`RetryPolicy`]: this
-    /// applies to reads, to requests that were certainly not sent, and to the writes that the policy retries.
+    /// Calls go to the first endpoint, until background reads find a nearer one. Their pauses grow
+    /// from a second to half a minute. An endpoint that is unreachable, stops responding or returns
+    /// 503 is avoided until such a read finds it back. A failed call fails over to the next
+    /// endpoint without a pause, under the same [`RetryPolicy`]: this applies to reads, to requests
+    /// that were certainly not sent, and to the writes that the policy retries.
     ///
-    /// A read or a write with a request id fails over if its endpoint is silent for a second while another one
-    /// responds, and a poll does so after at most ten seconds.
+    /// A read or a write with a request id fails over if its endpoint is silent for a second while
+    /// another one responds, and a poll does so after at most ten seconds.
     ///
     /// A plain write that was sent must wait for its response or its timeout. So it goes only to an
-    /// endpoint that has responded within the last second. If necessary, the client first probes it by reading the item
-    /// `k2v-client-trial`, which need not exist.
+    /// endpoint that has responded within the last second. If necessary, the client first probes it
+    /// by reading the item `k2v-client-trial`, which need not exist.
     #[must_use]
     pub fn also_at(mut self, endpoint: &str) -> Self {
         self.endpoint = format!("{},{endpoint}", self.endpoint);
         self
     }
 
-    /// The session token of [temporary credentials](crate::Bucket::delegate), which is sent with every request.
+    /// The session token of [temporary credentials](crate::Bucket::delegate), which is sent with
+    /// every request.
     #[must_use]
     pub fn session_token(mut self, token: &str) -> Self {
         self.signer.session_token = Some(cleaned(token).to_owned());
         self
     }
 
-    /// If a server refuses the region and names its own, the client signs for that one from then on.
+    /// If a server refuses the region and names its own, the client signs for that one from then
+    /// on.
     #[must_use]
     pub fn adopt_region(mut self) -> Self {
         self.signer.adopted_region = Some(OnceLock::new());
         self
     }
 
-    /// How long a server may be silent (default 30 s). Polls get their poll timeout plus ten seconds
-    /// for the round trip. A write with a request id gets at most a quarter of its [deadline](RetryPolicy::deadline).
+    /// How long a server may be silent (default 30 s). Polls get their poll timeout plus ten
+    /// seconds for the round trip. A write with a request id gets at most a quarter of its
+    /// [deadline](RetryPolicy::deadline).
     #[must_use]
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
         self.request_timeout = timeout;
@@ -167,7 +179,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Uses only HTTP/2, even without TLS. By default the server chooses over TLS, and plain connections use HTTP/1.1.
+    /// Uses only HTTP/2, even without TLS. By default the server chooses over TLS, and plain
+    /// connections use HTTP/1.1.
     #[must_use]
     pub fn http2_only(mut self) -> Self {
         self.connecting.http2_only = true;
@@ -181,10 +194,14 @@ impl ClientBuilder {
         self
     }
 
-    /// Calls `current` for each request, in the task that makes it, and sends the result as the W3C `traceparent`. The
-    /// servers log it with the request. A text that cannot be a header is left out.
+    /// Calls `current` for each request, in the task that makes it, and sends the result as the W3C
+    /// `traceparent`. The servers log it with the request. A text that cannot be a header is left
+    /// out.
     #[must_use]
-    pub fn traceparent(mut self, current: impl Fn() -> Option<String> + Send + Sync + 'static) -> Self {
+    pub fn traceparent(
+        mut self,
+        current: impl Fn() -> Option<String> + Send + Sync + 'static,
+    ) -> Self {
         self.trace = Some(TraceSource(Box::new(current)));
         self
     }
@@ -196,8 +213,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Uses this HTTP client and its connections instead of creating one. Its own connection settings (timeout,
-    /// certificates, HTTP version) then apply.
+    /// Uses this HTTP client and its connections instead of creating one. Its own connection
+    /// settings (timeout, certificates, HTTP version) then apply.
     ///
     /// ```
     /// # use k2v_client::K2vClient;
@@ -219,12 +236,14 @@ impl ClientBuilder {
     /// Builds the client. Nothing is sent yet.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] for an endpoint that is neither a URL nor a list of them, for a region or an access key that is empty
-    /// or has several lines, or if no root certificate can be loaded for an `https` endpoint.
+    /// [`Error::InvalidArgument`] for an endpoint that is neither a URL nor a list of them, for a
+    /// region or an access key that is empty or has several lines, or if no root certificate can be
+    /// loaded for an `https` endpoint.
     pub fn build(self) -> Result<K2vClient, Error> {
         let endpoints = EndpointPool::parse(&self.endpoint)?;
         self.signer.check()?;
-        let user_agent = HeaderValue::from_str(&self.user_agent).map_err(InvalidArgument::UserAgent)?;
+        let user_agent =
+            HeaderValue::from_str(&self.user_agent).map_err(InvalidArgument::UserAgent)?;
         let http = match self.http_client {
             Some(client) => client,
             None => self.connecting.client(endpoints.is_any_tls())?,

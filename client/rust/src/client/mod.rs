@@ -60,8 +60,9 @@ impl K2vClient {
         &self.inner.http
     }
 
-    /// The time that signatures, presigned URLs and temporary credentials start from. It is this machine's until a server
-    /// refuses a request because the clocks are too far apart. From then on it follows that server's clock.
+    /// The time that signatures, presigned URLs and temporary credentials start from. It is this
+    /// machine's until a server refuses a request because the clocks are too far apart. From then
+    /// on it follows that server's clock.
     #[must_use]
     pub fn now(&self) -> SystemTime {
         self.inner.signing_clock.now()
@@ -78,9 +79,12 @@ impl K2vClient {
     }
 
     fn observe_date(&self, headers: &HeaderMap) {
-        let date = headers.get(DATE).and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
+        let date = headers
+            .get(DATE)
+            .and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
         if let Some(date) = date.map(unix_seconds)
-            && date.abs_diff(unix_seconds(self.node_time())) > limits::CLOCK_DIFFERENCE_MAX.as_secs()
+            && date.abs_diff(unix_seconds(self.node_time()))
+                > limits::CLOCK_DIFFERENCE_MAX.as_secs()
         {
             self.inner.node_clock.adopt(date);
         }
@@ -105,17 +109,25 @@ impl K2vClient {
     /// A URL for the method, path and query of a call, at the currently preferred endpoint.
     pub(crate) fn presign(&self, call: &Call, valid_for: Duration) -> Result<String, Error> {
         let endpoint = self.inner.endpoints.preferred();
-        let to_sign = ToSign { method: &call.method, path: &call.path, query: &call.query, body: &[] };
-        let query = self.inner.signer.presign(&to_sign, &endpoint.host, self.now(), valid_for)?;
+        let to_sign = ToSign {
+            method: &call.method,
+            path: &call.path,
+            query: &call.query,
+            body: &[],
+        };
+        let query = self
+            .inner
+            .signer
+            .presign(&to_sign, &endpoint.host, self.now(), valid_for)?;
         Ok(endpoint.uri(&call.path, &query)?.to_string())
     }
 
-    /// Signs a call with the [current time](Self::now), for the currently preferred endpoint. Servers accept a signature for at
-    /// least 15 minutes.
+    /// Signs a call with the [current time](Self::now), for the currently preferred endpoint.
+    /// Servers accept a signature for at least 15 minutes.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if the address gets too long for a URL, or if the access key cannot be sent
-    /// in a header.
+    /// [`Error::InvalidArgument`] if the address gets too long for a URL, or if the access key
+    /// cannot be sent in a header.
     pub fn signed_request(&self, call: &Call) -> Result<Request<Full<Bytes>>, Error> {
         self.signed_request_at(call, self.now())
     }
@@ -124,7 +136,11 @@ impl K2vClient {
     ///
     /// # Errors
     /// As [`signed_request`](Self::signed_request).
-    pub fn signed_request_at(&self, call: &Call, now: SystemTime) -> Result<Request<Full<Bytes>>, Error> {
+    pub fn signed_request_at(
+        &self,
+        call: &Call,
+        now: SystemTime,
+    ) -> Result<Request<Full<Bytes>>, Error> {
         self.signed_for(self.inner.endpoints.preferred(), call, now)
     }
 
@@ -140,14 +156,21 @@ impl K2vClient {
         // This copy lets a server name both hosts if a proxy replaces the `Host` header.
         headers.insert("x-signed-host", endpoint.host.clone());
         headers.insert(USER_AGENT, inner.user_agent.clone());
-        for (name, value) in
-            [(ACCEPT, &call.accept), (CONTENT_TYPE, &call.content_type), (CAUSALITY_TOKEN, &call.token)]
-        {
+        for (name, value) in [
+            (ACCEPT, &call.accept),
+            (CONTENT_TYPE, &call.content_type),
+            (CAUSALITY_TOKEN, &call.token),
+        ] {
             if let Some(value) = value {
                 headers.insert(name, value.clone());
             }
         }
-        let to_sign = ToSign { method: &call.method, path: &call.path, query: &call.query, body: &call.body };
+        let to_sign = ToSign {
+            method: &call.method,
+            path: &call.path,
+            query: &call.query,
+            body: &call.body,
+        };
         inner.signer.sign(&to_sign, &mut headers, now)?;
         if let Some(trace) = &inner.trace {
             trace.add_to(&mut headers);
@@ -175,12 +198,20 @@ impl Clock {
         let now = SystemTime::now();
         let offset_s = self.offset_s.load(Ordering::Relaxed);
         let offset = Duration::from_secs(offset_s.unsigned_abs());
-        if offset_s < 0 { now.checked_sub(offset) } else { now.checked_add(offset) }.unwrap_or(now)
+        if offset_s < 0 {
+            now.checked_sub(offset)
+        } else {
+            now.checked_add(offset)
+        }
+        .unwrap_or(now)
     }
 
     /// Follows a server whose time is now `server_time`, in Unix seconds.
     fn adopt(&self, server_time: u64) {
-        let offset_s = server_time.min(TIME_MAX).checked_signed_diff(unix_seconds(SystemTime::now()));
-        self.offset_s.store(offset_s.unwrap_or(0), Ordering::Relaxed);
+        let offset_s = server_time
+            .min(TIME_MAX)
+            .checked_signed_diff(unix_seconds(SystemTime::now()));
+        self.offset_s
+            .store(offset_s.unwrap_or(0), Ordering::Relaxed);
     }
 }

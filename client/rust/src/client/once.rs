@@ -1,4 +1,5 @@
-//! Sends a write with a request id. The cluster applies it once, so copies are sent until one brings its outcome.
+//! Sends a write with a request id. The cluster applies it once, so copies are sent until one
+//! brings its outcome.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -20,9 +21,15 @@ impl K2vClient {
     ) -> Result<T, Error> {
         let policy = &self.inner.retry;
         let wait = call.held.unwrap_or_default() + call.upload_time();
-        let allowed = policy.deadline.saturating_add(wait).min(limits::DEADLINE_MAX);
-        let per_copy =
-            self.inner.request_timeout.min(allowed.saturating_sub(wait) / limits::COPIES_MIN) + wait;
+        let allowed = policy
+            .deadline
+            .saturating_add(wait)
+            .min(limits::DEADLINE_MAX);
+        let per_copy = self
+            .inner
+            .request_timeout
+            .min(allowed.saturating_sub(wait) / limits::COPIES_MIN)
+            + wait;
         let started = Instant::now();
         let mut throttle = Throttle::of_call(policy).at_most(call.patience);
         let time_left = || allowed.saturating_sub(started.elapsed());
@@ -32,13 +39,21 @@ impl K2vClient {
         loop {
             let chosen = self.endpoint_for(&copy).await?;
             let answer = self
-                .attempt(chosen, &copy, per_copy.min(time_left()), policy.attempts_max > 1, copies.count)
+                .attempt(
+                    chosen,
+                    &copy,
+                    per_copy.min(time_left()),
+                    policy.attempts_max > 1,
+                    copies.count,
+                )
                 .await;
             let error = match answer.and_then(&parse) {
                 Ok(outcome) => return Ok(outcome),
                 Err(error) => error,
             };
-            let Err(error) = throttle.wait_out(error, started.elapsed()).await else { continue };
+            let Err(error) = throttle.wait_out(error, started.elapsed()).await else {
+                continue;
+            };
             if matches!(error, Error::Server(_) | Error::InvalidResponse(..)) {
                 self.inner.endpoints.failed(&chosen, &error);
             }
@@ -65,7 +80,8 @@ impl K2vClient {
 #[derive(Default)]
 struct Copies {
     count: u32,
-    /// Whether the client has ever had an answer. Then a refused connection is an outage, and not a wrong address.
+    /// Whether the client has ever had an answer. Then a refused connection is an outage, and not a
+    /// wrong address.
     knows_cluster: bool,
     was_any_sent: bool,
     may_be_applied: bool,
@@ -75,7 +91,8 @@ struct Copies {
 #[derive(Debug, PartialEq, Eq)]
 enum Next {
     RepeatAfter(Duration),
-    /// The node refused the id's time, and its answer has corrected the clock. Only if no copy can have been applied.
+    /// The node refused the id's time, and its answer has corrected the clock. Only if no copy can
+    /// have been applied.
     NewId,
     /// The last error is the outcome.
     Fail,
@@ -96,10 +113,17 @@ impl Copies {
         self.may_be_applied |= error.leaves_outcome_open();
         match error.remote().map(|remote| remote.code.as_str()) {
             // The refusals that the cluster records.
-            Some("PreconditionFailed" | "QuotaExceeded" | "TooManyConcurrentValues" | "EntityTooLarge") => {
+            Some(
+                "PreconditionFailed"
+                | "QuotaExceeded"
+                | "TooManyConcurrentValues"
+                | "EntityTooLarge",
+            ) => {
                 return Next::Fail;
             }
-            Some("RequestIdTooNew" | "RequestIdExpired") if !self.was_any_sent && !self.has_new_id => {
+            Some("RequestIdTooNew" | "RequestIdExpired")
+                if !self.was_any_sent && !self.has_new_id =>
+            {
                 self.has_new_id = true;
                 return Next::NewId;
             }
@@ -115,7 +139,11 @@ impl Copies {
             error => error.is_transient(),
         };
         if !is_repeatable {
-            return if self.may_be_applied { Next::Unknown } else { Next::Fail };
+            return if self.may_be_applied {
+                Next::Unknown
+            } else {
+                Next::Fail
+            };
         }
         self.was_any_sent |= match error {
             Error::Connect { .. } | Error::Tls { .. } => false,
@@ -125,7 +153,11 @@ impl Copies {
             _ => true,
         };
         let has_attempts = self.count < policy.attempts_max;
-        let pause = if elsewhere && has_attempts { Duration::ZERO } else { policy.pause(self.count, jitter) };
+        let pause = if elsewhere && has_attempts {
+            Duration::ZERO
+        } else {
+            policy.pause(self.count, jitter)
+        };
         let persists = (self.was_any_sent || self.knows_cluster) && policy.attempts_max > 1;
         if pause < time_left && (has_attempts || persists) {
             Next::RepeatAfter(pause)
@@ -151,11 +183,24 @@ mod tests {
         let mut next = Next::Fail;
         for &(status, code) in failures {
             let error = match status.try_into() {
-                Ok(status) => RemoteError { status, code: code.into(), ..RemoteError::default() }.into(),
-                Err(_) => Error::Connect { endpoint: String::new(), source: "refused".into() },
+                Ok(status) => RemoteError {
+                    status,
+                    code: code.into(),
+                    ..RemoteError::default()
+                }
+                .into(),
+                Err(_) => Error::Connect {
+                    endpoint: String::new(),
+                    source: "refused".into(),
+                },
             };
-            next =
-                copies.failed(&error, &RetryPolicy::default(), true, Duration::from_secs(seconds_left), 1.0);
+            next = copies.failed(
+                &error,
+                &RetryPolicy::default(),
+                true,
+                Duration::from_secs(seconds_left),
+                1.0,
+            );
         }
         next
     }
@@ -171,8 +216,15 @@ mod tests {
 
     #[test]
     fn a_cluster_that_has_answered_before_is_awaited_until_the_deadline() {
-        let mut copies = Copies { count: 20, knows_cluster: true, ..Copies::default() };
-        let refused = Error::Connect { endpoint: String::new(), source: "refused".into() };
+        let mut copies = Copies {
+            count: 20,
+            knows_cluster: true,
+            ..Copies::default()
+        };
+        let refused = Error::Connect {
+            endpoint: String::new(),
+            source: "refused".into(),
+        };
         let next = [limits::DEADLINE, Duration::ZERO]
             .map(|left| copies.failed(&refused, &RetryPolicy::default(), false, left, 1.0));
         assert_eq!(next, [Next::RepeatAfter(limits::BACKOFF_MAX), Next::Fail]);
@@ -195,7 +247,10 @@ mod tests {
             (413, ""),
             (404, "NoSuchBucket"),
         ] {
-            assert_eq!([after(&[other], 60), after(&[LOST, other], 60)], [Next::Fail, Next::Unknown]);
+            assert_eq!(
+                [after(&[other], 60), after(&[LOST, other], 60)],
+                [Next::Fail, Next::Unknown]
+            );
         }
     }
 

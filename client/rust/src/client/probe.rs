@@ -1,15 +1,18 @@
 //! Probes, which find out which of several endpoints responds.
 //!
-//! A server whose process is stopped, or whose machine hangs, still accepts connections. A call to it waits for its
-//! timeout, and a plain write that was sent cannot fail over. So an endpoint is judged by its last response. If that is too
-//! old, the client sends a *probe*, a small read whose result does not matter:
+//! A server whose process is stopped, or whose machine hangs, still accepts connections. A call to
+//! it waits for its timeout, and a plain write that was sent cannot fail over. So an endpoint is
+//! judged by its last response. If that is too old, the client sends a *probe*, a small read whose
+//! result does not matter:
 //!
 //! * before a plain write, if its endpoint has not responded for a second;
-//! * when another call has waited for a second, or a poll for ten, and nothing else arrived from its endpoint either;
+//! * when another call has waited for a second, or a poll for ten, and nothing else arrived from
+//!   its endpoint either;
 //! * in a *survey*, which finds the nearest endpoint, at growing intervals. No call waits for it.
 //!
-//! A client runs one probe at a time, and concurrent calls share its result. Slow links and busy servers do no harm: an
-//! endpoint counts as silent only if another one that was probed later responds first.
+//! A client runs one probe at a time, and concurrent calls share its result. Slow links and busy
+//! servers do no harm: an endpoint counts as silent only if another one that was probed later
+//! responds first.
 
 use std::time::{Duration, Instant};
 
@@ -37,7 +40,10 @@ impl K2vClient {
     }
 
     /// The endpoint for an attempt that cannot fail over once it is sent.
-    pub(crate) async fn answering_endpoint(&self, call: &Call) -> Result<ChosenEndpoint<'_>, Error> {
+    pub(crate) async fn answering_endpoint(
+        &self,
+        call: &Call,
+    ) -> Result<ChosenEndpoint<'_>, Error> {
         let endpoints = &self.inner.endpoints;
         if endpoints.are_several() {
             self.survey(call);
@@ -55,13 +61,16 @@ impl K2vClient {
         loop {
             let head_start = match (call.held, endpoints.last_answer(chosen.index)) {
                 (_, None) => limits::TRIAL_HEAD_START,
-                (held, Some(_)) => {
-                    limits::SILENCE_MAX.saturating_add(held.unwrap_or_default()).min(limits::POLL_SILENCE_MAX)
-                }
+                (held, Some(_)) => limits::SILENCE_MAX
+                    .saturating_add(held.unwrap_or_default())
+                    .min(limits::POLL_SILENCE_MAX),
             };
             sleep(head_start.saturating_sub(since.elapsed())).await;
             let _guard = endpoints.probe.lock().await;
-            if let Some(answer) = endpoints.last_answer(chosen.index).filter(|answer| *answer > since) {
+            if let Some(answer) = endpoints
+                .last_answer(chosen.index)
+                .filter(|answer| *answer > since)
+            {
                 since = answer;
                 continue;
             }
@@ -85,18 +94,30 @@ impl K2vClient {
         self.probe_in_order(None, call).await
     }
 
-    /// Probes the endpoints until one responds. Those that were probed earlier and are still silent are marked as down.
+    /// Probes the endpoints until one responds. Those that were probed earlier and are still silent
+    /// are marked as down.
     async fn probe_in_order(&self, first: Option<usize>, call: &Call) -> Result<(), Error> {
         let endpoints = &self.inner.endpoints;
-        let (_, silent) =
-            self.race(endpoints.probing_order(first), limits::TRIAL_HEAD_START, &call.probe()).await?;
+        let (_, silent) = self
+            .race(
+                endpoints.probing_order(first),
+                limits::TRIAL_HEAD_START,
+                &call.probe(),
+            )
+            .await?;
         for other in silent {
-            endpoints.failed(&other, &Error::Timeout { after: other.since.elapsed() });
+            endpoints.failed(
+                &other,
+                &Error::Timeout {
+                    after: other.since.elapsed(),
+                },
+            );
         }
         Ok(())
     }
 
-    /// Probes endpoints with staggered starts. Returns the first that responds, and those that are still silent.
+    /// Probes endpoints with staggered starts. Returns the first that responds, and those that are
+    /// still silent.
     async fn race(
         &self,
         order: Vec<usize>,
@@ -112,8 +133,14 @@ impl K2vClient {
                 silent.push(chosen);
                 asked.push(self.probe_endpoint(chosen, request));
             }
-            let patience = if others.len() > 0 { head_start } else { Duration::MAX };
-            let Ok(Some((index, outcome))) = timeout(patience, asked.next()).await else { continue };
+            let patience = if others.len() > 0 {
+                head_start
+            } else {
+                Duration::MAX
+            };
+            let Ok(Some((index, outcome))) = timeout(patience, asked.next()).await else {
+                continue;
+            };
             silent.retain(|other| other.index != index);
             let is_last = silent.is_empty() && others.len() == 0;
             if outcome.is_ok() || is_last {
@@ -124,7 +151,9 @@ impl K2vClient {
 
     /// Seeks the nearest endpoint in the background, if that is due.
     fn survey(&self, call: &Call) {
-        let Some(order) = self.inner.endpoints.due_survey() else { return };
+        let Some(order) = self.inner.endpoints.due_survey() else {
+            return;
+        };
         let client = self.clone();
         let request = call.probe();
         tokio::spawn(async move {
@@ -135,7 +164,11 @@ impl K2vClient {
         });
     }
 
-    async fn probe_endpoint(&self, chosen: ChosenEndpoint<'_>, request: &Call) -> (usize, Result<(), Error>) {
+    async fn probe_endpoint(
+        &self,
+        chosen: ChosenEndpoint<'_>,
+        request: &Call,
+    ) -> (usize, Result<(), Error>) {
         let answer = match self.exchange(chosen, request, Duration::MAX).await {
             Err(error) if error.is_endpoint_failure() => {
                 self.inner.endpoints.failed(&chosen, &error);

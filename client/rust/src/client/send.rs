@@ -41,7 +41,8 @@ pub(crate) struct CallResponse {
 }
 
 impl K2vClient {
-    /// Sends a write and parses its answer. An answer that cannot be parsed leaves the outcome unknown.
+    /// Sends a write and parses its answer. An answer that cannot be parsed leaves the outcome
+    /// unknown.
     pub(crate) async fn write<T>(
         &self,
         call: &Call,
@@ -56,10 +57,14 @@ impl K2vClient {
     /// Sends a read or a plain write, with retries according to the policy.
     pub(crate) async fn send(&self, call: &Call) -> Result<CallResponse, Error> {
         let policy = &self.inner.retry;
-        let timeout =
-            call.held.map_or(self.inner.request_timeout, |held| held.saturating_add(limits::POLL_SLACK));
+        let timeout = call.held.map_or(self.inner.request_timeout, |held| {
+            held.saturating_add(limits::POLL_SLACK)
+        });
         let timeout = timeout.saturating_add(call.upload_time());
-        let mut attempts = Attempts { made: 0, elsewhere: false };
+        let mut attempts = Attempts {
+            made: 0,
+            elsewhere: false,
+        };
         // A later attempt that fails does not undo an earlier one.
         let mut may_be_applied = false;
         let started = Instant::now();
@@ -67,11 +72,15 @@ impl K2vClient {
         loop {
             let may_fail_over = attempts.made + 1 < policy.attempts_max;
             let (error, failure) = match self.endpoint_for(call).await {
-                Ok(chosen) => match self.attempt(chosen, call, timeout, may_fail_over, attempts.made).await {
+                Ok(chosen) => match self
+                    .attempt(chosen, call, timeout, may_fail_over, attempts.made)
+                    .await
+                {
                     Ok(answer) => return Ok(answer),
                     Err(error) => {
                         attempts.elsewhere = self.inner.endpoints.has_other(&chosen);
-                        may_be_applied |= call.safety != Safety::Read && error.leaves_outcome_open();
+                        may_be_applied |=
+                            call.safety != Safety::Read && error.leaves_outcome_open();
                         let failure = error.failure();
                         (error, failure)
                     }
@@ -82,11 +91,15 @@ impl K2vClient {
                     (error, failure)
                 }
             };
-            let Err(error) = throttle.wait_out(error, started.elapsed()).await else { continue };
+            let Err(error) = throttle.wait_out(error, started.elapsed()).await else {
+                continue;
+            };
             attempts.made += 1;
             match policy.verdict(attempts, call.safety, failure, rand::random()) {
                 Verdict::RepeatAfter(pause) => tokio::time::sleep(pause).await,
-                Verdict::GiveUp if may_be_applied => return Err(Error::OutcomeUnknown(Box::new(error))),
+                Verdict::GiveUp if may_be_applied => {
+                    return Err(Error::OutcomeUnknown(Box::new(error)));
+                }
                 Verdict::GiveUp => return Err(error),
             }
         }
@@ -109,8 +122,9 @@ impl K2vClient {
         }
     }
 
-    /// Sends a call once, and records the outcome in the endpoint's health. A call that may fail over gives up on a
-    /// silent endpoint. An upload on a slow link can look like that, so after a failure it first gets its time.
+    /// Sends a call once, and records the outcome in the endpoint's health. A call that may fail
+    /// over gives up on a silent endpoint. An upload on a slow link can look like that, so after a
+    /// failure it first gets its time.
     pub(super) async fn attempt(
         &self,
         chosen: ChosenEndpoint<'_>,
@@ -143,13 +157,15 @@ impl K2vClient {
         match error {
             // Nothing was sent, so this says nothing about the endpoint.
             Some(Error::InvalidArgument(_)) => {}
-            Some(error) if error.is_endpoint_failure() => self.inner.endpoints.failed(&chosen, error),
+            Some(error) if error.is_endpoint_failure() => {
+                self.inner.endpoints.failed(&chosen, error)
+            }
             Some(_) | None => self.inner.endpoints.answered(&chosen),
         }
     }
 
-    /// Sends a call once, and waits for `after` for the answer's head and for each chunk of its body. Each attempt is
-    /// signed again, so that a late retry has a fresh date.
+    /// Sends a call once, and waits for `after` for the answer's head and for each chunk of its
+    /// body. Each attempt is signed again, so that a late retry has a fresh date.
     pub(crate) async fn exchange(
         &self,
         chosen: ChosenEndpoint<'_>,
@@ -158,7 +174,9 @@ impl K2vClient {
     ) -> Result<CallResponse, Error> {
         let waiting = call.held.map(|_| self.inner.http.for_waiting_call());
         let http = waiting.as_ref().unwrap_or(&self.inner.http);
-        let (head, body) = within(after, self.open(http, chosen, call)).await?.into_parts();
+        let (head, body) = within(after, self.open(http, chosen, call))
+            .await?
+            .into_parts();
         let record_activity = || {
             self.inner.endpoints.record_activity(&chosen);
             if call.safety != Safety::Read {
@@ -167,11 +185,16 @@ impl K2vClient {
         };
         let body = read_body(body, self.inner.response_bytes_max, after, record_activity).await;
         let body = body.map_err(|error| error.in_answer(request_id(&head.headers)))?;
-        Ok(CallResponse { status: head.status, headers: head.headers, body })
+        Ok(CallResponse {
+            status: head.status,
+            headers: head.headers,
+            body,
+        })
     }
 
-    /// Sends a call, and returns a successful response before its body is read. A call that is refused for its time or
-    /// region has had no effect, so it is signed with the server's and sent once more, whatever the retry policy is.
+    /// Sends a call, and returns a successful response before its body is read. A call that is
+    /// refused for its time or region has had no effect, so it is signed with the server's and sent
+    /// once more, whatever the retry policy is.
     async fn open(
         &self,
         http: &HttpClient,
@@ -180,7 +203,9 @@ impl K2vClient {
     ) -> Result<Response<Incoming>, Error> {
         match self.open_once(http, chosen, call).await {
             Err(Error::ClockSkew(remote)) => {
-                let Some(server_time) = remote.server_time else { return Err(Error::ClockSkew(remote)) };
+                let Some(server_time) = remote.server_time else {
+                    return Err(Error::ClockSkew(remote));
+                };
                 self.adopt_server_time(server_time);
             }
             Err(Error::WrongRegion(remote)) if !remote.region.is_empty() => {
@@ -232,7 +257,9 @@ impl K2vClient {
     fn observe_node(&self, chosen: ChosenEndpoint<'_>, headers: &HeaderMap) {
         self.inner.endpoints.record_activity(&chosen);
         self.inner.was_answered.store(true, Ordering::Relaxed);
-        self.inner.has_seen_etag.fetch_or(headers.contains_key(ETAG), Ordering::Relaxed);
+        self.inner
+            .has_seen_etag
+            .fetch_or(headers.contains_key(ETAG), Ordering::Relaxed);
         self.observe_date(headers);
     }
 }
@@ -242,7 +269,9 @@ pub(super) async fn within<T>(
     after: Duration,
     step: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
-    tokio::time::timeout(after, step).await.unwrap_or(Err(Error::Timeout { after }))
+    tokio::time::timeout(after, step)
+        .await
+        .unwrap_or(Err(Error::Timeout { after }))
 }
 
 fn transport_error(endpoint: &Endpoint, error: legacy::Error) -> Error {
@@ -250,9 +279,15 @@ fn transport_error(endpoint: &Endpoint, error: legacy::Error) -> Error {
     if !error.is_connect() {
         Error::Disconnected(error.into(), None)
     } else if is_caused_by_tls(&error) {
-        Error::Tls { endpoint, source: error.into() }
+        Error::Tls {
+            endpoint,
+            source: error.into(),
+        }
     } else {
-        Error::Connect { endpoint, source: error.into() }
+        Error::Connect {
+            endpoint,
+            source: error.into(),
+        }
     }
 }
 
@@ -271,10 +306,16 @@ impl CallResponse {
         let token = token_of(&self.headers).ok_or_else(|| self.invalid(InvalidResponse::NoToken));
         self.nothing()?;
         let etag = etag?;
-        Ok(Written { token: token?, etag })
+        Ok(Written {
+            token: token?,
+            etag,
+        })
     }
 
-    pub(crate) fn json<T>(self, parse: impl FnOnce(&[u8]) -> Result<T, InvalidResponse>) -> Result<T, Error> {
+    pub(crate) fn json<T>(
+        self,
+        parse: impl FnOnce(&[u8]) -> Result<T, InvalidResponse>,
+    ) -> Result<T, Error> {
         match self.status {
             StatusCode::OK => parse(&self.body).map_err(|cause| self.invalid(cause)),
             status => Err(self.invalid(InvalidResponse::Status(status))),
@@ -309,15 +350,29 @@ impl CallResponse {
             return Err(InvalidResponse::NoValues);
         }
         let token = token_of(&self.headers).ok_or(InvalidResponse::NoToken)?;
-        let seconds = self.headers.get(EXPIRES).map(|header| expiry::parse_header(header.as_bytes()));
+        let seconds = self
+            .headers
+            .get(EXPIRES)
+            .map(|header| expiry::parse_header(header.as_bytes()));
         let expires = expiry::times(&seconds.transpose()?.unwrap_or_default(), values.len())?;
-        Ok(Item { token, values, etag: etag_of(&self.headers), expires })
+        Ok(Item {
+            token,
+            values,
+            etag: etag_of(&self.headers),
+            expires,
+        })
     }
 }
 
 /// The content type without parameters, which a proxy may have added.
 fn content_type(headers: &HeaderMap) -> Option<&str> {
-    headers.get(CONTENT_TYPE)?.to_str().ok()?.split(';').next().map(str::trim)
+    headers
+        .get(CONTENT_TYPE)?
+        .to_str()
+        .ok()?
+        .split(';')
+        .next()
+        .map(str::trim)
 }
 
 fn token_of(headers: &HeaderMap) -> Option<CausalityToken> {
@@ -344,7 +399,9 @@ async fn read_body(
     while let Some(frame) = within(silence_max, body.frame().map(Ok)).await? {
         let frame = frame.map_err(|error| Error::Disconnected(error.into(), None))?;
         record_activity();
-        let Ok(data) = frame.into_data() else { continue };
+        let Ok(data) = frame.into_data() else {
+            continue;
+        };
         if data.len() > bytes_max - whole.len() {
             return Err(too_large());
         }
@@ -369,8 +426,14 @@ struct WireError {
 
 /// Parses an error response. A [foreign](RemoteError::is_foreign) one yields only a status.
 fn remote_error(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> RemoteError {
-    let WireError { code, message, path, failed, server_time, region } =
-        serde_json::from_slice(if status.as_u16() < 400 { b"" } else { body }).unwrap_or_default();
+    let WireError {
+        code,
+        message,
+        path,
+        failed,
+        server_time,
+        region,
+    } = serde_json::from_slice(if status.as_u16() < 400 { b"" } else { body }).unwrap_or_default();
     let is_unapplied = matches!(status.as_u16(), 300..=499 | 511)
         || headers.get(APPLIED).is_some_and(|applied| applied == "no");
     RemoteError {
@@ -396,7 +459,10 @@ fn is_caused_by_tls(error: &legacy::Error) -> bool {
         if error.is::<rustls::Error>() {
             return true;
         }
-        cause = match error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref) {
+        cause = match error
+            .downcast_ref::<std::io::Error>()
+            .and_then(std::io::Error::get_ref)
+        {
             Some(wrapped) => Some(wrapped),
             None => error.source(),
         };

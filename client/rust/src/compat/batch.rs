@@ -82,7 +82,10 @@ impl<'a> BatchDeleteOp<'a> {
     /// Every item of a partition.
     #[must_use]
     pub fn new(partition_key: &'a str) -> Self {
-        Self { partition_key, ..Self::default() }
+        Self {
+            partition_key,
+            ..Self::default()
+        }
     }
 }
 
@@ -158,17 +161,37 @@ pub struct PaginatedRange<V> {
 
 impl From<Page<Entry>> for PaginatedRange<CausalValue> {
     fn from(page: Page<Entry>) -> Self {
-        Self { items: by_sort_key(page.items), next_start: page.next_start }
+        Self {
+            items: by_sort_key(page.items),
+            next_start: page.next_start,
+        }
     }
 }
 
 impl From<Page<PartitionCounts>> for PaginatedRange<PartitionInfo> {
     fn from(page: Page<PartitionCounts>) -> Self {
         let with_key = |partition: PartitionCounts| {
-            let PartitionCounts { partition_key, entries, conflicts, values, bytes } = partition;
-            (partition_key, PartitionInfo { entries, conflicts, values, bytes })
+            let PartitionCounts {
+                partition_key,
+                entries,
+                conflicts,
+                values,
+                bytes,
+            } = partition;
+            (
+                partition_key,
+                PartitionInfo {
+                    entries,
+                    conflicts,
+                    values,
+                    bytes,
+                },
+            )
         };
-        Self { items: page.items.into_iter().map(with_key).collect(), next_start: page.next_start }
+        Self {
+            items: page.items.into_iter().map(with_key).collect(),
+            next_start: page.next_start,
+        }
     }
 }
 
@@ -183,7 +206,10 @@ pub struct PollRangeResult {
 
 impl From<Changes> for PollRangeResult {
     fn from(changes: Changes) -> Self {
-        Self { items: by_sort_key(changes.items), seen_marker: changes.marker.into() }
+        Self {
+            items: by_sort_key(changes.items),
+            seen_marker: changes.marker.into(),
+        }
     }
 }
 
@@ -201,7 +227,10 @@ pub struct PartitionInfo {
 }
 
 fn by_sort_key(entries: Vec<Entry>) -> BTreeMap<String, CausalValue> {
-    entries.into_iter().map(|entry| (entry.sort_key, entry.item.into())).collect()
+    entries
+        .into_iter()
+        .map(|entry| (entry.sort_key, entry.item.into()))
+        .collect()
 }
 
 /// One value of an item. In JSON: base64, or `null` for a tombstone.
@@ -266,6 +295,9 @@ pub struct CausalValue {
 
 impl From<Item> for CausalValue {
     fn from(item: Item) -> Self {
-        Self { causality: item.token, value: item.values.into_iter().map(K2vValue::from).collect() }
+        Self {
+            causality: item.token,
+            value: item.values.into_iter().map(K2vValue::from).collect(),
+        }
     }
 }

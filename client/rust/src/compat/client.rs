@@ -68,8 +68,8 @@ impl K2vClientConfig {
 
 /// A client of one bucket. Clones share their connections.
 ///
-/// The connector of the underlying HTTP client is not part of the type, so a field of type `K2vClient` can hold any
-/// client.
+/// The connector of the underlying HTTP client is not part of the type, so a field of type
+/// `K2vClient` can hold any client.
 ///
 /// ```
 /// use hyper_rustls::HttpsConnectorBuilder;
@@ -100,7 +100,8 @@ pub struct K2vClient {
 }
 
 impl K2vClient {
-    /// A client that makes its own connections, `http` or `https` with the system's root certificates.
+    /// A client that makes its own connections, `http` or `https` with the system's root
+    /// certificates.
     ///
     /// # Errors
     /// If the endpoint is not a URL, or if it is `https` and the system has no root certificates.
@@ -108,16 +109,21 @@ impl K2vClient {
         Self::over(config, |builder| builder)
     }
 
-    /// A client that uses the connections of `client`, with any connector: that of `hyper-util`, that of any
-    /// `hyper-rustls` version built on `hyper-util`, or another.
+    /// A client that uses the connections of `client`, with any connector: that of `hyper-util`,
+    /// that of any `hyper-rustls` version built on `hyper-util`, or another.
     ///
     /// # Errors
     /// If the endpoint is not a URL.
-    pub fn new_with_client<C>(config: K2vClientConfig, client: HyperClient<C, Body>) -> Result<Self, Error>
+    pub fn new_with_client<C>(
+        config: K2vClientConfig,
+        client: HyperClient<C, Body>,
+    ) -> Result<Self, Error>
     where
         C: Connect + Clone + Send + Sync + 'static,
     {
-        Self::over(config, |builder| builder.http_client(HttpClient::from_hyper(client)))
+        Self::over(config, |builder| {
+            builder.http_client(HttpClient::from_hyper(client))
+        })
     }
 
     fn over(
@@ -125,19 +131,25 @@ impl K2vClient {
         adapt: impl FnOnce(ClientBuilder) -> ClientBuilder,
     ) -> Result<Self, Error> {
         let client = adapt(config.builder()).build()?;
-        Ok(Self { bucket: client.bucket(config.bucket) })
+        Ok(Self {
+            bucket: client.bucket(config.bucket),
+        })
     }
 
     /// Reads one item.
     ///
     /// # Errors
     /// [`Error::NotFound`] if it was never written.
-    pub async fn read_item(&self, partition_key: &str, sort_key: &str) -> Result<CausalValue, Error> {
+    pub async fn read_item(
+        &self,
+        partition_key: &str,
+        sort_key: &str,
+    ) -> Result<CausalValue, Error> {
         Ok(self.bucket.read_item(partition_key, sort_key).await?.into())
     }
 
-    /// Waits until an item has a value that the token does not cover. `None` if nothing changed within the timeout (the
-    /// server's default is 300 s).
+    /// Waits until an item has a value that the token does not cover. `None` if nothing changed
+    /// within the timeout (the server's default is 300 s).
     pub async fn poll_item(
         &self,
         partition_key: &str,
@@ -145,12 +157,15 @@ impl K2vClient {
         causality: CausalityToken,
         timeout: Option<Duration>,
     ) -> Result<Option<CausalValue>, Error> {
-        let polled = self.bucket.poll_item(partition_key, sort_key, &causality, timeout).await?;
+        let polled = self
+            .bucket
+            .poll_item(partition_key, sort_key, &causality, timeout)
+            .await?;
         Ok(polled.map(CausalValue::from))
     }
 
-    /// Reads a range with a marker, or waits until something in it changes that the marker does not cover.
-    /// `None` if nothing happened within the timeout (the server's default is 300 s).
+    /// Reads a range with a marker, or waits until something in it changes that the marker does not
+    /// cover. `None` if nothing happened within the timeout (the server's default is 300 s).
     pub async fn poll_range(
         &self,
         partition_key: &str,
@@ -160,11 +175,15 @@ impl K2vClient {
     ) -> Result<Option<PollRangeResult>, Error> {
         let range = filter.map(PollRange::from).unwrap_or_default();
         let seen = seen_marker.map(SeenMarker::from);
-        let polled = self.bucket.poll_range(partition_key, &range, seen.as_ref(), timeout).await?;
+        let polled = self
+            .bucket
+            .poll_range(partition_key, &range, seen.as_ref(), timeout)
+            .await?;
         Ok(polled.map(PollRangeResult::from))
     }
 
-    /// Writes one value, which replaces the values that the token covers, or is added as a concurrent value.
+    /// Writes one value, which replaces the values that the token covers, or is added as a
+    /// concurrent value.
     pub async fn insert_item(
         &self,
         partition_key: &str,
@@ -173,7 +192,10 @@ impl K2vClient {
         causality: Option<CausalityToken>,
     ) -> Result<(), Error> {
         let token = causality.as_ref();
-        Ok(self.bucket.insert_item(partition_key, sort_key, value, token).await?)
+        Ok(self
+            .bucket
+            .insert_item(partition_key, sort_key, value, token)
+            .await?)
     }
 
     /// Deletes what the token covers.
@@ -183,11 +205,17 @@ impl K2vClient {
         sort_key: &str,
         causality: CausalityToken,
     ) -> Result<(), Error> {
-        Ok(self.bucket.delete_item(partition_key, sort_key, &causality).await?)
+        Ok(self
+            .bucket
+            .delete_item(partition_key, sort_key, &causality)
+            .await?)
     }
 
     /// Lists partitions, with their counts.
-    pub async fn read_index(&self, filter: Filter<'_>) -> Result<PaginatedRange<PartitionInfo>, Error> {
+    pub async fn read_index(
+        &self,
+        filter: Filter<'_>,
+    ) -> Result<PaginatedRange<PartitionInfo>, Error> {
         Ok(self.bucket.read_index(&filter.into()).await?.into())
     }
 
@@ -220,7 +248,12 @@ impl K2vClient {
 pub enum Error {
     /// The server refused or failed: status, code, message, and the path of the request.
     #[error("{0}, {1}: {2} (path = {3})")]
-    Remote(StatusCode, Cow<'static, str>, Cow<'static, str>, Cow<'static, str>),
+    Remote(
+        StatusCode,
+        Cow<'static, str>,
+        Cow<'static, str>,
+        Cow<'static, str>,
+    ),
     /// There is no such item. (A missing bucket is a [`Remote`](Self::Remote) error with code
     /// `NoSuchBucket`.)
     #[error("there is no such item")]
@@ -244,7 +277,12 @@ impl From<crate::Error> for Error {
             }
             let owned = |text: &str| Cow::Owned(text.to_owned());
             let message = remote.message.clone() + &crate::trace::suffix(error.request_id());
-            return Self::Remote(remote.status, owned(&remote.code), message.into(), owned(&remote.path));
+            return Self::Remote(
+                remote.status,
+                owned(&remote.code),
+                message.into(),
+                owned(&remote.path),
+            );
         }
         match error {
             crate::Error::OutcomeUnknown(cause) => Self::from(*cause),

@@ -24,7 +24,8 @@
 //! # }
 //! ```
 //!
-//! Retries, timeouts and encoding are those of [`crate::K2vClient`], which new programs should prefer.
+//! Retries, timeouts and encoding are those of [`crate::K2vClient`], which new programs should
+//! prefer.
 //!
 //! With the feature `compat-hyper`, this module re-exports `hyper_rustls` and `hyper_util`.
 
@@ -33,8 +34,8 @@ mod client;
 
 pub use crate::token::CausalityToken;
 pub use batch::{
-    BatchDeleteOp, BatchInsertOp, BatchReadOp, CausalValue, Filter, K2vValue, PaginatedRange, PartitionInfo,
-    PollRangeFilter, PollRangeResult,
+    BatchDeleteOp, BatchInsertOp, BatchReadOp, CausalValue, Filter, K2vValue, PaginatedRange,
+    PartitionInfo, PollRangeFilter, PollRangeResult,
 };
 pub use client::{Body, Error, K2vClient, K2vClientConfig};
 

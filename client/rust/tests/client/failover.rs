@@ -20,7 +20,9 @@ async fn cluster(count: usize) -> (Arc<Store>, Vec<Server>) {
 /// A client of all servers, in this order, that retries without pauses.
 fn builder(servers: &[Server]) -> ClientBuilder {
     let (first, others) = servers.split_first().unwrap();
-    others.iter().fold(first.builder(), |builder, server| builder.also_at(&server.endpoint()))
+    others.iter().fold(first.builder(), |builder, server| {
+        builder.also_at(&server.endpoint())
+    })
 }
 
 fn bucket(servers: &[Server]) -> Bucket {
@@ -28,7 +30,10 @@ fn bucket(servers: &[Server]) -> Bucket {
 }
 
 fn arrived(servers: &[Server]) -> Vec<usize> {
-    servers.iter().map(|server| server.arrived().len()).collect()
+    servers
+        .iter()
+        .map(|server| server.arrived().len())
+        .collect()
 }
 
 #[tokio::test]
@@ -40,7 +45,10 @@ async fn the_first_healthy_endpoint_is_used_and_a_failed_one_avoided() {
     servers[0].inject(&[Fault::Refuse(503, "ServiceUnavailable")]);
     servers[1].inject(&[Fault::HangUp]);
     for _ in 0..3 {
-        assert_eq!(bucket.read_item("p", "s").await.unwrap().values, ["v".into()]);
+        assert_eq!(
+            bucket.read_item("p", "s").await.unwrap().values,
+            ["v".into()]
+        );
     }
     assert_eq!(arrived(&servers), [2, 1, 3]);
 }
@@ -68,7 +76,9 @@ const NEVER: Duration = Duration::from_secs(3_600);
 const PATIENCE: Duration = Duration::from_secs(60);
 
 async fn soon<T>(story: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, story).await.expect("a call waits for a server that does not answer")
+    tokio::time::timeout(PATIENCE, story)
+        .await
+        .expect("a call waits for a server that does not answer")
 }
 
 #[tokio::test]
@@ -76,23 +86,40 @@ async fn a_new_client_uses_an_endpoint_that_responds() {
     let (_, servers) = cluster(3).await;
     servers[0].freeze(true);
     servers[1].freeze(true);
-    let new = || builder(&servers).request_timeout(NEVER).build().unwrap().bucket(BUCKET);
+    let new = || {
+        builder(&servers)
+            .request_timeout(NEVER)
+            .build()
+            .unwrap()
+            .bucket(BUCKET)
+    };
     soon(new().insert_item("p", "s", "v", None)).await.unwrap();
-    assert_eq!(soon(new().read_item("p", "s")).await.unwrap().values, ["v".into()]);
+    assert_eq!(
+        soon(new().read_item("p", "s")).await.unwrap().values,
+        ["v".into()]
+    );
     let bucket = new();
     let writes = (0..20).map(|sk| bucket.insert_item("p", sk.to_string(), "v", None));
-    soon(futures_util::future::try_join_all(writes)).await.unwrap();
+    soon(futures_util::future::try_join_all(writes))
+        .await
+        .unwrap();
     assert_eq!(arrived(&servers), [0, 0, 22]);
 }
 
 #[tokio::test]
 async fn a_server_that_falls_silent_is_left_until_it_answers_again() {
     let (_, servers) = cluster(2).await;
-    let bucket = builder(&servers).request_timeout(NEVER).build().unwrap().bucket(BUCKET);
+    let bucket = builder(&servers)
+        .request_timeout(NEVER)
+        .build()
+        .unwrap()
+        .bucket(BUCKET);
     bucket.insert_item("p", "s", "v", None).await.unwrap();
     servers[0].freeze(true);
     let reads = (0..20).map(|_| bucket.read_item("p", "s"));
-    soon(futures_util::future::try_join_all(reads)).await.unwrap();
+    soon(futures_util::future::try_join_all(reads))
+        .await
+        .unwrap();
     for _ in 0..20 {
         soon(bucket.insert_item("p", "t", "v", None)).await.unwrap();
     }
@@ -116,7 +143,9 @@ async fn a_poll_leaves_a_server_that_hangs_and_not_one_that_waits() {
         bucket.insert_item("p", "s", "one", None).await.unwrap();
         let token = bucket.read_item("p", "s").await.unwrap().token;
         // The test server treats each second as a millisecond.
-        bucket.poll_item("p", "s", &token, Some(Duration::from_secs(100_000))).await
+        bucket
+            .poll_item("p", "s", &token, Some(Duration::from_secs(100_000)))
+            .await
     };
     let story = async {
         // The third call is the poll.
@@ -124,13 +153,16 @@ async fn a_poll_leaves_a_server_that_hangs_and_not_one_that_waits() {
             tokio::task::yield_now().await;
         }
         frozen[0].freeze(true);
-        // Only the silence is skipped. The probes that follow it use real sockets, and need real time.
+        // Only the silence is skipped. The probes that follow it use real sockets, and need real
+        // time.
         tokio::time::pause();
         tokio::time::advance(k2v_client::limits::POLL_SILENCE_MAX).await;
         tokio::time::resume();
         frozen[1].until_in_flight(1).await;
         let item = frozen[1].store().read("p", "s").unwrap();
-        frozen[1].store().write("p", "s", item.last_write(), Some("two".into()));
+        frozen[1]
+            .store()
+            .write("p", "s", item.last_write(), Some("two".into()));
     };
     tokio::select! {
         polled = poll(&healthy) => panic!("nothing has changed there: {polled:?}"),
@@ -146,7 +178,11 @@ async fn a_silent_server_costs_one_call_its_timeout() {
     let (_, servers) = cluster(2).await;
     // Less than the second after which the client sends a probe, which this server would answer.
     let brief = Duration::from_millis(500);
-    let bucket = builder(&servers).request_timeout(brief).build().unwrap().bucket(BUCKET);
+    let bucket = builder(&servers)
+        .request_timeout(brief)
+        .build()
+        .unwrap()
+        .bucket(BUCKET);
     bucket.insert_item("p", "s", "v", None).await.unwrap();
     servers[0].inject(&[Fault::Stall]);
     bucket.read_item("p", "s").await.unwrap();
@@ -157,17 +193,33 @@ async fn a_silent_server_costs_one_call_its_timeout() {
 #[tokio::test]
 async fn a_write_that_was_not_sent_goes_elsewhere_and_one_of_unknown_outcome_as_the_policy_says() {
     let token = CausalityToken::from("t0");
-    for (repeat_writes, blind, covered) in
-        [(RepeatWrites::Never, 1, 1), (RepeatWrites::WithToken, 1, 2), (RepeatWrites::Always, 2, 2)]
-    {
-        for fault in [Fault::HangUpAfterwards, Fault::Refuse(503, "ServiceUnavailable")] {
+    for (repeat_writes, blind, covered) in [
+        (RepeatWrites::Never, 1, 1),
+        (RepeatWrites::WithToken, 1, 2),
+        (RepeatWrites::Always, 2, 2),
+    ] {
+        for fault in [
+            Fault::HangUpAfterwards,
+            Fault::Refuse(503, "ServiceUnavailable"),
+        ] {
             for (token, expected) in [(None, blind), (Some(&token), covered)] {
                 let (_, servers) = cluster(2).await;
-                let policy = RetryPolicy { repeat_writes, ..RetryPolicy::default() };
-                let bucket = builder(&servers).retry(policy).build().unwrap().bucket(BUCKET);
+                let policy = RetryPolicy {
+                    repeat_writes,
+                    ..RetryPolicy::default()
+                };
+                let bucket = builder(&servers)
+                    .retry(policy)
+                    .build()
+                    .unwrap()
+                    .bucket(BUCKET);
                 servers[0].inject(&[fault]);
                 let inserted = bucket.insert_item("p", "s", "v", token).await;
-                assert_eq!(arrived(&servers).iter().sum::<usize>(), expected, "{repeat_writes:?} {fault:?}");
+                assert_eq!(
+                    arrived(&servers).iter().sum::<usize>(),
+                    expected,
+                    "{repeat_writes:?} {fault:?}"
+                );
                 match inserted {
                     Ok(()) => assert_eq!(expected, 2),
                     Err(error) => assert!(matches!(error, Error::OutcomeUnknown(_)), "{error:?}"),
@@ -186,10 +238,19 @@ async fn a_write_that_was_not_sent_goes_elsewhere_and_one_of_unknown_outcome_as_
 async fn a_refused_call_does_not_fail_over() {
     let (_, servers) = cluster(2).await;
     let bucket = bucket(&servers);
-    servers[0].inject(&[Fault::Refuse(403, "AccessDenied"), Fault::Refuse(507, "InsufficientStorage")]);
-    assert!(matches!(bucket.read_item("p", "s").await, Err(Error::AccessDenied(_))));
+    servers[0].inject(&[
+        Fault::Refuse(403, "AccessDenied"),
+        Fault::Refuse(507, "InsufficientStorage"),
+    ]);
+    assert!(matches!(
+        bucket.read_item("p", "s").await,
+        Err(Error::AccessDenied(_))
+    ));
     let full = bucket.insert_item("p", "s", "v", None).await;
-    assert!(matches!(full, Err(Error::InsufficientStorage(_))), "{full:?}");
+    assert!(
+        matches!(full, Err(Error::InsufficientStorage(_))),
+        "{full:?}"
+    );
     assert_eq!(arrived(&servers), [2, 0]);
 }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use futures_util::TryStreamExt;
 use futures_util::future::join_all;
 use k2v_client::{
-    BatchDelete, Bucket, CausalityToken, Error, K2vClient, KeyRange, Lock, PollRange, Queue, RepeatWrites,
-    RetryPolicy, limits,
+    BatchDelete, Bucket, CausalityToken, Error, K2vClient, KeyRange, Lock, PollRange, Queue,
+    RepeatWrites, RetryPolicy, limits,
 };
 use tokio::net::TcpListener;
 
@@ -17,8 +17,17 @@ const ALL: usize = limits::ATTEMPTS_MAX as usize;
 
 /// The bucket of a client with this policy for writes.
 fn bucket(server: &Server, repeat_writes: RepeatWrites) -> Bucket {
-    let policy = RetryPolicy { repeat_writes, backoff_base: Duration::ZERO, ..RetryPolicy::default() };
-    server.builder().retry(policy).build().unwrap().bucket(BUCKET)
+    let policy = RetryPolicy {
+        repeat_writes,
+        backoff_base: Duration::ZERO,
+        ..RetryPolicy::default()
+    };
+    server
+        .builder()
+        .retry(policy)
+        .build()
+        .unwrap()
+        .bucket(BUCKET)
 }
 
 /// Checks how often a call is tried if it always fails.
@@ -31,7 +40,11 @@ async fn check_attempts<T>(
     let before = server.arrived().len();
     server.inject(&vec![fault; expected]);
     let error = call.await.err().expect("every attempt failed");
-    assert_eq!(server.arrived().len() - before, expected, "{fault:?}: {error:?}");
+    assert_eq!(
+        server.arrived().len() - before,
+        expected,
+        "{fault:?}: {error:?}"
+    );
     error
 }
 
@@ -40,10 +53,28 @@ async fn reads_are_repeated_until_the_server_is_back() {
     let server = Server::start().await;
     let bucket = server.bucket();
     bucket.insert_item("p", "s", "v", None).await.unwrap();
-    server.inject(&[Fault::Refuse(503, "ServiceUnavailable"), Fault::HangUp, Fault::Proxy(502)]);
-    assert_eq!(bucket.read_item("p", "s").await.unwrap().values, ["v".into()]);
-    server.inject(&[Fault::HangUpAfterwards, Fault::Refuse(503, "ServiceUnavailable")]);
-    assert_eq!(bucket.read_index(&KeyRange::all()).await.unwrap().items.len(), 1);
+    server.inject(&[
+        Fault::Refuse(503, "ServiceUnavailable"),
+        Fault::HangUp,
+        Fault::Proxy(502),
+    ]);
+    assert_eq!(
+        bucket.read_item("p", "s").await.unwrap().values,
+        ["v".into()]
+    );
+    server.inject(&[
+        Fault::HangUpAfterwards,
+        Fault::Refuse(503, "ServiceUnavailable"),
+    ]);
+    assert_eq!(
+        bucket
+            .read_index(&KeyRange::all())
+            .await
+            .unwrap()
+            .items
+            .len(),
+        1
+    );
 }
 
 #[tokio::test]
@@ -61,7 +92,9 @@ async fn a_frozen_server_ends_a_finite_wait_after_the_grace() {
     };
     let (held, jobs, ()) = tokio::join!(lock.try_acquire(wait), queue.take(wait, 1), pause);
     for error in [held.unwrap_err(), jobs.unwrap_err()] {
-        let Error::OutcomeUnknown(cause) = error else { panic!("{error:?}") };
+        let Error::OutcomeUnknown(cause) = error else {
+            panic!("{error:?}")
+        };
         assert!(
             matches!(*cause, Error::Timeout { after } if after == wait + limits::WAIT_GRACE),
             "{cause:?}"
@@ -72,7 +105,11 @@ async fn a_frozen_server_ends_a_finite_wait_after_the_grace() {
 #[tokio::test]
 async fn a_wait_that_ends_among_refusals_names_the_last() {
     let server = Server::start().await;
-    let client = server.builder().retry(RetryPolicy::default()).build().unwrap();
+    let client = server
+        .builder()
+        .retry(RetryPolicy::default())
+        .build()
+        .unwrap();
     let queue = Queue::new(&client.bucket(BUCKET).partition("p"));
     server.inject(&[Fault::Refuse(503, "NoClock"); 1000]);
     let error = queue.take(Duration::ZERO, 1).await.unwrap_err();
@@ -122,17 +159,31 @@ async fn writes_of_unknown_outcome_are_repeated_as_the_policy_says() {
     let server = Server::start().await;
     let token = CausalityToken::from("t0");
     let range = [BatchDelete::all("p")];
-    for (policy, covered, blind) in
-        [(RepeatWrites::Never, 1, 1), (RepeatWrites::WithToken, ALL, 1), (RepeatWrites::Always, ALL, ALL)]
-    {
+    for (policy, covered, blind) in [
+        (RepeatWrites::Never, 1, 1),
+        (RepeatWrites::WithToken, ALL, 1),
+        (RepeatWrites::Always, ALL, ALL),
+    ] {
         let bucket = bucket(&server, policy);
         for fault in [Fault::Refuse(503, "ServiceUnavailable"), Fault::HangUp] {
-            let error = check_attempts(&server, fault, bucket.insert_item("p", "s", "v", None), blind).await;
+            let error = check_attempts(
+                &server,
+                fault,
+                bucket.insert_item("p", "s", "v", None),
+                blind,
+            )
+            .await;
             assert!(matches!(error, Error::OutcomeUnknown(_)), "{error:?}");
             check_attempts(&server, fault, bucket.delete_batch(&range), blind).await;
             let insert = bucket.insert_item("p", "s", "v", Some(&token));
             check_attempts(&server, fault, insert, covered).await;
-            check_attempts(&server, fault, bucket.delete_item("p", "s", &token), covered).await;
+            check_attempts(
+                &server,
+                fault,
+                bucket.delete_item("p", "s", &token),
+                covered,
+            )
+            .await;
         }
     }
 }
@@ -141,7 +192,11 @@ async fn writes_of_unknown_outcome_are_repeated_as_the_policy_says() {
 async fn a_refused_repeat_does_not_hide_that_the_first_attempt_may_have_been_applied() {
     let server = Server::start().await;
     server.inject(&[Fault::HangUpAfterwards, Fault::Refuse(403, "AccessDenied")]);
-    let error = server.bucket().insert_item("p", "s", "v", Some(&"t0".into())).await.unwrap_err();
+    let error = server
+        .bucket()
+        .insert_item("p", "s", "v", Some(&"t0".into()))
+        .await
+        .unwrap_err();
     assert!(matches!(error, Error::OutcomeUnknown(_)), "{error:?}");
 }
 
@@ -152,12 +207,22 @@ async fn a_repeated_insert_is_shown_once_and_cleared_by_the_next_write() {
     bucket.insert_item("p", "s", "old", None).await.unwrap();
     let old = bucket.read_item("p", "s").await.unwrap();
     server.inject(&[Fault::HangUpAfterwards]);
-    bucket.insert_item("p", "s", "new", Some(&old.token)).await.unwrap();
-    assert_eq!(server.store().read("p", "s").unwrap().writes_kept(), 2, "the repeat left a duplicate");
+    bucket
+        .insert_item("p", "s", "new", Some(&old.token))
+        .await
+        .unwrap();
+    assert_eq!(
+        server.store().read("p", "s").unwrap().writes_kept(),
+        2,
+        "the repeat left a duplicate"
+    );
 
     let new = bucket.read_item("p", "s").await.unwrap();
     assert_eq!(new.values, ["new".into()]);
-    bucket.insert_item("p", "s", "newest", Some(&new.token)).await.unwrap();
+    bucket
+        .insert_item("p", "s", "newest", Some(&new.token))
+        .await
+        .unwrap();
     assert_eq!(server.store().read("p", "s").unwrap().writes_kept(), 1);
 }
 
@@ -165,9 +230,17 @@ async fn a_repeated_insert_is_shown_once_and_cleared_by_the_next_write() {
 async fn a_server_that_stays_silent_is_a_timeout() {
     let server = Server::start().await;
     let brief = Duration::from_millis(500);
-    let bucket = server.builder().request_timeout(brief).build().unwrap().bucket(BUCKET);
+    let bucket = server
+        .builder()
+        .request_timeout(brief)
+        .build()
+        .unwrap()
+        .bucket(BUCKET);
     let error = check_attempts(&server, Fault::Stall, bucket.read_item("p", "s"), 1).await;
-    assert!(matches!(error, Error::Timeout { after } if after == brief), "{error:?}");
+    assert!(
+        matches!(error, Error::Timeout { after } if after == brief),
+        "{error:?}"
+    );
 }
 
 #[tokio::test]
@@ -175,34 +248,74 @@ async fn a_closed_port_is_a_connect_error_and_nothing_was_applied() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = format!("http://{}", listener.local_addr().unwrap());
     drop(listener);
-    let policy = RetryPolicy { backoff_base: Duration::ZERO, ..RetryPolicy::default() };
-    let client = K2vClient::builder(REGION, &endpoint, KEY, SECRET).retry(policy).build().unwrap();
-    let error = client.insert_item(BUCKET, "p", "s", "v", None).await.unwrap_err();
-    assert!(matches!(&error, Error::Connect { endpoint: named, .. } if *named == endpoint), "{error:?}");
+    let policy = RetryPolicy {
+        backoff_base: Duration::ZERO,
+        ..RetryPolicy::default()
+    };
+    let client = K2vClient::builder(REGION, &endpoint, KEY, SECRET)
+        .retry(policy)
+        .build()
+        .unwrap();
+    let error = client
+        .insert_item(BUCKET, "p", "s", "v", None)
+        .await
+        .unwrap_err();
+    assert!(
+        matches!(&error, Error::Connect { endpoint: named, .. } if *named == endpoint),
+        "{error:?}"
+    );
 }
 
 #[tokio::test]
 async fn an_answer_that_is_not_a_nodes_is_an_outage() {
     let server = Server::start().await;
     let bucket = bucket(&server, RepeatWrites::WithToken);
-    for fault in [Fault::Nonsense, Fault::Proxy(302), Fault::Proxy(403), Fault::Proxy(404), Fault::Proxy(520)]
-    {
+    for fault in [
+        Fault::Nonsense,
+        Fault::Proxy(302),
+        Fault::Proxy(403),
+        Fault::Proxy(404),
+        Fault::Proxy(520),
+    ] {
         let error = check_attempts(&server, fault, bucket.read_item("p", "s"), ALL).await;
-        assert!(matches!(&error, Error::Unavailable(remote) if remote.is_foreign()), "{error:?}");
+        assert!(
+            matches!(&error, Error::Unavailable(remote) if remote.is_foreign()),
+            "{error:?}"
+        );
     }
-    let error = check_attempts(&server, Fault::Nonsense, bucket.insert_item("p", "s", "v", None), 1).await;
+    let error = check_attempts(
+        &server,
+        Fault::Nonsense,
+        bucket.insert_item("p", "s", "v", None),
+        1,
+    )
+    .await;
     assert!(matches!(error, Error::OutcomeUnknown(_)), "{error:?}");
 }
 
 #[tokio::test]
 async fn an_answer_over_the_limit_is_not_kept_in_memory() {
     let server = Server::start().await;
-    let bucket = server.builder().response_bytes_max(100).build().unwrap().bucket(BUCKET);
-    bucket.insert_item("p", "fits", [0; 100], None).await.unwrap();
-    bucket.insert_item("p", "does not", [0; 101], None).await.unwrap();
+    let bucket = server
+        .builder()
+        .response_bytes_max(100)
+        .build()
+        .unwrap()
+        .bucket(BUCKET);
+    bucket
+        .insert_item("p", "fits", [0; 100], None)
+        .await
+        .unwrap();
+    bucket
+        .insert_item("p", "does not", [0; 101], None)
+        .await
+        .unwrap();
     assert!(bucket.read_item("p", "fits").await.is_ok());
     let error = bucket.read_item("p", "does not").await.unwrap_err();
-    assert!(matches!(error, Error::ResponseTooLarge { bytes_max: 100 }), "{error:?}");
+    assert!(
+        matches!(error, Error::ResponseTooLarge { bytes_max: 100 }),
+        "{error:?}"
+    );
 }
 
 #[tokio::test]
@@ -224,7 +337,12 @@ async fn a_poll_that_is_dropped_leaves_nothing_at_the_server() {
 #[tokio::test]
 async fn more_polls_than_an_http_2_connection_carries_block_no_call_and_free_their_connections() {
     let server = Server::start().await;
-    let bucket = server.builder().http2_only().build().unwrap().bucket(BUCKET);
+    let bucket = server
+        .builder()
+        .http2_only()
+        .build()
+        .unwrap()
+        .bucket(BUCKET);
     let range = PollRange::all();
     let mut connections = Vec::new();
     for _ in 0..2 {
@@ -242,13 +360,22 @@ async fn more_polls_than_an_http_2_connection_carries_block_no_call_and_free_the
         server.until_in_flight(0).await;
         connections.push(server.connections());
     }
-    assert_eq!(connections, [5, 5], "four for the polls, and one for the rest");
+    assert_eq!(
+        connections,
+        [5, 5],
+        "four for the polls, and one for the rest"
+    );
 }
 
 #[tokio::test]
 async fn polls_that_are_not_read_stop_no_other_on_their_http_2_connection() {
     let server = Server::start().await;
-    let bucket = server.builder().http2_only().build().unwrap().bucket(BUCKET);
+    let bucket = server
+        .builder()
+        .http2_only()
+        .build()
+        .unwrap()
+        .bucket(BUCKET);
     server.store().write("p", "s", 0, Some(vec![7; 3_000_000]));
     let token = CausalityToken::from("t0");
     let patience = Some(limits::WATCH_POLL_TIMEOUT);
@@ -260,5 +387,11 @@ async fn polls_that_are_not_read_stop_no_other_on_their_http_2_connection() {
     }
     server.freeze(false);
     server.until_in_flight(0).await;
-    assert!(bucket.poll_item("p", "s", &token, patience).await.unwrap().is_some());
+    assert!(
+        bucket
+            .poll_item("p", "s", &token, patience)
+            .await
+            .unwrap()
+            .is_some()
+    );
 }

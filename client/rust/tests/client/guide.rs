@@ -9,10 +9,16 @@ async fn guide(endpoint: &str, access_key: &str, secret_key: &str) -> String {
     let client = K2vClient::new("garage", endpoint, access_key, secret_key).unwrap();
 
     // Insert a value
-    client.insert_item("my-bucket", "partition1", "sort-key1", b"value data", None).await.unwrap();
+    client
+        .insert_item("my-bucket", "partition1", "sort-key1", b"value data", None)
+        .await
+        .unwrap();
 
     // Read a value
-    let value = client.read_item("my-bucket", "partition1", "sort-key1").await.unwrap();
+    let value = client
+        .read_item("my-bucket", "partition1", "sort-key1")
+        .await
+        .unwrap();
 
     format!("Value: {value:?}")
 }
@@ -24,7 +30,11 @@ async fn the_guide_inserts_and_reads_a_value() {
     assert!(printed.starts_with("Value: "), "{printed}");
     assert!(printed.contains("value data"), "{printed}");
     assert_eq!(
-        server.store().read("partition1", "sort-key1").unwrap().values(),
+        server
+            .store()
+            .read("partition1", "sort-key1")
+            .unwrap()
+            .values(),
         [Some(b"value data".to_vec())]
     );
 }

@@ -9,8 +9,9 @@ const PARTITION: &str = "log";
 
 /// Fills the partition with the sort keys `00` to `24`.
 async fn fill(bucket: &Bucket) {
-    let ops: Vec<_> =
-        (0..25).map(|n| BatchInsert::new(PARTITION, format!("{n:02}"), format!("value {n}"))).collect();
+    let ops: Vec<_> = (0..25)
+        .map(|n| BatchInsert::new(PARTITION, format!("{n:02}"), format!("value {n}")))
+        .collect();
     bucket.insert_batch(&ops).await.unwrap();
 }
 
@@ -22,8 +23,15 @@ async fn check(
     requests: usize,
 ) {
     let before = server.arrived().len();
-    let keys: Vec<String> = items.map_ok(|entry| entry.sort_key).try_collect().await.unwrap();
-    assert_eq!(keys, expected.map(|n| format!("{n:02}")).collect::<Vec<_>>());
+    let keys: Vec<String> = items
+        .map_ok(|entry| entry.sort_key)
+        .try_collect()
+        .await
+        .unwrap();
+    assert_eq!(
+        keys,
+        expected.map(|n| format!("{n:02}")).collect::<Vec<_>>()
+    );
     assert_eq!(server.arrived().len() - before, requests);
 }
 
@@ -37,7 +45,13 @@ async fn items_come_page_by_page() {
     check(&server, items().prefix("1"), 10..20, 1).await;
     check(&server, items().start("05").end("22"), 5..22, 2).await;
     check(&server, items().reverse(), (0..25).rev(), 3).await;
-    check(&server, items().reverse().start("15").limit(12), (4..=15).rev(), 2).await;
+    check(
+        &server,
+        items().reverse().start("15").limit(12),
+        (4..=15).rev(),
+        2,
+    )
+    .await;
     check(&server, items().limit(0), 0..0, 0).await;
     check(&server, bucket.items("empty"), 0..0, 1).await;
     check(&server, bucket.items(PARTITION), 0..25, 1).await;
@@ -48,11 +62,25 @@ async fn conflicts_and_tombstones_are_chosen() {
     let server = Server::start().await;
     let bucket = server.bucket();
     fill(&bucket).await;
-    server.store().write(PARTITION, "03", 0, Some(b"another".to_vec()));
+    server
+        .store()
+        .write(PARTITION, "03", 0, Some(b"another".to_vec()));
     server.store().write(PARTITION, "05", u64::MAX, None);
     check(&server, bucket.items(PARTITION).conflicts_only(), 3..4, 1).await;
-    check(&server, bucket.items(PARTITION).limit(6), (0..7).filter(|n| *n != 5), 1).await;
-    check(&server, bucket.items(PARTITION).tombstones().limit(6), 0..6, 1).await;
+    check(
+        &server,
+        bucket.items(PARTITION).limit(6),
+        (0..7).filter(|n| *n != 5),
+        1,
+    )
+    .await;
+    check(
+        &server,
+        bucket.items(PARTITION).tombstones().limit(6),
+        0..6,
+        1,
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -74,7 +102,10 @@ async fn a_failed_listing_yields_its_error_and_ends() {
         items.try_next().await.unwrap().unwrap();
     }
     server.inject(&[Fault::Refuse(403, "AccessDenied")]);
-    assert!(matches!(items.next().await, Some(Err(Error::AccessDenied(_)))));
+    assert!(matches!(
+        items.next().await,
+        Some(Err(Error::AccessDenied(_)))
+    ));
     assert!(items.next().await.is_none());
 }
 
@@ -82,9 +113,19 @@ async fn a_failed_listing_yields_its_error_and_ends() {
 async fn pages_that_do_not_fit_are_made_smaller() {
     let server = Server::start().await;
     // Each item takes some sixty bytes in the answer: about seven fit.
-    let bucket = server.builder().response_bytes_max(500).build().unwrap().bucket(BUCKET);
+    let bucket = server
+        .builder()
+        .response_bytes_max(500)
+        .build()
+        .unwrap()
+        .bucket(BUCKET);
     fill(&bucket).await;
-    let keys: Vec<_> = bucket.items(PARTITION).page_size(20).try_collect().await.unwrap();
+    let keys: Vec<_> = bucket
+        .items(PARTITION)
+        .page_size(20)
+        .try_collect()
+        .await
+        .unwrap();
     assert_eq!(keys.len(), 25);
 }
 
@@ -92,12 +133,25 @@ async fn pages_that_do_not_fit_are_made_smaller() {
 async fn partitions_come_page_by_page() {
     let server = Server::start().await;
     let bucket = server.bucket();
-    let ops: Vec<_> = (0..25).map(|n| BatchInsert::new(format!("{n:02}"), "s", "v")).collect();
+    let ops: Vec<_> = (0..25)
+        .map(|n| BatchInsert::new(format!("{n:02}"), "s", "v"))
+        .collect();
     bucket.insert_batch(&ops).await.unwrap();
     let before = server.arrived().len();
-    let partitions: Vec<_> = bucket.partitions().page_size(10).try_collect().await.unwrap();
+    let partitions: Vec<_> = bucket
+        .partitions()
+        .page_size(10)
+        .try_collect()
+        .await
+        .unwrap();
     assert_eq!(partitions.len(), 25);
     assert_eq!(server.arrived().len() - before, 3);
-    let some: Vec<_> = bucket.partitions().prefix("2").reverse().try_collect().await.unwrap();
+    let some: Vec<_> = bucket
+        .partitions()
+        .prefix("2")
+        .reverse()
+        .try_collect()
+        .await
+        .unwrap();
     assert_eq!(some[0].partition_key, "24");
 }

@@ -23,9 +23,16 @@ async fn nothing_is_written_whose_condition_or_expiry_the_server_would_ignore() 
             partition.replace(sk, "2", &"etag".into()).await.map(drop),
             partition.delete(sk).if_exists().await.map(drop),
             partition.insert(sk, "2").expires_in(hour).await.map(drop),
-            partition.update(sk, |_| -> Value { panic!("the change cannot be applied") }).await.map(drop),
-            bucket.insert_batch(&[BatchInsert::new("p", sk, "2").if_absent()]).await,
-            bucket.insert_batch(&[BatchInsert::new("p", sk, "2").expires_in(hour)]).await,
+            partition
+                .update(sk, |_| -> Value { panic!("the change cannot be applied") })
+                .await
+                .map(drop),
+            bucket
+                .insert_batch(&[BatchInsert::new("p", sk, "2").if_absent()])
+                .await,
+            bucket
+                .insert_batch(&[BatchInsert::new("p", sk, "2").expires_in(hour)])
+                .await,
             bucket.watch_all_partitions().try_next().await.map(drop),
         ] {
             assert!(matches!(result, Err(Error::Unsupported)), "{result:?}");
@@ -39,17 +46,29 @@ async fn a_key_that_cannot_read_learns_from_the_answer_that_the_expiry_was_ignor
     let server = Server::start().await;
     server.inject(&[Fault::Refuse(403, "AccessDenied")]);
     let partition = server.bucket().partition("p");
-    let error = partition.insert("s", "v").expires_in(Duration::from_secs(1)).await.unwrap_err();
-    let Error::OutcomeUnknown(cause) = error else { panic!("{error:?}") };
-    assert!(matches!(*cause, Error::InvalidResponse(InvalidResponse::NoETag, _)), "{cause:?}");
+    let error = partition
+        .insert("s", "v")
+        .expires_in(Duration::from_secs(1))
+        .await
+        .unwrap_err();
+    let Error::OutcomeUnknown(cause) = error else {
+        panic!("{error:?}")
+    };
+    assert!(
+        matches!(*cause, Error::InvalidResponse(InvalidResponse::NoETag, _)),
+        "{cause:?}"
+    );
 }
 
 #[tokio::test]
 async fn a_key_that_cannot_read_sends_no_condition_that_may_be_ignored() {
     let server = Server::start().await;
     server.inject(&[Fault::Refuse(403, "AccessDenied")]);
-    let error =
-        server.bucket().write_batch(&[BatchInsert::new("p", "s", "v").if_absent()]).await.unwrap_err();
+    let error = server
+        .bucket()
+        .write_batch(&[BatchInsert::new("p", "s", "v").if_absent()])
+        .await
+        .unwrap_err();
     assert!(matches!(error, Error::AccessDenied(_)), "{error:?}");
     assert_eq!(server.store().count(), 0);
 }
@@ -64,13 +83,27 @@ fn a_number_that_json_lacks_is_refused_at_any_depth() {
     }
     let readings = |number: f64| {
         let series = BTreeMap::from([(1, vec![(0.5,), (number,)])]);
-        [Reading::Plain(number as f32), Reading::Pair(1, Some(number)), Reading::Named { series }]
+        [
+            Reading::Plain(number as f32),
+            Reading::Pair(1, Some(number)),
+            Reading::Named { series },
+        ]
     };
-    for reading in [f64::NAN, f64::INFINITY, f64::NEG_INFINITY].into_iter().flat_map(readings) {
-        assert!(matches!(to_json(&reading), Err(Error::Json(_))), "{:?}", serde_json::to_string(&reading));
+    for reading in [f64::NAN, f64::INFINITY, f64::NEG_INFINITY]
+        .into_iter()
+        .flat_map(readings)
+    {
+        assert!(
+            matches!(to_json(&reading), Err(Error::Json(_))),
+            "{:?}",
+            serde_json::to_string(&reading)
+        );
     }
     let finite = (readings(1.5), None::<f64>, u128::MAX, "NaN");
-    assert_eq!(to_json(&finite).unwrap(), serde_json::to_vec(&finite).unwrap());
+    assert_eq!(
+        to_json(&finite).unwrap(),
+        serde_json::to_vec(&finite).unwrap()
+    );
 }
 
 #[tokio::test]
@@ -78,14 +111,23 @@ async fn resolving_writes_only_where_there_is_a_conflict() {
     let server = Server::start().await;
     let bucket = server.bucket();
     let partition = server.bucket().partition("p");
-    assert_eq!(partition.resolve("s", &Union::lines()).await.unwrap(), Value::Tombstone);
+    assert_eq!(
+        partition.resolve("s", &Union::lines()).await.unwrap(),
+        Value::Tombstone
+    );
     bucket.insert_item("p", "s", "a\n", None).await.unwrap();
     let value = partition.resolve("s", &Union::lines()).await.unwrap();
     assert_eq!((value, server.store().count()), ("a\n".into(), 1));
 
     bucket.insert_item("p", "s", "b\n", None).await.unwrap();
-    assert_eq!(partition.resolve("s", &Union::lines()).await.unwrap(), "a\nb\n".into());
-    assert_eq!(server.store().read("p", "s").unwrap().values(), [Some(b"a\nb\n".to_vec())]);
+    assert_eq!(
+        partition.resolve("s", &Union::lines()).await.unwrap(),
+        "a\nb\n".into()
+    );
+    assert_eq!(
+        server.store().read("p", "s").unwrap().values(),
+        [Some(b"a\nb\n".to_vec())]
+    );
 }
 
 #[tokio::test]
@@ -101,5 +143,13 @@ async fn a_sibling_that_appears_while_resolving_is_merged_too() {
         }
         Union::lines().resolve(siblings)
     };
-    assert_eq!(server.bucket().partition("p").resolve("s", &interrupted).await.unwrap(), "a\nb\nc\n".into());
+    assert_eq!(
+        server
+            .bucket()
+            .partition("p")
+            .resolve("s", &interrupted)
+            .await
+            .unwrap(),
+        "a\nb\nc\n".into()
+    );
 }

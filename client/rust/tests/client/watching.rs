@@ -13,17 +13,32 @@ async fn next(watch: &mut Events) -> Changes {
     let mut items = Vec::new();
     let mut is_whole = false;
     loop {
-        match watch.try_next().await.unwrap().expect("a watch does not end") {
+        match watch
+            .try_next()
+            .await
+            .unwrap()
+            .expect("a watch does not end")
+        {
             Event::Item { entry, .. } => items.push(entry),
             Event::Reset { .. } => is_whole = true,
-            Event::Cursor(marker) => return Changes { items, marker, is_whole },
+            Event::Cursor(marker) => {
+                return Changes {
+                    items,
+                    marker,
+                    is_whole,
+                };
+            }
             Event::Prune(_) | Event::Ready => {}
         }
     }
 }
 
 fn keys(changes: &Changes) -> Vec<&str> {
-    changes.items.iter().map(|entry| entry.sort_key.as_str()).collect()
+    changes
+        .items
+        .iter()
+        .map(|entry| entry.sort_key.as_str())
+        .collect()
 }
 
 #[tokio::test]
@@ -36,7 +51,10 @@ async fn the_content_comes_first_then_each_change() {
     assert_eq!(keys(&next(&mut watch).await), ["a1"]);
 
     let (changes, written) = tokio::join!(next(&mut watch), async {
-        bucket.insert_item("p", "b2", "outside", None).await.unwrap();
+        bucket
+            .insert_item("p", "b2", "outside", None)
+            .await
+            .unwrap();
         bucket.insert_item("p", "a2", "v", None).await
     });
     written.unwrap();
@@ -68,7 +86,10 @@ async fn a_watch_resumes_where_another_one_stopped() {
     bucket.insert_item("p", "one", "v", None).await.unwrap();
     let marker = next(&mut bucket.watch("p", PollRange::all())).await.marker;
     bucket.insert_item("p", "two", "v", None).await.unwrap();
-    assert_eq!(keys(&next(&mut bucket.watch("p", PollRange::all()).since(marker)).await), ["two"]);
+    assert_eq!(
+        keys(&next(&mut bucket.watch("p", PollRange::all()).since(marker)).await),
+        ["two"]
+    );
 }
 
 #[tokio::test]
@@ -79,7 +100,9 @@ async fn every_final_state_is_seen_though_the_server_is_killed_meanwhile() {
     let bucket = server.bucket();
     let interruptions = Arc::new(Mutex::new(0));
     let heard = Arc::clone(&interruptions);
-    let mut watch = bucket.watch("p", PollRange::all()).on_interruption(move |_| *heard.lock().unwrap() += 1);
+    let mut watch = bucket
+        .watch("p", PollRange::all())
+        .on_interruption(move |_| *heard.lock().unwrap() += 1);
     next(&mut watch).await;
 
     let writes = async move {
@@ -92,7 +115,12 @@ async fn every_final_state_is_seen_though_the_server_is_killed_meanwhile() {
                 server = Server::start_with(store, address).await;
             }
             let seen = server.store().count();
-            server.store().write("p", &format!("key {}", n % 10), seen, Some(n.to_string().into()));
+            server.store().write(
+                "p",
+                &format!("key {}", n % 10),
+                seen,
+                Some(n.to_string().into()),
+            );
             tokio::task::yield_now().await;
         }
         server
@@ -111,8 +139,11 @@ async fn every_final_state_is_seen_though_the_server_is_killed_meanwhile() {
     let final_states = server.store().partition("p");
     assert_eq!(final_states.len(), 11);
     for (sk, item) in final_states {
-        let values: Vec<Value> =
-            item.values().into_iter().map(|value| value.map_or(Value::Tombstone, Value::from)).collect();
+        let values: Vec<Value> = item
+            .values()
+            .into_iter()
+            .map(|value| value.map_or(Value::Tombstone, Value::from))
+            .collect();
         assert_eq!(states[&sk], values, "{sk}");
     }
 }
@@ -130,7 +161,10 @@ async fn interruptions_are_reported_and_a_permanent_error_ends_the_watch() {
     // One call with its retries, then the refusal.
     server.inject(&[Fault::Refuse(503, "ServiceUnavailable"); limits::ATTEMPTS_MAX as usize]);
     server.inject(&[Fault::Refuse(403, "AccessDenied")]);
-    assert!(matches!(watch.next().await, Some(Err(Error::AccessDenied(_)))));
+    assert!(matches!(
+        watch.next().await,
+        Some(Err(Error::AccessDenied(_)))
+    ));
     assert!(watch.next().await.is_none());
     assert_eq!(errors.lock().unwrap().len(), 1);
 }
@@ -140,18 +174,37 @@ async fn a_watch_that_never_began_does_not_wait_for_ever() {
     let server = Server::start().await;
     server.inject(&[Fault::Refuse(503, "ServiceUnavailable"); limits::ATTEMPTS_MAX as usize]);
     let mut watch = server.bucket().watch("p", PollRange::all());
-    assert!(matches!(watch.next().await, Some(Err(Error::Unavailable(_)))));
+    assert!(matches!(
+        watch.next().await,
+        Some(Err(Error::Unavailable(_)))
+    ));
 }
 
 #[tokio::test]
 async fn a_refused_marker_begins_the_watch_again_once_and_with_its_reason() {
     let server = Server::start().await;
-    let resumed = || server.bucket().watch("p", PollRange::all()).since("old".into());
-    for (code, reason) in [("SeenMarkerExpired", ResetReason::Expired), ("SeenMarkerLost", ResetReason::Lost)]
-    {
+    let resumed = || {
+        server
+            .bucket()
+            .watch("p", PollRange::all())
+            .since("old".into())
+    };
+    for (code, reason) in [
+        ("SeenMarkerExpired", ResetReason::Expired),
+        ("SeenMarkerLost", ResetReason::Lost),
+    ] {
         server.inject(&[Fault::Refuse(400, code)]);
-        assert_eq!(resumed().try_next().await.unwrap(), Some(Event::Reset { partition_key: None, reason }));
+        assert_eq!(
+            resumed().try_next().await.unwrap(),
+            Some(Event::Reset {
+                partition_key: None,
+                reason
+            })
+        );
         server.inject(&[Fault::Refuse(400, code); 2]);
-        assert!(resumed().try_next().await.is_err(), "the second poll had no marker");
+        assert!(
+            resumed().try_next().await.is_err(),
+            "the second poll had no marker"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! The partitions of a bucket and the items of a partition. A page reads only its own rows, however many there are.
+//! The partitions of a bucket and the items of a partition. A page reads only its own rows, however
+//! many there are.
 
 use super::buckets::{self, address, conflicts};
 use super::queue;
@@ -23,7 +24,16 @@ use troupe_gateway::http::k2v::Listing;
 use troupe_quorum::message::transaction::JobKey;
 
 /// The fields of the query that select rows, besides `start`.
-const SELECTION: &[&str] = &["bucket", "pk", "prefix", "end", "reverse", "conflicts", "deleted", "dead"];
+const SELECTION: &[&str] = &[
+    "bucket",
+    "pk",
+    "prefix",
+    "end",
+    "reverse",
+    "conflicts",
+    "deleted",
+    "dead",
+];
 
 /// What a list shows of an item.
 #[derive(Hash)]
@@ -38,7 +48,9 @@ struct ItemSummary {
 
 pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     let items = visit.items(READ_ITEMS)?;
-    let Some(name) = visit.query.get("bucket") else { return choose_bucket(visit).await };
+    let Some(name) = visit.query.get("bucket") else {
+        return choose_bucket(visit).await;
+    };
     let bucket = items.bucket(name)?;
     let actions = html! {
         @if visit.may("GetBucketInfo") { a.button href=(url("/bucket", &[("id", &bucket.to_string())])) { "About the bucket" } }
@@ -50,17 +62,30 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     };
     let mut parents = parents(visit);
     parents.pop();
-    Ok(Page { section: "Browse", title: title.to_owned(), parents, actions, body, updates })
+    Ok(Page {
+        section: "Browse",
+        title: title.to_owned(),
+        parents,
+        actions,
+        body,
+        updates,
+    })
 }
 
 /// The pages from the list of buckets down to the query's partition, if it names one.
 pub(super) fn parents(visit: &Visit<'_>) -> Vec<(String, String)> {
     let link = |title: &str, kept| (title.to_owned(), visit.query.url("/browse", kept, &[]));
-    let partition = visit.query.get("pk").map(|key| link(key, &["bucket", "pk"]));
-    [link("Browse", &[]), link(visit.query.text("bucket"), &["bucket"])]
-        .into_iter()
-        .chain(partition)
-        .collect()
+    let partition = visit
+        .query
+        .get("pk")
+        .map(|key| link(key, &["bucket", "pk"]));
+    [
+        link("Browse", &[]),
+        link(visit.query.text("bucket"), &["bucket"]),
+    ]
+    .into_iter()
+    .chain(partition)
+    .collect()
 }
 
 async fn choose_bucket(visit: &Visit<'_>) -> Result<Page, CallFailure> {
@@ -69,7 +94,10 @@ async fn choose_bucket(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         return Ok(Page::of("Browse", form));
     }
     let list = buckets::list(visit, "/browse", |bucket| {
-        url("/browse", &[("bucket", address(&bucket.global_aliases, &bucket.id))])
+        url(
+            "/browse",
+            &[("bucket", address(&bucket.global_aliases, &bucket.id))],
+        )
     });
     Ok(Page::of("Browse", list.await?))
 }
@@ -90,9 +118,17 @@ fn listing(visit: &Visit<'_>) -> Listing {
 async fn partitions(visit: &Visit<'_>, bucket: BucketId) -> Result<Markup, CallFailure> {
     let name = visit.query.text("bucket");
     let listing = listing(visit);
-    let page = visit.items(READ_ITEMS)?.partitions(bucket, &listing).await?;
+    let page = visit
+        .items(READ_ITEMS)?
+        .partitions(bucket, &listing)
+        .await?;
     visit.api.require(READ_ITEMS)?;
-    let columns = [("Partition key", ""), ("Items", "num"), ("Conflicts", "num wide"), ("Size", "num")];
+    let columns = [
+        ("Partition key", ""),
+        ("Items", "num"),
+        ("Conflicts", "num wide"),
+        ("Size", "num"),
+    ];
     let rows = rows(visit, &columns, page, |key, counters| {
         html! {
             tr {
@@ -108,16 +144,26 @@ async fn partitions(visit: &Visit<'_>, bucket: BucketId) -> Result<Markup, CallF
     )
 }
 
-async fn partition(visit: &Visit<'_>, bucket: BucketId, key: &str) -> Result<(Markup, Updates), CallFailure> {
+async fn partition(
+    visit: &Visit<'_>,
+    bucket: BucketId,
+    key: &str,
+) -> Result<(Markup, Updates), CallFailure> {
     let partition = Partition::new(bucket, PartitionKey::new(key).map_err(ApiError::from)?);
     let listing = listing(visit);
     let query = &visit.query;
     let conflicts_only = query.has("conflicts");
     let with_deleted = query.has("deleted");
-    let summary = |item: &Item<'_>| Some(summarise(item)).filter(|item| item.siblings > 1 || !conflicts_only);
-    let read =
-        async || Ok(visit.items(READ_ITEMS)?.items(&partition, &listing, with_deleted, &summary).await?);
-    let (page, fingerprint) = read_when_changed(visit, (&partition, query.get("prefix")), read).await?;
+    let summary =
+        |item: &Item<'_>| Some(summarise(item)).filter(|item| item.siblings > 1 || !conflicts_only);
+    let read = async || {
+        Ok(visit
+            .items(READ_ITEMS)?
+            .items(&partition, &listing, with_deleted, &summary)
+            .await?)
+    };
+    let (page, fingerprint) =
+        read_when_changed(visit, (&partition, query.get("prefix")), read).await?;
     let jobs = queue::summary(visit, &partition).await?;
     let columns = [("Sort key", "third"), ("Value", ""), ("Size", "num wide")];
     let rows = rows(visit, &columns, page, |key, item| {
@@ -135,25 +181,36 @@ async fn partition(visit: &Visit<'_>, bucket: BucketId, key: &str) -> Result<(Ma
         }
     });
     let options = html! { (checkbox("Conflicts only", "conflicts", conflicts_only)) (checkbox("Deleted too", "deleted", with_deleted)) };
-    let dead_letters =
-        html! { @if jobs.is_some() { (field("Dead letters", "dead", query.text("dead"), "partition key")) } };
+    let dead_letters = html! { @if jobs.is_some() { (field("Dead letters", "dead", query.text("dead"), "partition key")) } };
     let body = html! {
         div id="queue" data-live { @if let Some(jobs) = &jobs { (jobs) } }
         section.card { (range_filter(visit, &dead_letters, &options)) div id="list" data-live { (rows) } }
         div id="snippets" data-live { (snippets::of_range(visit, &listing)) }
     };
     // Jobs become due without a write.
-    Ok((body, if jobs.is_some() { Updates::Periodic } else { Updates::OnChange(fingerprint) }))
+    Ok((
+        body,
+        if jobs.is_some() {
+            Updates::Periodic
+        } else {
+            Updates::OnChange(fingerprint)
+        },
+    ))
 }
 
 fn summarise(item: &Item<'_>) -> ItemSummary {
     let values = item.values();
     let live = || values.iter().filter_map(|value| value.bytes());
     ItemSummary {
-        beginning: live().next().map(|bytes| bytes[..bytes.len().min(CELL_BYTES_MAX + 4)].to_vec()),
+        beginning: live()
+            .next()
+            .map(|bytes| bytes[..bytes.len().min(CELL_BYTES_MAX + 4)].to_vec()),
         siblings: values.len(),
         bytes: live().map(<[u8]>::len).sum(),
-        expires: values.iter().filter_map(|value| Some(value.expiry()?.unix_ms())).min(),
+        expires: values
+            .iter()
+            .filter_map(|value| Some(value.expiry()?.unix_ms()))
+            .min(),
     }
 }
 
@@ -173,7 +230,11 @@ fn range_filter(visit: &Visit<'_>, more_fields: &Markup, options: &Markup) -> Ma
     } else {
         ("pk", query.text("pk"))
     };
-    filter(&url("/browse", &[]), &[("bucket", query.text("bucket")), key], &fields)
+    filter(
+        &url("/browse", &[]),
+        &[("bucket", query.text("bucket")), key],
+        &fields,
+    )
 }
 
 /// The table of a page, and the links to the next one and the first.
@@ -184,11 +245,20 @@ fn rows<T>(
     render: impl Fn(&str, &T) -> Markup,
 ) -> Markup {
     let is_empty = page.rows.is_empty();
-    let (markup, left_out) = fit(page.rows, (ROWS_MAX, LIST_BYTES_MAX), |(key, row)| render(key, row));
+    let (markup, left_out) = fit(page.rows, (ROWS_MAX, LIST_BYTES_MAX), |(key, row)| {
+        render(key, row)
+    });
     let link = |resume: &str| {
-        visit.query.url("/browse", SELECTION, &[("start", visit.query.text("start")), ("resume", resume)])
+        visit.query.url(
+            "/browse",
+            SELECTION,
+            &[("start", visit.query.text("start")), ("resume", resume)],
+        )
     };
-    let next = left_out.map(|(key, _)| key).or(page.next).map(|key| link(&key));
+    let next = left_out
+        .map(|(key, _)| key)
+        .or(page.next)
+        .map(|key| link(&key));
     html! {
         @if !is_empty { (table(columns, &markup)) }
         @else if next.is_some() { (empty("Nothing so far", "No item matches in this part of the range. The next page continues the search.")) }

@@ -13,8 +13,8 @@ use crate::console::widgets::{
 };
 use crate::endpoint::READ_ITEMS;
 use crate::model::{
-    ApiBucketQuotas, GetBucketInfoResponse, ListLargestPartitionsResponse, MultiResponse, TopResp, TopUser,
-    UpdateBucketRequestBody,
+    ApiBucketQuotas, GetBucketInfoResponse, ListLargestPartitionsResponse, MultiResponse, TopResp,
+    TopUser, UpdateBucketRequestBody,
 };
 use crate::{BucketUsage, CallFailure};
 use maud::{Markup, html};
@@ -37,7 +37,9 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         grants::of_bucket(visit, &bucket),
     );
     let quota = |used, limit: Option<u64>, unit: fn(u64) -> String| match limit {
-        Some(limit) => html! { (usage_bar(used, limit)) "Quota: " (unit(used)) " of " (unit(limit)) " used" },
+        Some(limit) => {
+            html! { (usage_bar(used, limit)) "Quota: " (unit(used)) " of " (unit(limit)) " used" }
+        }
         None => html! { "no quota" },
     };
     let conflicts = totals.map_or("unknown".to_owned(), |totals| count(totals.conflicts));
@@ -70,7 +72,10 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
 
 fn actions(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Markup {
     let id = [("id", bucket.id.as_str())];
-    let ApiBucketQuotas { max_size, max_objects } = bucket.quotas;
+    let ApiBucketQuotas {
+        max_size,
+        max_objects,
+    } = bucket.quotas;
     html! {
         @if visit.may(READ_ITEMS) {
             a.button.primary href=(url("/browse", &[("bucket", address(&bucket.global_aliases, &bucket.id))])) { "Browse" }
@@ -92,22 +97,47 @@ fn actions(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Markup {
 
 /// A size for a form: with a unit if that loses nothing.
 pub(super) fn exact_size(bytes: u64) -> String {
-    Some(size(bytes)).filter(|text| text.parse() == Ok(Bytes(bytes))).unwrap_or_else(|| bytes.to_string())
+    Some(size(bytes))
+        .filter(|text| text.parse() == Ok(Bytes(bytes)))
+        .unwrap_or_else(|| bytes.to_string())
 }
 
 fn partition_link(visit: &Visit<'_>, bucket: &GetBucketInfoResponse, key: &str) -> Markup {
-    let href = url("/browse", &[("bucket", address(&bucket.global_aliases, &bucket.id)), ("pk", key)]);
+    let href = url(
+        "/browse",
+        &[
+            ("bucket", address(&bucket.global_aliases, &bucket.id)),
+            ("pk", key),
+        ],
+    );
     html! { @if visit.may(READ_ITEMS) { a.key href=(href) { (cell(key)) } } @else { span.key { (cell(key)) } } }
 }
 
 async fn largest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Markup, CallFailure> {
-    let scan = if visit.query.has("scan") { String::new() } else { PARTITIONS_SCANNED.to_string() };
-    let found: ListLargestPartitionsResponse =
-        visit.api.get("ListLargestPartitions", &[("id", &bucket.id), ("scan", &scan)]).await?;
-    let Some(first) = found.partitions.first() else {
-        return Ok(card("Largest partitions", &html! { p.hint { "The bucket is empty." } }));
+    let scan = if visit.query.has("scan") {
+        String::new()
+    } else {
+        PARTITIONS_SCANNED.to_string()
     };
-    let columns = [("Partition", ""), ("Items", "num"), ("Deleted", "num"), ("Stored", "num")];
+    let found: ListLargestPartitionsResponse = visit
+        .api
+        .get(
+            "ListLargestPartitions",
+            &[("id", &bucket.id), ("scan", &scan)],
+        )
+        .await?;
+    let Some(first) = found.partitions.first() else {
+        return Ok(card(
+            "Largest partitions",
+            &html! { p.hint { "The bucket is empty." } },
+        ));
+    };
+    let columns = [
+        ("Partition", ""),
+        ("Items", "num"),
+        ("Deleted", "num"),
+        ("Stored", "num"),
+    ];
     let rows = found.partitions.iter().take(PARTITION_ROWS);
     let content = html! {
         (bounded_table(&columns, rows, (SIDE_LIST_BYTES_MAX, "troupe bucket largest"), |row| html! {
@@ -128,7 +158,8 @@ async fn largest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Ma
     Ok(card("Largest partitions", &content))
 }
 
-/// Nodes count operations by partition only during a sample, so the page takes one only if it is asked to.
+/// Nodes count operations by partition only during a sample, so the page takes one only if it is
+/// asked to.
 async fn busiest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Markup, CallFailure> {
     visit.api.require("GetTop")?;
     let mut sums: BTreeMap<String, (u64, u64)> = BTreeMap::new();
@@ -138,7 +169,11 @@ async fn busiest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Ma
         users = TopUser::sums(samples.success.values());
         users.retain(|user| user.bucket == address(&bucket.global_aliases, &bucket.id));
         let prefix = format!("{}/", address(&bucket.global_aliases, &bucket.id));
-        for row in samples.success.values().flat_map(|sample| &sample.partitions) {
+        for row in samples
+            .success
+            .values()
+            .flat_map(|sample| &sample.partitions)
+        {
             if let Some(key) = row.name.strip_prefix(&prefix) {
                 let (reads, writes) = sums.entry(key.to_owned()).or_default();
                 *reads = reads.saturating_add(row.reads);
@@ -150,7 +185,11 @@ async fn busiest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Ma
     rows.sort_by_key(|(_, (reads, writes))| Reverse(reads.saturating_add(*writes)));
     let rate = |count: u64| format!("{:.1}", count as f64 / f64::from(TOP_SECONDS_DEFAULT));
     let columns = [("Partition", ""), ("Reads/s", "num"), ("Writes/s", "num")];
-    let user_columns = [("Temporary credentials for", ""), ("Operations/s", "num"), ("Refused/s", "num")];
+    let user_columns = [
+        ("Temporary credentials for", ""),
+        ("Operations/s", "num"),
+        ("Refused/s", "num"),
+    ];
     let content = html! {
         @if !rows.is_empty() {
             (bounded_table(&columns, rows.iter().take(PARTITION_ROWS), (SIDE_LIST_BYTES_MAX, "troupe top"), |(key, (reads, writes))| html! {
@@ -176,16 +215,31 @@ async fn busiest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Ma
 
 pub(super) async fn set_quotas(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
     let id = [("id", visit.query.text("id"))];
-    let max_size = form.parsed("size", "a size such as 10 GB, or empty")?.map(|Bytes(bytes)| bytes);
-    let quotas = Some(ApiBucketQuotas { max_size, max_objects: form.parsed("items", "a number, or empty")? });
+    let max_size = form
+        .parsed("size", "a size such as 10 GB, or empty")?
+        .map(|Bytes(bytes)| bytes);
+    let quotas = Some(ApiBucketQuotas {
+        max_size,
+        max_objects: form.parsed("items", "a number, or empty")?,
+    });
     visit
         .api
-        .post::<IgnoredAny>("UpdateBucket", &id, &UpdateBucketRequestBody { quotas, ..Default::default() })
+        .post::<IgnoredAny>(
+            "UpdateBucket",
+            &id,
+            &UpdateBucketRequestBody {
+                quotas,
+                ..Default::default()
+            },
+        )
         .await?;
     Ok(Done::new(url("/bucket", &id), "The quotas are set."))
 }
 
 pub(super) async fn delete(visit: &Visit<'_>) -> Result<Done, CallFailure> {
-    visit.api.get::<()>("DeleteBucket", &[("id", visit.query.text("id"))]).await?;
+    visit
+        .api
+        .get::<()>("DeleteBucket", &[("id", visit.query.text("id"))])
+        .await?;
     Ok(Done::new(url("/buckets", &[]), "The bucket is deleted."))
 }

@@ -23,8 +23,14 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
             }))
         }
     };
-    let body = list(visit, "/buckets", |bucket| url("/bucket", &[("id", &bucket.id)])).await?;
-    Ok(Page { actions, ..Page::of("Buckets", body) })
+    let body = list(visit, "/buckets", |bucket| {
+        url("/bucket", &[("id", &bucket.id)])
+    })
+    .await?;
+    Ok(Page {
+        actions,
+        ..Page::of("Buckets", body)
+    })
 }
 
 /// The name under which K2V calls reach a bucket.
@@ -34,7 +40,10 @@ pub(super) fn address<'b>(global_aliases: &'b [String], id: &'b str) -> &'b str 
 
 /// The name under which a bucket is displayed.
 pub(super) fn display_name(global_aliases: &[String], id: &str) -> String {
-    global_aliases.first().cloned().unwrap_or_else(|| short_id(id))
+    global_aliases
+        .first()
+        .cloned()
+        .unwrap_or_else(|| short_id(id))
 }
 
 /// The filter and the table of the page at `path`. `link` gives the URL behind each name.
@@ -46,13 +55,18 @@ pub(super) async fn list(
     let mut buckets: Vec<ListBucketsResponseItem> =
         visit.api.get("ListBuckets", &[("totals", "true")]).await?;
     if buckets.is_empty() {
-        let hint = "A bucket holds the items of one application. `troupe bucket create NAME` creates one.";
+        let hint =
+            "A bucket holds the items of one application. `troupe bucket create NAME` creates one.";
         return Ok(html! { section.card { (empty("No buckets yet", hint)) } });
     }
     let search = visit.query.text("q").trim().to_lowercase();
     let order = visit.query.text("order");
     buckets.retain(|bucket| {
-        bucket.id.starts_with(&search) || bucket.global_aliases.iter().any(|name| name.contains(&search))
+        bucket.id.starts_with(&search)
+            || bucket
+                .global_aliases
+                .iter()
+                .any(|name| name.contains(&search))
     });
     buckets.sort_by_cached_key(|bucket| {
         let totals = bucket.totals.unwrap_or_default();
@@ -62,7 +76,10 @@ pub(super) async fn list(
             "conflicts" => totals.conflicts,
             _ => 0,
         };
-        (Reverse(weight), display_name(&bucket.global_aliases, &bucket.id))
+        (
+            Reverse(weight),
+            display_name(&bucket.global_aliases, &bucket.id),
+        )
     });
     let columns = [
         ("Name", ""),
@@ -90,7 +107,10 @@ pub(super) async fn list(
 }
 
 fn row(visit: &Visit<'_>, bucket: &ListBucketsResponseItem, href: &str) -> Markup {
-    let browse = url("/browse", &[("bucket", address(&bucket.global_aliases, &bucket.id))]);
+    let browse = url(
+        "/browse",
+        &[("bucket", address(&bucket.global_aliases, &bucket.id))],
+    );
     html! {
         tr {
             td { a.name href=(href) { (cell(&display_name(&bucket.global_aliases, &bucket.id))) } }
@@ -116,8 +136,10 @@ pub(super) fn conflicts(number: u64) -> Markup {
 }
 
 pub(super) async fn create(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
-    let request =
-        CreateBucketRequest { global_alias: Some(form.text("name").trim().to_owned()), local_alias: None };
+    let request = CreateBucketRequest {
+        global_alias: Some(form.text("name").trim().to_owned()),
+        local_alias: None,
+    };
     let bucket: GetBucketInfoResponse = visit.api.post("CreateBucket", &[], &request).await?;
     Ok(Done::new(
         url("/bucket", &[("id", &bucket.id)]),

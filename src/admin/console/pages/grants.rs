@@ -1,5 +1,5 @@
-//! Which key may do what in which bucket. The page of a bucket and the page of a key show the same table from their
-//! side.
+//! Which key may do what in which bucket. The page of a bucket and the page of a key show the same
+//! table from their side.
 
 use super::buckets::{address, display_name};
 use crate::CallFailure;
@@ -34,11 +34,19 @@ struct GrantRow<'a> {
 
 impl Side {
     fn of_form(visit: &Visit<'_>) -> Side {
-        if visit.query.text("page") == "/key" { Side::Key } else { Side::Bucket }
+        if visit.query.text("page") == "/key" {
+            Side::Key
+        } else {
+            Side::Bucket
+        }
     }
 
     fn path(self) -> &'static str {
-        if self == Side::Bucket { "/bucket" } else { "/key" }
+        if self == Side::Bucket {
+            "/bucket"
+        } else {
+            "/key"
+        }
     }
 
     /// The noun, the path and the describing call of the other side.
@@ -59,7 +67,12 @@ pub(super) async fn of_bucket(visit: &Visit<'_>, bucket: &GetBucketInfoResponse)
         prefixes: [key.read_prefix.as_deref(), key.write_prefix.as_deref()],
     });
     let keys: Vec<ListKeysResponseItem> = visit.api.get("ListKeys", &[]).await.unwrap_or_default();
-    section(visit, Side::Bucket, &rows.collect::<Vec<_>>(), keys.iter().map(|key| key.name.as_str()))
+    section(
+        visit,
+        Side::Bucket,
+        &rows.collect::<Vec<_>>(),
+        keys.iter().map(|key| key.name.as_str()),
+    )
 }
 
 pub(super) async fn of_key(visit: &Visit<'_>, key: &GetKeyInfoResponse) -> Markup {
@@ -67,10 +80,16 @@ pub(super) async fn of_key(visit: &Visit<'_>, key: &GetKeyInfoResponse) -> Marku
         id: &bucket.id,
         name: display_name(&bucket.global_aliases, &bucket.id),
         permissions: bucket.permissions,
-        prefixes: [bucket.read_prefix.as_deref(), bucket.write_prefix.as_deref()],
+        prefixes: [
+            bucket.read_prefix.as_deref(),
+            bucket.write_prefix.as_deref(),
+        ],
     });
-    let buckets: Vec<ListBucketsResponseItem> = visit.api.get("ListBuckets", &[]).await.unwrap_or_default();
-    let names = buckets.iter().map(|bucket| address(&bucket.global_aliases, &bucket.id));
+    let buckets: Vec<ListBucketsResponseItem> =
+        visit.api.get("ListBuckets", &[]).await.unwrap_or_default();
+    let names = buckets
+        .iter()
+        .map(|bucket| address(&bucket.global_aliases, &bucket.id));
     section(visit, Side::Key, &rows.collect::<Vec<_>>(), names)
 }
 
@@ -81,14 +100,20 @@ fn section<'n>(
     names: impl Iterator<Item = &'n str>,
 ) -> Markup {
     let (noun, path, lookup) = side.other();
-    let action =
-        |path, other: &str| visit.query.url(path, &["id"], &[("page", side.path()), ("other", other)]);
+    let action = |path, other: &str| {
+        visit
+            .query
+            .url(path, &["id"], &[("page", side.path()), ("other", other)])
+    };
     let may_deny = visit.may("DenyBucketKey");
     let columns = [(noun, ""), ("May", ""), ("Change", "end")];
     let row = |row: &GrantRow<'_>| {
         let ApiBucketKeyPerm { read, write, owner } = row.permissions;
-        let held =
-            [("read", read, row.prefixes[0]), ("write", write, row.prefixes[1]), ("owner", owner, None)];
+        let held = [
+            ("read", read, row.prefixes[0]),
+            ("write", write, row.prefixes[1]),
+            ("owner", owner, None),
+        ];
         let held = held.iter().filter(|(_, is_held, _)| *is_held);
         html! {
             tr {
@@ -131,29 +156,67 @@ pub(super) async fn allow(visit: &Visit<'_>, form: &Fields) -> Result<Done, Call
     let side = Side::of_form(visit);
     let search = [("search", form.text("other").trim())];
     let other = match side {
-        Side::Bucket => visit.api.get::<GetKeyInfoResponse>("GetKeyInfo", &search).await?.access_key_id,
-        Side::Key => visit.api.get::<GetBucketInfoResponse>("GetBucketInfo", &search).await?.id,
+        Side::Bucket => {
+            visit
+                .api
+                .get::<GetKeyInfoResponse>("GetKeyInfo", &search)
+                .await?
+                .access_key_id
+        }
+        Side::Key => {
+            visit
+                .api
+                .get::<GetBucketInfoResponse>("GetBucketInfo", &search)
+                .await?
+                .id
+        }
     };
     change(visit, form, "AllowBucketKey", other).await
 }
 
 pub(super) async fn deny(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
-    change(visit, form, "DenyBucketKey", visit.query.text("other").to_owned()).await
+    change(
+        visit,
+        form,
+        "DenyBucketKey",
+        visit.query.text("other").to_owned(),
+    )
+    .await
 }
 
-async fn change(visit: &Visit<'_>, form: &Fields, call: &str, other: String) -> Result<Done, CallFailure> {
+async fn change(
+    visit: &Visit<'_>,
+    form: &Fields,
+    call: &str,
+    other: String,
+) -> Result<Done, CallFailure> {
     let side = Side::of_form(visit);
     let own = visit.query.text("id");
-    let permissions =
-        ApiBucketKeyPerm { read: form.has("read"), write: form.has("write"), owner: form.has("owner") };
+    let permissions = ApiBucketKeyPerm {
+        read: form.has("read"),
+        write: form.has("write"),
+        owner: form.has("owner"),
+    };
     if permissions == ApiBucketKeyPerm::default() {
         return Err(invalid("choose at least one permission"));
     }
-    let (bucket_id, access_key_id) =
-        if side == Side::Bucket { (own.to_owned(), other) } else { (other, own.to_owned()) };
+    let (bucket_id, access_key_id) = if side == Side::Bucket {
+        (own.to_owned(), other)
+    } else {
+        (other, own.to_owned())
+    };
     let prefix = form.get("prefix").map(str::to_owned);
     let whole_bucket = form.has("whole_bucket");
-    let request = BucketKeyPermChangeRequest { bucket_id, access_key_id, permissions, prefix, whole_bucket };
+    let request = BucketKeyPermChangeRequest {
+        bucket_id,
+        access_key_id,
+        permissions,
+        prefix,
+        whole_bucket,
+    };
     visit.api.post::<IgnoredAny>(call, &[], &request).await?;
-    Ok(Done::new(url(side.path(), &[("id", own)]), "The permissions are changed."))
+    Ok(Done::new(
+        url(side.path(), &[("id", own)]),
+        "The permissions are changed.",
+    ))
 }

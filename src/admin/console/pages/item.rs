@@ -1,7 +1,7 @@
 //! One item: its values side by side, the editor, and downloads.
 //!
-//! Every form carries the ETag of what its page showed, and is refused if somebody else has written in between. A sibling
-//! would break a lock or a counter that applications write with conditions.
+//! Every form carries the ETag of what its page showed, and is refused if somebody else has written
+//! in between. A sibling would break a lock or a counter that applications write with conditions.
 
 use super::browse::parents;
 use super::snippets::{self, fingerprint, read_when_changed};
@@ -34,10 +34,16 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<HttpResponse, CallFailure>
     let query = &visit.query;
     let (partition, sort_key) = address(visit, READ_ITEMS, query)?;
     let read = async || Ok(visit.items(READ_ITEMS)?.read(&partition, &sort_key).await?);
-    let (item, seen) = read_when_changed(visit, (&partition, Some(sort_key.as_str())), read).await?;
+    let (item, seen) =
+        read_when_changed(visit, (&partition, Some(sort_key.as_str())), read).await?;
     let is_editing = query.has("edit") && visit.may(WRITE_ITEMS);
     let values = if query.has("whole") {
-        value_card(visit, "Value", chosen(visit, &item, "whole")?, LIST_BYTES_MAX)
+        value_card(
+            visit,
+            "Value",
+            chosen(visit, &item, "whole")?,
+            LIST_BYTES_MAX,
+        )
     } else {
         values(visit, &item)
     };
@@ -47,7 +53,11 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<HttpResponse, CallFailure>
         @if !is_editing { (snippets::of_item(visit)) }
     };
     // A page of one value names it by its content, so it cannot follow a change.
-    let updates = if query.has("whole") { Updates::Never } else { Updates::OnChange(seen) };
+    let updates = if query.has("whole") {
+        Updates::Never
+    } else {
+        Updates::OnChange(seen)
+    };
     let page = Page {
         section: "Browse",
         title: sort_key.as_str().to_owned(),
@@ -72,7 +82,11 @@ pub(super) fn new_page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         div.buttons { button.primary { "Save" } }
     };
     let body = html! { section.card { (post_form(visit, &query.url("/item/save", &["bucket", "pk"], &[]), &form)) } };
-    Ok(Page { title: "New item".to_owned(), parents: parents(visit), ..Page::of("Browse", body) })
+    Ok(Page {
+        title: "New item".to_owned(),
+        parents: parents(visit),
+        ..Page::of("Browse", body)
+    })
 }
 
 /// A value as a file. No browser renders it, whatever it holds.
@@ -80,12 +94,22 @@ pub(super) async fn download(visit: &Visit<'_>) -> Result<HttpResponse, CallFail
     let (partition, sort_key) = address(visit, READ_ITEMS, &visit.query)?;
     let item = visit.items(READ_ITEMS)?.read(&partition, &sort_key).await?;
     visit.api.require(READ_ITEMS)?;
-    let bytes = chosen(visit, &item, "value")?.bytes.clone().unwrap_or_default();
-    let name: String =
-        sort_key.as_str().chars().take(64).map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
+    let bytes = chosen(visit, &item, "value")?
+        .bytes
+        .clone()
+        .unwrap_or_default();
+    let name: String = sort_key
+        .as_str()
+        .chars()
+        .take(64)
+        .map(|c| if c.is_ascii_alphanumeric() { c } else { '-' })
+        .collect();
     let response = HttpResponse::Ok()
         .content_type("application/octet-stream")
-        .insert_header((CONTENT_DISPOSITION, format!("attachment; filename=\"{name}.bin\"")))
+        .insert_header((
+            CONTENT_DISPOSITION,
+            format!("attachment; filename=\"{name}.bin\""),
+        ))
         .insert_header((CONTENT_SECURITY_POLICY, "default-src 'none'; sandbox"))
         .body(bytes);
     Ok(item.settle(response))
@@ -97,9 +121,14 @@ fn address(
     scope: &'static str,
     form: &Fields,
 ) -> Result<(Partition, SortKey), CallFailure> {
-    let bucket = visit.items_for(scope, form)?.bucket(visit.query.text("bucket"))?;
+    let bucket = visit
+        .items_for(scope, form)?
+        .bucket(visit.query.text("bucket"))?;
     let key = |name| visit.query.get(name).unwrap_or(form.text(name));
-    let partition = Partition::new(bucket, PartitionKey::new(key("pk")).map_err(ApiError::from)?);
+    let partition = Partition::new(
+        bucket,
+        PartitionKey::new(key("pk")).map_err(ApiError::from)?,
+    );
     Ok((partition, SortKey::new(key("sk")).map_err(ApiError::from)?))
 }
 
@@ -108,27 +137,57 @@ fn value_id(value: &ValueView) -> String {
     format!("{:x}", fingerprint(&value.bytes))
 }
 
-fn chosen<'i>(visit: &Visit<'_>, item: &'i ItemView, field: &str) -> Result<&'i ValueView, CallFailure> {
-    let value = item.values.iter().find(|value| value_id(value) == visit.query.text(field));
-    value
-        .ok_or_else(|| failure(StatusCode::NOT_FOUND, "the item no longer holds this value: reload its page"))
+fn chosen<'i>(
+    visit: &Visit<'_>,
+    item: &'i ItemView,
+    field: &str,
+) -> Result<&'i ValueView, CallFailure> {
+    let value = item
+        .values
+        .iter()
+        .find(|value| value_id(value) == visit.query.text(field));
+    value.ok_or_else(|| {
+        failure(
+            StatusCode::NOT_FOUND,
+            "the item no longer holds this value: reload its page",
+        )
+    })
 }
 
 fn values(visit: &Visit<'_>, item: &ItemView) -> Markup {
     let query = &visit.query;
     let siblings = item.values.len();
     let is_live = item.values.iter().any(|value| value.bytes.is_some());
-    let from = query.text("from").parse().ok().filter(|from| *from < siblings).unwrap_or(0usize);
+    let from = query
+        .text("from")
+        .parse()
+        .ok()
+        .filter(|from| *from < siblings)
+        .unwrap_or(0usize);
     let bytes_each = (VALUES_BYTES_MAX / siblings.clamp(1, SIBLINGS_MAX)).max(CELL_BYTES_MAX);
     // Long keys make each link of the page long.
-    let bytes_max = LIST_BYTES_MAX.saturating_sub(4 * query.url("/item", ITEM, &[]).len()).max(1);
-    let (cards, next) =
-        fit(item.values.iter().enumerate().skip(from), (SIBLINGS_MAX, bytes_max), |(at, value)| {
-            let title = if siblings == 1 { "Value".to_owned() } else { format!("Sibling {}", at + 1) };
+    let bytes_max = LIST_BYTES_MAX
+        .saturating_sub(4 * query.url("/item", ITEM, &[]).len())
+        .max(1);
+    let (cards, next) = fit(
+        item.values.iter().enumerate().skip(from),
+        (SIBLINGS_MAX, bytes_max),
+        |(at, value)| {
+            let title = if siblings == 1 {
+                "Value".to_owned()
+            } else {
+                format!("Sibling {}", at + 1)
+            };
             value_card(visit, &title, value, bytes_each)
-        });
-    let link =
-        |from: usize| query.url("/item", ITEM, &[("as", query.text("as")), ("from", &from.to_string())]);
+        },
+    );
+    let link = |from: usize| {
+        query.url(
+            "/item",
+            ITEM,
+            &[("as", query.text("as")), ("from", &from.to_string())],
+        )
+    };
     let next = next.map(|(at, _)| at);
     html! {
         @if siblings > 1 {
@@ -177,12 +236,20 @@ fn value_card(visit: &Visit<'_>, title: &str, value: &ValueView, bytes_max: usiz
     let format = ValueFormat::of(bytes, visit.query.text("as"));
     let query = &visit.query;
     let is_whole = visit.query.has("whole");
-    let from = query.text("at").parse().ok().filter(|from| is_whole && *from < bytes.len()).unwrap_or(0);
+    let from = query
+        .text("at")
+        .parse()
+        .ok()
+        .filter(|from| is_whole && *from < bytes.len())
+        .unwrap_or(0);
     let (content, next) = stored_text::value(bytes, format, from, bytes_max);
     let link = |path, name| query.url(path, ITEM, &[(name, &id), ("as", query.text("as"))]);
     let page_link = |at: usize| format!("{}&at={at}", link("/item", "whole"));
-    let position =
-        format!("Bytes {} to {}", count(from as u64 + 1), count(next.unwrap_or(bytes.len()) as u64));
+    let position = format!(
+        "Bytes {} to {}",
+        count(from as u64 + 1),
+        count(next.unwrap_or(bytes.len()) as u64)
+    );
     html! {
         section.card.value {
             div.heading {
@@ -204,7 +271,11 @@ fn editor_of(visit: &Visit<'_>, item: &ItemView, bytes_max: usize) -> Markup {
     // The form and the link that cancels it both name the item.
     let bytes_max = bytes_max.saturating_sub(2 * visit.query.url("/item", ITEM, &[]).len());
     let value = chosen(visit, item, "edit");
-    let bytes = value.as_ref().ok().and_then(|value| value.bytes.as_deref()).unwrap_or_default();
+    let bytes = value
+        .as_ref()
+        .ok()
+        .and_then(|value| value.bytes.as_deref())
+        .unwrap_or_default();
     let form = html! {
         (etag_field(item.etag))
         @if value.is_err() && visit.query.text("edit") != "new" { p.note.warning { "The item has changed. Its present values are below." } }
@@ -215,7 +286,11 @@ fn editor_of(visit: &Visit<'_>, item: &ItemView, bytes_max: usize) -> Markup {
         }
     };
     card(
-        if item.values.len() > 1 { "Merge" } else { "Edit" },
+        if item.values.len() > 1 {
+            "Merge"
+        } else {
+            "Edit"
+        },
         &post_form(visit, &visit.query.url("/item/save", ITEM, &[]), &form),
     )
 }
@@ -227,13 +302,17 @@ fn etag_field(etag: ETag) -> Markup {
 /// When the last value of the item expires; `None` if one never does.
 fn latest_expiry(item: &ItemView) -> Option<u64> {
     let live = item.values.iter().filter(|value| value.bytes.is_some());
-    live.map(|value| value.expires).collect::<Option<Vec<u64>>>()?.into_iter().max()
+    live.map(|value| value.expires)
+        .collect::<Option<Vec<u64>>>()?
+        .into_iter()
+        .max()
 }
 
 /// The editor is empty if the value takes more than `bytes_max` bytes of markup.
 fn editor_fields(bytes: &[u8], expires: Option<u64>, bytes_max: usize) -> Markup {
-    let edited =
-        (bytes.len() <= bytes_max).then(|| editable(bytes)).map(|(text, is_hex)| (text.render(), is_hex));
+    let edited = (bytes.len() <= bytes_max)
+        .then(|| editable(bytes))
+        .map(|(text, is_hex)| (text.render(), is_hex));
     let edited = edited.filter(|(text, _)| text.0.len() <= bytes_max);
     let is_too_long = edited.is_none();
     let (text, is_hex) = edited.unwrap_or_default();
@@ -253,15 +332,23 @@ fn editor_fields(bytes: &[u8], expires: Option<u64>, bytes_max: usize) -> Markup
     }
 }
 
-/// A value as the text of the editor, and whether that is hex. It is text only if a browser sends it back unchanged,
-/// and shows it as it is.
+/// A value as the text of the editor, and whether that is hex. It is text only if a browser sends
+/// it back unchanged, and shows it as it is.
 fn editable(bytes: &[u8]) -> (String, bool) {
     let is_plain = |c: char| {
-        !stored_text::is_invisible(c) || matches!(c, '\n' | '\t' | '\u{a0}' | '\u{200c}' | '\u{200d}')
+        !stored_text::is_invisible(c)
+            || matches!(c, '\n' | '\t' | '\u{a0}' | '\u{200c}' | '\u{200d}')
     };
     match str::from_utf8(bytes) {
         Ok(text) if text.chars().all(is_plain) => (text.to_owned(), false),
-        _ => (bytes.chunks(32).map(hex::encode).collect::<Vec<_>>().join("\n"), true),
+        _ => (
+            bytes
+                .chunks(32)
+                .map(hex::encode)
+                .collect::<Vec<_>>()
+                .join("\n"),
+            true,
+        ),
     }
 }
 
@@ -272,12 +359,32 @@ pub(super) async fn save(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallF
         // A browser sends every line end as CR LF.
         _ => form.text("value").replace("\r\n", "\n").into_bytes(),
     };
-    let expires = form.expiry()?.map(|date| u64::try_from(date.as_millisecond()).unwrap_or(0));
-    write(visit, form, ValueView { bytes: Some(bytes), expires }, "The value is saved.").await
+    let expires = form
+        .expiry()?
+        .map(|date| u64::try_from(date.as_millisecond()).unwrap_or(0));
+    write(
+        visit,
+        form,
+        ValueView {
+            bytes: Some(bytes),
+            expires,
+        },
+        "The value is saved.",
+    )
+    .await
 }
 
 pub(super) async fn delete(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
-    write(visit, form, ValueView { bytes: None, expires: None }, "The deletion is saved.").await
+    write(
+        visit,
+        form,
+        ValueView {
+            bytes: None,
+            expires: None,
+        },
+        "The deletion is saved.",
+    )
+    .await
 }
 
 async fn write(
@@ -287,9 +394,14 @@ async fn write(
     notice: &str,
 ) -> Result<Done, CallFailure> {
     let (partition, sort_key) = address(visit, WRITE_ITEMS, form)?;
-    let etag = ETag::from_digits(form.text("etag"))
-        .map_err(|_| invalid("the form lacks the ETag of the item, and nothing was done: reload the page"))?;
-    match visit.items(WRITE_ITEMS)?.write(&partition, &sort_key, etag, value).await {
+    let etag = ETag::from_digits(form.text("etag")).map_err(|_| {
+        invalid("the form lacks the ETag of the item, and nothing was done: reload the page")
+    })?;
+    match visit
+        .items(WRITE_ITEMS)?
+        .write(&partition, &sort_key, etag, value)
+        .await
+    {
         Err(error) if error.status() == StatusCode::PRECONDITION_FAILED => {
             let message = "the item is not as this form expects, because it was written or has expired meanwhile. \
                            Nothing was changed: copy what you typed, and open the item again";
@@ -297,7 +409,10 @@ async fn write(
         }
         written => written?,
     }
-    let item =
-        [("bucket", visit.query.text("bucket")), ("pk", partition.key.as_str()), ("sk", sort_key.as_str())];
+    let item = [
+        ("bucket", visit.query.text("bucket")),
+        ("pk", partition.key.as_str()),
+        ("sk", sort_key.as_str()),
+    ];
     Ok(Done::new(url("/item", &item), notice))
 }

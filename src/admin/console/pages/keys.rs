@@ -12,7 +12,8 @@ use crate::console::widgets::{
     Tone, badge, card, confirmed, count, empty, field, filter, paged_table, popup, size, when,
 };
 use crate::model::{
-    ApiKeyLimitChanges, ApiKeyLimits, GetKeyInfoResponse, ListKeysResponseItem, UpdateKeyRequestBody,
+    ApiKeyLimitChanges, ApiKeyLimits, GetKeyInfoResponse, ListKeysResponseItem,
+    UpdateKeyRequestBody,
 };
 use maud::{Markup, html};
 use serde::de::IgnoredAny;
@@ -27,7 +28,12 @@ pub(super) async fn list_page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         key.name.to_lowercase().contains(&search) || key.id.to_lowercase().starts_with(&search)
     });
     keys.sort_by(|a, b| a.name.cmp(&b.name));
-    let columns = [("Name", ""), ("Id", "wide"), ("Created", "num wide"), ("Expires", "num")];
+    let columns = [
+        ("Name", ""),
+        ("Id", "wide"),
+        ("Created", "num wide"),
+        ("Expires", "num"),
+    ];
     let row = |key: &ListKeysResponseItem| {
         html! {
             tr {
@@ -52,7 +58,10 @@ pub(super) async fn list_page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     let actions = html! {
         @if visit.may("CreateKey") { (popup(visit, ("New key", "primary"), &url("/key/create", &[]), &key_form("", "", "Create the key"))) }
     };
-    Ok(Page { actions, ..Page::of("Keys", body) })
+    Ok(Page {
+        actions,
+        ..Page::of("Keys", body)
+    })
 }
 
 pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
@@ -84,7 +93,11 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
             }))
         }
     };
-    let title = if key.name.is_empty() { key.access_key_id } else { key.name };
+    let title = if key.name.is_empty() {
+        key.access_key_id
+    } else {
+        key.name
+    };
     Ok(Page {
         title,
         parents: vec![("Keys".to_owned(), url("/keys", &[]))],
@@ -126,30 +139,49 @@ fn expiry(date: Option<&str>, is_expired: bool) -> Markup {
 fn request_of(form: &Fields) -> Result<UpdateKeyRequestBody, CallFailure> {
     let expiration = form.expiry()?.map(|date| date.to_string());
     let name = form.get("name").map(str::to_owned);
-    Ok(UpdateKeyRequestBody { name, never_expires: expiration.is_none(), expiration, ..Default::default() })
+    Ok(UpdateKeyRequestBody {
+        name,
+        never_expires: expiration.is_none(),
+        expiration,
+        ..Default::default()
+    })
 }
 
 pub(super) async fn create(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
     let key: GetKeyInfoResponse = visit.api.post("CreateKey", &[], &request_of(form)?).await?;
-    let text = "The key is created. Copy its secret now: the console shows it only this once.".to_owned();
+    let text =
+        "The key is created. Copy its secret now: the console shows it only this once.".to_owned();
     let next = url("/key", &[("id", &key.access_key_id)]);
     Ok(Done {
         next,
-        notice: Notice { text, credentials: key.secret_access_key.map(|secret| (key.access_key_id, secret)) },
+        notice: Notice {
+            text,
+            credentials: key
+                .secret_access_key
+                .map(|secret| (key.access_key_id, secret)),
+        },
     })
 }
 
 pub(super) async fn update(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
     let id = [("id", visit.query.text("id"))];
-    visit.api.post::<IgnoredAny>("UpdateKey", &id, &request_of(form)?).await?;
+    visit
+        .api
+        .post::<IgnoredAny>("UpdateKey", &id, &request_of(form)?)
+        .await?;
     Ok(Done::new(url("/key", &id), "The key is changed."))
 }
 
 pub(super) async fn set_limits(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
     let id = [("id", visit.query.text("id"))];
-    let positive =
-        |Bytes(bytes)| NonZeroU64::new(bytes).ok_or_else(|| invalid("a limit must be above 0, or empty"));
-    let bytes = |name| form.parsed(name, "a size such as 10MiB, or empty")?.map(positive).transpose();
+    let positive = |Bytes(bytes)| {
+        NonZeroU64::new(bytes).ok_or_else(|| invalid("a limit must be above 0, or empty"))
+    };
+    let bytes = |name| {
+        form.parsed(name, "a size such as 10MiB, or empty")?
+            .map(positive)
+            .transpose()
+    };
     let limits = Some(ApiKeyLimitChanges {
         requests_per_second: Some(form.parsed("requests", "a number above 0, or empty")?),
         bytes_per_second: Some(bytes("bytes")?),
@@ -157,12 +189,22 @@ pub(super) async fn set_limits(visit: &Visit<'_>, form: &Fields) -> Result<Done,
     });
     visit
         .api
-        .post::<IgnoredAny>("UpdateKey", &id, &UpdateKeyRequestBody { limits, ..Default::default() })
+        .post::<IgnoredAny>(
+            "UpdateKey",
+            &id,
+            &UpdateKeyRequestBody {
+                limits,
+                ..Default::default()
+            },
+        )
         .await?;
     Ok(Done::new(url("/key", &id), "The limits are set."))
 }
 
 pub(super) async fn delete(visit: &Visit<'_>) -> Result<Done, CallFailure> {
-    visit.api.get::<()>("DeleteKey", &[("id", visit.query.text("id"))]).await?;
+    visit
+        .api
+        .get::<()>("DeleteKey", &[("id", visit.query.text("id"))])
+        .await?;
     Ok(Done::new(url("/keys", &[]), "The key is deleted."))
 }

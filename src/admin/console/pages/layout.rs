@@ -8,8 +8,8 @@ use crate::console::limits::{LIST_BYTES_MAX, SIDE_LIST_BYTES_MAX};
 use crate::console::stored_text::cell;
 use crate::console::visit::{ALL_NODES, Done, Visit};
 use crate::console::widgets::{
-    Tone, badge, bar, bounded_table, card, checkbox, confirmed, count, counted, field, fit, or_reason,
-    paged_table, popup, post_form, sentence, short_id, size, stat, with_short_ids,
+    Tone, badge, bar, bounded_table, card, checkbox, confirmed, count, counted, field, fit,
+    or_reason, paged_table, popup, post_form, sentence, short_id, size, stat, with_short_ids,
 };
 use crate::model::{
     ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, ClusterLayoutVersionStatus,
@@ -29,17 +29,29 @@ const PREVIEW: &str = "PreviewClusterLayoutChanges";
 
 pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     let layout: GetClusterLayoutResponse = visit.api.get("GetClusterLayout", &[]).await?;
-    let status = visit.api.get::<GetClusterStatusResponse>("GetClusterStatus", &[]).await;
+    let status = visit
+        .api
+        .get::<GetClusterStatusResponse>("GetClusterStatus", &[])
+        .await;
     let nodes = status.map(|status| status.nodes).unwrap_or_default();
     let is_staged = layout.has_staged();
-    let preview = if is_staged { Some(visit.api.get::<Preview>(PREVIEW, &[]).await) } else { None };
+    let preview = if is_staged {
+        Some(visit.api.get::<Preview>(PREVIEW, &[]).await)
+    } else {
+        None
+    };
     let next = match &preview {
         Some(Ok(Preview::Success { new_layout, .. })) => Some(new_layout),
         _ => None,
     };
     let history = history(visit).await;
     let capacity = size(layout.partition_size.saturating_mul(SHARD_COUNT as u64));
-    let zones = layout.roles.iter().map(|role| &role.zone).collect::<BTreeSet<_>>().len() as u64;
+    let zones = layout
+        .roles
+        .iter()
+        .map(|role| &role.zone)
+        .collect::<BTreeSet<_>>()
+        .len() as u64;
     let body = html! {
         dl.stats {
             (stat("Version", &count(layout.version), &html! { (counted(layout.roles.len() as u64, "node")) " in " (counted(zones, "zone")) }))
@@ -50,7 +62,11 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         (roles(visit, &layout, next, &nodes))
         div.sections id="history" data-live { (or_reason("Versions", history)) }
     };
-    let copies = layout.staged_parameters.as_ref().unwrap_or(&layout.parameters).replication_factor;
+    let copies = layout
+        .staged_parameters
+        .as_ref()
+        .unwrap_or(&layout.parameters)
+        .replication_factor;
     let actions = html! {
         @if visit.may("UpdateClusterLayout") {
             (popup(visit, ("Change copies", ""), &url("/layout/copies", &[]), &html! {
@@ -60,8 +76,16 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         }
     };
     // A preview computes an assignment, which is too much work to repeat every few seconds.
-    let updates = if is_staged { Updates::Never } else { Updates::Periodic };
-    Ok(Page { actions, updates, ..Page::of("Layout", body) })
+    let updates = if is_staged {
+        Updates::Never
+    } else {
+        Updates::Periodic
+    };
+    Ok(Page {
+        actions,
+        updates,
+        ..Page::of("Layout", body)
+    })
 }
 
 fn staged(
@@ -119,17 +143,33 @@ fn roles(
     next: Option<&GetClusterLayoutResponse>,
     nodes: &[NodeResp],
 ) -> Markup {
-    let known = nodes.iter().map(|node| &node.id).chain(layout.roles.iter().map(|role| &role.id));
-    let ids: BTreeSet<_> = known.chain(layout.staged_role_changes.iter().map(|change| &change.id)).collect();
+    let known = nodes
+        .iter()
+        .map(|node| &node.id)
+        .chain(layout.roles.iter().map(|role| &role.id));
+    let ids: BTreeSet<_> = known
+        .chain(layout.staged_role_changes.iter().map(|change| &change.id))
+        .collect();
     let may_stage = visit.may("UpdateClusterLayout");
-    let columns = [("Node", ""), ("Role", ""), ("Shards", "wide"), ("Change", "end")];
+    let columns = [
+        ("Node", ""),
+        ("Role", ""),
+        ("Shards", "wide"),
+        ("Change", "end"),
+    ];
     let row = |id: &&String| {
         let role = layout.role(id);
         let node = nodes.iter().find(|node| node.id == **id);
-        let change =
-            layout.staged_role_changes.iter().find(|change| change.id == **id).map(|change| &change.action);
+        let change = layout
+            .staged_role_changes
+            .iter()
+            .find(|change| change.id == **id)
+            .map(|change| &change.action);
         let shards = |layout: &GetClusterLayoutResponse| {
-            layout.role(id).and_then(|role| role.stored_partitions).unwrap_or(0)
+            layout
+                .role(id)
+                .and_then(|role| role.stored_partitions)
+                .unwrap_or(0)
         };
         let now = shards(layout);
         let then = shards(next.unwrap_or(layout));
@@ -154,7 +194,16 @@ fn roles(
     };
     let columns = &columns[..3 + usize::from(may_stage)];
     let link = |from: &str| url("/layout", &[("from", from)]);
-    card("Roles", &paged_table(visit, (columns, LIST_BYTES_MAX), &Vec::from_iter(ids), row, link))
+    card(
+        "Roles",
+        &paged_table(
+            visit,
+            (columns, LIST_BYTES_MAX),
+            &Vec::from_iter(ids),
+            row,
+            link,
+        ),
+    )
 }
 
 fn role_words(zone: &str, capacity: Option<u64>, tags: &[String]) -> Markup {
@@ -164,10 +213,17 @@ fn role_words(zone: &str, capacity: Option<u64>, tags: &[String]) -> Markup {
     }
 }
 
-fn role_form(visit: &Visit<'_>, id: &str, layout: &GetClusterLayoutResponse, is_staged: bool) -> Markup {
+fn role_form(
+    visit: &Visit<'_>,
+    id: &str,
+    layout: &GetClusterLayoutResponse,
+    is_staged: bool,
+) -> Markup {
     let role = layout.role(id);
-    let (zone, capacity, tags) =
-        layout.next_role(id).map(|next| (next.zone, next.capacity, next.tags.join(", "))).unwrap_or_default();
+    let (zone, capacity, tags) = layout
+        .next_role(id)
+        .map(|next| (next.zone, next.capacity, next.tags.join(", ")))
+        .unwrap_or_default();
     let content = html! {
         (field("Zone", "zone", &zone, "paris"))
         (field("Capacity", "capacity", &capacity.map(super::bucket::exact_size).unwrap_or_default(), "500 GB"))
@@ -189,14 +245,23 @@ fn role_form(visit: &Visit<'_>, id: &str, layout: &GetClusterLayoutResponse, is_
 }
 
 async fn history(visit: &Visit<'_>) -> Result<Markup, CallFailure> {
-    let history: GetClusterLayoutHistoryResponse = visit.api.get("GetClusterLayoutHistory", &[]).await?;
+    let history: GetClusterLayoutHistoryResponse =
+        visit.api.get("GetClusterLayoutHistory", &[]).await?;
     let mut under_way = html! {};
     if history.update_trackers.is_some() {
-        let busy = LocalListWorkersRequest { busy_only: true, error_only: false };
+        let busy = LocalListWorkersRequest {
+            busy_only: true,
+            error_only: false,
+        };
         let workers = visit.api.post("ListWorkers", ALL_NODES, &busy).await;
-        let dry_run = WithdrawClusterLayoutRequest { version: history.current_version, dry_run: true };
-        let withdrawal =
-            visit.api.post::<ApplyClusterLayoutResponse>("WithdrawClusterLayout", &[], &dry_run).await;
+        let dry_run = WithdrawClusterLayoutRequest {
+            version: history.current_version,
+            dry_run: true,
+        };
+        let withdrawal = visit
+            .api
+            .post::<ApplyClusterLayoutResponse>("WithdrawClusterLayout", &[], &dry_run)
+            .await;
         let version = history.current_version.to_string();
         under_way = html! {
             section.card.staged {
@@ -211,7 +276,12 @@ async fn history(visit: &Visit<'_>) -> Result<Markup, CallFailure> {
             (or_reason("Repairs", workers.map(|workers| repairs(&workers))))
         };
     }
-    let columns = [("Version", ""), ("State", ""), ("Storage nodes", "num"), ("Gateways", "num wide")];
+    let columns = [
+        ("Version", ""),
+        ("State", ""),
+        ("Storage nodes", "num"),
+        ("Gateways", "num wide"),
+    ];
     let versions = bounded_table(
         &columns,
         &history.versions,
@@ -229,7 +299,10 @@ async fn history(visit: &Visit<'_>) -> Result<Markup, CallFailure> {
 }
 
 pub(super) async fn assign(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
-    let capacity = match (form.has("gateway"), form.parsed::<Bytes>("capacity", "a size such as 500 GB")?) {
+    let capacity = match (
+        form.has("gateway"),
+        form.parsed::<Bytes>("capacity", "a size such as 500 GB")?,
+    ) {
         (true, _) => None,
         (false, Some(Bytes(bytes))) => Some(bytes),
         (false, None) => return Err(invalid("give a capacity, or make the node a gateway")),
@@ -241,7 +314,11 @@ pub(super) async fn assign(visit: &Visit<'_>, form: &Fields) -> Result<Done, Cal
         .filter(|tag| !tag.is_empty())
         .map(str::to_owned)
         .collect();
-    let role = NodeAssignedRole { zone: form.text("zone").trim().to_owned(), tags, capacity };
+    let role = NodeAssignedRole {
+        zone: form.text("zone").trim().to_owned(),
+        tags,
+        capacity,
+    };
     stage_role(visit, NodeRoleAction::Assign(role)).await
 }
 
@@ -254,20 +331,47 @@ pub(super) async fn set_copies(visit: &Visit<'_>, form: &Fields) -> Result<Done,
         replication_factor: form.parsed("copies", "a small number")?,
         ..Default::default()
     };
-    stage(visit, &UpdateClusterLayoutRequest { roles: Vec::new(), parameters: Some(changes) }).await
+    stage(
+        visit,
+        &UpdateClusterLayoutRequest {
+            roles: Vec::new(),
+            parameters: Some(changes),
+        },
+    )
+    .await
 }
 
 async fn stage_role(visit: &Visit<'_>, action: NodeRoleAction) -> Result<Done, CallFailure> {
-    let roles = vec![NodeRoleChange { id: visit.query.text("node").to_owned(), action }];
-    stage(visit, &UpdateClusterLayoutRequest { roles, parameters: None }).await
+    let roles = vec![NodeRoleChange {
+        id: visit.query.text("node").to_owned(),
+        action,
+    }];
+    stage(
+        visit,
+        &UpdateClusterLayoutRequest {
+            roles,
+            parameters: None,
+        },
+    )
+    .await
 }
 
-async fn stage(visit: &Visit<'_>, request: &UpdateClusterLayoutRequest) -> Result<Done, CallFailure> {
-    visit.api.post::<IgnoredAny>("UpdateClusterLayout", &[], request).await?;
-    Ok(Done::new(url("/layout", &[]), "The change is staged. Nothing moves until you apply it."))
+async fn stage(
+    visit: &Visit<'_>,
+    request: &UpdateClusterLayoutRequest,
+) -> Result<Done, CallFailure> {
+    visit
+        .api
+        .post::<IgnoredAny>("UpdateClusterLayout", &[], request)
+        .await?;
+    Ok(Done::new(
+        url("/layout", &[]),
+        "The change is staged. Nothing moves until you apply it.",
+    ))
 }
 
-/// Like `troupe layout apply`, it refuses a version with nodes that are down unless the operator accepts that.
+/// Like `troupe layout apply`, it refuses a version with nodes that are down unless the operator
+/// accepts that.
 pub(super) async fn apply(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
     let version = version(visit)?;
     if !form.has("allow_down_nodes")
@@ -277,21 +381,49 @@ pub(super) async fn apply(visit: &Visit<'_>, form: &Fields) -> Result<Done, Call
         let advice = "storage nodes of this version are down: start them, or reload the page and confirm that you accept it";
         return Err(failure(StatusCode::CONFLICT, advice));
     }
-    visit.api.post::<IgnoredAny>("ApplyClusterLayout", &[], &ApplyClusterLayoutRequest { version }).await?;
-    Ok(Done::new(url("/layout", &[]), format!("Version {version} is applied.")))
+    visit
+        .api
+        .post::<IgnoredAny>(
+            "ApplyClusterLayout",
+            &[],
+            &ApplyClusterLayoutRequest { version },
+        )
+        .await?;
+    Ok(Done::new(
+        url("/layout", &[]),
+        format!("Version {version} is applied."),
+    ))
 }
 
 pub(super) async fn revert(visit: &Visit<'_>) -> Result<Done, CallFailure> {
-    visit.api.get::<IgnoredAny>("RevertClusterLayout", &[]).await?;
-    Ok(Done::new(url("/layout", &[]), "The staged changes are discarded."))
+    visit
+        .api
+        .get::<IgnoredAny>("RevertClusterLayout", &[])
+        .await?;
+    Ok(Done::new(
+        url("/layout", &[]),
+        "The staged changes are discarded.",
+    ))
 }
 
 pub(super) async fn withdraw(visit: &Visit<'_>) -> Result<Done, CallFailure> {
-    let request = WithdrawClusterLayoutRequest { version: version(visit)?, dry_run: false };
-    visit.api.post::<IgnoredAny>("WithdrawClusterLayout", &[], &request).await?;
-    Ok(Done::new(url("/layout", &[]), format!("Version {} is withdrawn.", request.version)))
+    let request = WithdrawClusterLayoutRequest {
+        version: version(visit)?,
+        dry_run: false,
+    };
+    visit
+        .api
+        .post::<IgnoredAny>("WithdrawClusterLayout", &[], &request)
+        .await?;
+    Ok(Done::new(
+        url("/layout", &[]),
+        format!("Version {} is withdrawn.", request.version),
+    ))
 }
 
 fn version(visit: &Visit<'_>) -> Result<u64, CallFailure> {
-    visit.query.parsed("version", "a number")?.ok_or_else(|| invalid("the version is missing"))
+    visit
+        .query
+        .parsed("version", "a number")?
+        .ok_or_else(|| invalid("the version is missing"))
 }

@@ -32,7 +32,12 @@ pub(super) async fn show(visit: &Visit<'_>, path: &str) -> Result<HttpResponse, 
         "/keys" => keys::list_page(visit).await?,
         "/key" => keys::page(visit).await?,
         "/activity" => activity::page(visit).await?,
-        _ => return Err(failure(StatusCode::NOT_FOUND, "the console has no such page")),
+        _ => {
+            return Err(failure(
+                StatusCode::NOT_FOUND,
+                "the console has no such page",
+            ));
+        }
     };
     Ok(page.respond(visit))
 }
@@ -57,6 +62,9 @@ pub(super) async fn act(visit: &Visit<'_>, path: &str, form: &Fields) -> Result<
         "/key/update" => keys::update(visit, form).await,
         "/key/limits" => keys::set_limits(visit, form).await,
         "/key/delete" => keys::delete(visit).await,
-        _ => Err(failure(StatusCode::NOT_FOUND, "the console has no such form")),
+        _ => Err(failure(
+            StatusCode::NOT_FOUND,
+            "the console has no such form",
+        )),
     }
 }

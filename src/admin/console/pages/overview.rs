@@ -1,4 +1,5 @@
-//! The first page: whether everything is served, what to do if not, the traffic, the nodes, and the repairs.
+//! The first page: whether everything is served, what to do if not, the traffic, the nodes, and the
+//! repairs.
 
 use crate::CallFailure;
 use crate::console::frame::{Page, Updates};
@@ -6,12 +7,12 @@ use crate::console::limits::{LIST_BYTES_MAX, SIDE_LIST_BYTES_MAX};
 use crate::console::stored_text::cell;
 use crate::console::visit::{ALL_NODES, Visit};
 use crate::console::widgets::{
-    Tone, badge, bar, bounded_table, card, count, counted, fit, latency, more, or_reason, sentence, short_id,
-    size, usage_bar, with_short_ids,
+    Tone, badge, bar, bounded_table, card, count, counted, fit, latency, more, or_reason, sentence,
+    short_id, size, usage_bar, with_short_ids,
 };
 use crate::model::{
-    FindingResp, GetClusterHealthResponse, GetClusterStatusResponse, LocalListWorkersRequest, MultiResponse,
-    NodeResp, TrafficMinute, TrafficResp, WorkerInfoResp,
+    FindingResp, GetClusterHealthResponse, GetClusterStatusResponse, LocalListWorkersRequest,
+    MultiResponse, NodeResp, TrafficMinute, TrafficResp, WorkerInfoResp,
 };
 use maud::{Markup, html};
 use std::collections::BTreeMap;
@@ -21,7 +22,10 @@ use troupe_gateway::metrics::TRAFFIC_MINUTES;
 
 pub(super) async fn page(visit: &Visit<'_>) -> Page {
     let api = &visit.api;
-    let busy = LocalListWorkersRequest { busy_only: true, error_only: false };
+    let busy = LocalListWorkersRequest {
+        busy_only: true,
+        error_only: false,
+    };
     let (health, status, findings, traffic, workers) = tokio::join!(
         api.get("GetClusterHealth", &[]),
         api.get("GetClusterStatus", &[]),
@@ -39,16 +43,30 @@ pub(super) async fn page(visit: &Visit<'_>) -> Page {
             (or_reason("Repairs", workers.map(|workers| repairs(&workers))))
         }
     };
-    Page { updates: Updates::Periodic, ..Page::of("Overview", body) }
+    Page {
+        updates: Updates::Periodic,
+        ..Page::of("Overview", body)
+    }
 }
 
 /// Nothing if no node has a repository.
 fn backup(workers: &MultiResponse<Vec<WorkerInfoResp>>) -> Markup {
     let lines = workers.success.iter().filter_map(|(node, workers)| {
-        Some((node, workers.iter().find(|worker| worker.name == WorkerInfoResp::BACKUP)?.progress.as_ref()?))
+        Some((
+            node,
+            workers
+                .iter()
+                .find(|worker| worker.name == WorkerInfoResp::BACKUP)?
+                .progress
+                .as_ref()?,
+        ))
     });
     let lines = html! { @for (node, progress) in lines { p { "Node " code { (short_id(node)) } " " (progress) "." } } };
-    if lines.0.is_empty() { lines } else { card("Backup", &lines) }
+    if lines.0.is_empty() {
+        lines
+    } else {
+        card("Backup", &lines)
+    }
 }
 
 fn verdict(health: &GetClusterHealthResponse) -> Markup {
@@ -59,7 +77,8 @@ fn verdict(health: &GetClusterHealthResponse) -> Markup {
         }
         _ => (Tone::Bad, "Some requests fail"),
     };
-    let of = |part: usize, whole: usize| format!("{} of {}", count(part as u64), count(whole as u64));
+    let of =
+        |part: usize, whole: usize| format!("{} of {}", count(part as u64), count(whole as u64));
     html! {
         section class={ "card verdict " (tone.class()) } {
             div {
@@ -86,13 +105,18 @@ fn alarms(
 ) -> Result<Markup, CallFailure> {
     let by_node = match (all, status) {
         (Ok(all), _) => all.success,
-        (Err(_), Some(status)) => BTreeMap::from([("this node".to_owned(), status.findings.clone())]),
+        (Err(_), Some(status)) => {
+            BTreeMap::from([("this node".to_owned(), status.findings.clone())])
+        }
         (Err(failure), None) => return Err(failure),
     };
     let mut reporters: BTreeMap<_, Vec<&str>> = BTreeMap::new();
     for (node, findings) in &by_node {
         for FindingResp { severity, text, .. } in findings {
-            reporters.entry((severity == "notice", severity.as_str(), text)).or_default().push(node);
+            reporters
+                .entry((severity == "notice", severity.as_str(), text))
+                .or_default()
+                .push(node);
         }
     }
     let (rows, left_out) = fit(
@@ -104,8 +128,11 @@ fn alarms(
                 "warning" => Tone::Warning,
                 _ => Tone::Neutral,
             };
-            let by =
-                if let [node] = nodes[..] { short_id(node) } else { counted(nodes.len() as u64, "node") };
+            let by = if let [node] = nodes[..] {
+                short_id(node)
+            } else {
+                counted(nodes.len() as u64, "node")
+            };
             html! { li { (badge(tone, severity)) p { (sentence(&with_short_ids(text))) small { "Reported by " (by) } } } }
         },
     );
@@ -125,10 +152,16 @@ fn nodes(status: &GetClusterStatusResponse) -> Markup {
     // If the list is cut, nodes that are down must be in it.
     let mut nodes: Vec<_> = status.nodes.iter().collect();
     nodes.sort_by_key(|node| node.is_up);
-    let (_, left_out) =
-        fit(nodes.iter().enumerate(), (usize::MAX, LIST_BYTES_MAX), |(_, node)| node_tile(node));
+    let (_, left_out) = fit(
+        nodes.iter().enumerate(),
+        (usize::MAX, LIST_BYTES_MAX),
+        |(_, node)| node_tile(node),
+    );
     for node in &nodes[..left_out.map_or(nodes.len(), |(at, _)| at)] {
-        zones.entry(node.role.as_ref().map(|role| role.zone.as_str())).or_default().push(node);
+        zones
+            .entry(node.role.as_ref().map(|role| role.zone.as_str()))
+            .or_default()
+            .push(node);
     }
     let content = html! {
         div.zones {
@@ -146,9 +179,9 @@ fn nodes(status: &GetClusterStatusResponse) -> Markup {
 
 fn node_tile(node: &NodeResp) -> Markup {
     let role = match &node.role {
-        Some(role) => {
-            role.capacity.map_or("Gateway".to_owned(), |bytes| format!("Capacity: {}", size(bytes)))
-        }
+        Some(role) => role.capacity.map_or("Gateway".to_owned(), |bytes| {
+            format!("Capacity: {}", size(bytes))
+        }),
         None if node.draining => "Hands over its data".to_owned(),
         None => "No role".to_owned(),
     };
@@ -183,13 +216,19 @@ pub(super) fn node_state(node: &NodeResp) -> Markup {
 }
 
 pub(super) fn repairs(workers: &MultiResponse<Vec<WorkerInfoResp>>) -> Markup {
-    let of_nodes =
-        workers.success.iter().flat_map(|(node, workers)| workers.iter().map(move |worker| (node, worker)));
+    let of_nodes = workers
+        .success
+        .iter()
+        .flat_map(|(node, workers)| workers.iter().map(move |worker| (node, worker)));
     let of_nodes = of_nodes.filter(|(_, worker)| worker.name != WorkerInfoResp::BACKUP);
-    let busy: Vec<_> =
-        of_nodes.filter_map(|(node, worker)| Some((node, worker, worker.progress.as_deref()?))).collect();
+    let busy: Vec<_> = of_nodes
+        .filter_map(|(node, worker)| Some((node, worker, worker.progress.as_deref()?)))
+        .collect();
     if busy.is_empty() {
-        return card("Repairs", &html! { p.hint { "No node that answers is repairing or moving data." } });
+        return card(
+            "Repairs",
+            &html! { p.hint { "No node that answers is repairing or moving data." } },
+        );
     }
     let columns = [("Work", ""), ("Node", "wide"), ("Progress", "")];
     let table = bounded_table(
@@ -226,15 +265,27 @@ fn traffic_plot(nodes: &MultiResponse<TrafficResp>) -> Markup {
     let mut hour = TrafficMinute::default();
     for minute in nodes.success.values().flat_map(|node| &node.minutes) {
         // A node whose clock is ahead counts towards the current minute.
-        let age = now.saturating_sub(minute.start / 60).min(TRAFFIC_MINUTES - 1);
+        let age = now
+            .saturating_sub(minute.start / 60)
+            .min(TRAFFIC_MINUTES - 1);
         minutes[(TRAFFIC_MINUTES - 1 - age) as usize].add(minute);
         hour.add(minute);
     }
-    let bounds = nodes.success.values().next().map_or(&[][..], |node| &node.latency_bounds_us);
+    let bounds = nodes
+        .success
+        .values()
+        .next()
+        .map_or(&[][..], |node| &node.latency_bounds_us);
     let series = |of: &dyn Fn(&TrafficMinute) -> f64| minutes.iter().map(of).collect::<Vec<_>>();
     let per_minute = |value: f64| format!("{} a minute", count(value as u64));
-    let quantile = |fraction| hour.latency_us(fraction, bounds).map_or("–".to_owned(), latency);
-    let share = format!("{:.1} % of all", 100.0 * hour.refused as f64 / hour.requests.max(1) as f64);
+    let quantile = |fraction| {
+        hour.latency_us(fraction, bounds)
+            .map_or("–".to_owned(), latency)
+    };
+    let share = format!(
+        "{:.1} % of all",
+        100.0 * hour.refused as f64 / hour.requests.max(1) as f64
+    );
     let slowest = series(&|minute| minute.latency_us(0.99, bounds).unwrap_or(0.0));
     html! {
         div.plots {
@@ -252,7 +303,11 @@ fn plot(
     unit: &dyn Fn(f64) -> String,
 ) -> Markup {
     let peak = values.iter().copied().fold(0.0, f64::max);
-    let summary = if peak > 0.0 { format!("peak {}", unit(peak)) } else { "none".to_owned() };
+    let summary = if peak > 0.0 {
+        format!("peak {}", unit(peak))
+    } else {
+        "none".to_owned()
+    };
     html! {
         section.card.plot {
             h2 { (title) }

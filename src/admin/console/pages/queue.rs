@@ -14,9 +14,12 @@ use troupe_gateway::http::ApiError;
 use troupe_gateway::http::k2v::Listing;
 use troupe_quorum::message::transaction::JobKey;
 
-/// The counts of a queue; `None` for a partition without jobs. Only workers know where its dead letters are, so the
-/// query's `dead` names that partition.
-pub(super) async fn summary(visit: &Visit<'_>, partition: &Partition) -> Result<Option<Markup>, CallFailure> {
+/// The counts of a queue; `None` for a partition without jobs. Only workers know where its dead
+/// letters are, so the query's `dead` names that partition.
+pub(super) async fn summary(
+    visit: &Visit<'_>,
+    partition: &Partition,
+) -> Result<Option<Markup>, CallFailure> {
     let (keys, mut is_cut) = job_keys(visit, partition).await?;
     let mut dead = None;
     if let Some(key) = visit.query.get("dead") {
@@ -58,11 +61,24 @@ fn state(job: &JobKey<'_>) -> &'static str {
 }
 
 /// The keys of the first jobs, and whether there are more.
-async fn job_keys(visit: &Visit<'_>, partition: &Partition) -> Result<(Vec<String>, bool), CallFailure> {
-    let listing =
-        Listing { prefix: Some("~job/".into()), limit: Some(JOBS_COUNTED_MAX), ..Listing::default() };
-    let page = visit.items(READ_ITEMS)?.items(partition, &listing, false, |_| Some(())).await?;
+async fn job_keys(
+    visit: &Visit<'_>,
+    partition: &Partition,
+) -> Result<(Vec<String>, bool), CallFailure> {
+    let listing = Listing {
+        prefix: Some("~job/".into()),
+        limit: Some(JOBS_COUNTED_MAX),
+        ..Listing::default()
+    };
+    let page = visit
+        .items(READ_ITEMS)?
+        .items(partition, &listing, false, |_| Some(()))
+        .await?;
     visit.api.require(READ_ITEMS)?;
-    let keys = page.rows.into_iter().map(|(key, ())| key).filter(|key| JobKey::parse(key).is_some());
+    let keys = page
+        .rows
+        .into_iter()
+        .map(|(key, ())| key)
+        .filter(|key| JobKey::parse(key).is_some());
     Ok((keys.collect(), page.next.is_some()))
 }

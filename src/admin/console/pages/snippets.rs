@@ -1,5 +1,5 @@
-//! "Copy as": the read that a page shows, for curl, `k2v-cli` and Python. The snippets use the variables that
-//! `troupe dev` prints, and hold no secret.
+//! "Copy as": the read that a page shows, for curl, `k2v-cli` and Python. The snippets use the
+//! variables that `troupe dev` prints, and hold no secret.
 
 use crate::CallFailure;
 use crate::console::limits::{SNIPPETS_BYTES_MAX, WATCH_CHECK_INTERVAL, WATCH_TIMEOUT};
@@ -15,24 +15,43 @@ use tokio::time::{sleep, timeout};
 use troupe_base::ids::Partition;
 use troupe_gateway::http::k2v::Listing;
 
-const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
 
 const CURL: &str = "curl --aws-sigv4 \"aws:amz:$AWS_REGION:k2v\" \\\n  --user \"$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY\" \\\n  \
                     --header 'x-amz-content-sha256: UNSIGNED-PAYLOAD'";
 
 pub(super) fn of_item(visit: &Visit<'_>) -> Markup {
     let [bucket, pk, sk] = ["bucket", "pk", "sk"].map(|name| visit.query.text(name));
-    // A ReadBatch takes any key. Versions of curl differ in how they sign a path or a query with reserved characters.
+    // A ReadBatch takes any key. Versions of curl differ in how they sign a path or a query with
+    // reserved characters.
     let is_simple =
         |key: &str| !key.starts_with('.') && utf8_percent_encode(key, RESERVED).to_string() == key;
     let curl = match is_simple(pk) && is_simple(sk) {
         true => format!("{CURL} \\\n  \"$K2V_ENDPOINT/{bucket}/{pk}?sort_key={sk}\""),
-        false => {
-            read_batch(bucket, &serde_json::json!({ "partitionKey": pk, "start": sk, "singleItem": true }))
-        }
+        false => read_batch(
+            bucket,
+            &serde_json::json!({ "partitionKey": pk, "start": sk, "singleItem": true }),
+        ),
     };
-    let cli = format!("k2v-cli --bucket {bucket} get -- {} {}", shell(pk), shell(sk));
-    card(&curl, &cli, &format!("{}print(kv[{}].get({}))", python_start(bucket), python(pk), python(sk)))
+    let cli = format!(
+        "k2v-cli --bucket {bucket} get -- {} {}",
+        shell(pk),
+        shell(sk)
+    );
+    card(
+        &curl,
+        &cli,
+        &format!(
+            "{}print(kv[{}].get({}))",
+            python_start(bucket),
+            python(pk),
+            python(sk)
+        ),
+    )
 }
 
 pub(super) fn of_range(visit: &Visit<'_>, listing: &Listing) -> Markup {
@@ -40,7 +59,11 @@ pub(super) fn of_range(visit: &Visit<'_>, listing: &Listing) -> Markup {
     let mut query = serde_json::json!({ "partitionKey": pk });
     let mut options = String::new();
     let mut arguments = Vec::new();
-    for (name, key) in [("prefix", &listing.prefix), ("start", &listing.start), ("end", &listing.end)] {
+    for (name, key) in [
+        ("prefix", &listing.prefix),
+        ("start", &listing.start),
+        ("end", &listing.end),
+    ] {
         let Some(key) = key else { continue };
         query[name] = key.as_str().into();
         options += &format!(" --{name}={}", shell(key));
@@ -87,12 +110,20 @@ fn read_batch(bucket: &str, query: &serde_json::Value) -> String {
 }
 
 fn python_start(bucket: &str) -> String {
-    format!("from troupe_k2v import Bucket\n\nkv = Bucket.from_env({})\n", python(bucket))
+    format!(
+        "from troupe_k2v import Bucket\n\nkv = Bucket.from_env({})\n",
+        python(bucket)
+    )
 }
 
-/// One word for bash or zsh. Invisible characters are written as bytes, so what is pasted is what was seen.
+/// One word for bash or zsh. Invisible characters are written as bytes, so what is pasted is what
+/// was seen.
 fn shell(text: &str) -> String {
-    if !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:@".contains(c)) {
+    if !text.is_empty()
+        && text
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-_./:@".contains(c))
+    {
         return text.to_owned();
     }
     if !text.contains(|c| is_invisible(c) || c == '\'') {
@@ -102,7 +133,9 @@ fn shell(text: &str) -> String {
     for c in text.chars() {
         if is_invisible(c) || matches!(c, '\'' | '\\' | '!') {
             // Writing into a string cannot fail.
-            c.to_string().bytes().for_each(|byte| _ = write!(word, "\\x{byte:02x}"));
+            c.to_string()
+                .bytes()
+                .for_each(|byte| _ = write!(word, "\\x{byte:02x}"));
         } else {
             word.push(c);
         }
@@ -127,17 +160,23 @@ pub(super) fn fingerprint(content: &impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// Returns the result of `read` and its fingerprint. If that is the query's `seen`, it first waits for a change among
-/// the sort keys with this prefix, for [`WATCH_TIMEOUT`] at most.
+/// Returns the result of `read` and its fingerprint. If that is the query's `seen`, it first waits
+/// for a change among the sort keys with this prefix, for [`WATCH_TIMEOUT`] at most.
 pub(super) async fn read_when_changed<T: Hash>(
     visit: &Visit<'_>,
     (partition, prefix): (&Partition, Option<&str>),
     read: impl AsyncFn() -> Result<T, CallFailure>,
 ) -> Result<(T, u64), CallFailure> {
     if let Some(seen) = visit.query.parsed::<u64>("seen", "a number")? {
-        let range = Listing { prefix: prefix.map(str::to_owned), ..Listing::default() };
+        let range = Listing {
+            prefix: prefix.map(str::to_owned),
+            ..Listing::default()
+        };
         // Subscribing comes first, so that no change falls between the read and the wait.
-        let mut subscription = visit.items(READ_ITEMS)?.subscribe(partition, &range).await?;
+        let mut subscription = visit
+            .items(READ_ITEMS)?
+            .subscribe(partition, &range)
+            .await?;
         let is_unchanged = fingerprint(&read().await?) == seen;
         if is_unchanged {
             let stopping = async {
@@ -166,7 +205,10 @@ mod tests {
     fn a_key_cannot_leave_its_quotes() {
         assert_eq!(shell("u/ann"), "u/ann");
         assert_eq!(shell("$(reboot) `x`"), "'$(reboot) `x`'");
-        assert_eq!(shell("'; reboot\n\\\u{202e}"), r"$'\x27; reboot\x0a\x5c\xe2\x80\xae'");
+        assert_eq!(
+            shell("'; reboot\n\\\u{202e}"),
+            r"$'\x27; reboot\x0a\x5c\xe2\x80\xae'"
+        );
         assert_eq!(python("\")\n\\\u{202e}ع"), r#""\")\x0a\\\U0000202eع""#);
     }
 }

@@ -1,6 +1,8 @@
 //! The phase of a connection, and the deadline of each phase.
 
-use super::limits::{HEAD_BYTES_MAX, HEAD_TIMEOUT, KEEP_ALIVE, LEFTOVER_BYTES_MAX, LEFTOVER_TIMEOUT};
+use super::limits::{
+    HEAD_BYTES_MAX, HEAD_TIMEOUT, KEEP_ALIVE, LEFTOVER_BYTES_MAX, LEFTOVER_TIMEOUT,
+};
 use std::time::{Duration, Instant};
 
 /// What the client is expected to do next.
@@ -60,7 +62,8 @@ pub(super) struct ConnectionCore {
 }
 
 impl ConnectionCore {
-    /// A new connection starts under the deadline for a head, because connecting costs a client nothing.
+    /// A new connection starts under the deadline for a head, because connecting costs a client
+    /// nothing.
     pub(super) fn new(now: Instant, head: HeadProgress) -> ConnectionCore {
         ConnectionCore {
             phase: ConnectionPhase::Head,
@@ -166,14 +169,21 @@ impl ConnectionCore {
         }
     }
 
-    /// Begins a request whose head is complete. Returns false if the connection was closed, because the response could
-    /// not be sent.
+    /// Begins a request whose head is complete. Returns false if the connection was closed, because
+    /// the response could not be sent.
     pub(super) fn begin(&mut self, has_body: bool, now: Instant) -> bool {
         if self.cut.is_some() {
             return false;
         }
         self.is_body_read = !has_body;
-        self.enter(if has_body { ConnectionPhase::Body } else { ConnectionPhase::Answer }, now);
+        self.enter(
+            if has_body {
+                ConnectionPhase::Body
+            } else {
+                ConnectionPhase::Answer
+            },
+            now,
+        );
         true
     }
 
@@ -182,7 +192,8 @@ impl ConnectionCore {
         self.is_body_read
     }
 
-    /// Records that the application stopped reading the body. `is_read` is true if it reached the end.
+    /// Records that the application stopped reading the body. `is_read` is true if it reached the
+    /// end.
     pub(super) fn end_body(&mut self, is_read: bool, now: Instant) {
         self.is_body_read = is_read;
         if self.phase == ConnectionPhase::Body {
@@ -190,13 +201,15 @@ impl ConnectionCore {
         }
     }
 
-    /// Records that no further request will be served. Returns whether an HTTP/1.1 client is between requests and has not been told so.
+    /// Records that no further request will be served. Returns whether an HTTP/1.1 client is
+    /// between requests and has not been told so.
     pub(super) fn end_keep_alive(&mut self) -> bool {
         let is_between = matches!(self.phase, ConnectionPhase::Idle | ConnectionPhase::Head);
         std::mem::take(&mut self.keeps_alive) && is_between && !self.is_multiplexed()
     }
 
-    /// Records that the response was sent. Returns whether bytes that were read ahead can be processed now.
+    /// Records that the response was sent. Returns whether bytes that were read ahead can be
+    /// processed now.
     pub(super) fn end(&mut self, now: Instant) -> bool {
         let waits = self.ahead_bytes > 0;
         let next = match (self.is_body_read, self.ahead_bytes) {
@@ -211,12 +224,16 @@ impl ConnectionCore {
 
     /// How long it has been in this phase; `None` while it has a request.
     pub(super) fn waited(&self, now: Instant) -> Option<Duration> {
-        self.allowance().map(|_| now.saturating_duration_since(self.since))
+        self.allowance()
+            .map(|_| now.saturating_duration_since(self.since))
     }
 
     /// Closes the connection if its deadline has passed.
     pub(super) fn check_time(&mut self, now: Instant) {
-        if self.allowance().is_some_and(|allowance| now >= self.since + allowance) {
+        if self
+            .allowance()
+            .is_some_and(|allowance| now >= self.since + allowance)
+        {
             self.cut(match self.phase {
                 ConnectionPhase::Head => CloseReason::SlowHead,
                 ConnectionPhase::Idle

@@ -8,7 +8,10 @@ struct Fixture {
 impl Fixture {
     fn begin() -> Fixture {
         let now = Instant::now();
-        Fixture { connection: ConnectionCore::new(now, HeadProgress::Nothing), now }
+        Fixture {
+            connection: ConnectionCore::new(now, HeadProgress::Nothing),
+            now,
+        }
     }
 
     fn after(&mut self, time: Duration) -> &mut ConnectionCore {
@@ -45,7 +48,9 @@ fn the_second_head_has_a_deadline_too_from_its_first_byte_on() {
     fixture.read(100);
     let now = fixture.now;
     fixture.connection.begin(false, now);
-    fixture.after(Duration::from_secs(600)).end(now + Duration::from_secs(600));
+    fixture
+        .after(Duration::from_secs(600))
+        .end(now + Duration::from_secs(600));
     fixture.after(KEEP_ALIVE - JUST_BEFORE);
     fixture.check(None);
     fixture.read(1);
@@ -113,7 +118,10 @@ fn a_connection_of_http2_is_idle_while_it_has_no_request() {
 
 #[test]
 fn an_unread_body_is_limited_in_length_and_time() {
-    for (bytes, time) in [(LEFTOVER_BYTES_MAX + 1, Duration::ZERO), (1, LEFTOVER_TIMEOUT)] {
+    for (bytes, time) in [
+        (LEFTOVER_BYTES_MAX + 1, Duration::ZERO),
+        (1, LEFTOVER_TIMEOUT),
+    ] {
         let mut fixture = Fixture::begin();
         let now = fixture.now;
         fixture.connection.begin(true, now);
@@ -133,7 +141,10 @@ fn an_unread_body_is_limited_in_length_and_time() {
 fn each_head_has_its_own_room_and_a_body_needs_none() {
     let mut fixture = Fixture::begin();
     fixture.read(HEAD_BYTES_MAX);
-    assert_eq!((fixture.connection.head_room(), fixture.connection.head()), (0, HeadProgress::Part));
+    assert_eq!(
+        (fixture.connection.head_room(), fixture.connection.head()),
+        (0, HeadProgress::Part)
+    );
     let now = fixture.now;
     fixture.connection.begin(true, now);
     fixture.read(HEAD_BYTES_MAX);

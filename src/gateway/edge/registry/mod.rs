@@ -1,12 +1,13 @@
-//! The connections of one listener. The registry checks their deadlines every second and sheds some when it is full.
+//! The connections of one listener. The registry checks their deadlines every second and sheds some
+//! when it is full.
 //!
-//! A full listener frees a slot for a new client in the order of [`shedding`]. It never sheds a verified request that
-//! makes progress or waits for the server. If only those remain, it refuses the new client. There is no limit per
-//! address, because the users behind a proxy share one.
+//! A full listener frees a slot for a new client in the order of [`shedding`]. It never sheds a
+//! verified request that makes progress or waits for the server. If only those remain, it refuses
+//! the new client. There is no limit per address, because the users behind a proxy share one.
 //!
-//! All workers of a listener share its registry and its capacity. With a registry per worker, a worker that was delayed
-//! while the others took all slots would have nothing to shed. The lock is taken when a client connects or opens an
-//! additional stream, and once a second.
+//! All workers of a listener share its registry and its capacity. With a registry per worker, a
+//! worker that was delayed while the others took all slots would have nothing to shed. The lock is
+//! taken when a client connects or opens an additional stream, and once a second.
 
 use super::capacity::{Capacity, Slot};
 use super::connection::{ConnectionCore, HeadProgress};
@@ -33,17 +34,23 @@ struct RegistryState {
 }
 
 impl Registry {
-    /// Creates a registry and spawns its sweep task, which ends when the registry is dropped. The task checks the
-    /// credentials of requests against `control`.
+    /// Creates a registry and spawns its sweep task, which ends when the registry is dropped. The
+    /// task checks the credentials of requests against `control`.
     pub fn start(capacity: Arc<Capacity>, control: Option<Control>) -> Arc<Registry> {
-        let registry = Arc::new(Registry { control, capacity, state: Mutex::default() });
+        let registry = Arc::new(Registry {
+            control,
+            capacity,
+            state: Mutex::default(),
+        });
         let weak = Arc::downgrade(&registry);
         actix_rt::spawn(async move {
             let mut ticks = tokio::time::interval(SWEEP_INTERVAL);
             ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
             loop {
                 ticks.tick().await;
-                let Some(registry) = weak.upgrade() else { return };
+                let Some(registry) = weak.upgrade() else {
+                    return;
+                };
                 registry.sweep(Instant::now());
             }
         });
@@ -59,7 +66,11 @@ impl Registry {
     ) -> Option<Arc<ClientLink>> {
         let mut state = self.lock();
         let slot = self.take_slot(&mut state, now)?;
-        let link = Arc::new(ClientLink::new(ConnectionCore::new(now, head), slot, address));
+        let link = Arc::new(ClientLink::new(
+            ConnectionCore::new(now, head),
+            slot,
+            address,
+        ));
         state.links.push(Arc::downgrade(&link));
         Some(link)
     }
@@ -72,7 +83,13 @@ impl Registry {
     /// The caller holds the lock during shedding, so that no other worker takes the freed slot.
     fn take_slot(&self, state: &mut RegistryState, now: Instant) -> Option<Slot> {
         let slot = self.capacity.slot().or_else(|| {
-            shed(&state.links, self.capacity.connections_max.div_ceil(UNAUTHENTICATED_DIVISOR), now);
+            shed(
+                &state.links,
+                self.capacity
+                    .connections_max
+                    .div_ceil(UNAUTHENTICATED_DIVISOR),
+                now,
+            );
             self.capacity.slot()
         });
         state.refused += usize::from(slot.is_none());
@@ -99,7 +116,9 @@ impl Registry {
         }
         for link in links {
             link.sweep(now, |credential| {
-                self.control.as_ref().is_none_or(|control| credential.is_valid(control))
+                self.control
+                    .as_ref()
+                    .is_none_or(|control| credential.is_valid(control))
             });
         }
     }
@@ -120,8 +139,9 @@ fn shed(links: &[Weak<ClientLink>], unauthenticated_share: usize, now: Instant) 
             candidates.push(candidate);
         });
     }
-    let in_order =
-        link::order(&candidates, unauthenticated_share, rand::random).into_iter().map(|at| slots[at]);
+    let in_order = link::order(&candidates, unauthenticated_share, rand::random)
+        .into_iter()
+        .map(|at| slots[at]);
     // A candidate may have made progress since it was listed. The next one is shed instead.
     let shed = in_order.filter(|(link, request)| link.shed(*request, now));
     let count = shed.take(candidates.len().div_ceil(SHED_DIVISOR)).count();

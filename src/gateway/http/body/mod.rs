@@ -1,9 +1,10 @@
-//! Reads request bodies, with a size limit and a minimum transfer rate, and keeps large ones from blocking a worker.
+//! Reads request bodies, with a size limit and a minimum transfer rate, and keeps large ones from
+//! blocking a worker.
 
 use super::error::ApiError;
 use super::limits::{
-    BODY_BYTES_PER_S_MIN, BODY_GRACE_S, BODY_THREADS_MIN, DRAINED_BODY_BYTES_MAX, INLINE_BODY_BYTES_MAX,
-    SHORT_BODY_BYTES_MAX,
+    BODY_BYTES_PER_S_MIN, BODY_GRACE_S, BODY_THREADS_MIN, DRAINED_BODY_BYTES_MAX,
+    INLINE_BODY_BYTES_MAX, SHORT_BODY_BYTES_MAX,
 };
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::budget::{Budget, BudgetExhausted, Payer, STRANGERS, Share};
@@ -48,14 +49,18 @@ pub(crate) fn announced_length(headers: &HeaderMap) -> Option<u64> {
     headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 
-/// Runs `work`, whose time grows with the length of `body`. For a large body it runs on a thread of its own, so that the
-/// worker goes on serving its other connections.
+/// Runs `work`, whose time grows with the length of `body`. For a large body it runs on a thread of
+/// its own, so that the worker goes on serving its other connections.
 pub(crate) async fn process<T: Send + 'static>(
     body: &Bytes,
     work: impl FnOnce(&[u8]) -> Result<T, ApiError> + Send + 'static,
 ) -> Result<T, ApiError> {
     static THREADS: LazyLock<FairSemaphore> = LazyLock::new(|| {
-        FairSemaphore::new(std::thread::available_parallelism().map_or(1, usize::from).max(BODY_THREADS_MIN))
+        FairSemaphore::new(
+            std::thread::available_parallelism()
+                .map_or(1, usize::from)
+                .max(BODY_THREADS_MIN),
+        )
     });
     if body.len() <= SHORT_BODY_BYTES_MAX {
         return work(body);
@@ -66,7 +71,9 @@ pub(crate) async fn process<T: Send + 'static>(
         if body.len() <= INLINE_BODY_BYTES_MAX {
             return in_turns(lazy(|_| work(&body))).await;
         }
-        let turn = THREADS.acquire(current_account(), 1, body.len() as u64).await;
+        let turn = THREADS
+            .acquire(current_account(), 1, body.len() as u64)
+            .await;
         blocking::run(move || {
             // The thread holds the turn, because it goes on if the client disconnects.
             let _turn = turn;
@@ -78,9 +85,22 @@ pub(crate) async fn process<T: Send + 'static>(
 }
 
 impl<'b> UnreadBody<'b> {
-    pub(crate) fn new(payload: Payload, headers: &HeaderMap, budget: &'b Arc<Budget>) -> UnreadBody<'b> {
-        let announced = if matches!(payload, Payload::None) { Some(0) } else { announced_length(headers) };
-        UnreadBody { payload, announced, received: 0, budget }
+    pub(crate) fn new(
+        payload: Payload,
+        headers: &HeaderMap,
+        budget: &'b Arc<Budget>,
+    ) -> UnreadBody<'b> {
+        let announced = if matches!(payload, Payload::None) {
+            Some(0)
+        } else {
+            announced_length(headers)
+        };
+        UnreadBody {
+            payload,
+            announced,
+            received: 0,
+            budget,
+        }
     }
 
     /// `None` for a chunked body.
@@ -90,7 +110,11 @@ impl<'b> UnreadBody<'b> {
 
     /// The bytes of a chunked body that were read since the last call.
     pub(super) fn take_unannounced(&mut self) -> u64 {
-        if self.announced.is_some() { 0 } else { std::mem::take(&mut self.received) }
+        if self.announced.is_some() {
+            0
+        } else {
+            std::mem::take(&mut self.received)
+        }
     }
 
     /// Whether the request has no body, so that [`UnreadBody::read`] does not wait.
@@ -98,8 +122,9 @@ impl<'b> UnreadBody<'b> {
         matches!(self.payload, Payload::None)
     }
 
-    /// Reads the whole body, or fails with `too_large` beyond `bytes_max`. The memory is charged to the signer's account, or
-    /// to the anonymous budget if the signature can only be verified afterwards.
+    /// Reads the whole body, or fails with `too_large` beyond `bytes_max`. The memory is charged to
+    /// the signer's account, or to the anonymous budget if the signature can only be verified
+    /// afterwards.
     pub(crate) async fn read(
         &mut self,
         bytes_max: usize,
@@ -109,9 +134,15 @@ impl<'b> UnreadBody<'b> {
         let is_proven = payer.account != STRANGERS;
         let mut share = self.budget.empty_share(payer);
         if let Payload::None = self.payload {
-            return Ok(Body { bytes: Bytes::new(), share });
+            return Ok(Body {
+                bytes: Bytes::new(),
+                share,
+            });
         }
-        if self.announced.is_some_and(|length| length > bytes_max as u64) {
+        if self
+            .announced
+            .is_some_and(|length| length > bytes_max as u64)
+        {
             return Err(too_large);
         }
         let started = Instant::now();
@@ -119,7 +150,8 @@ impl<'b> UnreadBody<'b> {
         let mut all = BytesMut::new();
         let mut has_waited = false;
         loop {
-            // Even a body that came with its head arrives only after the first wait. That wait needs no timer.
+            // Even a body that came with its head arrives only after the first wait. That wait
+            // needs no timer.
             let timed_out = poll_fn(|context| {
                 if std::mem::replace(&mut has_waited, true) {
                     return timeout.as_mut().poll(context);
@@ -143,22 +175,36 @@ impl<'b> UnreadBody<'b> {
             let chunk = match chunk {
                 Some(Ok(chunk)) => chunk,
                 Some(Err(_)) => return Err(ApiError::BodyIncomplete),
-                None => return Ok(Body { bytes: all.freeze(), share }),
+                None => {
+                    return Ok(Body {
+                        bytes: all.freeze(),
+                        share,
+                    });
+                }
             };
             self.received += chunk.len() as u64;
             if all.is_empty() && self.announced == Some(chunk.len() as u64) {
-                // The usual small body came in one piece: no copy, and the end need not be waited for.
-                return Ok(Body { bytes: chunk, share });
+                // The usual small body came in one piece: no copy, and the end need not be waited
+                // for.
+                return Ok(Body {
+                    bytes: chunk,
+                    share,
+                });
             }
             if chunk.len() > bytes_max - all.len() {
                 return Err(too_large);
             }
             let bytes = all.len() + chunk.len();
             if bytes > UNCOUNTED_BYTES_MAX && share.grow_to(bytes) == Err(BudgetExhausted) {
-                return Err(if is_proven { ApiError::BodiesBusy } else { ApiError::UnprovenBodiesBusy });
+                return Err(if is_proven {
+                    ApiError::BodiesBusy
+                } else {
+                    ApiError::UnprovenBodiesBusy
+                });
             }
             if let Some(length) = self.announced.filter(|_| all.is_empty()) {
-                // Untouched pages are not resident, so a client that only announces a long body uses no memory.
+                // Untouched pages are not resident, so a client that only announces a long body
+                // uses no memory.
                 all.reserve(usize::try_from(length).unwrap_or(bytes));
             }
             all.extend_from_slice(&chunk);
@@ -168,7 +214,9 @@ impl<'b> UnreadBody<'b> {
     /// Discards the received part of a small unread body, so that the connection can be reused.
     pub(crate) async fn drain(&mut self) {
         if matches!(self.payload, Payload::None)
-            || self.announced.is_some_and(|length| length > DRAINED_BODY_BYTES_MAX)
+            || self
+                .announced
+                .is_some_and(|length| length > DRAINED_BODY_BYTES_MAX)
         {
             return;
         }
@@ -180,8 +228,8 @@ impl<'b> UnreadBody<'b> {
                 left -= chunk.len() as u64;
             }
         };
-        // Yield once, so that the connection delivers what came with the head. If more is due, it is closed after the
-        // response.
+        // Yield once, so that the connection delivers what came with the head. If more is due, it
+        // is closed after the response.
         tokio::select! {
             biased;
             () = all => {}

@@ -24,18 +24,25 @@ const OCTETS: &str = "application/octet-stream";
 
 impl Accept {
     pub(crate) fn of(head: &HttpRequest) -> Result<Accept, NotAcceptable> {
-        Accept::parse(head.headers().get_all(ACCEPT).filter_map(|value| value.to_str().ok()))
+        Accept::parse(
+            head.headers()
+                .get_all(ACCEPT)
+                .filter_map(|value| value.to_str().ok()),
+        )
     }
 
     /// Reads all `Accept` headers of a request; none at all means JSON.
     ///
-    /// The most specific range that names a type gives its quality (RFC 9110, section 12.5.1); quality 0 is a refusal.
-    /// Raw bytes win unless JSON has the higher quality.
+    /// The most specific range that names a type gives its quality (RFC 9110, section 12.5.1);
+    /// quality 0 is a refusal. Raw bytes win unless JSON has the higher quality.
     pub fn parse<'a>(headers: impl Iterator<Item = &'a str>) -> Result<Accept, NotAcceptable> {
         let mut json = Quality::default();
         let mut octets = Quality::default();
         let mut is_absent = true;
-        for range in headers.flat_map(|header| header.split(',')).map(str::trim_ascii) {
+        for range in headers
+            .flat_map(|header| header.split(','))
+            .map(str::trim_ascii)
+        {
             if range.is_empty() {
                 continue;
             }
@@ -90,10 +97,18 @@ fn quality_milli(parameter: &str) -> Option<u16> {
     if !name.trim().eq_ignore_ascii_case("q") {
         return None;
     }
-    let quality =
-        value.trim().parse::<f32>().ok().filter(|quality| (0.0..=1.0).contains(quality)).unwrap_or(1.0);
+    let quality = value
+        .trim()
+        .parse::<f32>()
+        .ok()
+        .filter(|quality| (0.0..=1.0).contains(quality))
+        .unwrap_or(1.0);
     // Within 0..=1000 by the filter above.
-    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "0.0..=1000.0")]
+    #[expect(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        reason = "0.0..=1000.0"
+    )]
     Some((quality * 1000.0) as u16)
 }
 
@@ -112,8 +127,14 @@ mod tests {
         check("", Ok(Accept::Json));
         check("application/json", Ok(Accept::Json));
         check("application/octet-stream", Ok(Accept::Octets));
-        check("application/json, application/octet-stream", Ok(Accept::Either));
-        check("application/octet-stream,application/json", Ok(Accept::Either));
+        check(
+            "application/json, application/octet-stream",
+            Ok(Accept::Either),
+        );
+        check(
+            "application/octet-stream,application/json",
+            Ok(Accept::Either),
+        );
         check("*/*", Ok(Accept::Either));
         check("application/*", Ok(Accept::Either));
         check("text/html", Err(NotAcceptable));
@@ -125,8 +146,14 @@ mod tests {
     #[test]
     fn qualities_decide_and_zero_refuses() {
         check("application/json;q=0.9", Ok(Accept::Json));
-        check("application/json;q=0.2, application/octet-stream;q=0.8", Ok(Accept::Either));
-        check("application/json, application/octet-stream;q=0.5", Ok(Accept::Json));
+        check(
+            "application/json;q=0.2, application/octet-stream;q=0.8",
+            Ok(Accept::Either),
+        );
+        check(
+            "application/json, application/octet-stream;q=0.5",
+            Ok(Accept::Json),
+        );
         check("*/*, application/octet-stream;q=0", Ok(Accept::Json));
         check("application/json;q=0, */*", Ok(Accept::Octets));
         check("application/json;q=0", Err(NotAcceptable));

@@ -1,5 +1,5 @@
-//! DeleteBatch: every item of a range becomes a tombstone that overwrites exactly what was read, so that a value
-//! which is written at the same time survives.
+//! DeleteBatch: every item of a range becomes a tombstone that overwrites exactly what was read, so
+//! that a value which is written at the same time survives.
 
 use super::listing::{Listing, push_bounds, single_item};
 use super::request::{null_is_false, parse_list, range_query};
@@ -36,7 +36,8 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
 }
 
 range_query! {
-    /// A range of items to delete. Unknown fields are refused: a misspelt bound would delete more than was meant.
+    /// A range of items to delete. Unknown fields are refused: a misspelt bound would delete more
+    /// than was meant.
     #[serde(deny_unknown_fields)]
     struct RawQuery {
         partition_key: String,
@@ -58,9 +59,18 @@ pub struct DeleteQuery {
 impl DeleteQuery {
     fn new(mut query: RawQuery, grant: &Grant) -> Result<DeleteQuery, ApiError> {
         let listing = query.take_bounds();
-        let range = if query.single_item { single_item(&listing)? } else { listing.range_to_delete()? };
+        let range = if query.single_item {
+            single_item(&listing)?
+        } else {
+            listing.range_to_delete()?
+        };
         let partition = grant.partition(&query.partition_key)?;
-        Ok(DeleteQuery { partition, listing, range, is_single_item: query.single_item })
+        Ok(DeleteQuery {
+            partition,
+            listing,
+            range,
+            is_single_item: query.single_item,
+        })
     }
 }
 
@@ -68,12 +78,16 @@ impl DeleteQuery {
 pub fn parse_delete_batch(body: &[u8], grant: &Grant) -> Result<Vec<DeleteQuery>, ApiError> {
     let queries: Vec<RawQuery> = parse_list(body, BATCH_QUERIES_MAX)?;
     let validated = queries.into_iter().enumerate().map(|(at, query)| {
-        DeleteQuery::new(query, grant).map_err(|cause| ApiError::Element { at, cause: Box::new(cause) })
+        DeleteQuery::new(query, grant).map_err(|cause| ApiError::Element {
+            at,
+            cause: Box::new(cause),
+        })
     });
     validated.collect()
 }
 
-/// Answers small queries side by side, and a large one page by page: memory does not grow with what is deleted.
+/// Answers small queries side by side, and a large one page by page: memory does not grow with what
+/// is deleted.
 async fn delete_batch(
     service: &Service,
     grant: &Grant,
@@ -85,25 +99,45 @@ async fn delete_batch(
     if shows_counts {
         grant.require_read()?;
     }
-    let mut call = DeleteCall { service, grant, running: None };
+    let mut call = DeleteCall {
+        service,
+        grant,
+        running: None,
+    };
     let mut counts = Vec::new();
     let mut width = SIDE_BY_SIDE_MAX;
     while let rest @ [first, others @ ..] = &queries[counts.len()..] {
         let next = &rest[..rest.len().min(width)];
-        let small = if others.is_empty() { Vec::new() } else { call.delete_small(next).await? };
-        width = if small.len() == next.len() { width * 2 } else { width / 2 }.clamp(2, SIDE_BY_SIDE_MAX);
+        let small = if others.is_empty() {
+            Vec::new()
+        } else {
+            call.delete_small(next).await?
+        };
+        width = if small.len() == next.len() {
+            width * 2
+        } else {
+            width / 2
+        }
+        .clamp(2, SIDE_BY_SIDE_MAX);
         if small.is_empty() {
             counts.push(call.delete_range(memory, first).await?);
         }
         counts.extend(small);
     }
-    if call.running.is_some_and(|batch| service.replicas.was_cut_off(&batch)) {
+    if call
+        .running
+        .is_some_and(|batch| service.replicas.was_cut_off(&batch))
+    {
         return Err(ApiError::BatchCutOff);
     }
     let mut out = Vec::new();
-    push_list(&mut out, queries.iter().zip(counts), |out, (query, deleted)| {
-        push_answer(out, query, if shows_counts { deleted } else { 0 });
-    });
+    push_list(
+        &mut out,
+        queries.iter().zip(counts),
+        |out, (query, deleted)| {
+            push_answer(out, query, if shows_counts { deleted } else { 0 });
+        },
+    );
     Ok(out)
 }
 
@@ -111,19 +145,27 @@ async fn delete_batch(
 struct DeleteCall<'c> {
     service: &'c Service,
     grant: &'c Grant,
-    /// Set by the first page that is written. From then on no error may claim that nothing was deleted.
+    /// Set by the first page that is written. From then on no error may claim that nothing was
+    /// deleted.
     running: Option<Arc<RunningBatch>>,
 }
 
 impl DeleteCall<'_> {
-    /// Deletes for the first queries, as far as they fit into one page together. Returns their counts, perhaps none.
+    /// Deletes for the first queries, as far as they fit into one page together. Returns their
+    /// counts, perhaps none.
     async fn delete_small(&mut self, queries: &[DeleteQuery]) -> Result<Vec<u64>, ApiError> {
         tokio::task::yield_now().await;
-        let readers =
-            (0..).zip(queries).map(|(at, query)| (at, &query.partition, deletion(query.range.clone())));
-        let render = |at: usize, key: &str, item: &Item<'_>| tombstone(&queries[at].partition, key, item);
+        let readers = (0..)
+            .zip(queries)
+            .map(|(at, query)| (at, &query.partition, deletion(query.range.clone())));
+        let render =
+            |at: usize, key: &str, item: &Item<'_>| tombstone(&queries[at].partition, key, item);
         let budget = &mut PageBudget::new(PageLimits::default());
-        let mut answers = self.service.replicas.read_side_by_side(readers.collect(), budget, render).await;
+        let mut answers = self
+            .service
+            .replicas
+            .read_side_by_side(readers.collect(), budget, render)
+            .await;
         let mut counts = Vec::new();
         let mut keys = BTreeSet::new();
         let mut tombstones = Vec::new();
@@ -139,13 +181,28 @@ impl DeleteCall<'_> {
     }
 
     /// Returns how many items it deleted.
-    async fn delete_range(&mut self, memory: &ResponseBudget, query: &DeleteQuery) -> Result<u64, ApiError> {
+    async fn delete_range(
+        &mut self,
+        memory: &ResponseBudget,
+        query: &DeleteQuery,
+    ) -> Result<u64, ApiError> {
         let mut reader = deletion(query.range.clone());
         let mut deleted = 0;
         loop {
-            let page = next_page(&self.service.replicas, memory, &query.partition, &mut reader).await;
-            let (progress, tombstones) =
-                page.map_err(|error| if self.running.is_some() { ApiError::PartlyDeleted } else { error })?;
+            let page = next_page(
+                &self.service.replicas,
+                memory,
+                &query.partition,
+                &mut reader,
+            )
+            .await;
+            let (progress, tombstones) = page.map_err(|error| {
+                if self.running.is_some() {
+                    ApiError::PartlyDeleted
+                } else {
+                    error
+                }
+            })?;
             deleted += tombstones.len() as u64;
             self.write(tombstones).await?;
             if progress != ReadProgress::More {
@@ -156,19 +213,36 @@ impl DeleteCall<'_> {
 
     /// Writes the tombstones of one page.
     async fn write(&mut self, tombstones: Vec<ItemWrite>) -> Result<(), ApiError> {
-        let Service { replicas, control, .. } = self.service;
+        let Service {
+            replicas, control, ..
+        } = self.service;
         let is_begun = self.running.is_some();
-        let partly = |error: ApiError| if is_begun { ApiError::PartlyDeleted } else { error };
+        let partly = |error: ApiError| {
+            if is_begun {
+                ApiError::PartlyDeleted
+            } else {
+                error
+            }
+        };
         let Some(bucket) = tombstones.first().map(|write| write.partition.bucket) else {
             return self.grant.check(control).map_err(partly);
         };
         let mut by_shard: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for write in tombstones {
-            by_shard.entry(write.partition.shard()).or_default().push(write);
+            by_shard
+                .entry(write.partition.shard())
+                .or_default()
+                .push(write);
         }
-        let parts = by_shard.into_iter().map(|(shard, writes)| BatchPart { shard, writes: Arc::new(writes) });
+        let parts = by_shard.into_iter().map(|(shard, writes)| BatchPart {
+            shard,
+            writes: Arc::new(writes),
+        });
         let parts: Vec<BatchPart> = parts.collect();
-        let turn = replicas.admit(&parts).await.map_err(|error| partly(error.into()))?;
+        let turn = replicas
+            .admit(&parts)
+            .await
+            .map_err(|error| partly(error.into()))?;
         if !is_begun {
             self.running = Some(Arc::new(replicas.begin_batch(bucket).await));
         }
@@ -179,9 +253,14 @@ impl DeleteCall<'_> {
             let _guards = guards;
             replicas.write_all(&replicas.layout(), parts, false).await
         };
-        let outcomes = despite_hang_up(write).await.ok_or(ApiError::PartlyDeleted)?;
-        let is_unchanged =
-            outcomes.iter().all(|outcome| outcome.as_ref().is_err_and(WriteError::is_certainly_not_stored));
+        let outcomes = despite_hang_up(write)
+            .await
+            .ok_or(ApiError::PartlyDeleted)?;
+        let is_unchanged = outcomes.iter().all(|outcome| {
+            outcome
+                .as_ref()
+                .is_err_and(WriteError::is_certainly_not_stored)
+        });
         match outcomes.into_iter().find_map(Result::err) {
             None => Ok(()),
             Some(error) if is_unchanged => Err(partly(error.into())),
@@ -198,10 +277,16 @@ async fn next_page(
     reader: &mut ItemsReader,
 ) -> Result<(ReadProgress, Vec<ItemWrite>), ApiError> {
     let mut tombstones = Vec::new();
-    let mut emit = |sort_key: &str, item: &Item<'_>| tombstones.push(tombstone(partition, sort_key, item));
+    let mut emit =
+        |sort_key: &str, item: &Item<'_>| tombstones.push(tombstone(partition, sort_key, item));
     let read = async |item_bytes_max| {
-        let limits = PageLimits { item_bytes_max, ..PageLimits::default() };
-        replicas.read_page(partition, reader, limits, &mut emit).await
+        let limits = PageLimits {
+            item_bytes_max,
+            ..PageLimits::default()
+        };
+        replicas
+            .read_page(partition, reader, limits, &mut emit)
+            .await
     };
     let (progress, _) = memory.read(PAGE_BYTES_MAX, read).await?;
     Ok((progress, tombstones.into_iter().collect::<Result<_, _>>()?))

@@ -15,7 +15,8 @@ pub(crate) const EXPIRES_HEADER: HeaderName = HeaderName::from_static("x-troupe-
 
 const TTL_RULE: &str =
     "must be a number of seconds above 0, such as 60 or 0.25, that ends before the year 10000";
-const EXPIRES_RULE: &str = "must be a number of seconds since 1970 (not milliseconds), before the year 10000";
+const EXPIRES_RULE: &str =
+    "must be a number of seconds since 1970 (not milliseconds), before the year 10000";
 
 /// The expiry that `ttl` or `expires` asks for. `now` is called only for a `ttl`.
 pub fn requested_expiry(
@@ -31,7 +32,11 @@ pub fn requested_expiry(
             (Expiry::after(now, ttl).filter(|_| ttl > 0), "ttl", TTL_RULE)
         }
         (None, Some(expires)) => (Expiry::at_ms(expires), "expires", EXPIRES_RULE),
-        (Some(_), Some(_)) => (None, "ttl", "cannot be combined with 'expires': send one of them"),
+        (Some(_), Some(_)) => (
+            None,
+            "ttl",
+            "cannot be combined with 'expires': send one of them",
+        ),
     };
     expiry.map(Some).ok_or(ApiError::Field { name, rule })
 }
@@ -42,10 +47,15 @@ pub(super) fn expiry_of_query(
     now: impl FnOnce() -> ClusterTime,
 ) -> Result<Option<Expiry>, ApiError> {
     let seconds = |text: Option<&str>, name, rule| {
-        text.map(|text| Seconds::parse(text).ok_or(ApiError::Parameter { name, rule })).transpose()
+        text.map(|text| Seconds::parse(text).ok_or(ApiError::Parameter { name, rule }))
+            .transpose()
     };
     let ttl = seconds(query.ttl.as_deref(), "ttl", TTL_RULE)?;
-    requested_expiry(ttl, seconds(query.expires.as_deref(), "expires", EXPIRES_RULE)?, now)
+    requested_expiry(
+        ttl,
+        seconds(query.expires.as_deref(), "expires", EXPIRES_RULE)?,
+        now,
+    )
 }
 
 /// The value of [`EXPIRES_HEADER`]; `None` if no value of the item expires.
@@ -57,7 +67,9 @@ pub(super) fn expires_header(item: &Item<'_>) -> Option<HeaderValue> {
 /// Appends `,"expires":1798761600.123` if there is an expiry.
 pub(super) fn push_expiry(out: &mut Vec<u8>, expiry: Option<Expiry>) {
     if let Some(expiry) = expiry {
-        out.extend_from_slice(format!(r#","expires":{}"#, Seconds::from_ms(expiry.unix_ms())).as_bytes());
+        out.extend_from_slice(
+            format!(r#","expires":{}"#, Seconds::from_ms(expiry.unix_ms())).as_bytes(),
+        );
     }
 }
 
@@ -76,12 +88,19 @@ pub(super) fn push_expiries<'v>(
 fn listed<'v>(values: impl IntoIterator<Item = &'v Value<'v>>, never: &str) -> Option<String> {
     let expiries: Vec<Option<Expiry>> = values.into_iter().map(Value::expiry).collect();
     let text = |expiry: &Option<Expiry>| {
-        expiry.map_or_else(|| never.to_owned(), |at| Seconds::from_ms(at.unix_ms()).to_string())
+        expiry.map_or_else(
+            || never.to_owned(),
+            |at| Seconds::from_ms(at.unix_ms()).to_string(),
+        )
     };
-    expiries.iter().any(Option::is_some).then(|| expiries.iter().map(text).collect::<Vec<_>>().join(","))
+    expiries
+        .iter()
+        .any(Option::is_some)
+        .then(|| expiries.iter().map(text).collect::<Vec<_>>().join(","))
 }
 
-/// A duration, or a time since 1970. A fraction of a millisecond is rounded up, so that nothing ends early.
+/// A duration, or a time since 1970. A fraction of a millisecond is rounded up, so that nothing
+/// ends early.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Seconds {
     ms: u64,
@@ -98,7 +117,11 @@ impl Seconds {
     }
 
     /// The milliseconds of the field `name`, unless they are out of bounds.
-    pub(super) fn ms_within(self, name: &'static str, bounds: RangeInclusive<u64>) -> Result<u64, ApiError> {
+    pub(super) fn ms_within(
+        self,
+        name: &'static str,
+        bounds: RangeInclusive<u64>,
+    ) -> Result<u64, ApiError> {
         if bounds.contains(&self.ms) {
             return Ok(self.ms);
         }
@@ -106,24 +129,31 @@ impl Seconds {
         Err(ApiError::Duration { name, min, max })
     }
 
-    /// Reads digits with an optional fraction. A number that is too large saturates, and so exceeds every limit.
+    /// Reads digits with an optional fraction. A number that is too large saturates, and so exceeds
+    /// every limit.
     pub(super) fn parse(text: &str) -> Option<Seconds> {
         let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
-        let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
+        let is_digits =
+            |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
         if !is_digits(whole) || !is_digits(fraction) {
             return None;
         }
         let digits = whole.bytes().chain(fraction.bytes().chain(*b"00").take(3));
-        let ms =
-            digits.fold(0_u64, |ms, digit| ms.saturating_mul(10).saturating_add(u64::from(digit - b'0')));
+        let ms = digits.fold(0_u64, |ms, digit| {
+            ms.saturating_mul(10)
+                .saturating_add(u64::from(digit - b'0'))
+        });
         let has_rest = fraction.bytes().skip(3).any(|digit| digit != b'0');
-        Some(Seconds { ms: ms.saturating_add(u64::from(has_rest)) })
+        Some(Seconds {
+            ms: ms.saturating_add(u64::from(has_rest)),
+        })
     }
 }
 
 impl<'de> Deserialize<'de> for Seconds {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Seconds, D::Error> {
-        // A float prints as the client wrote it, up to 15 digits. Multiplying it would turn 2.007 s into 2,008 ms.
+        // A float prints as the client wrote it, up to 15 digits. Multiplying it would turn 2.007 s
+        // into 2,008 ms.
         Seconds::parse(&f64::deserialize(deserializer)?.to_string())
             .ok_or_else(|| Error::custom("a number of seconds may not be negative"))
     }
@@ -145,7 +175,9 @@ pub(super) struct SecondsOrNever(pub(super) Option<Seconds>);
 // An untagged enum would first copy whatever the field holds, at many times its length.
 impl<'de> Deserialize<'de> for SecondsOrNever {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<SecondsOrNever, D::Error> {
-        deserializer.deserialize_any(SecondsOrNeverVisitor).map(SecondsOrNever)
+        deserializer
+            .deserialize_any(SecondsOrNeverVisitor)
+            .map(SecondsOrNever)
     }
 }
 
@@ -186,7 +218,9 @@ mod tests {
 
     fn asked(query: &str) -> Result<Option<u64>, String> {
         let expiry = expiry_of_query(&Query::parse(query).unwrap(), || WallMs(100_500).into());
-        expiry.map(|expiry| expiry.map(Expiry::unix_ms)).map_err(|error| error.to_string())
+        expiry
+            .map(|expiry| expiry.map(Expiry::unix_ms))
+            .map_err(|error| error.to_string())
     }
 
     #[test]
@@ -206,7 +240,11 @@ mod tests {
         ] {
             assert!(asked(query).unwrap_err().contains("'ttl'"), "{query}");
         }
-        assert!(asked("expires=1798761600000").unwrap_err().contains("not milliseconds"));
+        assert!(
+            asked("expires=1798761600000")
+                .unwrap_err()
+                .contains("not milliseconds")
+        );
     }
 
     #[test]
@@ -215,21 +253,40 @@ mod tests {
             let mut item = Item::empty();
             for (time, (text, at)) in (1..).zip(values) {
                 let value = Value::until(text.as_bytes().into(), at.and_then(Expiry::at_ms));
-                item.write(Dot { writer: WriterId(7), time }, &Context::empty(), value);
+                item.write(
+                    Dot {
+                        writer: WriterId(7),
+                        time,
+                    },
+                    &Context::empty(),
+                    value,
+                );
             }
             expires_header(&item).map(|header| header.to_str().unwrap().to_owned())
         };
         assert_eq!(header(&[("a", None)]), None);
-        assert_eq!(header(&[("a", Some(7)), ("b", None), ("a", Some(9025))]).as_deref(), Some("9.025,never"));
+        assert_eq!(
+            header(&[("a", Some(7)), ("b", None), ("a", Some(9025))]).as_deref(),
+            Some("9.025,never")
+        );
         assert_eq!(header(&[("a", Some(7)), ("a", None)]), None);
     }
 
     #[test]
     fn only_a_fraction_of_a_millisecond_is_rounded_up() {
-        for (json, ms) in
-            [("2", 2000), ("0.25", 250), ("2.007", 2007), ("1.0001", 1001), ("1e-9", 1), ("1e30", u64::MAX)]
-        {
-            assert_eq!(serde_json::from_str::<Seconds>(json).unwrap().ms(), ms, "{json}");
+        for (json, ms) in [
+            ("2", 2000),
+            ("0.25", 250),
+            ("2.007", 2007),
+            ("1.0001", 1001),
+            ("1e-9", 1),
+            ("1e30", u64::MAX),
+        ] {
+            assert_eq!(
+                serde_json::from_str::<Seconds>(json).unwrap().ms(),
+                ms,
+                "{json}"
+            );
         }
         for text in ["", ".", "1.", ".5", "-1", "+1", "1e3", "1.2.3", "NaN"] {
             assert_eq!(Seconds::parse(text), None, "{text}");

@@ -1,14 +1,15 @@
 //! Tokens and markers that Garage issued to a client that has kept running across a move.
 //!
-//! They describe another store's history, and anybody can make one. So only their form is checked, and their holder counts
-//! as having seen nothing. The forms, as Garage 2.2 sends them:
+//! They describe another store's history, and anybody can make one. So only their form is checked,
+//! and their holder counts as having seen nothing. The forms, as Garage 2.2 sends them:
 //!
 //! ```text
 //! token     base64url of  check u64 ‖ (node u64 ‖ time u64)+      check is the XOR of the rest
 //! marker    base64 of a zstd frame
 //! ```
 //!
-//! A token of this cluster has a MAC in the place of the check. Damaged or not, it passes for Garage's once in 2^64 times.
+//! A token of this cluster has a MAC in the place of the check. Damaged or not, it passes for
+//! Garage's once in 2^64 times.
 
 use crate::http::error::ApiError;
 use crate::http::json::BASE64;
@@ -38,7 +39,10 @@ pub(super) fn write_context(
     token: &str,
     value: &Value<'_>,
 ) -> Result<Context, ApiError> {
-    match unless_garages(tokens.open_token(partition, sort_key.as_str(), token), token)? {
+    match unless_garages(
+        tokens.open_token(partition, sort_key.as_str(), token),
+        token,
+    )? {
         Some(context) => Ok(context),
         None if value.bytes().is_some() => Ok(Context::empty()),
         None => Err(ApiError::DeletionWithGarageToken),
@@ -69,6 +73,12 @@ fn unless_garages<T>(opened: Result<T, TokenError>, token: &str) -> Result<Optio
 /// A run of zeros has a right check too, but names no write.
 fn has_xor_check(token: &str) -> bool {
     let bytes = URL_SAFE_NO_PAD.decode(token).unwrap_or_default();
-    let words = || bytes.as_chunks::<8>().0.iter().map(|word| u64::from_be_bytes(*word));
+    let words = || {
+        bytes
+            .as_chunks::<8>()
+            .0
+            .iter()
+            .map(|word| u64::from_be_bytes(*word))
+    };
     words().any(|word| word != 0) && words().fold(0, |xor, word| xor ^ word) == 0
 }

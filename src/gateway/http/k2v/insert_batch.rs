@@ -1,5 +1,6 @@
-//! InsertBatch: everything is validated before anything is written, and each shard's part is one transaction. A batch
-//! with a condition goes to its partition's leader, and happens as a whole or not at all.
+//! InsertBatch: everything is validated before anything is written, and each shard's part is one
+//! transaction. A batch with a condition goes to its partition's leader, and happens as a whole or
+//! not at all.
 
 use super::expiry::{Seconds, requested_expiry};
 use super::garage_tokens::write_context;
@@ -37,15 +38,22 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
     };
     let PlainBatch { writes, order } = match request.parse(parse).await? {
         InsertBatch::Plain(batch) => batch,
-        InsertBatch::Conditional(transaction) => return serve_conditional(service, request, transaction),
+        InsertBatch::Conditional(transaction) => {
+            return serve_conditional(service, request, transaction);
+        }
     };
     if writes.is_empty() {
         request.count(None);
     }
     let mut parts = Vec::with_capacity(writes.len());
     for (shard, writes) in writes {
-        writes.iter().for_each(|write| request.count(Some(&write.partition)));
-        parts.push(BatchPart { shard, writes: Arc::new(writes) });
+        writes
+            .iter()
+            .for_each(|write| request.count(Some(&write.partition)));
+        parts.push(BatchPart {
+            shard,
+            writes: Arc::new(writes),
+        });
     }
     let replicas = service.replicas.clone();
     let control = service.control.clone();
@@ -57,9 +65,14 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
         let demand = || WriteDemand::of_writes(parts.iter().flat_map(|part| part.writes.iter()));
         let room = quotas::reserve(LimitedCaller::of(&grant, &control), &replicas, demand).await?;
         let replicas = replicas.within(room.as_ref());
-        let answered = if wants_tokens { parts.clone() } else { Vec::new() };
+        let answered = if wants_tokens {
+            parts.clone()
+        } else {
+            Vec::new()
+        };
         let written = async {
-            // All shards are asked before the first one writes, so that a refusal that can be foreseen stores nothing.
+            // All shards are asked before the first one writes, so that a refusal that can be
+            // foreseen stores nothing.
             if parts.len() > 1 {
                 replicas.check_all(&layout, &parts).await?;
             }
@@ -73,20 +86,29 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
             let is_batch = running.is_some();
             let write = async move {
                 let _turn = turn;
-                let receipts = outcome_of_parts(replicas.write_all(&layout, parts, wants_tokens).await)?;
+                let receipts =
+                    outcome_of_parts(replicas.write_all(&layout, parts, wants_tokens).await)?;
                 if running.is_some_and(|batch| replicas.was_cut_off(&batch)) {
                     return Err(ApiError::BatchCutOff);
                 }
                 Ok(receipts)
             };
-            if is_batch { despite_hang_up(write).await.ok_or(ApiError::PartlyWritten)? } else { write.await }
+            if is_batch {
+                despite_hang_up(write)
+                    .await
+                    .ok_or(ApiError::PartlyWritten)?
+            } else {
+                write.await
+            }
         };
         let receipts = quotas::settle(room, written.await)?;
         if !wants_tokens {
             return Ok(HttpResponse::NoContent().finish());
         }
         // Only a faulty peer sends too few receipts.
-        let body = versions(&order, &answered, &receipts, &tokens).await.ok_or(ApiError::PartlyWritten)?;
+        let body = versions(&order, &answered, &receipts, &tokens)
+            .await
+            .ok_or(ApiError::PartlyWritten)?;
         Ok(json_ok(body))
     })
 }
@@ -103,7 +125,10 @@ fn serve_conditional(
             rule: "be signed: presign the URL with the hash of its body",
         });
     }
-    transaction.operations().iter().for_each(|_| request.count(Some(&transaction.partition)));
+    transaction
+        .operations()
+        .iter()
+        .for_each(|_| request.count(Some(&transaction.partition)));
     let transactor = service.transactor(&request.grant);
     let tokens = request.control.token_key.clone();
     let wants_tokens = request.query.has_tokens;
@@ -115,13 +140,23 @@ fn serve_conditional(
             return Ok(HttpResponse::NoContent().finish());
         }
         let mut body = Vec::new();
-        push_list(&mut body, transaction.operations().iter().zip(results), |out, (operation, result)| {
-            let Receipt { context, etag } = result.receipt;
-            out.push(b'{');
-            ItemVersion::seal(transaction.partition.hash, &operation.sort_key, &context, etag, &tokens)
+        push_list(
+            &mut body,
+            transaction.operations().iter().zip(results),
+            |out, (operation, result)| {
+                let Receipt { context, etag } = result.receipt;
+                out.push(b'{');
+                ItemVersion::seal(
+                    transaction.partition.hash,
+                    &operation.sort_key,
+                    &context,
+                    etag,
+                    &tokens,
+                )
                 .push_fields(out);
-            out.push(b'}');
-        });
+                out.push(b'}');
+            },
+        );
         Ok(json_ok(body))
     })
 }
@@ -157,7 +192,8 @@ pub(super) struct InsertItem<'b> {
     /// The causality token of the values to replace. Not with `if`.
     #[serde(borrow, default)]
     ct: Option<Text<'b>>,
-    /// The value in standard base64 with padding. `null` deletes. A batch with a condition needs it in every item.
+    /// The value in standard base64 with padding. `null` deletes. A batch with a condition needs it
+    /// in every item.
     #[serde(borrow, default)]
     v: Nullable<Text<'b>>,
     /// A condition: `absent`, `exists`, or the ETag that the item must have.
@@ -189,41 +225,66 @@ pub fn parse_insert_batch(
     let mut operations = Vec::new();
     let mut last: Option<Partition> = None;
     for (at, item) in items.iter().enumerate() {
-        let in_element = |cause: ApiError| ApiError::Element { at, cause: Box::new(cause) };
+        let in_element = |cause: ApiError| ApiError::Element {
+            at,
+            cause: Box::new(cause),
+        };
         // A batch is mostly about one partition after the other.
         let partition = match last.take() {
             Some(last) if last.key.as_str() == item.pk.0 => last,
             Some(_) | None => grant.partition(&item.pk.0).map_err(in_element)?,
         };
         let sort_key = SortKey::new(&item.sk.0).map_err(|error| in_element(error.into()))?;
-        let condition =
-            item.condition.as_ref().map(|text| parse_condition(&text.0)).transpose().map_err(in_element)?;
+        let condition = item
+            .condition
+            .as_ref()
+            .map(|text| parse_condition(&text.0))
+            .transpose()
+            .map_err(in_element)?;
         let expiry = requested_expiry(item.ttl, item.expires, || now).map_err(in_element)?;
         let value = value(&item.v, expiry, value_bytes_max).map_err(in_element)?;
         let context = match &item.ct {
             Some(_) if condition.is_some() => return Err(in_element(ApiError::TokenAndCondition)),
-            Some(token) => {
-                write_context(tokens, partition.hash, &sort_key, &token.0, &value).map_err(in_element)?
-            }
+            Some(token) => write_context(tokens, partition.hash, &sort_key, &token.0, &value)
+                .map_err(in_element)?,
             None => Context::empty(),
         };
-        let write = ItemWrite { sort_key, context, value, partition: partition.clone() };
+        let write = ItemWrite {
+            sort_key,
+            context,
+            value,
+            partition: partition.clone(),
+        };
         if is_conditional {
             operations.push(operation(write, condition));
         } else {
             batch.order.push(partition.shard());
-            batch.writes.entry(partition.shard()).or_default().push(write);
+            batch
+                .writes
+                .entry(partition.shard())
+                .or_default()
+                .push(write);
         }
         last = Some(partition);
     }
-    let Some(partition) = last.filter(|_| is_conditional) else { return Ok(InsertBatch::Plain(batch)) };
+    let Some(partition) = last.filter(|_| is_conditional) else {
+        return Ok(InsertBatch::Plain(batch));
+    };
     let once = idempotency(id, grant.key(), partition.hash, &[b"InsertBatch", body])?;
-    Ok(InsertBatch::Conditional(transaction_of(partition, once, operations)))
+    Ok(InsertBatch::Conditional(transaction_of(
+        partition, once, operations,
+    )))
 }
 
-/// An item of a batch with conditions. Without a condition of its own, it replaces only what its token covers.
+/// An item of a batch with conditions. Without a condition of its own, it replaces only what its
+/// token covers.
 fn operation(write: ItemWrite, condition: Option<Condition>) -> ItemOperation {
-    let ItemWrite { sort_key, context, value, .. } = write;
+    let ItemWrite {
+        sort_key,
+        context,
+        value,
+        ..
+    } = write;
     match condition {
         Some(condition) => set_if(sort_key, condition, value),
         None => ItemOperation {
@@ -238,21 +299,28 @@ fn operation(write: ItemWrite, condition: Option<Condition>) -> ItemOperation {
 fn check_conditional(items: &[InsertItem<'_>]) -> Result<(), ApiError> {
     let mut sort_keys = BTreeSet::new();
     if items.len() > CONDITIONAL_ITEMS_MAX {
-        Err(ApiError::TooManyElements { elements_max: CONDITIONAL_ITEMS_MAX })
+        Err(ApiError::TooManyElements {
+            elements_max: CONDITIONAL_ITEMS_MAX,
+        })
     } else if items.iter().any(|item| item.pk != items[0].pk) {
         Err(ApiError::ConditionalBatch {
             rule: "name a single partition: only there can it happen as a whole",
         })
     } else if !items.iter().all(|item| sort_keys.insert(&item.sk.0)) {
-        Err(ApiError::ConditionalBatch { rule: "name each item once" })
+        Err(ApiError::ConditionalBatch {
+            rule: "name each item once",
+        })
     } else if items.iter().any(|item| item.v == Nullable::Absent) {
-        Err(ApiError::ConditionalBatch { rule: "have 'v' in every item: the value, or null to delete" })
+        Err(ApiError::ConditionalBatch {
+            rule: "have 'v' in every item: the value, or null to delete",
+        })
     } else {
         Ok(())
     }
 }
 
-/// `[{"ct":…,"etag":…},…]` in the client's order. `receipts` has a list for each of `parts`. `None` if one is too short.
+/// `[{"ct":…,"etag":…},…]` in the client's order. `receipts` has a list for each of `parts`. `None`
+/// if one is too short.
 async fn versions(
     order: &[ShardIndex],
     parts: &[BatchPart],
@@ -260,8 +328,9 @@ async fn versions(
     tokens: &TokenKey,
 ) -> Option<Vec<u8>> {
     let parts = parts.iter().zip(receipts);
-    let mut by_shard: BTreeMap<_, _> =
-        parts.map(|(part, receipts)| (part.shard, part.writes.iter().zip(receipts))).collect();
+    let mut by_shard: BTreeMap<_, _> = parts
+        .map(|(part, receipts)| (part.shard, part.writes.iter().zip(receipts)))
+        .collect();
     let mut out = vec![b'['];
     for (at, shard) in order.iter().enumerate() {
         if at > 0 && at.is_multiple_of(PAGE_ITEMS_MAX) {
@@ -269,8 +338,14 @@ async fn versions(
         }
         let (write, Receipt { context, etag }) = by_shard.get_mut(shard)?.next()?;
         out.extend_from_slice(if at > 0 { b",{" } else { b"{" });
-        ItemVersion::seal(write.partition.hash, &write.sort_key, context, *etag, tokens)
-            .push_fields(&mut out);
+        ItemVersion::seal(
+            write.partition.hash,
+            &write.sort_key,
+            context,
+            *etag,
+            tokens,
+        )
+        .push_fields(&mut out);
         out.push(b'}');
     }
     out.push(b']');
@@ -278,11 +353,21 @@ async fn versions(
 }
 
 /// One answer for all parts: an error that says "nothing was stored" is only true if no part was.
-fn outcome_of_parts(parts: Vec<Result<Vec<Receipt>, WriteError>>) -> Result<Vec<Vec<Receipt>>, ApiError> {
-    let is_stored_nowhere =
-        parts.iter().all(|part| part.as_ref().is_err_and(WriteError::is_certainly_not_stored));
+fn outcome_of_parts(
+    parts: Vec<Result<Vec<Receipt>, WriteError>>,
+) -> Result<Vec<Vec<Receipt>>, ApiError> {
+    let is_stored_nowhere = parts.iter().all(|part| {
+        part.as_ref()
+            .is_err_and(WriteError::is_certainly_not_stored)
+    });
     let receipts: Result<_, WriteError> = parts.into_iter().collect();
-    receipts.map_err(|error| if is_stored_nowhere { error.into() } else { ApiError::PartlyWritten })
+    receipts.map_err(|error| {
+        if is_stored_nowhere {
+            error.into()
+        } else {
+            ApiError::PartlyWritten
+        }
+    })
 }
 
 fn value(
@@ -291,7 +376,11 @@ fn value(
     bytes_max: usize,
 ) -> Result<Value<'static>, ApiError> {
     let Nullable::Given(base64) = base64 else {
-        return if expiry.is_some() { Err(ApiError::ExpiringDeletion) } else { Ok(Value::Tombstone) };
+        return if expiry.is_some() {
+            Err(ApiError::ExpiringDeletion)
+        } else {
+            Ok(Value::Tombstone)
+        };
     };
     decoded_value(&base64.0, expiry, bytes_max)
 }
@@ -307,7 +396,14 @@ mod tests {
     fn parse(body: &str) -> Result<PlainBatch, ApiError> {
         let grant = Grant::unrestricted(BucketId([0; 32]));
         let tokens = TokenKey::new(&[1; 32]);
-        match parse_insert_batch(body.as_bytes(), None, &grant, &tokens, 4, ClusterTime::default())? {
+        match parse_insert_batch(
+            body.as_bytes(),
+            None,
+            &grant,
+            &tokens,
+            4,
+            ClusterTime::default(),
+        )? {
             InsertBatch::Plain(batch) => Ok(batch),
             InsertBatch::Conditional(_) => panic!("{body} has no condition"),
         }
@@ -315,7 +411,9 @@ mod tests {
 
     fn check_refused(body: &str, is_expected: fn(&ApiError) -> bool) {
         let error = parse(body).unwrap_err();
-        let ApiError::Element { cause, .. } = &error else { panic!("{body}: {error}") };
+        let ApiError::Element { cause, .. } = &error else {
+            panic!("{body}: {error}")
+        };
         assert!(is_expected(cause), "{body}: {cause}");
     }
 
@@ -323,9 +421,17 @@ mod tests {
     async fn sealing_many_tokens_lets_other_tasks_run() {
         let body = vec![r#"{"pk":"p","sk":"a"}"#; 2 * PAGE_ITEMS_MAX + 1].join(",");
         let PlainBatch { writes, order } = parse(&format!("[{body}]")).unwrap();
-        let parts: Vec<_> =
-            writes.into_iter().map(|(shard, writes)| BatchPart { shard, writes: Arc::new(writes) }).collect();
-        let receipt = |_| Receipt { context: Context::empty(), etag: Item::empty().etag() };
+        let parts: Vec<_> = writes
+            .into_iter()
+            .map(|(shard, writes)| BatchPart {
+                shard,
+                writes: Arc::new(writes),
+            })
+            .collect();
+        let receipt = |_| Receipt {
+            context: Context::empty(),
+            etag: Item::empty().etag(),
+        };
         let receipts = [order.iter().map(receipt).collect::<Vec<_>>()];
         let tokens = TokenKey::new(&[1; 32]);
         let mut sealed = std::pin::pin!(versions(&order, &parts, &receipts, &tokens));
@@ -341,7 +447,8 @@ mod tests {
     #[test]
     fn missing_and_null_are_the_same() {
         let writes =
-            parse(r#"[{"pk":"p","sk":"a"},{"pk":"p","sk":"b","ct":null,"v":null,"limit":null}]"#).unwrap();
+            parse(r#"[{"pk":"p","sk":"a"},{"pk":"p","sk":"b","ct":null,"v":null,"limit":null}]"#)
+                .unwrap();
         let writes: Vec<_> = writes.writes.into_values().flatten().collect();
         assert_eq!(writes.len(), 2);
         assert!(writes.iter().all(|write| write.value == Value::Tombstone));
@@ -359,8 +466,13 @@ mod tests {
     #[test]
     fn one_bad_element_refuses_the_batch_and_is_named() {
         let error = parse(r#"[{"pk":"p","sk":"a"},{"pk":"p","sk":""}]"#).unwrap_err();
-        assert_eq!(error.to_string(), "element 1 of the list, counted from 0: a sort key may not be empty");
-        check_refused(r#"[{"pk":"","sk":"a"}]"#, |e| matches!(e, ApiError::Key(KeyError::Empty(_))));
+        assert_eq!(
+            error.to_string(),
+            "element 1 of the list, counted from 0: a sort key may not be empty"
+        );
+        check_refused(r#"[{"pk":"","sk":"a"}]"#, |e| {
+            matches!(e, ApiError::Key(KeyError::Empty(_)))
+        });
         let long = "k".repeat(1025);
         check_refused(&format!(r#"[{{"pk":"p","sk":"{long}"}}]"#), |e| {
             matches!(e, ApiError::Key(KeyError::TooLong { .. }))
@@ -368,8 +480,12 @@ mod tests {
         check_refused(r#"[{"pk":"p","sk":"a","ct":"AAAA"}]"#, |e| {
             matches!(e, ApiError::Token(TokenError::Malformed))
         });
-        check_refused(r#"[{"pk":"p","sk":"a","v":"YQ"}]"#, |e| matches!(e, ApiError::Base64));
-        check_refused(r#"[{"pk":"p","sk":"a","v":"-_-_"}]"#, |e| matches!(e, ApiError::Base64));
+        check_refused(r#"[{"pk":"p","sk":"a","v":"YQ"}]"#, |e| {
+            matches!(e, ApiError::Base64)
+        });
+        check_refused(r#"[{"pk":"p","sk":"a","v":"-_-_"}]"#, |e| {
+            matches!(e, ApiError::Base64)
+        });
         check_refused(r#"[{"pk":"p","sk":"a","v":"YWFhYWE="}]"#, |e| {
             matches!(e, ApiError::ValueTooLarge { bytes_max: 4 })
         });
@@ -380,9 +496,18 @@ mod tests {
 
     #[test]
     fn the_same_key_twice_makes_two_writes_in_order() {
-        let writes = parse(r#"[{"pk":"p","sk":"a","v":"YQ=="},{"pk":"p","sk":"a","v":"Yg=="}]"#).unwrap();
-        let values: Vec<_> = writes.writes.into_values().flatten().map(|write| write.value).collect();
-        assert_eq!(values, [Value::Bytes(b"a"[..].into()), Value::Bytes(b"b"[..].into())]);
+        let writes =
+            parse(r#"[{"pk":"p","sk":"a","v":"YQ=="},{"pk":"p","sk":"a","v":"Yg=="}]"#).unwrap();
+        let values: Vec<_> = writes
+            .writes
+            .into_values()
+            .flatten()
+            .map(|write| write.value)
+            .collect();
+        assert_eq!(
+            values,
+            [Value::Bytes(b"a"[..].into()), Value::Bytes(b"b"[..].into())]
+        );
     }
 
     #[test]
@@ -395,7 +520,13 @@ mod tests {
             outcome_of_parts(vec![refused(), full()]),
             Err(ApiError::Write(WriteError::TooManyConcurrentValues { .. }))
         ));
-        assert!(matches!(outcome_of_parts(vec![Ok(vec![]), refused()]), Err(ApiError::PartlyWritten)));
-        assert!(matches!(outcome_of_parts(vec![full(), unknown()]), Err(ApiError::PartlyWritten)));
+        assert!(matches!(
+            outcome_of_parts(vec![Ok(vec![]), refused()]),
+            Err(ApiError::PartlyWritten)
+        ));
+        assert!(matches!(
+            outcome_of_parts(vec![full(), unknown()]),
+            Err(ApiError::PartlyWritten)
+        ));
     }
 }

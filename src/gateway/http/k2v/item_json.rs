@@ -16,7 +16,8 @@ pub(crate) fn push_values(out: &mut Vec<u8>, item: &Item<'_>) {
     }
 }
 
-/// Appends `,"v":[…]` for the values that a transaction returns, and the field `expiries` if one of them expires.
+/// Appends `,"v":[…]` for the values that a transaction returns, and the field `expiries` if one of
+/// them expires.
 pub(super) fn push_live_values(out: &mut Vec<u8>, values: &[Value<'_>], expiries: &str) {
     out.extend_from_slice(br#","v":"#);
     push_list(out, values, push_value);
@@ -73,8 +74,17 @@ mod tests {
     fn item(values: &[Option<&'static str>]) -> Item<'static> {
         let mut item = Item::empty();
         for (time, value) in (1..).zip(values) {
-            let value = value.map_or(Value::Tombstone, |text| Value::Bytes(text.as_bytes().into()));
-            item.write(Dot { writer: WriterId(7), time }, &Context::empty(), value);
+            let value = value.map_or(Value::Tombstone, |text| {
+                Value::Bytes(text.as_bytes().into())
+            });
+            item.write(
+                Dot {
+                    writer: WriterId(7),
+                    time,
+                },
+                &Context::empty(),
+                value,
+            );
         }
         item
     }
@@ -101,7 +111,17 @@ mod tests {
         let item = item(&[Some("a")]);
         let mut out = Vec::new();
         let partition = PartitionHash([3; 16]);
-        push_item(&mut out, partition, "k\"/é", &item, &tokens, ItemFields { etag: false, values: true });
+        push_item(
+            &mut out,
+            partition,
+            "k\"/é",
+            &item,
+            &tokens,
+            ItemFields {
+                etag: false,
+                values: true,
+            },
+        );
         let token = tokens.seal_token(partition, "k\"/é", &item.token_context());
         let expected = format!(r#"{{"sk":"k\"/é","ct":"{token}","v":["YQ=="]}}"#);
         assert_eq!(String::from_utf8(out).unwrap(), expected);

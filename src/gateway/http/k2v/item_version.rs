@@ -22,7 +22,10 @@ pub struct ItemVersion {
 
 impl ItemVersion {
     pub(super) fn of(key: &ItemKey, item: &Item<'_>, tokens: &TokenKey) -> ItemVersion {
-        ItemVersion { token: tokens.seal_item(key.partition, key.sort_key.as_str(), item), etag: item.etag() }
+        ItemVersion {
+            token: tokens.seal_item(key.partition, key.sort_key.as_str(), item),
+            etag: item.etag(),
+        }
     }
 
     pub(super) fn seal(
@@ -32,7 +35,10 @@ impl ItemVersion {
         etag: ETag,
         tokens: &TokenKey,
     ) -> ItemVersion {
-        ItemVersion { token: tokens.seal_token(partition, sort_key.as_str(), context), etag }
+        ItemVersion {
+            token: tokens.seal_token(partition, sort_key.as_str(), context),
+            etag,
+        }
     }
 
     /// Begins a response with the headers of both.
@@ -41,7 +47,9 @@ impl ItemVersion {
         let mut response = HttpResponseBuilder::new(status);
         response.insert_header((TOKEN_HEADER, header(self.token.as_bytes())));
         let etag = header(&self.etag.to_ascii());
-        response.insert_header((ETAG, etag.clone())).insert_header((ETAG_COPY, etag));
+        response
+            .insert_header((ETAG, etag.clone()))
+            .insert_header((ETAG_COPY, etag));
         response
     }
 
@@ -53,7 +61,8 @@ impl ItemVersion {
     }
 }
 
-/// Appends `,"etag":…`. The string includes the tag's quotes, so a client can copy it into a header.
+/// Appends `,"etag":…`. The string includes the tag's quotes, so a client can copy it into a
+/// header.
 pub(super) fn push_etag(out: &mut Vec<u8>, etag: ETag) {
     out.extend_from_slice(br#","etag":"\"#);
     out.extend_from_slice(&etag.to_ascii()[..17]);

@@ -1,7 +1,7 @@
 //! The calls of the K2V API, and what they share.
 //!
-//! Every call has the same three steps: validate the whole request, ask `Replicas`, write the response. The parsers
-//! of the first step are pure functions, and public.
+//! Every call has the same three steps: validate the whole request, ask `Replicas`, write the
+//! response. The parsers of the first step are pure functions, and public.
 
 pub(crate) mod accept;
 mod delete_batch;
@@ -51,7 +51,8 @@ use expiry::expiry_of_query;
 use std::borrow::Cow;
 use troupe_causality::Value;
 
-/// Serves a request, or begins to. The futures of calls that parse a body are boxed, so that those of the others stay small.
+/// Serves a request, or begins to. The futures of calls that parse a body are boxed, so that those
+/// of the others stay small.
 pub(crate) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     rules::check_layout(request.control)?;
     match request.call {
@@ -71,16 +72,21 @@ pub(crate) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
     }
 }
 
-// InsertItem: the body becomes a new value, which overwrites what the causality token covers, or all that a
-// condition was checked against.
+// InsertItem: the body becomes a new value, which overwrites what the causality token covers, or
+// all that a condition was checked against.
 
 pub(super) fn insert(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let condition = Preconditions::of(request.head.headers())?.into_condition()?;
     let expiry = expiry_of_query(&request.query, || service.replicas.time().now())?;
-    service.write_item(request, condition, Value::until(Cow::Owned(request.body.to_vec()), expiry))
+    service.write_item(
+        request,
+        condition,
+        Value::until(Cow::Owned(request.body.to_vec()), expiry),
+    )
 }
 
-// DeleteItem: a tombstone, which overwrites what the causality token covers, or all that a condition was checked against.
+// DeleteItem: a tombstone, which overwrites what the causality token covers, or all that a
+// condition was checked against.
 
 pub(super) fn delete(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let condition = Preconditions::of(request.head.headers())?.into_condition()?;
@@ -93,8 +99,9 @@ pub(super) fn delete(service: &Service, request: &Admitted<'_>) -> Result<Outcom
     service.write_item(request, condition, Value::Tombstone)
 }
 
-// The OpenAPI description of the K2V API. It is written by hand. The tests of this module compare it with the routes,
-// parsers, errors and limits, and `tests/openapi` compares it with a node's responses.
+// The OpenAPI description of the K2V API. It is written by hand. The tests of this module compare
+// it with the routes, parsers, errors and limits, and `tests/openapi` compares it with a node's
+// responses.
 
 /// The description as JSON. Nodes serve it on the admin port.
 pub const OPENAPI_DOCUMENT: &str = include_str!("../../../../docs/k2v-openapi.json");

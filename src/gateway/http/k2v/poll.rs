@@ -54,15 +54,16 @@ impl PollTerms {
 
 pub(super) enum PollRead {
     Changed(HttpResponse),
-    /// Nothing new at `readers`. The poll reads again at `expiry`, when a value ends or a marker is to be renewed.
+    /// Nothing new at `readers`. The poll reads again at `expiry`, when a value ends or a marker is
+    /// to be renewed.
     Unchanged {
         readers: Vec<NodeId>,
         expiry: Option<Expiry>,
     },
 }
 
-/// Returns the first response that `read` makes, or 304 when the timeout passes or the node stops. The grant is checked
-/// before each read.
+/// Returns the first response that `read` makes, or 304 when the timeout passes or the node stops.
+/// The grant is checked before each read.
 pub(super) async fn wait_for_changes(
     terms: PollTerms,
     mut read: impl AsyncFnMut(&mut QuorumSubscription) -> Result<PollRead, ApiError>,
@@ -79,20 +80,29 @@ pub(super) async fn wait_for_changes(
                 // The old subscriptions free their slots first.
                 drop(subscribed.take());
                 let layout_changes = terms.control.layout_changes();
-                subscribed =
-                    Some(terms.replicas.subscribe_at_read_set(layout_changes, &terms.watched).await?);
+                subscribed = Some(
+                    terms
+                        .replicas
+                        .subscribe_at_read_set(layout_changes, &terms.watched)
+                        .await?,
+                );
                 Event::Subscribed
             }
             (Effect::Read, Some(subscribed)) => {
                 terms.grant.check(&terms.control)?;
                 match read(subscribed.signals()).await? {
                     PollRead::Changed(changes) => response = Some(changes),
-                    PollRead::Unchanged { readers: read_at, expiry: next } => {
+                    PollRead::Unchanged {
+                        readers: read_at,
+                        expiry: next,
+                    } => {
                         readers = read_at;
                         expiry = next;
                     }
                 }
-                Event::ReadDone { has_changes: response.is_some() }
+                Event::ReadDone {
+                    has_changes: response.is_some(),
+                }
             }
             (Effect::Wait, Some(subscribed)) => tokio::select! {
                 biased;
@@ -113,7 +123,9 @@ pub(super) async fn wait_for_changes(
 
 /// Waits until the cluster's time has reached `expiry`; for ever without one.
 async fn until(expiry: Option<Expiry>, replicas: &Replicas) {
-    let Some(expiry) = expiry else { return std::future::pending().await };
+    let Some(expiry) = expiry else {
+        return std::future::pending().await;
+    };
     tokio::time::sleep(Duration::from_millis(expiry.left_ms(replicas.time().now()))).await;
 }
 

@@ -1,11 +1,11 @@
 //! PollRange: the items of a range that changed since a seen marker, as soon as there are any.
 //!
-//! The poll subscribes, asks the replicas for their positions, and then reads. A commit after the subscription wakes the
-//! poll, and a commit before a position is in the snapshots taken afterwards. So the marker never covers a change that the
-//! client did not receive.
+//! The poll subscribes, asks the replicas for their positions, and then reads. A commit after the
+//! subscription wakes the poll, and a commit before a position is in the snapshots taken
+//! afterwards. So the marker never covers a change that the client did not receive.
 //!
-//! A marker expires when tombstones anywhere in its shard are collected, and a 304 cannot replace it. So a poll whose
-//! marker is aging is answered with a new one, even without items.
+//! A marker expires when tombstones anywhere in its shard are collected, and a 304 cannot replace
+//! it. So a poll whose marker is aging is answered with a new one, even without items.
 
 use super::garage_tokens::seen_range;
 use super::item_json::{ItemFields, push_item};
@@ -33,18 +33,34 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
     let tokens = request.control.token_key.clone();
     let polled = partition.clone();
     let key = tokens.clone();
-    let PollRange { range, timeout, seen, with_etags } =
-        request.parse(move |body, _| parse_poll_range(body, &polled, &key)).await?;
+    let PollRange {
+        range,
+        timeout,
+        seen,
+        with_etags,
+    } = request
+        .parse(move |body, _| parse_poll_range(body, &polled, &key))
+        .await?;
     let replicas = service.readers(request)?;
     let memory = service.response_budget(request);
-    let terms = PollTerms::new(service, request, Watched::Range(partition.hash, range.clone()), timeout);
+    let terms = PollTerms::new(
+        service,
+        request,
+        Watched::Range(partition.hash, range.clone()),
+        timeout,
+    );
     Outcome::later(async move {
-        // A read that finds nothing new moves it on, so that the next read need not compare the same items again.
+        // A read that finds nothing new moves it on, so that the next read need not compare the
+        // same items again.
         let mut reached = seen.clone().unwrap_or_default();
         let read = async |_: &mut QuorumSubscription| {
             let issued = replicas.time().now().earliest;
-            let renewal = seen.as_ref().and_then(|seen| renewal_of(seen, issued, replicas.marker_renewal()));
-            let changes = replicas.changes(&partition, range.clone(), reached.clone()).await?;
+            let renewal = seen
+                .as_ref()
+                .and_then(|seen| renewal_of(seen, issued, replicas.marker_renewal()));
+            let changes = replicas
+                .changes(&partition, range.clone(), reached.clone())
+                .await?;
             let pages = ChangedItems {
                 changes,
                 issued,
@@ -91,7 +107,9 @@ pub fn parse_poll_range(
 ) -> Result<PollRange, ApiError> {
     let mut poll: RawPoll = parse(body)?;
     let listing = poll.take_bounds();
-    let seen = poll.seen_marker.map_or(Ok(None), |marker| seen_range(tokens, partition.hash, &marker))?;
+    let seen = poll.seen_marker.map_or(Ok(None), |marker| {
+        seen_range(tokens, partition.hash, &marker)
+    })?;
     Ok(PollRange {
         range: listing.range()?,
         timeout: poll_timeout(poll.timeout),
@@ -100,8 +118,9 @@ pub fn parse_poll_range(
     })
 }
 
-/// Reads until the first unseen item, and only then starts a response. Without a time of `renewal`, the client needs a
-/// marker now. If there is no response, `reached` becomes the marker that it would have had.
+/// Reads until the first unseen item, and only then starts a response. Without a time of `renewal`,
+/// the client needs a marker now. If there is no response, `reached` becomes the marker that it
+/// would have had.
 async fn respond_if_changed(
     mut pages: ChangedItems,
     renewal: Option<Expiry>,
@@ -110,16 +129,26 @@ async fn respond_if_changed(
 ) -> Result<PollRead, ApiError> {
     let mut first = Vec::new();
     loop {
-        // One commit may wake thousands of polls. The memory budget lets only a few of them read at a time.
+        // One commit may wake thousands of polls. The memory budget lets only a few of them read at
+        // a time.
         let (end, share) = next_page(&mut pages, &mut first, memory).await?;
         match PollVerdict::of(pages.has_items, end == PageEnd::Last, renewal.is_none()) {
             PollVerdict::Respond => {
-                return Ok(PollRead::Changed(json_response_from(first, end, pages, share, memory.clone())));
+                return Ok(PollRead::Changed(json_response_from(
+                    first,
+                    end,
+                    pages,
+                    share,
+                    memory.clone(),
+                )));
             }
             PollVerdict::ReadMore => drop(share),
             PollVerdict::Unchanged => {
                 *reached = pages.marker;
-                return Ok(PollRead::Unchanged { readers: pages.changes.readers(), expiry: renewal });
+                return Ok(PollRead::Unchanged {
+                    readers: pages.changes.readers(),
+                    expiry: renewal,
+                });
             }
         }
         tokio::task::yield_now().await;
@@ -140,8 +169,20 @@ struct ChangedItems {
 }
 
 impl Pages for ChangedItems {
-    async fn next_page(&mut self, out: &mut Vec<u8>, item_bytes_max: usize) -> Result<PageEnd, ReadError> {
-        let ChangedItems { changes, issued, tokens, partition, with_etags, has_items, marker } = self;
+    async fn next_page(
+        &mut self,
+        out: &mut Vec<u8>,
+        item_bytes_max: usize,
+    ) -> Result<PageEnd, ReadError> {
+        let ChangedItems {
+            changes,
+            issued,
+            tokens,
+            partition,
+            with_etags,
+            has_items,
+            marker,
+        } = self;
         let mut emit = |change: RangeChange<'_>| match change {
             RangeChange::Marker(next) => {
                 *marker = next.issued_at(*issued);
@@ -159,7 +200,10 @@ impl Pages for ChangedItems {
                     sort_key,
                     item,
                     tokens,
-                    ItemFields { etag: *with_etags, values: true },
+                    ItemFields {
+                        etag: *with_etags,
+                        values: true,
+                    },
                 );
             }
         };

@@ -16,7 +16,11 @@ pub(super) struct LimitedCaller {
 
 impl LimitedCaller {
     pub(super) fn of(grant: &Grant, control: &Control) -> Option<LimitedCaller> {
-        Some(LimitedCaller { quotas: grant.quotas(control)?, control: control.clone(), grant: grant.clone() })
+        Some(LimitedCaller {
+            quotas: grant.quotas(control)?,
+            control: control.clone(),
+            grant: grant.clone(),
+        })
     }
 }
 
@@ -26,7 +30,14 @@ pub(super) async fn reserve(
     replicas: &Replicas,
     demand: impl FnOnce() -> WriteDemand,
 ) -> Result<Option<QuotaReservation>, ApiError> {
-    let Some(LimitedCaller { quotas, control, grant }) = caller else { return Ok(None) };
+    let Some(LimitedCaller {
+        quotas,
+        control,
+        grant,
+    }) = caller
+    else {
+        return Ok(None);
+    };
     // Boxed, so that the writes of other callers do not carry its state.
     let reservation = Box::pin(replicas.reserve(&quotas, demand())).await;
     match grant.check(&control) {
@@ -35,12 +46,15 @@ pub(super) async fn reserve(
     }
 }
 
-/// Ends a reservation as the outcome of its write requires. A user's refusal loses the numbers of others.
+/// Ends a reservation as the outcome of its write requires. A user's refusal loses the numbers of
+/// others.
 pub(super) fn settle<T>(
     reservation: Option<QuotaReservation>,
     mut outcome: Result<T, ApiError>,
 ) -> Result<T, ApiError> {
-    let Some(reservation) = reservation else { return outcome };
+    let Some(reservation) = reservation else {
+        return outcome;
+    };
     if let Err(ApiError::Write(WriteError::QuotaExceeded(refusal))) = &mut outcome
         && reservation.is_of_user()
     {

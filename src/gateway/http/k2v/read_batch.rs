@@ -72,15 +72,26 @@ pub struct ReadQuery {
 pub fn parse_read_batch(body: &[u8], grant: &Grant) -> Result<Vec<ReadQuery>, ApiError> {
     let queries: Vec<RawQuery> = parse_list(body, BATCH_QUERIES_MAX)?;
     let validated = queries.into_iter().enumerate().map(|(at, query)| {
-        ReadQuery::new(query, grant).map_err(|cause| ApiError::Element { at, cause: Box::new(cause) })
+        ReadQuery::new(query, grant).map_err(|cause| ApiError::Element {
+            at,
+            cause: Box::new(cause),
+        })
     });
     validated.collect()
 }
 
 impl ReadQuery {
     fn new(mut query: RawQuery, grant: &Grant) -> Result<ReadQuery, ApiError> {
-        let listing = Listing { limit: query.limit, reverse: query.reverse, ..query.take_bounds() };
-        let range = if query.single_item { single_item(&listing)? } else { listing.range()? };
+        let listing = Listing {
+            limit: query.limit,
+            reverse: query.reverse,
+            ..query.take_bounds()
+        };
+        let range = if query.single_item {
+            single_item(&listing)?
+        } else {
+            listing.range()?
+        };
         Ok(ReadQuery {
             partition: grant.partition(&query.partition_key)?,
             listing,
@@ -88,7 +99,10 @@ impl ReadQuery {
             is_single_item: query.single_item,
             conflicts_only: query.conflicts_only,
             with_tombstones: query.tombstones,
-            fields: ItemFields { etag: query.etags, values: !query.keys_only },
+            fields: ItemFields {
+                etag: query.etags,
+                values: !query.keys_only,
+            },
         })
     }
 
@@ -98,16 +112,20 @@ impl ReadQuery {
             conflicts_only: self.conflicts_only,
             ..ItemFilter::default()
         };
-        let limit = if self.is_single_item { None } else { self.listing.limit };
+        let limit = if self.is_single_item {
+            None
+        } else {
+            self.listing.limit
+        };
         ItemsReader::new(Selection::Range(self.range.clone()), filter, limit)
     }
 }
 
 /// The answers to the queries of a ReadBatch.
 ///
-/// Queries of one partition are read together, so that they share a snapshot. The next partitions are read at the same
-/// time, within what is left of the page. An answer that is read ahead of its turn is kept only until the page is sent,
-/// because no budget counts it.
+/// Queries of one partition are read together, so that they share a snapshot. The next partitions
+/// are read at the same time, within what is left of the page. An answer that is read ahead of its
+/// turn is kept only until the page is sent, because no budget counts it.
 struct ReadBatchPages {
     replicas: Replicas,
     tokens: TokenKey,
@@ -116,11 +134,11 @@ struct ReadBatchPages {
     at: usize,
     /// Its reader, once its answer has begun.
     reader: Option<ItemsReader>,
-    /// Whether a group reaches past queries of other partitions. Only the first page of a call that may fit into it does
-    /// that: later ones would drop most of what they had read.
+    /// Whether a group reaches past queries of other partitions. Only the first page of a call that
+    /// may fit into it does that: later ones would drop most of what they had read.
     groups_across: bool,
-    /// How many partitions that are read ahead share a whole page. It is halved when one of them does not fit, and doubled
-    /// with each page.
+    /// How many partitions that are read ahead share a whole page. It is halved when one of them
+    /// does not fit, and doubled with each page.
     parts: usize,
 }
 
@@ -149,7 +167,8 @@ impl ReadBatchPages {
     /// The positions of the current query and of those that are read with it.
     fn group(&self, early: &BTreeMap<usize, EarlyAnswer>) -> Vec<usize> {
         let partition = self.queries[self.at].partition.hash;
-        let is_member = |at: &usize| self.queries[*at].partition.hash == partition && !early.contains_key(at);
+        let is_member =
+            |at: &usize| self.queries[*at].partition.hash == partition && !early.contains_key(at);
         let next = (self.at..self.queries.len()).take(PAGE_ITEMS_MAX);
         if self.groups_across {
             next.filter(is_member).collect()
@@ -158,8 +177,8 @@ impl ReadBatchPages {
         }
     }
 
-    /// The positions of the groups of the next partitions, of at most `partitions_max`. No group overtakes an earlier one of
-    /// its partition.
+    /// The positions of the groups of the next partitions, of at most `partitions_max`. No group
+    /// overtakes an earlier one of its partition.
     fn ahead(&self, early: &BTreeMap<usize, EarlyAnswer>, partitions_max: usize) -> Vec<usize> {
         let current = self.queries[self.at].partition.hash;
         let mut partitions = BTreeSet::from([current]);
@@ -192,20 +211,35 @@ impl ReadBatchPages {
     ) -> Result<ReadProgress, ReadError> {
         let mut reader = self.reader.take();
         // A query that has filled a page is likely to fill the next one too.
-        let ahead =
-            if reader.is_none() { self.ahead(early, budget.parts_left(self.parts)) } else { Vec::new() };
-        let queries = ahead.iter().map(|&at| (at, &self.queries[at].partition, self.queries[at].reader()));
+        let ahead = if reader.is_none() {
+            self.ahead(early, budget.parts_left(self.parts))
+        } else {
+            Vec::new()
+        };
+        let queries = ahead
+            .iter()
+            .map(|&at| (at, &self.queries[at].partition, self.queries[at].reader()));
         let render = |at: usize, sort_key: &str, item: &Item<'_>| {
-            let ReadQuery { partition, fields, .. } = &self.queries[at];
+            let ReadQuery {
+                partition, fields, ..
+            } = &self.queries[at];
             let mut json = Vec::new();
-            push_item(&mut json, partition.hash, sort_key, item, &self.tokens, *fields);
+            push_item(
+                &mut json,
+                partition.hash,
+                sort_key,
+                item,
+                &self.tokens,
+                *fields,
+            );
             json
         };
         // The group has a budget of its own, so that the end of a page does not split it.
         let mut own = PageBudget::new(limits);
         let (progress, answers) = join(
             self.read_group(&mut reader, out, early, limits, &mut own),
-            self.replicas.read_side_by_side(queries.collect(), budget, render),
+            self.replicas
+                .read_side_by_side(queries.collect(), budget, render),
         )
         .await;
         budget.take_used(&own, limits);
@@ -214,7 +248,14 @@ impl ReadBatchPages {
             self.parts /= 2;
         }
         for (at, (items, progress)) in answers {
-            early.insert(at, EarlyAnswer { json: items.join(&b','), reader: None, progress });
+            early.insert(
+                at,
+                EarlyAnswer {
+                    json: items.join(&b','),
+                    reader: None,
+                    progress,
+                },
+            );
         }
         progress
     }
@@ -229,7 +270,8 @@ impl ReadBatchPages {
         budget: &mut PageBudget,
     ) -> Result<ReadProgress, ReadError> {
         let group = self.group(early);
-        let mut readers: Vec<ItemsReader> = group.iter().map(|at| self.queries[*at].reader()).collect();
+        let mut readers: Vec<ItemsReader> =
+            group.iter().map(|at| self.queries[*at].reader()).collect();
         if let Some(reader) = reader.take() {
             readers[0] = reader;
         }
@@ -237,29 +279,63 @@ impl ReadBatchPages {
         let mut jsons = vec![Vec::new(); group.len() - 1];
         let partition = &self.queries[self.at].partition;
         let mut emit = |member: usize, sort_key: &str, item: &Item<'_>| {
-            let json = if member == 0 { &mut *out } else { &mut jsons[member - 1] };
+            let json = if member == 0 {
+                &mut *out
+            } else {
+                &mut jsons[member - 1]
+            };
             if std::mem::replace(&mut has_items[member], true) {
                 json.push(b',');
             }
-            push_item(json, partition.hash, sort_key, item, &self.tokens, self.queries[group[member]].fields);
+            push_item(
+                json,
+                partition.hash,
+                sort_key,
+                item,
+                &self.tokens,
+                self.queries[group[member]].fields,
+            );
         };
-        let read = self.replicas.read_ranges(partition, &mut readers, limits, budget, &mut emit).await;
+        let read = self
+            .replicas
+            .read_ranges(partition, &mut readers, limits, budget, &mut emit)
+            .await;
         let mut readers = readers.into_iter();
         *reader = readers.next();
         let mut results = read?;
         if results.len() < group.len() || results.last() == Some(&ReadProgress::More) {
-            // The group did not fit. Queries that come later get another chance to be read with their neighbours.
-            results.truncate(group.iter().zip(self.at..).take_while(|(at, next)| *at == next).count());
+            // The group did not fit. Queries that come later get another chance to be read with
+            // their neighbours.
+            results.truncate(
+                group
+                    .iter()
+                    .zip(self.at..)
+                    .take_while(|(at, next)| *at == next)
+                    .count(),
+            );
         }
         let mut results = results.into_iter();
         let progress = results.next().unwrap_or(ReadProgress::More);
-        for ((at, json), (reader, progress)) in group[1..].iter().zip(jsons).zip(readers.zip(results)) {
-            early.insert(*at, EarlyAnswer { json, reader: Some(reader), progress });
+        for ((at, json), (reader, progress)) in
+            group[1..].iter().zip(jsons).zip(readers.zip(results))
+        {
+            early.insert(
+                *at,
+                EarlyAnswer {
+                    json,
+                    reader: Some(reader),
+                    progress,
+                },
+            );
         }
         Ok(progress)
     }
 
-    async fn write_page(&mut self, out: &mut Vec<u8>, limits: PageLimits) -> Result<PageEnd, ReadError> {
+    async fn write_page(
+        &mut self,
+        out: &mut Vec<u8>,
+        limits: PageLimits,
+    ) -> Result<PageEnd, ReadError> {
         let mut budget = PageBudget::new(limits);
         let mut early = BTreeMap::new();
         while let Some(query) = self.queries.get(self.at) {
@@ -272,7 +348,11 @@ impl ReadBatchPages {
                 push_head(out, query);
             }
             let progress = match answer {
-                Some(EarlyAnswer { json, reader, progress }) => {
+                Some(EarlyAnswer {
+                    json,
+                    reader,
+                    progress,
+                }) => {
                     out.extend_from_slice(&json);
                     self.reader = reader;
                     progress
@@ -294,8 +374,20 @@ impl ReadBatchPages {
 }
 
 impl Pages for ReadBatchPages {
-    async fn next_page(&mut self, out: &mut Vec<u8>, item_bytes_max: usize) -> Result<PageEnd, ReadError> {
-        let end = self.write_page(out, PageLimits { item_bytes_max, ..PageLimits::default() }).await;
+    async fn next_page(
+        &mut self,
+        out: &mut Vec<u8>,
+        item_bytes_max: usize,
+    ) -> Result<PageEnd, ReadError> {
+        let end = self
+            .write_page(
+                out,
+                PageLimits {
+                    item_bytes_max,
+                    ..PageLimits::default()
+                },
+            )
+            .await;
         self.groups_across = false;
         self.parts = (self.parts * 2).clamp(1, SIDE_BY_SIDE_MAX);
         end

@@ -1,4 +1,5 @@
-//! ReadIndex: the partitions of a bucket with their counters, merged from the replicas in key order.
+//! ReadIndex: the partitions of a bucket with their counters, merged from the replicas in key
+//! order.
 
 use super::listing::{Listing, push_bounds, push_tail};
 use super::pages::{PageEnd, Pages, json_response};
@@ -19,7 +20,11 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
         request.grant.partition_range(&listing)?,
         listing.limit,
     );
-    let pages = ReadIndexPages { head: Some(listing), index, has_rows: false };
+    let pages = ReadIndexPages {
+        head: Some(listing),
+        index,
+        has_rows: false,
+    };
     Outcome::later(json_response(pages, service.response_budget(request)))
 }
 
@@ -35,7 +40,12 @@ pub fn parse_read_index(query: &Query<'_>) -> Result<Listing, ApiError> {
     let reverse = match query.reverse.as_deref() {
         None | Some("false") => false,
         Some("true") => true,
-        Some(_) => return Err(ApiError::Parameter { name: "reverse", rule: "must be true or false" }),
+        Some(_) => {
+            return Err(ApiError::Parameter {
+                name: "reverse",
+                rule: "must be true or false",
+            });
+        }
     };
     Ok(Listing {
         prefix: query.prefix.as_deref().map(str::to_owned),
@@ -48,7 +58,10 @@ pub fn parse_read_index(query: &Query<'_>) -> Result<Listing, ApiError> {
 
 /// Reads digits; `None` for anything else, a sign included, and for what does not fit.
 fn non_negative(digits: &str) -> Option<u64> {
-    digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse().ok())?
+    digits
+        .bytes()
+        .all(|byte| byte.is_ascii_digit())
+        .then(|| digits.parse().ok())?
 }
 
 /// The response body.
@@ -116,12 +129,16 @@ mod tests {
     fn check(query: &str, expected: Result<(Option<u64>, bool), &str>) {
         let query = Query::parse(query).unwrap();
         let parsed = parse_read_index(&query).map(|listing| (listing.limit, listing.reverse));
-        assert_eq!(parsed.map_err(|error| error.to_string()), expected.map_err(str::to_owned));
+        assert_eq!(
+            parsed.map_err(|error| error.to_string()),
+            expected.map_err(str::to_owned)
+        );
     }
 
     #[test]
     fn limit_is_digits_and_reverse_a_truth_value() {
-        const LIMIT: &str = "the query parameter 'limit' must be a whole number that is not negative";
+        const LIMIT: &str =
+            "the query parameter 'limit' must be a whole number that is not negative";
         const REVERSE: &str = "the query parameter 'reverse' must be true or false";
         check("", Ok((None, false)));
         check("limit=0&reverse=true", Ok((Some(0), true)));

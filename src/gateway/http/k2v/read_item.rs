@@ -29,8 +29,10 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
     let preconditions = Preconditions::of(request.head.headers())?;
     Outcome::later(async move {
         let respond = |state: &Item<'_>| item.respond_on(&preconditions, state);
-        let ((response, _), share) =
-            item.memory.read_item(&item.replicas, &item.partition, &item.key, respond).await?;
+        let ((response, _), share) = item
+            .memory
+            .read_item(&item.replicas, &item.partition, &item.key, respond)
+            .await?;
         Ok(settle_any(response?, share))
     })
 }
@@ -50,7 +52,10 @@ impl RequestedItem {
         let accept = Accept::of(request.head)?;
         let (partition, sort_key) = request.item()?;
         Ok(RequestedItem {
-            key: ItemKey { partition: partition.hash, sort_key },
+            key: ItemKey {
+                partition: partition.hash,
+                sort_key,
+            },
             partition,
             accept,
             replicas: service.readers(request)?,
@@ -68,21 +73,37 @@ impl RequestedItem {
         let render = |item: &Item<'_>| {
             let expiries = item.siblings().filter_map(|(_, value)| value.expiry());
             let next = expiries.min_by_key(|expiry| expiry.left_ms(self.replicas.time().now()));
-            (is_wanted(item).then(|| answer(&self.key, item, self.accept, &self.tokens)), next)
+            (
+                is_wanted(item).then(|| answer(&self.key, item, self.accept, &self.tokens)),
+                next,
+            )
         };
-        let RequestedItem { replicas, partition, key, .. } = self;
+        let RequestedItem {
+            replicas,
+            partition,
+            key,
+            ..
+        } = self;
         let read = async |bytes_max| {
-            replicas.poll_item(signals, partition, key, bytes_max, &is_wanted, &render).await
+            replicas
+                .poll_item(signals, partition, key, bytes_max, &is_wanted, &render)
+                .await
         };
-        let (((response, expiry), readers), share) = self.memory.read(UNCOUNTED_BYTES_MAX, read).await?;
+        let (((response, expiry), readers), share) =
+            self.memory.read(UNCOUNTED_BYTES_MAX, read).await?;
         Ok(match response {
             Some(response) => PollRead::Changed(settle_any(response, share)),
             None => PollRead::Unchanged { readers, expiry },
         })
     }
 
-    /// The answer to a ReadItem. Preconditions apply only to a response that would otherwise be a success.
-    fn respond_on(&self, preconditions: &Preconditions, item: &Item<'_>) -> Result<HttpResponse, ApiError> {
+    /// The answer to a ReadItem. Preconditions apply only to a response that would otherwise be a
+    /// success.
+    fn respond_on(
+        &self,
+        preconditions: &Preconditions,
+        item: &Item<'_>,
+    ) -> Result<HttpResponse, ApiError> {
         let version = || ItemVersion::of(&self.key, item, &self.tokens);
         // An item without siblings was never written, or its tombstone was collected.
         if item.sibling_count() == 0 {
@@ -103,12 +124,19 @@ impl RequestedItem {
 
 /// The most that an answer with the item takes.
 fn answer_bytes(item: &Item<'_>) -> usize {
-    let value = |value: &Value<'_>| value.bytes().map_or(5, |bytes| bytes.len().div_ceil(3) * 4 + 3);
-    item.siblings().map(|(_, sibling)| value(sibling)).sum::<usize>() + 2
+    let value = |value: &Value<'_>| {
+        value
+            .bytes()
+            .map_or(5, |bytes| bytes.len().div_ceil(3) * 4 + 3)
+    };
+    item.siblings()
+        .map(|(_, sibling)| value(sibling))
+        .sum::<usize>()
+        + 2
 }
 
-/// The answer for an item, by the table of the protocol: what the client accepts against how many values there are.
-/// An absent item, which only a poll answers with, counts as deleted.
+/// The answer for an item, by the table of the protocol: what the client accepts against how many
+/// values there are. An absent item, which only a poll answers with, counts as deleted.
 fn answer(key: &ItemKey, item: &Item<'_>, accept: Accept, tokens: &TokenKey) -> HttpResponse {
     let mut siblings = item.siblings();
     let first = siblings.next().map(|(_, value)| value);
@@ -118,7 +146,8 @@ fn answer(key: &ItemKey, item: &Item<'_>, accept: Accept, tokens: &TokenKey) -> 
     };
     let with_token = |status| -> HttpResponseBuilder {
         let mut response = ItemVersion::of(key, item, tokens).response(status);
-        // Both formats share the ETag, so a cache that revalidated one could serve it for the other.
+        // Both formats share the ETag, so a cache that revalidated one could serve it for the
+        // other.
         response.insert_header((CACHE_CONTROL, HeaderValue::from_static("no-store")));
         if let Some(expires) = expires_header(item) {
             response.insert_header((EXPIRES_HEADER, expires));
@@ -126,13 +155,13 @@ fn answer(key: &ItemKey, item: &Item<'_>, accept: Accept, tokens: &TokenKey) -> 
         response
     };
     match (accept, is_single, first.and_then(Value::bytes)) {
-        (Accept::Octets | Accept::Either, true, Some(bytes)) => {
-            with_token(StatusCode::OK).insert_header((CONTENT_TYPE, OCTETS)).body(bytes.to_vec())
-        }
+        (Accept::Octets | Accept::Either, true, Some(bytes)) => with_token(StatusCode::OK)
+            .insert_header((CONTENT_TYPE, OCTETS))
+            .body(bytes.to_vec()),
         // Garage's clients look at the type before they look at the status.
-        (Accept::Octets | Accept::Either, true, None) => {
-            with_token(StatusCode::NO_CONTENT).insert_header((CONTENT_TYPE, OCTETS)).finish()
-        }
+        (Accept::Octets | Accept::Either, true, None) => with_token(StatusCode::NO_CONTENT)
+            .insert_header((CONTENT_TYPE, OCTETS))
+            .finish(),
         (Accept::Octets, false, _) => with_token(StatusCode::CONFLICT).finish(),
         (Accept::Json, _, _) | (Accept::Either, false, _) => {
             let mut body = Vec::with_capacity(answer_bytes(item));
@@ -140,7 +169,9 @@ fn answer(key: &ItemKey, item: &Item<'_>, accept: Accept, tokens: &TokenKey) -> 
                 Some(_) => push_values(&mut body, item),
                 None => body.extend_from_slice(b"[null]"),
             }
-            with_token(StatusCode::OK).insert_header((CONTENT_TYPE, JSON)).body(body)
+            with_token(StatusCode::OK)
+                .insert_header((CONTENT_TYPE, JSON))
+                .body(body)
         }
     }
 }
@@ -149,21 +180,34 @@ fn answer(key: &ItemKey, item: &Item<'_>, accept: Accept, tokens: &TokenKey) -> 
 pub(super) fn poll_item(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let item = RequestedItem::new(service, request)?;
     let token = request.query.causality_token.as_deref().unwrap_or_default();
-    let seen = seen_item(&request.control.token_key, item.key.partition, &item.key.sort_key, token)?;
+    let seen = seen_item(
+        &request.control.token_key,
+        item.key.partition,
+        &item.key.sort_key,
+        token,
+    )?;
     let timeout = poll_timeout(timeout_s(&request.query)?);
     let terms = PollTerms::new(service, request, Watched::Item(item.key.clone()), timeout);
     Outcome::later(async move {
         let is_unseen = |item: &Item<'_>| seen.as_ref().is_none_or(|seen| seen.has_missed(item));
-        wait_for_changes(terms, async |signals| item.read_if(signals, is_unseen).await).await
+        wait_for_changes(terms, async |signals| {
+            item.read_if(signals, is_unseen).await
+        })
+        .await
     })
 }
 
 /// Digits only. A number that overflows means the longest timeout.
 fn timeout_s(query: &Query<'_>) -> Result<Option<u64>, ApiError> {
-    let Some(text) = query.timeout.as_deref() else { return Ok(None) };
+    let Some(text) = query.timeout.as_deref() else {
+        return Ok(None);
+    };
     if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
         let rule = "must be a whole number of seconds that is not negative";
-        return Err(ApiError::Parameter { name: "timeout", rule });
+        return Err(ApiError::Parameter {
+            name: "timeout",
+            rule,
+        });
     }
     Ok(Some(text.parse().unwrap_or(u64::MAX)))
 }
@@ -179,8 +223,17 @@ mod tests {
     fn item(values: &[Option<&'static str>]) -> Item<'static> {
         let mut item = Item::empty();
         for (time, value) in (1..).zip(values) {
-            let value = value.map_or(Value::Tombstone, |text| Value::Bytes(text.as_bytes().into()));
-            item.write(Dot { writer: WriterId(7), time }, &Context::empty(), value);
+            let value = value.map_or(Value::Tombstone, |text| {
+                Value::Bytes(text.as_bytes().into())
+            });
+            item.write(
+                Dot {
+                    writer: WriterId(7),
+                    time,
+                },
+                &Context::empty(),
+                value,
+            );
         }
         item
     }
@@ -188,7 +241,10 @@ mod tests {
     const OCTETS: Option<&str> = Some("application/octet-stream");
 
     fn key() -> ItemKey {
-        ItemKey { partition: PartitionHash([3; 16]), sort_key: SortKey::new("sk").unwrap() }
+        ItemKey {
+            partition: PartitionHash([3; 16]),
+            sort_key: SortKey::new("sk").unwrap(),
+        }
     }
 
     async fn check(
@@ -201,10 +257,23 @@ mod tests {
         let item = item(values);
         let tokens = TokenKey::new(&[1; 32]);
         let response = answer(&key(), &item, accept, &tokens);
-        let header = |name| response.headers().get(name).map(|value| value.to_str().unwrap().to_owned());
-        let token = tokens.seal_token(key().partition, key().sort_key.as_str(), &item.token_context());
+        let header = |name| {
+            response
+                .headers()
+                .get(name)
+                .map(|value| value.to_str().unwrap().to_owned())
+        };
+        let token = tokens.seal_token(
+            key().partition,
+            key().sort_key.as_str(),
+            &item.token_context(),
+        );
         assert_eq!(header(TOKEN_HEADER), Some(token));
-        assert_eq!(header(CONTENT_TYPE).as_deref(), content_type, "{values:?} {accept:?}");
+        assert_eq!(
+            header(CONTENT_TYPE).as_deref(),
+            content_type,
+            "{values:?} {accept:?}"
+        );
         assert_eq!(response.status().as_u16(), status, "{values:?} {accept:?}");
         let bytes = to_bytes(response.into_body().boxed()).await.unwrap();
         assert_eq!(bytes, body, "{values:?} {accept:?}");

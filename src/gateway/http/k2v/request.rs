@@ -1,7 +1,8 @@
 //! JSON bodies: from bytes that passed their digest to checked values.
 //!
-//! A field that is a [word](crate::http::words) of another call is refused unless it is `null`. Any other unknown field is
-//! left to the type: those of calls that write deny it, because a misspelt field would widen or lose a write.
+//! A field that is a [word](crate::http::words) of another call is refused unless it is `null`. Any
+//! other unknown field is left to the type: those of calls that write deny it, because a misspelt
+//! field would widen or lose a write.
 
 use crate::http::error::ApiError;
 use crate::http::words::is_word;
@@ -19,24 +20,32 @@ pub(super) fn parse<'b, T: Deserialize<'b>>(body: &'b [u8]) -> Result<T, ApiErro
     Ok(object)
 }
 
-/// Reads the body as a JSON list of at most `elements_max` objects. Nothing is kept of a list that is longer.
+/// Reads the body as a JSON list of at most `elements_max` objects. Nothing is kept of a list that
+/// is longer.
 pub(super) fn parse_list<'b, T: Deserialize<'b>>(
     body: &'b [u8],
     elements_max: usize,
 ) -> Result<Vec<T>, ApiError> {
     let text = std::str::from_utf8(body).map_err(|_| ApiError::BodyNotText)?;
     let mut deserializer = serde_json::Deserializer::from_str(text);
-    let seed = BoundedList::<T> { elements_max, element: PhantomData };
-    let list = seed.deserialize(&mut deserializer).map_err(ApiError::Json)?;
-    let Some(list) = list else { return Err(ApiError::TooManyElements { elements_max }) };
+    let seed = BoundedList::<T> {
+        elements_max,
+        element: PhantomData,
+    };
+    let list = seed
+        .deserialize(&mut deserializer)
+        .map_err(ApiError::Json)?;
+    let Some(list) = list else {
+        return Err(ApiError::TooManyElements { elements_max });
+    };
     deserializer.end().map_err(ApiError::Json)?;
     Ok(list)
 }
 
 /// A query of a range, as it comes: the bounds that every one has, and what is its own.
 ///
-/// Serde's `flatten` would do the same, but keep what the query holds beside that in memory until its end: a body of
-/// unknown fields would take many times its length.
+/// Serde's `flatten` would do the same, but keep what the query holds beside that in memory until
+/// its end: a body of unknown fields would take many times its length.
 macro_rules! range_query {
     ($(#[$attribute:meta])* struct $name:ident { $($own:tt)* }) => {
         #[derive(Debug, Deserialize)]
@@ -113,7 +122,8 @@ impl<'de> Visitor<'de> for TextVisitor {
     }
 }
 
-/// An object and nothing else: what serde derives would also take a list of the fields' values for it.
+/// An object and nothing else: what serde derives would also take a list of the fields' values for
+/// it.
 pub(super) struct Object<T>(pub(super) T);
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Object<T> {
@@ -156,7 +166,10 @@ impl<'de, A: MapAccess<'de>> Deserializer<'de> for OwnFields<A> {
         own: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, A::Error> {
-        visitor.visit_map(OwnFields { fields: self.fields, own })
+        visitor.visit_map(OwnFields {
+            fields: self.fields,
+            own,
+        })
     }
 
     forward_to_deserialize_any! {
@@ -168,10 +181,15 @@ impl<'de, A: MapAccess<'de>> Deserializer<'de> for OwnFields<A> {
 impl<'de, A: MapAccess<'de>> MapAccess<'de> for OwnFields<A> {
     type Error = A::Error;
 
-    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, A::Error> {
+    fn next_key_seed<K: DeserializeSeed<'de>>(
+        &mut self,
+        seed: K,
+    ) -> Result<Option<K::Value>, A::Error> {
         while let Some(Text(name)) = self.fields.next_key::<Text<'de>>()? {
             if self.own.iter().any(|own| *own == name) || !is_word(&name) {
-                return seed.deserialize(StrDeserializer::<A::Error>::new(&name)).map(Some);
+                return seed
+                    .deserialize(StrDeserializer::<A::Error>::new(&name))
+                    .map(Some);
             }
             if self.fields.next_value::<Option<IgnoredAny>>()?.is_some() {
                 let own = self.own.join("`, `");
@@ -193,8 +211,13 @@ pub(super) struct List<T, const MAX: usize>(pub(super) Vec<T>);
 
 impl<'de, T: Deserialize<'de>, const MAX: usize> Deserialize<'de> for List<T, MAX> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let list = BoundedList { elements_max: MAX, element: PhantomData }.deserialize(deserializer)?;
-        list.map(List).ok_or_else(|| D::Error::custom(ApiError::TooManyElements { elements_max: MAX }))
+        let list = BoundedList {
+            elements_max: MAX,
+            element: PhantomData,
+        }
+        .deserialize(deserializer)?;
+        list.map(List)
+            .ok_or_else(|| D::Error::custom(ApiError::TooManyElements { elements_max: MAX }))
     }
 }
 
@@ -246,19 +269,44 @@ mod tests {
         assert_eq!(rows.iter().map(|row| row["a"]).collect::<Vec<_>>(), [1, 2]);
         assert!(parse_list::<Row>(b"[]", 2).unwrap().is_empty());
         let refused = parse_list::<Row>(b"[{},{},{},1]", 2).unwrap_err();
-        assert!(matches!(refused, ApiError::TooManyElements { elements_max: 2 }));
+        assert!(matches!(
+            refused,
+            ApiError::TooManyElements { elements_max: 2 }
+        ));
     }
 
     #[test]
     fn what_is_not_one_whole_list_of_objects_is_refused() {
-        for body in [&b""[..], b"{}", b"[{}", b"[{}]x", b"[{},]", b"null", b"[-1]", b"[[]]", b"[null]"] {
-            assert!(matches!(parse_list::<Row>(body, 9), Err(ApiError::Json(_))), "{body:?}");
+        for body in [
+            &b""[..],
+            b"{}",
+            b"[{}",
+            b"[{}]x",
+            b"[{},]",
+            b"null",
+            b"[-1]",
+            b"[[]]",
+            b"[null]",
+        ] {
+            assert!(
+                matches!(parse_list::<Row>(body, 9), Err(ApiError::Json(_))),
+                "{body:?}"
+            );
         }
-        assert!(matches!(parse_list::<Row>(b"[\"\xff\"]", 9), Err(ApiError::BodyNotText)));
+        assert!(matches!(
+            parse_list::<Row>(b"[\"\xff\"]", 9),
+            Err(ApiError::BodyNotText)
+        ));
         let deep = "[".repeat(100_000);
-        assert!(matches!(parse::<Row>(deep.as_bytes()), Err(ApiError::Json(_))));
+        assert!(matches!(
+            parse::<Row>(deep.as_bytes()),
+            Err(ApiError::Json(_))
+        ));
         let deep = "{\"a\":".repeat(100_000);
-        assert!(matches!(parse::<BTreeMap<String, IgnoredAny>>(deep.as_bytes()), Err(ApiError::Json(_))));
+        assert!(matches!(
+            parse::<BTreeMap<String, IgnoredAny>>(deep.as_bytes()),
+            Err(ApiError::Json(_))
+        ));
     }
 
     #[test]
@@ -271,12 +319,16 @@ mod tests {
         let pair: Pair = parse(br#"{"b":2,"a":1}"#).unwrap();
         assert_eq!((pair.a, pair.b), (1, Some(2)));
         assert!(matches!(parse::<Pair>(b"[1,2]"), Err(ApiError::Json(_))));
-        assert!(matches!(parse_list::<Pair>(b"[[1,2]]", 9), Err(ApiError::Json(_))));
+        assert!(matches!(
+            parse_list::<Pair>(b"[[1,2]]", 9),
+            Err(ApiError::Json(_))
+        ));
     }
 
     #[test]
     fn text_is_borrowed_unless_it_is_escaped() {
-        let texts: BTreeMap<String, Text<'_>> = parse(br#"{"plain":"plain", "escaped":"a\nb"}"#).unwrap();
+        let texts: BTreeMap<String, Text<'_>> =
+            parse(br#"{"plain":"plain", "escaped":"a\nb"}"#).unwrap();
         assert!(matches!(&texts["plain"].0, Cow::Borrowed("plain")));
         assert_eq!(texts["escaped"].0, "a\nb");
     }

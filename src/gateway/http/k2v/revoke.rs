@@ -28,8 +28,9 @@ pub(super) struct RawRevoke {
     now: Option<u64>,
 }
 
-/// The prefix, or `None` for all partitions, and the latest time of issue to refuse. That is the later of the two clocks,
-/// so a skew may refuse credentials that are newer than the call, but spares none that are older.
+/// The prefix, or `None` for all partitions, and the latest time of issue to refuse. That is the
+/// later of the two clocks, so a skew may refuse credentials that are newer than the call, but
+/// spares none that are older.
 pub fn parse_revoke(body: &[u8], now: WallMs) -> Result<(Option<PartitionKey>, u64), ApiError> {
     let asked: RawRevoke = parse(body)?;
     if asked.prefix.is_some() == asked.all_partitions {
@@ -45,7 +46,10 @@ pub fn parse_revoke(body: &[u8], now: WallMs) -> Result<(Option<PartitionKey>, u
             rule: "is far ahead of the node's clock: it counts Unix milliseconds",
         });
     }
-    Ok((asked.prefix.as_deref().map(PartitionKey::new).transpose()?, up_to_ms))
+    Ok((
+        asked.prefix.as_deref().map(PartitionKey::new).transpose()?,
+        up_to_ms,
+    ))
 }
 
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
@@ -54,9 +58,16 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
         return Err(ApiError::MayNotRevoke);
     }
     let (prefix, up_to_ms) = parse_revoke(request.body, cluster_time().current()?)?;
-    let bucket = request.control.bucket(request.grant.bucket()).ok_or(ApiError::NoSuchBucket)?;
+    let bucket = request
+        .control
+        .bucket(request.grant.bucket())
+        .ok_or(ApiError::NoSuchBucket)?;
     let key = request.grant.key();
-    let initiator = Initiator { who: "key".to_owned(), via: "k2v", from: edge::client_address(request.head) };
+    let initiator = Initiator {
+        who: "key".to_owned(),
+        via: "k2v",
+        from: edge::client_address(request.head),
+    };
     let line = initiator.begin("RevokeCredentials");
     line.note_fields(json!({
         "accessKeyId": key.as_str(),
@@ -68,7 +79,9 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
     let bytes_max = allowance
         .key
         .stored_bytes
-        .map_or(REVOCATION_BYTES_DEFAULT, |max| max.get().max(REVOCATION_BYTES_MIN));
+        .map_or(REVOCATION_BYTES_DEFAULT, |max| {
+            max.get().max(REVOCATION_BYTES_MIN)
+        });
     let replicas = service.replicas.clone();
     let write = async move {
         let written = replicas.revoke(revocation, Some(bytes_max)).await;
@@ -76,7 +89,9 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
         written
     };
     Outcome::later(async move {
-        despite_hang_up(write).await.unwrap_or(Err(WriteError::Unknown(UnknownCause::Remote)))?;
+        despite_hang_up(write)
+            .await
+            .unwrap_or(Err(WriteError::Unknown(UnknownCause::Remote)))?;
         // Credentials that are issued after the answer must not fall into the revoked millisecond.
         sleep(Duration::from_millis(1)).await;
         Ok(HttpResponse::NoContent().finish())
@@ -89,7 +104,11 @@ mod tests {
 
     #[test]
     fn a_revocation_names_one_scope_and_reaches_up_to_the_later_clock() {
-        let up_to = |body: &str| parse_revoke(body.as_bytes(), WallMs(50)).ok().map(|(_, ms)| ms);
+        let up_to = |body: &str| {
+            parse_revoke(body.as_bytes(), WallMs(50))
+                .ok()
+                .map(|(_, ms)| ms)
+        };
         assert_eq!(up_to(r#"{"allPartitions":true}"#), Some(50));
         assert_eq!(up_to(r#"{"prefix":"u/","now":40}"#), Some(50));
         assert_eq!(up_to(r#"{"prefix":"u/","now":60}"#), Some(60));

@@ -1,4 +1,5 @@
-//! The rules of K2V that do not depend on a request or an access key. The calls and the console both apply them.
+//! The rules of K2V that do not depend on a request or an access key. The calls and the console
+//! both apply them.
 
 use crate::http::error::ApiError;
 use crate::http::json::BASE64;
@@ -9,22 +10,38 @@ use troupe_causality::{Expiry, Value};
 use troupe_control::{Control, ControlSnapshot};
 use troupe_shard::WriteError;
 
-/// In the mode `consistent`, a node that is cut off from the control plane serves no request: a key may have been deleted.
+/// In the mode `consistent`, a node that is cut off from the control plane serves no request: a key
+/// may have been deleted.
 pub fn check_serving(control: &Control) -> Result<(), ApiError> {
-    if control.serves() { Ok(()) } else { Err(ApiError::CutOff) }
+    if control.serves() {
+        Ok(())
+    } else {
+        Err(ApiError::CutOff)
+    }
 }
 
 /// No item has a replica before the first layout.
 pub fn check_layout(control: &ControlSnapshot) -> Result<(), ApiError> {
-    if control.layout.is_assigned() { Ok(()) } else { Err(WriteError::NoLayout.into()) }
+    if control.layout.is_assigned() {
+        Ok(())
+    } else {
+        Err(WriteError::NoLayout.into())
+    }
 }
 
-/// Must follow every write. DeleteBucket closes the bucket and then searches for items, so it finds the write only if the
-/// bucket is still open.
+/// Must follow every write. DeleteBucket closes the bucket and then searches for items, so it finds
+/// the write only if the bucket is still open.
 pub fn check_still_open(control: &Control, bucket: BucketId) -> Result<(), ApiError> {
-    let is_open =
-        control.with_snapshot(|control| control.bucket(bucket).is_some_and(|bucket| bucket.closed.is_none()));
-    if is_open { Ok(()) } else { Err(ApiError::BucketClosedMeanwhile) }
+    let is_open = control.with_snapshot(|control| {
+        control
+            .bucket(bucket)
+            .is_some_and(|bucket| bucket.closed.is_none())
+    });
+    if is_open {
+        Ok(())
+    } else {
+        Err(ApiError::BucketClosedMeanwhile)
+    }
 }
 
 /// The value to write, unless it is longer than `bytes_max`.
@@ -48,5 +65,9 @@ pub(super) fn decoded_value(
     if base64.len() / 4 * 3 > bytes_max + 2 {
         return Err(ApiError::ValueTooLarge { bytes_max });
     }
-    checked_value(BASE64.decode(base64).map_err(|_| ApiError::Base64)?, expiry, bytes_max)
+    checked_value(
+        BASE64.decode(base64).map_err(|_| ApiError::Base64)?,
+        expiry,
+        bytes_max,
+    )
 }

@@ -37,7 +37,9 @@ use troupe_shard::{Condition, ItemWrite, Receipt, UnknownCause, WriteError};
 pub(super) const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 pub(super) fn json_ok(body: impl MessageBody + 'static) -> HttpResponse {
-    HttpResponse::Ok().insert_header((CONTENT_TYPE, JSON)).body(body)
+    HttpResponse::Ok()
+        .insert_header((CONTENT_TYPE, JSON))
+        .body(body)
 }
 
 /// What calls are served with.
@@ -54,7 +56,8 @@ pub(crate) struct Service {
     pub(crate) requests: Arc<Budget>,
 }
 
-/// A request that may be served: signed by a key with the permission, its body read and compared with its digest.
+/// A request that may be served: signed by a key with the permission, its body read and compared
+/// with its digest.
 pub(crate) struct Admitted<'r> {
     /// What it asks for.
     pub(crate) call: Call,
@@ -84,10 +87,16 @@ pub(crate) struct Admitted<'r> {
 pub(crate) enum Outcome {
     /// Its head needs no replica.
     Now(HttpResponse),
-    /// It waits for replicas. It holds nothing of the request that it does not need: polls wait long.
+    /// It waits for replicas. It holds nothing of the request that it does not need: polls wait
+    /// long.
     Later(LocalBoxFuture<'static, Result<HttpResponse, ApiError>>),
-    /// As [`Outcome::Later`], for a call whose body decides which permission it needs, or whether it is a poll.
-    Revised { grant: Grant, is_poll: bool, answer: LocalBoxFuture<'static, Result<HttpResponse, ApiError>> },
+    /// As [`Outcome::Later`], for a call whose body decides which permission it needs, or whether
+    /// it is a poll.
+    Revised {
+        grant: Grant,
+        is_poll: bool,
+        answer: LocalBoxFuture<'static, Result<HttpResponse, ApiError>>,
+    },
 }
 
 impl Outcome {
@@ -99,10 +108,14 @@ impl Outcome {
     }
 }
 
-/// Runs the write of a batch to its end, so that a hang-up neither tears it nor hides it from a backup's hold. `None` if
-/// the worker stops first.
-pub(super) async fn despite_hang_up<T: 'static>(write: impl Future<Output = T> + 'static) -> Option<T> {
-    actix_rt::spawn(RequestContext::current().unwrap_or_default().scope(write)).await.ok()
+/// Runs the write of a batch to its end, so that a hang-up neither tears it nor hides it from a
+/// backup's hold. `None` if the worker stops first.
+pub(super) async fn despite_hang_up<T: 'static>(
+    write: impl Future<Output = T> + 'static,
+) -> Option<T> {
+    actix_rt::spawn(RequestContext::current().unwrap_or_default().scope(write))
+        .await
+        .ok()
 }
 
 impl Admitted<'_> {
@@ -114,7 +127,13 @@ impl Admitted<'_> {
     /// [`Admitted::count`] for a call that may read or write.
     pub(super) fn count_as(&self, partition: Option<&Partition>, access: Access) {
         let requester = self.grant.requester();
-        self.top.count(&requester.key, requester.user_prefix(), self.grant.bucket(), partition, access);
+        self.top.count(
+            &requester.key,
+            requester.user_prefix(),
+            self.grant.bucket(),
+            partition,
+            access,
+        );
         if let Some(partition) = partition {
             self.first_partition.get_or_init(|| partition.clone());
         }
@@ -126,7 +145,10 @@ impl Admitted<'_> {
         partitions: impl ExactSizeIterator<Item = &'q Partition>,
     ) -> Result<(), ApiError> {
         let queries = partitions.len();
-        self.rates.admit(&self.grant.allowance(), Usage::Queries((queries / QUERIES_PER_REQUEST) as u64))?;
+        self.rates.admit(
+            &self.grant.allowance(),
+            Usage::Queries((queries / QUERIES_PER_REQUEST) as u64),
+        )?;
         if queries == 0 {
             self.count(None);
         }
@@ -145,29 +167,34 @@ impl Admitted<'_> {
 
     /// The partition that the path names. Counts one operation on it.
     pub(super) fn partition(&self) -> Result<Partition, ApiError> {
-        let partition = self.grant.partition(self.target.partition_key.as_deref().unwrap_or_default())?;
+        let partition = self
+            .grant
+            .partition(self.target.partition_key.as_deref().unwrap_or_default())?;
         self.count(Some(&partition));
         Ok(partition)
     }
 
     /// The item that path and query name.
     pub(super) fn item(&self) -> Result<(Partition, SortKey), ApiError> {
-        let sort_key = self
-            .query
-            .sort_key
-            .as_deref()
-            .ok_or(ApiError::Parameter { name: "sort_key", rule: "is missing: it names the item" })?;
+        let sort_key = self.query.sort_key.as_deref().ok_or(ApiError::Parameter {
+            name: "sort_key",
+            rule: "is missing: it names the item",
+        })?;
         Ok((self.partition()?, SortKey::new(sort_key)?))
     }
 
     pub(super) fn token(&self) -> Result<Option<&str>, ApiError> {
         let mut tokens = self.head.headers().get_all(TOKEN_HEADER);
-        let rule = |rule| ApiError::Header { name: "x-garage-causality-token", rule };
+        let rule = |rule| ApiError::Header {
+            name: "x-garage-causality-token",
+            rule,
+        };
         match (tokens.next(), tokens.next()) {
             (None, _) => Ok(None),
-            (Some(token), None) => {
-                token.to_str().map(Some).map_err(|_| rule("must be the causality token of a read, unchanged"))
-            }
+            (Some(token), None) => token
+                .to_str()
+                .map(Some)
+                .map_err(|_| rule("must be the causality token of a read, unchanged")),
             (Some(_), Some(_)) => Err(rule("must be sent once")),
         }
     }
@@ -190,7 +217,11 @@ impl Service {
 
     /// The replicas, as the request wants them read.
     pub(super) fn readers(&self, request: &Admitted<'_>) -> Result<Replicas, ApiError> {
-        let mut values = request.head.headers().get_all(NON_MONOTONIC_HEADER).map(HeaderValue::as_bytes);
+        let mut values = request
+            .head
+            .headers()
+            .get_all(NON_MONOTONIC_HEADER)
+            .map(HeaderValue::as_bytes);
         match (values.next(), values.next()) {
             (None | Some(b"false"), None) => Ok(self.replicas.clone()),
             (Some(b"true"), None) => Ok(self.replicas.non_monotonic()),
@@ -223,17 +254,32 @@ impl Service {
         let shard = partition.shard();
         let replicas = self.replicas.clone();
         let layout = request.control.layout.clone();
-        let writes = Arc::new(vec![ItemWrite { partition, sort_key, context, value }]);
+        let writes = Arc::new(vec![ItemWrite {
+            partition,
+            sort_key,
+            context,
+            value,
+        }]);
         let caller = LimitedCaller::of(&request.grant, &self.control);
         Outcome::later(async move {
-            let room = quotas::reserve(caller, &replicas, || WriteDemand::of_writes(&*writes)).await?;
-            let written = replicas.within(room.as_ref()).write(&layout, shard, Arc::clone(&writes)).await;
+            let room =
+                quotas::reserve(caller, &replicas, || WriteDemand::of_writes(&*writes)).await?;
+            let written = replicas
+                .within(room.as_ref())
+                .write(&layout, shard, Arc::clone(&writes))
+                .await;
             let receipts = quotas::settle(room, written.map_err(ApiError::from))?;
             // Only a faulty peer sends no receipt.
-            let Receipt { context, etag } =
-                receipts.first().ok_or(WriteError::Unknown(UnknownCause::Remote))?;
-            let version =
-                ItemVersion::seal(writes[0].partition.hash, &writes[0].sort_key, context, *etag, &tokens);
+            let Receipt { context, etag } = receipts
+                .first()
+                .ok_or(WriteError::Unknown(UnknownCause::Remote))?;
+            let version = ItemVersion::seal(
+                writes[0].partition.hash,
+                &writes[0].sort_key,
+                context,
+                *etag,
+                &tokens,
+            );
             Ok(version.response(StatusCode::NO_CONTENT).finish())
         })
     }
@@ -260,22 +306,38 @@ impl Service {
         let [ttl, expires] =
             [&query.ttl, &query.expires].map(|word| word.as_deref().unwrap_or_default().as_bytes());
         let method = request.head.method().as_str().as_bytes();
-        let content = [method, sort_key.as_str().as_bytes(), expected, ttl, expires, &request.body[..]];
+        let content = [
+            method,
+            sort_key.as_str().as_bytes(),
+            expected,
+            ttl,
+            expires,
+            &request.body[..],
+        ];
         let once = idempotency(query.id.as_deref(), request.grant.key(), hash, &content)?;
-        let mut transaction =
-            transaction_of(partition, once, vec![set_if(sort_key.clone(), condition, value)]);
+        let mut transaction = transaction_of(
+            partition,
+            once,
+            vec![set_if(sort_key.clone(), condition, value)],
+        );
         let transactor = self.transactor(&request.grant);
         let tokens = request.control.token_key.clone();
         Outcome::later(async move {
-            let version =
-                |context: &Context, etag| ItemVersion::seal(hash, &sort_key, context, etag, &tokens);
+            let version = |context: &Context, etag| {
+                ItemVersion::seal(hash, &sort_key, context, etag, &tokens)
+            };
             match transactor.run(&mut transaction).await {
                 Ok((results, _)) => {
                     let Receipt { context, etag } = &results[0].receipt;
-                    Ok(version(context, *etag).response(StatusCode::NO_CONTENT).finish())
+                    Ok(version(context, *etag)
+                        .response(StatusCode::NO_CONTENT)
+                        .finish())
                 }
                 Err(ApiError::Write(WriteError::ConditionFailed(failed))) if failed.len() == 1 => {
-                    Err(ApiError::PreconditionFailed(version(&failed[0].context, failed[0].etag)))
+                    Err(ApiError::PreconditionFailed(version(
+                        &failed[0].context,
+                        failed[0].etag,
+                    )))
                 }
                 Err(error) => Err(error),
             }

@@ -1,5 +1,5 @@
-//! Take: returns the first items of a range and deletes them, or leases the jobs that are due, in one step. It can wait until
-//! there are any.
+//! Take: returns the first items of a range and deletes them, or leases the jobs that are due, in
+//! one step. It can wait until there are any.
 
 use super::expiry::Seconds;
 use super::item_json::push_live_values;
@@ -29,7 +29,9 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
     request.grant.require_read()?;
     // The holder of the URL could otherwise empty the whole partition.
     if request.is_body_open {
-        return Err(ApiError::Transaction { rule: "be signed: presign the URL with the hash of its body" });
+        return Err(ApiError::Transaction {
+            rule: "be signed: presign the URL with the hash of its body",
+        });
     }
     let take = parse_take(request.body, &request.grant, request.partition()?)?;
     if let TakeKind::Lease { .. } = take.kind {
@@ -37,7 +39,11 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
     }
     let is_poll = !take.wait.is_zero();
     let answer = Box::pin(take.run(service.transactor(&request.grant), service.stopping.clone()));
-    Ok(Outcome::Revised { grant: request.grant.clone(), is_poll, answer })
+    Ok(Outcome::Revised {
+        grant: request.grant.clone(),
+        is_poll,
+        answer,
+    })
 }
 
 /// A take, validated.
@@ -51,15 +57,16 @@ pub struct RequestedTake {
 }
 
 impl RequestedTake {
-    /// A wait ends with one more attempt. It records the empty answer, so that no other copy of the request takes an item
-    /// afterwards, or it finds what such a copy has taken.
+    /// A wait ends with one more attempt. It records the empty answer, so that no other copy of the
+    /// request takes an item afterwards, or it finds what such a copy has taken.
     async fn run(self, transactor: Transactor, stopping: Stop) -> Result<HttpResponse, ApiError> {
         let mut deadline = std::pin::pin!(tokio::time::sleep(transactor.grant.shorten(self.wait)));
-        let mut waiter =
-            (!self.wait.is_zero()).then(|| transactor.replicas.take_waiter(&self.partition, &self.kind));
+        let mut waiter = (!self.wait.is_zero())
+            .then(|| transactor.replicas.take_waiter(&self.partition, &self.kind));
         loop {
             // On the heap, so that a take is small while it waits.
-            let (items, share) = Box::pin(transactor.run(&mut self.transaction(waiter.is_some()))).await?;
+            let (items, share) =
+                Box::pin(transactor.run(&mut self.transaction(waiter.is_some()))).await?;
             let Some(waiting) = waiter.as_mut().filter(|_| items.is_empty()) else {
                 let response = json_ok(self.answer(&items));
                 return Ok(settle_any(response, share));
@@ -113,7 +120,8 @@ impl RequestedTake {
     }
 }
 
-/// A range to take items from. Unknown fields are refused: a misspelt bound would delete items outside the intended range.
+/// A range to take items from. Unknown fields are refused: a misspelt bound would delete items
+/// outside the intended range.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct RawTake {
@@ -140,7 +148,11 @@ pub(super) struct RawTake {
 }
 
 /// Reads and validates the whole body.
-pub fn parse_take(body: &[u8], grant: &Grant, partition: Partition) -> Result<RequestedTake, ApiError> {
+pub fn parse_take(
+    body: &[u8],
+    grant: &Grant,
+    partition: Partition,
+) -> Result<RequestedTake, ApiError> {
     let take: RawTake = parse(body)?;
     let listing = Listing {
         prefix: take.prefix,
@@ -152,19 +164,42 @@ pub fn parse_take(body: &[u8], grant: &Grant, partition: Partition) -> Result<Re
     let kind = match take.lease {
         None if take.single_item => TakeKind::Delete(single_item(&listing)?),
         None => TakeKind::Delete(listing.range_to_delete()?),
-        Some(_) if take.single_item || listing != (Listing { limit: take.limit, ..Listing::default() }) => {
+        Some(_)
+            if take.single_item
+                || listing
+                    != (Listing {
+                        limit: take.limit,
+                        ..Listing::default()
+                    }) =>
+        {
             return Err(ApiError::Field {
                 name: "lease",
                 rule: "takes the jobs that are due: send it without a range",
             });
         }
-        Some(lease) => TakeKind::Lease { lease_ms: lease.ms_within("lease", 1..=JOB_DELAY_MS_MAX)? },
+        Some(lease) => TakeKind::Lease {
+            lease_ms: lease.ms_within("lease", 1..=JOB_DELAY_MS_MAX)?,
+        },
     };
     let items_max = usize::try_from(listing.limit.unwrap_or(1)).ok();
-    let items_max =
-        items_max.filter(|items| (1..=TAKE_ITEMS_MAX).contains(items)).ok_or(ApiError::TakeLimit)?;
-    let wait_ms = take.wait.map_or(Ok(0), |wait| wait.ms_within("wait", 0..=POLL_TIMEOUT_S_MAX * 1000))?;
-    let once = idempotency(take.id.as_deref(), grant.key(), partition.hash, &[b"Take", body])?;
+    let items_max = items_max
+        .filter(|items| (1..=TAKE_ITEMS_MAX).contains(items))
+        .ok_or(ApiError::TakeLimit)?;
+    let wait_ms = take.wait.map_or(Ok(0), |wait| {
+        wait.ms_within("wait", 0..=POLL_TIMEOUT_S_MAX * 1000)
+    })?;
+    let once = idempotency(
+        take.id.as_deref(),
+        grant.key(),
+        partition.hash,
+        &[b"Take", body],
+    )?;
     let wait_ms = wait_ms.min(once.map_or(u64::MAX, wait_ms_max));
-    Ok(RequestedTake { partition, once, kind, items_max, wait: Duration::from_millis(wait_ms) })
+    Ok(RequestedTake {
+        partition,
+        once,
+        kind,
+        items_max,
+        wait: Duration::from_millis(wait_ms),
+    })
 }

@@ -1,10 +1,11 @@
-//! Calls on nodes in memory. A test can hold a call between two of its steps, and the clock is virtual.
+//! Calls on nodes in memory. A test can hold a call between two of its steps, and the clock is
+//! virtual.
 
 use super::item_version::TOKEN_HEADER;
 use super::request::parse;
 use super::{
-    Admitted, Outcome, Service, delete_batch, insert_batch, poll_range, read_batch, revoke, serve, take,
-    transact, watch,
+    Admitted, Outcome, Service, delete_batch, insert_batch, poll_range, read_batch, revoke, serve,
+    take, transact, watch,
 };
 use crate::budget::Budgets;
 use crate::call::Access;
@@ -75,15 +76,32 @@ impl Scene {
         let (shards, lane) = start_shards(NODE, &peers);
         let control = provisioned_control(lane).await;
         let source = control.clone();
-        let (replicas, _) =
-            Replicas::new(NODE, shards, peers, Arc::new(move || source.snapshot().layout.clone()));
+        let (replicas, _) = Replicas::new(
+            NODE,
+            shards,
+            peers,
+            Arc::new(move || source.snapshot().layout.clone()),
+        );
         let stopping = Stop::default();
         let Budgets { requests, answers } = Budgets::default();
         let value_bytes_max = VALUE_BYTES_MAX_DEFAULT;
-        let service = Service { replicas, value_bytes_max, control, stopping, answers, requests };
+        let service = Service {
+            replicas,
+            value_bytes_max,
+            control,
+            stopping,
+            answers,
+            requests,
+        };
         let scene = Scene { service };
-        let items = (0..count).map(|at| json!({ "pk": "p", "sk": at.to_string(), "v": "" })).collect();
-        scene.admit(OWNER, "/app", &Value::Array(items)).await.await.unwrap();
+        let items = (0..count)
+            .map(|at| json!({ "pk": "p", "sk": at.to_string(), "v": "" }))
+            .collect();
+        scene
+            .admit(OWNER, "/app", &Value::Array(items))
+            .await
+            .await
+            .unwrap();
         scene
     }
 
@@ -96,15 +114,27 @@ impl Scene {
         let nodes = [1, 2, 3].map(|number| NodeId([number; 32]));
         let layout = held_by(&nodes);
         let start = |node| {
-            nodes.iter().for_each(|other| network.delay(node, *other, ROUND_TRIP / 2));
+            nodes
+                .iter()
+                .for_each(|other| network.delay(node, *other, ROUND_TRIP / 2));
             let peers: Peers = network.node(node);
             let (shards, _) = start_shards(node, &peers);
             let merges = MergeServer::new(shards.clone(), Arc::new(|_| true));
             let layout = layout.clone();
-            let (replicas, reads) = Replicas::new(node, shards, peers, Arc::new(move || layout.clone()));
+            let (replicas, reads) =
+                Replicas::new(node, shards, peers, Arc::new(move || layout.clone()));
             let services = Services::default().with(Subsystem::Merge, Arc::new(merges));
-            network.start(node, 1, services.with(Subsystem::Replication, Arc::new(reads)));
-            Scene { service: Service { replicas, ..service.clone() } }
+            network.start(
+                node,
+                1,
+                services.with(Subsystem::Replication, Arc::new(reads)),
+            );
+            Scene {
+                service: Service {
+                    replicas,
+                    ..service.clone()
+                },
+            }
         };
         (nodes.map(start), network)
     }
@@ -118,9 +148,16 @@ impl Scene {
             context: Context::empty(),
             value: troupe_causality::Value::Bytes(vec![0; bytes].into()),
         };
-        let part = BatchPart { shard: partition.shard(), writes: Arc::new((0..items).map(write).collect()) };
+        let part = BatchPart {
+            shard: partition.shard(),
+            writes: Arc::new((0..items).map(write).collect()),
+        };
         let replicas = &self.service.replicas;
-        replicas.write_all(&replicas.layout(), vec![part], false).await.remove(0).unwrap();
+        replicas
+            .write_all(&replicas.layout(), vec![part], false)
+            .await
+            .remove(0)
+            .unwrap();
     }
 
     /// The answer to a POST, and the round trips that it took.
@@ -128,7 +165,10 @@ impl Scene {
         let began = Instant::now();
         let answer = self.admit(OWNER, uri, body).await.await.unwrap();
         let answer = to_bytes(answer.into_body()).await.unwrap();
-        (serde_json::from_slice(&answer).unwrap(), round_trips_since(began))
+        (
+            serde_json::from_slice(&answer).unwrap(),
+            round_trips_since(began),
+        )
     }
 
     /// Admits a POST. The call goes on only while its answer is polled.
@@ -137,17 +177,29 @@ impl Scene {
     }
 
     async fn admit_as(&self, method: Method, key: KeyId, uri: &str, body: &Value) -> Answer {
-        let head = TestRequest::default().method(method.clone()).uri(uri).to_http_request();
+        let head = TestRequest::default()
+            .method(method.clone())
+            .uri(uri)
+            .to_http_request();
         let target = Target::parse(head.path()).unwrap();
         let query = Query::parse(head.query_string()).unwrap();
         let call = route(method.as_str(), &target, &query).unwrap();
         let control = self.service.control.snapshot();
-        let signed =
-            Authenticated { key, session_token: None, url_expires_s: None, payload: PayloadCheck::Unsigned };
+        let signed = Authenticated {
+            key,
+            session_token: None,
+            url_expires_s: None,
+            payload: PayloadCheck::Unsigned,
+        };
         let admitted = Admitted {
             call,
-            grant: Grant::new(&control, &Requester::new(&signed, &control).unwrap(), "app", call.access())
-                .unwrap(),
+            grant: Grant::new(
+                &control,
+                &Requester::new(&signed, &control).unwrap(),
+                "app",
+                call.access(),
+            )
+            .unwrap(),
             target,
             query,
             head: &head,
@@ -166,18 +218,32 @@ impl Scene {
     }
 
     async fn revoke(&self) {
-        self.service.control.change(Command::DeleteKey { id: CALLER }).await.unwrap();
+        self.service
+            .control
+            .change(Command::DeleteKey { id: CALLER })
+            .await
+            .unwrap();
     }
 
     async fn items(&self) -> usize {
-        let answer = self.admit(OWNER, "/app?search", &json!([{ "partitionKey": "p" }])).await.await.unwrap();
-        let pages: Value = serde_json::from_slice(&to_bytes(answer.into_body()).await.unwrap()).unwrap();
+        let answer = self
+            .admit(OWNER, "/app?search", &json!([{ "partitionKey": "p" }]))
+            .await
+            .await
+            .unwrap();
+        let pages: Value =
+            serde_json::from_slice(&to_bytes(answer.into_body()).await.unwrap()).unwrap();
         pages[0]["items"].as_array().unwrap().len()
     }
 
     /// Opens a watch, and returns it with its events up to `ready`.
     async fn watch(&self, query: &Value) -> (BoxBody, String) {
-        let mut stream = self.admit(CALLER, "/app?watch", query).await.await.unwrap().into_body();
+        let mut stream = self
+            .admit(CALLER, "/app?watch", query)
+            .await
+            .await
+            .unwrap()
+            .into_body();
         let mut events = String::new();
         while !events.contains("event: ready") {
             events += &next_chunk(&mut stream).await.1;
@@ -189,7 +255,11 @@ impl Scene {
 fn start_shards(node: NodeId, peers: &Peers) -> (Shards, LaneHandle) {
     let store = Arc::new(memory_store(Epoch(node.0[0].into())));
     let arbiter = Arbiter::current();
-    let lane = LaneActor::start_on(&arbiter, store.clone(), Box::new(|reason| panic!("{reason}")));
+    let lane = LaneActor::start_on(
+        &arbiter,
+        store.clone(),
+        Box::new(|reason| panic!("{reason}")),
+    );
     let lane = LaneHandle::new(lane.recipient());
     let parts = ShardParts {
         node,
@@ -221,14 +291,23 @@ async fn provisioned_control(lane: LaneHandle) -> Control {
         has_peers: false,
         node_key: [1; 32],
     };
-    let control = Control::start(&[], lane, NoPeers::peers(), Box::new(|_, _| ()), options).await.unwrap();
-    let role = NodeRole { zone: "here".to_owned(), capacity_bytes: Some(1_000_000), tags: Vec::new() };
+    let control = Control::start(&[], lane, NoPeers::peers(), Box::new(|_, _| ()), options)
+        .await
+        .unwrap();
+    let role = NodeRole {
+        zone: "here".to_owned(),
+        capacity_bytes: Some(1_000_000),
+        tags: Vec::new(),
+    };
     let provision = |id| Command::Provision {
         bucket: Some(("app".parse().unwrap(), BucketId([1; 32]))),
         key: Some((id, "5e".repeat(32).parse().unwrap(), "key".parse().unwrap())),
     };
     for command in [
-        Command::StageLayout { roles: vec![(NODE, StagedRole::Assign(role))], parameters: None },
+        Command::StageLayout {
+            roles: vec![(NODE, StagedRole::Assign(role))],
+            parameters: None,
+        },
         Command::ApplyLayout { version: 1 },
         provision(CALLER),
         provision(OWNER),
@@ -242,8 +321,13 @@ async fn provisioned_control(lane: LaneHandle) -> Control {
 async fn next_chunk(stream: &mut BoxBody) -> (u64, String) {
     let asked = Instant::now();
     let chunk = std::future::poll_fn(|context| Pin::new(&mut *stream).poll_next(context));
-    let chunk = tokio::time::timeout(60 * MINUTE, chunk).await.expect("the stream is silent");
-    (asked.elapsed().as_secs(), String::from_utf8(chunk.unwrap().unwrap().to_vec()).unwrap())
+    let chunk = tokio::time::timeout(60 * MINUTE, chunk)
+        .await
+        .expect("the stream is silent");
+    (
+        asked.elapsed().as_secs(),
+        String::from_utf8(chunk.unwrap().unwrap().to_vec()).unwrap(),
+    )
 }
 
 #[actix_rt::test]
@@ -251,7 +335,9 @@ async fn a_deletion_whose_key_is_revoked_after_its_admission_deletes_nothing() {
     tokio::time::pause();
     let scene = Scene::with_items(1).await;
     let take = scene.admit(CALLER, "/app/p?take", &json!({})).await;
-    let delete_batch = scene.admit(CALLER, "/app?delete", &json!([{ "partitionKey": "p" }])).await;
+    let delete_batch = scene
+        .admit(CALLER, "/app?delete", &json!([{ "partitionKey": "p" }]))
+        .await;
     scene.revoke().await;
     for answer in [take, delete_batch] {
         assert_eq!(answer.await.unwrap_err().code(), "AccessDenied");
@@ -263,14 +349,28 @@ async fn a_deletion_whose_key_is_revoked_after_its_admission_deletes_nothing() {
 async fn sign_outs_change_nothing_in_the_control_plane_and_fill_no_more_than_their_allowance() {
     tokio::time::pause();
     let scene = Scene::with_items(1).await;
-    let limits =
-        troupe_control::LimitChanges { stored_bytes: Some(1024.try_into().ok()), ..Default::default() };
-    let limit =
-        Command::UpdateKey { id: CALLER, name: None, expires_ms: None, may_create_buckets: None, limits };
+    let limits = troupe_control::LimitChanges {
+        stored_bytes: Some(1024.try_into().ok()),
+        ..Default::default()
+    };
+    let limit = Command::UpdateKey {
+        id: CALLER,
+        name: None,
+        expires_ms: None,
+        may_create_buckets: None,
+        limits,
+    };
     scene.service.control.change(limit).await.unwrap();
     let changes = scene.service.control.changes();
     let sign_out = async |key, user: usize| {
-        scene.admit(key, "/app?revoke", &json!({ "prefix": format!("{user:01000}/") })).await.await
+        scene
+            .admit(
+                key,
+                "/app?revoke",
+                &json!({ "prefix": format!("{user:01000}/") }),
+            )
+            .await
+            .await
     };
     let mut users = 0;
     let refusal = loop {
@@ -280,9 +380,16 @@ async fn sign_outs_change_nothing_in_the_control_plane_and_fill_no_more_than_the
         }
         assert!(users < 1000, "a megabyte holds fewer");
     };
-    assert!(users > 400 && refusal.code() == "QuotaExceeded", "{users}: {refusal}");
-    sign_out(CALLER, 0).await.expect("a prefix that has its item can be revoked again");
-    sign_out(OWNER, users).await.expect("each key has its own allowance");
+    assert!(
+        users > 400 && refusal.code() == "QuotaExceeded",
+        "{users}: {refusal}"
+    );
+    sign_out(CALLER, 0)
+        .await
+        .expect("a prefix that has its item can be revoked again");
+    sign_out(OWNER, users)
+        .await
+        .expect("each key has its own allowance");
     assert!(!changes.has_changed().unwrap());
 }
 
@@ -291,12 +398,16 @@ async fn a_revocation_ends_a_delete_batch_between_two_pages_with_a_503_that_prom
     tokio::time::pause();
     const ITEMS: usize = 4 * PAGE_ITEMS_MAX;
     let one_range = json!([{ "partitionKey": "p" }]);
-    let single = |at: usize| json!({ "partitionKey": "p", "start": at.to_string(), "singleItem": true });
+    let single =
+        |at: usize| json!({ "partitionKey": "p", "start": at.to_string(), "singleItem": true });
     for queries in [one_range, (0..4 * SIDE_BY_SIDE_MAX).map(single).collect()] {
         let scene = Scene::with_items(ITEMS).await;
         let mut answer = scene.admit(CALLER, "/app?delete", &queries).await;
         while scene.items().await == ITEMS {
-            assert!(poll_immediate(&mut answer).await.is_none(), "it has more to delete");
+            assert!(
+                poll_immediate(&mut answer).await.is_none(),
+                "it has more to delete"
+            );
             sleep(Duration::from_millis(10)).await;
         }
         scene.revoke().await;
@@ -311,7 +422,14 @@ async fn a_revocation_ends_a_delete_batch_between_two_pages_with_a_503_that_prom
 /// The partition of each answer of a ReadBatch, and its number of items.
 fn listed(answers: &Value) -> Vec<(&str, usize)> {
     let answers = answers.as_array().unwrap().iter();
-    answers.map(|it| (it["partitionKey"].as_str().unwrap(), it["items"].as_array().unwrap().len())).collect()
+    answers
+        .map(|it| {
+            (
+                it["partitionKey"].as_str().unwrap(),
+                it["items"].as_array().unwrap().len(),
+            )
+        })
+        .collect()
 }
 
 #[actix_rt::test]
@@ -324,15 +442,30 @@ async fn twenty_partitions_are_read_in_one_round_trip_and_deleted_in_two() {
     // Each partition has two queries, which are apart and overlap.
     let single = |partition| json!({ "partitionKey": partition, "start": "1", "singleItem": true });
     let whole = |partition| json!({ "partitionKey": partition });
-    let queries: Value = partitions.iter().map(single).chain(partitions.iter().map(whole)).collect();
-    let with_items = |count| partitions.iter().map(move |partition| (partition.as_str(), count));
+    let queries: Value = partitions
+        .iter()
+        .map(single)
+        .chain(partitions.iter().map(whole))
+        .collect();
+    let with_items = |count| {
+        partitions
+            .iter()
+            .map(move |partition| (partition.as_str(), count))
+    };
 
     let (answers, trips) = site.timed("/app?search", &queries).await;
-    assert_eq!((listed(&answers), trips), (with_items(1).chain(with_items(3)).collect(), 1.0));
+    assert_eq!(
+        (listed(&answers), trips),
+        (with_items(1).chain(with_items(3)).collect(), 1.0)
+    );
 
     let (answers, trips) = site.timed("/app?delete", &queries).await;
-    let counts: Vec<_> =
-        answers.as_array().unwrap().iter().map(|it| it["deletedItems"].as_u64().unwrap()).collect();
+    let counts: Vec<_> = answers
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|it| it["deletedItems"].as_u64().unwrap())
+        .collect();
     assert_eq!((counts, trips), ([[1; 20], [2; 20]].concat(), 2.0));
     let (answers, _) = site.timed("/app?search", &queries).await;
     assert!(listed(&answers).iter().all(|(_, items)| *items == 0));
@@ -341,8 +474,20 @@ async fn twenty_partitions_are_read_in_one_round_trip_and_deleted_in_two() {
 #[actix_rt::test]
 async fn partitions_that_exceed_their_part_of_a_page_are_answered_whole_and_in_order() {
     let ([site, ..], network) = Scene::three_sites().await;
-    let sizes = [(1, 10), (1, 100_000), (300, 10), (2, 10), (1200, 10), (1, 400_000), (40, 1000), (1, 10)];
-    let partitions: Vec<_> = (0..).zip(sizes.repeat(2)).map(|(at, size)| (format!("p{at}"), size)).collect();
+    let sizes = [
+        (1, 10),
+        (1, 100_000),
+        (300, 10),
+        (2, 10),
+        (1200, 10),
+        (1, 400_000),
+        (40, 1000),
+        (1, 10),
+    ];
+    let partitions: Vec<_> = (0..)
+        .zip(sizes.repeat(2))
+        .map(|(at, size)| (format!("p{at}"), size))
+        .collect();
     // The third node misses everything, so it finds every partition different.
     network.sever(NODE, NodeId([3; 32]));
     for (partition, (items, bytes)) in &partitions {
@@ -350,16 +495,30 @@ async fn partitions_that_exceed_their_part_of_a_page_are_answered_whole_and_in_o
     }
     network.reconnect(NODE, NodeId([3; 32]));
     network.sever(NODE, NodeId([2; 32]));
-    let queries: Value =
-        partitions.iter().map(|(partition, _)| json!({ "partitionKey": partition })).collect();
-    let expected: Vec<_> =
-        partitions.iter().map(|(partition, (items, _))| (partition.as_str(), *items)).collect();
+    let queries: Value = partitions
+        .iter()
+        .map(|(partition, _)| json!({ "partitionKey": partition }))
+        .collect();
+    let expected: Vec<_> = partitions
+        .iter()
+        .map(|(partition, (items, _))| (partition.as_str(), *items))
+        .collect();
     for _ in 0..2 {
-        assert_eq!(listed(&site.timed("/app?search", &queries).await.0), expected);
+        assert_eq!(
+            listed(&site.timed("/app?search", &queries).await.0),
+            expected
+        );
     }
     let (answers, _) = site.timed("/app?delete", &queries).await;
-    let counts = answers.as_array().unwrap().iter().map(|it| it["deletedItems"].as_u64().unwrap());
-    assert!(counts.eq(expected.iter().map(|(_, items)| *items as u64)), "{answers}");
+    let counts = answers
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|it| it["deletedItems"].as_u64().unwrap());
+    assert!(
+        counts.eq(expected.iter().map(|(_, items)| *items as u64)),
+        "{answers}"
+    );
 }
 
 #[actix_rt::test]
@@ -368,17 +527,32 @@ async fn partitions_that_are_read_side_by_side_stay_within_two_pages() {
     for at in 0..SIDE_BY_SIDE_MAX {
         site.fill(&at.to_string(), 1, PAGE_BYTES_MAX / 8).await;
     }
-    let queries = (0..SIDE_BY_SIDE_MAX).map(|at| json!({ "partitionKey": at.to_string() })).collect();
+    let queries = (0..SIDE_BY_SIDE_MAX)
+        .map(|at| json!({ "partitionKey": at.to_string() }))
+        .collect();
     let began = Instant::now();
-    let mut stream = site.admit(OWNER, "/app?search", &queries).await.await.unwrap().into_body();
+    let mut stream = site
+        .admit(OWNER, "/app?search", &queries)
+        .await
+        .await
+        .unwrap()
+        .into_body();
     loop {
         let (_, page) = next_chunk(&mut stream).await;
-        assert!(page.len() < 2 * PAGE_BYTES_MAX * 4 / 3, "{} bytes of base64", page.len());
+        assert!(
+            page.len() < 2 * PAGE_BYTES_MAX * 4 / 3,
+            "{} bytes of base64",
+            page.len()
+        );
         if page.ends_with(']') {
             break;
         }
     }
-    assert!(round_trips_since(began) <= 32.0, "{} round trips for eight pages", round_trips_since(began));
+    assert!(
+        round_trips_since(began) <= 32.0,
+        "{} round trips for eight pages",
+        round_trips_since(began)
+    );
 }
 
 /// Ends the faults between the first site and `other`, and keeps their distance.
@@ -388,14 +562,20 @@ fn reconnect(network: &MemoryNetwork, other: NodeId) {
     network.delay(NODE, other, ROUND_TRIP / 2);
 }
 
-/// Lets `poll` settle, then has `writer` write the item `0` of `partition`. Returns the round trips from then to the answer.
+/// Lets `poll` settle, then has `writer` write the item `0` of `partition`. Returns the round trips
+/// from then to the answer.
 async fn woken(poll: Answer, writer: &Scene, partition: &str) -> (HttpResponse, f64) {
     let began = Instant::now() + 10 * ROUND_TRIP;
     let write = async {
         tokio::time::sleep_until(began).await;
         writer.fill(partition, 1, 3).await;
     };
-    join(async { (poll.await.unwrap(), round_trips_since(began)) }, write).await.0
+    join(
+        async { (poll.await.unwrap(), round_trips_since(began)) },
+        write,
+    )
+    .await
+    .0
 }
 
 #[actix_rt::test]
@@ -404,14 +584,24 @@ async fn a_poll_of_an_item_ends_at_most_one_round_trip_after_the_write_began() {
     for (poller, writer) in (0..3).flat_map(|poller| (0..3).map(move |writer| (poller, writer))) {
         let partition = format!("p{poller}{writer}");
         sites[writer].fill(&partition, 1, 0).await;
-        let get = async |uri: &str| sites[poller].admit_as(Method::GET, OWNER, uri, &Value::Null).await;
+        let get = async |uri: &str| {
+            sites[poller]
+                .admit_as(Method::GET, OWNER, uri, &Value::Null)
+                .await
+        };
         let uri = format!("/app/{partition}?sort_key=0");
         let item = get(&uri).await.await.unwrap();
         let token = item.headers().get(TOKEN_HEADER).unwrap().to_str().unwrap();
         let poll = get(&format!("{uri}&causality_token={token}")).await;
         let (answer, trips) = woken(poll, &sites[writer], &partition).await;
-        assert_eq!(to_bytes(answer.into_body()).await.unwrap(), r#"["","AAAA"]"#);
-        assert!(trips <= 1.0, "{trips} round trips from site {writer} to {poller}");
+        assert_eq!(
+            to_bytes(answer.into_body()).await.unwrap(),
+            r#"["","AAAA"]"#
+        );
+        assert!(
+            trips <= 1.0,
+            "{trips} round trips from site {writer} to {poller}"
+        );
     }
 }
 
@@ -424,12 +614,18 @@ async fn a_poll_of_a_range_ends_one_and_a_half_round_trips_after_the_write_began
         sites[writer].fill(&partition, 2, 0).await;
         let uri = format!("/app/{partition}?poll_range");
         let (seen, _) = sites[poller].timed(&uri, &json!({})).await;
-        let poll = sites[poller].admit(OWNER, &uri, &json!({ "seenMarker": seen["seenMarker"] })).await;
+        let poll = sites[poller]
+            .admit(OWNER, &uri, &json!({ "seenMarker": seen["seenMarker"] }))
+            .await;
         let (answer, trips) = woken(poll, &sites[writer], &partition).await;
-        let answer: Value = serde_json::from_slice(&to_bytes(answer.into_body()).await.unwrap()).unwrap();
+        let answer: Value =
+            serde_json::from_slice(&to_bytes(answer.into_body()).await.unwrap()).unwrap();
         assert_eq!(answer["items"][0]["v"], json!(["", "AAAA"]));
         let trips_max = if poller == writer { 1.0 } else { 1.5 };
-        assert!(trips <= trips_max, "{trips} round trips from site {writer} to {poller}");
+        assert!(
+            trips <= trips_max,
+            "{trips} round trips from site {writer} to {poller}"
+        );
     }
 }
 
@@ -443,13 +639,22 @@ async fn a_poll_of_a_range_compares_an_item_that_a_replica_received_late_only_on
     // The next marker keeps the position that the third site had before the item `1`.
     network.sever(NODE, NodeId([3; 32]));
     other.fill("p", 2, 0).await;
-    let (seen, _) = site.timed(uri, &json!({ "seenMarker": seen["seenMarker"] })).await;
+    let (seen, _) = site
+        .timed(uri, &json!({ "seenMarker": seen["seenMarker"] }))
+        .await;
     reconnect(&network, NodeId([3; 32]));
 
-    let poll = site.admit(OWNER, uri, &json!({ "seenMarker": seen["seenMarker"] })).await;
+    let poll = site
+        .admit(OWNER, uri, &json!({ "seenMarker": seen["seenMarker"] }))
+        .await;
     let (answer, trips) = woken(poll, &other, "p").await;
-    let answer: Value = serde_json::from_slice(&to_bytes(answer.into_body()).await.unwrap()).unwrap();
-    assert_eq!((answer["items"].as_array().unwrap().len(), trips), (1, 1.5), "{answer}");
+    let answer: Value =
+        serde_json::from_slice(&to_bytes(answer.into_body()).await.unwrap()).unwrap();
+    assert_eq!(
+        (answer["items"].as_array().unwrap().len(), trips),
+        (1, 1.5),
+        "{answer}"
+    );
 }
 
 /// The poller's node hears nothing of the write, and its own replica lacks it.
@@ -457,14 +662,22 @@ async fn a_poll_of_a_range_compares_an_item_that_a_replica_received_late_only_on
 async fn a_poll_reads_a_quorum_before_it_answers_304() {
     let ([site, writer, _], network) = Scene::three_sites().await;
     let others = [2, 3].map(|number| NodeId([number; 32]));
-    for (partition, is_range, is_written) in
-        [("a", false, false), ("b", false, true), ("c", true, false), ("d", true, true)]
-    {
+    for (partition, is_range, is_written) in [
+        ("a", false, false),
+        ("b", false, true),
+        ("c", true, false),
+        ("d", true, true),
+    ] {
         site.fill(partition, 1, 0).await;
         let poll = if is_range {
             let uri = format!("/app/{partition}?poll_range");
             let (seen, _) = site.timed(&uri, &json!({})).await;
-            site.admit(OWNER, &uri, &json!({ "seenMarker": seen["seenMarker"], "timeout": 3 })).await
+            site.admit(
+                OWNER,
+                &uri,
+                &json!({ "seenMarker": seen["seenMarker"], "timeout": 3 }),
+            )
+            .await
         } else {
             let get = async |uri: &str| site.admit_as(Method::GET, OWNER, uri, &Value::Null).await;
             let uri = format!("/app/{partition}?sort_key=0");
@@ -483,8 +696,15 @@ async fn a_poll_reads_a_quorum_before_it_answers_304() {
             others.iter().for_each(|other| reconnect(&network, *other));
         };
         let (answer, ()) = join(poll, write_unheard).await;
-        assert_eq!(answer.unwrap().status().as_u16(), if is_written { 200 } else { 304 }, "{partition}");
-        assert!(round_trips_since(began) >= 31.0, "{partition}: no read followed the timeout");
+        assert_eq!(
+            answer.unwrap().status().as_u16(),
+            if is_written { 200 } else { 304 },
+            "{partition}"
+        );
+        assert!(
+            round_trips_since(began) >= 31.0,
+            "{partition}: no read followed the timeout"
+        );
     }
 }
 
@@ -494,15 +714,22 @@ async fn a_watch_lists_twenty_partitions_side_by_side() {
     let partitions: Vec<String> = (0..20).map(|at| format!("p{at:02}")).collect();
     for (at, partition) in partitions.iter().enumerate() {
         // One item exceeds its part of the page.
-        site.fill(partition, 1, if at == 7 { PAGE_BYTES_MAX / 2 } else { 10 }).await;
+        site.fill(partition, 1, if at == 7 { PAGE_BYTES_MAX / 2 } else { 10 })
+            .await;
     }
     for query in [json!({}), json!({ "partitions": partitions })] {
         let began = Instant::now();
         let (_, events) = site.watch(&query).await;
-        let places = partitions.iter().map(|partition| events.find(&format!("\"{partition}\"")).unwrap());
+        let places = partitions
+            .iter()
+            .map(|partition| events.find(&format!("\"{partition}\"")).unwrap());
         assert!(places.is_sorted());
         // One after the other, they take 60 or more.
-        assert!(round_trips_since(began) <= 15.0, "{query}: {} round trips", round_trips_since(began));
+        assert!(
+            round_trips_since(began) <= 15.0,
+            "{query}: {} round trips",
+            round_trips_since(began)
+        );
     }
 }
 
@@ -516,11 +743,15 @@ async fn the_watch_of_a_bucket_reads_the_changes_of_twenty_partitions_side_by_si
         let partitions: Vec<String> = (0..20).map(|at| format!("p{pass}-{at:02}")).collect();
         for (at, partition) in partitions.iter().enumerate() {
             // One item exceeds its part of the page.
-            site.fill(partition, 1, if at == 7 { PAGE_BYTES_MAX / 2 } else { 10 }).await;
+            site.fill(partition, 1, if at == 7 { PAGE_BYTES_MAX / 2 } else { 10 })
+                .await;
         }
         let began = Instant::now();
         let mut events = String::new();
-        while !partitions.iter().all(|partition| events.contains(&format!("\"{partition}\""))) {
+        while !partitions
+            .iter()
+            .all(|partition| events.contains(&format!("\"{partition}\"")))
+        {
             events += &next_chunk(&mut stream).await.1;
         }
         trips.push(round_trips_since(began));
@@ -537,7 +768,10 @@ async fn an_idle_watch_sends_a_comment_and_checks_its_key_every_15_seconds() {
         let (mut stream, _) = scene.watch(&query).await;
         for _ in 0..3 {
             let (silence_s, chunk) = next_chunk(&mut stream).await;
-            assert!(silence_s == 15 && chunk.ends_with(": keep-alive\n\n"), "{silence_s} {chunk}");
+            assert!(
+                silence_s == 15 && chunk.ends_with(": keep-alive\n\n"),
+                "{silence_s} {chunk}"
+            );
             assert_eq!(
                 chunk.starts_with("id: "),
                 query == json!({}),
@@ -549,7 +783,10 @@ async fn an_idle_watch_sends_a_comment_and_checks_its_key_every_15_seconds() {
     scene.revoke().await;
     for stream in &mut streams {
         let (silence_s, event) = next_chunk(stream).await;
-        assert!(silence_s <= 15 && event.starts_with("event: error"), "{silence_s} {event}");
+        assert!(
+            silence_s <= 15 && event.starts_with("event: error"),
+            "{silence_s} {event}"
+        );
     }
 }
 
@@ -571,15 +808,25 @@ async fn the_id_of_a_buckets_watch_resumes_for_15_minutes_and_not_after_30() {
     tokio::time::pause();
     let scene = Scene::with_items(1).await;
     let (mut stream, mut events) = scene.watch(&json!({})).await;
-    // The node looks for logs without a subscriber now and then, so the moment at which the client leaves matters.
+    // The node looks for logs without a subscriber now and then, so the moment at which the client
+    // leaves matters.
     for stay in [5, 10, 14, 15].map(|minutes| minutes * MINUTE - Duration::from_secs(1)) {
         sleep(stay).await;
         for (away, starts_over) in [(15 * MINUTE, false), (31 * MINUTE, true)] {
-            let id = events.lines().rev().find_map(|line| line.strip_prefix("id: ")).unwrap().to_owned();
+            let id = events
+                .lines()
+                .rev()
+                .find_map(|line| line.strip_prefix("id: "))
+                .unwrap()
+                .to_owned();
             drop(stream);
             sleep(away).await;
             (stream, events) = scene.watch(&json!({ "lastEventId": id })).await;
-            assert_eq!(events.contains("event: reset"), starts_over, "{stay:?}, {away:?}: {events}");
+            assert_eq!(
+                events.contains("event: reset"),
+                starts_over,
+                "{stay:?}, {away:?}: {events}"
+            );
         }
     }
 }
@@ -603,25 +850,43 @@ struct Operation {
 fn operations() -> Vec<Operation> {
     let document = document();
     let mut operations = Vec::new();
-    for (path, methods) in
-        document["paths"].as_object().unwrap().iter().filter(|(path, _)| *path != gateway::PATH)
+    for (path, methods) in document["paths"]
+        .as_object()
+        .unwrap()
+        .iter()
+        .filter(|(path, _)| *path != gateway::PATH)
     {
-        let (path, keyword) =
-            path.split_once('?').map_or((path.as_str(), None), |(path, word)| (path, Some(word)));
+        let (path, keyword) = path
+            .split_once('?')
+            .map_or((path.as_str(), None), |(path, word)| (path, Some(word)));
         for (method, operation) in methods.as_object().unwrap() {
             let names = |is_wanted: fn(&&Value) -> bool| -> Vec<String> {
-                let query =
-                    operation["parameters"].as_array().unwrap().iter().filter(|it| it["in"] == "query");
-                let names = query.filter(is_wanted).map(|parameter| parameter["name"].as_str().unwrap());
+                let query = operation["parameters"]
+                    .as_array()
+                    .unwrap()
+                    .iter()
+                    .filter(|it| it["in"] == "query");
+                let names = query
+                    .filter(is_wanted)
+                    .map(|parameter| parameter["name"].as_str().unwrap());
                 names.chain(keyword).map(str::to_owned).collect()
             };
             let all = names(|_| true);
             let required = names(|parameter| parameter["required"] == true);
-            assert!(keyword.is_none() || all.len() == 1, "generators would add a second '?' to {path}");
+            assert!(
+                keyword.is_none() || all.len() == 1,
+                "generators would add a second '?' to {path}"
+            );
             let method = method.to_uppercase();
             let path = path.to_owned();
             let described = operation.clone();
-            operations.push(Operation { method, path, all, required, described });
+            operations.push(Operation {
+                method,
+                path,
+                all,
+                required,
+                described,
+            });
         }
     }
     operations
@@ -630,21 +895,51 @@ fn operations() -> Vec<Operation> {
 /// The fields that `T` is parsed from, as the refusal of another call's word lists them.
 fn fields_of<T: Deserialize<'static>>() -> BTreeSet<String> {
     let refusal = parse::<T>(br#"{"watch":1}"#).err().unwrap().to_string();
-    refusal.split_once("only").unwrap().1.split('`').skip(1).step_by(2).map(str::to_owned).collect()
+    refusal
+        .split_once("only")
+        .unwrap()
+        .1
+        .split('`')
+        .skip(1)
+        .step_by(2)
+        .map(str::to_owned)
+        .collect()
 }
 
 #[test]
 fn the_operations_are_routed_to_every_call_and_state_its_permission() {
-    let (_, variants) = include_str!("../../call.rs").split_once("enum Call {").unwrap();
-    let variants = variants.lines().take_while(|line| *line != "}").filter(|line| !line.contains("///"));
-    let calls: BTreeSet<String> =
-        variants.filter_map(|line| line.trim().strip_suffix(',')).map(Into::into).collect();
+    let (_, variants) = include_str!("../../call.rs")
+        .split_once("enum Call {")
+        .unwrap();
+    let variants = variants
+        .lines()
+        .take_while(|line| *line != "}")
+        .filter(|line| !line.contains("///"));
+    let calls: BTreeSet<String> = variants
+        .filter_map(|line| line.trim().strip_suffix(','))
+        .map(Into::into)
+        .collect();
     let mut reached = BTreeSet::new();
-    for Operation { method, path, all, required, described } in operations() {
+    for Operation {
+        method,
+        path,
+        all,
+        required,
+        described,
+    } in operations()
+    {
         for query in [all.join("&"), required.join("&")] {
-            let call = route(&method, &Target::parse(&path).unwrap(), &Query::parse(&query).unwrap());
+            let call = route(
+                &method,
+                &Target::parse(&path).unwrap(),
+                &Query::parse(&query).unwrap(),
+            );
             let call = call.unwrap();
-            let permission = if matches!(call.access(), Access::Read) { "read" } else { "write" };
+            let permission = if matches!(call.access(), Access::Read) {
+                "read"
+            } else {
+                "write"
+            };
             assert_eq!(described["x-permission"], permission, "{call:?}");
             reached.insert(format!("{call:?}"));
         }
@@ -655,20 +950,32 @@ fn the_operations_are_routed_to_every_call_and_state_its_permission() {
 #[test]
 fn every_query_parameter_is_described() {
     let fields = format!("{:#?}", Query::default());
-    let fields =
-        fields.lines().filter_map(|line| Some(line.trim().split_once(':')?.0.trim_start_matches("has_")));
+    let fields = fields
+        .lines()
+        .filter_map(|line| Some(line.trim().split_once(':')?.0.trim_start_matches("has_")));
     let fields = fields.filter(|field| *field != "others");
-    let described: BTreeSet<String> = operations().into_iter().flat_map(|operation| operation.all).collect();
+    let described: BTreeSet<String> = operations()
+        .into_iter()
+        .flat_map(|operation| operation.all)
+        .collect();
     assert_eq!(described, fields.map(str::to_owned).collect());
 }
 
 #[test]
 fn every_described_parameter_and_field_of_a_request_is_a_word() {
     let document = document();
-    let schemas = document["components"]["schemas"].as_object().unwrap().iter();
+    let schemas = document["components"]["schemas"]
+        .as_object()
+        .unwrap()
+        .iter();
     let bodies = schemas.filter(|(name, _)| name.ends_with("Query") || name.ends_with("Write"));
-    let fields = bodies.flat_map(|(_, schema)| schema["properties"].as_object().unwrap().keys().cloned());
-    for name in operations().into_iter().flat_map(|operation| operation.all).chain(fields) {
+    let fields =
+        bodies.flat_map(|(_, schema)| schema["properties"].as_object().unwrap().keys().cloned());
+    for name in operations()
+        .into_iter()
+        .flat_map(|operation| operation.all)
+        .chain(fields)
+    {
         assert!(is_word(&name), "the other calls would ignore {name}");
     }
 }
@@ -676,12 +983,27 @@ fn every_described_parameter_and_field_of_a_request_is_a_word() {
 #[test]
 fn every_error_code_is_described() {
     let pairs = include_str!("../error.rs").split("(StatusCode::").skip(1);
-    let codes: BTreeSet<&str> =
-        pairs.filter_map(|pair| pair.split_once(')')?.0.split_once(", \"")?.1.strip_suffix('"')).collect();
+    let codes: BTreeSet<&str> = pairs
+        .filter_map(|pair| {
+            pair.split_once(')')?
+                .0
+                .split_once(", \"")?
+                .1
+                .strip_suffix('"')
+        })
+        .collect();
     let document = document();
-    let responses = document["components"]["responses"].as_object().unwrap().values();
+    let responses = document["components"]["responses"]
+        .as_object()
+        .unwrap()
+        .values();
     let described = responses.flat_map(|response| response["x-codes"].as_array().unwrap());
-    assert_eq!(described.map(|code| code.as_str().unwrap()).collect::<BTreeSet<_>>(), codes);
+    assert_eq!(
+        described
+            .map(|code| code.as_str().unwrap())
+            .collect::<BTreeSet<_>>(),
+        codes
+    );
 }
 
 #[test]
@@ -698,8 +1020,14 @@ fn request_bodies_are_described_with_the_fields_that_are_parsed() {
         ("OperationQuery", fields_of::<transact::RawOperation<'_>>()),
         ("WatchQuery", fields_of::<watch::WatchQuery>()),
     ] {
-        let described = document["components"]["schemas"][name]["properties"].as_object().unwrap();
-        assert_eq!(described.keys().cloned().collect::<BTreeSet<_>>(), parsed, "{name}");
+        let described = document["components"]["schemas"][name]["properties"]
+            .as_object()
+            .unwrap();
+        assert_eq!(
+            described.keys().cloned().collect::<BTreeSet<_>>(),
+            parsed,
+            "{name}"
+        );
     }
 }
 
@@ -723,9 +1051,18 @@ fn the_described_version_and_limits_are_those_of_the_program() {
     });
     assert_eq!(document["x-limits"], limits);
     for line in super::OPENAPI_DOCUMENT.lines().map(str::trim) {
-        if let Some((r#""maxLength""# | r#""maxItems""# | r#""maximum""#, bound)) = line.split_once(": ") {
+        if let Some((r#""maxLength""# | r#""maxItems""# | r#""maximum""#, bound)) =
+            line.split_once(": ")
+        {
             let bound: u64 = bound.trim_end_matches(',').parse().unwrap();
-            assert!(limits.as_object().unwrap().values().any(|limit| *limit == bound), "{line} is no limit");
+            assert!(
+                limits
+                    .as_object()
+                    .unwrap()
+                    .values()
+                    .any(|limit| *limit == bound),
+                "{line} is no limit"
+            );
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Transact: reads, checks and changes of items of one partition, as one step. Its operations decide which permissions it
-//! needs.
+//! Transact: reads, checks and changes of items of one partition, as one step. Its operations
+//! decide which permissions it needs.
 
 use super::expiry::{Seconds, SecondsOrNever, push_expiry, requested_expiry};
 use super::item_json::push_live_values;
@@ -29,21 +29,33 @@ use troupe_shard::Receipt;
 pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     // The holder of the URL could otherwise read and replace the whole partition.
     if request.is_body_open {
-        return Err(ApiError::Transaction { rule: "be signed: presign the URL with the hash of its body" });
+        return Err(ApiError::Transaction {
+            rule: "be signed: presign the URL with the hash of its body",
+        });
     }
-    let partition = request.grant.partition(request.target.partition_key.as_deref().unwrap_or_default())?;
+    let partition = request
+        .grant
+        .partition(request.target.partition_key.as_deref().unwrap_or_default())?;
     let bytes_max = service.value_bytes_max;
     let now = service.replicas.time().now();
-    let mut transaction =
-        request.parse(move |body, grant| parse_transact(body, grant, partition, bytes_max, now)).await?;
-    let access = if transaction.writes() { Access::Write } else { Access::Read };
+    let mut transaction = request
+        .parse(move |body, grant| parse_transact(body, grant, partition, bytes_max, now))
+        .await?;
+    let access = if transaction.writes() {
+        Access::Write
+    } else {
+        Access::Read
+    };
     let grant = request.grant.for_access(request.control, access)?;
     grant.admit(transaction.partition.key.as_str())?;
     let shows_items = grant.may_read() || transaction.operations().iter().any(reveals_item);
     if shows_items {
         grant.require_read()?;
     }
-    transaction.operations().iter().for_each(|_| request.count_as(Some(&transaction.partition), access));
+    transaction
+        .operations()
+        .iter()
+        .for_each(|_| request.count_as(Some(&transaction.partition), access));
     let transactor = service.transactor(&grant);
     let tokens = request.control.token_key.clone();
     let answer = async move {
@@ -53,7 +65,11 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
         let body = answer(&transaction, &results, shows_items, &tokens);
         Ok(settle_any(json_ok(body), share))
     };
-    Ok(Outcome::Revised { grant, is_poll: false, answer: Box::pin(answer) })
+    Ok(Outcome::Revised {
+        grant,
+        is_poll: false,
+        answer: Box::pin(answer),
+    })
 }
 
 #[derive(Deserialize)]
@@ -108,31 +124,57 @@ pub fn parse_transact(
 ) -> Result<Arc<Transaction>, ApiError> {
     let RawTransaction { id, ops: List(ops) } = parse(body)?;
     if ops.is_empty() {
-        return Err(ApiError::Transaction { rule: "have an operation in 'ops'" });
+        return Err(ApiError::Transaction {
+            rule: "have an operation in 'ops'",
+        });
     }
     let mut sort_keys = BTreeSet::new();
-    if !ops.iter().all(|raw| raw.enqueue.is_some() || sort_keys.insert(&raw.sk.0)) {
+    if !ops
+        .iter()
+        .all(|raw| raw.enqueue.is_some() || sort_keys.insert(&raw.sk.0))
+    {
         return Err(ApiError::Transaction {
             rule: "name each item once: one operation can check, get and change it",
         });
     }
     let operations = ops.iter().enumerate().map(|(at, raw)| {
-        raw.validate(value_bytes_max, now).map_err(|cause| ApiError::Element { at, cause: Box::new(cause) })
+        raw.validate(value_bytes_max, now)
+            .map_err(|cause| ApiError::Element {
+                at,
+                cause: Box::new(cause),
+            })
     });
     let operations = operations.collect::<Result<Vec<_>, _>>()?;
-    let id = id.as_ref().filter(|_| operations.iter().any(|operation| operation.action.is_some()));
-    let once = idempotency(id.map(|id| &*id.0), grant.key(), partition.hash, &[b"Transact", body])?;
+    let id = id.as_ref().filter(|_| {
+        operations
+            .iter()
+            .any(|operation| operation.action.is_some())
+    });
+    let once = idempotency(
+        id.map(|id| &*id.0),
+        grant.key(),
+        partition.hash,
+        &[b"Transact", body],
+    )?;
     Ok(transaction_of(partition, once, operations))
 }
 
 impl RawOperation<'_> {
-    fn validate(&self, value_bytes_max: usize, now: ClusterTime) -> Result<ItemOperation, ApiError> {
+    fn validate(
+        &self,
+        value_bytes_max: usize,
+        now: ClusterTime,
+    ) -> Result<ItemOperation, ApiError> {
         if let Some(rule) = self.broken_rule() {
             return Err(ApiError::Operation { rule });
         }
         Ok(ItemOperation {
             sort_key: SortKey::new(&self.sk.0)?,
-            condition: self.condition.as_ref().map(|text| parse_condition(&text.0)).transpose()?,
+            condition: self
+                .condition
+                .as_ref()
+                .map(|text| parse_condition(&text.0))
+                .transpose()?,
             wants_values: self.get,
             action: self.action(value_bytes_max, now)?,
         })
@@ -150,50 +192,119 @@ impl RawOperation<'_> {
         let reads = self.get || self.condition.is_some();
         let has_expiry = self.ttl.is_some() || self.expires.is_some();
         let rules = [
-            (self.set == Nullable::Null, "'set' needs a value: to delete, send 'delete'"),
-            (actions > 1, "only one of 'set', 'delete', 'add', 'touch', 'enqueue' and 'requeue' is allowed"),
+            (
+                self.set == Nullable::Null,
+                "'set' needs a value: to delete, send 'delete'",
+            ),
+            (
+                actions > 1,
+                "only one of 'set', 'delete', 'add', 'touch', 'enqueue' and 'requeue' is allowed",
+            ),
             (actions == 0 && !reads, "it needs 'if', 'get' or an action"),
-            (!adds && self.min.or(self.max).is_some(), "'min' and 'max' need 'add'"),
-            (self.min.zip(self.max).is_some_and(|(min, max)| min > max), "'min' may not exceed 'max'"),
-            (self.delay.is_some() && !enqueues && !self.requeue, "'delay' needs 'enqueue' or 'requeue'"),
-            (self.lease.is_some() && !self.requeue, "'lease' needs 'requeue'"),
-            (self.lease.is_some() && self.delay.is_some(), "'lease' cannot be combined with 'delay'"),
+            (
+                !adds && self.min.or(self.max).is_some(),
+                "'min' and 'max' need 'add'",
+            ),
+            (
+                self.min.zip(self.max).is_some_and(|(min, max)| min > max),
+                "'min' may not exceed 'max'",
+            ),
+            (
+                self.delay.is_some() && !enqueues && !self.requeue,
+                "'delay' needs 'enqueue' or 'requeue'",
+            ),
+            (
+                self.lease.is_some() && !self.requeue,
+                "'lease' needs 'requeue'",
+            ),
+            (
+                self.lease.is_some() && self.delay.is_some(),
+                "'lease' cannot be combined with 'delay'",
+            ),
             (
                 has_expiry && !(sets || adds || self.touch || enqueues),
                 "'ttl' and 'expires' need 'set', 'add', 'touch' or 'enqueue'",
             ),
-            (self.ttl.is_some() && self.expires.is_some(), "'ttl' cannot be combined with 'expires'"),
-            (self.touch && !has_expiry, "'touch' needs 'ttl' or 'expires', which may be \"never\""),
-            (enqueues && reads, "'enqueue' creates a new item, so it takes neither 'if' nor 'get'"),
+            (
+                self.ttl.is_some() && self.expires.is_some(),
+                "'ttl' cannot be combined with 'expires'",
+            ),
+            (
+                self.touch && !has_expiry,
+                "'touch' needs 'ttl' or 'expires', which may be \"never\"",
+            ),
+            (
+                enqueues && reads,
+                "'enqueue' creates a new item, so it takes neither 'if' nor 'get'",
+            ),
             (
                 self.requeue && JobKey::parse(&self.sk.0).is_none(),
                 "'requeue' needs a job's key as 'sk', not its name",
             ),
         ];
-        rules.into_iter().find_map(|(is_broken, rule)| is_broken.then_some(rule))
+        rules
+            .into_iter()
+            .find_map(|(is_broken, rule)| is_broken.then_some(rule))
     }
 
-    fn action(&self, value_bytes_max: usize, now: ClusterTime) -> Result<Option<ItemAction>, ApiError> {
-        let expiry = requested_expiry(self.ttl, self.expires.and_then(|expires| expires.0), || now)?;
-        let delay_ms = self.delay.map_or(Ok(0), |delay| delay.ms_within("delay", 0..=JOB_DELAY_MS_MAX))?;
+    fn action(
+        &self,
+        value_bytes_max: usize,
+        now: ClusterTime,
+    ) -> Result<Option<ItemAction>, ApiError> {
+        let expiry =
+            requested_expiry(self.ttl, self.expires.and_then(|expires| expires.0), || now)?;
+        let delay_ms = self.delay.map_or(Ok(0), |delay| {
+            delay.ms_within("delay", 0..=JOB_DELAY_MS_MAX)
+        })?;
         if delay_ms > 0 || self.lease.is_some() {
             now.latest?;
         }
         let value = |base64: &Text<'_>| decoded_value(&base64.0, expiry, value_bytes_max);
         Ok(Some(match self {
-            Self { set: Nullable::Given(base64), .. } => ItemAction::Set(value(base64)?),
+            Self {
+                set: Nullable::Given(base64),
+                ..
+            } => ItemAction::Set(value(base64)?),
             Self { delete: true, .. } => ItemAction::Set(Value::Tombstone),
-            &Self { add: Some(amount), min, max, .. } => ItemAction::Add { amount, min, max, expiry },
+            &Self {
+                add: Some(amount),
+                min,
+                max,
+                ..
+            } => ItemAction::Add {
+                amount,
+                min,
+                max,
+                expiry,
+            },
             Self { touch: true, .. } => ItemAction::Touch(expiry),
-            Self { enqueue: Some(_), sk, .. } if sk.0.len() > JobKey::NAME_BYTES_MAX => {
-                return Err(ApiError::JobNameTooLong { bytes_max: JobKey::NAME_BYTES_MAX });
+            Self {
+                enqueue: Some(_),
+                sk,
+                ..
+            } if sk.0.len() > JobKey::NAME_BYTES_MAX => {
+                return Err(ApiError::JobNameTooLong {
+                    bytes_max: JobKey::NAME_BYTES_MAX,
+                });
             }
-            Self { enqueue: Some(base64), .. } => ItemAction::Enqueue { value: value(base64)?, delay_ms },
-            Self { lease: Some(lease), .. } => ItemAction::Requeue {
+            Self {
+                enqueue: Some(base64),
+                ..
+            } => ItemAction::Enqueue {
+                value: value(base64)?,
+                delay_ms,
+            },
+            Self {
+                lease: Some(lease), ..
+            } => ItemAction::Requeue {
                 delay_ms: lease.ms_within("lease", 1..=JOB_DELAY_MS_MAX)?,
                 reason: RequeueReason::Extension,
             },
-            Self { requeue: true, .. } => ItemAction::Requeue { delay_ms, reason: RequeueReason::Retry },
+            Self { requeue: true, .. } => ItemAction::Requeue {
+                delay_ms,
+                reason: RequeueReason::Retry,
+            },
             Self { .. } => return Ok(None),
         }))
     }
@@ -201,11 +312,15 @@ impl RawOperation<'_> {
 
 /// Whether the operation's result or its refusal depends on what the item is.
 fn reveals_item(operation: &ItemOperation) -> bool {
-    let is_blind = matches!(operation.action, Some(ItemAction::Set(_) | ItemAction::Enqueue { .. }));
+    let is_blind = matches!(
+        operation.action,
+        Some(ItemAction::Set(_) | ItemAction::Enqueue { .. })
+    );
     !is_blind || operation.wants_values || operation.condition.is_some()
 }
 
-/// `{"results":[{"sk":…,"ct":…,"etag":…,"existed":…},…]}`. Unless it `shows_items`, a result has only its key.
+/// `{"results":[{"sk":…,"ct":…,"etag":…,"existed":…},…]}`. Unless it `shows_items`, a result has
+/// only its key.
 fn answer(
     transaction: &Transaction,
     results: &[OperationResult],
@@ -213,30 +328,36 @@ fn answer(
     tokens: &TokenKey,
 ) -> Vec<u8> {
     let mut out = br#"{"results":"#.to_vec();
-    push_list(&mut out, transaction.operations().iter().zip(results), |out, (operation, result)| {
-        let sort_key = result.sort_key.as_ref().unwrap_or(&operation.sort_key);
-        out.extend_from_slice(br#"{"sk":"#);
-        push_string(out, sort_key.as_str());
-        if shows_items {
-            let Receipt { context, etag } = &result.receipt;
-            out.push(b',');
-            ItemVersion::seal(transaction.partition.hash, sort_key, context, *etag, tokens).push_fields(out);
-            out.extend_from_slice(br#","existed":"#);
-            push_bool(out, result.existed);
-            push_expiry(out, result.expiry);
-            if matches!(&operation.action, Some(ItemAction::Set(value)) if value.bytes().is_some()) {
-                out.extend_from_slice(br#","revision":"#);
-                push_number(out, context.time_of(WriterId::REGISTER));
+    push_list(
+        &mut out,
+        transaction.operations().iter().zip(results),
+        |out, (operation, result)| {
+            let sort_key = result.sort_key.as_ref().unwrap_or(&operation.sort_key);
+            out.extend_from_slice(br#"{"sk":"#);
+            push_string(out, sort_key.as_str());
+            if shows_items {
+                let Receipt { context, etag } = &result.receipt;
+                out.push(b',');
+                ItemVersion::seal(transaction.partition.hash, sort_key, context, *etag, tokens)
+                    .push_fields(out);
+                out.extend_from_slice(br#","existed":"#);
+                push_bool(out, result.existed);
+                push_expiry(out, result.expiry);
+                if matches!(&operation.action, Some(ItemAction::Set(value)) if value.bytes().is_some())
+                {
+                    out.extend_from_slice(br#","revision":"#);
+                    push_number(out, context.time_of(WriterId::REGISTER));
+                }
+                if let Some(sum) = result.sum {
+                    out.extend_from_slice(format!(r#","sum":{sum}"#).as_bytes());
+                }
+                if operation.wants_values {
+                    push_live_values(out, &result.values, "vExpires");
+                }
             }
-            if let Some(sum) = result.sum {
-                out.extend_from_slice(format!(r#","sum":{sum}"#).as_bytes());
-            }
-            if operation.wants_values {
-                push_live_values(out, &result.values, "vExpires");
-            }
-        }
-        out.push(b'}');
-    });
+            out.push(b'}');
+        },
+    );
     out.push(b'}');
     out
 }

@@ -37,25 +37,31 @@ pub(super) struct Transactor {
 impl Transactor {
     /// Returns a result for each operation or taken item, and the share of a large answer.
     ///
-    /// The memory for the answer is reserved first, because the answer may be the only copy of what was deleted. If it is
-    /// too little, nothing happens, and `transaction` runs again with more.
+    /// The memory for the answer is reserved first, because the answer may be the only copy of what
+    /// was deleted. If it is too little, nothing happens, and `transaction` runs again with more.
     pub(super) async fn run(
         &self,
         transaction: &mut Arc<Transaction>,
     ) -> Result<(Vec<OperationResult>, Option<Share>), ApiError> {
         loop {
             let reserved = transaction.answer_bytes_max;
-            let share =
-                if reserved > UNCOUNTED_BYTES_MAX { Some(self.memory.item(reserved).await?) } else { None };
+            let share = if reserved > UNCOUNTED_BYTES_MAX {
+                Some(self.memory.item(reserved).await?)
+            } else {
+                None
+            };
             let caller = LimitedCaller::of(&self.grant, &self.control);
-            let room =
-                quotas::reserve(caller, &self.replicas, || WriteDemand::of_transaction(transaction)).await?;
+            let room = quotas::reserve(caller, &self.replicas, || {
+                WriteDemand::of_transaction(transaction)
+            })
+            .await?;
             if let Some(room) = &room {
                 Arc::make_mut(transaction).quota = Some(room.quota());
             }
             let outcome = self.attempt(transaction).await;
             match quotas::settle(room, outcome) {
-                // With some room to spare, so that an item which keeps growing does not outrun the request.
+                // With some room to spare, so that an item which keeps growing does not outrun the
+                // request.
                 Err(ApiError::Write(WriteError::AnswerTooLarge { bytes })) if bytes > reserved => {
                     Arc::make_mut(transaction).answer_bytes_max = bytes.saturating_add(bytes / 8);
                 }
@@ -64,9 +70,16 @@ impl Transactor {
         }
     }
 
-    async fn attempt(&self, transaction: &Arc<Transaction>) -> Result<Vec<OperationResult>, ApiError> {
+    async fn attempt(
+        &self,
+        transaction: &Arc<Transaction>,
+    ) -> Result<Vec<OperationResult>, ApiError> {
         let mut batch = match is_batch(transaction) {
-            true => Some(self.replicas.begin_batch(transaction.partition.bucket).await),
+            true => Some(
+                self.replicas
+                    .begin_batch(transaction.partition.bucket)
+                    .await,
+            ),
             false => None,
         };
         check_serving(&self.control)?;
@@ -78,9 +91,9 @@ impl Transactor {
         };
         match outcome {
             // Only a faulty peer sends too few.
-            Ok(results) if results.len() < transaction.operations().len() => {
-                Err(ApiError::TransactionUnknown(WriteError::Unknown(UnknownCause::Remote)))
-            }
+            Ok(results) if results.len() < transaction.operations().len() => Err(
+                ApiError::TransactionUnknown(WriteError::Unknown(UnknownCause::Remote)),
+            ),
             Ok(results) => Ok(results),
             Err(error) if error.is_certainly_not_stored() => Err(error.into()),
             Err(error) => Err(ApiError::TransactionUnknown(error)),
@@ -88,7 +101,8 @@ impl Transactor {
     }
 }
 
-/// A transaction of these operations. Unless many of them return values or keys, it begins without a share of memory.
+/// A transaction of these operations. Unless many of them return values or keys, it begins without
+/// a share of memory.
 pub fn transaction_of(
     partition: Partition,
     once: Option<Idempotency>,
@@ -96,12 +110,21 @@ pub fn transaction_of(
 ) -> Arc<Transaction> {
     let returns_bytes = |operation: &&ItemOperation| {
         operation.wants_values
-            || matches!(operation.action, Some(ItemAction::Enqueue { .. } | ItemAction::Requeue { .. }))
+            || matches!(
+                operation.action,
+                Some(ItemAction::Enqueue { .. } | ItemAction::Requeue { .. })
+            )
     };
     let estimate = operations.iter().filter(returns_bytes).count() * RESULT_BYTES_ESTIMATE;
     let body = TransactionBody::Operations(operations);
     let answer_bytes_max = estimate.max(UNCOUNTED_BYTES_MAX);
-    Arc::new(Transaction { partition, once, body, answer_bytes_max, quota: None })
+    Arc::new(Transaction {
+        partition,
+        once,
+        body,
+        answer_bytes_max,
+        quota: None,
+    })
 }
 
 /// A conditional write: it replaces all values that the condition was checked against.
@@ -114,9 +137,16 @@ pub fn set_if(sort_key: SortKey, condition: Condition, value: Value<'static>) ->
     }
 }
 
-/// Gives a 412 its list: `[{"pk":…,"sk":…,"reason":…,"ct":…,"etag":…},…]`. Other errors stay as they are.
-pub(super) fn with_failed_items(error: ApiError, partition: &Partition, tokens: &TokenKey) -> ApiError {
-    let ApiError::Write(WriteError::ConditionFailed(items)) = error else { return error };
+/// Gives a 412 its list: `[{"pk":…,"sk":…,"reason":…,"ct":…,"etag":…},…]`. Other errors stay as
+/// they are.
+pub(super) fn with_failed_items(
+    error: ApiError,
+    partition: &Partition,
+    tokens: &TokenKey,
+) -> ApiError {
+    let ApiError::Write(WriteError::ConditionFailed(items)) = error else {
+        return error;
+    };
     let mut failed = Vec::new();
     push_list(&mut failed, &items, |out, item| {
         out.extend_from_slice(br#"{"pk":"#);
@@ -126,11 +156,22 @@ pub(super) fn with_failed_items(error: ApiError, partition: &Partition, tokens: 
         out.extend_from_slice(br#","reason":"#);
         push_string(out, name_and_problem(item.reason).0);
         out.push(b',');
-        ItemVersion::seal(partition.hash, &item.sort_key, &item.context, item.etag, tokens).push_fields(out);
+        ItemVersion::seal(
+            partition.hash,
+            &item.sort_key,
+            &item.context,
+            item.etag,
+            tokens,
+        )
+        .push_fields(out);
         push_expiry(out, item.expiry);
         out.push(b'}');
     });
-    let (_, problem) = name_and_problem(items.first().map_or(FailureReason::Condition, |item| item.reason));
+    let (_, problem) = name_and_problem(
+        items
+            .first()
+            .map_or(FailureReason::Condition, |item| item.reason),
+    );
     ApiError::BatchPreconditionFailed { failed, problem }
 }
 
@@ -150,7 +191,9 @@ fn name_and_problem(reason: FailureReason) -> (&'static str, &'static str) {
 fn is_batch(transaction: &Transaction) -> bool {
     match &transaction.body {
         TransactionBody::Operations(operations) => {
-            let mut actions = operations.iter().filter_map(|operation| operation.action.as_ref());
+            let mut actions = operations
+                .iter()
+                .filter_map(|operation| operation.action.as_ref());
             matches!(actions.next(), Some(ItemAction::Requeue { .. })) || actions.next().is_some()
         }
         TransactionBody::Take(query) => matches!(query.kind, TakeKind::Lease { .. }),
@@ -165,9 +208,9 @@ fn is_batch(transaction: &Transaction) -> bool {
 //
 // Replicas store the id's hash and the fingerprint, and every node must compute the same ones.
 
-/// Reads the id of a request, if it has one. It is scoped to the access key and the partition, so nobody else can use it
-/// up or learn its outcome. `content` is all that decides what the request does. The signature is no part of it, because each
-/// copy is signed anew.
+/// Reads the id of a request, if it has one. It is scoped to the access key and the partition, so
+/// nobody else can use it up or learn its outcome. `content` is all that decides what the request
+/// does. The signature is no part of it, because each copy is signed anew.
 pub(super) fn idempotency(
     id: Option<&str>,
     key: KeyId,
@@ -181,18 +224,24 @@ pub(super) fn idempotency(
     }
     let key = key.to_string();
     let hash = hash_of(&[key.as_bytes(), &partition.0, random.as_bytes()]);
-    Ok(Some(Idempotency { id: TransactionId { time_ms, hash }, fingerprint: hash_of(content) }))
+    Ok(Some(Idempotency {
+        id: TransactionId { time_ms, hash },
+        fingerprint: hash_of(content),
+    }))
 }
 
 /// How long a request may still wait, so that its last attempt comes before its id expires.
 pub(super) fn wait_ms_max(once: Idempotency) -> u64 {
-    once.id.time_ms.saturating_add(OUTCOME_KEPT_MS - REQUEST_ID_MARGIN_MS).saturating_sub(cluster_now().0)
+    once.id
+        .time_ms
+        .saturating_add(OUTCOME_KEPT_MS - REQUEST_ID_MARGIN_MS)
+        .saturating_sub(cluster_now().0)
 }
 
 fn split(id: &str) -> Option<(u64, &str)> {
     let (time, random) = id.split_once('-')?;
-    let is_random =
-        REQUEST_ID_DIGITS.contains(&random.len()) && random.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let is_random = REQUEST_ID_DIGITS.contains(&random.len())
+        && random.bytes().all(|byte| byte.is_ascii_hexdigit());
     (is_random && !time.starts_with('+')).then_some((time.parse().ok()?, random))
 }
 
@@ -215,8 +264,13 @@ mod tests {
     fn the_hashes_of_a_request_never_change() {
         let id = format!("7-{}", "a".repeat(24));
         let key = KeyId::from_random([1; 12]);
-        let once = idempotency(Some(&id), key, PartitionHash([2; 16]), &[b"Take", b"{}"]).unwrap().unwrap();
-        assert_eq!((once.id.time_ms, &*hex::encode(once.id.hash)), (7, "5938ef32af619ac36626885157883231"));
+        let once = idempotency(Some(&id), key, PartitionHash([2; 16]), &[b"Take", b"{}"])
+            .unwrap()
+            .unwrap();
+        assert_eq!(
+            (once.id.time_ms, &*hex::encode(once.id.hash)),
+            (7, "5938ef32af619ac36626885157883231")
+        );
         assert_eq!(hex::encode(once.fingerprint), "4704e0ccd115bf05");
     }
 }

@@ -19,8 +19,13 @@ pub(super) struct CanonicalParts<'a> {
 }
 
 impl CanonicalParts<'_> {
-    /// Replaces `out` by the canonical request up to its payload hash, and marks in `headers` those that it covers.
-    pub(super) fn write(&self, headers: &mut Headers<'_>, out: &mut Vec<u8>) -> Result<(), SigV4Error> {
+    /// Replaces `out` by the canonical request up to its payload hash, and marks in `headers` those
+    /// that it covers.
+    pub(super) fn write(
+        &self,
+        headers: &mut Headers<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), SigV4Error> {
         out.clear();
         out.extend_from_slice(self.method.as_bytes());
         out.push(b'\n');
@@ -36,13 +41,15 @@ impl CanonicalParts<'_> {
     }
 }
 
-/// Refuses a request whose signature omits an authentication header, because a relay could change or add that header
-/// without breaking the signature. `x-garage-*` headers may be omitted, as stock signers do: a causality token is
-/// sealed, so a relay can only add one that it has seen for the same item. `x-amz-content-sha256` may be omitted too,
-/// because its value always ends the canonical request.
+/// Refuses a request whose signature omits an authentication header, because a relay could change
+/// or add that header without breaking the signature. `x-garage-*` headers may be omitted, as stock
+/// signers do: a causality token is sealed, so a relay can only add one that it has seen for the
+/// same item. `x-amz-content-sha256` may be omitted too, because its value always ends the
+/// canonical request.
 ///
-/// A write must also sign its condition. Otherwise the holder of a presigned URL or of a captured request could replace
-/// values that it has not seen, with `If-Match: *` or with the token of a 412.
+/// A write must also sign its condition. Otherwise the holder of a presigned URL or of a captured
+/// request could replace values that it has not seen, with `If-Match: *` or with the token of
+/// a 412.
 pub(super) fn check_all_signed(headers: &Headers<'_>, is_write: bool) -> Result<(), SigV4Error> {
     let must_be_signed = |name: &str| match name {
         "host" => true,
@@ -50,15 +57,25 @@ pub(super) fn check_all_signed(headers: &Headers<'_>, is_write: bool) -> Result<
         "x-amz-content-sha256" => false,
         _ => name.starts_with("x-amz-"),
     };
-    match headers.fields.iter().find(|field| !field.is_signed && must_be_signed(field.name)) {
-        Some(field) => Err(SigV4Error::UnsignedHeader { name: field.name.to_owned() }),
+    match headers
+        .fields
+        .iter()
+        .find(|field| !field.is_signed && must_be_signed(field.name))
+    {
+        Some(field) => Err(SigV4Error::UnsignedHeader {
+            name: field.name.to_owned(),
+        }),
         None => Ok(()),
     }
 }
 
-/// Names must ascend, so they are unique and no more numerous than the headers. The search below is therefore bounded
-/// by the square of the HTTP parser's header limit.
-fn push_headers(out: &mut Vec<u8>, signed: &str, headers: &mut Headers<'_>) -> Result<(), SigV4Error> {
+/// Names must ascend, so they are unique and no more numerous than the headers. The search below is
+/// therefore bounded by the square of the HTTP parser's header limit.
+fn push_headers(
+    out: &mut Vec<u8>,
+    signed: &str,
+    headers: &mut Headers<'_>,
+) -> Result<(), SigV4Error> {
     let mut previous = "";
     for name in signed.split(';') {
         if name <= previous || name.bytes().any(|byte| byte.is_ascii_uppercase()) {
@@ -73,14 +90,17 @@ fn push_headers(out: &mut Vec<u8>, signed: &str, headers: &mut Headers<'_>) -> R
             separator = b',';
         }
         if separator == b':' {
-            return Err(SigV4Error::AbsentSignedHeader { name: name.to_owned() });
+            return Err(SigV4Error::AbsentSignedHeader {
+                name: name.to_owned(),
+            });
         }
         out.push(b'\n');
     }
     Ok(())
 }
 
-/// Appends a value, trimming outer spaces and collapsing inner runs of spaces. Other white space is signed unchanged.
+/// Appends a value, trimming outer spaces and collapsing inner runs of spaces. Other white space is
+/// signed unchanged.
 fn push_value(out: &mut Vec<u8>, field: &mut Field<'_>) {
     field.is_signed = true;
     let value = trim_spaces(field.value);
@@ -106,6 +126,13 @@ fn trim_spaces(mut value: &[u8]) -> &[u8] {
 
 /// Checks every pair without stopping early, which lets the compiler check 16 at a time.
 fn has_double_space(value: &[u8]) -> bool {
-    let Some(shifted) = value.get(1..) else { return false };
-    value.iter().zip(shifted).fold(false, |found, (left, right)| found | ((*left == b' ') & (*right == b' ')))
+    let Some(shifted) = value.get(1..) else {
+        return false;
+    };
+    value
+        .iter()
+        .zip(shifted)
+        .fold(false, |found, (left, right)| {
+            found | ((*left == b' ') & (*right == b' '))
+        })
 }

@@ -1,4 +1,5 @@
-//! What a request claims about who signed it, read from the `Authorization` header or from a presigned query.
+//! What a request claims about who signed it, read from the `Authorization` header or from a
+//! presigned query.
 
 use super::PRESIGNED_EXPIRES_S_MAX;
 use super::encode::hex_32;
@@ -39,7 +40,10 @@ impl<'a> Claim<'a> {
     }
 
     /// Reads the header form: `AWS4-HMAC-SHA256 Credential=…, SignedHeaders=…, Signature=…`.
-    pub(super) fn from_header(authorization: &'a [u8], date: Option<&[u8]>) -> Result<Self, SigV4Error> {
+    pub(super) fn from_header(
+        authorization: &'a [u8],
+        date: Option<&[u8]>,
+    ) -> Result<Self, SigV4Error> {
         let [credential, signed_headers, signature] = authorization_fields(authorization)?;
         let date = date.ok_or(SigV4Error::MissingHeader { name: "x-amz-date" })?;
         Ok(Self {
@@ -58,7 +62,10 @@ impl<'a> Claim<'a> {
             return Err(MalformedPart::Algorithm.into());
         }
         let credential = text(parameter::CREDENTIAL, MalformedPart::Credential.into())?;
-        let signed_headers = text(parameter::SIGNED_HEADERS, MalformedPart::SignedHeaders.into())?;
+        let signed_headers = text(
+            parameter::SIGNED_HEADERS,
+            MalformedPart::SignedHeaders.into(),
+        )?;
         let signature = text(parameter::SIGNATURE, MalformedPart::Signature.into())?;
         let date = text(parameter::DATE, SigV4Error::InvalidDate)?;
         let expires = text(parameter::EXPIRES, SigV4Error::InvalidExpires)?;
@@ -85,7 +92,9 @@ impl<'a> Claim<'a> {
             return Err(SigV4Error::WrongService);
         }
         if scope_region != region {
-            return Err(SigV4Error::WrongRegion { expected: region.to_owned() });
+            return Err(SigV4Error::WrongRegion {
+                expected: region.to_owned(),
+            });
         }
         if day.as_bytes() != self.date.day() {
             return Err(SigV4Error::WrongScopeDate);
@@ -93,13 +102,14 @@ impl<'a> Claim<'a> {
         Ok(key_id)
     }
 
-    /// The first second in which [`Claim::check_clock`] finds a presigned request expired, since 1970.
+    /// The first second in which [`Claim::check_clock`] finds a presigned request expired,
+    /// since 1970.
     pub(super) fn url_expires_s(&self) -> Option<u64> {
         Some(u64::try_from(self.date.unix_s() + i64::from(self.expires_s?) + 1).unwrap_or(0))
     }
 
-    /// Checks the date against the server's clock. A presigned request is valid from its date to its expiry. For it,
-    /// the window only tolerates a server clock that is behind.
+    /// Checks the date against the server's clock. A presigned request is valid from its date to
+    /// its expiry. For it, the window only tolerates a server clock that is behind.
     pub(super) fn check_clock(&self, now_unix_s: i64, window: Duration) -> Result<(), SigV4Error> {
         let age_s = now_unix_s.saturating_sub(self.date.unix_s());
         let window_s = window.as_secs();
@@ -118,13 +128,18 @@ fn parse_expires(text: &str) -> Result<u32, SigV4Error> {
     let is_digits = text.bytes().all(|byte| byte.is_ascii_digit());
     let seconds: u32 = text.parse().map_err(|_| SigV4Error::InvalidExpires)?;
     let is_allowed = is_digits && (1..=PRESIGNED_EXPIRES_S_MAX).contains(&seconds);
-    is_allowed.then_some(seconds).ok_or(SigV4Error::InvalidExpires)
+    is_allowed
+        .then_some(seconds)
+        .ok_or(SigV4Error::InvalidExpires)
 }
 
 /// The values of `Credential`, `SignedHeaders` and `Signature`.
 fn authorization_fields(header: &[u8]) -> Result<[&str; 3], MalformedPart> {
     let header = std::str::from_utf8(header).map_err(|_| MalformedPart::Encoding)?;
-    let (algorithm, rest) = header.trim_ascii().split_once(' ').ok_or(MalformedPart::Algorithm)?;
+    let (algorithm, rest) = header
+        .trim_ascii()
+        .split_once(' ')
+        .ok_or(MalformedPart::Algorithm)?;
     if algorithm != ALGORITHM {
         return Err(MalformedPart::Algorithm);
     }
@@ -132,7 +147,10 @@ fn authorization_fields(header: &[u8]) -> Result<[&str; 3], MalformedPart> {
     let mut signed_headers = None;
     let mut signature = None;
     for field in rest.split(',') {
-        let (name, value) = field.trim_ascii().split_once('=').ok_or(MalformedPart::Fields)?;
+        let (name, value) = field
+            .trim_ascii()
+            .split_once('=')
+            .ok_or(MalformedPart::Fields)?;
         let slot = match name {
             "Credential" => &mut credential,
             "SignedHeaders" => &mut signed_headers,
@@ -178,7 +196,10 @@ impl AmzDate {
         let narrow = |number: i16| i8::try_from(number).ok();
         let date = Date::new(year, narrow(month)?, narrow(day)?).ok()?;
         let time = Time::new(narrow(hour)?, narrow(minute)?, narrow(second)?, 0).ok()?;
-        let unix_s = Offset::UTC.to_timestamp(date.to_datetime(time)).ok()?.as_second();
+        let unix_s = Offset::UTC
+            .to_timestamp(date.to_datetime(time))
+            .ok()?
+            .as_second();
         Some(Self { text, unix_s })
     }
 
@@ -202,8 +223,11 @@ impl AmzDate {
 
 /// Four digits at most, so the value cannot overflow.
 fn digits(text: &[u8]) -> Option<i16> {
-    text.iter()
-        .try_fold(0, |value, digit| digit.is_ascii_digit().then(|| value * 10 + i16::from(digit - b'0')))
+    text.iter().try_fold(0, |value, digit| {
+        digit
+            .is_ascii_digit()
+            .then(|| value * 10 + i16::from(digit - b'0'))
+    })
 }
 
 #[cfg(test)]
@@ -213,13 +237,31 @@ mod tests {
 
     #[test]
     fn expiries_from_one_second_to_a_week_are_allowed_and_nothing_else() {
-        for (text, expect) in [("1", Some(1)), ("604800", Some(604_800)), ("0060", Some(60))] {
+        for (text, expect) in [
+            ("1", Some(1)),
+            ("604800", Some(604_800)),
+            ("0060", Some(60)),
+        ] {
             assert_eq!(parse_expires(text).ok(), expect, "{text}");
         }
         let huge = "9".repeat(400);
-        for text in ["0", "604801", "-1", "+1", "", " 1", "1.5", "4294967296", "18446744073709551616", &huge]
-        {
-            assert_eq!(parse_expires(text), Err(SigV4Error::InvalidExpires), "{text}");
+        for text in [
+            "0",
+            "604801",
+            "-1",
+            "+1",
+            "",
+            " 1",
+            "1.5",
+            "4294967296",
+            "18446744073709551616",
+            &huge,
+        ] {
+            assert_eq!(
+                parse_expires(text),
+                Err(SigV4Error::InvalidExpires),
+                "{text}"
+            );
         }
     }
 
@@ -272,7 +314,11 @@ mod tests {
 
     #[track_caller]
     fn check(text: &str, unix_s: Option<i64>) {
-        assert_eq!(AmzDate::parse_checked(text.as_bytes()).map(|date| date.unix_s), unix_s, "{text}");
+        assert_eq!(
+            AmzDate::parse_checked(text.as_bytes()).map(|date| date.unix_s),
+            unix_s,
+            "{text}"
+        );
     }
 
     #[test]
@@ -287,16 +333,37 @@ mod tests {
 
     #[test]
     fn dates_that_are_not_in_the_calendar_are_refused() {
-        for text in ["20230229T000000Z", "19000229T000000Z", "20231301T000000Z", "20230001T000000Z"] {
+        for text in [
+            "20230229T000000Z",
+            "19000229T000000Z",
+            "20231301T000000Z",
+            "20230001T000000Z",
+        ] {
             check(text, None);
         }
-        for text in ["20230100T000000Z", "20230431T000000Z", "20230101T240000Z", "20230101T006000Z"] {
+        for text in [
+            "20230100T000000Z",
+            "20230431T000000Z",
+            "20230101T240000Z",
+            "20230101T006000Z",
+        ] {
             check(text, None);
         }
-        for text in ["20230101T000060Z", "20230101t000000Z", "20230101T000000z", "20230101T000000", ""] {
+        for text in [
+            "20230101T000060Z",
+            "20230101t000000Z",
+            "20230101T000000z",
+            "20230101T000000",
+            "",
+        ] {
             check(text, None);
         }
-        for text in ["-0230101T000000Z", "+0230101T000000Z", "20230101T000000Z ", "2023-01-01T00:00:00Z"] {
+        for text in [
+            "-0230101T000000Z",
+            "+0230101T000000Z",
+            "20230101T000000Z ",
+            "2023-01-01T00:00:00Z",
+        ] {
             check(text, None);
         }
     }

@@ -1,7 +1,8 @@
-//! Explains a signature mismatch by checking the signature again under each common mistake. This never admits a
-//! request.
+//! Explains a signature mismatch by checking the signature again under each common mistake. This
+//! never admits a request.
 //!
-//! A mistake is named only if the signature is right under it, so only a holder of the secret learns anything.
+//! A mistake is named only if the signature is right under it, so only a holder of the secret
+//! learns anything.
 
 use super::canonical::CanonicalParts;
 use super::credentials::Claim;
@@ -11,7 +12,8 @@ use super::query::CanonicalQuery;
 use super::signing_key::{Proof, SigningKey, signing_key};
 use super::verifier::{SignerKey, VerifierConfig, session_token, signer};
 
-/// Headers that may hold the host that was signed for: most proxies add the first, and `k2v-client` sends the second.
+/// Headers that may hold the host that was signed for: most proxies add the first, and `k2v-client`
+/// sends the second.
 const ORIGINAL_HOST_HEADERS: [&str; 2] = ["x-forwarded-host", "x-signed-host"];
 
 /// The cause of a signature that does not match.
@@ -61,11 +63,16 @@ pub fn claimed_key_id<H: HeaderSource + ?Sized>(head: &RequestHead<'_, H>) -> Op
 pub fn claimed_date_s<H: HeaderSource + ?Sized>(head: &RequestHead<'_, H>) -> Option<i64> {
     let mut query = CanonicalQuery::default();
     query.read(head.raw_query).ok()?;
-    Some(Claim::read(&Headers::collect(head.headers).ok()?, &query).ok()?.date.unix_s())
+    Some(
+        Claim::read(&Headers::collect(head.headers).ok()?, &query)
+            .ok()?
+            .date
+            .unix_s(),
+    )
 }
 
-/// Examines a request that was refused with [`SigV4Error::AccessDenied`]. `body` counts only if the head states no
-/// payload hash. An unknown key costs the same work as a wrong secret.
+/// Examines a request that was refused with [`SigV4Error::AccessDenied`]. `body` counts only if the
+/// head states no payload hash. An unknown key costs the same work as a wrong secret.
 pub fn diagnose<H: HeaderSource + ?Sized, K: SignerKey>(
     head: &RequestHead<'_, H>,
     body: BodyHash,
@@ -80,20 +87,37 @@ pub fn diagnose<H: HeaderSource + ?Sized, K: SignerKey>(
     let key_id = claim.key_id_in_scope(region)?;
     let key = lookup(key_id);
     let session_token = session_token(&headers, &query)?;
-    let key_for = |session_token| signing_key(&signer(key.as_ref(), key_id, &claim, region, session_token));
+    let key_for =
+        |session_token| signing_key(&signer(key.as_ref(), key_id, &claim, region, session_token));
     let holds_with = |signing_key: &SigningKey, canonical: &[u8], payload_hashes: &[&[u8]]| {
         let canonical = hashing(canonical);
-        let Claim { date, signature, .. } = &claim;
-        let proof = Proof { canonical, date: *date, region, key: signing_key.clone(), signature: *signature };
-        payload_hashes.iter().any(|hash| proof.holds_for(hash, &mut Vec::new())) && key.is_some()
+        let Claim {
+            date, signature, ..
+        } = &claim;
+        let proof = Proof {
+            canonical,
+            date: *date,
+            region,
+            key: signing_key.clone(),
+            signature: *signature,
+        };
+        payload_hashes
+            .iter()
+            .any(|hash| proof.holds_for(hash, &mut Vec::new()))
+            && key.is_some()
     };
     let signing_key = key_for(session_token.as_deref());
-    let holds =
-        |canonical: &[u8], payload_hashes: &[&[u8]]| holds_with(&signing_key, canonical, payload_hashes);
+    let holds = |canonical: &[u8], payload_hashes: &[&[u8]]| {
+        holds_with(&signing_key, canonical, payload_hashes)
+    };
     let signed_headers = &claim.signed_headers;
     let mut canonical = Vec::new();
-    let parts =
-        CanonicalParts { method: head.method, raw_path: head.raw_path, query: &query, signed_headers };
+    let parts = CanonicalParts {
+        method: head.method,
+        raw_path: head.raw_path,
+        query: &query,
+        signed_headers,
+    };
     parts.write(&mut headers, &mut canonical)?;
 
     let [body_hash, empty_hash] = [body, BodyHash::of(b"")].map(|hash| hex::encode(hash.0));
@@ -112,11 +136,20 @@ pub fn diagnose<H: HeaderSource + ?Sized, K: SignerKey>(
         return Ok(Mismatch::PathEncodedOnce);
     }
     let arrived = first_value(&headers, "host").unwrap_or_default().to_owned();
-    let mut candidates = ORIGINAL_HOST_HEADERS.iter().filter_map(|name| first_value(&headers, name));
-    let is_signed =
-        |host: &&str| holds(&with_line(&canonical, "host:", &format!("host:{host}")), &payload_hashes);
+    let mut candidates = ORIGINAL_HOST_HEADERS
+        .iter()
+        .filter_map(|name| first_value(&headers, name));
+    let is_signed = |host: &&str| {
+        holds(
+            &with_line(&canonical, "host:", &format!("host:{host}")),
+            &payload_hashes,
+        )
+    };
     Ok(match candidates.find(is_signed) {
-        Some(signed) => Mismatch::Host { signed: signed.to_owned(), arrived },
+        Some(signed) => Mismatch::Host {
+            signed: signed.to_owned(),
+            arrived,
+        },
         None => Mismatch::Unexplained { arrived },
     })
 }
@@ -124,12 +157,22 @@ pub fn diagnose<H: HeaderSource + ?Sized, K: SignerKey>(
 /// The canonical request with `line` in place of the one that begins with `start`.
 fn with_line(canonical: &[u8], start: &str, line: &str) -> Vec<u8> {
     let lines = canonical.split(|byte| *byte == b'\n');
-    let lines = lines.map(|old| if old.starts_with(start.as_bytes()) { line.as_bytes() } else { old });
+    let lines = lines.map(|old| {
+        if old.starts_with(start.as_bytes()) {
+            line.as_bytes()
+        } else {
+            old
+        }
+    });
     lines.collect::<Vec<_>>().join(&b'\n')
 }
 
 /// In a chain of proxies each adds a value; the first is the client's.
 fn first_value<'h>(headers: &Headers<'h>, name: &str) -> Option<&'h str> {
     let field = headers.fields.iter().find(|field| field.name == name)?;
-    std::str::from_utf8(field.value).ok()?.split(',').next().map(str::trim)
+    std::str::from_utf8(field.value)
+        .ok()?
+        .split(',')
+        .next()
+        .map(str::trim)
 }

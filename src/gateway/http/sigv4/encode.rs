@@ -1,21 +1,25 @@
-//! Percent encoding as AWS Signature Version 4 defines it: everything but `A-Z a-z 0-9 - . _ ~` becomes `%XX`, in upper
-//! case.
+//! Percent encoding as AWS Signature Version 4 defines it: everything but `A-Z a-z 0-9 - . _ ~`
+//! becomes `%XX`, in upper case.
 
 use super::error::SigV4Error;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode, percent_encode};
 use std::borrow::Cow;
 
-const ESCAPED_IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const ESCAPED_IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
 const ESCAPED_IN_PATH: &AsciiSet = &ESCAPED_IN_QUERY.remove(b'/');
 
-/// Appends the raw path, encoded once more: `%2F` on the wire becomes `%252F`. No segment is removed, so `a//b` and
-/// `a/../b` remain distinct keys.
+/// Appends the raw path, encoded once more: `%2F` on the wire becomes `%252F`. No segment is
+/// removed, so `a//b` and `a/../b` remain distinct keys.
 pub(super) fn push_path(out: &mut Vec<u8>, raw_path: &str) {
     push_encoded(out, raw_path.as_bytes(), ESCAPED_IN_PATH);
 }
 
-/// Appends one name or value of the raw query, decoded and encoded again, so that every way to write the same
-/// text has one canonical form. A `+` is a space here, as in every form decoder.
+/// Appends one name or value of the raw query, decoded and encoded again, so that every way to
+/// write the same text has one canonical form. A `+` is a space here, as in every form decoder.
 pub(super) fn push_query_part(out: &mut Vec<u8>, raw: &[u8]) -> Result<(), SigV4Error> {
     if memchr::memchr2(b'%', b'+', raw).is_none() {
         push_encoded(out, raw, ESCAPED_IN_QUERY);
@@ -24,7 +28,10 @@ pub(super) fn push_query_part(out: &mut Vec<u8>, raw: &[u8]) -> Result<(), SigV4
     if !escapes_are_complete(raw) {
         return Err(SigV4Error::InvalidQueryEscape);
     }
-    let spaced: Vec<u8> = raw.iter().map(|&byte| if byte == b'+' { b' ' } else { byte }).collect();
+    let spaced: Vec<u8> = raw
+        .iter()
+        .map(|&byte| if byte == b'+' { b' ' } else { byte })
+        .collect();
     let decoded: Cow<'_, [u8]> = percent_decode(&spaced).into();
     push_encoded(out, &decoded, ESCAPED_IN_QUERY);
     Ok(())
@@ -38,24 +45,35 @@ fn push_encoded(out: &mut Vec<u8>, bytes: &[u8], escaped: &'static AsciiSet) {
 
 /// Decodes a canonical name or value; `None` if it is not UTF-8.
 pub(super) fn decode_canonical(encoded: &[u8]) -> Option<String> {
-    percent_decode(encoded).decode_utf8().ok().map(Cow::into_owned)
+    percent_decode(encoded)
+        .decode_utf8()
+        .ok()
+        .map(Cow::into_owned)
 }
 
-/// Whether two hex digits follow each `%`. A decoder that passed other `%` signs through would map two texts to one.
+/// Whether two hex digits follow each `%`. A decoder that passed other `%` signs through would map
+/// two texts to one.
 pub(crate) fn escapes_are_complete(text: &[u8]) -> bool {
-    memchr::memchr_iter(b'%', text)
-        .all(|at| text.get(at + 1..at + 3).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit)))
+    memchr::memchr_iter(b'%', text).all(|at| {
+        text.get(at + 1..at + 3)
+            .is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
+    })
 }
 
-/// Decodes 64 hex digits. The crate `hex` branches on each digit, which the processor cannot predict for a hash.
+/// Decodes 64 hex digits. The crate `hex` branches on each digit, which the processor cannot
+/// predict for a hash.
 pub(super) fn hex_32(digits: &[u8]) -> Option<[u8; 32]> {
     let digits: &[u8; 64] = digits.try_into().ok()?;
     let value = |digit: u8| (digit & 0xf) + 9 * (digit >> 6);
-    let are_digits = digits.iter().fold(true, |all, digit| all & digit.is_ascii_hexdigit());
-    are_digits.then(|| std::array::from_fn(|at| value(digits[2 * at]) << 4 | value(digits[2 * at + 1])))
+    let are_digits = digits
+        .iter()
+        .fold(true, |all, digit| all & digit.is_ascii_hexdigit());
+    are_digits
+        .then(|| std::array::from_fn(|at| value(digits[2 * at]) << 4 | value(digits[2 * at + 1])))
 }
 
-/// Appends 32 bytes as lower-case hex. Unlike the table of the crate `hex`, this form is vectorised.
+/// Appends 32 bytes as lower-case hex. Unlike the table of the crate `hex`, this form is
+/// vectorised.
 pub(super) fn push_hex(out: &mut Vec<u8>, bytes: &[u8; 32]) {
     let digit = |value: u8| value + if value < 10 { b'0' } else { b'a' - 10 };
     let mut text = [[0; 2]; 32];

@@ -1,11 +1,14 @@
 //! Why a request was not authenticated, and what the caller can do about it.
 
-/// Why a request's signature was not accepted. In every case the body was not parsed and nothing was applied.
+/// Why a request's signature was not accepted. In every case the body was not parsed and nothing
+/// was applied.
 ///
 /// No message contains a secret or a signature, or reveals whether an access key exists.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SigV4Error {
-    #[error("the request carries no credentials: sign it with AWS Signature Version 4, service 'k2v'")]
+    #[error(
+        "the request carries no credentials: sign it with AWS Signature Version 4, service 'k2v'"
+    )]
     NoCredentials,
 
     /// The key id is unknown **or** the signature is wrong. The two are one variant so that
@@ -16,7 +19,9 @@ pub enum SigV4Error {
     )]
     AccessDenied,
 
-    #[error("credentials are given both in the Authorization header and in the query: send one of them")]
+    #[error(
+        "credentials are given both in the Authorization header and in the query: send one of them"
+    )]
     CredentialsTwice,
 
     #[error("the header '{name}' is given more than once: send it once")]
@@ -43,7 +48,9 @@ pub enum SigV4Error {
     #[error("the credential scope names another service: sign for the service 'k2v'")]
     WrongService,
 
-    #[error("the credential scope's date is not the day of x-amz-date: use the same UTC day in both")]
+    #[error(
+        "the credential scope's date is not the day of x-amz-date: use the same UTC day in both"
+    )]
     WrongScopeDate,
 
     #[error("the date of the request cannot be understood: write it in UTC as YYYYMMDDTHHMMSSZ")]
@@ -67,7 +74,9 @@ pub enum SigV4Error {
     #[error("the header '{name}' is named in SignedHeaders, but the request does not have it")]
     AbsentSignedHeader { name: String },
 
-    #[error("the query holds a '%' that is not followed by two hex digits: percent-encode it as %25")]
+    #[error(
+        "the query holds a '%' that is not followed by two hex digits: percent-encode it as %25"
+    )]
     InvalidQueryEscape,
 
     #[error(
@@ -82,7 +91,9 @@ pub enum SigV4Error {
     #[error("X-Amz-Security-Token must be a session token of at most {max} bytes", max = super::SESSION_TOKEN_BYTES_MAX)]
     InvalidSessionToken,
 
-    #[error("the body does not have the SHA-256 that x-amz-content-sha256 states: nothing was stored")]
+    #[error(
+        "the body does not have the SHA-256 that x-amz-content-sha256 states: nothing was stored"
+    )]
     PayloadMismatch,
 }
 

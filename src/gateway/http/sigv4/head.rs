@@ -34,8 +34,8 @@ impl<'a> RequestHead<'a, actix_web::http::header::HeaderMap> {
 
 /// Headers that can be walked without allocating.
 pub trait HeaderSource {
-    /// Calls `visit` with each header, names in **lower case**, the values of a repeated header in the order in
-    /// which they arrived. The number of headers is bounded by the HTTP parser.
+    /// Calls `visit` with each header, names in **lower case**, the values of a repeated header in
+    /// the order in which they arrived. The number of headers is bounded by the HTTP parser.
     fn visit<'a>(&'a self, visit: impl FnMut(&'a str, &'a [u8]));
 }
 
@@ -65,8 +65,8 @@ pub(super) struct Headers<'a> {
 }
 
 impl<'a> Headers<'a> {
-    /// Reads the headers once. An authentication header may occur at most once, and `host` exactly once, so that a
-    /// proxy and this server cannot pick different values.
+    /// Reads the headers once. An authentication header may occur at most once, and `host` exactly
+    /// once, so that a proxy and this server cannot pick different values.
     pub(super) fn collect<H: HeaderSource + ?Sized>(source: &'a H) -> Result<Self, SigV4Error> {
         let mut all = Headers {
             fields: SmallVec::new(),
@@ -84,12 +84,22 @@ impl<'a> Headers<'a> {
                 "x-amz-content-sha256" => (&mut all.payload_hash, "x-amz-content-sha256"),
                 "x-amz-date" => (&mut all.date, "x-amz-date"),
                 "x-amz-security-token" => (&mut all.session_token, "x-amz-security-token"),
-                _ => return all.fields.push(Field { name, value, is_signed: false }),
+                _ => {
+                    return all.fields.push(Field {
+                        name,
+                        value,
+                        is_signed: false,
+                    });
+                }
             };
             if slot.replace(value).is_some() {
                 repeated = Some(known);
             }
-            all.fields.push(Field { name, value, is_signed: false });
+            all.fields.push(Field {
+                name,
+                value,
+                is_signed: false,
+            });
         });
         match (repeated, host) {
             (Some(name), _) => Err(SigV4Error::RepeatedHeader { name }),
@@ -113,12 +123,16 @@ pub struct BodyHash(pub(super) [u8; 32]);
 impl BodyHash {
     /// Hashes the whole body.
     pub fn of(body: &[u8]) -> BodyHash {
-        BodyHash(if body.is_empty() { *EMPTY_SHA256 } else { bytes_of(hashing(body).finish()) })
+        BodyHash(if body.is_empty() {
+            *EMPTY_SHA256
+        } else {
+            bytes_of(hashing(body).finish())
+        })
     }
 }
 
-/// The state of SHA-256 after `prefix`. Signatures use `ring` and not `sha2`, because it has assembly also for processors
-/// without SHA instructions.
+/// The state of SHA-256 after `prefix`. Signatures use `ring` and not `sha2`, because it has
+/// assembly also for processors without SHA instructions.
 pub(super) fn hashing(prefix: &[u8]) -> digest::Context {
     let mut context = digest::Context::new(&digest::SHA256);
     context.update(prefix);
@@ -145,9 +159,15 @@ impl PayloadCheck {
     /// # Errors
     /// [`SigV4Error::PayloadMismatch`] if it is not the body that was signed.
     pub fn check(&self, body: &[u8]) -> Result<(), SigV4Error> {
-        let Self::Sha256(signed) = self else { return Ok(()) };
+        let Self::Sha256(signed) = self else {
+            return Ok(());
+        };
         // The sender knows both hashes, so the comparison need not take constant time.
-        if BodyHash::of(body).0 == *signed { Ok(()) } else { Err(SigV4Error::PayloadMismatch) }
+        if BodyHash::of(body).0 == *signed {
+            Ok(())
+        } else {
+            Err(SigV4Error::PayloadMismatch)
+        }
     }
 
     /// Parses the value of `x-amz-content-sha256`. Also returns its text for the canonical request.

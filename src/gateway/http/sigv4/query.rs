@@ -15,7 +15,8 @@ pub(super) mod parameter {
     pub(in super::super) const SIGNED_HEADERS: &str = "X-Amz-SignedHeaders";
 }
 
-/// The pairs of one query. Reused from request to request, so that the buffers are allocated once per thread.
+/// The pairs of one query. Reused from request to request, so that the buffers are allocated once
+/// per thread.
 #[derive(Default)]
 pub(super) struct CanonicalQuery {
     encoded: Vec<u8>,
@@ -29,11 +30,15 @@ struct QueryPair {
 }
 
 impl CanonicalQuery {
-    /// Replaces the pairs by those of `raw_query`. A bare keyword has an empty value; empty segments are no pairs.
+    /// Replaces the pairs by those of `raw_query`. A bare keyword has an empty value; empty
+    /// segments are no pairs.
     pub(super) fn read(&mut self, raw_query: &str) -> Result<(), SigV4Error> {
         self.encoded.clear();
         self.pairs.clear();
-        for segment in raw_query.as_bytes().split(|byte| *byte == b'&').filter(|segment| !segment.is_empty())
+        for segment in raw_query
+            .as_bytes()
+            .split(|byte| *byte == b'&')
+            .filter(|segment| !segment.is_empty())
         {
             let (name, value) = match segment.iter().position(|byte| *byte == b'=') {
                 Some(at) => (&segment[..at], &segment[at + 1..]),
@@ -45,7 +50,8 @@ impl CanonicalQuery {
         }
         let encoded = &self.encoded;
         let key = |pair: &QueryPair| (&encoded[pair.name.clone()], &encoded[pair.value.clone()]);
-        self.pairs.sort_unstable_by(|left, right| key(left).cmp(&key(right)));
+        self.pairs
+            .sort_unstable_by(|left, right| key(left).cmp(&key(right)));
         Ok(())
     }
 
@@ -77,19 +83,29 @@ impl CanonicalQuery {
     pub(super) fn is_presigned(&self) -> bool {
         self.pairs.iter().any(|pair| {
             let name = &self.encoded[pair.name.clone()];
-            [parameter::SIGNATURE, parameter::CREDENTIAL, parameter::ALGORITHM]
-                .iter()
-                .any(|known| name == known.as_bytes())
+            [
+                parameter::SIGNATURE,
+                parameter::CREDENTIAL,
+                parameter::ALGORITHM,
+            ]
+            .iter()
+            .any(|known| name == known.as_bytes())
         })
     }
 
     pub(super) fn has(&self, name: &str) -> bool {
-        self.pairs.iter().any(|pair| &self.encoded[pair.name.clone()] == name.as_bytes())
+        self.pairs
+            .iter()
+            .any(|pair| &self.encoded[pair.name.clone()] == name.as_bytes())
     }
 
-    /// The decoded value of a parameter that must occur exactly once. `Ok(None)` if it is not UTF-8.
+    /// The decoded value of a parameter that must occur exactly once. `Ok(None)` if it is not
+    /// UTF-8.
     pub(super) fn one(&self, name: &'static str) -> Result<Option<String>, SigV4Error> {
-        let mut found = self.pairs.iter().filter(|pair| &self.encoded[pair.name.clone()] == name.as_bytes());
+        let mut found = self
+            .pairs
+            .iter()
+            .filter(|pair| &self.encoded[pair.name.clone()] == name.as_bytes());
         match (found.next(), found.next()) {
             (Some(pair), None) => Ok(decode_canonical(&self.encoded[pair.value.clone()])),
             (None, _) => Err(SigV4Error::MissingParameter { name }),
@@ -133,7 +149,10 @@ mod tests {
     fn pairs_are_sorted_by_encoded_name_and_then_by_value() {
         check("b=1&a=2&a=1", "a=1&a=2&b=1");
         // '-' sorts before '=', so comparing whole pairs instead of names would get this wrong.
-        check("Param-3=Value3&Param=Value2&%E1%88%B4=Value1", "%E1%88%B4=Value1&Param=Value2&Param-3=Value3");
+        check(
+            "Param-3=Value3&Param=Value2&%E1%88%B4=Value1",
+            "%E1%88%B4=Value1&Param=Value2&Param-3=Value3",
+        );
         check("a=b=c", "a=b%3Dc");
     }
 

@@ -1,7 +1,8 @@
 //! Signing keys: one per access key, UTC day and region, cached by each thread.
 //!
-//! Deriving one costs four HMACs, more than the rest of a verification. A cached key is used only with the secret it
-//! was derived from, so a key that was deleted and imported with another secret never verifies with the old one.
+//! Deriving one costs four HMACs, more than the rest of a verification. A cached key is used only
+//! with the secret it was derived from, so a key that was deleted and imported with another secret
+//! never verifies with the old one.
 
 use super::SIGNING_KEY_SLOTS;
 use super::credentials::{ALGORITHM, AmzDate, SERVICE, TERMINATOR};
@@ -20,7 +21,12 @@ impl SigningKey {
     /// The key of AWS Signature Version 4: the secret, then day, region, service and terminator.
     pub(super) fn derive(secret: &str, day: [u8; 8], region: &str, service: &str) -> Self {
         let mut key = keyed(&[b"AWS4", secret.as_bytes()].concat());
-        for part in [&day[..], region.as_bytes(), service.as_bytes(), TERMINATOR.as_bytes()] {
+        for part in [
+            &day[..],
+            region.as_bytes(),
+            service.as_bytes(),
+            TERMINATOR.as_bytes(),
+        ] {
             key = keyed(hmac::sign(&key, part).as_ref());
         }
         Self(key)
@@ -36,7 +42,8 @@ const SESSION_CONTEXT: &str = "troupe-delegation-v1\n";
 
 /// The secret of the temporary credentials with this session token: 64 lower-case hex digits.
 ///
-/// It is a MAC of the token under the parent key's secret, so a valid signature also proves the token.
+/// It is a MAC of the token under the parent key's secret, so a valid signature also proves the
+/// token.
 pub fn session_secret(parent_secret: &str, session_token: &str) -> String {
     let mut mac = hmac::Context::with_key(&keyed(parent_secret.as_bytes()));
     mac.update(SESSION_CONTEXT.as_bytes());
@@ -97,30 +104,38 @@ fn cached(slots: &mut [Option<CacheSlot>], signer: &Signer<'_>) -> SigningKey {
 
 /// FNV-1a over the key id and the day.
 fn slot_index(signer: &Signer<'_>) -> usize {
-    let hash = signer.key_id.bytes().chain(signer.day).fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-    });
+    let hash = signer
+        .key_id
+        .bytes()
+        .chain(signer.day)
+        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+            (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+        });
     (hash >> 32) as usize % SIGNING_KEY_SLOTS
 }
 
 thread_local! {
-    /// A direct-mapped cache: colliding keys evict each other. The slot index need not be secret, because only existing
-    /// keys get here and an eviction costs one derivation.
+    /// A direct-mapped cache: colliding keys evict each other. The slot index need not be secret,
+    /// because only existing keys get here and an eviction costs one derivation.
     static CACHE: RefCell<Vec<Option<CacheSlot>>> = RefCell::new((0..SIGNING_KEY_SLOTS).map(|_| None).collect());
 }
 
-/// Returns the cached signing key, or derives it. Keys of sessions are never cached: a stranger can invent any number
-/// of session tokens, and they would evict the parent's key.
+/// Returns the cached signing key, or derives it. Keys of sessions are never cached: a stranger can
+/// invent any number of session tokens, and they would evict the parent's key.
 pub(super) fn signing_key(signer: &Signer<'_>) -> SigningKey {
     match signer.session_token {
         None => CACHE.with_borrow_mut(|slots| cached(slots, signer)),
-        Some(token) => {
-            SigningKey::derive(&session_secret(signer.secret, token), signer.day, signer.region, SERVICE)
-        }
+        Some(token) => SigningKey::derive(
+            &session_secret(signer.secret, token),
+            signer.day,
+            signer.region,
+            SERVICE,
+        ),
     }
 }
 
-/// A signature and everything it covers, except for the payload hash, which ends the canonical request.
+/// A signature and everything it covers, except for the payload hash, which ends the canonical
+/// request.
 #[derive(Clone)]
 pub(super) struct Proof<'a> {
     /// The hash state after the canonical request up to the payload hash.
@@ -132,13 +147,21 @@ pub(super) struct Proof<'a> {
 }
 
 impl Proof<'_> {
-    /// Whether the signature is right for this payload hash. Compares in constant time; `buffer` is overwritten.
+    /// Whether the signature is right for this payload hash. Compares in constant time; `buffer` is
+    /// overwritten.
     pub(super) fn holds_for(&self, payload_hash: &[u8], buffer: &mut Vec<u8>) -> bool {
         let mut canonical = self.canonical.clone();
         canonical.update(payload_hash);
-        write_string_to_sign(buffer, &self.date, self.region, SERVICE, &bytes_of(canonical.finish()));
+        write_string_to_sign(
+            buffer,
+            &self.date,
+            self.region,
+            SERVICE,
+            &bytes_of(canonical.finish()),
+        );
         // Words, because the comparison of each element passes an optimisation barrier.
-        let words = |bytes: [u8; 32]| [0, 1, 2, 3].map(|at| u64::from_ne_bytes(bytes.as_chunks().0[at]));
+        let words =
+            |bytes: [u8; 32]| [0, 1, 2, 3].map(|at| u64::from_ne_bytes(bytes.as_chunks().0[at]));
         bool::from(words(self.key.sign(buffer)).ct_eq(&words(self.signature)))
     }
 }
@@ -156,8 +179,8 @@ pub struct Authenticated<K> {
     pub payload: PayloadCheck,
 }
 
-/// A request with a valid head and an existing key, whose signature covers a body that has not been read. Sending one
-/// needs only a key id.
+/// A request with a valid head and an existing key, whose signature covers a body that has not been
+/// read. Sending one needs only a key id.
 #[must_use = "nothing is proven before the body is there"]
 pub struct Unproven<'a, K> {
     pub(super) key: K,
@@ -169,8 +192,18 @@ pub struct Unproven<'a, K> {
 impl<'a, K> Unproven<'a, K> {
     /// Replaces the key, so that it need not stay borrowed while the body arrives.
     pub fn map<L>(self, map: impl FnOnce(K) -> L) -> Unproven<'a, L> {
-        let Unproven { key, session_token, url_expires_s, proof } = self;
-        Unproven { key: map(key), session_token, url_expires_s, proof }
+        let Unproven {
+            key,
+            session_token,
+            url_expires_s,
+            proof,
+        } = self;
+        Unproven {
+            key: map(key),
+            session_token,
+            url_expires_s,
+            proof,
+        }
     }
 
     /// The signer of the request, if this is the body that was signed.
@@ -182,9 +215,19 @@ impl<'a, K> Unproven<'a, K> {
         let mut buffer = Vec::with_capacity(256);
         push_hex(&mut payload_hash, &body.0);
         let is_right = self.proof.holds_for(&payload_hash, &mut buffer);
-        let Unproven { key, session_token, url_expires_s, .. } = self;
+        let Unproven {
+            key,
+            session_token,
+            url_expires_s,
+            ..
+        } = self;
         if is_right {
-            Ok(Authenticated { key, session_token, url_expires_s, payload: PayloadCheck::Unsigned })
+            Ok(Authenticated {
+                key,
+                session_token,
+                url_expires_s,
+                payload: PayloadCheck::Unsigned,
+            })
         } else {
             Err(SigV4Error::AccessDenied)
         }
@@ -212,8 +255,13 @@ pub(super) fn write_string_to_sign(
 mod tests {
     use super::*;
 
-    const SIGNER: Signer<'static> =
-        Signer { key_id: "GKaa", secret: "first", day: *b"20260101", region: "garage", session_token: None };
+    const SIGNER: Signer<'static> = Signer {
+        key_id: "GKaa",
+        secret: "first",
+        day: *b"20260101",
+        region: "garage",
+        session_token: None,
+    };
 
     #[track_caller]
     fn check_is_what_a_derivation_gives(signer: Signer<'_>) {
@@ -225,19 +273,42 @@ mod tests {
     fn a_cached_key_is_never_used_for_another_secret_day_region_or_key() {
         for _ in 0..2 {
             check_is_what_a_derivation_gives(SIGNER);
-            check_is_what_a_derivation_gives(Signer { secret: "second", ..SIGNER });
-            check_is_what_a_derivation_gives(Signer { day: *b"20260102", ..SIGNER });
-            check_is_what_a_derivation_gives(Signer { region: "elsewhere", ..SIGNER });
-            check_is_what_a_derivation_gives(Signer { key_id: "GKbb", ..SIGNER });
+            check_is_what_a_derivation_gives(Signer {
+                secret: "second",
+                ..SIGNER
+            });
+            check_is_what_a_derivation_gives(Signer {
+                day: *b"20260102",
+                ..SIGNER
+            });
+            check_is_what_a_derivation_gives(Signer {
+                region: "elsewhere",
+                ..SIGNER
+            });
+            check_is_what_a_derivation_gives(Signer {
+                key_id: "GKbb",
+                ..SIGNER
+            });
         }
     }
 
     #[test]
     fn a_session_neither_uses_nor_replaces_the_cached_key_of_its_parent() {
         let parent = signing_key(&SIGNER).sign(b"text");
-        assert_ne!(signing_key(&Signer { session_token: Some("e30"), ..SIGNER }).sign(b"text"), parent);
+        assert_ne!(
+            signing_key(&Signer {
+                session_token: Some("e30"),
+                ..SIGNER
+            })
+            .sign(b"text"),
+            parent
+        );
         CACHE.with_borrow(|cache| {
-            let cached: Vec<_> = cache.iter().flatten().map(|slot| slot.key.clone().sign(b"text")).collect();
+            let cached: Vec<_> = cache
+                .iter()
+                .flatten()
+                .map(|slot| slot.key.clone().sign(b"text"))
+                .collect();
             assert_eq!(cached, [parent]);
         });
     }
@@ -248,7 +319,11 @@ mod tests {
             for n in 0..3 * SIGNING_KEY_SLOTS {
                 let key_id = format!("GK{n}");
                 let secret = format!("secret {n} {round}");
-                check_is_what_a_derivation_gives(Signer { key_id: &key_id, secret: &secret, ..SIGNER });
+                check_is_what_a_derivation_gives(Signer {
+                    key_id: &key_id,
+                    secret: &secret,
+                    ..SIGNER
+                });
             }
         }
         CACHE.with_borrow(|cache| assert_eq!(cache.len(), SIGNING_KEY_SLOTS));

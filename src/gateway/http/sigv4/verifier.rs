@@ -39,8 +39,9 @@ pub enum Authentication<'a, K> {
     Unproven(Unproven<'a, K>),
 }
 
-/// Verifies the head of a request. `now_unix_s` is the server's clock in seconds since 1970, UTC; `lookup` finds
-/// an access key by its id and is called at most once, after everything cheaper has been checked.
+/// Verifies the head of a request. `now_unix_s` is the server's clock in seconds since 1970, UTC;
+/// `lookup` finds an access key by its id and is called at most once, after everything cheaper has
+/// been checked.
 ///
 /// # Errors
 /// Any variant of [`SigV4Error`] but `PayloadMismatch`. Nothing was applied.
@@ -85,7 +86,13 @@ fn verify<'a, H: HeaderSource + ?Sized, K: SignerKey>(
         canonical: hashing(&scratch.canonical),
         date: claim.date,
         region: &config.region,
-        key: signing_key(&signer(key.as_ref(), key_id, &claim, &config.region, session_token.as_deref())),
+        key: signing_key(&signer(
+            key.as_ref(),
+            key_id,
+            &claim,
+            &config.region,
+            session_token.as_deref(),
+        )),
         signature: claim.signature,
     };
     // If no payload hash is stated, try an unsigned payload first, because that needs no body.
@@ -95,9 +102,12 @@ fn verify<'a, H: HeaderSource + ?Sized, K: SignerKey>(
     let is_right = proof.holds_for(payload_hash, &mut scratch.canonical);
     let url_expires_s = claim.url_expires_s();
     match key {
-        Some(key) if is_right && may_be_unsigned => {
-            Ok(Authentication::Proven(Authenticated { key, session_token, url_expires_s, payload }))
-        }
+        Some(key) if is_right && may_be_unsigned => Ok(Authentication::Proven(Authenticated {
+            key,
+            session_token,
+            url_expires_s,
+            payload,
+        })),
         Some(key) if stated.is_none() => Ok(Authentication::Unproven(Unproven {
             key,
             session_token,
@@ -120,10 +130,17 @@ pub(super) fn signer<'a, K: SignerKey>(
         Some(key) => (key_id, key.secret()),
         None => ("", DUMMY_SECRET),
     };
-    Signer { key_id, secret, day: claim.date.day(), region, session_token }
+    Signer {
+        key_id,
+        secret,
+        day: claim.date.day(),
+        region,
+        session_token,
+    }
 }
 
-/// As long as a real secret. Signing with it grants nothing: without a key there is no identity to authenticate as.
+/// As long as a real secret. Signing with it grants nothing: without a key there is no identity to
+/// authenticate as.
 const DUMMY_SECRET: &str = "0000000000000000000000000000000000000000000000000000000000000000";
 
 /// Buffers that one thread reuses between requests.
@@ -134,7 +151,8 @@ pub(super) struct Scratch {
 }
 
 thread_local! {
-    /// Taken out while in use, so a lookup that verifies another request finds an empty one instead of a panic.
+    /// Taken out while in use, so a lookup that verifies another request finds an empty one instead
+    /// of a panic.
     pub(super) static SCRATCH: Cell<Scratch> = Cell::default();
 }
 
@@ -160,6 +178,7 @@ pub(super) fn session_token(
     let token = token
         .filter(|token| token.len() <= SESSION_TOKEN_BYTES_MAX)
         .ok_or(SigV4Error::InvalidSessionToken)?;
-    // Some signers send an empty variable as an empty token. Such a request must be signed with the key's own secret.
+    // Some signers send an empty variable as an empty token. Such a request must be signed with the
+    // key's own secret.
     Ok(Some(token).filter(|token| !token.is_empty()))
 }

@@ -11,7 +11,8 @@ use troupe_control::Limits;
 pub(crate) enum Measure {
     Requests,
     Bytes,
-    /// The bytes of small bodies that passed although their account had to wait. They count as `Bytes` too.
+    /// The bytes of small bodies that passed although their account had to wait. They count as
+    /// `Bytes` too.
     Reserve,
 }
 
@@ -64,9 +65,13 @@ pub(super) struct RateCore {
 
 impl Allowance {
     /// The rates that apply, each with the account that it was set for.
-    pub(crate) fn rates(&self, measure: Measure) -> impl Iterator<Item = (Account, NonZeroU64)> + use<> {
-        let reserve =
-            |limits: Limits| NonZeroU64::new(limits.bytes_per_second?.get().div_ceil(RESERVE_DIVISOR));
+    pub(crate) fn rates(
+        &self,
+        measure: Measure,
+    ) -> impl Iterator<Item = (Account, NonZeroU64)> + use<> {
+        let reserve = |limits: Limits| {
+            NonZeroU64::new(limits.bytes_per_second?.get().div_ceil(RESERVE_DIVISOR))
+        };
         let (key, user) = match measure {
             Measure::Requests => (self.key.requests_per_second, self.user.requests_per_second),
             Measure::Bytes => (self.key.bytes_per_second, self.user.bytes_per_second),
@@ -92,12 +97,19 @@ impl Allowance {
     /// Whether a body of `bytes` may use the reserve.
     pub(crate) fn is_small(&self, bytes: u64) -> bool {
         bytes <= SMALL_BYTES_MAX
-            && self.rates(Measure::Reserve).all(|(_, rate)| bytes.max(SMALL_BYTES_MIN) <= rate.get())
+            && self
+                .rates(Measure::Reserve)
+                .all(|(_, rate)| bytes.max(SMALL_BYTES_MIN) <= rate.get())
     }
 
-    /// Its place in the bucket of `owner`. A user is alone in its own bucket, and so takes the place of the key.
+    /// Its place in the bucket of `owner`. A user is alone in its own bucket, and so takes the
+    /// place of the key.
     fn debtor(&self, owner: Account) -> Account {
-        if owner.is_user() { owner.key() } else { self.account }
+        if owner.is_user() {
+            owner.key()
+        } else {
+            self.account
+        }
     }
 }
 
@@ -115,12 +127,17 @@ impl RateExceeded {
     }
 
     fn holder(&self) -> &'static str {
-        if self.is_of_user { "these temporary credentials" } else { "this access key" }
+        if self.is_of_user {
+            "these temporary credentials"
+        } else {
+            "this access key"
+        }
     }
 }
 
 impl RateCore {
-    /// Charges `usage`, or nothing if the account has to wait. No usage is too large for an idle rate.
+    /// Charges `usage`, or nothing if the account has to wait. No usage is too large for an idle
+    /// rate.
     pub(super) fn admit(
         &mut self,
         now: Duration,
@@ -129,7 +146,8 @@ impl RateCore {
     ) -> Result<(), RateExceeded> {
         for (measure, amount) in self.check(now, allowance, usage)? {
             for (owner, per_second) in allowance.rates(measure).filter(|_| amount > 0) {
-                self.bucket(now, (owner, measure), per_second).charge(allowance.debtor(owner), amount);
+                self.bucket(now, (owner, measure), per_second)
+                    .charge(allowance.debtor(owner), amount);
             }
         }
         Ok(())
@@ -142,14 +160,22 @@ impl RateCore {
         allowance: &Allowance,
         usage: Usage,
     ) -> Result<Costs, RateExceeded> {
-        let mut wait = |measure, bytes, headroom| self.longest_wait(now, allowance, measure, bytes, headroom);
+        let mut wait =
+            |measure, bytes, headroom| self.longest_wait(now, allowance, measure, bytes, headroom);
         let (calls, bytes, headroom) = match usage {
             Usage::Request(bytes) => (Some(Measure::Requests), bytes.unwrap_or(0), Some(0)),
             Usage::Queries(requests) => {
-                let costs = [(Measure::Requests, requests), (Measure::Bytes, 0), (Measure::Reserve, 0)];
-                // Other batches may have been admitted with it. Its own request explains only a short wait.
+                let costs = [
+                    (Measure::Requests, requests),
+                    (Measure::Bytes, 0),
+                    (Measure::Reserve, 0),
+                ];
+                // Other batches may have been admitted with it. Its own request explains only a
+                // short wait.
                 let exceeded = wait(Measure::Requests, 0, Some(0));
-                return exceeded.filter(|exceeded| exceeded.wait > 2 * BURST).map_or(Ok(costs), Err);
+                return exceeded
+                    .filter(|exceeded| exceeded.wait > 2 * BURST)
+                    .map_or(Ok(costs), Err);
             }
             Usage::Admitted(bytes) => (None, bytes, None),
             Usage::Response(bytes) => (None, bytes, Some(0)),
@@ -162,16 +188,23 @@ impl RateCore {
             && allowance.is_small(bytes)
         {
             reserved = bytes.max(SMALL_BYTES_MIN);
-            for_bytes = wait(Measure::Reserve, reserved, Some(0))
-                .map(|reserve| RateExceeded { wait: reserve.wait.min(exceeded.wait), ..exceeded });
+            for_bytes = wait(Measure::Reserve, reserved, Some(0)).map(|reserve| RateExceeded {
+                wait: reserve.wait.min(exceeded.wait),
+                ..exceeded
+            });
         }
         let for_calls = calls.and_then(|measure| wait(measure, 0, Some(0)));
-        for_calls.into_iter().chain(for_bytes).max_by_key(|exceeded| exceeded.wait).map_or(Ok(()), Err)?;
+        for_calls
+            .into_iter()
+            .chain(for_bytes)
+            .max_by_key(|exceeded| exceeded.wait)
+            .map_or(Ok(()), Err)?;
         let call = calls.map_or((Measure::Requests, 0), |measure| (measure, 1));
         Ok([call, (Measure::Bytes, bytes), (Measure::Reserve, reserved)])
     }
 
-    /// The wait for debts similar to `bytes`, and, unless `headroom` is `None`, for the account's own debt.
+    /// The wait for debts similar to `bytes`, and, unless `headroom` is `None`, for the account's
+    /// own debt.
     fn longest_wait(
         &mut self,
         now: Duration,
@@ -185,9 +218,16 @@ impl RateCore {
             let debtor = allowance.debtor(owner);
             let own = headroom.map_or(Duration::ZERO, |headroom| bucket.wait(debtor, headroom));
             let wait = own.max(bucket.wait_for_similar(debtor, bytes));
-            RateExceeded { wait, per_second, measure, is_of_user: owner.is_user() }
+            RateExceeded {
+                wait,
+                per_second,
+                measure,
+                is_of_user: owner.is_user(),
+            }
         });
-        waits.filter(|exceeded| !exceeded.wait.is_zero()).max_by_key(|exceeded| exceeded.wait)
+        waits
+            .filter(|exceeded| !exceeded.wait.is_zero())
+            .max_by_key(|exceeded| exceeded.wait)
     }
 
     fn bucket(
@@ -199,14 +239,18 @@ impl RateCore {
         if self.buckets.len() >= self.sweep_at && !self.buckets.contains_key(&name) {
             self.sweep(now);
         }
-        let bucket = self.buckets.entry(name).or_insert_with(|| LeakyBucket::new(now, per_second));
+        let bucket = self
+            .buckets
+            .entry(name)
+            .or_insert_with(|| LeakyBucket::new(now, per_second));
         bucket.drain(now);
         // Debts stay, and are paid off at the new rate.
         bucket.per_second = per_second;
         bucket
     }
 
-    /// Drops the empty buckets, and then those of the users with the smallest debts, until half of the places are free.
+    /// Drops the empty buckets, and then those of the users with the smallest debts, until half of
+    /// the places are free.
     fn sweep(&mut self, now: Duration) {
         let mut users = Vec::new();
         self.buckets.retain(|name, bucket| {
@@ -222,17 +266,19 @@ impl RateCore {
                 self.buckets.remove(name);
             }
         }
-        self.sweep_at = self.buckets.len() + self.buckets.len().clamp(DEBTORS_MAX / 64, DEBTORS_MAX / 2);
+        self.sweep_at =
+            self.buckets.len() + self.buckets.len().clamp(DEBTORS_MAX / 64, DEBTORS_MAX / 2);
     }
 }
 
 #[cfg(test)]
 mod tests;
 
-// A leaky bucket whose drain is shared fairly: generalised processor sharing (Parekh, Gallager 1993), in two levels.
+// A leaky bucket whose drain is shared fairly: generalised processor sharing (Parekh, Gallager
+// 1993), in two levels.
 //
-// What an account uses becomes its debt. Half of the rate pays off the key's own credentials, and half pays off its users
-// in equal parts. A part that is not needed goes to the others.
+// What an account uses becomes its debt. Half of the rate pays off the key's own credentials, and
+// half pays off its users in equal parts. A part that is not needed goes to the others.
 
 /// Debts count billionths of a request or byte, so that a rate times nanoseconds is a debt.
 const UNIT: u128 = 1_000_000_000;
@@ -252,18 +298,34 @@ struct LeakyBucket {
 impl LeakyBucket {
     fn new(now: Duration, per_second: NonZeroU64) -> LeakyBucket {
         let (ends, by_end) = Default::default();
-        LeakyBucket { per_second, drained_at: now, own_debt: 0, virtual_time: 0, ends, by_end }
+        LeakyBucket {
+            per_second,
+            drained_at: now,
+            own_debt: 0,
+            virtual_time: 0,
+            ends,
+            by_end,
+        }
     }
 
     fn drain(&mut self, now: Duration) {
-        let paid = now.saturating_sub(self.drained_at).as_nanos().saturating_mul(self.rate());
+        let paid = now
+            .saturating_sub(self.drained_at)
+            .as_nanos()
+            .saturating_mul(self.rate());
         self.drained_at = self.drained_at.max(now);
         let own = self.own_debt.min(paid / 2);
         let unused = self.pay_users(paid - own);
         self.own_debt = self.own_debt.saturating_sub(own + unused);
-        debug_assert_eq!(self.ends.len(), self.by_end.len(), "each debtor is in both orders");
+        debug_assert_eq!(
+            self.ends.len(),
+            self.by_end.len(),
+            "each debtor is in both orders"
+        );
         debug_assert!(
-            self.by_end.first().is_none_or(|(end, _)| *end > self.virtual_time),
+            self.by_end
+                .first()
+                .is_none_or(|(end, _)| *end > self.virtual_time),
             "paid debts are dropped"
         );
     }
@@ -274,18 +336,29 @@ impl LeakyBucket {
         let (debt, sharers) = match self.ends.get(&account) {
             Some(end) => (end - self.virtual_time, self.sharers_of_user()),
             // Otherwise ever new users would exceed the rate together, with one request each.
-            None if account.is_user() => return if users < self.rate() { Duration::ZERO } else { BURST },
+            None if account.is_user() => {
+                return if users < self.rate() {
+                    Duration::ZERO
+                } else {
+                    BURST
+                };
+            }
             None => (self.own_debt, if users > 0 { 2 } else { 1 }),
         };
-        let allowed =
-            (BURST.as_nanos() * self.rate() / sharers).saturating_sub((1 + u128::from(headroom)) * UNIT);
+        let allowed = (BURST.as_nanos() * self.rate() / sharers)
+            .saturating_sub((1 + u128::from(headroom)) * UNIT);
         self.time_to_pay(debt.saturating_sub(allowed), sharers)
     }
 
-    /// How long `account` has to wait until few enough users owe about `amount`. This bounds what new users can take
-    /// together, and with it the number of large debts. Much larger debts do not count, so they lock nobody out.
+    /// How long `account` has to wait until few enough users owe about `amount`. This bounds what
+    /// new users can take together, and with it the number of large debts. Much larger debts do not
+    /// count, so they lock nobody out.
     fn wait_for_similar(&self, account: Account, amount: u64) -> Duration {
-        let fitting = self.per_second.get().checked_div(amount).and_then(|count| usize::try_from(count).ok());
+        let fitting = self
+            .per_second
+            .get()
+            .checked_div(amount)
+            .and_then(|count| usize::try_from(count).ok());
         let places = fitting.unwrap_or(usize::MAX).max(SIMILAR_DEBTORS_MAX);
         if !account.is_user() || self.ends.len() < places {
             return Duration::ZERO;
@@ -293,8 +366,13 @@ impl LeakyBucket {
         let debt = u128::from(amount) * UNIT;
         let low = self.virtual_time + debt / SIMILAR_FACTOR;
         let high = self.virtual_time + debt * SIMILAR_FACTOR;
-        let last = self.by_end.range((low, account)..(high, account)).nth_back(places - 1);
-        last.map_or(Duration::ZERO, |(end, _)| self.time_to_pay(end - low, self.sharers_of_user()))
+        let last = self
+            .by_end
+            .range((low, account)..(high, account))
+            .nth_back(places - 1);
+        last.map_or(Duration::ZERO, |(end, _)| {
+            self.time_to_pay(end - low, self.sharers_of_user())
+        })
     }
 
     fn charge(&mut self, account: Account, amount: u64) {
@@ -312,7 +390,8 @@ impl LeakyBucket {
         }
     }
 
-    /// The nanoseconds in which the whole rate pays off all debts. At zero it is as good as a new bucket.
+    /// The nanoseconds in which the whole rate pays off all debts. At zero it is as good as a new
+    /// bucket.
     fn backlog_ns(&self) -> u128 {
         let users: u128 = self.ends.values().map(|end| end - self.virtual_time).sum();
         (self.own_debt + users).div_ceil(self.rate())
@@ -358,18 +437,19 @@ impl LeakyBucket {
 /// An idle caller may use at once what its rate allows in this time. Beyond it: 429.
 const BURST: Duration = Duration::from_secs(1);
 
-/// The most leaky buckets of users on a node, and the most users with a debt in one bucket of a key. Each takes about 200
-/// bytes. Beyond it, the smallest debts are forgiven.
+/// The most leaky buckets of users on a node, and the most users with a debt in one bucket of a
+/// key. Each takes about 200 bytes. Beyond it, the smallest debts are forgiven.
 const DEBTORS_MAX: usize = if cfg!(test) { 64 } else { 1 << 16 };
 
-/// Users of a key who may owe similar amounts of bytes, if those add up to more than a second's worth. Beyond it, a request
-/// of that size gets 429, and a response is slowed down.
+/// Users of a key who may owe similar amounts of bytes, if those add up to more than a second's
+/// worth. Beyond it, a request of that size gets 429, and a response is slowed down.
 const SIMILAR_DEBTORS_MAX: usize = 3;
 
 /// Amounts are similar if they differ by at most this factor.
 const SIMILAR_FACTOR: u128 = 4;
 
-/// Small requests and responses may use a rate of bytes divided by this, whatever their account owes.
+/// Small requests and responses may use a rate of bytes divided by this, whatever their account
+/// owes.
 const RESERVE_DIVISOR: u64 = 4;
 
 /// The largest body that is small. It must also fit into a second of the reserve.

@@ -12,22 +12,48 @@ fn caller(user: u64, of_key: Rates, of_user: Rates) -> Allowance {
         bytes_per_second: NonZeroU64::new(bytes),
         stored_bytes: None,
     };
-    let account = if user == 0 { KEY } else { KEY.user("app", &user.to_string()) };
-    Allowance { account, key: limits(of_key), user: limits(of_user) }
+    let account = if user == 0 {
+        KEY
+    } else {
+        KEY.user("app", &user.to_string())
+    };
+    Allowance {
+        account,
+        key: limits(of_key),
+        user: limits(of_user),
+    }
 }
 
 /// The error is the value of `Retry-After`.
 fn send(core: &mut RateCore, ms: u64, caller: &Allowance, bytes: u64) -> Result<(), u64> {
-    core.admit(Duration::from_millis(ms), caller, Usage::Request(Some(bytes)))
-        .map_err(|exceeded| exceeded.retry_after_s())
+    core.admit(
+        Duration::from_millis(ms),
+        caller,
+        Usage::Request(Some(bytes)),
+    )
+    .map_err(|exceeded| exceeded.retry_after_s())
 }
 
 #[test]
 fn a_caller_that_ignores_refusals_gets_one_burst_and_then_exactly_its_rate() {
-    for caller in [caller(0, (5, 0), (0, 0)), caller(1, (5, 0), (9, 0)), caller(1, (9, 0), (5, 0))] {
+    for caller in [
+        caller(0, (5, 0), (0, 0)),
+        caller(1, (5, 0), (9, 0)),
+        caller(1, (9, 0), (5, 0)),
+    ] {
         let core = &mut RateCore::default();
-        assert_eq!((0..=10_000).filter(|ms| send(core, *ms, &caller, 0).is_ok()).count(), 5 + 50);
-        assert_eq!((0..100).filter(|_| send(core, 3_600_000, &caller, 0).is_ok()).count(), 5);
+        assert_eq!(
+            (0..=10_000)
+                .filter(|ms| send(core, *ms, &caller, 0).is_ok())
+                .count(),
+            5 + 50
+        );
+        assert_eq!(
+            (0..100)
+                .filter(|_| send(core, 3_600_000, &caller, 0).is_ok())
+                .count(),
+            5
+        );
     }
 }
 
@@ -36,8 +62,14 @@ fn a_request_beyond_a_seconds_bytes_passes_and_only_its_sender_waits() {
     let core = &mut RateCore::default();
     let [own, ann, bob] = [0, 1, 2].map(|user| caller(user, (0, 1000), (0, 0)));
     assert_eq!(send(core, 0, &ann, 60_000), Ok(()));
-    assert_eq!([ann, own, bob].map(|caller| send(core, 0, &caller, 300)), [Err(60), Ok(()), Ok(())]);
-    assert_eq!([59_000, 60_000].map(|ms| send(core, ms, &ann, 300)), [Err(1), Ok(())]);
+    assert_eq!(
+        [ann, own, bob].map(|caller| send(core, 0, &caller, 300)),
+        [Err(60), Ok(()), Ok(())]
+    );
+    assert_eq!(
+        [59_000, 60_000].map(|ms| send(core, ms, &ann, 300)),
+        [Err(1), Ok(())]
+    );
 }
 
 #[test]
@@ -46,9 +78,15 @@ fn of_long_batches_that_were_admitted_together_one_runs_and_only_its_sender_wait
         let core = &mut RateCore::default();
         let [ann, bob] = [1, 2].map(|user| caller(user, (2000, 0), (rate, 0)));
         (0..rate).for_each(|_| send(core, 0, &ann, 0).unwrap());
-        let outcomes = [(); 3].map(|()| core.admit(Duration::ZERO, &ann, Usage::Queries(100 * rate)).is_ok());
+        let outcomes = [(); 3].map(|()| {
+            core.admit(Duration::ZERO, &ann, Usage::Queries(100 * rate))
+                .is_ok()
+        });
         assert_eq!(outcomes, [true, false, false]);
-        assert_eq!([ann, bob].map(|caller| send(core, 1000, &caller, 0)), [Err(100), Ok(())]);
+        assert_eq!(
+            [ann, bob].map(|caller| send(core, 1000, &caller, 0)),
+            [Err(100), Ok(())]
+        );
         assert_eq!(send(core, 101_000, &ann, 0), Ok(()));
     }
 }
@@ -56,7 +94,8 @@ fn of_long_batches_that_were_admitted_together_one_runs_and_only_its_sender_wait
 #[test]
 fn a_debt_outlasts_a_change_of_the_limit_and_is_paid_at_the_new_rate() {
     let core = &mut RateCore::default();
-    let answers = [1, 1, 100_000].map(|rate| send(core, 0, &caller(1, (0, 0), (0, rate)), 1_000_000));
+    let answers =
+        [1, 1, 100_000].map(|rate| send(core, 0, &caller(1, (0, 0), (0, rate)), 1_000_000));
     assert_eq!(answers, [Ok(()), Err(1_000_000), Err(10)]);
 }
 
@@ -72,7 +111,10 @@ fn greedy_users_divide_what_the_key_and_a_modest_user_leave() {
         assert!(ms % 25 != 0 || send(core, ms, &own, 0).is_ok(), "{ms}");
         assert!(ms % 100 != 0 || send(core, ms, &modest, 0).is_ok(), "{ms}");
     }
-    assert!(served.iter().all(|count| (249..=251).contains(count)), "{served:?}");
+    assert!(
+        served.iter().all(|count| (249..=251).contains(count)),
+        "{served:?}"
+    );
 }
 
 #[test]
@@ -81,7 +123,10 @@ fn ever_new_users_neither_exceed_the_keys_rate_nor_take_its_own_half() {
     let mut served = 0;
     for ms in 1..=10_000 {
         served += u32::from(send(core, ms, &caller(ms, (10, 0), (0, 0)), 0).is_ok());
-        assert!(ms % 200 != 1 || send(core, ms, &caller(0, (10, 0), (0, 0)), 0).is_ok(), "{ms}");
+        assert!(
+            ms % 200 != 1 || send(core, ms, &caller(0, (10, 0), (0, 0)), 0).is_ok(),
+            "{ms}"
+        );
     }
     assert!((50..=60).contains(&served), "{served}");
 }
@@ -96,7 +141,8 @@ fn a_flood_of_users_fills_no_memory_locks_nobody_out_and_erases_no_large_debt() 
         }
         let backlog_ns: u128 = core.buckets.values().map(LeakyBucket::backlog_ns).sum();
         assert!(
-            backlog_ns * u128::from(of_key.1 + of_user.1) / 1_000_000_000_000 <= DEBTORS_MAX as u128 + 4
+            backlog_ns * u128::from(of_key.1 + of_user.1) / 1_000_000_000_000
+                <= DEBTORS_MAX as u128 + 4
                 && core.buckets.len() <= DEBTORS_MAX
         );
         assert!(send(core, 0, &caller(1, of_key, of_user), 5000).is_err());
@@ -105,24 +151,48 @@ fn a_flood_of_users_fills_no_memory_locks_nobody_out_and_erases_no_large_debt() 
 
 #[test]
 fn fresh_users_with_large_bodies_neither_defeat_the_keys_rate_nor_stop_another_user() {
-    for usage in [Usage::Request(Some(200_000)), Usage::Admitted(200_000), Usage::Response(200_000)] {
+    for usage in [
+        Usage::Request(Some(200_000)),
+        Usage::Admitted(200_000),
+        Usage::Response(200_000),
+    ] {
         let core = &mut RateCore::default();
         let user = |user| caller(user, (0, 10_000), (0, 0));
-        assert_eq!((2..42).filter(|n| core.admit(Duration::ZERO, &user(*n), usage).is_ok()).count(), 3);
+        assert_eq!(
+            (2..42)
+                .filter(|n| core.admit(Duration::ZERO, &user(*n), usage).is_ok())
+                .count(),
+            3
+        );
         assert!((0..20).all(|n| send(core, n * 2000, &user(1), 5000).is_ok()));
-        let later =
-            (100..2100).filter(|s| core.admit(Duration::from_secs(*s), &user(*s), usage).is_ok()).count();
+        let later = (100..2100)
+            .filter(|s| {
+                core.admit(Duration::from_secs(*s), &user(*s), usage)
+                    .is_ok()
+            })
+            .count();
         assert!((100..=106).contains(&later), "{later}");
     }
 }
 
 #[test]
 fn small_requests_pass_a_large_debt_at_a_quarter_of_the_rate_and_add_to_it() {
-    for ann in [caller(1, (0, 10_000), (0, 0)), caller(1, (0, 0), (0, 10_000))] {
+    for ann in [
+        caller(1, (0, 10_000), (0, 0)),
+        caller(1, (0, 0), (0, 10_000)),
+    ] {
         let core = &mut RateCore::default();
         assert_eq!(send(core, 0, &ann, 205_000), Ok(()));
-        assert!(core.admit(Duration::ZERO, &ann, Usage::Request(None)).is_err());
-        assert_eq!((0..7000).filter(|ms| send(core, *ms, &ann, 250).is_ok()).count(), 10 + 70);
+        assert!(
+            core.admit(Duration::ZERO, &ann, Usage::Request(None))
+                .is_err()
+        );
+        assert_eq!(
+            (0..7000)
+                .filter(|ms| send(core, *ms, &ann, 250).is_ok())
+                .count(),
+            10 + 70
+        );
         assert_eq!(send(core, 7000, &ann, 5000), Err(15));
     }
 }
@@ -133,7 +203,10 @@ fn a_stream_takes_the_rate_that_the_requests_of_its_account_leave() {
     let ann = caller(1, (0, 0), (0, 10_000));
     let mut slices = 0;
     for ms in 1..=20_000 {
-        let slice = Usage::Slice { bytes: 2500, headroom: 2500 };
+        let slice = Usage::Slice {
+            bytes: 2500,
+            headroom: 2500,
+        };
         slices += u32::from(core.admit(Duration::from_millis(ms), &ann, slice).is_ok());
         assert!(ms % 1000 != 0 || send(core, ms, &ann, 5000).is_ok(), "{ms}");
     }
@@ -142,13 +215,22 @@ fn a_stream_takes_the_rate_that_the_requests_of_its_account_leave() {
 
 #[test]
 fn only_a_usage_that_some_rate_counts_is_restricted() {
-    let usages = [Usage::Request(None), Usage::Response(0), Usage::Response(1), Usage::Admitted(0)];
+    let usages = [
+        Usage::Request(None),
+        Usage::Response(0),
+        Usage::Response(1),
+        Usage::Admitted(0),
+    ];
     for (rates, expected) in [
         ((0, 0), [false, false, false, false]),
         ((5, 0), [true, false, false, false]),
         ((0, 5), [true, false, true, false]),
     ] {
-        assert_eq!(usages.map(|usage| caller(0, rates, (0, 0)).restricts(usage)), expected, "{rates:?}");
+        assert_eq!(
+            usages.map(|usage| caller(0, rates, (0, 0)).restricts(usage)),
+            expected,
+            "{rates:?}"
+        );
     }
 }
 
@@ -157,10 +239,16 @@ fn a_small_request_of_a_debtor_is_told_to_wait_only_for_the_reserve() {
     let core = &mut RateCore::default();
     let debtor = caller(0, (0, 1000), (0, 0));
     assert_eq!(send(core, 0, &debtor, 60_000), Ok(()));
-    assert_eq!(core.buckets.len(), 1, "the reserve has no bucket until it is used");
+    assert_eq!(
+        core.buckets.len(),
+        1,
+        "the reserve has no bucket until it is used"
+    );
     assert_eq!(send(core, 0, &debtor, 250), Ok(()));
     assert_eq!(
-        core.admit(Duration::ZERO, &debtor, Usage::Request(Some(250))).unwrap_err().to_string(),
+        core.admit(Duration::ZERO, &debtor, Usage::Request(Some(250)))
+            .unwrap_err()
+            .to_string(),
         "the limit of 1000 bytes a second for this access key is reached: nothing was done, try again in 1 s"
     );
 }
@@ -172,12 +260,19 @@ fn a_sweep_drops_paid_buckets_and_forgives_only_the_debts_of_users() {
     send(core, 0, &caller(0, (0, 1000), (0, 0)), 1).unwrap();
     (1..=40).for_each(|number| send(core, 0, &user(number), 500).unwrap());
     core.sweep(Duration::ZERO);
-    assert_eq!((core.buckets.len(), core.sweep_at), (1 + DEBTORS_MAX / 2, 1 + DEBTORS_MAX));
+    assert_eq!(
+        (core.buckets.len(), core.sweep_at),
+        (1 + DEBTORS_MAX / 2, 1 + DEBTORS_MAX)
+    );
     assert!(core.buckets.contains_key(&(KEY, Measure::Bytes)));
 
     core.sweep_at = 0;
     send(core, 9_000, &caller(0, (0, 1000), (0, 0)), 0).unwrap();
-    assert_eq!(core.buckets.len(), 1 + DEBTORS_MAX / 2, "only a new bucket starts a sweep");
+    assert_eq!(
+        core.buckets.len(),
+        1 + DEBTORS_MAX / 2,
+        "only a new bucket starts a sweep"
+    );
     send(core, 9_000, &user(99), 0).unwrap();
     assert_eq!((core.buckets.len(), core.sweep_at), (1, DEBTORS_MAX / 64));
 }

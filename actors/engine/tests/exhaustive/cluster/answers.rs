@@ -6,17 +6,45 @@ impl Cluster {
     pub(super) fn answered(&mut self, at: usize, asked: Requester) {
         match asked {
             Requester::Client { write } => self.writes[write].is_acknowledged = true,
-            Requester::Coordinator { at: coordinator, incarnation, batch } => {
+            Requester::Coordinator {
+                at: coordinator,
+                incarnation,
+                batch,
+            } => {
                 if self.replicas[coordinator].incarnation == incarnation {
-                    self.received.insert(Received::Stored(incarnation, batch, at));
+                    self.received
+                        .insert(Received::Stored(incarnation, batch, at));
                     let batch = BatchId(batch);
                     let peer = node(at);
-                    self.feed(coordinator, Event::PeerAnswered { batch, peer, durable: true });
+                    self.feed(
+                        coordinator,
+                        Event::PeerAnswered {
+                            batch,
+                            peer,
+                            durable: true,
+                        },
+                    );
                 }
             }
-            Requester::Round { other, began, writer, committed, is_complete, under_way } => {
-                let side = PeerSide { peer: node(other), writer, committed, is_complete, finished: 0 };
-                let others = (0..self.copies()).filter(|peer| *peer != at).map(node).collect();
+            Requester::Round {
+                other,
+                began,
+                writer,
+                committed,
+                is_complete,
+                under_way,
+            } => {
+                let side = PeerSide {
+                    peer: node(other),
+                    writer,
+                    committed,
+                    is_complete,
+                    finished: 0,
+                };
+                let others = (0..self.copies())
+                    .filter(|peer| *peer != at)
+                    .map(node)
+                    .collect();
                 self.learns(
                     at,
                     Event::RoundStored(RoundEnd {

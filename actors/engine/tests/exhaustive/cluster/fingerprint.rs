@@ -10,18 +10,47 @@ use troupe_causality::Item;
 use troupe_store::Write;
 
 impl Cluster {
-    /// Two states with the same fingerprint behave alike. The fields left out follow from the others: the overlay from
-    /// the pending batches, and a quorum from the answers. Positions make no difference here.
+    /// Two states with the same fingerprint behave alike. The fields left out follow from the
+    /// others: the overlay from the pending batches, and a quorum from the answers. Positions make
+    /// no difference here.
     pub(crate) fn fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         for replica in &self.replicas {
             replica.fingerprint().hash(&mut hasher);
         }
-        for Message { to, from, incarnation, batch, states } in &self.messages {
-            (to, from, incarnation, batch, states.items[0].encoded(), states.clock.pairs()).hash(&mut hasher);
+        for Message {
+            to,
+            from,
+            incarnation,
+            batch,
+            states,
+        } in &self.messages
+        {
+            (
+                to,
+                from,
+                incarnation,
+                batch,
+                states.items[0].encoded(),
+                states.clock.pairs(),
+            )
+                .hash(&mut hasher);
         }
-        for RoundHalf { to, incarnation, asked, states } in &self.halves {
-            (to, incarnation, asked, states.items[0].encoded(), states.clock.pairs()).hash(&mut hasher);
+        for RoundHalf {
+            to,
+            incarnation,
+            asked,
+            states,
+        } in &self.halves
+        {
+            (
+                to,
+                incarnation,
+                asked,
+                states.items[0].encoded(),
+                states.clock.pairs(),
+            )
+                .hash(&mut hasher);
         }
         for write in &self.writes {
             (write.is_acknowledged, &write.covered_by, write.dot).hash(&mut hasher);
@@ -34,8 +63,8 @@ impl Cluster {
     }
 }
 
-/// A replica that states share until one of them changes it. Most steps change one replica: the others are neither copied nor hashed
-/// again.
+/// A replica that states share until one of them changes it. Most steps change one replica: the
+/// others are neither copied nor hashed again.
 #[derive(Clone)]
 pub(super) struct SharedReplica {
     replica: Rc<Replica>,
@@ -44,7 +73,10 @@ pub(super) struct SharedReplica {
 
 impl SharedReplica {
     pub(super) fn new(replica: Replica) -> SharedReplica {
-        SharedReplica { replica: Rc::new(replica), fingerprint: OnceCell::new() }
+        SharedReplica {
+            replica: Rc::new(replica),
+            fingerprint: OnceCell::new(),
+        }
     }
 
     fn fingerprint(&self) -> u64 {
@@ -70,9 +102,21 @@ impl DerefMut for SharedReplica {
 impl Replica {
     fn fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
-        let Replica { core, disk, image, pending, asked, incarnation, compared, .. } = self;
+        let Replica {
+            core,
+            disk,
+            image,
+            pending,
+            asked,
+            incarnation,
+            compared,
+            ..
+        } = self;
         (disk.row.as_ref().map(Item::encode), meta(disk), incarnation).hash(&mut hasher);
-        image.as_ref().map(|image| (image.row.as_ref().map(Item::encode), meta(image))).hash(&mut hasher);
+        image
+            .as_ref()
+            .map(|image| (image.row.as_ref().map(Item::encode), meta(image)))
+            .hash(&mut hasher);
         for (_, writes) in pending {
             for write in writes {
                 match write {
@@ -100,5 +144,7 @@ impl Replica {
 }
 
 fn meta(disk: &Disk) -> Option<(Vec<(WriterId, u64)>, u8)> {
-    disk.meta.as_ref().map(|meta| (meta.clock.pairs().to_vec(), meta.state as u8))
+    disk.meta
+        .as_ref()
+        .map(|meta| (meta.clock.pairs().to_vec(), meta.state as u8))
 }

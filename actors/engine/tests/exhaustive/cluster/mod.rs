@@ -15,8 +15,8 @@ use troupe_base::ids::{BucketId, NodeId, Partition, PartitionKey, SortKey, Write
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_control::layout::Consistency;
 use troupe_shard::{
-    Effect, Event, ItemWrite, Moment, PeerSide, RequestId, RoundEnd, ShardCore, ShardLimits, States,
-    Transition, WritePlan,
+    Effect, Event, ItemWrite, Moment, PeerSide, RequestId, RoundEnd, ShardCore, ShardLimits,
+    States, Transition, WritePlan,
 };
 use troupe_store::lane::{BatchId, Fence};
 use troupe_store::{Epoch, Position, ShardMeta, StoredItem, Write};
@@ -24,7 +24,9 @@ use troupe_test_kit::layouts::held_by;
 
 /// The plans for one to five copies. Computed once, because a plan holds a whole layout.
 static PLANS: LazyLock<Vec<WritePlan>> = LazyLock::new(|| {
-    (1..=5).map(|copies| WritePlan::new(held_by(&(0..copies).map(node).collect::<Vec<_>>()))).collect()
+    (1..=5)
+        .map(|copies| WritePlan::new(held_by(&(0..copies).map(node).collect::<Vec<_>>())))
+        .collect()
 });
 
 const NOW: WallMs = WallMs(1);
@@ -34,8 +36,12 @@ fn node(at: usize) -> NodeId {
 }
 
 fn partition() -> Partition {
-    static PARTITION: LazyLock<Partition> =
-        LazyLock::new(|| Partition::new(BucketId([1; 32]), PartitionKey::new("p").expect("a short key")));
+    static PARTITION: LazyLock<Partition> = LazyLock::new(|| {
+        Partition::new(
+            BucketId([1; 32]),
+            PartitionKey::new("p").expect("a short key"),
+        )
+    });
     PARTITION.clone()
 }
 
@@ -56,7 +62,11 @@ enum Requester {
     /// A writing client.
     Client { write: usize },
     /// The coordinator of a write, in one of its incarnations.
-    Coordinator { at: usize, incarnation: u64, batch: u64 },
+    Coordinator {
+        at: usize,
+        incarnation: u64,
+        batch: u64,
+    },
     /// A round.
     Round {
         other: usize,
@@ -140,7 +150,8 @@ pub(crate) struct Cluster {
     messages: Vec<Message>,
     halves: Vec<RoundHalf>,
     writes: Vec<Promise>,
-    /// The replica at which a read began, its state then, and the writes that were acknowledged then.
+    /// The replica at which a read began, its state then, and the writes that were acknowledged
+    /// then.
     read: Option<(usize, View, Vec<bool>)>,
     spent: StepCounts,
     incarnations: u64,
@@ -152,7 +163,8 @@ pub(crate) struct Cluster {
 enum Received {
     /// The coordinator's incarnation, its batch, and the replica that stored it.
     Stored(u64, u64, usize),
-    /// The coordinator's incarnation, the replica that restarted, and the number of rounds until then.
+    /// The coordinator's incarnation, the replica that restarted, and the number of rounds until
+    /// then.
     Restarted(u64, usize, usize),
 }
 
@@ -205,11 +217,13 @@ impl Cluster {
     /// Every pair of replicas.
     pub(crate) fn pairs(&self) -> Vec<(usize, usize)> {
         let copies = self.copies();
-        (0..copies).flat_map(|a| (a + 1..copies).map(move |b| (a, b))).collect()
+        (0..copies)
+            .flat_map(|a| (a + 1..copies).map(move |b| (a, b)))
+            .collect()
     }
 
-    /// Every read quorum. With three or four replicas it is a pair. With two it is one replica, which is written as
-    /// both sides of a pair.
+    /// Every read quorum. With three or four replicas it is a pair. With two it is one replica,
+    /// which is written as both sides of a pair.
     pub(crate) fn read_quorums(&self) -> Vec<(usize, usize)> {
         match Consistency::Consistent.read_quorum(self.copies()) {
             1 => (0..self.copies()).map(|at| (at, at)).collect(),
@@ -244,9 +258,23 @@ impl Cluster {
     /// Every message, unless it is being merged or its receiver must wait for its disk first.
     pub(crate) fn messages_that_may_arrive(&self) -> Vec<usize> {
         let may_arrive = |number: &usize| {
-            let Message { to, from, incarnation, batch, .. } = self.messages[*number];
-            let asked = Requester::Coordinator { at: from, incarnation, batch };
-            let Replica { pending, asked: waiting, .. } = &*self.replicas[to];
+            let Message {
+                to,
+                from,
+                incarnation,
+                batch,
+                ..
+            } = self.messages[*number];
+            let asked = Requester::Coordinator {
+                at: from,
+                incarnation,
+                batch,
+            };
+            let Replica {
+                pending,
+                asked: waiting,
+                ..
+            } = &*self.replicas[to];
             pending.len() < 2 && !waiting.values().any(|other| *other == asked)
         };
         (0..self.messages.len()).filter(may_arrive).collect()
@@ -254,22 +282,49 @@ impl Cluster {
 
     pub(crate) fn apply(&mut self, step: Step) {
         match step {
-            Step::Write { at, read_at, deletes } => self.write(at, read_at, deletes),
+            Step::Write {
+                at,
+                read_at,
+                deletes,
+            } => self.write(at, read_at, deletes),
             Step::Commit { at } => self.commit(at),
             Step::Arrive { message } => {
-                let Message { to, from, incarnation, batch, states } = self.messages[message].clone();
-                self.merge(to, &states, Requester::Coordinator { at: from, incarnation, batch });
+                let Message {
+                    to,
+                    from,
+                    incarnation,
+                    batch,
+                    states,
+                } = self.messages[message].clone();
+                self.merge(
+                    to,
+                    &states,
+                    Requester::Coordinator {
+                        at: from,
+                        incarnation,
+                        batch,
+                    },
+                );
             }
             Step::RoundBegins { a, b } => self.round_begins(a, b),
             Step::RoundArrives { half } => {
-                let RoundHalf { to, incarnation, asked, states } = self.halves.remove(half);
+                let RoundHalf {
+                    to,
+                    incarnation,
+                    asked,
+                    states,
+                } = self.halves.remove(half);
                 if self.replicas[to].incarnation == incarnation {
                     self.merge(to, &states, asked);
                 }
             }
             Step::ReadBegins { at } => {
                 self.spent.reads += 1;
-                let acknowledged = self.writes.iter().map(|write| write.is_acknowledged).collect();
+                let acknowledged = self
+                    .writes
+                    .iter()
+                    .map(|write| write.is_acknowledged)
+                    .collect();
                 self.read = Some((at, self.view(at), acknowledged));
             }
             Step::Crash { at } => {
@@ -323,26 +378,45 @@ impl Cluster {
                 self.writes[covered].covered_by.insert(number);
             }
         }
-        let value = if deletes { Value::Tombstone } else { Value::Bytes(vec![number as u8].into()) };
-        let write = ItemWrite { partition: partition(), sort_key: sort_key(), context, value };
+        let value = if deletes {
+            Value::Tombstone
+        } else {
+            Value::Bytes(vec![number as u8].into())
+        };
+        let write = ItemWrite {
+            partition: partition(),
+            sort_key: sort_key(),
+            context,
+            value,
+        };
         let plan = PLANS[self.copies() - 1].clone();
         let replica = &mut *self.replicas[at];
         let row = replica.disk.row.clone();
-        let staged = replica.core.stage(NOW, &[write], plan, &mut |_| Ok(row.clone()));
+        let staged = replica
+            .core
+            .stage(NOW, &[write], plan, &mut |_| Ok(row.clone()));
         let staged = staged.expect("nothing refuses it");
         self.writes.push(Promise::default());
         let request = self.asks(at, Requester::Client { write: number });
         self.feed(at, Event::Submit { request, staged });
         let writer = self.replicas[at].core.clock().writer();
-        let minted = self.replicas[at].pending.back().and_then(|(_, writes)| newest_dot(writes, writer));
+        let minted = self.replicas[at]
+            .pending
+            .back()
+            .and_then(|(_, writes)| newest_dot(writes, writer));
         self.writes[number].dot = minted;
     }
 
     fn merge(&mut self, at: usize, states: &States, asked: Requester) {
         let row = self.replicas[at].disk.row.clone();
         // No follower reads the position.
-        let row = row.map(|item| StoredItem { changed: Position(0), item });
-        let staged = self.replicas[at].core.stage_merge(NOW, states, &mut |_| Ok(row.clone()));
+        let row = row.map(|item| StoredItem {
+            changed: Position(0),
+            item,
+        });
+        let staged = self.replicas[at]
+            .core
+            .stage_merge(NOW, states, &mut |_| Ok(row.clone()));
         let staged = staged.expect("nothing refuses it");
         let request = self.asks(at, asked);
         self.feed(at, Event::Submit { request, staged });
@@ -356,7 +430,9 @@ impl Cluster {
     }
 
     fn commit(&mut self, at: usize) {
-        let Some((batch, writes)) = self.replicas[at].pending.pop_front() else { return };
+        let Some((batch, writes)) = self.replicas[at].pending.pop_front() else {
+            return;
+        };
         for write in writes {
             let disk = &mut self.replicas[at].disk;
             match write {
@@ -373,7 +449,13 @@ impl Cluster {
                 | Write::Rebuild { .. } => {}
             }
         }
-        self.feed(at, Event::Persisted { batch, outcome: Ok(()) });
+        self.feed(
+            at,
+            Event::Persisted {
+                batch,
+                outcome: Ok(()),
+            },
+        );
     }
 
     /// Feeds the event and stores the shard's row if it changed, as the shell does.
@@ -390,12 +472,22 @@ impl Cluster {
                 Effect::Persist { batch, writes, .. } => {
                     self.replicas[at].pending.push_back((batch, writes));
                 }
-                Effect::SendMerge { batch, peers, states } => {
+                Effect::SendMerge {
+                    batch,
+                    peers,
+                    states,
+                } => {
                     let states = Rc::new(states);
                     for to in (0..self.copies()).filter(|to| peers.contains(&node(*to))) {
                         let incarnation = self.replicas[at].incarnation;
                         let states = Rc::clone(&states);
-                        self.messages.push(Message { to, from: at, incarnation, batch: batch.0, states });
+                        self.messages.push(Message {
+                            to,
+                            from: at,
+                            incarnation,
+                            batch: batch.0,
+                            states,
+                        });
                     }
                 }
                 Effect::Answer { request, outcome } => {
@@ -415,7 +507,10 @@ fn newest_dot(writes: &[Write], writer: WriterId) -> Option<Dot> {
         Write::PutItem { row, .. } => {
             let item = row.item();
             let item = Item::decode(&item)?;
-            item.siblings().map(|(dot, _)| dot).filter(|dot| dot.writer == writer).max_by_key(|dot| dot.time)
+            item.siblings()
+                .map(|(dot, _)| dot)
+                .filter(|dot| dot.writer == writer)
+                .max_by_key(|dot| dot.time)
         }
         Write::RemoveItem { .. }
         | Write::PutShardMeta { .. }

@@ -6,12 +6,16 @@ use troupe_causality::{Dot, Item};
 
 impl Cluster {
     pub(crate) fn read_under_way(&self) -> Option<(usize, &View, &[bool])> {
-        self.read.as_ref().map(|(at, view, acknowledged)| (*at, view, acknowledged.as_slice()))
+        self.read
+            .as_ref()
+            .map(|(at, view, acknowledged)| (*at, view, acknowledged.as_slice()))
     }
 
     /// Whether a read of these replicas returns a value or a tombstone.
     pub(crate) fn returns_something(&self, (a, b): (usize, usize)) -> bool {
-        self.votes(a) && self.votes(b) && self.merged(&self.view(a), &self.view(b)).sibling_count() > 0
+        self.votes(a)
+            && self.votes(b)
+            && self.merged(&self.view(a), &self.view(b)).sibling_count() > 0
     }
 
     /// A replica's committed state, as it is sent to another node.
@@ -32,6 +36,9 @@ impl Cluster {
     pub(crate) fn returned_by(&self, a: &View, b: &View) -> BTreeSet<usize> {
         let merged = self.merged(a, b);
         let number = |dot: Dot| self.writes.iter().position(|write| write.dot == Some(dot));
-        merged.siblings().filter_map(|(dot, _)| number(dot)).collect()
+        merged
+            .siblings()
+            .filter_map(|(dot, _)| number(dot))
+            .collect()
     }
 }

@@ -27,17 +27,26 @@ impl Cluster {
                 writer: clock.writer(),
                 committed: clock.committed(),
                 is_complete: self.votes(other),
-                under_way: [to, other].iter().flat_map(|at| self.replicas[*at].core.under_way()).collect(),
+                under_way: [to, other]
+                    .iter()
+                    .flat_map(|at| self.replicas[*at].core.under_way())
+                    .collect(),
             };
             let item = shows.disk.row.clone().unwrap_or_default();
             let state = ItemState::new(partition(), sort_key(), item.encode().into());
             let state = state.expect("it was encoded as an item");
             let states = Rc::new(States::new(clock.advertised(), vec![state]));
-            self.halves.push(RoundHalf { to, incarnation: self.replicas[to].incarnation, asked, states });
+            self.halves.push(RoundHalf {
+                to,
+                incarnation: self.replicas[to].incarnation,
+                asked,
+                states,
+            });
         }
     }
 
-    /// Delivers every message, commits every batch, and compares every pair of replicas, several times.
+    /// Delivers every message, commits every batch, and compares every pair of replicas, several
+    /// times.
     pub(crate) fn comes_to_rest(&mut self) {
         for message in 0..self.messages.len() {
             self.apply(Step::Arrive { message });

@@ -1,8 +1,9 @@
-//! Every interleaving of a few clients that race to create one item, or repeat one request, through leaders that compete.
+//! Every interleaving of a few clients that race to create one item, or repeat one request, through
+//! leaders that compete.
 //!
-//! The leaders and the shards are the production cores. A request may arrive at any time after it was sent, also after its
-//! leader has given up on it or has crashed. Committing and answering are one step, because no other node can observe the
-//! state in between.
+//! The leaders and the shards are the production cores. A request may arrive at any time after it
+//! was sent, also after its leader has given up on it or has crashed. Committing and answering are
+//! one step, because no other node can observe the state in between.
 
 mod cluster;
 
@@ -38,12 +39,19 @@ const fn at(node: usize, peers: &'static [usize]) -> Racer {
 
 /// A racer whose leader, node 0, makes an offer if it can.
 const fn offer(peers: &'static [usize]) -> Racer {
-    Racer { offers: true, ..at(0, peers) }
+    Racer {
+        offers: true,
+        ..at(0, peers)
+    }
 }
 
 /// A racer that sets the scene.
 const fn alone(wish: Wish, node: usize, peers: &'static [usize]) -> Racer {
-    Racer { wish, runs_alone: true, ..at(node, peers) }
+    Racer {
+        wish,
+        runs_alone: true,
+        ..at(node, peers)
+    }
 }
 
 /// Leaves node 0 with a ballot that it may keep.
@@ -51,15 +59,32 @@ const SETTLE: Racer = alone(Wish::Read, 0, &[1, 2]);
 
 /// A copy of the one request that has an id.
 const fn copy_at(node: usize, peers: &'static [usize]) -> Racer {
-    Racer { wish: Wish::Count { condition: None, copies: 1 }, ..at(node, peers) }
+    Racer {
+        wish: Wish::Count {
+            condition: None,
+            copies: 1,
+        },
+        ..at(node, peers)
+    }
 }
 
 /// The same request, if it is refused until the item exists.
-const COUNT_IF_CREATED: Wish = Wish::Count { condition: Some(Condition::Exists), copies: 1 };
+const COUNT_IF_CREATED: Wish = Wish::Count {
+    condition: Some(Condition::Exists),
+    copies: 1,
+};
 
 const THREE: &[&[usize]] = &[&[0, 1, 2]];
-const NONE: Bounds =
-    Bounds { timeouts: 0, crashes: 0, wipes: 0, stalls: 0, hedges: 0, purges: 0, repairs: 0, steps: 40 };
+const NONE: Bounds = Bounds {
+    timeouts: 0,
+    crashes: 0,
+    wipes: 0,
+    stalls: 0,
+    hedges: 0,
+    purges: 0,
+    repairs: 0,
+    steps: 40,
+};
 
 const SCENARIOS: &[Scenario] = &[
     Scenario {
@@ -76,14 +101,27 @@ const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "two leaders, and a group without writes that finishes an idle proposal",
         versions: THREE,
-        racers: &[at(0, &[2, 1]), at(2, &[1, 0]), Racer { wish: Wish::Nothing, ..at(0, &[2, 1]) }],
+        racers: &[
+            at(0, &[2, 1]),
+            at(2, &[1, 0]),
+            Racer {
+                wish: Wish::Nothing,
+                ..at(0, &[2, 1])
+            },
+        ],
         bounds: Bounds { steps: 17, ..NONE },
         mutations: &[Mutation::EvaluatedOnRowsBeforeTheFinish],
     },
     Scenario {
         name: "another replica finishes the proposal of a leader that is still at work",
         versions: THREE,
-        racers: &[at(0, &[2, 1]), Racer { wish: Wish::Nothing, ..at(2, &[0]) }],
+        racers: &[
+            at(0, &[2, 1]),
+            Racer {
+                wish: Wish::Nothing,
+                ..at(2, &[0])
+            },
+        ],
         bounds: Bounds { steps: 26, ..NONE },
         mutations: &[Mutation::LineageIgnored],
     },
@@ -91,14 +129,22 @@ const SCENARIOS: &[Scenario] = &[
         name: "a leader whose disk stalls hands its proposal over, beside another leader",
         versions: THREE,
         racers: &[at(0, &[2, 1]), at(1, &[2, 0])],
-        bounds: Bounds { stalls: 1, steps: 16, ..NONE },
+        bounds: Bounds {
+            stalls: 1,
+            steps: 16,
+            ..NONE
+        },
         mutations: &[],
     },
     Scenario {
         name: "a leader whose disk stalls, and a request after that",
         versions: THREE,
         racers: &[at(0, &[2, 1]), at(0, &[2, 1])],
-        bounds: Bounds { stalls: 1, steps: 18, ..NONE },
+        bounds: Bounds {
+            stalls: 1,
+            steps: 18,
+            ..NONE
+        },
         mutations: &[Mutation::UnseenProposalTakenForVoid],
     },
     Scenario {
@@ -112,49 +158,103 @@ const SCENARIOS: &[Scenario] = &[
         name: "two leaders, a lost reply and a crash",
         versions: THREE,
         racers: &[at(0, &[2, 1]), at(1, &[2, 0])],
-        bounds: Bounds { timeouts: 1, crashes: 1, steps: 18, ..NONE },
+        bounds: Bounds {
+            timeouts: 1,
+            crashes: 1,
+            steps: 18,
+            ..NONE
+        },
         mutations: &[],
     },
     Scenario {
         name: "a plain write beside a conditional one",
         versions: THREE,
-        racers: &[Racer { wish: Wish::Plain, ..at(1, &[]) }, at(0, &[1, 2])],
-        bounds: Bounds { timeouts: 1, ..NONE },
-        mutations: &[Mutation::ConditionCheckedAtTheLeaderOnly, Mutation::RefusedWithoutTheRepair],
+        racers: &[
+            Racer {
+                wish: Wish::Plain,
+                ..at(1, &[])
+            },
+            at(0, &[1, 2]),
+        ],
+        bounds: Bounds {
+            timeouts: 1,
+            ..NONE
+        },
+        mutations: &[
+            Mutation::ConditionCheckedAtTheLeaderOnly,
+            Mutation::RefusedWithoutTheRepair,
+        ],
     },
     Scenario {
         name: "a leader whose own replica is late, and its successor",
         versions: THREE,
         racers: &[at(0, &[1]), at(0, &[1]), at(2, &[0])],
-        bounds: Bounds { timeouts: 1, steps: 22, ..NONE },
+        bounds: Bounds {
+            timeouts: 1,
+            steps: 22,
+            ..NONE
+        },
         mutations: &[],
     },
     Scenario {
         name: "two leaders, and the replica between them loses its disk",
         versions: THREE,
         racers: &[at(0, &[2]), at(1, &[2])],
-        bounds: Bounds { wipes: 1, steps: 16, ..NONE },
-        mutations: &[Mutation::RecoveringReplicaAccepts, Mutation::RegisterNotCopied],
+        bounds: Bounds {
+            wipes: 1,
+            steps: 16,
+            ..NONE
+        },
+        mutations: &[
+            Mutation::RecoveringReplicaAccepts,
+            Mutation::RegisterNotCopied,
+        ],
     },
     Scenario {
         name: "a replica without the rows learns of the finish, and another one loses its disk",
         versions: THREE,
-        racers: &[at(0, &[2]), Racer { wish: Wish::Nothing, waits: true, ..at(0, &[1]) }],
-        bounds: Bounds { wipes: 1, steps: 15, ..NONE },
+        racers: &[
+            at(0, &[2]),
+            Racer {
+                wish: Wish::Nothing,
+                waits: true,
+                ..at(0, &[1])
+            },
+        ],
+        bounds: Bounds {
+            wipes: 1,
+            steps: 15,
+            ..NONE
+        },
         mutations: &[Mutation::RegisterCoveredByOneRound],
     },
     Scenario {
         name: "one leader knows a newer layout version than the other",
         versions: &[&[0, 1, 2], &[0, 3, 4]],
-        racers: &[at(0, &[3, 2]), Racer { versions: 1, ..at(1, &[2]) }],
+        racers: &[
+            at(0, &[3, 2]),
+            Racer {
+                versions: 1,
+                ..at(1, &[2])
+            },
+        ],
         bounds: Bounds { steps: 20, ..NONE },
         mutations: &[Mutation::MajorityOfTheNewestVersionOnly],
     },
     Scenario {
         name: "a sole replica gains a second one",
         versions: &[&[0], &[0, 1]],
-        racers: &[at(0, &[1]), Racer { versions: 1, ..at(0, &[]) }],
-        bounds: Bounds { timeouts: 1, ..NONE },
+        racers: &[
+            at(0, &[1]),
+            Racer {
+                versions: 1,
+                ..at(0, &[])
+            },
+        ],
+        bounds: Bounds {
+            timeouts: 1,
+            ..NONE
+        },
         mutations: &[],
     },
     Scenario {
@@ -167,22 +267,41 @@ const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "two copies in one group",
         versions: THREE,
-        racers: &[Racer { wish: Wish::Count { condition: None, copies: 2 }, ..at(0, &[2, 1]) }],
-        bounds: Bounds { timeouts: 1, steps: 14, ..NONE },
+        racers: &[Racer {
+            wish: Wish::Count {
+                condition: None,
+                copies: 2,
+            },
+            ..at(0, &[2, 1])
+        }],
+        bounds: Bounds {
+            timeouts: 1,
+            steps: 14,
+            ..NONE
+        },
         mutations: &[Mutation::IdEvaluatedTwiceInAGroup],
     },
     Scenario {
         name: "copies at two leaders, a lost reply and a crash",
         versions: THREE,
         racers: &[copy_at(0, &[2, 1]), copy_at(1, &[2, 0])],
-        bounds: Bounds { timeouts: 1, crashes: 1, steps: 16, ..NONE },
+        bounds: Bounds {
+            timeouts: 1,
+            crashes: 1,
+            steps: 16,
+            ..NONE
+        },
         mutations: &[],
     },
     Scenario {
         name: "copies at two leaders, and purges",
         versions: THREE,
         racers: &[copy_at(0, &[2, 1]), copy_at(1, &[2, 0])],
-        bounds: Bounds { purges: 2, steps: 20, ..NONE },
+        bounds: Bounds {
+            purges: 2,
+            steps: 20,
+            ..NONE
+        },
         mutations: &[],
     },
     Scenario {
@@ -190,8 +309,15 @@ const SCENARIOS: &[Scenario] = &[
         versions: THREE,
         racers: &[
             copy_at(0, &[2]),
-            Racer { wish: Wish::Nothing, waits: true, ..at(0, &[2]) },
-            Racer { waits: true, ..copy_at(1, &[2]) },
+            Racer {
+                wish: Wish::Nothing,
+                waits: true,
+                ..at(0, &[2])
+            },
+            Racer {
+                waits: true,
+                ..copy_at(1, &[2])
+            },
         ],
         bounds: Bounds { purges: 2, ..NONE },
         mutations: &[
@@ -204,9 +330,19 @@ const SCENARIOS: &[Scenario] = &[
         name: "a plain write fulfils the condition between two copies",
         versions: THREE,
         racers: &[
-            Racer { wish: COUNT_IF_CREATED, ..at(0, &[2]) },
-            Racer { wish: Wish::Plain, ..at(2, &[]) },
-            Racer { wish: COUNT_IF_CREATED, waits: true, ..at(1, &[2]) },
+            Racer {
+                wish: COUNT_IF_CREATED,
+                ..at(0, &[2])
+            },
+            Racer {
+                wish: Wish::Plain,
+                ..at(2, &[])
+            },
+            Racer {
+                wish: COUNT_IF_CREATED,
+                waits: true,
+                ..at(1, &[2])
+            },
         ],
         bounds: Bounds { steps: 24, ..NONE },
         mutations: &[Mutation::RefusalNotRecorded],
@@ -216,17 +352,40 @@ const SCENARIOS: &[Scenario] = &[
         versions: THREE,
         racers: &[
             copy_at(0, &[2]),
-            Racer { wish: Wish::Nothing, waits: true, ..at(0, &[2]) },
-            Racer { waits: true, ..copy_at(1, &[2]) },
+            Racer {
+                wish: Wish::Nothing,
+                waits: true,
+                ..at(0, &[2])
+            },
+            Racer {
+                waits: true,
+                ..copy_at(1, &[2])
+            },
         ],
-        bounds: Bounds { wipes: 1, purges: 1, steps: 22, ..NONE },
+        bounds: Bounds {
+            wipes: 1,
+            purges: 1,
+            steps: 22,
+            ..NONE
+        },
         mutations: &[],
     },
     Scenario {
         name: "a sole replica gains a second one between two copies",
         versions: &[&[0], &[0, 1]],
-        racers: &[Racer { versions: 1, ..copy_at(0, &[]) }, copy_at(0, &[1])],
-        bounds: Bounds { timeouts: 1, crashes: 1, purges: 1, ..NONE },
+        racers: &[
+            Racer {
+                versions: 1,
+                ..copy_at(0, &[])
+            },
+            copy_at(0, &[1]),
+        ],
+        bounds: Bounds {
+            timeouts: 1,
+            crashes: 1,
+            purges: 1,
+            ..NONE
+        },
         mutations: &[],
     },
     Scenario {
@@ -234,11 +393,21 @@ const SCENARIOS: &[Scenario] = &[
         versions: THREE,
         // The first read gives its leader a finished proposal, so that the second needs none.
         racers: &[
-            Racer { wish: Wish::Read, ..at(0, &[2]) },
-            Racer { wish: Wish::Read, ..at(0, &[2]) },
+            Racer {
+                wish: Wish::Read,
+                ..at(0, &[2])
+            },
+            Racer {
+                wish: Wish::Read,
+                ..at(0, &[2])
+            },
             copy_at(1, &[0]),
         ],
-        bounds: Bounds { repairs: 1, steps: 27, ..NONE },
+        bounds: Bounds {
+            repairs: 1,
+            steps: 27,
+            ..NONE
+        },
         mutations: &[Mutation::NewerProposalReadInPart],
     },
     Scenario {
@@ -246,17 +415,40 @@ const SCENARIOS: &[Scenario] = &[
         versions: THREE,
         racers: &[
             copy_at(0, &[2]),
-            Racer { wish: Wish::Read, waits: true, ..at(1, &[2]) },
-            Racer { wish: Wish::Nothing, waits: true, ..at(0, &[2]) },
+            Racer {
+                wish: Wish::Read,
+                waits: true,
+                ..at(1, &[2])
+            },
+            Racer {
+                wish: Wish::Nothing,
+                waits: true,
+                ..at(0, &[2])
+            },
         ],
-        bounds: Bounds { crashes: 1, steps: 20, ..NONE },
+        bounds: Bounds {
+            crashes: 1,
+            steps: 20,
+            ..NONE
+        },
         mutations: &[Mutation::AnsweredBeforeTheFirstProposal],
     },
     Scenario {
         name: "a read of two items after their leader may have crashed",
         versions: THREE,
-        racers: &[copy_at(0, &[2]), Racer { wish: Wish::Read, ..at(1, &[2]) }],
-        bounds: Bounds { crashes: 1, repairs: 1, steps: 18, ..NONE },
+        racers: &[
+            copy_at(0, &[2]),
+            Racer {
+                wish: Wish::Read,
+                ..at(1, &[2])
+            },
+        ],
+        bounds: Bounds {
+            crashes: 1,
+            repairs: 1,
+            steps: 18,
+            ..NONE
+        },
         mutations: &[],
     },
     Scenario {
@@ -266,9 +458,17 @@ const SCENARIOS: &[Scenario] = &[
             SETTLE,
             alone(Wish::Plain, 1, &[2]),
             offer(&[1, 2]),
-            Racer { wish: Wish::Nothing, waits: true, ..at(0, &[2]) },
+            Racer {
+                wish: Wish::Nothing,
+                waits: true,
+                ..at(0, &[2])
+            },
         ],
-        bounds: Bounds { timeouts: 1, steps: 18, ..NONE },
+        bounds: Bounds {
+            timeouts: 1,
+            steps: 18,
+            ..NONE
+        },
         mutations: &[
             Mutation::OfferAcceptedOverOtherRows,
             Mutation::OfferAcceptedByTheLeaderFirst,
@@ -282,9 +482,17 @@ const SCENARIOS: &[Scenario] = &[
             SETTLE,
             alone(Wish::Plain, 2, &[]),
             offer(&[1, 2]),
-            Racer { wish: Wish::Nothing, waits: true, ..at(1, &[2]) },
+            Racer {
+                wish: Wish::Nothing,
+                waits: true,
+                ..at(1, &[2])
+            },
         ],
-        bounds: Bounds { hedges: 1, steps: 18, ..NONE },
+        bounds: Bounds {
+            hedges: 1,
+            steps: 18,
+            ..NONE
+        },
         mutations: &[Mutation::SentOfferWithdrawn],
     },
     Scenario {
@@ -302,16 +510,31 @@ const SCENARIOS: &[Scenario] = &[
             alone(Wish::Nothing, 1, &[2]),
             SETTLE,
             alone(Wish::Plain, 0, &[1, 2]),
-            Racer { wish: COUNT_IF_CREATED, ..offer(&[2, 1]) },
+            Racer {
+                wish: COUNT_IF_CREATED,
+                ..offer(&[2, 1])
+            },
         ],
-        bounds: Bounds { purges: 1, timeouts: 1, steps: 16, ..NONE },
-        mutations: &[Mutation::OfferAcceptedOverAnOutcome, Mutation::OfferAcceptedOverAPurge],
+        bounds: Bounds {
+            purges: 1,
+            timeouts: 1,
+            steps: 16,
+            ..NONE
+        },
+        mutations: &[
+            Mutation::OfferAcceptedOverAnOutcome,
+            Mutation::OfferAcceptedOverAPurge,
+        ],
     },
     Scenario {
         name: "a leader of five replicas that lacks an acknowledged write",
         versions: &[&[0, 1, 2, 3, 4]],
         racers: &[SETTLE, alone(Wish::Plain, 4, &[2, 3]), offer(&[1, 2, 3])],
-        bounds: Bounds { hedges: 1, steps: 12, ..NONE },
+        bounds: Bounds {
+            hedges: 1,
+            steps: 12,
+            ..NONE
+        },
         mutations: &[Mutation::OfferCheckedByAMinority],
     },
     Scenario {
@@ -319,45 +542,103 @@ const SCENARIOS: &[Scenario] = &[
         versions: THREE,
         racers: &[
             SETTLE,
-            Racer { wish: Wish::Plain, ..at(1, &[]) },
-            Racer { wish: Wish::Take, ..offer(&[2, 1]) },
+            Racer {
+                wish: Wish::Plain,
+                ..at(1, &[])
+            },
+            Racer {
+                wish: Wish::Take,
+                ..offer(&[2, 1])
+            },
         ],
-        bounds: Bounds { timeouts: 1, steps: 14, ..NONE },
+        bounds: Bounds {
+            timeouts: 1,
+            steps: 14,
+            ..NONE
+        },
         mutations: &[Mutation::TakeTrustsTheLeadersKeys],
     },
     Scenario {
         name: "an offer beside a plain write and another leader, a lost reply and a crash",
         versions: THREE,
-        racers: &[SETTLE, Racer { wish: Wish::Plain, ..at(1, &[]) }, offer(&[1, 2]), at(2, &[1, 0])],
-        bounds: Bounds { timeouts: 1, crashes: 1, steps: 15, ..NONE },
+        racers: &[
+            SETTLE,
+            Racer {
+                wish: Wish::Plain,
+                ..at(1, &[])
+            },
+            offer(&[1, 2]),
+            at(2, &[1, 0]),
+        ],
+        bounds: Bounds {
+            timeouts: 1,
+            crashes: 1,
+            steps: 15,
+            ..NONE
+        },
         mutations: &[],
     },
     Scenario {
         name: "an offer of a leader whose disk stalls, with a value at one replica",
         versions: THREE,
-        racers: &[SETTLE, alone(Wish::Plain, 2, &[]), offer(&[1, 2]), offer(&[2, 1])],
-        bounds: Bounds { stalls: 1, hedges: 1, steps: 18, ..NONE },
+        racers: &[
+            SETTLE,
+            alone(Wish::Plain, 2, &[]),
+            offer(&[1, 2]),
+            offer(&[2, 1]),
+        ],
+        bounds: Bounds {
+            stalls: 1,
+            hedges: 1,
+            steps: 18,
+            ..NONE
+        },
         mutations: &[],
     },
     Scenario {
         name: "an offer beside another leader, and the replica between them loses its disk",
         versions: THREE,
         racers: &[SETTLE, offer(&[2]), at(1, &[2])],
-        bounds: Bounds { wipes: 1, steps: 18, ..NONE },
+        bounds: Bounds {
+            wipes: 1,
+            steps: 18,
+            ..NONE
+        },
         mutations: &[],
     },
     Scenario {
         name: "an offer beside a leader that knows a newer layout version",
         versions: &[&[0, 1, 2], &[0, 3, 4]],
-        racers: &[Racer { versions: 1, ..SETTLE }, Racer { versions: 1, ..offer(&[1]) }, at(2, &[0, 3, 4])],
+        racers: &[
+            Racer {
+                versions: 1,
+                ..SETTLE
+            },
+            Racer {
+                versions: 1,
+                ..offer(&[1])
+            },
+            at(2, &[0, 3, 4]),
+        ],
         bounds: Bounds { steps: 18, ..NONE },
         mutations: &[],
     },
     Scenario {
         name: "an offer and its copy at another leader, with a lost reply",
         versions: THREE,
-        racers: &[SETTLE, Racer { offers: true, ..copy_at(0, &[1, 2]) }, copy_at(2, &[1, 0])],
-        bounds: Bounds { timeouts: 1, steps: 18, ..NONE },
+        racers: &[
+            SETTLE,
+            Racer {
+                offers: true,
+                ..copy_at(0, &[1, 2])
+            },
+            copy_at(2, &[1, 0]),
+        ],
+        bounds: Bounds {
+            timeouts: 1,
+            steps: 18,
+            ..NONE
+        },
         mutations: &[],
     },
 ];
@@ -397,21 +678,44 @@ fn search(scenario: &Scenario, mutation: Option<Mutation>) -> SearchResult {
         }
     }
     turn_on(None);
-    SearchResult { states: seen.len(), won, broken }
+    SearchResult {
+        states: seen.len(),
+        won,
+        broken,
+    }
 }
 
 /// All scenarios in a whole test run, and only those with a name in `sample` in a short one.
 fn scenarios(sample: &[&str]) -> Vec<&'static Scenario> {
-    let named = |name: &&str| SCENARIOS.iter().find(|scenario| scenario.name == *name).expect("a scenario");
-    tried(SCENARIOS.iter().collect(), sample.iter().map(named).collect())
+    let named = |name: &&str| {
+        SCENARIOS
+            .iter()
+            .find(|scenario| scenario.name == *name)
+            .expect("a scenario")
+    };
+    tried(
+        SCENARIOS.iter().collect(),
+        sample.iter().map(named).collect(),
+    )
 }
 
 #[test]
 fn no_interleaving_of_racers_makes_two_winners() {
-    for scenario in scenarios(&["a sole replica gains a second one", "two copies in one group"]) {
+    for scenario in scenarios(&[
+        "a sole replica gains a second one",
+        "two copies in one group",
+    ]) {
         let found = search(scenario, None);
-        println!("{}: {} states, a racer has won in {}", scenario.name, found.states, found.won);
-        assert!(found.broken.is_none(), "{}: {}", scenario.name, found.broken.unwrap_or_default());
+        println!(
+            "{}: {} states, a racer has won in {}",
+            scenario.name, found.states, found.won
+        );
+        assert!(
+            found.broken.is_none(),
+            "{}: {}",
+            scenario.name,
+            found.broken.unwrap_or_default()
+        );
         assert!(found.won > 0, "{}: no racer ever won", scenario.name);
     }
 }

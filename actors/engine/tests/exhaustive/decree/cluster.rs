@@ -32,11 +32,11 @@ pub(super) enum Step {
     ArriveUnstored { message: usize },
     /// A node starts again.
     Crash { at: usize },
-    /// A node restarts with an older state of its disk, where state 0 is an empty disk. It learns of the loss before it
-    /// answers any message.
+    /// A node restarts with an older state of its disk, where state 0 is an empty disk. It learns
+    /// of the loss before it answers any message.
     Lose { at: usize, state: usize },
-    /// A node that forgot its promises asks another node and receives the answer. This is one step, because the first
-    /// node does nothing else in between.
+    /// A node that forgot its promises asks another node and receives the answer. This is one step,
+    /// because the first node does nothing else in between.
     Recall { at: usize, of: usize },
 }
 
@@ -84,13 +84,19 @@ impl<T: Hash> Hashed<T> {
     fn new(it: T) -> Rc<Hashed<T>> {
         let mut hasher = DefaultHasher::new();
         it.hash(&mut hasher);
-        Rc::new(Hashed { it, hash: hasher.finish() })
+        Rc::new(Hashed {
+            it,
+            hash: hasher.finish(),
+        })
     }
 }
 
 impl Default for Hashed<Node> {
     fn default() -> Hashed<Node> {
-        Hashed { it: Node::default(), hash: 0 }
+        Hashed {
+            it: Node::default(),
+            hash: 0,
+        }
     }
 }
 
@@ -104,12 +110,20 @@ fn at(id: NodeId) -> usize {
 
 /// The decree that an operator's change makes.
 fn decree(text: &str) -> Decree {
-    Decree { number: NUMBER, founders: BTreeSet::new(), rows: vec![(text.into(), Vec::new())] }
+    Decree {
+        number: NUMBER,
+        founders: BTreeSet::new(),
+        rows: vec![(text.into(), Vec::new())],
+    }
 }
 
 /// The text that identifies a decree.
 fn text(decree: &Decree) -> String {
-    decree.rows.iter().map(|(key, _)| String::from_utf8_lossy(key)).collect()
+    decree
+        .rows
+        .iter()
+        .map(|(key, _)| String::from_utf8_lossy(key))
+        .collect()
 }
 
 fn voters() -> BTreeSet<NodeId> {
@@ -120,7 +134,9 @@ impl Cluster {
     pub(super) fn fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         (&self.chosen, self.applies, self.crashes, self.losses).hash(&mut hasher);
-        self.nodes.iter().for_each(|node| node.hash.hash(&mut hasher));
+        self.nodes
+            .iter()
+            .for_each(|node| node.hash.hash(&mut hasher));
         // The order of the messages makes no difference.
         let hashes = self.messages.iter().map(|message| message.hash);
         hashes.fold(0, u64::wrapping_add).hash(&mut hasher);
@@ -129,8 +145,12 @@ impl Cluster {
 
     /// A decree that was chosen must have been accepted by a majority, and no number has two.
     pub(super) fn check(&self) -> Result<(), &'static str> {
-        let acceptors =
-            |text: &String| self.nodes.iter().filter(|node| node.it.accepted.contains(text)).count();
+        let acceptors = |text: &String| {
+            self.nodes
+                .iter()
+                .filter(|node| node.it.accepted.contains(text))
+                .count()
+        };
         if self.chosen.len() > 1 {
             return Err("two decrees were chosen");
         }
@@ -169,7 +189,10 @@ impl Cluster {
                 next.extend((0..node.it.earlier.len()).map(|state| Step::Lose { at, state }));
             }
             let questions = node.it.recall.iter().flat_map(AcceptorRecovery::requests);
-            next.extend(questions.map(|(of, _)| Step::Recall { at, of: self::at(of) }));
+            next.extend(questions.map(|(of, _)| Step::Recall {
+                at,
+                of: self::at(of),
+            }));
         }
         next
     }
@@ -191,7 +214,13 @@ impl Cluster {
                 let Message { from, to, body } = &self.messages[message].clone().it;
                 let answer = self.nodes[*to].it.acceptor.clone().answer(body.clone());
                 self.crash(*to);
-                answer.into_iter().for_each(|body| self.send(Message { from: *to, to: *from, body }));
+                answer.into_iter().for_each(|body| {
+                    self.send(Message {
+                        from: *to,
+                        to: *from,
+                        body,
+                    })
+                });
             }
             Step::Crash { at } => self.crash(at),
             Step::Lose { at, state } => self.lose(at, state),
@@ -216,11 +245,17 @@ impl Cluster {
     }
 
     fn recall(&mut self, at: usize, of: usize) {
-        let Some(mut recall) = self.nodes[at].it.recall.clone() else { return };
+        let Some(mut recall) = self.nodes[at].it.recall.clone() else {
+            return;
+        };
         let question = recall.requests().into_iter().find(|(to, _)| *to == id(of));
-        let Some((_, question)) = question else { return };
+        let Some((_, question)) = question else {
+            return;
+        };
         let mut acceptor = self.nodes[of].it.acceptor.clone();
-        let Some(answer) = acceptor.answer(question) else { return };
+        let Some(answer) = acceptor.answer(question) else {
+            return;
+        };
         self.change(of, |node| node.store(acceptor));
         recall.on_reply(id(of), &answer);
         self.change(at, |node| match recall.recovered() {
@@ -237,16 +272,24 @@ impl Cluster {
         let mut acceptor = self.nodes[*to].it.acceptor.clone();
         if let Some(answer) = acceptor.answer(body.clone()) {
             let accepted = match (body, &answer) {
-                (DecreeMessage::Accept { decree, .. }, DecreeMessage::Accepted { .. }) => Some(text(decree)),
+                (DecreeMessage::Accept { decree, .. }, DecreeMessage::Accepted { .. }) => {
+                    Some(text(decree))
+                }
                 _ => None,
             };
             self.change(*to, |node| {
                 node.store(acceptor);
                 node.accepted.extend(accepted);
             });
-            return self.send(Message { from: *to, to: *from, body: answer });
+            return self.send(Message {
+                from: *to,
+                to: *from,
+                body: answer,
+            });
         }
-        let Some(mut proposer) = self.nodes[*to].it.proposer.clone() else { return };
+        let Some(mut proposer) = self.nodes[*to].it.proposer.clone() else {
+            return;
+        };
         let goes_on = proposer.on_reply(id(*from), body.clone());
         if goes_on {
             proposer.propose(self.nodes[*to].it.mine.clone());
@@ -259,9 +302,18 @@ impl Cluster {
     }
 
     fn ask(&mut self, from: usize) {
-        let questions = self.nodes[from].it.proposer.as_ref().map(Proposer::requests).unwrap_or_default();
+        let questions = self.nodes[from]
+            .it
+            .proposer
+            .as_ref()
+            .map(Proposer::requests)
+            .unwrap_or_default();
         for (to, body) in questions {
-            self.send(Message { from, to: at(to), body });
+            self.send(Message {
+                from,
+                to: at(to),
+                body,
+            });
         }
     }
 
@@ -276,7 +328,8 @@ impl Cluster {
 impl Node {
     fn store(&mut self, acceptor: Acceptor) {
         if acceptor != self.acceptor {
-            self.earlier.push(std::mem::replace(&mut self.acceptor, acceptor));
+            self.earlier
+                .push(std::mem::replace(&mut self.acceptor, acceptor));
         }
     }
 }
@@ -290,11 +343,18 @@ pub(super) fn tell(before: &[Step], way: &[Step]) -> String {
             Step::Apply { at } => format!("node {at} applies"),
             Step::Crash { at } => format!("node {at} crashes"),
             Step::Lose { at, state: 0 } => format!("node {at} starts with an empty disk"),
-            Step::Lose { at, state } => format!("node {at} starts with its disk as of change {state}"),
-            Step::Recall { at, of } => format!("node {at} asks node {of} what it may have promised"),
+            Step::Lose { at, state } => {
+                format!("node {at} starts with its disk as of change {state}")
+            }
+            Step::Recall { at, of } => {
+                format!("node {at} asks node {of} what it may have promised")
+            }
             Step::Arrive { message } => cluster.messages[*message].it.tell(),
             Step::ArriveUnstored { message } => {
-                format!("{}, whose answer is not stored before a crash", cluster.messages[*message].it.tell())
+                format!(
+                    "{}, whose answer is not stored before a crash",
+                    cluster.messages[*message].it.tell()
+                )
             }
         };
         scenario += &format!("  {what}\n");
@@ -307,11 +367,19 @@ impl Message {
     fn tell(&self) -> String {
         let what = match &self.body {
             DecreeMessage::Prepare { ballot, .. } => format!("prepare {}", ballot.round),
-            DecreeMessage::Promise { ballot, accepted, .. } => {
+            DecreeMessage::Promise {
+                ballot, accepted, ..
+            } => {
                 let accepted = accepted.as_ref().map(|accepted| text(&accepted.decree));
-                format!("promise {} ({})", ballot.round, accepted.as_deref().unwrap_or("nothing accepted"))
+                format!(
+                    "promise {} ({})",
+                    ballot.round,
+                    accepted.as_deref().unwrap_or("nothing accepted")
+                )
             }
-            DecreeMessage::Accept { ballot, decree } => format!("accept {} ({})", ballot.round, text(decree)),
+            DecreeMessage::Accept { ballot, decree } => {
+                format!("accept {} ({})", ballot.round, text(decree))
+            }
             DecreeMessage::Accepted { ballot, .. } => format!("accepted {}", ballot.round),
             DecreeMessage::Refused { ballot, .. } => format!("refused {}", ballot.round),
         };

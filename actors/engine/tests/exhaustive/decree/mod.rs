@@ -1,10 +1,11 @@
-//! Every interleaving of the next decree of the control plane: three nodes vote, and operators propose changes at two
-//! of them.
+//! Every interleaving of the next decree of the control plane: three nodes vote, and operators
+//! propose changes at two of them.
 //!
-//! The acceptors and proposers are the production cores. A message may arrive at any time after it was sent, any number
-//! of times, or never. A node that crashes keeps what its acceptor stored and forgets what it proposed. A node whose
-//! disk is lost or rolled back also forgets its promises. Storing and answering are one step: no other node can observe
-//! the state in between, and a crash there equals a lost answer.
+//! The acceptors and proposers are the production cores. A message may arrive at any time after it
+//! was sent, any number of times, or never. A node that crashes keeps what its acceptor stored and
+//! forgets what it proposed. A node whose disk is lost or rolled back also forgets its promises.
+//! Storing and answering are one step: no other node can observe the state in between, and a crash
+//! there equals a lost answer.
 
 mod cluster;
 
@@ -26,9 +27,9 @@ fn first_has_passed() -> Vec<Step> {
     until(ProposerPhase::Chosen)
 }
 
-/// The third node made a promise to a second proposer, and that answer is in flight. It then lost its disk and recalled
-/// its state from the others. Finally it and the first node receive the first proposal, and the second proposer's own
-/// acceptor receives its prepare message.
+/// The third node made a promise to a second proposer, and that answer is in flight. It then lost
+/// its disk and recalled its state from the others. Finally it and the first node receive the first
+/// proposal, and the second proposer's own acceptor receives its prepare message.
 fn third_has_recalled() -> Vec<Step> {
     let mut way = until(ProposerPhase::Proposed);
     let mut cluster = Cluster::default();
@@ -37,11 +38,17 @@ fn third_has_recalled() -> Vec<Step> {
         cluster.apply(step);
         way.push(step);
     };
-    // The last messages are the first proposer's and then the second proposer's, each to all three nodes.
+    // The last messages are the first proposer's and then the second proposer's, each to all three
+    // nodes.
     let accepts = cluster.messages.len() - NODES;
     let prepares = cluster.messages.len();
     go(&mut cluster, Step::Apply { at: 1 });
-    go(&mut cluster, Step::Arrive { message: prepares + 2 });
+    go(
+        &mut cluster,
+        Step::Arrive {
+            message: prepares + 2,
+        },
+    );
     go(&mut cluster, Step::Lose { at: 2, state: 0 });
     for of in [0, 1, 0, 1] {
         go(&mut cluster, Step::Recall { at: 2, of });
@@ -58,7 +65,12 @@ fn until(stage: ProposerPhase) -> Vec<Step> {
     let mut cluster = Cluster::default();
     cluster.apply(way[0]);
     let mut message = 0;
-    while cluster.nodes[0].it.proposer.as_ref().is_some_and(|proposer| proposer.stage() != stage) {
+    while cluster.nodes[0]
+        .it
+        .proposer
+        .as_ref()
+        .is_some_and(|proposer| proposer.stage() != stage)
+    {
         if cluster.messages[message].it.from != 2 && cluster.messages[message].it.to != 2 {
             way.push(Step::Arrive { message });
             cluster.apply(Step::Arrive { message });
@@ -98,7 +110,10 @@ fn search(scenario: &Scenario, mutation: Option<Mutation>) -> SearchResult {
             ways.insert(fingerprint, Some((before, step)));
             chosen += usize::from(!next.chosen.is_empty());
             if let Err(what) = next.check() {
-                broken = Some(format!("{what}:\n{}", tell(&way, &way_to(&ways, fingerprint))));
+                broken = Some(format!(
+                    "{what}:\n{}",
+                    tell(&way, &way_to(&ways, fingerprint))
+                ));
                 break 'search;
             }
             if steps_left > 1 {
@@ -107,7 +122,11 @@ fn search(scenario: &Scenario, mutation: Option<Mutation>) -> SearchResult {
         }
     }
     turn_on(None);
-    SearchResult { states: ways.len(), chosen, broken }
+    SearchResult {
+        states: ways.len(),
+        chosen,
+        broken,
+    }
 }
 
 fn way_to(ways: &HashMap<u64, Option<(u64, Step)>>, state: u64) -> Vec<Step> {
@@ -137,51 +156,103 @@ const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "two operators at once",
         before: beginning,
-        bounds: Bounds { applies: 2, crashes: 0, losses: 0, steps: 11 },
+        bounds: Bounds {
+            applies: 2,
+            crashes: 0,
+            losses: 0,
+            steps: 11,
+        },
         mutations: &[Mutation::DecreeWithoutMajority],
     },
     Scenario {
         name: "a second one, at either node, when the first has proposed",
         before: first_has_proposed,
-        bounds: Bounds { applies: 2, crashes: 1, losses: 0, steps: 8 },
-        mutations: &[Mutation::AcceptorAnswersBeforePersist, Mutation::BallotUsedAgain],
+        bounds: Bounds {
+            applies: 2,
+            crashes: 1,
+            losses: 0,
+            steps: 8,
+        },
+        mutations: &[
+            Mutation::AcceptorAnswersBeforePersist,
+            Mutation::BallotUsedAgain,
+        ],
     },
     Scenario {
         name: "a second one, at either node, when the first has come through",
         before: first_has_passed,
-        bounds: Bounds { applies: 2, crashes: 1, losses: 0, steps: 10 },
+        bounds: Bounds {
+            applies: 2,
+            crashes: 1,
+            losses: 0,
+            steps: 10,
+        },
         mutations: &[Mutation::AcceptedDecreeNotReported],
     },
     Scenario {
         name: "a second one, when the first has come through and any node may lose its disk",
         before: first_has_passed,
-        bounds: Bounds { applies: 2, crashes: 0, losses: 1, steps: 10 },
+        bounds: Bounds {
+            applies: 2,
+            crashes: 0,
+            losses: 1,
+            steps: 10,
+        },
         mutations: &[Mutation::RecoveringAcceptorPromises],
     },
     Scenario {
         name: "two at once, when a node has lost its disk and a promise",
         before: third_has_recalled,
-        bounds: Bounds { applies: 2, crashes: 0, losses: 1, steps: 11 },
+        bounds: Bounds {
+            applies: 2,
+            crashes: 0,
+            losses: 1,
+            steps: 11,
+        },
         mutations: &[Mutation::RecoveryWithoutANewBallot],
     },
 ];
 
 #[test]
 fn no_interleaving_of_two_proposals_makes_two_decrees() {
-    for scenario in SCENARIOS.iter().filter(|scenario| tried(true, scenario.bounds.losses == 0)) {
+    for scenario in SCENARIOS
+        .iter()
+        .filter(|scenario| tried(true, scenario.bounds.losses == 0))
+    {
         let steps = scenario.bounds.steps - tried(0, STEPS_LEFT_OUT);
-        let scenario = &Scenario { bounds: Bounds { steps, ..scenario.bounds }, ..*scenario };
+        let scenario = &Scenario {
+            bounds: Bounds {
+                steps,
+                ..scenario.bounds
+            },
+            ..*scenario
+        };
         let found = search(scenario, None);
-        println!("{}: {} states, a decree was chosen in {}", scenario.name, found.states, found.chosen);
-        assert!(found.broken.is_none(), "{}: {}", scenario.name, found.broken.unwrap_or_default());
-        assert!(found.chosen > 0, "{}: nothing was ever chosen", scenario.name);
+        println!(
+            "{}: {} states, a decree was chosen in {}",
+            scenario.name, found.states, found.chosen
+        );
+        assert!(
+            found.broken.is_none(),
+            "{}: {}",
+            scenario.name,
+            found.broken.unwrap_or_default()
+        );
+        assert!(
+            found.chosen > 0,
+            "{}: nothing was ever chosen",
+            scenario.name
+        );
     }
 }
 
 #[test]
 fn every_mutation_of_a_decree_is_caught() {
     // The mutations about lost disks take a hundred thousand states to catch.
-    for scenario in SCENARIOS.iter().filter(|scenario| tried(true, scenario.bounds.losses == 0)) {
+    for scenario in SCENARIOS
+        .iter()
+        .filter(|scenario| tried(true, scenario.bounds.losses == 0))
+    {
         for mutation in scenario.mutations {
             let found = search(scenario, Some(*mutation));
             let states = found.states;
@@ -190,7 +261,11 @@ fn every_mutation_of_a_decree_is_caught() {
                 scenario.name,
                 found.broken.as_deref().unwrap_or("nothing")
             );
-            assert!(found.broken.is_some(), "{}: {mutation:?} breaks nothing", scenario.name);
+            assert!(
+                found.broken.is_some(),
+                "{}: {mutation:?} breaks nothing",
+                scenario.name
+            );
         }
     }
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 use tokio::time::sleep;
 use troupe_base::limits::LINK_SILENCE_MS_MAX;
 
-/// What is wrong with the cluster, again and again. One replica, the *victim*, is drawn for the whole run.
+/// What is wrong with the cluster, again and again. One replica, the *victim*, is drawn for the
+/// whole run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Trouble {
     Nothing,
@@ -17,7 +18,8 @@ pub(super) enum Trouble {
     CutLink,
     /// It falls silent, and its links go down only when they notice that.
     HungNode,
-    /// Its links go down, its clients are dropped, and its change log ends. Its shards keep running.
+    /// Its links go down, its clients are dropped, and its change log ends. Its shards keep
+    /// running.
     Restart,
     /// The same for all replicas at once.
     RestartOfAll,
@@ -68,7 +70,9 @@ impl Run {
             }
             Trouble::HungNode => {
                 self.down.replace(vec![victim]);
-                nodes.iter().for_each(|node| cluster.network.cut(nodes[victim].id, node.id));
+                nodes
+                    .iter()
+                    .for_each(|node| cluster.network.cut(nodes[victim].id, node.id));
                 sleep(Duration::from_millis(LINK_SILENCE_MS_MAX)).await;
                 cluster.sever(victim);
                 sleep(self.time_below(3000)).await;
@@ -93,7 +97,10 @@ impl Run {
         sleep(self.time_below(2000)).await;
         for node in nodes {
             // The log ends as soon as the node's own clients have gone.
-            while !self.cluster.nodes[*node].shards.change_logs().drop_if_unused(troupe_test_engines::BUCKET)
+            while !self.cluster.nodes[*node]
+                .shards
+                .change_logs()
+                .drop_if_unused(troupe_test_engines::BUCKET)
             {
                 sleep(Duration::from_millis(10)).await;
             }
@@ -104,11 +111,16 @@ impl Run {
     /// Draws new delays for all links, for ever.
     pub(super) async fn keep_delaying(&self, trouble: Trouble, victim: usize) {
         let nodes = &self.cluster.nodes;
-        let is_slow = |node| node == victim && matches!(trouble, Trouble::SlowNode | Trouble::Several);
+        let is_slow =
+            |node| node == victim && matches!(trouble, Trouble::SlowNode | Trouble::Several);
         loop {
-            for (from, to) in (0..nodes.len()).flat_map(|from| (0..nodes.len()).map(move |to| (from, to))) {
+            for (from, to) in
+                (0..nodes.len()).flat_map(|from| (0..nodes.len()).map(move |to| (from, to)))
+            {
                 let delay = self.time_below(if is_slow(from) || is_slow(to) { 60 } else { 6 });
-                self.cluster.network.delay(nodes[from].id, nodes[to].id, delay);
+                self.cluster
+                    .network
+                    .delay(nodes[from].id, nodes[to].id, delay);
             }
             sleep(Duration::from_millis(1) + self.time_below(100)).await;
         }

@@ -1,4 +1,5 @@
-//! A client that keeps a copy by a watch. It applies the events in order, and resumes from its last position at any node.
+//! A client that keeps a copy by a watch. It applies the events in order, and resumes from its last
+//! position at any node.
 
 use super::oracle::{Items, Key, Oracle, set};
 use super::{PREFIX, Run};
@@ -49,9 +50,10 @@ impl<P: Clone> Received<P> {
             FeedEvent::Reset(key, _, position) => {
                 Received::Reset(key.map(|key| key.as_str().to_owned()), position.clone())
             }
-            FeedEvent::Item(partition, sort_key, item) => {
-                Received::Item((partition.key.as_str().to_owned(), sort_key.to_owned()), texts(item))
-            }
+            FeedEvent::Item(partition, sort_key, item) => Received::Item(
+                (partition.key.as_str().to_owned(), sort_key.to_owned()),
+                texts(item),
+            ),
             FeedEvent::Prune { .. } => panic!("this follower does not prune"),
             FeedEvent::Ready => Received::Ready,
             FeedEvent::Position(position) => Received::Position(position.clone()),
@@ -63,7 +65,8 @@ impl Follower {
     fn apply<P>(&mut self, event: Received<P>, position: &mut P, oracle: &Oracle) {
         match event {
             Received::Reset(dropped, reached) => {
-                self.copy.retain(|(key, _), _| dropped.as_ref().is_some_and(|dropped| dropped != key));
+                self.copy
+                    .retain(|(key, _), _| dropped.as_ref().is_some_and(|dropped| dropped != key));
                 self.resets += usize::from(std::mem::take(&mut self.is_whole));
                 *position = reached;
             }
@@ -71,7 +74,8 @@ impl Follower {
             Received::Ready => {
                 self.is_whole = true;
                 let lacks_since = oracle.lacks_since(&self.copy);
-                self.early_readies += usize::from(lacks_since.is_some() && lacks_since < self.connected);
+                self.early_readies +=
+                    usize::from(lacks_since.is_some() && lacks_since < self.connected);
             }
             Received::Position(reached) => *position = reached,
         }
@@ -86,24 +90,36 @@ pub(crate) fn list_feed(
     prunes: bool,
 ) -> PartitionsFeed {
     let with_marker = |key: &&str| {
-        let marker = markers.iter().find(|(hash, _)| *hash == partition(key).hash);
-        (partition(key), marker.map(|(_, marker)| marker.clone()).unwrap_or_default())
+        let marker = markers
+            .iter()
+            .find(|(hash, _)| *hash == partition(key).hash);
+        (
+            partition(key),
+            marker.map(|(_, marker)| marker.clone()).unwrap_or_default(),
+        )
     };
     replicas.partitions_feed(watch::channel(()).1, keys.iter().map(with_marker), prunes)
 }
 
 impl Run {
-    /// Follows for ever. A steady follower leaves a node only when that goes down. A restless one leaves soon, and often
-    /// between two events of a page.
-    pub(super) async fn keep_following(&self, follower: &RefCell<Follower>, scope: Scope, is_restless: bool) {
+    /// Follows for ever. A steady follower leaves a node only when that goes down. A restless one
+    /// leaves soon, and often between two events of a page.
+    pub(super) async fn keep_following(
+        &self,
+        follower: &RefCell<Follower>,
+        scope: Scope,
+        is_restless: bool,
+    ) {
         match scope {
             Scope::Bucket => {
-                let open =
-                    |replicas: Replicas, position| replicas.bucket_feed(BUCKET, PREFIX.to_owned(), position);
+                let open = |replicas: Replicas, position| {
+                    replicas.bucket_feed(BUCKET, PREFIX.to_owned(), position)
+                };
                 self.keep_connecting(follower, is_restless, open).await;
             }
             Scope::List => {
-                let open = |replicas, markers| list_feed(&replicas, &super::WATCHED, &markers, false);
+                let open =
+                    |replicas, markers| list_feed(&replicas, &super::WATCHED, &markers, false);
                 self.keep_connecting(follower, is_restless, open).await;
             }
         }
@@ -124,7 +140,11 @@ impl Run {
             }
             // With short connections alone, it would fall ever further behind the writers.
             let is_short = is_restless && !self.is_ending.get() && self.below(4) > 0;
-            let events_max = if is_short { 1 + self.below(12) } else { usize::MAX };
+            let events_max = if is_short {
+                1 + self.below(12)
+            } else {
+                usize::MAX
+            };
             let leaves_at = Instant::now() + self.time_below(if is_short { 1000 } else { 4000 });
             let stays = || !is_restless || self.is_ending.get() || Instant::now() < leaves_at;
             let left = async {
@@ -153,10 +173,14 @@ impl Run {
     ) {
         loop {
             let mut page = Vec::new();
-            let outcome = feed.next_page(usize::MAX, &mut |event| page.push(Received::of(&event))).await;
+            let outcome = feed
+                .next_page(usize::MAX, &mut |event| page.push(Received::of(&event)))
+                .await;
             for event in page.into_iter().take(events_max) {
                 events_max -= 1;
-                follower.borrow_mut().apply(event, position, &self.oracle.borrow());
+                follower
+                    .borrow_mut()
+                    .apply(event, position, &self.oracle.borrow());
             }
             match outcome {
                 _ if events_max == 0 => return,

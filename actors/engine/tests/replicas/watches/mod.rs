@@ -1,5 +1,6 @@
-//! Watches of a bucket and of a list of partitions through the real shells, under one seed and with paused time. The
-//! oracle checks safety (a follower misses nothing) and liveness (it waits for nothing long, and is not reset needlessly).
+//! Watches of a bucket and of a list of partitions through the real shells, under one seed and with
+//! paused time. The oracle checks safety (a follower misses nothing) and liveness (it waits for
+//! nothing long, and is not reset needlessly).
 
 mod faults;
 pub(crate) mod follower;
@@ -33,7 +34,8 @@ const REPLICAS: usize = 3;
 const PREFIX: &str = "u/";
 const WATCHED: [&str; 4] = ["u/a", "u/b", "u/c", "u/d"];
 
-/// The keys of one writer in one partition. With fewer, the next write to an item would hide that one was skipped.
+/// The keys of one writer in one partition. With fewer, the next write to an item would hide that
+/// one was skipped.
 const KEYS: usize = 4;
 
 /// Each kind of watch has two steady followers and two restless ones.
@@ -98,7 +100,10 @@ impl Observed {
     /// The promises that the run breaks.
     fn broken(&self, scope: Scope, trouble: Trouble) -> Vec<&'static str> {
         let may_reset = scope == Scope::Bucket && trouble == Trouble::RestartOfAll;
-        let are_links_up = matches!(trouble, Trouble::Nothing | Trouble::SlowNode | Trouble::StalledDisk);
+        let are_links_up = matches!(
+            trouble,
+            Trouble::Nothing | Trouble::SlowNode | Trouble::StalledDisk
+        );
         let promises = [
             (self.acknowledged > 0 && self.incomplete == 0, COMPLETE),
             (self.different == 0, EQUAL),
@@ -107,7 +112,11 @@ impl Observed {
             (self.gap <= trouble.gap_max(), PROMPT),
             (self.errors == 0 || !are_links_up, SERVED),
         ];
-        promises.into_iter().filter(|(holds, _)| !holds).map(|(_, promise)| promise).collect()
+        promises
+            .into_iter()
+            .filter(|(holds, _)| !holds)
+            .map(|(_, promise)| promise)
+            .collect()
     }
 }
 
@@ -127,7 +136,8 @@ impl Run {
         for number in 0..3 * nodes {
             self.write(number % nodes).await;
         }
-        let follow = |(number, follower)| self.keep_following(follower, scope, number >= FOLLOWERS / 2);
+        let follow =
+            |(number, follower)| self.keep_following(follower, scope, number >= FOLLOWERS / 2);
         let followers = join_all(self.followers.iter().enumerate().map(follow));
         let story = async {
             tokio::select! {
@@ -144,14 +154,21 @@ impl Run {
         }
     }
 
-    /// Begins when every follower has a cursor at each node: one that began during a fault has less to resume from.
+    /// Begins when every follower has a cursor at each node: one that began during a fault has less
+    /// to resume from.
     async fn cause_all(&self, trouble: Trouble, victim: usize, other: usize) {
         let listed = async {
-            while !self.followers.iter().all(|follower| follower.borrow().is_whole) {
+            while !self
+                .followers
+                .iter()
+                .all(|follower| follower.borrow().is_whole)
+            {
                 sleep(Duration::from_millis(100)).await;
             }
         };
-        timeout(Duration::from_secs(60), listed).await.expect("every follower gets a copy");
+        timeout(Duration::from_secs(60), listed)
+            .await
+            .expect("every follower gets a copy");
         let began = Instant::now();
         while began.elapsed() < TROUBLED {
             sleep(self.time_below(1500)).await;
@@ -165,7 +182,8 @@ impl Run {
             sleep(self.time_below(600)).await;
             let outside = async {
                 if number.is_multiple_of(8) {
-                    self.write_to(node, &("v".to_owned(), node.to_string()), Some(number)).await;
+                    self.write_to(node, &("v".to_owned(), node.to_string()), Some(number))
+                        .await;
                 }
             };
             // A writer gives up as a client does, and leaves the outcome unknown.
@@ -174,21 +192,38 @@ impl Run {
     }
 
     async fn write(&self, node: usize) {
-        let key = (WATCHED[self.below(WATCHED.len())].to_owned(), format!("{node}.{}", self.below(KEYS)));
+        let key = (
+            WATCHED[self.below(WATCHED.len())].to_owned(),
+            format!("{node}.{}", self.below(KEYS)),
+        );
         let is_deletion = self.below(4) == 0;
         let number = self.oracle.borrow_mut().begin(&key, is_deletion);
-        if self.write_to(node, &key, Some(number).filter(|_| !is_deletion)).await {
+        if self
+            .write_to(node, &key, Some(number).filter(|_| !is_deletion))
+            .await
+        {
             self.oracle.borrow_mut().acknowledge(&key, number);
             self.observed.borrow_mut().acknowledged += 1;
         }
     }
 
     /// Replaces the item's values. Returns whether that was acknowledged.
-    async fn write_to(&self, node: usize, (partition, sort_key): &Key, number: Option<usize>) -> bool {
-        let Ok(item) = self.cluster.item_of(node, partition, sort_key).await else { return false };
-        let value =
-            number.map_or(Value::Tombstone, |number| Value::Bytes(number.to_string().into_bytes().into()));
-        self.cluster.write_to(node, partition, sort_key, item.token_context(), value).await.is_ok()
+    async fn write_to(
+        &self,
+        node: usize,
+        (partition, sort_key): &Key,
+        number: Option<usize>,
+    ) -> bool {
+        let Ok(item) = self.cluster.item_of(node, partition, sort_key).await else {
+            return false;
+        };
+        let value = number.map_or(Value::Tombstone, |number| {
+            Value::Bytes(number.to_string().into_bytes().into())
+        });
+        self.cluster
+            .write_to(node, partition, sort_key, item.token_context(), value)
+            .await
+            .is_ok()
     }
 
     /// Records for how long connected followers lack acknowledged writes.
@@ -197,30 +232,49 @@ impl Run {
             sleep(Duration::from_millis(50)).await;
             let gap = |follower: &RefCell<Follower>| {
                 let follower = follower.borrow();
-                Some(follower.connected?.max(self.oracle.borrow().lacks_since(&follower.copy)?).elapsed())
+                Some(
+                    follower
+                        .connected?
+                        .max(self.oracle.borrow().lacks_since(&follower.copy)?)
+                        .elapsed(),
+                )
             };
-            let longest = self.followers.iter().filter_map(gap).max().unwrap_or_default();
+            let longest = self
+                .followers
+                .iter()
+                .filter_map(gap)
+                .max()
+                .unwrap_or_default();
             let mut observed = self.observed.borrow_mut();
             observed.gap = observed.gap.max(longest);
         }
     }
 
-    /// Compares the copies with the oracle, and only then with the store, because a read repairs and so changes the logs.
+    /// Compares the copies with the oracle, and only then with the store, because a read repairs
+    /// and so changes the logs.
     async fn end(&self) {
         self.is_ending.set(true);
         sleep(SETTLING).await;
         let count = |counts: &dyn Fn(&Follower) -> usize| {
             self.followers.iter().map(|one| counts(&one.borrow())).sum()
         };
-        let incomplete = count(&|one| usize::from(self.oracle.borrow().lacks_since(&one.copy).is_some()));
+        let incomplete =
+            count(&|one| usize::from(self.oracle.borrow().lacks_since(&one.copy).is_some()));
         let keys = self.oracle.borrow().keys();
         let mut stored = Items::new();
         for node in 0..REPLICAS {
-            for (key, item) in keys
-                .iter()
-                .zip(join_all(keys.iter().map(|key| self.cluster.item_of(node, &key.0, &key.1))).await)
-            {
-                set(&mut stored, key.clone(), &texts(&item.expect("all nodes are up")));
+            for (key, item) in keys.iter().zip(
+                join_all(
+                    keys.iter()
+                        .map(|key| self.cluster.item_of(node, &key.0, &key.1)),
+                )
+                .await,
+            ) {
+                set(
+                    &mut stored,
+                    key.clone(),
+                    &texts(&item.expect("all nodes are up")),
+                );
             }
         }
         sleep(SETTLING).await;
@@ -238,13 +292,18 @@ fn keeps_its_promises(scope: Scope, sampled: Trouble) {
     let troubles = tried(Trouble::ALL.to_vec(), vec![sampled]);
     let seeds = seeds(SEEDS);
     let mut failures = Vec::new();
-    for (trouble, seed) in
-        troubles.into_iter().flat_map(|trouble| (0..seeds).map(move |seed| (trouble, seed)))
+    for (trouble, seed) in troubles
+        .into_iter()
+        .flat_map(|trouble| (0..seeds).map(move |seed| (trouble, seed)))
     {
         let observed = run(scope, trouble, seed, None);
         println!("{scope:?}, {trouble:?}, seed {seed}: {observed:?}");
         let broken = observed.broken(scope, trouble);
-        failures.extend(broken.into_iter().map(|promise| format!("{promise}: {trouble:?}, seed {seed}")));
+        failures.extend(
+            broken
+                .into_iter()
+                .map(|promise| format!("{promise}: {trouble:?}, seed {seed}")),
+        );
     }
     assert!(failures.is_empty(), "{failures:#?}");
 }
@@ -270,17 +329,56 @@ fn a_seed_gives_the_same_run_of_a_watch() {
 fn every_mutation_of_watches_is_caught() {
     let mut missed = Vec::new();
     let mutations = [
-        (Mutation::NewLogsTakenForOld, Scope::Bucket, Trouble::RestartOfAll, COMPLETE),
-        (Mutation::PositionSentBeforeItsItems, Scope::Bucket, Trouble::Nothing, READY),
-        (Mutation::ListingNotResumed, Scope::Bucket, Trouble::Nothing, READY),
-        (Mutation::UnreachableLogForgotten, Scope::Bucket, Trouble::CutLink, RESUMED),
-        (Mutation::RepairAwaitedAtEveryReplica, Scope::List, Trouble::StalledDisk, PROMPT),
-        (Mutation::RepairWithoutAStandIn, Scope::List, Trouble::StalledDisk, SERVED),
-        (Mutation::ReadyBeforeTheResumedPartitions, Scope::List, Trouble::Nothing, READY),
+        (
+            Mutation::NewLogsTakenForOld,
+            Scope::Bucket,
+            Trouble::RestartOfAll,
+            COMPLETE,
+        ),
+        (
+            Mutation::PositionSentBeforeItsItems,
+            Scope::Bucket,
+            Trouble::Nothing,
+            READY,
+        ),
+        (
+            Mutation::ListingNotResumed,
+            Scope::Bucket,
+            Trouble::Nothing,
+            READY,
+        ),
+        (
+            Mutation::UnreachableLogForgotten,
+            Scope::Bucket,
+            Trouble::CutLink,
+            RESUMED,
+        ),
+        (
+            Mutation::RepairAwaitedAtEveryReplica,
+            Scope::List,
+            Trouble::StalledDisk,
+            PROMPT,
+        ),
+        (
+            Mutation::RepairWithoutAStandIn,
+            Scope::List,
+            Trouble::StalledDisk,
+            SERVED,
+        ),
+        (
+            Mutation::ReadyBeforeTheResumedPartitions,
+            Scope::List,
+            Trouble::Nothing,
+            READY,
+        ),
     ];
-    for (mutation, scope, trouble, promise) in mutations.into_iter().take(tried(mutations.len(), 1)) {
-        let is_caught =
-            |seed: &u64| run(scope, trouble, *seed, Some(mutation)).broken(scope, trouble).contains(&promise);
+    for (mutation, scope, trouble, promise) in mutations.into_iter().take(tried(mutations.len(), 1))
+    {
+        let is_caught = |seed: &u64| {
+            run(scope, trouble, *seed, Some(mutation))
+                .broken(scope, trouble)
+                .contains(&promise)
+        };
         match (0..20).find(is_caught) {
             Some(seed) => println!("{mutation:?} is caught by seed {seed}"),
             None => missed.push(mutation),
@@ -289,8 +387,8 @@ fn every_mutation_of_watches_is_caught() {
     assert_eq!(missed, []);
 }
 
-/// The link to the only replica that has a write is lost at ever later moments, one of them between the read of its log
-/// and that of the item.
+/// The link to the only replica that has a write is lost at ever later moments, one of them between
+/// the read of its log and that of the item.
 #[test]
 fn a_write_that_only_a_lost_replica_has_logged_is_delivered_later_without_a_reset() {
     const MOMENTS: u64 = 12;
@@ -298,7 +396,10 @@ fn a_write_that_only_a_lost_replica_has_logged_is_delivered_later_without_a_rese
         simulate(REPLICAS as u8, mutation, async |cluster| {
             let replica = &cluster.nodes[0];
             let gateway = &cluster.nodes[REPLICAS];
-            let mut feed = gateway.replicas.bucket_feed(BUCKET, String::new(), BucketPosition::default());
+            let mut feed =
+                gateway
+                    .replicas
+                    .bucket_feed(BUCKET, String::new(), BucketPosition::default());
             let mut resets = 0;
             let mut keys = BTreeSet::new();
             let mut emit = |event: FeedEvent<'_, BucketPosition>| match event {
@@ -317,8 +418,12 @@ fn a_write_that_only_a_lost_replica_has_logged_is_delivered_later_without_a_rese
             let cut = async {
                 for moment in 0..MOMENTS {
                     sleep(Duration::from_secs(2)).await;
-                    cluster.network.delay(replica.id, gateway.id, Duration::from_millis(20));
-                    cluster.write_only_at(0, &moment.to_string(), Context::empty(), "v").await;
+                    cluster
+                        .network
+                        .delay(replica.id, gateway.id, Duration::from_millis(20));
+                    cluster
+                        .write_only_at(0, &moment.to_string(), Context::empty(), "v")
+                        .await;
                     sleep(Duration::from_millis(5 + 10 * moment)).await;
                     cluster.network.sever(replica.id, gateway.id);
                     sleep(Duration::from_secs(1)).await;
@@ -343,32 +448,57 @@ fn a_write_that_only_a_lost_replica_has_logged_is_delivered_later_without_a_rese
 fn a_listing_emits_no_state_that_is_older_than_one_from_the_logs() {
     simulate(REPLICAS as u8, None, async |cluster| {
         let write = async |partition: &str, text: &str| {
-            let context = cluster.item_of(0, partition, "k").await.expect("all nodes are up").token_context();
+            let context = cluster
+                .item_of(0, partition, "k")
+                .await
+                .expect("all nodes are up")
+                .token_context();
             let value = Value::Bytes(text.as_bytes().to_vec().into());
-            cluster.write_to(0, partition, "k", context, value).await.expect("all nodes are up");
+            cluster
+                .write_to(0, partition, "k", context, value)
+                .await
+                .expect("all nodes are up");
             sleep(Duration::from_secs(1)).await;
         };
         for partition in WATCHED {
             write(partition, "1").await;
         }
-        let mut feed =
-            cluster.nodes[REPLICAS].replicas.bucket_feed(BUCKET, String::new(), BucketPosition::default());
+        let mut feed = cluster.nodes[REPLICAS].replicas.bucket_feed(
+            BUCKET,
+            String::new(),
+            BucketPosition::default(),
+        );
         let copy = std::sync::Mutex::new(Items::new());
         let held = || copy.lock().expect("no thread panics");
         let mut emit = |event: FeedEvent<'_, BucketPosition>| {
             if let FeedEvent::Item(partition, sort_key, item) = event {
-                set(&mut held(), (partition.key.as_str().to_owned(), sort_key.to_owned()), &texts(item));
+                set(
+                    &mut held(),
+                    (partition.key.as_str().to_owned(), sort_key.to_owned()),
+                    &texts(item),
+                );
             }
         };
         while held().is_empty() {
-            let is_last = feed.next_page(usize::MAX, &mut emit).await.expect("all nodes are up");
+            let is_last = feed
+                .next_page(usize::MAX, &mut emit)
+                .await
+                .expect("all nodes are up");
             assert!(!is_last, "the listing has items");
         }
         write(WATCHED[3], "2").await;
-        while !feed.next_page(usize::MAX, &mut emit).await.expect("all nodes are up") {}
+        while !feed
+            .next_page(usize::MAX, &mut emit)
+            .await
+            .expect("all nodes are up")
+        {}
         let mut expected = Items::new();
         for (partition, text) in WATCHED.into_iter().zip(["1", "1", "1", "2"]) {
-            set(&mut expected, (partition.to_owned(), "k".to_owned()), &[text.to_owned()]);
+            set(
+                &mut expected,
+                (partition.to_owned(), "k".to_owned()),
+                &[text.to_owned()],
+            );
         }
         assert_eq!(*held(), expected);
     });

@@ -22,7 +22,10 @@ impl Oracle {
     /// Returns the number of the write.
     pub(super) fn begin(&mut self, key: &Key, is_deletion: bool) -> usize {
         let writes = self.0.entry(key.clone()).or_default();
-        writes.push(Write { is_deletion, acknowledged: None });
+        writes.push(Write {
+            is_deletion,
+            acknowledged: None,
+        });
         writes.len() - 1
     }
 
@@ -34,14 +37,17 @@ impl Oracle {
         self.0.keys().cloned().collect()
     }
 
-    /// When the first write was acknowledged of which `copy` holds neither the result nor that of a later one.
+    /// When the first write was acknowledged of which `copy` holds neither the result nor that of a
+    /// later one.
     pub(super) fn lacks_since(&self, copy: &Items) -> Option<Instant> {
         let lacks_since = |(key, writes): (&Key, &Vec<Write>)| {
             let held = match copy.get(key) {
                 Some(values) => values.iter().max().copied(),
                 None => writes.iter().rposition(|write| write.is_deletion),
             };
-            writes[held.map_or(0, |number| number + 1)..].iter().find_map(|write| write.acknowledged)
+            writes[held.map_or(0, |number| number + 1)..]
+                .iter()
+                .find_map(|write| write.acknowledged)
         };
         self.0.iter().filter_map(lacks_since).min()
     }

@@ -1,4 +1,5 @@
-//! A device whose connections are short, or which returns after its deletions were forgotten, or after a restore.
+//! A device whose connections are short, or which returns after its deletions were forgotten, or
+//! after a restore.
 
 use super::follower::list_feed;
 use crate::queues::simulate_with_limits;
@@ -30,9 +31,16 @@ fn simulate<T: Send + 'static>(
     mutation: Option<Mutation>,
     story: impl AsyncFnOnce(Store) -> T + Send + 'static,
 ) -> T {
-    let limits = ShardLimits { tombstone_delay_ms: DELAY.as_secs() * 1000, ..ShardLimits::default() };
+    let limits = ShardLimits {
+        tombstone_delay_ms: DELAY.as_secs() * 1000,
+        ..ShardLimits::default()
+    };
     simulate_with_limits(replicas, limits, mutation, async move |cluster| {
-        let mut store = Store { cluster, replicas: replicas.into(), items: BTreeMap::new() };
+        let mut store = Store {
+            cluster,
+            replicas: replicas.into(),
+            items: BTreeMap::new(),
+        };
         for key in 0..ITEMS {
             store.write(key, Some(0)).await;
         }
@@ -50,10 +58,20 @@ struct Store {
 impl Store {
     async fn write(&mut self, key: usize, number: Option<usize>) {
         let key = format!("{key:03}");
-        let context = self.cluster.item(0, &key).await.expect("all nodes are up").token_context();
+        let context = self
+            .cluster
+            .item(0, &key)
+            .await
+            .expect("all nodes are up")
+            .token_context();
         let text = number.map(|number| format!("{number:<PADDING$}"));
-        let value = text.clone().map_or(Value::Tombstone, |text| Value::Bytes(text.into_bytes().into()));
-        self.cluster.write_to(0, "pk", &key, context, value).await.expect("all nodes are up");
+        let value = text.clone().map_or(Value::Tombstone, |text| {
+            Value::Bytes(text.into_bytes().into())
+        });
+        self.cluster
+            .write_to(0, "pk", &key, context, value)
+            .await
+            .expect("all nodes are up");
         match number {
             Some(number) => self.items.insert(key, number.to_string()),
             None => self.items.remove(&key),
@@ -67,14 +85,18 @@ impl Store {
         sleep(DELAY).await;
         for at in 0..self.replicas {
             let shards = &self.cluster.nodes[at].shards;
-            shards.allow_collection(partition("pk").shard(), upto, false).await.expect("the shard runs");
+            shards
+                .allow_collection(partition("pk").shard(), upto, false)
+                .await
+                .expect("the shard runs");
             for key in (0..KEYS_MAX).map(|key| format!("{key:03}")) {
                 self.collect(at, &key).await;
             }
         }
     }
 
-    /// Removes the row from a replica if it is a tombstone, which a round of anti-entropy has first found everywhere.
+    /// Removes the row from a replica if it is a tombstone, which a round of anti-entropy has first
+    /// found everywhere.
     async fn collect(&self, at: usize, key: &str) {
         let held = self.cluster.held_of(at, "pk", key);
         if held.sibling_count() == 0 || !held.is_tombstone() {
@@ -83,10 +105,20 @@ impl Store {
         let shards = &self.cluster.nodes[at].shards;
         let shard = partition("pk").shard();
         let round = round_with(self.cluster.nodes[self.replicas].id, held.token_context());
-        shards.round_is_stored(shard, round).await.expect("the shard runs");
+        shards
+            .round_is_stored(shard, round)
+            .await
+            .expect("the shard runs");
         let rows = vec![(partition("pk"), SortKey::new(key).expect("it is short"))];
-        shards.remove(shard, Removal::Collected, rows).await.expect("the disk works");
-        assert_eq!(self.cluster.held_of(at, "pk", key).sibling_count(), 0, "{key} is collected");
+        shards
+            .remove(shard, Removal::Collected, rows)
+            .await
+            .expect("the disk works");
+        assert_eq!(
+            self.cluster.held_of(at, "pk", key).sibling_count(),
+            0,
+            "{key} is collected"
+        );
     }
 
     /// Has some replicas say that they were restored just now.
@@ -121,7 +153,9 @@ impl<P: Clone + Send> Device<P> {
                     self.apply(&event);
                 }
             };
-            feed.next_page(usize::MAX, &mut apply).await.expect("all nodes are up");
+            feed.next_page(usize::MAX, &mut apply)
+                .await
+                .expect("all nodes are up");
         }
         is_ready
     }
@@ -136,9 +170,12 @@ impl<P: Clone + Send> Device<P> {
             FeedEvent::Item(_, key, item) if item.is_tombstone() => _ = self.copy.remove(key),
             FeedEvent::Item(_, key, item) => {
                 self.items += 1;
-                self.copy.insert(key.to_owned(), texts(item).concat().trim().to_owned());
+                self.copy
+                    .insert(key.to_owned(), texts(item).concat().trim().to_owned());
             }
-            FeedEvent::Prune { after, upto, kept, .. } => self.copy.retain(|key, _| {
+            FeedEvent::Prune {
+                after, upto, kept, ..
+            } => self.copy.retain(|key, _| {
                 let is_upto = |bound: &SortKey| key.as_str() <= bound.as_str();
                 after.is_some_and(is_upto) || !upto.is_none_or(is_upto) || kept.contains(key)
             }),
@@ -149,8 +186,19 @@ impl<P: Clone + Send> Device<P> {
 }
 
 impl Device<PartitionPositions> {
-    async fn connect(&mut self, store: &Store, node: usize, prunes: bool, events_max: usize) -> bool {
-        let feed = list_feed(&store.cluster.nodes[node].replicas, &["pk"], &self.position, prunes);
+    async fn connect(
+        &mut self,
+        store: &Store,
+        node: usize,
+        prunes: bool,
+        events_max: usize,
+    ) -> bool {
+        let feed = list_feed(
+            &store.cluster.nodes[node].replicas,
+            &["pk"],
+            &self.position,
+            prunes,
+        );
         self.receive(feed, events_max).await
     }
 
@@ -158,18 +206,28 @@ impl Device<PartitionPositions> {
     fn forget_writers(&mut self) {
         let foreign = |marker: &mut SeenMarker| {
             let issued = marker.issued().expect("a feed dates its markers");
-            let seen = marker.positions().map(|(writer, time)| (WriterId(!writer.0), time)).collect();
+            let seen = marker
+                .positions()
+                .map(|(writer, time)| (WriterId(!writer.0), time))
+                .collect();
             *marker = SeenMarker { seen }.issued_at(issued);
         };
         let position = &mut self.position[0].1;
         foreign(&mut position.seen);
-        position.unfinished.iter_mut().for_each(|(marker, _)| foreign(marker));
+        position
+            .unfinished
+            .iter_mut()
+            .for_each(|(marker, _)| foreign(marker));
     }
 }
 
 impl Device<BucketPosition> {
     async fn connect(&mut self, store: &Store, events_max: usize) -> bool {
-        let feed = store.cluster.nodes[0].replicas.bucket_feed(BUCKET, String::new(), self.position.clone());
+        let feed = store.cluster.nodes[0].replicas.bucket_feed(
+            BUCKET,
+            String::new(),
+            self.position.clone(),
+        );
         self.receive(feed, events_max).await
     }
 }
@@ -182,8 +240,10 @@ fn short_connections_finish_a_listing_and_a_long_catch_up_with_one_reset() {
         for number in 1..=2 {
             let mut are_ready = [false; 2];
             for node in (0..4).cycle().take(ITEMS) {
-                are_ready =
-                    [of_list.connect(&store, node, false, 9).await, of_bucket.connect(&store, 9).await];
+                are_ready = [
+                    of_list.connect(&store, node, false, 9).await,
+                    of_bucket.connect(&store, 9).await,
+                ];
             }
             assert_eq!(are_ready, [true; 2]);
             assert_eq!([&of_list.copy, &of_bucket.copy], [&store.items; 2]);
@@ -202,12 +262,19 @@ fn a_device_that_prunes_gets_only_what_changed_and_another_one_an_expired_reset(
             for key in ITEMS..3 * ITEMS {
                 store.write(key, Some(0)).await;
             }
-            let mut devices = [true, false].map(|prunes| (prunes, Device::<PartitionPositions>::default()));
+            let mut devices =
+                [true, false].map(|prunes| (prunes, Device::<PartitionPositions>::default()));
             for (prunes, device) in &mut devices {
                 device.connect(&store, 0, *prunes, usize::MAX).await;
                 device.items = 0;
             }
-            for (key, number) in [(0, None), (5, Some(1)), (40, None), (3 * ITEMS - 1, None), (99, Some(1))] {
+            for (key, number) in [
+                (0, None),
+                (5, Some(1)),
+                (40, None),
+                (3 * ITEMS - 1, None),
+                (99, Some(1)),
+            ] {
                 store.write(key, number).await;
             }
             store.expire().await;
@@ -227,8 +294,9 @@ fn lost_outranks_expired_at_every_point_of_a_listing_unless_one_replica_of_three
     for (restored, is_lost) in [(1, false), (2, true)] {
         simulate(3, None, async move |store| {
             let mut devices = Vec::new();
-            for (events_max, prunes) in
-                [1, 3, 9, usize::MAX].into_iter().flat_map(|at| [(at, false), (at, true)])
+            for (events_max, prunes) in [1, 3, 9, usize::MAX]
+                .into_iter()
+                .flat_map(|at| [(at, false), (at, true)])
             {
                 let mut device = Device::<PartitionPositions>::default();
                 device.connect(&store, 0, prunes, events_max).await;
@@ -241,9 +309,17 @@ fn lost_outranks_expired_at_every_point_of_a_listing_unless_one_replica_of_three
             store.restore(restored).await;
             for (prunes, mut device) in devices {
                 device.connect(&store, 3, prunes, 1).await;
-                assert_eq!(device.resets[1..] == [ResetReason::Lost], is_lost, "it is the first event");
+                assert_eq!(
+                    device.resets[1..] == [ResetReason::Lost],
+                    is_lost,
+                    "it is the first event"
+                );
                 device.connect(&store, 2, prunes, usize::MAX).await;
-                let losses = device.resets.iter().filter(|reason| **reason == ResetReason::Lost).count();
+                let losses = device
+                    .resets
+                    .iter()
+                    .filter(|reason| **reason == ResetReason::Lost)
+                    .count();
                 assert_eq!((losses, &device.copy), (is_lost.into(), &store.items));
             }
             of_bucket.connect(&store, usize::MAX).await;
@@ -254,25 +330,40 @@ fn lost_outranks_expired_at_every_point_of_a_listing_unless_one_replica_of_three
 
 /// Whether a device that is cut off at random has what the store holds at every `Ready`.
 fn is_whole_at_every_ready(seed: u64, mutation: Option<Mutation>) -> bool {
-    simulate(if seed % 4 == 3 { 1 } else { 3 }, mutation, async move |mut store| {
-        let mut random = StdRng::seed_from_u64(seed);
-        let mut device = Device::<PartitionPositions>::default();
-        let prunes = seed.is_multiple_of(2);
-        for step in (1..=30).rev() {
-            for _ in 0..random.random_range(0..5) {
-                store.write(random.random_range(0..2 * ITEMS), random.random_bool(0.7).then_some(step)).await;
+    simulate(
+        if seed % 4 == 3 { 1 } else { 3 },
+        mutation,
+        async move |mut store| {
+            let mut random = StdRng::seed_from_u64(seed);
+            let mut device = Device::<PartitionPositions>::default();
+            let prunes = seed.is_multiple_of(2);
+            for step in (1..=30).rev() {
+                for _ in 0..random.random_range(0..5) {
+                    store
+                        .write(
+                            random.random_range(0..2 * ITEMS),
+                            random.random_bool(0.7).then_some(step),
+                        )
+                        .await;
+                }
+                if random.random_bool(0.2) {
+                    store.expire().await;
+                }
+                let node = random.random_range(0..=store.replicas);
+                let events_max = if step == 1 {
+                    usize::MAX
+                } else {
+                    random.random_range(1..12)
+                };
+                if device.connect(&store, node, prunes, events_max).await
+                    && device.copy != store.items
+                {
+                    return false;
+                }
             }
-            if random.random_bool(0.2) {
-                store.expire().await;
-            }
-            let node = random.random_range(0..=store.replicas);
-            let events_max = if step == 1 { usize::MAX } else { random.random_range(1..12) };
-            if device.connect(&store, node, prunes, events_max).await && device.copy != store.items {
-                return false;
-            }
-        }
-        !prunes || device.resets == [ResetReason::New]
-    })
+            !prunes || device.resets == [ResetReason::New]
+        },
+    )
 }
 
 #[test]
@@ -281,7 +372,8 @@ fn a_device_that_is_cut_off_at_random_is_whole_at_every_ready() {
     for seed in 0..crate::seeded::seeds(8) {
         assert!(is_whole_at_every_ready(seed, None), "seed {seed}");
     }
-    assert!(
-        (0..8).any(|seed| !is_whole_at_every_ready(seed, Some(Mutation::ContinuedReadCoversItsBeginning)))
-    );
+    assert!((0..8).any(|seed| !is_whole_at_every_ready(
+        seed,
+        Some(Mutation::ContinuedReadCoversItsBeginning)
+    )));
 }

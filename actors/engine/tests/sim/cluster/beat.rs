@@ -34,15 +34,20 @@ impl Cluster {
         let is_settling = self.is_settling();
         let requests = self.requests_made;
         let shortest_us = self.workload.beat_us();
-        let Some(process) = &mut self.machines[node].process else { return };
+        let Some(process) = &mut self.machines[node].process else {
+            return;
+        };
         let beat = &mut process.beat;
         if std::mem::replace(&mut beat.is_planned, true) {
             return;
         }
         // Before the first request the cluster is founded.
         let is_idle = std::mem::replace(&mut beat.requests, requests) == requests && requests > 0;
-        beat.interval_us =
-            if is_idle { (2 * beat.interval_us).clamp(shortest_us, IDLE_US_MAX) } else { shortest_us };
+        beat.interval_us = if is_idle {
+            (2 * beat.interval_us).clamp(shortest_us, IDLE_US_MAX)
+        } else {
+            shortest_us
+        };
         let interval_us = beat.interval_us;
         let delay_us = match is_settling {
             true => self.random.between(RESTING_US[0], RESTING_US[1]),
@@ -68,7 +73,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Notifies every node that links changed, as the transport does. A beat detects the changes that a node missed.
+    /// Notifies every node that links changed, as the transport does. A beat detects the changes
+    /// that a node missed.
     pub(super) fn links_change(&mut self) {
         for node in 0..self.machines.len() {
             let delay_us = self.hop_us();
@@ -77,17 +83,28 @@ impl Cluster {
     }
 
     pub(super) fn check_links(&mut self, node: usize) -> Result<(), Violation> {
-        let linked = (0..self.machines.len()).filter(|other| *other != node && self.is_linked(node, *other));
-        let links: BTreeMap<usize, u64> = linked.map(|other| (other, self.machines[other].boot)).collect();
-        let Some(process) = &mut self.machines[node].process else { return Ok(()) };
+        let linked =
+            (0..self.machines.len()).filter(|other| *other != node && self.is_linked(node, *other));
+        let links: BTreeMap<usize, u64> = linked
+            .map(|other| (other, self.machines[other].boot))
+            .collect();
+        let Some(process) = &mut self.machines[node].process else {
+            return Ok(());
+        };
         let before = std::mem::replace(&mut process.beat.links, links.clone());
-        for (other, _) in before.iter().filter(|(other, boot)| links.get(other) != Some(boot)) {
+        for (other, _) in before
+            .iter()
+            .filter(|(other, boot)| links.get(other) != Some(boot))
+        {
             let peer = self.node_id(*other);
             self.member_steps(node, membership::Event::LinkDown(peer));
             self.data_loss_steps(node, incarnation::Event::LinkDown(peer))?;
             self.control_steps(node, control::Event::Link { peer, is_up: false })?;
         }
-        for (other, _) in links.iter().filter(|(other, boot)| before.get(other) != Some(boot)) {
+        for (other, _) in links
+            .iter()
+            .filter(|(other, boot)| before.get(other) != Some(boot))
+        {
             let peer = self.node_id(*other);
             self.member_steps(node, membership::Event::LinkUp(peer));
             self.data_loss_steps(node, incarnation::Event::LinkUp(peer))?;

@@ -1,4 +1,5 @@
-//! The end of a run: all nodes are up and linked, and every promised write must be readable through any node.
+//! The end of a run: all nodes are up and linked, and every promised write must be readable through
+//! any node.
 
 use super::client::ClientRequest;
 use super::invariants::{agreed, context, converged, held, readable};
@@ -10,13 +11,14 @@ use crate::oracle::{WriteId, Writes};
 use crate::shape::Part;
 use crate::token::{SentToken, Token};
 
-/// Anti-entropy periods, each long enough to compare every pair of replicas. The first limit is for recovering all
-/// nodes and retiring all layout versions but one. The periods afterwards let former replicas remove their rows, and
-/// let ended writer ids be closed.
+/// Anti-entropy periods, each long enough to compare every pair of replicas. The first limit is for
+/// recovering all nodes and retiring all layout versions but one. The periods afterwards let former
+/// replicas remove their rows, and let ended writer ids be closed.
 const PERIODS_UNTIL_RECOVERED_MAX: u64 = 10;
 const PERIODS_AFTERWARDS: u64 = 4;
 
-/// After this many periods, operators vouch for the disks of nodes that cannot decide whether they lost data.
+/// After this many periods, operators vouch for the disks of nodes that cannot decide whether they
+/// lost data.
 const PERIODS_UNTIL_TRUSTED: u64 = 2;
 
 /// Milliseconds that each period lasts beyond the interval between two comparisons.
@@ -43,7 +45,11 @@ impl Cluster {
         if self.is_alone() {
             return self.delete_on_a_full_disk();
         }
-        if self.has_newcomers() { self.newcomers_die() } else { self.check_membership() }
+        if self.has_newcomers() {
+            self.newcomers_die()
+        } else {
+            self.check_membership()
+        }
     }
 
     /// Checks a node's disk against the oracle.
@@ -52,8 +58,8 @@ impl Cluster {
         held::check_index(&self.oracle, &self.machines[node].disk)
     }
 
-    /// Checks an item on a node's disk, and the context that leaves the node with it: towards its peers or, from a single
-    /// node, in a token.
+    /// Checks an item on a node's disk, and the context that leaves the node with it: towards its
+    /// peers or, from a single node, in a token.
     pub(super) fn check_item(&self, node: usize, at: ItemIndex) -> Result<(), Violation> {
         let disk = &self.machines[node].disk;
         let item = stored_item(disk, at.key()).unwrap_or_default();
@@ -62,9 +68,11 @@ impl Cluster {
         if !self.is_alone() {
             return context::check(self, node, at);
         }
-        require(held::EXACT, item.is_empty() == history.live().is_empty(), || {
-            format!("{at:?} exists, or does not: {item:?}")
-        })?;
+        require(
+            held::EXACT,
+            item.is_empty() == history.live().is_empty(),
+            || format!("{at:?} exists, or does not: {item:?}"),
+        )?;
         let token = Token::of(&item, &self.oracle, &history.known);
         tokens::check(&self.oracle, at, &token, &history.known, &history.live())
     }
@@ -80,7 +88,10 @@ impl Cluster {
                 break;
             }
         }
-        for node in (0..self.machines.len()).filter(|_| self.conditions.are_on()).collect::<Vec<_>>() {
+        for node in (0..self.machines.len())
+            .filter(|_| self.conditions.are_on())
+            .collect::<Vec<_>>()
+        {
             self.finish_open_proposals(node)?;
             self.come_to_rest()?;
         }
@@ -88,7 +99,8 @@ impl Cluster {
         if !self.shape.has(Part::TombstoneCollection) {
             return self.run_anti_entropy();
         }
-        // A tombstone that a clock covers only after the first comparison is collected in the second iteration.
+        // A tombstone that a clock covers only after the first comparison is collected in the
+        // second iteration.
         for _ in 0..2 {
             self.collect_all_tombstones()?;
             self.run_anti_entropy()?;
@@ -96,7 +108,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// One pass marks tombstones and the next removes them. A sole replica closes ended writer ids in the first pass.
+    /// One pass marks tombstones and the next removes them. A sole replica closes ended writer ids
+    /// in the first pass.
     fn collect_all_tombstones(&mut self) -> Result<(), Violation> {
         self.collection_us = self.scheduler.now_us();
         for _ in 0..3 {
@@ -107,7 +120,9 @@ impl Cluster {
     }
 
     pub(super) fn run_anti_entropy(&mut self) -> Result<(), Violation> {
-        self.entropy_works_for(2_000 * self.entropy_limits.interval_ms + self.stretched(1_000 * CALM_MS));
+        self.entropy_works_for(
+            2_000 * self.entropy_limits.interval_ms + self.stretched(1_000 * CALM_MS),
+        );
         self.come_to_rest()
     }
 
@@ -146,14 +161,20 @@ impl Cluster {
     pub(super) fn write_once_more(&mut self) -> Result<Vec<WriteId>, Violation> {
         let mut ids = Vec::new();
         for partition in [0, PARTITION_COUNT - 1] {
-            let Some(item) = ItemIndex::all().find(|item| item.partition() == partition) else { continue };
+            let Some(item) = ItemIndex::all().find(|item| item.partition() == partition) else {
+                continue;
+            };
             ids.push(self.overwrite(item, !self.is_alone())?);
         }
         Ok(ids)
     }
 
     /// Writes over what the first client has last read of an item, through a random node.
-    pub(super) fn overwrite(&mut self, item: ItemIndex, is_delete: bool) -> Result<WriteId, Violation> {
+    pub(super) fn overwrite(
+        &mut self,
+        item: ItemIndex,
+        is_delete: bool,
+    ) -> Result<WriteId, Violation> {
         let token = self.clients[0].newest_token(item);
         let seen = token.as_ref().map_or(Writes::default(), |token| token.seen);
         let id = self.oracle.try_write(item, is_delete, seen);

@@ -1,4 +1,5 @@
-//! A replica's answers to a range poll: its position, the rows that changed since a marker, and their states.
+//! A replica's answers to a range poll: its position, the rows that changed since a marker, and
+//! their states.
 
 use super::world::Cluster;
 use crate::keyspace::{PARTITIONS, shard_of};
@@ -18,11 +19,22 @@ use troupe_store::range::KeyRange;
 #[derive(Clone)]
 pub(crate) enum ChangesRequest {
     /// What changed since a marker.
-    Since { partition: usize, range: KeyRange, marker: SeenMarker },
+    Since {
+        partition: usize,
+        range: KeyRange,
+        marker: SeenMarker,
+    },
     /// Which rows changed since these pairs of a marker; without pairs, all of them.
-    Changed { partition: usize, selection: Selection, since: Vec<(WriterId, u64)> },
+    Changed {
+        partition: usize,
+        selection: Selection,
+        since: Vec<(WriterId, u64)>,
+    },
     /// The states of the selected rows.
-    Page { partition: usize, selection: Selection },
+    Page {
+        partition: usize,
+        selection: Selection,
+    },
 }
 
 /// The replica's answer.
@@ -40,21 +52,37 @@ pub(crate) enum ChangesAnswer {
 
 impl ChangesAnswer {
     pub(super) fn teller(self) -> Option<ReplicaChanges> {
-        if let ChangesAnswer::ReplicaChanges(teller) = self { Some(teller) } else { None }
+        if let ChangesAnswer::ReplicaChanges(teller) = self {
+            Some(teller)
+        } else {
+            None
+        }
     }
 
     pub(super) fn keys(self) -> Option<ChangedKeys> {
-        if let ChangesAnswer::Keys(keys) = self { Some(keys) } else { None }
+        if let ChangesAnswer::Keys(keys) = self {
+            Some(keys)
+        } else {
+            None
+        }
     }
 
     pub(super) fn page(self) -> Option<(ReplicaPage<'static>, Box<Histories>)> {
-        if let ChangesAnswer::Page(page, known) = self { Some((*page, known)) } else { None }
+        if let ChangesAnswer::Page(page, known) = self {
+            Some((*page, known))
+        } else {
+            None
+        }
     }
 }
 
 impl Cluster {
     /// Answers a request. `None` if the replica may not vote.
-    pub(super) fn report_changes(&self, node: usize, question: &ChangesRequest) -> Option<ChangesAnswer> {
+    pub(super) fn report_changes(
+        &self,
+        node: usize,
+        question: &ChangesRequest,
+    ) -> Option<ChangesAnswer> {
         let machine = &self.machines[node];
         let process = machine.process.as_ref()?;
         let (ChangesRequest::Since { partition, .. }
@@ -73,38 +101,68 @@ impl Cluster {
                 unseen,
                 with_tombstones: true,
             };
-            let page = items_page(&snapshot, hash, ask, &mut PageBudget::new(self.page_limits)).ok()?;
-            let own = |(key, item): ItemEntry<'_>| (Cow::Owned(key.into_owned()), item.into_owned());
+            let page =
+                items_page(&snapshot, hash, ask, &mut PageBudget::new(self.page_limits)).ok()?;
+            let own =
+                |(key, item): ItemEntry<'_>| (Cow::Owned(key.into_owned()), item.into_owned());
             let items: Vec<ItemEntry<'static>> = page.items.into_iter().map(own).collect();
-            Some(SourcePage { items, upto: page.upto.map(|key| Cow::Owned(key.into_owned())) })
+            Some(SourcePage {
+                items,
+                upto: page.upto.map(|key| Cow::Owned(key.into_owned())),
+            })
         };
         Some(match question {
             ChangesRequest::Since { range, marker, .. } => {
                 let changes = core.changes(self.wall(node), hash, range, marker);
                 changes.map_or(ChangesAnswer::Expired, |changes| {
-                    let keys =
-                        if let Since::Recent(keys) = &changes.since { keys.clone() } else { Vec::new() };
+                    let keys = if let Since::Recent(keys) = &changes.since {
+                        keys.clone()
+                    } else {
+                        Vec::new()
+                    };
                     let page = page(&Selection::Keys(keys.clone()), None);
-                    let hashes = page.map(|page| HashPage::of(&page).hashes_of(&keys)).unwrap_or_default();
-                    ChangesAnswer::ReplicaChanges(ReplicaChanges::of(machine.id, changes).with_hashes(hashes))
+                    let hashes = page
+                        .map(|page| HashPage::of(&page).hashes_of(&keys))
+                        .unwrap_or_default();
+                    ChangesAnswer::ReplicaChanges(
+                        ReplicaChanges::of(machine.id, changes).with_hashes(hashes),
+                    )
                 })
             }
-            ChangesRequest::Changed { selection, since, .. } => {
+            ChangesRequest::Changed {
+                selection, since, ..
+            } => {
                 let range = match selection {
                     Selection::Range(range) => range.clone(),
                     Selection::Keys(_) => KeyRange::all(),
                 };
-                let marker = SeenMarker { seen: since.clone() };
+                let marker = SeenMarker {
+                    seen: since.clone(),
+                };
                 let unseen = match since.as_slice() {
                     [] => None,
-                    _ => core.changes(self.wall(node), hash, &range, &marker).ok()?.unseen,
+                    _ => {
+                        core.changes(self.wall(node), hash, &range, &marker)
+                            .ok()?
+                            .unseen
+                    }
                 };
                 let page = page(selection, unseen)?;
-                let keys = page.items.into_iter().map(|(key, _)| key.into_owned()).collect();
-                ChangesAnswer::Keys(ChangedKeys { keys, upto: page.upto.map(Cow::into_owned) })
+                let keys = page
+                    .items
+                    .into_iter()
+                    .map(|(key, _)| key.into_owned())
+                    .collect();
+                ChangesAnswer::Keys(ChangedKeys {
+                    keys,
+                    upto: page.upto.map(Cow::into_owned),
+                })
             }
             ChangesRequest::Page { selection, .. } => {
-                let page = ReplicaPage { clock: core.clock().advertised(), page: page(selection, None)? };
+                let page = ReplicaPage {
+                    clock: core.clock().advertised(),
+                    page: page(selection, None)?,
+                };
                 ChangesAnswer::Page(Box::new(page), Box::new(machine.disk.held))
             }
         })

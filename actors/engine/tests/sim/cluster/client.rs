@@ -1,4 +1,5 @@
-//! Clients of a cluster. Each request goes to a random node, with a fresh token, a stale one, another item's, or none.
+//! Clients of a cluster. Each request goes to a random node, with a fresh token, a stale one,
+//! another item's, or none.
 
 use super::polls::PollTarget;
 use super::ranges::Range;
@@ -125,7 +126,10 @@ impl Client {
         let others = random.between(2, 6);
         let followers = random.below(3);
         let mut draw_all: Vec<Client> = (0..others).map(|_| Client::default()).collect();
-        let follower = |_| Client { follower: Some(Follower::new(random)), ..Client::default() };
+        let follower = |_| Client {
+            follower: Some(Follower::new(random)),
+            ..Client::default()
+        };
         draw_all.extend((0..followers).map(follower));
         draw_all
     }
@@ -144,14 +148,24 @@ impl Client {
     }
 
     fn tokens_of(&self, item: ItemIndex) -> Vec<&Token> {
-        self.tokens.iter().filter(|(at, _)| *at == item).map(|(_, token)| token).collect()
+        self.tokens
+            .iter()
+            .filter(|(at, _)| *at == item)
+            .map(|(_, token)| token)
+            .collect()
     }
 }
 
 impl Cluster {
     pub(super) fn client_acts(&mut self, at: usize) -> Result<(), Violation> {
-        // Otherwise the clients of a single node would spend most of their requests while it is down.
-        if self.is_alone() && self.machines[0].process.as_ref().is_none_or(|process| process.is_stopping) {
+        // Otherwise the clients of a single node would spend most of their requests while it is
+        // down.
+        if self.is_alone()
+            && self.machines[0]
+                .process
+                .as_ref()
+                .is_none_or(|process| process.is_stopping)
+        {
             self.clients[at].is_paused = true;
             return Ok(());
         }
@@ -199,7 +213,12 @@ impl Cluster {
     }
 
     /// A client sends a request to a node.
-    pub(super) fn asks(&mut self, node: usize, client: usize, wish: ClientRequest) -> Result<(), Violation> {
+    pub(super) fn asks(
+        &mut self,
+        node: usize,
+        client: usize,
+        wish: ClientRequest,
+    ) -> Result<(), Violation> {
         self.requests_made += 1;
         let request = RequestNumber(self.requests_made);
         self.clients[client].waits_for = Some(request);
@@ -211,7 +230,11 @@ impl Cluster {
             return request;
         }
         let is_batch = self.random.percent(25) && self.shape.has(Part::Batches);
-        let count = if is_batch { self.random.between(2, 5) as usize } else { 1 };
+        let count = if is_batch {
+            self.random.between(2, 5) as usize
+        } else {
+            1
+        };
         if !self.oracle.has_capacity(count) {
             return ClientRequest::Read(self.any_item());
         }
@@ -232,15 +255,22 @@ impl Cluster {
                 &[id.0 as u64, item.0 as u64, u64::from(is_delete)],
             );
             self.trace.explain(|| format!("over {seen:?}"));
-            writes.push((id, token.map(|(issued_for, token)| SentToken::new(issued_for, &token))));
+            writes.push((
+                id,
+                token.map(|(issued_for, token)| SentToken::new(issued_for, &token)),
+            ));
         }
         ClientRequest::Write(writes)
     }
 
-    /// Sometimes the item of the client's last write, with the token that this write was answered with.
+    /// Sometimes the item of the client's last write, with the token that this write was answered
+    /// with.
     fn any_save(&mut self, client: usize) -> Option<(ItemIndex, Option<(ItemIndex, Token)>)> {
         let last = self.oracle.tried(self.clients[client].last_write?);
-        let receipt = last.receipt.clone().filter(|_| last.fate == Fate::Acknowledged)?;
+        let receipt = last
+            .receipt
+            .clone()
+            .filter(|_| last.fate == Fate::Acknowledged)?;
         let saves = self.shape.has(Part::Saves) && self.random.percent(30);
         saves.then_some((last.item, Some((last.item, receipt))))
     }
@@ -265,15 +295,20 @@ impl Cluster {
         let tokens = &self.clients[client].tokens;
         let newest = tokens.last()?;
         Some(
-            if self.is_alone() && self.random.percent(30) { self.random.pick(tokens) } else { newest }
-                .clone(),
+            if self.is_alone() && self.random.percent(30) {
+                self.random.pick(tokens)
+            } else {
+                newest
+            }
+            .clone(),
         )
     }
 
     fn any_listing(&mut self) -> ClientRequest {
         let mut of = self.any_range();
         of.limit = of.limit.map(|_| self.random.between(0, 3));
-        let may_delete = self.shape.has(Part::RangeDeletions) && self.oracle.has_capacity(PAGE_WRITES_MAX);
+        let may_delete =
+            self.shape.has(Part::RangeDeletions) && self.oracle.has_capacity(PAGE_WRITES_MAX);
         let listing = match self.random.below(15) {
             0..4 => Listing::Partitions,
             4..7 if may_delete => Listing::Deletion,
@@ -287,16 +322,34 @@ impl Cluster {
     }
 
     fn any_range(&mut self) -> Range {
-        let range = if self.random.percent(60) { KeyRange::all() } else { KeyRange::prefix("a") };
-        let range = KeyRange { descending: self.random.percent(30), ..range };
+        let range = if self.random.percent(60) {
+            KeyRange::all()
+        } else {
+            KeyRange::prefix("a")
+        };
+        let range = KeyRange {
+            descending: self.random.percent(30),
+            ..range
+        };
         let limit = self.random.percent(40).then(|| self.random.between(1, 3));
-        Range { partition: self.any_item().partition(), range, limit }
+        Range {
+            partition: self.any_item().partition(),
+            range,
+            limit,
+        }
     }
 
     pub(super) fn any_item(&mut self) -> ItemIndex {
         // Conditional writes race only if they meet at the same items.
         let is_narrow = self.conditions.are_on() && self.random.percent(60);
-        ItemIndex(self.random.below(self.workload.items_in_use.min(if is_narrow { 2 } else { ITEM_COUNT })))
+        ItemIndex(
+            self.random
+                .below(
+                    self.workload
+                        .items_in_use
+                        .min(if is_narrow { 2 } else { ITEM_COUNT }),
+                ),
+        )
     }
 
     pub(super) fn client_receives(&mut self, at: usize, request: RequestNumber, reply: Reply) {
@@ -314,7 +367,9 @@ impl Cluster {
                 }
             }
             // A follower polls again when all nodes are up.
-            Reply::Unavailable | Reply::NotServed | Reply::ConnectionLost if self.is_settling() => return,
+            Reply::Unavailable | Reply::NotServed | Reply::ConnectionLost if self.is_settling() => {
+                return;
+            }
             Reply::Written
             | Reply::NotModified
             | Reply::Listed

@@ -92,7 +92,10 @@ impl Proposed {
 
 impl Conditions {
     pub(super) fn of_seed(seed: u64) -> Conditions {
-        Conditions { percent: CONDITIONAL_PERCENT[(seed % 3) as usize], ..Conditions::default() }
+        Conditions {
+            percent: CONDITIONAL_PERCENT[(seed % 3) as usize],
+            ..Conditions::default()
+        }
     }
 
     pub(super) fn are_on(&self) -> bool {
@@ -107,31 +110,68 @@ impl Conditions {
     /// The transaction that a gateway makes of conditional writes.
     pub(super) fn transaction(&self, ids: &[WriteId], writes: Vec<ItemWrite>) -> QueuedTransaction {
         let partition = writes[0].partition.clone();
-        let operations = ids.iter().zip(writes).map(|(id, ItemWrite { sort_key, context, value, .. })| {
-            let condition = self.of(*id);
-            let action =
-                if condition.is_some() { ItemAction::Set(value) } else { ItemAction::Insert(context, value) };
-            ItemOperation { sort_key, condition, wants_values: false, action: Some(action) }
-        });
+        let operations = ids.iter().zip(writes).map(
+            |(
+                id,
+                ItemWrite {
+                    sort_key,
+                    context,
+                    value,
+                    ..
+                },
+            )| {
+                let condition = self.of(*id);
+                let action = if condition.is_some() {
+                    ItemAction::Set(value)
+                } else {
+                    ItemAction::Insert(context, value)
+                };
+                ItemOperation {
+                    sort_key,
+                    condition,
+                    wants_values: false,
+                    action: Some(action),
+                }
+            },
+        );
         let body = TransactionBody::Operations(operations.collect());
-        let transaction =
-            Arc::new(Transaction { partition, once: None, body, answer_bytes_max: 0, quota: None });
-        QueuedTransaction { transaction, candidates: None, quota: None, may_record: false }
+        let transaction = Arc::new(Transaction {
+            partition,
+            once: None,
+            body,
+            answer_bytes_max: 0,
+            quota: None,
+        });
+        QueuedTransaction {
+            transaction,
+            candidates: None,
+            quota: None,
+            may_record: false,
+        }
     }
 
     fn proposal(&mut self, key: ProposalKey) -> &mut Proposed {
-        self.proposals.get_mut(&key).expect("a proposal is recorded before it is sent")
+        self.proposals
+            .get_mut(&key)
+            .expect("a proposal is recorded before it is sent")
     }
 
     fn of(&self, id: WriteId) -> Option<Condition> {
         self.expectations.get(&id)?.condition
     }
 
-    pub(super) fn client_has_read(&mut self, client: usize, at: ItemIndex, etag: ETag, live: Writes) {
+    pub(super) fn client_has_read(
+        &mut self,
+        client: usize,
+        at: ItemIndex,
+        etag: ETag,
+        live: Writes,
+    ) {
         self.read.insert((client, at), (etag, live));
     }
 
-    /// Records that a decision asks for the acceptance of a proposal, which is its own if it is new.
+    /// Records that a decision asks for the acceptance of a proposal, which is its own if it is
+    /// new.
     pub(super) fn proposed(
         &mut self,
         decision: u64,
@@ -143,9 +183,16 @@ impl Conditions {
         let key = (proposal.origin, id.time);
         self.accepting.insert(decision, key);
         // A leader may use the id of an offer that it has withdrawn.
-        if self.proposals.get(&key).is_some_and(|earlier| earlier.proposal != *proposal) {
+        if self
+            .proposals
+            .get(&key)
+            .is_some_and(|earlier| earlier.proposal != *proposal)
+        {
             let withdrawn = self.proposals.remove(&key);
-            assert!(withdrawn.is_some_and(|earlier| !earlier.is_chosen), "an id names one chosen proposal");
+            assert!(
+                withdrawn.is_some_and(|earlier| !earlier.is_chosen),
+                "an id names one chosen proposal"
+            );
         }
         let new = || Proposed {
             decision,
@@ -160,7 +207,8 @@ impl Conditions {
 }
 
 impl Cluster {
-    /// Sometimes draws a conditional request: one to three items of one partition, the first with a condition.
+    /// Sometimes draws a conditional request: one to three items of one partition, the first with a
+    /// condition.
     pub(super) fn any_conditional_writes(&mut self, client: usize) -> Option<ClientRequest> {
         if !self.conditions.are_on()
             || !self.random.percent(self.conditions.percent)
@@ -177,16 +225,21 @@ impl Cluster {
         }
         let mut writes = Vec::new();
         for (index, at) in items.into_iter().enumerate() {
-            let (condition, live) = match (self.random.below(10), self.conditions.read.get(&(client, at))) {
+            let (condition, live) = match (
+                self.random.below(10),
+                self.conditions.read.get(&(client, at)),
+            ) {
                 (0..3, _) if index > 0 => (None, Writes::default()),
                 (0..6, Some((etag, live))) => (Some(Condition::Matches(*etag)), *live),
                 (0..8, _) => (Some(Condition::Absent), Writes::default()),
                 _ => (Some(Condition::Exists), Writes::default()),
             };
-            let token = self.clients[client].newest_token(at).filter(|_| condition.is_none());
+            let token = self.clients[client]
+                .newest_token(at)
+                .filter(|_| condition.is_none());
             // The deletion of an absent item is no write.
-            let is_delete =
-                self.random.percent(50) && !condition.is_some_and(|condition| condition.holds(ETag::ABSENT));
+            let is_delete = self.random.percent(50)
+                && !condition.is_some_and(|condition| condition.holds(ETag::ABSENT));
             let id = self.oracle.try_write(
                 at,
                 is_delete,
@@ -197,9 +250,14 @@ impl Cluster {
                 &[id.0 as u64, at.0 as u64, u64::from(is_delete)],
             );
             self.trace.explain(|| format!("if {condition:?}, {live:?}"));
-            self.conditions
-                .expectations
-                .insert(id, Expectation { condition, live, promised: self.promises.of(at) });
+            self.conditions.expectations.insert(
+                id,
+                Expectation {
+                    condition,
+                    live,
+                    promised: self.promises.of(at),
+                },
+            );
             writes.push((id, token.map(|token| SentToken::new(at, &token))));
         }
         Some(ClientRequest::Write(writes))
@@ -218,7 +276,13 @@ impl Cluster {
         // A leader also stores its own proposal when it finds that another one has finished it.
         let is_own = |key: &_| proposals[key].decision == decision && proposals[key].is_chosen;
         let own = proposals.keys().copied().filter(is_own).find(is_stored);
-        let Some(key) = self.conditions.accepting.remove(&decision).filter(is_stored).or(own) else {
+        let Some(key) = self
+            .conditions
+            .accepting
+            .remove(&decision)
+            .filter(is_stored)
+            .or(own)
+        else {
             return self.histories(states, seen);
         };
         let known = self.name_writes(key)?;
@@ -226,7 +290,8 @@ impl Cluster {
         self.histories(states, &known)
     }
 
-    /// A sole replica has staged a proposal. Later writes build on it at once, but it is chosen only by its commit.
+    /// A sole replica has staged a proposal. Later writes build on it at once, but it is chosen
+    /// only by its commit.
     pub(super) fn sole_commit_begins(
         &mut self,
         commit: SoleCommit,
@@ -239,15 +304,24 @@ impl Cluster {
         self.histories(&proposal.states, &known)
     }
 
-    pub(super) fn sole_commit_ends(&mut self, commit: SoleCommit, is_stored: bool) -> Result<(), Violation> {
-        let Some(key) = self.conditions.committing.remove(&commit) else { return Ok(()) };
+    pub(super) fn sole_commit_ends(
+        &mut self,
+        commit: SoleCommit,
+        is_stored: bool,
+    ) -> Result<(), Violation> {
+        let Some(key) = self.conditions.committing.remove(&commit) else {
+            return Ok(());
+        };
         let proposed = self.conditions.proposal(key);
         if is_stored || proposed.is_chosen {
             return self.take_effect(key);
         }
         coverage::reach(Situation::SoleProposalNotStored);
         proposed.known = None;
-        proposed.writes().into_iter().for_each(|id| self.oracle.unname(id));
+        proposed
+            .writes()
+            .into_iter()
+            .for_each(|id| self.oracle.unname(id));
         Ok(())
     }
 
@@ -255,18 +329,30 @@ impl Cluster {
     pub(super) fn sole_commits_end(&mut self, node: usize) -> Result<(), Violation> {
         for (commit @ (of, shard, _), (_, time)) in self.conditions.committing.clone() {
             if let Some(process) = self.machines[node].process.as_ref().filter(|_| of == node) {
-                self.sole_commit_ends(commit, process.shards[shard].register().finished_time() >= time)?;
+                self.sole_commit_ends(
+                    commit,
+                    process.shards[shard].register().finished_time() >= time,
+                )?;
             }
         }
         Ok(())
     }
 
-    fn histories(&self, states: &States, seen: &Histories) -> Result<Vec<(ItemIndex, History)>, Violation> {
+    fn histories(
+        &self,
+        states: &States,
+        seen: &Histories,
+    ) -> Result<Vec<(ItemIndex, History)>, Violation> {
         let mut histories = Vec::new();
         for state in &states.items {
-            let (Some(at), item) = (ItemIndex::of(&state.key()), state.item()) else { continue };
+            let (Some(at), item) = (ItemIndex::of(&state.key()), state.item()) else {
+                continue;
+            };
             let live = readable::returned(&self.oracle, at, &item)?;
-            histories.push((at, History::with_live(self.claimed(&item, &seen.of(at).known), &live)));
+            histories.push((
+                at,
+                History::with_live(self.claimed(&item, &seen.of(at).known), &live),
+            ));
         }
         Ok(histories)
     }
@@ -278,7 +364,12 @@ impl Cluster {
             return Ok(());
         }
         coverage::reach_if(Situation::SeveralRequestsInOneProposal, || {
-            proposed.requests.iter().filter(|(_, outcome)| outcome.is_ok()).count() > 1
+            proposed
+                .requests
+                .iter()
+                .filter(|(_, outcome)| outcome.is_ok())
+                .count()
+                > 1
         });
         coverage::reach_if(Situation::ProposalChosenDuringHandOver, || {
             self.layout.oldest < self.layout.newest
@@ -296,7 +387,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Checks the writes of a proposal that is about to be stored, and names their dots. Returns [`Proposed::known`].
+    /// Checks the writes of a proposal that is about to be stored, and names their dots. Returns
+    /// [`Proposed::known`].
     fn name_writes(&mut self, key: ProposalKey) -> Result<Histories, Violation> {
         let proposed = self.conditions.proposal(key);
         if let Some(known) = &proposed.known {
@@ -306,14 +398,20 @@ impl Cluster {
         let writes = proposed.writes();
         let mut seen = *proposed.seen;
         for state in &proposal.states.items {
-            let (Some(at), item) = (ItemIndex::of(&state.key()), state.item()) else { continue };
-            let ids: Vec<WriteId> =
-                writes.iter().copied().filter(|id| self.oracle.tried(*id).item == at).collect();
+            let (Some(at), item) = (ItemIndex::of(&state.key()), state.item()) else {
+                continue;
+            };
+            let ids: Vec<WriteId> = writes
+                .iter()
+                .copied()
+                .filter(|id| self.oracle.tried(*id).item == at)
+                .collect();
             let mut known = self.claimed(&item, &seen.of(at).known);
             let mut earlier = self.conditions.decided.of(at);
             for &id in &ids {
                 let expectation = &self.conditions.expectations[&id];
-                self.trace.explain(|| format!("{id:?} takes effect on {known:?}"));
+                self.trace
+                    .explain(|| format!("{id:?} takes effect on {known:?}"));
                 decided::check_effect(&self.oracle, id, expectation, &earlier, &known)?;
                 if expectation.condition.is_some() {
                     self.oracle.overwrites(id, known);
@@ -323,11 +421,18 @@ impl Cluster {
             }
             seen.join(at, &History::with_live(known, &known));
             // A write that a later one of the same proposal replaces leaves no dot.
-            let survivors = &ids[ids.iter().rposition(|id| self.conditions.of(*id).is_some()).unwrap_or(0)..];
-            let is_new = |dot: &Dot| dot.writer == WriterId::REGISTER && dot.time > proposal.previous;
+            let survivors = &ids[ids
+                .iter()
+                .rposition(|id| self.conditions.of(*id).is_some())
+                .unwrap_or(0)..];
+            let is_new =
+                |dot: &Dot| dot.writer == WriterId::REGISTER && dot.time > proposal.previous;
             let dots: Vec<Dot> = item.siblings().map(|(dot, _)| dot).filter(is_new).collect();
             decided::check_dots(&self.oracle, survivors, &dots)?;
-            survivors.iter().zip(dots).for_each(|(id, dot)| self.oracle.name(*id, dot));
+            survivors
+                .iter()
+                .zip(dots)
+                .for_each(|(id, dot)| self.oracle.name(*id, dot));
         }
         self.conditions.proposal(key).known = Some(Box::new(seen));
         Ok(seen)
@@ -339,17 +444,28 @@ impl Cluster {
         ids: &[WriteId],
         outcome: &Result<(), WriteError>,
     ) -> Result<(), Violation> {
-        for id in ids.iter().filter(|id| self.conditions.include(**id)).copied().collect::<Vec<_>>() {
+        for id in ids
+            .iter()
+            .filter(|id| self.conditions.include(**id))
+            .copied()
+            .collect::<Vec<_>>()
+        {
             let at = self.oracle.tried(id).item;
             match outcome {
                 Ok(()) => self.conditions.decided.keep(at, id),
                 Err(WriteError::ConditionFailed(failed)) => {
-                    let Some(failed) = failed.iter().find(|failed| failed.sort_key == at.key().sort_key)
+                    let Some(failed) = failed
+                        .iter()
+                        .find(|failed| failed.sort_key == at.key().sort_key)
                     else {
                         continue;
                     };
-                    let reasons =
-                        decided::check_refusal(self, id, &self.conditions.expectations[&id], failed)?;
+                    let reasons = decided::check_refusal(
+                        self,
+                        id,
+                        &self.conditions.expectations[&id],
+                        failed,
+                    )?;
                     self.promises.keep_all(at, &reasons);
                 }
                 Err(_) => {}
@@ -360,7 +476,12 @@ impl Cluster {
 
     /// Those of the `known` writes that the context of `item` covers, or that have no dot.
     fn claimed(&self, item: &Item<'_>, known: &Writes) -> Writes {
-        let is_claimed = |id: &WriteId| self.oracle.tried(*id).dot.is_none_or(|dot| item.covers(dot));
+        let is_claimed = |id: &WriteId| {
+            self.oracle
+                .tried(*id)
+                .dot
+                .is_none_or(|dot| item.covers(dot))
+        };
         known.iter().filter(is_claimed).collect()
     }
 }

@@ -1,4 +1,5 @@
-//! The replication factor of a cluster, from one to five. In some runs operators change it while clients are active.
+//! The replication factor of a cluster, from one to five. In some runs operators change it while
+//! clients are active.
 
 use crate::random::Random;
 use crate::shape::{Part, Shape};
@@ -35,8 +36,17 @@ impl Copies {
         let is_any = random.percent(ANY_PERCENT) && shape.has(Part::Factors);
         let is_changing = random.percent(CHANGING_PERCENT) && shape.has(Part::Factors);
         let first = if is_any { any } else { usual };
-        let max = if is_changing { nodes.min(COPIES_MAX) as u8 } else { first };
-        Copies { random, first, max, is_changing }
+        let max = if is_changing {
+            nodes.min(COPIES_MAX) as u8
+        } else {
+            first
+        };
+        Copies {
+            random,
+            first,
+            max,
+            is_changing,
+        }
     }
 
     /// The parameters in every node's configuration.
@@ -55,6 +65,9 @@ impl Copies {
             return None;
         }
         let replication_factor = Some(1 + self.random.below(self.max()) as u8);
-        Some(ParameterChanges { replication_factor, ..ParameterChanges::default() })
+        Some(ParameterChanges {
+            replication_factor,
+            ..ParameterChanges::default()
+        })
     }
 }

@@ -1,5 +1,6 @@
-//! The simulated shell of data loss detection. A node is not notified of what happened to its disk: its peers remember
-//! its commits, and the production core decides from their answers whether it lost data.
+//! The simulated shell of data loss detection. A node is not notified of what happened to its disk:
+//! its peers remember its commits, and the production core decides from their answers whether it
+//! lost data.
 
 use super::frame::Tell;
 use super::machine::Inside;
@@ -11,7 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::NodeId;
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_membership as membership;
-use troupe_membership::incarnation::{DataState, Effect, Event, IncarnationCore, IncarnationRecord};
+use troupe_membership::incarnation::{
+    DataState, Effect, Event, IncarnationCore, IncarnationRecord,
+};
 use troupe_shard as shard;
 use troupe_store::{ShardState, Snapshot};
 use troupe_transport::Environment;
@@ -58,7 +61,12 @@ impl DataLossCheck {
     ) -> DataLossCheck {
         let core = IncarnationCore::new(file.take(), store, boot, fresh_id);
         *file = Some(core.state().clone());
-        DataLossCheck { core, replicas: BTreeMap::new(), store, is_comparing: false }
+        DataLossCheck {
+            core,
+            replicas: BTreeMap::new(),
+            store,
+            is_comparing: false,
+        }
     }
 
     pub(super) fn data_state(&self) -> DataState {
@@ -79,7 +87,8 @@ impl Cluster {
             && process.is_some_and(|process| process.shards[shard].status().may_vote())
     }
 
-    /// Whether data loss detection lets a shard vote. A sole replica always may, because no peer could detect a loss.
+    /// Whether data loss detection lets a shard vote. A sole replica always may, because no peer
+    /// could detect a loss.
     pub(super) fn is_allowed_to_vote(&self, node: usize, shard: usize) -> bool {
         let process = self.machines[node].process.as_ref();
         process.is_some_and(|process| process.data_loss.data_state().may_vote())
@@ -93,12 +102,15 @@ impl Cluster {
 
     /// Whether a node knows of no other replica.
     pub(super) fn is_sole_replica(&self, node: usize, shard: usize) -> bool {
-        self.layout_of(node).is_sole_holder(self.node_id(node), SHARDS[shard])
+        self.layout_of(node)
+            .is_sole_holder(self.node_id(node), SHARDS[shard])
     }
 
     /// For each shard, whether data loss detection lets it vote.
     pub(super) fn votes(&self, node: usize) -> Vec<bool> {
-        (0..SHARDS.len()).map(|shard| self.is_allowed_to_vote(node, shard)).collect()
+        (0..SHARDS.len())
+            .map(|shard| self.is_allowed_to_vote(node, shard))
+            .collect()
     }
 
     /// The shards that a node holds, each with its other replicas.
@@ -106,7 +118,13 @@ impl Cluster {
         let layout = self.layout_of(node);
         let own = self.node_id(node);
         let held = (0..SHARDS.len()).filter(|shard| layout.is_holder(own, SHARDS[*shard]));
-        let others = |shard| layout.holders(shard).into_iter().filter(|other| *other != own).collect();
+        let others = |shard| {
+            layout
+                .holders(shard)
+                .into_iter()
+                .filter(|other| *other != own)
+                .collect()
+        };
         held.map(|shard| (shard, others(SHARDS[shard]))).collect()
     }
 
@@ -114,11 +132,16 @@ impl Cluster {
     pub(super) fn data_loss_ticks(&mut self, node: usize) -> Result<(), Violation> {
         let replicas = self.other_replicas(node);
         let environment = self.machines[node].disk.environment();
-        let Some(process) = &mut self.machines[node].process else { return Ok(()) };
+        let Some(process) = &mut self.machines[node].process else {
+            return Ok(());
+        };
         let data_loss = &mut process.data_loss;
         data_loss.store = environment;
-        let is_complete =
-            data_loss.is_comparing && !process.shards.iter().any(|shard| shard.status().is_recovering());
+        let is_complete = data_loss.is_comparing
+            && !process
+                .shards
+                .iter()
+                .any(|shard| shard.status().is_recovering());
         data_loss.is_comparing &= !is_complete;
         if data_loss.replicas != replicas {
             data_loss.replicas.clone_from(&replicas);
@@ -154,7 +177,9 @@ impl Cluster {
 
     /// Feeds an event to the core and runs the effects.
     pub(super) fn data_loss_steps(&mut self, node: usize, event: Event) -> Result<(), Violation> {
-        let Some(process) = &mut self.machines[node].process else { return Ok(()) };
+        let Some(process) = &mut self.machines[node].process else {
+            return Ok(());
+        };
         for effect in process.data_loss.core.step(process.data_loss.store, event) {
             match effect {
                 Effect::Send { to, message } => {
@@ -163,13 +188,22 @@ impl Cluster {
                     self.tell(node, to, Tell::Membership(body));
                 }
                 Effect::Save(state) => {
-                    let delay_us = self.random.between(50, 20_000) + self.shape.standing.flush_us(node);
-                    self.inside(node, delay_us, Inside::DataLoss(DataLossStep::Written(Box::new(state))));
+                    let delay_us =
+                        self.random.between(50, 20_000) + self.shape.standing.flush_us(node);
+                    self.inside(
+                        node,
+                        delay_us,
+                        Inside::DataLoss(DataLossStep::Written(Box::new(state))),
+                    );
                 }
                 Effect::VoidAcks(peer) => {
                     let peer = self.node_of(peer);
                     let delay_us = self.hop_us();
-                    self.inside(node, delay_us, Inside::DataLoss(DataLossStep::NewIncarnation(peer)));
+                    self.inside(
+                        node,
+                        delay_us,
+                        Inside::DataLoss(DataLossStep::NewIncarnation(peer)),
+                    );
                 }
                 Effect::Recover => {
                     let delay_us = self.hop_us();
@@ -207,8 +241,15 @@ impl Cluster {
             DataLossStep::NewIncarnation(other) => {
                 let peer = self.node_id(other);
                 for shard in 0..SHARDS.len() {
-                    if self.is_holder(node, shard) && self.layout_of(node).is_holder(peer, SHARDS[shard]) {
-                        self.shard_steps(node, shard, shard::Event::PeerLostData { peer }, Vec::new())?;
+                    if self.is_holder(node, shard)
+                        && self.layout_of(node).is_holder(peer, SHARDS[shard])
+                    {
+                        self.shard_steps(
+                            node,
+                            shard,
+                            shard::Event::PeerLostData { peer },
+                            Vec::new(),
+                        )?;
                         self.leader_learns_of_loss(node, shard)?;
                     }
                 }
@@ -241,12 +282,13 @@ impl Cluster {
         }
     }
 
-    /// An operator vouches for the intact disks of nodes that cannot decide. If one of two replicas lost data and has
-    /// had no contact with the other since, no peer can confirm the other's disk.
+    /// An operator vouches for the intact disks of nodes that cannot decide. If one of two replicas
+    /// lost data and has had no contact with the other since, no peer can confirm the other's disk.
     pub(super) fn operators_trust(&mut self) -> Result<(), Violation> {
         for node in 0..self.machines.len() {
             let process = self.machines[node].process.as_ref();
-            let asks = process.is_some_and(|process| process.data_loss.data_state() == DataState::Verifying);
+            let asks = process
+                .is_some_and(|process| process.data_loss.data_state() == DataState::Verifying);
             if asks && self.machines[node].loss.is_none() && !self.other_replicas(node).is_empty() {
                 self.note("an operator trusts the disk of node {}", &[node as u64]);
                 self.data_loss_steps(node, Event::LossAccepted)?;
@@ -259,7 +301,8 @@ impl Cluster {
     fn end_loss_if_recovered(&mut self, node: usize) {
         let is_held = |shard: &usize| self.layout.replicas(*shard).contains(&node);
         let process = self.machines[node].process.as_ref();
-        let is_whole = process.is_some_and(|process| process.data_loss.data_state() == DataState::Intact);
+        let is_whole =
+            process.is_some_and(|process| process.data_loss.data_state() == DataState::Intact);
         let is_forgiven = |shard| self.may_vote(node, shard) && self.is_stored_as_live(node, shard);
         if is_whole && (0..SHARDS.len()).filter(is_held).all(is_forgiven) {
             self.machines[node].loss = None;
@@ -274,8 +317,9 @@ impl Cluster {
         meta.is_ok_and(|meta| meta.is_none_or(|meta| meta.state == ShardState::Live))
     }
 
-    /// Whether peers will detect the loss if a node starts with this store and this file. For some shard, every
-    /// sufficient group of its other replicas must include one that remembers a later commit.
+    /// Whether peers will detect the loss if a node starts with this store and this file. For some
+    /// shard, every sufficient group of its other replicas must include one that remembers a later
+    /// commit.
     pub(super) fn is_noticed(
         &self,
         node: usize,
@@ -284,22 +328,32 @@ impl Cluster {
     ) -> bool {
         let incarnation = file.map(|file| file.incarnation).unwrap_or_default();
         let remembers = |peer: &&NodeId| {
-            let file = self.machines[self.node_of(**peer)].disk.incarnation_file.as_ref();
-            file.and_then(|file| file.heard.get(&self.node_id(node))).is_some_and(|heard| {
-                if heard.incarnation == incarnation {
-                    heard.store.id != store.id || heard.store.sequence > store.sequence
-                } else {
-                    heard.incarnation.number >= incarnation.number
-                }
-            })
+            let file = self.machines[self.node_of(**peer)]
+                .disk
+                .incarnation_file
+                .as_ref();
+            file.and_then(|file| file.heard.get(&self.node_id(node)))
+                .is_some_and(|heard| {
+                    if heard.incarnation == incarnation {
+                        heard.store.id != store.id || heard.store.sequence > store.sequence
+                    } else {
+                        heard.incarnation.number >= incarnation.number
+                    }
+                })
         };
         let notices = |others: &BTreeSet<NodeId>| {
             others.len() - others.iter().filter(remembers).count() < others.len().div_ceil(2)
         };
         let replicas = (0..SHARDS.len()).map(|shard| self.layout.replicas(shard));
         let others = |replicas: Vec<usize>| {
-            replicas.into_iter().filter(|other| *other != node).map(|other| self.node_id(other)).collect()
+            replicas
+                .into_iter()
+                .filter(|other| *other != node)
+                .map(|other| self.node_id(other))
+                .collect()
         };
-        replicas.filter(|replicas| replicas.contains(&node)).any(|replicas| notices(&others(replicas)))
+        replicas
+            .filter(|replicas| replicas.contains(&node))
+            .any(|replicas| notices(&others(replicas)))
     }
 }

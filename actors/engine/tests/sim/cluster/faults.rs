@@ -24,7 +24,8 @@ impl Cluster {
             0 => self.random.between(100_000, 10_000_000),
             _ => self.random.between(500, 100_000),
         };
-        self.scheduler.send(self.stretched(delay_us), Message::Fault);
+        self.scheduler
+            .send(self.stretched(delay_us), Message::Fault);
     }
 
     pub(super) fn fault(&mut self) -> Result<(), Violation> {
@@ -70,7 +71,10 @@ impl Cluster {
             }
         }
         self.links_break();
-        self.note("node {} is cut off: {?inwards|outwards|both ways}", &[node as u64, kind as u64]);
+        self.note(
+            "node {} is cut off: {?inwards|outwards|both ways}",
+            &[node as u64, kind as u64],
+        );
     }
 
     pub(super) fn set_clock(&mut self, node: usize) {
@@ -80,15 +84,22 @@ impl Cluster {
             false => machine.skew_ms.saturating_sub(self.random.between(1, 100)),
         };
         let skew_ms = machine.skew_ms;
-        self.note("the clock of node {} is set: it is {} ms ahead", &[node as u64, skew_ms]);
+        self.note(
+            "the clock of node {} is set: it is {} ms ahead",
+            &[node as u64, skew_ms],
+        );
     }
 
     /// Kills the process, or cuts the machine's power.
     pub(super) fn crash(&mut self, node: usize) -> Result<(), Violation> {
         self.cut_off_commit(node)?;
         if self.machines[node].process.is_some() {
-            coverage::reach_if(Situation::CrashDuringRecovery, || self.machines[node].loss.is_some());
-            coverage::reach_if(Situation::CrashDuringHandOver, || self.layout.oldest < self.layout.newest);
+            coverage::reach_if(Situation::CrashDuringRecovery, || {
+                self.machines[node].loss.is_some()
+            });
+            coverage::reach_if(Situation::CrashDuringHandOver, || {
+                self.layout.oldest < self.layout.newest
+            });
             let is_power_cut = self.random.percent(50) && self.shape.has(Part::PowerCuts);
             if is_power_cut {
                 let lost = self.machines[node].disk.cut_power(&mut self.random);
@@ -103,7 +114,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Stops an idle node, which closes its environment cleanly. A single node that is busy finishes its writes first.
+    /// Stops an idle node, which closes its environment cleanly. A single node that is busy
+    /// finishes its writes first.
     pub(super) fn stop(&mut self, node: usize) {
         let is_idle = self.is_running(node)
             && self.machines[node].process.as_ref().is_some_and(|process| {
@@ -137,7 +149,11 @@ impl Cluster {
         self.machines[node].process = None;
         self.machines[node].waiting = None;
         self.links_break();
-        let delay_us = if self.random.percent(20) { 100_000_000 } else { 10_000 };
+        let delay_us = if self.random.percent(20) {
+            100_000_000
+        } else {
+            10_000
+        };
         let delay_us = self.random.between(1, delay_us);
         self.scheduler.send(delay_us, Message::Start(node));
     }
@@ -162,10 +178,19 @@ impl Cluster {
         let held = disk.held;
         let opened = disk.reopen(fate, which, fresh)?;
         let has = disk.environment();
-        opened.last.into_iter().try_for_each(|id| self.write_is_stored(id))?;
+        opened
+            .last
+            .into_iter()
+            .try_for_each(|id| self.write_is_stored(id))?;
         if fate == Fate::RowsLost {
-            self.note("node {} comes back with a disk that lost rows", &[node as u64]);
-            self.machines[node].loss = Some(Loss { held, known_at: BTreeSet::new() });
+            self.note(
+                "node {} comes back with a disk that lost rows",
+                &[node as u64],
+            );
+            self.machines[node].loss = Some(Loss {
+                held,
+                known_at: BTreeSet::new(),
+            });
         }
         self.open(node)?;
         self.run_row_check(node)?;
@@ -174,12 +199,24 @@ impl Cluster {
         if !matches!(fate, Fate::Kept | Fate::RowsLost) {
             self.note(
                 "node {} comes back with {?an older|an empty} disk, which ends at {} instead of {}",
-                &[node as u64, u64::from(fate == Fate::Vanished), has.sequence, had.sequence],
+                &[
+                    node as u64,
+                    u64::from(fate == Fate::Vanished),
+                    has.sequence,
+                    had.sequence,
+                ],
             );
             let is_less = has.id != had.id || has.sequence < had.sequence;
-            coverage::reach_if(Situation::NodeRestartsOnEmptyDisk, || fate == Fate::Vanished);
-            coverage::reach_if(Situation::NodeRestartsOnOlderDisk, || is_less && fate != Fate::Vanished);
-            self.machines[node].loss = is_less.then(|| Loss { held, known_at: BTreeSet::new() });
+            coverage::reach_if(Situation::NodeRestartsOnEmptyDisk, || {
+                fate == Fate::Vanished
+            });
+            coverage::reach_if(Situation::NodeRestartsOnOlderDisk, || {
+                is_less && fate != Fate::Vanished
+            });
+            self.machines[node].loss = is_less.then(|| Loss {
+                held,
+                known_at: BTreeSet::new(),
+            });
             if self.random.percent(50) && self.shape.has(Part::Rounds) {
                 self.entropy_works_for(self.stretched(RECOVERY_US));
             }
@@ -187,16 +224,18 @@ impl Cluster {
         Ok(())
     }
 
-    /// Draws what happened to a disk while its node was down. A second replica must not lose data before the first has
-    /// recovered, because the two may be the only holders of a write. No disk is lost after a layout change has begun,
-    /// or if no peer could detect the loss.
+    /// Draws what happened to a disk while its node was down. A second replica must not lose data
+    /// before the first has recovered, because the two may be the only holders of a write. No disk
+    /// is lost after a layout change has begun, or if no peer could detect the loss.
     fn fate(&mut self, node: usize, which: usize) -> Fate {
         let is_drawn = self.random.percent(self.workload.rollback_percent());
 
         let may = is_drawn && self.may_lose(node) && self.shape.has(Part::Rollbacks);
         let fate = match self.random.below(3) {
             _ if !may => return Fate::Kept,
-            0 => Fate::EnvironmentRestored { in_place: self.random.percent(50) },
+            0 => Fate::EnvironmentRestored {
+                in_place: self.random.percent(50),
+            },
             1 => Fate::FolderRestored,
             _ => Fate::Vanished,
         };
@@ -209,7 +248,10 @@ impl Cluster {
 
     fn may_lose(&self, node: usize) -> bool {
         self.layout.copies_min() > 1
-            && self.machines.iter().all(|machine| machine.loss.is_none() && !machine.is_in_doubt())
+            && self
+                .machines
+                .iter()
+                .all(|machine| machine.loss.is_none() && !machine.is_in_doubt())
             && self.machines[node].has_spread_all
             && !self.operators.is_spreading
             && !self.is_settling()

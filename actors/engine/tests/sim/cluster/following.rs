@@ -1,4 +1,5 @@
-//! Clients that follow a range through random nodes. They must receive the final state of every item.
+//! Clients that follow a range through random nodes. They must receive the final state of every
+//! item.
 
 use super::client::{ClientRequest, RequestNumber};
 use super::invariants::{followed, readable};
@@ -33,7 +34,9 @@ impl Cluster {
         changed: Vec<(ItemIndex, Writes)>,
         marker: SeenMarker,
     ) {
-        let Some(follower) = &mut self.clients[client].follower else { return };
+        let Some(follower) = &mut self.clients[client].follower else {
+            return;
+        };
         for (at, live) in changed {
             follower.view[at.0] = live;
         }
@@ -42,7 +45,11 @@ impl Cluster {
 
     /// Sets whether the followers' copies of an item may differ from it.
     pub(super) fn excuse_followers(&mut self, at: ItemIndex, is_excused: bool) {
-        for follower in self.clients.iter_mut().filter_map(|client| client.follower.as_mut()) {
+        for follower in self
+            .clients
+            .iter_mut()
+            .filter_map(|client| client.follower.as_mut())
+        {
             follower.excused[at.0] = is_excused;
         }
     }
@@ -55,10 +62,17 @@ impl Cluster {
         promised: &[(ItemIndex, Writes)],
         changed: &[(ItemIndex, Writes)],
     ) -> Result<(), Violation> {
-        let Some(client) = self.poll_of(node, poll).map(|poll| poll.client) else { return Ok(()) };
-        let Some(follower) = &self.clients[client].follower else { return Ok(()) };
+        let Some(client) = self.poll_of(node, poll).map(|poll| poll.client) else {
+            return Ok(());
+        };
+        let Some(follower) = &self.clients[client].follower else {
+            return Ok(());
+        };
         for (at, promised) in promised {
-            let fresh = changed.iter().find(|(changed, _)| changed == at).map(|(_, live)| live);
+            let fresh = changed
+                .iter()
+                .find(|(changed, _)| changed == at)
+                .map(|(_, live)| live);
             let view = fresh.unwrap_or_else(|| follower.view(*at));
             readable::check(&self.oracle, *at, promised, view)?;
         }
@@ -81,10 +95,18 @@ impl Cluster {
     /// Checks that no waiting poll has missed a change when the run is at rest.
     pub(super) fn check_polls(&mut self) -> Result<(), Violation> {
         self.followers_come_back()?;
-        for client in self.clients.iter().filter(|client| client.follower.is_some()) {
+        for client in self
+            .clients
+            .iter()
+            .filter(|client| client.follower.is_some())
+        {
             followed::check_waits(client.waits())?;
         }
-        for process in self.machines.iter().filter_map(|machine| machine.process.as_ref()) {
+        for process in self
+            .machines
+            .iter()
+            .filter_map(|machine| machine.process.as_ref())
+        {
             if self.is_alone() {
                 rest::check_pollers(
                     process.shards.iter().map(ShardCore::poller_count).sum(),
@@ -93,9 +115,15 @@ impl Cluster {
             }
             for poll in process.polls.values() {
                 match &poll.wants {
-                    PollTarget::Item { at, token } => followed::check_asleep(self, *at, &token.seen)?,
-                    PollTarget::Range { partition, range, .. } => {
-                        let Some(follower) = &self.clients[poll.client].follower else { continue };
+                    PollTarget::Item { at, token } => {
+                        followed::check_asleep(self, *at, &token.seen)?
+                    }
+                    PollTarget::Range {
+                        partition, range, ..
+                    } => {
+                        let Some(follower) = &self.clients[poll.client].follower else {
+                            continue;
+                        };
                         for at in ItemIndex::all()
                             .filter(|at| at.is_in(*partition, range) && !follower.excused[at.0])
                         {

@@ -30,7 +30,8 @@ use troupe_transport::{RequestError, UnknownOutcome};
 /// The deadline of a request.
 pub(super) const DEADLINE_US: u64 = 400_000;
 
-/// What a message weighs on a thin uplink. Simulated values are tiny, so a message that may carry some counts as a large one.
+/// What a message weighs on a thin uplink. Simulated values are tiny, so a message that may carry
+/// some counts as a large one.
 const SMALL_MESSAGE_BYTES: usize = 100;
 const LARGE_MESSAGE_BYTES: usize = 8 << 10;
 
@@ -42,7 +43,8 @@ pub(crate) struct CallNumber(pub(crate) u64);
 #[derive(Clone)]
 pub(crate) struct Frame {
     from: usize,
-    /// The sender's process. A message of an earlier process is dropped once a later one is connected.
+    /// The sender's process. A message of an earlier process is dropped once a later one is
+    /// connected.
     boot: u64,
     to: usize,
     /// The receiver's process that the sender was connected to.
@@ -60,7 +62,8 @@ enum Body {
 /// A one-way message.
 #[derive(Clone)]
 pub(crate) enum Tell {
-    /// A commit matched the other node's subscription. This message and the next are lost only with their link.
+    /// A commit matched the other node's subscription. This message and the next are lost only with
+    /// their link.
     Signal { poll: u64, hash: Option<u64> },
     /// Ends a subscription.
     Unsubscribe { poll: u64 },
@@ -74,11 +77,23 @@ pub(crate) enum Tell {
 #[derive(Clone)]
 pub(crate) enum Ask {
     /// Writes of one shard, with what their tokens cover, planned by this layout version.
-    Coordinate { shard: usize, version: u64, writes: Vec<(WriteId, Context)> },
+    Coordinate {
+        shard: usize,
+        version: u64,
+        writes: Vec<(WriteId, Context)>,
+    },
     /// States to merge, with the oracle's histories of them.
-    Merge { shard: usize, states: States, known: Vec<(ItemIndex, History)> },
+    Merge {
+        shard: usize,
+        states: States,
+        known: Vec<(ItemIndex, History)>,
+    },
     /// A request of a leader that knows this layout version.
-    Register { shard: usize, version: u64, request: RegisterRequest },
+    Register {
+        shard: usize,
+        version: u64,
+        request: RegisterRequest,
+    },
     /// One item.
     State(ItemIndex),
     /// The hash of one item.
@@ -86,7 +101,10 @@ pub(crate) enum Ask {
     /// A page of a range.
     Page(PageAsk),
     /// Subscribes to commits.
-    Subscribe { poll: u64, watched: WireWatched<'static> },
+    Subscribe {
+        poll: u64,
+        watched: WireWatched<'static>,
+    },
     /// What changed in a range.
     Changes(ChangesRequest),
     /// An encoded anti-entropy request.
@@ -120,7 +138,10 @@ pub(crate) enum PeerAnswer {
 #[derive(Clone)]
 pub(crate) enum Then {
     /// A write that was forwarded to a coordinator.
-    Coordinated { request: RequestNumber, shard: usize },
+    Coordinated {
+        request: RequestNumber,
+        shard: usize,
+    },
     /// A batch that other replicas have to hold, too.
     Merged { shard: usize, batch: BatchId },
     /// A phase of a conditional write.
@@ -130,7 +151,10 @@ pub(crate) enum Then {
     /// A read.
     Read { request: RequestNumber },
     /// A page of a range.
-    Page { request: RequestNumber, page: PageNumber },
+    Page {
+        request: RequestNumber,
+        page: PageNumber,
+    },
     /// Polls that wait for a replica's signals.
     Subscribed { poll: u64 },
     /// A read of the changes in a range.
@@ -153,21 +177,32 @@ impl Cluster {
     }
 
     pub(super) fn node_of(&self, id: NodeId) -> usize {
-        self.machines.iter().position(|machine| machine.id == id).expect("a node of this cluster")
+        self.machines
+            .iter()
+            .position(|machine| machine.id == id)
+            .expect("a node of this cluster")
     }
 
     /// Sends a request. The caller resumes without an answer if the deadline passes.
     pub(super) fn call(&mut self, from: usize, to: usize, ask: Ask, then: Then) {
         self.calls_made += 1;
         let call = CallNumber(self.calls_made);
-        let Some(process) = &mut self.machines[from].process else { return };
+        let Some(process) = &mut self.machines[from].process else {
+            return;
+        };
         process.calls.insert(call, (to, then));
         self.inside(from, self.stretched(DEADLINE_US), Inside::Deadline(call));
         self.post(from, to, &Body::Ask(call, ask));
     }
 
     /// Answers another node.
-    pub(super) fn answer_call(&mut self, from: usize, to: usize, call: CallNumber, answer: PeerAnswer) {
+    pub(super) fn answer_call(
+        &mut self,
+        from: usize,
+        to: usize,
+        call: CallNumber,
+        answer: PeerAnswer,
+    ) {
         self.post(from, to, &Body::Answer(call, answer));
     }
 
@@ -181,22 +216,45 @@ impl Cluster {
         let to_boot = self.machines[to].boot;
         let is_doubled = body.may_come_twice() && self.random.percent(5);
         let is_steady = !self.shape.has(Part::LostMessages)
-            || matches!(body, Body::Tell(Tell::Signal { .. } | Tell::Unsubscribe { .. }));
-        if !is_steady && body.bytes() == LARGE_MESSAGE_BYTES && self.network.loses_large_messages(from, to) {
+            || matches!(
+                body,
+                Body::Tell(Tell::Signal { .. } | Tell::Unsubscribe { .. })
+            );
+        if !is_steady
+            && body.bytes() == LARGE_MESSAGE_BYTES
+            && self.network.loses_large_messages(from, to)
+        {
             return;
         }
-        let departure_us = self.network.departure_us(self.scheduler.now_us(), from, body.bytes());
+        let departure_us = self
+            .network
+            .departure_us(self.scheduler.now_us(), from, body.bytes());
         for _ in 0..1 + u64::from(is_doubled) {
-            let delay_us = self.network.travel_us(&mut self.random, from, to, is_steady);
+            let delay_us = self
+                .network
+                .travel_us(&mut self.random, from, to, is_steady);
             if let Some(delay_us) = delay_us {
-                let frame = Frame { from, boot, to, to_boot, body: body.clone() };
-                self.scheduler.send(departure_us + delay_us, Message::Frame(frame));
+                let frame = Frame {
+                    from,
+                    boot,
+                    to,
+                    to_boot,
+                    body: body.clone(),
+                };
+                self.scheduler
+                    .send(departure_us + delay_us, Message::Frame(frame));
             }
         }
     }
 
     pub(super) fn frame_arrives(&mut self, frame: Frame) -> Result<(), Violation> {
-        let Frame { from, boot, to, to_boot, body } = frame;
+        let Frame {
+            from,
+            boot,
+            to,
+            to_boot,
+            body,
+        } = frame;
         let sender = &self.machines[from];
         // The link was cut in the meantime, or a newer connection replaced it.
         let is_over = sender.process.is_some() && sender.boot != boot;
@@ -212,9 +270,19 @@ impl Cluster {
         }
     }
 
-    fn asked(&mut self, node: usize, from: usize, call: CallNumber, ask: Ask) -> Result<(), Violation> {
+    fn asked(
+        &mut self,
+        node: usize,
+        from: usize,
+        call: CallNumber,
+        ask: Ask,
+    ) -> Result<(), Violation> {
         match ask {
-            Ask::Coordinate { shard, version, writes } => {
+            Ask::Coordinate {
+                shard,
+                version,
+                writes,
+            } => {
                 let layout = self.layout_of(node);
                 if layout.version().number < version || !self.is_holder(node, shard) {
                     let refused = PeerAnswer::Coordinated(Err(WriteError::NoCoordinator));
@@ -227,19 +295,31 @@ impl Cluster {
                 self.answer_call(node, from, call, PeerAnswer::Merged(false));
                 Ok(())
             }
-            Ask::Merge { shard, states, known } => {
-                self.merge(node, shard, Origin::Node { from, call }, &states, known)
-            }
-            Ask::Register { shard, version, request } => {
-                self.register_asked_by_peer(node, shard, version, RegisterCaller::Peer(from, call), &request)
-            }
+            Ask::Merge {
+                shard,
+                states,
+                known,
+            } => self.merge(node, shard, Origin::Node { from, call }, &states, known),
+            Ask::Register {
+                shard,
+                version,
+                request,
+            } => self.register_asked_by_peer(
+                node,
+                shard,
+                version,
+                RegisterCaller::Peer(from, call),
+                &request,
+            ),
             Ask::State(at) => {
                 let answer = PeerAnswer::State(self.show(node, at)?.map(Box::new));
                 self.answer_call(node, from, call, answer);
                 Ok(())
             }
             Ask::Hash(at) => {
-                let hash = self.show(node, at)?.map(|(returned, _)| returned.item.state_hash());
+                let hash = self
+                    .show(node, at)?
+                    .map(|(returned, _)| returned.item.state_hash());
                 self.answer_call(node, from, call, PeerAnswer::Hash(hash));
                 Ok(())
             }
@@ -248,7 +328,9 @@ impl Cluster {
                 self.answer_call(node, from, call, PeerAnswer::Page(page));
                 Ok(())
             }
-            Ask::Subscribe { poll, watched } => self.subscription_requested(node, from, call, poll, watched),
+            Ask::Subscribe { poll, watched } => {
+                self.subscription_requested(node, from, call, poll, watched)
+            }
             Ask::Changes(question) => {
                 let report = self.report_changes(node, &question);
                 self.answer_call(node, from, call, PeerAnswer::Changes(report));
@@ -280,10 +362,23 @@ impl Cluster {
             }
             Then::Merged { shard, batch } => {
                 let peer = self.node_id(peer);
-                self.shard_steps(node, shard, Event::PeerAnswered { batch, peer, durable }, Vec::new())
+                self.shard_steps(
+                    node,
+                    shard,
+                    Event::PeerAnswered {
+                        batch,
+                        peer,
+                        durable,
+                    },
+                    Vec::new(),
+                )
             }
             Then::Register(place, phase) => {
-                let reply = if let Some(PeerAnswer::Register(reply)) = answer { Some(reply) } else { None };
+                let reply = if let Some(PeerAnswer::Register(reply)) = answer {
+                    Some(reply)
+                } else {
+                    None
+                };
                 self.leader_receives(node, (place, phase), peer, reply)
             }
             Then::Repaired { request } => self.repaired(node, request, peer, durable),
@@ -294,7 +389,11 @@ impl Cluster {
                 self.subscription_answered(node, peer, poll, is_subscribed)
             }
             Then::Changes(place) => {
-                let report = if let Some(PeerAnswer::Changes(report)) = answer { report } else { None };
+                let report = if let Some(PeerAnswer::Changes(report)) = answer {
+                    report
+                } else {
+                    None
+                };
                 self.changes_come(node, place, report)
             }
             Then::ChangesStored(place) => self.changes_stored(node, place, durable),
@@ -312,15 +411,18 @@ impl Body {
         }
     }
 
-    /// Whether the network may duplicate the request. A duplicate of a write would be a second write, and one of an
-    /// offer would take back its refusal.
+    /// Whether the network may duplicate the request. A duplicate of a write would be a second
+    /// write, and one of an offer would take back its refusal.
     fn may_come_twice(&self) -> bool {
         match self {
             Body::Ask(
                 _,
                 Ask::Coordinate { .. }
                 | Ask::Subscribe { .. }
-                | Ask::Register { request: RegisterRequest::Prepare { offer: Some(_), .. }, .. },
+                | Ask::Register {
+                    request: RegisterRequest::Prepare { offer: Some(_), .. },
+                    ..
+                },
             )
             | Body::Tell(Tell::Signal { .. } | Tell::Unsubscribe { .. }) => false,
             Body::Ask(

@@ -13,15 +13,27 @@ impl Cluster {
     /// Another program takes most or all of a node's free space.
     pub(super) fn fill_disk(&mut self, node: usize) {
         let used = self.machines[node].disk.used_bytes();
-        let left = if self.random.percent(50) { 0 } else { self.random.between(0, 300) };
+        let left = if self.random.percent(50) {
+            0
+        } else {
+            self.random.between(0, 300)
+        };
         let is_map = self.random.percent(50);
         let is_stuffed = self.random.percent(20);
-        self.note("the disk of node {} fills up: {} bytes are used, {} left", &[node as u64, used, left]);
-        let space = if is_stuffed { Space::none() } else { Space::of(used, left, is_map) };
+        self.note(
+            "the disk of node {} fills up: {} bytes are used, {} left",
+            &[node as u64, used, left],
+        );
+        let space = if is_stuffed {
+            Space::none()
+        } else {
+            Space::of(used, left, is_map)
+        };
         self.machines[node].disk.set_space(space);
     }
 
-    /// Checks that a single node deletes every value on a full disk, even after deletions of items that do not exist.
+    /// Checks that a single node deletes every value on a full disk, even after deletions of items
+    /// that do not exist.
     pub(super) fn delete_on_a_full_disk(&mut self) -> Result<(), Violation> {
         let disk = &mut self.machines[0].disk;
         rest::check_stored(&disk.checkpoint())?;
@@ -36,7 +48,10 @@ impl Cluster {
     }
 
     /// Deletes the items that `is_meant` selects, one request each, a second apart.
-    fn delete_one_by_one(&mut self, is_meant: fn(&Item<'static>) -> bool) -> Result<Vec<WriteId>, Violation> {
+    fn delete_one_by_one(
+        &mut self,
+        is_meant: fn(&Item<'static>) -> bool,
+    ) -> Result<Vec<WriteId>, Violation> {
         let mut ids = Vec::new();
         for at in ItemIndex::all() {
             if is_meant(&stored_item(&self.machines[0].disk, at.key()).unwrap_or_default()) {

@@ -1,4 +1,5 @@
-//! The gateway of a node: it opens tokens, finds a coordinator for writes and a replica for reads, and answers clients.
+//! The gateway of a node: it opens tokens, finds a coordinator for writes and a replica for reads,
+//! and answers clients.
 
 use super::client::{ClientRequest, Reply, RequestNumber};
 use super::frame::{Ask, Then};
@@ -41,7 +42,9 @@ impl Cluster {
     ) -> Result<(), Violation> {
         if !self.serves(node) {
             if let ClientRequest::Write(writes) = wish {
-                writes.iter().for_each(|(id, _)| self.oracle.record_outcome(*id, Fate::Refused));
+                writes
+                    .iter()
+                    .for_each(|(id, _)| self.oracle.record_outcome(*id, Fate::Refused));
             }
             self.reply(client, request, Reply::NotServed);
             return Ok(());
@@ -51,7 +54,9 @@ impl Cluster {
             ClientRequest::Write(writes) => match self.open_tokens(&writes)? {
                 Some(writes) => self.write(node, client, request, writes),
                 None => {
-                    writes.iter().for_each(|(id, _)| self.oracle.record_outcome(*id, Fate::Refused));
+                    writes
+                        .iter()
+                        .for_each(|(id, _)| self.oracle.record_outcome(*id, Fate::Refused));
                     self.reply(client, request, Reply::Written);
                     Ok(())
                 }
@@ -68,7 +73,8 @@ impl Cluster {
 
     pub(super) fn reply(&mut self, client: usize, request: RequestNumber, reply: Reply) {
         let delay_us = self.hop_us();
-        self.scheduler.send(delay_us, Message::Reply(client, request, reply));
+        self.scheduler
+            .send(delay_us, Message::Reply(client, request, reply));
     }
 
     /// The context of each write; `None` if a token is refused, and all writes with it.
@@ -107,7 +113,11 @@ impl Cluster {
         if let Some(process) = &mut self.machines[node].process {
             process.requests.insert(request, Request { client, parts });
         }
-        for (shard, group) in groups.into_iter().enumerate().filter(|(_, group)| !group.is_empty()) {
+        for (shard, group) in groups
+            .into_iter()
+            .enumerate()
+            .filter(|(_, group)| !group.is_empty())
+        {
             self.find_coordinator(node, request, shard, group)?;
         }
         Ok(())
@@ -127,7 +137,14 @@ impl Cluster {
         };
         let (core, effect) = Coordination::start(candidates, &layout.read_set(SHARDS[shard]).nodes);
         if let Some(process) = &mut self.machines[node].process {
-            process.coordinating.insert((request, shard), OpenCoordination { writes, core, layout });
+            process.coordinating.insert(
+                (request, shard),
+                OpenCoordination {
+                    writes,
+                    core,
+                    layout,
+                },
+            );
         }
         self.coordination_steps(node, request, shard, effect)
     }
@@ -161,14 +178,26 @@ impl Cluster {
         effect: Effect,
     ) -> Result<(), Violation> {
         let own = self.node_id(node);
-        let Some(process) = &mut self.machines[node].process else { return Ok(()) };
-        let Some(open) = process.coordinating.get(&(request, shard)) else { return Ok(()) };
+        let Some(process) = &mut self.machines[node].process else {
+            return Ok(());
+        };
+        let Some(open) = process.coordinating.get(&(request, shard)) else {
+            return Ok(());
+        };
         let writes = open.writes.clone();
         let version = open.layout.version().number;
         match effect {
             Effect::Ask(replica) if replica == own => {
                 let delay_us = self.hop_us() + self.busy_us();
-                self.inside(node, delay_us, Inside::Coordinate { shard, request, writes });
+                self.inside(
+                    node,
+                    delay_us,
+                    Inside::Coordinate {
+                        shard,
+                        request,
+                        writes,
+                    },
+                );
                 Ok(())
             }
             Effect::Ask(replica) => {
@@ -178,7 +207,16 @@ impl Cluster {
                     return self.coordination_goes_on(node, request, shard, outcome);
                 }
                 let then = Then::Coordinated { request, shard };
-                self.call(node, to, Ask::Coordinate { shard, version, writes }, then);
+                self.call(
+                    node,
+                    to,
+                    Ask::Coordinate {
+                        shard,
+                        version,
+                        writes,
+                    },
+                    then,
+                );
                 Ok(())
             }
             Effect::Answer(outcome) => {
@@ -207,8 +245,12 @@ impl Cluster {
         ids: &[WriteId],
         fate: Fate,
     ) -> Result<(), Violation> {
-        let Some(process) = &mut self.machines[node].process else { return Ok(()) };
-        let Some(open) = process.requests.get_mut(&request) else { return Ok(()) };
+        let Some(process) = &mut self.machines[node].process else {
+            return Ok(());
+        };
+        let Some(open) = process.requests.get_mut(&request) else {
+            return Ok(());
+        };
         open.parts -= 1;
         let client = open.client;
         let is_over = open.parts == 0;
@@ -216,7 +258,10 @@ impl Cluster {
             process.requests.remove(&request);
         }
         // The deletion of a range reads its next page if this one was deleted.
-        let deletion = process.streams.remove(&request).filter(|_| fate == Fate::Acknowledged);
+        let deletion = process
+            .streams
+            .remove(&request)
+            .filter(|_| fate == Fate::Acknowledged);
         self.note(
             "node {}, request {}: a part is {?unknown|acknowledged|refused}",
             &[node as u64, request.0, fate as u64],
@@ -241,9 +286,13 @@ impl Cluster {
     /// Closes the client connections of a node that died.
     pub(super) fn lose_connections(&mut self, node: usize) {
         self.lose_operators(node);
-        let Some(process) = &mut self.machines[node].process else { return };
+        let Some(process) = &mut self.machines[node].process else {
+            return;
+        };
         let writes = std::mem::take(&mut process.requests).into_iter();
-        let mut lost: Vec<_> = writes.map(|(request, open)| (open.client, request)).collect();
+        let mut lost: Vec<_> = writes
+            .map(|(request, open)| (open.client, request))
+            .collect();
         let reads = std::mem::take(&mut process.reads).into_iter();
         lost.extend(reads.filter_map(|(request, reading)| match reading.asker {
             Asker::Client(client) => Some((client, request)),

@@ -1,5 +1,6 @@
-//! Hanging nodes and busy shards. A hanging process neither runs nor ends, as after `SIGSTOP`: its incoming messages
-//! and its own pending steps wait. At a busy shard a write waits in the queue while everything else continues.
+//! Hanging nodes and busy shards. A hanging process neither runs nor ends, as after `SIGSTOP`: its
+//! incoming messages and its own pending steps wait. At a busy shard a write waits in the queue
+//! while everything else continues.
 
 use super::members::MemberEvent;
 use super::world::{Cluster, Message};
@@ -8,15 +9,17 @@ use crate::random::Random;
 use crate::shape::Part;
 use troupe_base::limits::LINK_SILENCE_MS_MAX;
 
-/// The percentage of runs in which nodes hang, and the percentage of faults in those runs that hang a node.
+/// The percentage of runs in which nodes hang, and the percentage of faults in those runs that hang
+/// a node.
 const RUNS_PERCENT: u64 = 30;
 const FAULTS_PERCENT: u64 = 20;
 
-/// Gives hangs their own random stream. With this value no node hangs in the runs that are known to catch rare
-/// mutations.
+/// Gives hangs their own random stream. With this value no node hangs in the runs that are known to
+/// catch rare mutations.
 const STREAM: u64 = 2_107 << 32;
 
-/// The percentage of runs with busy shards, and the percentage of writes in those runs that wait long.
+/// The percentage of runs with busy shards, and the percentage of writes in those runs that wait
+/// long.
 const BUSY_RUNS_PERCENT: u64 = 20;
 const BUSY_WRITES_PERCENT: u64 = 10;
 
@@ -44,10 +47,23 @@ pub(crate) struct Waiting {
 impl Hangs {
     pub(super) fn new(seed: u64) -> Hangs {
         let mut random = Random::new(seed ^ STREAM);
-        let percent = if random.percent(RUNS_PERCENT) { FAULTS_PERCENT } else { 0 };
+        let percent = if random.percent(RUNS_PERCENT) {
+            FAULTS_PERCENT
+        } else {
+            0
+        };
         let mut busy_random = Random::new(seed ^ BUSY_STREAM);
-        let busy_percent = if busy_random.percent(BUSY_RUNS_PERCENT) { BUSY_WRITES_PERCENT } else { 0 };
-        Hangs { random, percent, busy_random, busy_percent }
+        let busy_percent = if busy_random.percent(BUSY_RUNS_PERCENT) {
+            BUSY_WRITES_PERCENT
+        } else {
+            0
+        };
+        Hangs {
+            random,
+            percent,
+            busy_random,
+            busy_percent,
+        }
     }
 }
 
@@ -74,9 +90,17 @@ impl Cluster {
 
     /// The time that a write waits in its shard's queue, beyond the delay of the message.
     pub(super) fn busy_us(&mut self) -> u64 {
-        let Hangs { busy_random: random, busy_percent, .. } = &mut self.hangs;
+        let Hangs {
+            busy_random: random,
+            busy_percent,
+            ..
+        } = &mut self.hangs;
         let is_busy = random.percent(*busy_percent) && self.shape.has(Part::Hangs);
-        if is_busy { random.between(1, BUSY_US_MAX) } else { 0 }
+        if is_busy {
+            random.between(1, BUSY_US_MAX)
+        } else {
+            0
+        }
     }
 
     pub(super) fn hangs(&mut self, node: usize) {
@@ -106,10 +130,18 @@ impl Cluster {
 
     /// Resumes a hanging node, and delivers the messages that waited for it.
     pub(super) fn resume(&mut self, node: usize) -> Result<(), Violation> {
-        let Some(waiting) = self.machines[node].waiting.take() else { return Ok(()) };
+        let Some(waiting) = self.machines[node].waiting.take() else {
+            return Ok(());
+        };
         self.note("node {} resumes", &[node as u64]);
-        waiting.as_member.into_iter().for_each(|event| self.member_goes_on(event));
-        waiting.messages.into_iter().try_for_each(|message| self.deliver(message))
+        waiting
+            .as_member
+            .into_iter()
+            .for_each(|event| self.member_goes_on(event));
+        waiting
+            .messages
+            .into_iter()
+            .try_for_each(|message| self.deliver(message))
     }
 
     /// Resumes all hanging nodes at once.

@@ -80,7 +80,9 @@ impl Cluster {
 
     fn wake_lane(&mut self, node: usize) {
         let delay_us = self.hop_us();
-        let Some(process) = &mut self.machines[node].process else { return };
+        let Some(process) = &mut self.machines[node].process else {
+            return;
+        };
         if process.lane.wakes() {
             self.inside(node, delay_us, Inside::RunLane);
         }
@@ -91,14 +93,20 @@ impl Cluster {
         if let Some(process) = &mut self.machines[node].process {
             process.lane.turns();
         }
-        while let Some(event) = self.machines[node].process.as_mut().and_then(|process| process.lane.next()) {
+        while let Some(event) = self.machines[node]
+            .process
+            .as_mut()
+            .and_then(|process| process.lane.next())
+        {
             self.lane_steps(node, event);
         }
     }
 
     fn lane_steps(&mut self, node: usize, event: Event<Stored>) {
         let now_ms = self.scheduler.now_us() / 1000;
-        let Some(process) = &mut self.machines[node].process else { return };
+        let Some(process) = &mut self.machines[node].process else {
+            return;
+        };
         for effect in process.lane.step(now_ms, event) {
             match effect {
                 Effect::ScheduleFlush => {
@@ -112,7 +120,8 @@ impl Cluster {
                         2..12 => 20_000,
                         _ => 1_000,
                     };
-                    let delay_us = self.random.between(1, duration_us) + self.shape.standing.flush_us(node);
+                    let delay_us =
+                        self.random.between(1, duration_us) + self.shape.standing.flush_us(node);
                     if let Some(process) = &mut self.machines[node].process {
                         process.lane.begins(group);
                     }
@@ -126,9 +135,16 @@ impl Cluster {
                     let (channel, persisted) = match shard {
                         Some(shard) => (
                             Channel::LaneToShard { node, shard },
-                            Inside::Persisted { shard, batch, outcome },
+                            Inside::Persisted {
+                                shard,
+                                batch,
+                                outcome,
+                            },
                         ),
-                        None => (Channel::LaneToControl { node }, Inside::ControlPersisted(outcome)),
+                        None => (
+                            Channel::LaneToControl { node },
+                            Inside::ControlPersisted(outcome),
+                        ),
                     };
                     self.inside_on(channel, node, delay_us, persisted);
                 }
@@ -145,10 +161,14 @@ impl Cluster {
     pub(super) fn committed(&mut self, node: usize) -> Result<(), Violation> {
         let is_time = self.requests_made > 0 && !self.is_settling();
         let breaks = self.random.percent(1) && self.shape.has(Part::BrokenDisks) && is_time;
-        let Some(process) = &mut self.machines[node].process else { return Ok(()) };
+        let Some(process) = &mut self.machines[node].process else {
+            return Ok(());
+        };
         let group = process.lane.takes();
         if breaks {
-            self.machines[node].disk.fail_soon(&mut self.random, FAILING_OPERATIONS_MAX);
+            self.machines[node]
+                .disk
+                .fail_soon(&mut self.random, FAILING_OPERATIONS_MAX);
         }
         let outcome = self.commit(node, &group)?;
         self.machines[node].disk.fail_no_more();
@@ -167,8 +187,13 @@ impl Cluster {
         Ok(())
     }
 
-    /// Commits a group. On a single node, a reader sometimes takes a snapshot while the commit and a checkpoint run.
-    fn commit(&mut self, node: usize, group: &[Batch<Stored>]) -> Result<Result<(), CommitError>, Violation> {
+    /// Commits a group. On a single node, a reader sometimes takes a snapshot while the commit and
+    /// a checkpoint run.
+    fn commit(
+        &mut self,
+        node: usize,
+        group: &[Batch<Stored>],
+    ) -> Result<Result<(), CommitError>, Violation> {
         let changes = || group.iter().flat_map(|batch| &batch.payload.changes);
         let mut held = self.machines[node].disk.held;
         for change in changes() {
@@ -182,7 +207,9 @@ impl Cluster {
         if !self.is_alone() || !self.random.percent(10) {
             return Ok(self.machines[node].disk.commit(held, &ids, &writes));
         }
-        let steps = (0..self.random.below(6)).map(|_| self.random.between(1, 8) as usize).collect();
+        let steps = (0..self.random.below(6))
+            .map(|_| self.random.between(1, 8) as usize)
+            .collect();
         let disk = &mut self.machines[node].disk;
         let before = disk.held;
         let writes = writes.into_iter().cloned().collect();
@@ -198,7 +225,10 @@ impl Cluster {
                     (payload.shard, payload.batch) == (Some(sent.shard), sent.batch)
                 })
             };
-            process.in_flight.iter_mut().for_each(|sent| sent.is_stored |= is_of(sent));
+            process
+                .in_flight
+                .iter_mut()
+                .for_each(|sent| sent.is_stored |= is_of(sent));
         }
         let mut touched = BTreeSet::new();
         for change in group.iter().flat_map(|batch| &batch.payload.changes) {
@@ -224,22 +254,27 @@ impl Cluster {
         Ok(())
     }
 
-    /// For tombstones that some replica collected and for writes that arrived too late, the oracle accepts what the
-    /// disk holds. A single node has no such excuse.
-    pub(super) fn accept_disk_state(&mut self, node: usize, at: ItemIndex) -> Result<(), Violation> {
+    /// For tombstones that some replica collected and for writes that arrived too late, the oracle
+    /// accepts what the disk holds. A single node has no such excuse.
+    pub(super) fn accept_disk_state(
+        &mut self,
+        node: usize,
+        at: ItemIndex,
+    ) -> Result<(), Violation> {
         let mut unsure = context::late(self, node, at);
         let is_alone = self.is_alone();
         unsure.extend(&self.oracle.buried);
         let disk = &mut self.machines[node].disk;
         if !is_alone && !disk.held.of(at).known.both(&unsure).is_empty() {
             let item = stored_item(disk, at.key()).unwrap_or_default();
-            disk.held.accept_as_live(at, &unsure, &returned(&self.oracle, at, &item)?);
+            disk.held
+                .accept_as_live(at, &unsure, &returned(&self.oracle, at, &item)?);
         }
         Ok(())
     }
 
-    /// Updates the oracle after a process whose shard clock could not be stored. What only that clock recorded is lost,
-    /// and rows that were stored later do not record it.
+    /// Updates the oracle after a process whose shard clock could not be stored. What only that
+    /// clock recorded is lost, and rows that were stored later do not record it.
     pub(super) fn lose_unstored_clock(&mut self, node: usize) {
         if !std::mem::take(&mut self.machines[node].lacks_a_row) {
             return;
@@ -247,13 +282,18 @@ impl Cluster {
         for at in ItemIndex::all() {
             let known = self.machines[node].disk.held.of(at).known;
             let forgotten = context::unclaimed(self, node, at, known);
-            self.machines[node].disk.held.remove_from_history(at, &forgotten);
+            self.machines[node]
+                .disk
+                .held
+                .remove_from_history(at, &forgotten);
         }
     }
 
     /// Interrupts a running commit at a random step, because the process dies.
     pub(super) fn cut_off_commit(&mut self, node: usize) -> Result<(), Violation> {
-        let Some(process) = &mut self.machines[node].process else { return Ok(()) };
+        let Some(process) = &mut self.machines[node].process else {
+            return Ok(());
+        };
         if process.lane.is_decided() {
             return Ok(());
         }
@@ -267,16 +307,23 @@ impl Cluster {
                 batch.writes = Disk::without_counters(&batch.writes);
             }
         }
-        self.machines[node].disk.fail_soon(&mut self.random, FAILING_OPERATIONS_MAX);
+        self.machines[node]
+            .disk
+            .fail_soon(&mut self.random, FAILING_OPERATIONS_MAX);
         if self.commit(node, &group)?.is_ok() {
-            self.note("node {}: a commit is on disk, and its shard is never notified", &[node as u64]);
+            self.note(
+                "node {}: a commit is on disk, and its shard is never notified",
+                &[node as u64],
+            );
             self.stored(node, &group)?;
         }
         Ok(())
     }
 
     pub(super) fn commit_returned(&mut self, node: usize, outcome: Result<(), CommitError>) {
-        let Some(process) = &mut self.machines[node].process else { return };
+        let Some(process) = &mut self.machines[node].process else {
+            return;
+        };
         let group = process.lane.takes();
         self.lane_steps(node, Event::Committed { group, outcome });
         self.wake_lane(node);
@@ -286,9 +333,16 @@ impl Cluster {
     pub(super) fn known_to_shard(&self, node: usize, at: ItemIndex) -> History {
         let machine = &self.machines[node];
         let mut held = machine.disk.held;
-        // A batch that is already stored must not be applied twice, even if the shard has not been notified.
-        let in_flight = machine.process.iter().flat_map(|process| &process.in_flight);
-        for change in in_flight.filter(|sent| !sent.is_stored).flat_map(|sent| &sent.changes) {
+        // A batch that is already stored must not be applied twice, even if the shard has not been
+        // notified.
+        let in_flight = machine
+            .process
+            .iter()
+            .flat_map(|process| &process.in_flight);
+        for change in in_flight
+            .filter(|sent| !sent.is_stored)
+            .flat_map(|sent| &sent.changes)
+        {
             change.apply(&self.oracle, &mut held);
         }
         *held.of(at)

@@ -49,11 +49,13 @@ pub(crate) struct Machine {
     pub(super) boot: u64,
     /// The background work that is scheduled.
     pub(super) planned: BTreeSet<Upkeep>,
-    /// While it is down: whether its control plane had spread all of its changes to the other nodes.
+    /// While it is down: whether its control plane had spread all of its changes to the other
+    /// nodes.
     pub(super) has_spread_all: bool,
     /// The data that it lost and has not recovered yet.
     pub(super) loss: Option<Loss>,
-    /// Whether its last process was [in doubt](Machine::is_in_doubt), and no later process has recovered.
+    /// Whether its last process was [in doubt](Machine::is_in_doubt), and no later process has
+    /// recovered.
     pub(super) ended_in_doubt: bool,
     /// A batch of one of its shards was refused in this process, perhaps one with the shard clock.
     pub(super) lacks_a_row: bool,
@@ -100,15 +102,26 @@ pub(crate) struct Process {
 /// A message between the parts of one node.
 pub(crate) enum Inside {
     /// A shard of this node coordinates writes of one of its own clients.
-    Coordinate { shard: usize, request: RequestNumber, writes: Vec<(WriteId, Context)> },
+    Coordinate {
+        shard: usize,
+        request: RequestNumber,
+        writes: Vec<(WriteId, Context)>,
+    },
     /// A step of a conditional write that this node leads.
     Leader(Box<LeaderStep>),
     /// A copy of a transaction reaches this node as its leader.
     Transaction { copy: usize },
     /// An item read accesses the local store.
-    ReadLocally { request: RequestNumber, part: ReadKind },
+    ReadLocally {
+        request: RequestNumber,
+        part: ReadKind,
+    },
     /// A range read accesses the local store.
-    ReadRangeLocally { request: RequestNumber, page: PageNumber, ask: PageAsk },
+    ReadRangeLocally {
+        request: RequestNumber,
+        page: PageNumber,
+        ask: PageAsk,
+    },
     /// A read takes longer than usual.
     Late { request: RequestNumber },
     /// An event may have occurred that a poll waits for.
@@ -118,7 +131,10 @@ pub(crate) enum Inside {
     /// The link to another node is lost.
     LinkIsLost { peer: usize },
     /// A range poll reads the changes in the local store.
-    ReadChangesLocally { place: ChangesStep, question: Box<ChangesRequest> },
+    ReadChangesLocally {
+        place: ChangesStep,
+        question: Box<ChangesRequest>,
+    },
     /// The answers to a range poll take longer than usual.
     ChangesAreLate { read_id: RequestNumber },
     /// The shard of a single node reports what changed in the range of a poll.
@@ -134,7 +150,11 @@ pub(crate) enum Inside {
     /// The lane's thread resumes after a commit.
     CommitReturned(Result<(), CommitError>),
     /// A shard is notified of a commit.
-    Persisted { shard: usize, batch: BatchId, outcome: Result<(), PersistError> },
+    Persisted {
+        shard: usize,
+        batch: BatchId,
+        outcome: Result<(), PersistError>,
+    },
     /// The control plane is notified of a commit.
     ControlPersisted(Result<(), PersistError>),
     /// A tick for a shard that waits for other replicas.
@@ -146,7 +166,10 @@ pub(crate) enum Inside {
     /// A tick for anti-entropy.
     EntropyTick,
     /// A message from anti-entropy to a shard.
-    EntropyToShard { shard: usize, input: Box<ShardInput> },
+    EntropyToShard {
+        shard: usize,
+        input: Box<ShardInput>,
+    },
     /// A merge or a removal that anti-entropy requested has ended.
     AntiEntropyCompletion(Box<anti_entropy::Event>),
     /// A removal that was refused is tried again.
@@ -168,10 +191,19 @@ impl Machine {
     pub(super) fn new(number: u8, random: &mut Random, shape: &Shape, seed: u64) -> Machine {
         let capacity = *random.pick(&JOURNAL_BYTES);
         let is_relaxed = shape.has(Part::RelaxedJournals) && random.percent(25);
-        let durability = if is_relaxed { Durability::Relaxed } else { Durability::Commit };
+        let durability = if is_relaxed {
+            Durability::Relaxed
+        } else {
+            Durability::Commit
+        };
         Machine {
             id: NodeId([number + 1; 32]),
-            disk: Disk::new(Epoch(random.next()), durability, capacity, shape.deleted_run_rows_min(seed)),
+            disk: Disk::new(
+                Epoch(random.next()),
+                durability,
+                capacity,
+                shape.deleted_run_rows_min(seed),
+            ),
             process: None,
             waiting: None,
             boot: 0,
@@ -186,9 +218,15 @@ impl Machine {
         }
     }
 
-    /// Whether it is recovering as if it had lost data. A disk that was restored to an identical state causes that too.
+    /// Whether it is recovering as if it had lost data. A disk that was restored to an identical
+    /// state causes that too.
     pub(super) fn is_in_doubt(&self) -> bool {
-        let waits = |process: &Process| process.shards.iter().any(|shard| shard.status().is_recovering());
+        let waits = |process: &Process| {
+            process
+                .shards
+                .iter()
+                .any(|shard| shard.status().is_recovering())
+        };
         self.ended_in_doubt || self.process.as_ref().is_some_and(waits)
     }
 
@@ -209,7 +247,11 @@ impl Cluster {
         let mut shards = Vec::new();
         let mut held = Vec::new();
         for shard in SHARDS.iter() {
-            let meta = machine.disk.store.snapshot().and_then(|snapshot| snapshot.shard_meta(*shard));
+            let meta = machine
+                .disk
+                .store
+                .snapshot()
+                .and_then(|snapshot| snapshot.shard_meta(*shard));
             let meta = meta.map_err(|error| Violation {
                 invariant: "what a shard left behind can be read",
                 what: error.to_string(),
@@ -217,8 +259,15 @@ impl Cluster {
             let has_row = meta.is_some();
             let epoch = machine.disk.store.epoch();
             let seed = self.random.seed();
-            let mut core =
-                ShardCore::open(*shard, machine.id, meta, epoch, SHARD_LIMITS, Fence::first(0), seed);
+            let mut core = ShardCore::open(
+                *shard,
+                machine.id,
+                meta,
+                epoch,
+                SHARD_LIMITS,
+                Fence::first(0),
+                seed,
+            );
             let snapshot = machine.disk.store.snapshot().expect("it was read above");
             let register = snapshot.register(*shard).ok();
             core.restore_register(
@@ -229,8 +278,12 @@ impl Cluster {
         }
         let store = machine.disk.environment();
         let fresh_id = self.random.next();
-        let data_loss =
-            DataLossCheck::open(&mut machine.disk.incarnation_file, store, machine.boot, fresh_id);
+        let data_loss = DataLossCheck::open(
+            &mut machine.disk.incarnation_file,
+            store,
+            machine.boot,
+            fresh_id,
+        );
         let member = self.members.newcomer(machine);
         machine.process = Some(Process {
             shards,
@@ -268,12 +321,21 @@ impl Cluster {
         Ok(())
     }
 
-    pub(super) fn node_handles(&mut self, node: usize, boot: u64, inside: Inside) -> Result<(), Violation> {
+    pub(super) fn node_handles(
+        &mut self,
+        node: usize,
+        boot: u64,
+        inside: Inside,
+    ) -> Result<(), Violation> {
         if self.machines[node].boot != boot || self.machines[node].process.is_none() {
             return Ok(());
         }
         match inside {
-            Inside::Coordinate { shard, request, writes } => self.coordinate(
+            Inside::Coordinate {
+                shard,
+                request,
+                writes,
+            } => self.coordinate(
                 node,
                 shard,
                 Origin::Client(request),
@@ -311,7 +373,11 @@ impl Cluster {
                 self.commit_returned(node, outcome);
                 Ok(())
             }
-            Inside::Persisted { shard, batch, outcome } => self.shard_persisted(node, shard, batch, outcome),
+            Inside::Persisted {
+                shard,
+                batch,
+                outcome,
+            } => self.shard_persisted(node, shard, batch, outcome),
             Inside::ControlPersisted(outcome) => self.control_persisted(node, outcome),
             Inside::Tick(shard) => self.shard_steps(node, shard, Event::Tick, Vec::new()),
             Inside::Deadline(call) => self.goes_on(node, call, None),

@@ -1,7 +1,8 @@
-//! Membership as each node sees it: the production core, over the same network as all other messages.
+//! Membership as each node sees it: the production core, over the same network as all other
+//! messages.
 //!
-//! No other core uses its result, because replicas are chosen by their links. So it has its own queue and random
-//! stream, and does not affect the rest of a run.
+//! No other core uses its result, because replicas are chosen by their links. So it has its own
+//! queue and random stream, and does not affect the rest of a run.
 
 use super::invariants::members;
 use super::machine::Machine;
@@ -10,14 +11,16 @@ use crate::invariants::Violation;
 use crate::random::Random;
 use crate::scheduler::Scheduler;
 use std::time::Duration;
-use troupe_membership::{About, AdvertisedAddr, Effect, Event, MemberId, MembershipCore, Message, Now};
+use troupe_membership::{
+    About, AdvertisedAddr, Effect, Event, MemberId, MembershipCore, Message, Now,
+};
 
-/// Microseconds between two ticks. The real actor wakes its core exactly when asked. This rate is just high enough for
-/// indirect probes to run before a node is suspected.
+/// Microseconds between two ticks. The real actor wakes its core exactly when asked. This rate is
+/// just high enough for indirect probes to run before a node is suspected.
 const TICK_US: [u64; 2] = [250_000, 350_000];
 
-/// The most microseconds until all nodes report each other's true state. Some nodes announce themselves to members that
-/// they consider down only twice a minute.
+/// The most microseconds until all nodes report each other's true state. Some nodes announce
+/// themselves to members that they consider down only twice a minute.
 const CONVERGENCE_US_MAX: u64 = 60_000_000;
 
 /// Microseconds between two checks of the reported states.
@@ -31,7 +34,11 @@ pub(crate) struct Members {
 
 pub(crate) enum MemberEvent {
     /// A message arrives. Each end is a node and the number of its process.
-    Arrives { from: (usize, u64), to: (usize, u64), message: Message },
+    Arrives {
+        from: (usize, u64),
+        to: (usize, u64),
+        message: Message,
+    },
     /// A tick for one process of a node.
     Ticks { node: usize, boot: u64 },
 }
@@ -44,19 +51,26 @@ pub(crate) struct Member {
 impl Members {
     pub(super) fn new(seed: u64) -> Members {
         // A random stream of its own.
-        Members { random: Random::new(!seed), scheduler: Scheduler::new() }
+        Members {
+            random: Random::new(!seed),
+            scheduler: Scheduler::new(),
+        }
     }
 
-    /// The member of a node that has just started. Its boot number ascends only if its wall clock does.
+    /// The member of a node that has just started. Its boot number ascends only if its wall clock
+    /// does.
     pub(super) fn newcomer(&mut self, machine: &Machine) -> Member {
         let boot = machine.wall(self.scheduler.now_us()).0;
         let own = MemberId::new(machine.id, boot, address_of(machine));
-        Member { core: MembershipCore::new(own, About::default(), self.random.next()) }
+        Member {
+            core: MembershipCore::new(own, About::default(), self.random.next()),
+        }
     }
 
     fn plan_tick(&mut self, node: usize, boot: u64) {
         let delay_us = self.random.between(TICK_US[0], TICK_US[1]);
-        self.scheduler.send(delay_us, MemberEvent::Ticks { node, boot });
+        self.scheduler
+            .send(delay_us, MemberEvent::Ticks { node, boot });
     }
 }
 
@@ -69,7 +83,8 @@ impl Cluster {
     /// Runs all membership events that are due by `until_us`.
     pub(super) fn members_go_on(&mut self, until_us: u64) {
         while let Some(event) = self.members.scheduler.next_until(until_us) {
-            let (MemberEvent::Arrives { to: (node, _), .. } | MemberEvent::Ticks { node, .. }) = event;
+            let (MemberEvent::Arrives { to: (node, _), .. } | MemberEvent::Ticks { node, .. }) =
+                event;
             match &mut self.machines[node].waiting {
                 Some(waiting) => waiting.as_member.push(event),
                 None => self.member_goes_on(event),
@@ -105,8 +120,17 @@ impl Cluster {
         }
         let from = self.node_id(from.0);
         match message {
-            Message::Gossip { wall_ms, packet, .. } => {
-                self.member_steps(to.0, Event::Gossip { from, wall_ms, packet });
+            Message::Gossip {
+                wall_ms, packet, ..
+            } => {
+                self.member_steps(
+                    to.0,
+                    Event::Gossip {
+                        from,
+                        wall_ms,
+                        packet,
+                    },
+                );
             }
             Message::About(about) => self.member_steps(to.0, Event::About { from, about }),
             Message::Incarnation(_) => {}
@@ -117,36 +141,54 @@ impl Cluster {
     pub(super) fn member_steps(&mut self, node: usize, event: Event) {
         let now_us = self.members.scheduler.now_us();
         let wall = self.machines[node].wall(now_us);
-        let Some(process) = &mut self.machines[node].process else { return };
-        let now = Now { monotone: Duration::from_micros(now_us), wall, distrusted_ms: 0 };
+        let Some(process) = &mut self.machines[node].process else {
+            return;
+        };
+        let now = Now {
+            monotone: Duration::from_micros(now_us),
+            wall,
+            distrusted_ms: 0,
+        };
         for effect in process.member.core.step(now, event) {
             match effect {
                 Effect::Tell { to, message } => {
                     let to = self.node_of(to);
                     let boot = self.machines[node].boot;
                     let to_boot = self.machines[to].boot;
-                    let travel_us = self.network.travel_us(&mut self.members.random, node, to, false);
+                    let travel_us =
+                        self.network
+                            .travel_us(&mut self.members.random, node, to, false);
                     if let Some(travel_us) = travel_us {
                         let from = (node, boot);
                         let to = (to, to_boot);
-                        self.members.scheduler.send(travel_us, MemberEvent::Arrives { from, to, message });
+                        self.members
+                            .scheduler
+                            .send(travel_us, MemberEvent::Arrives { from, to, message });
                     }
                 }
                 // Ticks are periodic here.
                 Effect::WakeAt(_) => {}
                 Effect::Changed(members) => self.trace.explain(|| {
-                    let states = members.iter().map(|(node, member)| (node.0[0] - 1, member.state));
-                    format!("{} s: node {node} reports {:?}", now_us / 1_000_000, states.collect::<Vec<_>>())
+                    let states = members
+                        .iter()
+                        .map(|(node, member)| (node.0[0] - 1, member.state));
+                    format!(
+                        "{} s: node {node} reports {:?}",
+                        now_us / 1_000_000,
+                        states.collect::<Vec<_>>()
+                    )
                 }),
                 Effect::Dropped { from, why } => {
-                    self.trace
-                        .explain(|| format!("node {node} drops what node {from} said of members: {why}"));
+                    self.trace.explain(|| {
+                        format!("node {node} drops what node {from} said of members: {why}")
+                    });
                 }
             }
         }
     }
 
-    /// Checks that running nodes report each other as up, and a crashed or hanging node as down until it is back.
+    /// Checks that running nodes report each other as up, and a crashed or hanging node as down
+    /// until it is back.
     pub(super) fn check_membership(&mut self) -> Result<(), Violation> {
         self.await_membership()?;
         let node = self.random.below(self.machines.len());

@@ -1,4 +1,5 @@
-//! The network: every message takes a while, some take long, some are lost, and some links are cut, perhaps one way.
+//! The network: every message takes a while, some take long, some are lost, and some links are cut,
+//! perhaps one way.
 
 use crate::random::Random;
 use crate::standing::StandingCondition;
@@ -51,7 +52,8 @@ impl Network {
             _ => random.between(20, 600),
         };
         let is_lost = random.percent(self.lost_percent) && !is_steady;
-        (!is_lost && !self.is_cut(from, to)).then_some(travel_us + self.standing.one_way_us(from, to))
+        (!is_lost && !self.is_cut(from, to))
+            .then_some(travel_us + self.standing.one_way_us(from, to))
     }
 
     /// Queues a message at its sender's uplink, and returns the time until it has left.
@@ -62,7 +64,10 @@ impl Network {
     }
 
     pub(crate) fn loses_large_messages(&self, from: usize, to: usize) -> bool {
-        from != to && self.tunnelled.is_some_and(|node| node == from || node == to)
+        from != to
+            && self
+                .tunnelled
+                .is_some_and(|node| node == from || node == to)
     }
 
     pub(crate) fn is_cut(&self, from: usize, to: usize) -> bool {

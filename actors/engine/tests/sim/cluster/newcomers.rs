@@ -1,5 +1,5 @@
-//! Withdrawals of layout versions: at any moment among the other faults, and at the end of a run because the new nodes
-//! have died.
+//! Withdrawals of layout versions: at any moment among the other faults, and at the end of a run
+//! because the new nodes have died.
 
 use super::invariants::converged;
 use super::world::Cluster;
@@ -17,7 +17,8 @@ const SERVED: &str = "new nodes that die before they are read take no data offli
 /// Gives these choices their own random stream.
 const STREAM: u64 = 5 << 32;
 
-/// The percentage of runs with withdrawals, and the percentage of faults in those runs at which an operator tries one.
+/// The percentage of runs with withdrawals, and the percentage of faults in those runs at which an
+/// operator tries one.
 const RUNS_PERCENT: u64 = 30;
 const FAULTS_PERCENT: u64 = 10;
 
@@ -42,7 +43,13 @@ impl Newcomers {
     pub(super) fn new(seed: u64) -> Newcomers {
         let mut random = Random::new(seed ^ STREAM);
         let is_drawn = random.percent(RUNS_PERCENT);
-        Newcomers { random, is_drawn, withdrawals: 0, dead: Vec::new(), is_read_required: false }
+        Newcomers {
+            random,
+            is_drawn,
+            withdrawals: 0,
+            dead: Vec::new(),
+            is_read_required: false,
+        }
     }
 
     /// Whether a node stays down.
@@ -53,7 +60,10 @@ impl Newcomers {
     /// Checks a read that found too few replicas.
     pub(super) fn check_unavailable(&self) -> Result<(), Violation> {
         match self.is_read_required {
-            true => Err(Violation { invariant: SERVED, what: format!("dead: {:?}", self.dead) }),
+            true => Err(Violation {
+                invariant: SERVED,
+                what: format!("dead: {:?}", self.dead),
+            }),
             false => Ok(()),
         }
     }
@@ -74,7 +84,11 @@ impl Cluster {
         let node = self.newcomers.random.below(self.machines.len());
         let is_drawn = self.has_withdrawals() && self.newcomers.random.percent(FAULTS_PERCENT);
         let is_whole = self.machines.iter().all(|machine| machine.loss.is_none());
-        if is_drawn && is_whole && self.is_running(node) && self.newcomers.withdrawals < WITHDRAWALS_MAX {
+        if is_drawn
+            && is_whole
+            && self.is_running(node)
+            && self.newcomers.withdrawals < WITHDRAWALS_MAX
+        {
             self.withdraw(node)?;
         }
         Ok(())
@@ -82,19 +96,35 @@ impl Cluster {
 
     fn withdraw(&mut self, node: usize) -> Result<(), Violation> {
         let version = self.layout_of(node).version().number;
-        let Some((back_to, _)) = self.layout_of(node).withdrawal(version) else { return Ok(()) };
+        let Some((back_to, _)) = self.layout_of(node).withdrawal(version) else {
+            return Ok(());
+        };
         self.newcomers.withdrawals += 1;
-        let dead: Vec<_> = self.newcomers.dead.iter().map(|dead| self.node_id(*dead)).collect();
+        let dead: Vec<_> = self
+            .newcomers
+            .dead
+            .iter()
+            .map(|dead| self.node_id(*dead))
+            .collect();
         self.note(
             "an operator withdraws layout version {}, with {} dead nodes",
             &[version, dead.len() as u64],
         );
         coverage::reach_if(Situation::WithdrawalWithDeadNodes, || !dead.is_empty());
-        self.command(node, Command::WithdrawLayout { version, back_to, dead }, None)
+        self.command(
+            node,
+            Command::WithdrawLayout {
+                version,
+                back_to,
+                dead,
+            },
+            None,
+        )
     }
 
-    /// All spare nodes leave, join again, and die at a random moment of the hand-over. The others must serve reads and
-    /// end the change alone: at the command of an operator or, if writes are blocked, without one.
+    /// All spare nodes leave, join again, and die at a random moment of the hand-over. The others
+    /// must serve reads and end the change alone: at the command of an operator or, if writes are
+    /// blocked, without one.
     pub(super) fn newcomers_die(&mut self) -> Result<(), Violation> {
         let spare: Vec<usize> = (self.copies.max()..self.machines.len()).collect();
         self.change_roles(&spare, &StagedRole::Remove)?;
@@ -140,7 +170,12 @@ impl Cluster {
 
     /// Whether the dead nodes leave some shard without a majority in a live version.
     fn are_writes_blocked(&self) -> bool {
-        let dead = self.newcomers.dead.iter().map(|dead| self.node_id(*dead)).collect();
+        let dead = self
+            .newcomers
+            .dead
+            .iter()
+            .map(|dead| self.node_id(*dead))
+            .collect();
         let is_blocked = |set: &ReplicaSet| set.nodes.len() - set.count(&dead) < set.majority();
         let layout = self.layout_of(0);
         ShardIndex::all().any(|shard| layout.write_sets(shard).iter().any(is_blocked))
@@ -150,7 +185,10 @@ impl Cluster {
         // A command's time counts from the last tick.
         self.control_ticks(0)?;
         self.command(0, Command::RevertLayout, None)?;
-        let roles = nodes.iter().map(|node| (self.node_id(*node), role.clone())).collect();
+        let roles = nodes
+            .iter()
+            .map(|node| (self.node_id(*node), role.clone()))
+            .collect();
         self.stage_and_apply(0, roles, None, self.layout.newest + 1)
     }
 

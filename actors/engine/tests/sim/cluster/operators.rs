@@ -1,5 +1,5 @@
-//! Operators. They change the layout, sometimes two at once, and create and revoke access keys, each through a random
-//! node.
+//! Operators. They change the layout, sometimes two at once, and create and revoke access keys,
+//! each through a random node.
 
 use super::invariants::agreed::{self, Promise};
 use super::world::Cluster;
@@ -44,9 +44,18 @@ impl Cluster {
         self.operators.asked_ever += 1;
         self.operators.is_spreading = true;
         let request = self.operators.asked_ever;
-        self.trace.explain(|| format!("node {node}, operator's request {request}: {command:?}"));
-        self.operators.asked.insert(request, (node, command.clone(), promise));
-        self.control_steps(node, Event::Command { request: RequestId(request), command })
+        self.trace
+            .explain(|| format!("node {node}, operator's request {request}: {command:?}"));
+        self.operators
+            .asked
+            .insert(request, (node, command.clone(), promise));
+        self.control_steps(
+            node,
+            Event::Command {
+                request: RequestId(request),
+                command,
+            },
+        )
     }
 
     /// The answer to an operator.
@@ -61,18 +70,30 @@ impl Cluster {
             &[node as u64, request, u64::from(result.is_ok())],
         );
         self.trace.explain(|| format!("{result:?}"));
-        let (Some((_, command, promise)), Ok(())) = (self.operators.asked.remove(&request), result) else {
+        let (Some((_, command, promise)), Ok(())) = (self.operators.asked.remove(&request), result)
+        else {
             return Ok(());
         };
-        self.operators.promises.extend(promise.map(|promise| Promise { since_us: self.busy_us, ..promise }));
-        if self.is_alone() { control::check_made(&command, &self.control_rows(node)?) } else { Ok(()) }
+        self.operators
+            .promises
+            .extend(promise.map(|promise| Promise {
+                since_us: self.busy_us,
+                ..promise
+            }));
+        if self.is_alone() {
+            control::check_made(&command, &self.control_rows(node)?)
+        } else {
+            Ok(())
+        }
     }
 
-    /// Whether every node has a role and serves clients. Until then an operator keeps applying the first layout.
+    /// Whether every node has a role and serves clients. Until then an operator keeps applying the
+    /// first layout.
     pub(super) fn is_founded(&mut self) -> Result<bool, Violation> {
         let is_up = self.machines[0].process.is_some();
         if self.layout.newest == 0 && self.operators.asked.is_empty() && is_up {
-            let roles = (0..self.machines.len()).map(|node| (self.node_id(node), self.storage_role()));
+            let roles =
+                (0..self.machines.len()).map(|node| (self.node_id(node), self.storage_role()));
             let roles = roles.collect();
             self.stage_and_apply(0, roles, None, 1)?;
         }
@@ -82,7 +103,11 @@ impl Cluster {
 
     pub(super) fn storage_role(&mut self) -> StagedRole {
         let capacity_bytes = Some(1_000_000 * self.random.between(1, 4));
-        StagedRole::Assign(NodeRole { zone: "here".to_owned(), capacity_bytes, tags: Vec::new() })
+        StagedRole::Assign(NodeRole {
+            zone: "here".to_owned(),
+            capacity_bytes,
+            tags: Vec::new(),
+        })
     }
 
     pub(super) fn stage_and_apply(
@@ -100,7 +125,9 @@ impl Cluster {
     pub(super) fn layout_changes(&mut self) -> Result<(), Violation> {
         let is_recovering = self.machines.iter().any(|machine| machine.loss.is_some());
         let waits = is_recovering && !self.shape.has(Part::LayoutsDuringRecovery);
-        if self.layout.newest - self.oldest_anywhere.min(self.layout.newest) + 1 >= LIVE_MAX || waits {
+        if self.layout.newest - self.oldest_anywhere.min(self.layout.newest) + 1 >= LIVE_MAX
+            || waits
+        {
             return Ok(());
         }
         if self.operators.layout_changes >= CHANGES_MAX {
@@ -144,14 +171,18 @@ impl Cluster {
                 *role != StagedRole::Remove || has_role
             });
             let version = self.layout_of(node).version().number + 1;
-            self.note("an operator changes the layout at node {} to version {}", &[node as u64, version]);
+            self.note(
+                "an operator changes the layout at node {} to version {}",
+                &[node as u64, version],
+            );
             let parameters = self.copies.change();
             self.stage_and_apply(node, roles, parameters, version)?;
         }
         Ok(())
     }
 
-    /// An operator creates or revokes an access key. At a single node, operators also change buckets and permissions.
+    /// An operator creates or revokes an access key. At a single node, operators also change
+    /// buckets and permissions.
     pub(super) fn keys_change(&mut self) -> Result<(), Violation> {
         let node = self.random.below(self.machines.len());
         if !self.is_running(node) || !self.shape.has(Part::Operators) {
@@ -163,20 +194,40 @@ impl Cluster {
                 self.command(node, command, None)
             });
         }
-        let made = self.operators.promises.iter().filter(|promise| promise.is_there);
-        let made: Vec<KeyId> =
-            made.map(|promise| promise.key).filter(|key| !self.operators.revoked.contains(key)).collect();
+        let made = self
+            .operators
+            .promises
+            .iter()
+            .filter(|promise| promise.is_there);
+        let made: Vec<KeyId> = made
+            .map(|promise| promise.key)
+            .filter(|key| !self.operators.revoked.contains(key))
+            .collect();
         if !made.is_empty() && self.random.percent(50) {
             let key = *self.random.pick(&made);
             self.operators.revoked.push(key);
-            let promise = Promise { key, is_there: false, since_us: 0 };
+            let promise = Promise {
+                key,
+                is_there: false,
+                since_us: 0,
+            };
             return self.command(node, Command::DeleteKey { id: key }, Some(promise));
         }
-        let Some(number) = self.operators.keys.checked_add(1) else { return Ok(()) };
+        let Some(number) = self.operators.keys.checked_add(1) else {
+            return Ok(());
+        };
         self.operators.keys = number;
         let key = KeyId::from_random([number; 12]);
         let command = create_key(key);
-        self.command(node, command, Some(Promise { key, is_there: true, since_us: 0 }))
+        self.command(
+            node,
+            command,
+            Some(Promise {
+                key,
+                is_there: true,
+                since_us: 0,
+            }),
+        )
     }
 
     /// Drops the open commands of a node that died.
@@ -184,13 +235,18 @@ impl Cluster {
         self.operators.asked.retain(|_, (asked, ..)| *asked != node);
     }
 
-    /// Whether every node has all of the operators' changes. Until then a lost disk may hold the only copy of an
-    /// acknowledged change, or of a vote for a layout version.
+    /// Whether every node has all of the operators' changes. Until then a lost disk may hold the
+    /// only copy of an acknowledged change, or of a vote for a layout version.
     pub(super) fn is_control_spread(&mut self) -> bool {
         if self.operators.is_spreading {
-            let all_up = self.machines.iter().all(|machine| machine.process.is_some());
-            self.operators.is_spreading =
-                !all_up || !self.operators.asked.is_empty() || !self.is_settled() || !agreed::is_same(self);
+            let all_up = self
+                .machines
+                .iter()
+                .all(|machine| machine.process.is_some());
+            self.operators.is_spreading = !all_up
+                || !self.operators.asked.is_empty()
+                || !self.is_settled()
+                || !agreed::is_same(self);
         }
         !self.operators.is_spreading
     }
@@ -198,7 +254,8 @@ impl Cluster {
     /// The promises that still hold. A key need not exist once an operator has tried to revoke it.
     pub(super) fn kept_promises(&self) -> impl Iterator<Item = &Promise> {
         let promises = self.operators.promises.iter();
-        promises.filter(|promise| !promise.is_there || !self.operators.revoked.contains(&promise.key))
+        promises
+            .filter(|promise| !promise.is_there || !self.operators.revoked.contains(&promise.key))
     }
 }
 
@@ -206,14 +263,30 @@ impl Cluster {
 fn any_command(random: &mut Random) -> Command {
     let key = KeyId::from_random([random.below(3) as u8; 12]);
     let id = BucketId([random.below(3) as u8; 32]);
-    let permissions = Permissions { read: random.percent(70), write: random.percent(70), owner: false };
+    let permissions = Permissions {
+        read: random.percent(70),
+        write: random.percent(70),
+        owner: false,
+    };
     match random.below(10) {
-        0..2 => Command::CreateBucket { id, global_alias: None, local_alias: None },
+        0..2 => Command::CreateBucket {
+            id,
+            global_alias: None,
+            local_alias: None,
+        },
         2 => Command::DeleteBucket { id, closed: None },
         3..5 => create_key(key),
         5 => Command::DeleteKey { id: key },
-        6..8 => Command::Deny { key, id, permissions },
-        _ => Command::Allow { key, id, permissions },
+        6..8 => Command::Deny {
+            key,
+            id,
+            permissions,
+        },
+        _ => Command::Allow {
+            key,
+            id,
+            permissions,
+        },
     }
 }
 

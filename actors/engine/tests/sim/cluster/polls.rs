@@ -1,5 +1,5 @@
-//! The simulated shell of a poll. The production core decides when to subscribe, read and wait. It gets one event at a
-//! time, as in the gateway.
+//! The simulated shell of a poll. The production core decides when to subscribe, read and wait. It
+//! gets one event at a time, as in the gateway.
 
 use super::client::{Reply, RequestNumber};
 use super::invariants::readable;
@@ -39,7 +39,11 @@ pub(crate) enum PollTarget {
     /// A change of one item.
     Item { at: ItemIndex, token: Token },
     /// A change in a range.
-    Range { partition: usize, range: KeyRange, marker: Option<SeenMarker> },
+    Range {
+        partition: usize,
+        range: KeyRange,
+        marker: Option<SeenMarker>,
+    },
 }
 
 impl PollTarget {
@@ -53,9 +57,9 @@ impl PollTarget {
     pub(super) fn watched(&self) -> Watched {
         match self {
             PollTarget::Item { at, .. } => Watched::Item(at.key().clone()),
-            PollTarget::Range { partition, range, .. } => {
-                Watched::Range(PARTITIONS[*partition].hash, range.clone())
-            }
+            PollTarget::Range {
+                partition, range, ..
+            } => Watched::Range(PARTITIONS[*partition].hash, range.clone()),
         }
     }
 }
@@ -74,8 +78,16 @@ impl Cluster {
             PollTarget::Item { at, .. } => self.promises.of(*at),
             PollTarget::Range { .. } => Writes::default(),
         };
-        let poll =
-            Poll { client, wants, core, watch, unseen: None, waits: false, is_out_of_time: false, promised };
+        let poll = Poll {
+            client,
+            wants,
+            core,
+            watch,
+            unseen: None,
+            waits: false,
+            is_out_of_time: false,
+            promised,
+        };
         if let Some(process) = &mut self.machines[node].process {
             process.polls.insert(request, poll);
         }
@@ -87,7 +99,11 @@ impl Cluster {
     }
 
     pub(super) fn poll_of(&mut self, node: usize, request: RequestNumber) -> Option<&mut Poll> {
-        self.machines[node].process.as_mut()?.polls.get_mut(&request)
+        self.machines[node]
+            .process
+            .as_mut()?
+            .polls
+            .get_mut(&request)
     }
 
     pub(super) fn poll_receives(
@@ -96,7 +112,9 @@ impl Cluster {
         request: RequestNumber,
         event: Event,
     ) -> Result<(), Violation> {
-        let Some(poll) = self.poll_of(node, request) else { return Ok(()) };
+        let Some(poll) = self.poll_of(node, request) else {
+            return Ok(());
+        };
         let effect = poll.core.step(event).unwrap_or(Effect::Wait);
         self.run_poll_effect(node, request, effect)
     }
@@ -118,7 +136,9 @@ impl Cluster {
                 self.wake_poll(node, request)
             }
             Effect::AnswerChanges => {
-                let unseen = self.poll_of(node, request).and_then(|poll| poll.unseen.take());
+                let unseen = self
+                    .poll_of(node, request)
+                    .and_then(|poll| poll.unseen.take());
                 self.poll_ends(node, request, unseen.unwrap_or(Reply::NotModified))
             }
             Effect::AnswerNotModified => self.poll_ends(node, request, Reply::NotModified),
@@ -126,13 +146,19 @@ impl Cluster {
     }
 
     /// Resumes a waiting poll if an event is pending for it.
-    pub(super) fn wake_poll(&mut self, node: usize, request: RequestNumber) -> Result<(), Violation> {
+    pub(super) fn wake_poll(
+        &mut self,
+        node: usize,
+        request: RequestNumber,
+    ) -> Result<(), Violation> {
         self.answer_if_proven(node, request)?;
         let shard = self.poll_of(node, request).map(|poll| poll.wants.shard());
         let layout = self.layout_of(node);
         let readers = shard.map(|shard| &layout.read_set(SHARDS[shard]).nodes);
         let is_alone = self.is_alone();
-        let Some(poll) = self.poll_of(node, request) else { return Ok(()) };
+        let Some(poll) = self.poll_of(node, request) else {
+            return Ok(());
+        };
         if !poll.waits {
             // The core also takes a signal while it reads. A single node delivers it then.
             if is_alone && poll.watch.take_signal() {
@@ -140,7 +166,9 @@ impl Cluster {
             }
             return Ok(());
         }
-        coverage::reach_if(Situation::ReadsMoveUnderWaitingPoll, || readers != Some(&poll.watch.readers));
+        coverage::reach_if(Situation::ReadsMoveUnderWaitingPoll, || {
+            readers != Some(&poll.watch.readers)
+        });
         let event = if poll.watch.is_lost() || readers != Some(&poll.watch.readers) {
             Event::Lost
         } else if poll.watch.take_signal() {
@@ -156,14 +184,20 @@ impl Cluster {
 
     /// Ends the poll of an item if signals prove a change, whether or not it is reading.
     fn answer_if_proven(&mut self, node: usize, request: RequestNumber) -> Result<(), Violation> {
-        let Some(poll) = self.poll_of(node, request) else { return Ok(()) };
-        let PollTarget::Item { at, token } = poll.wants.clone() else { return Ok(()) };
+        let Some(poll) = self.poll_of(node, request) else {
+            return Ok(());
+        };
+        let PollTarget::Item { at, token } = poll.wants.clone() else {
+            return Ok(());
+        };
         if !poll.watch.is_result_held_here || poll.watch.hashes.is_empty() {
             return Ok(());
         }
         let signalled = poll.watch.hashes.clone();
         let promised = poll.promised;
-        let Some((ReplicaItem { item, .. }, known)) = self.show(node, at)? else { return Ok(()) };
+        let Some((ReplicaItem { item, .. }, known)) = self.show(node, at)? else {
+            return Ok(());
+        };
         let layout = self.layout_of(node);
         let mut sets = layout.other_sets(SHARDS[at.shard()]);
         sets.push(layout.read_set(SHARDS[at.shard()]).clone());
@@ -182,11 +216,14 @@ impl Cluster {
         self.poll_ends(node, request, Reply::Item(at, fresh))
     }
 
-    /// Wakes all polls after a layout change. The former read replicas will soon receive no writes, and then signal
-    /// nothing.
+    /// Wakes all polls after a layout change. The former read replicas will soon receive no writes,
+    /// and then signal nothing.
     pub(super) fn readers_may_have_moved(&mut self, node: usize) {
         let process = self.machines[node].process.as_ref();
-        let polls: Vec<_> = process.into_iter().flat_map(|process| process.polls.keys().copied()).collect();
+        let polls: Vec<_> = process
+            .into_iter()
+            .flat_map(|process| process.polls.keys().copied())
+            .collect();
         for request in polls {
             let delay_us = self.hop_us();
             self.inside(node, delay_us, Inside::WakePoll { request });
@@ -194,7 +231,11 @@ impl Cluster {
     }
 
     /// Polls keep waiting at the end of a run, so that missed wake-ups are detected.
-    pub(super) fn poll_time_is_up(&mut self, node: usize, request: RequestNumber) -> Result<(), Violation> {
+    pub(super) fn poll_time_is_up(
+        &mut self,
+        node: usize,
+        request: RequestNumber,
+    ) -> Result<(), Violation> {
         if self.is_settling() {
             return Ok(());
         }
@@ -209,24 +250,31 @@ impl Cluster {
     }
 
     fn poll_reads(&mut self, node: usize, request: RequestNumber) -> Result<(), Violation> {
-        let Some(poll) = self.poll_of(node, request) else { return Ok(()) };
+        let Some(poll) = self.poll_of(node, request) else {
+            return Ok(());
+        };
         let wants = poll.wants.clone();
         self.requests_made += 1;
         let read_id = RequestNumber(self.requests_made);
         match wants {
-            PollTarget::Item { at, .. } => self.read_begins(node, Asker::Poll(request), read_id, at),
+            PollTarget::Item { at, .. } => {
+                self.read_begins(node, Asker::Poll(request), read_id, at)
+            }
             PollTarget::Range { .. } if self.is_alone() => {
                 let delay_us = self.hop_us();
                 self.inside(node, delay_us, Inside::ReportChanges { request });
                 Ok(())
             }
-            PollTarget::Range { partition, range, marker } => {
-                self.changes_begin(node, request, read_id, partition, range, marker)
-            }
+            PollTarget::Range {
+                partition,
+                range,
+                marker,
+            } => self.changes_begin(node, request, read_id, partition, range, marker),
         }
     }
 
-    /// Handles a poll's read of its item, which returned `live`. Clients may rely on the result if `is_promised`.
+    /// Handles a poll's read of its item, which returned `live`. Clients may rely on the result if
+    /// `is_promised`.
     pub(super) fn poll_has_read(
         &mut self,
         node: usize,
@@ -235,8 +283,12 @@ impl Cluster {
         has_changes: impl FnOnce(&Token) -> bool,
         (live, is_promised): (&Writes, bool),
     ) -> Result<(), Violation> {
-        let Some(poll) = self.poll_of(node, request) else { return Ok(()) };
-        let PollTarget::Item { at, token } = poll.wants.clone() else { return Ok(()) };
+        let Some(poll) = self.poll_of(node, request) else {
+            return Ok(());
+        };
+        let PollTarget::Item { at, token } = poll.wants.clone() else {
+            return Ok(());
+        };
         let has_changes = has_changes(&token);
         if has_changes {
             polls::check_answer(at, live, &token.seen)?;
@@ -257,7 +309,9 @@ impl Cluster {
         request: RequestNumber,
         unseen: Option<Reply>,
     ) -> Result<(), Violation> {
-        let Some(poll) = self.poll_of(node, request) else { return Ok(()) };
+        let Some(poll) = self.poll_of(node, request) else {
+            return Ok(());
+        };
         let has_changes = unseen.is_some();
         poll.unseen = unseen;
         self.poll_receives(node, request, Event::ReadDone { has_changes })
@@ -270,7 +324,9 @@ impl Cluster {
         reply: Reply,
     ) -> Result<(), Violation> {
         self.watch_ends(node, request);
-        let Some(process) = &mut self.machines[node].process else { return Ok(()) };
+        let Some(process) = &mut self.machines[node].process else {
+            return Ok(());
+        };
         process.streams.remove(&request);
         if let Some(poll) = process.polls.remove(&request) {
             self.note("node {}: poll {} is answered", &[node as u64, request.0]);

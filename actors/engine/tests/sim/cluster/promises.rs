@@ -1,5 +1,5 @@
-//! The writes that clients of a cluster may rely on: those that were acknowledged, and those that a read has returned.
-//! Every later read must return them, or what overwrote them.
+//! The writes that clients of a cluster may rely on: those that were acknowledged, and those that a
+//! read has returned. Every later read must return them, or what overwrote them.
 
 use crate::keyspace::{ITEM_COUNT, ItemIndex};
 use crate::oracle::{WriteId, Writes};

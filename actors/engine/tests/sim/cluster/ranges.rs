@@ -108,8 +108,9 @@ impl Cluster {
             items_max: ask.items_max,
             with_tombstones,
         };
-        let ReplicaSet { nodes, read_quorum, .. } =
-            ranging.layout.read_set(SHARDS[shard_of(partition)]).clone();
+        let ReplicaSet {
+            nodes, read_quorum, ..
+        } = ranging.layout.read_set(SHARDS[shard_of(partition)]).clone();
         let mut replicas = self.reachable(node, &nodes);
         if replicas.len() < read_quorum {
             self.range_fails(node, request);
@@ -120,9 +121,17 @@ impl Cluster {
         Ok(())
     }
 
-    fn ask_for_pages(&mut self, node: usize, request: RequestNumber, replicas: Vec<NodeId>, ask: &PageAsk) {
+    fn ask_for_pages(
+        &mut self,
+        node: usize,
+        request: RequestNumber,
+        replicas: Vec<NodeId>,
+        ask: &PageAsk,
+    ) {
         let process = self.machines[node].process.as_mut();
-        let Some(ranging) = process.and_then(|process| process.ranges.get_mut(&request)) else { return };
+        let Some(ranging) = process.and_then(|process| process.ranges.get_mut(&request)) else {
+            return;
+        };
         let page = PageNumber(ranging.page.0 + 1);
         ranging.page = page;
         ranging.missing = replicas.len();
@@ -131,15 +140,32 @@ impl Cluster {
             let to = self.node_of(replica);
             if to == node {
                 let delay_us = self.hop_us();
-                self.inside(node, delay_us, Inside::ReadRangeLocally { request, page, ask: ask.clone() });
+                self.inside(
+                    node,
+                    delay_us,
+                    Inside::ReadRangeLocally {
+                        request,
+                        page,
+                        ask: ask.clone(),
+                    },
+                );
             } else {
-                self.call(node, to, Ask::Page(ask.clone()), Then::Page { request, page });
+                self.call(
+                    node,
+                    to,
+                    Ask::Page(ask.clone()),
+                    Then::Page { request, page },
+                );
             }
         }
     }
 
     /// One replica's page. `None` if the replica may not vote.
-    pub(super) fn replica_page(&self, node: usize, ask: &PageAsk) -> Option<Box<ReplicaPage<'static>>> {
+    pub(super) fn replica_page(
+        &self,
+        node: usize,
+        ask: &PageAsk,
+    ) -> Option<Box<ReplicaPage<'static>>> {
         if !self.may_vote(node, shard_of(ask.partition)) {
             return None;
         }
@@ -154,11 +180,20 @@ impl Cluster {
             unseen: None,
             with_tombstones: ask.with_tombstones,
         };
-        let page = items_page(&snapshot, PARTITIONS[ask.partition].hash, wanted, &mut budget).ok()?;
+        let page = items_page(
+            &snapshot,
+            PARTITIONS[ask.partition].hash,
+            wanted,
+            &mut budget,
+        )
+        .ok()?;
         let own = |(key, item): ItemEntry<'_>| (Cow::Owned(key.into_owned()), item.into_owned());
         let items = page.items.into_iter().map(own).collect();
         let upto = page.upto.map(|key| Cow::Owned(key.into_owned()));
-        Some(Box::new(ReplicaPage { clock, page: SourcePage { items, upto } }))
+        Some(Box::new(ReplicaPage {
+            clock,
+            page: SourcePage { items, upto },
+        }))
     }
 
     /// Handles a replica's page, or its absence.
@@ -195,13 +230,20 @@ impl Cluster {
             merged
         } else {
             let states = pages.remove(0);
-            let found =
-                differences(&states.page, &pages.iter().map(hashes).collect::<Vec<_>>(), is_descending);
+            let found = differences(
+                &states.page,
+                &pages.iter().map(hashes).collect::<Vec<_>>(),
+                is_descending,
+            );
             if !found.keys.is_empty() {
                 let selection = Selection::Keys(found.keys.clone());
                 let items_max = found.keys.len();
-                let ask =
-                    PageAsk { partition: ranging.of.partition, selection, items_max, with_tombstones: true };
+                let ask = PageAsk {
+                    partition: ranging.of.partition,
+                    selection,
+                    items_max,
+                    with_tombstones: true,
+                };
                 let replicas = ranging.replicas.clone();
                 ranging.compared = Some((states, found));
                 self.ask_for_pages(node, request, replicas, &ask);
@@ -229,18 +271,28 @@ impl Cluster {
         request: RequestNumber,
         items: Vec<(String, Item<'static>)>,
     ) -> Result<(), Violation> {
-        self.note("node {}, request {}: a page of {} items", &[node as u64, request.0, items.len() as u64]);
+        self.note(
+            "node {}, request {}: a page of {} items",
+            &[node as u64, request.0, items.len() as u64],
+        );
         for (key, item) in items {
             let process = self.machines[node].process.as_mut();
             let Some(ranging) = process.and_then(|process| process.ranges.get_mut(&request)) else {
                 return Ok(());
             };
             let partition = PARTITIONS[ranging.of.partition].hash;
-            let at =
-                SortKey::new(&key).ok().and_then(|sort_key| ItemIndex::of(&ItemKey { partition, sort_key }));
+            let at = SortKey::new(&key).ok().and_then(|sort_key| {
+                ItemIndex::of(&ItemKey {
+                    partition,
+                    sort_key,
+                })
+            });
             let at = pages::check_next(&ranging.returned, at, &key, ranging.of.range.descending)?;
             ranging.returned.push(at);
-            let promised = ranging.promised.iter().find(|(promised, _)| *promised == at);
+            let promised = ranging
+                .promised
+                .iter()
+                .find(|(promised, _)| *promised == at);
             let promised = promised.map_or(Writes::default(), |(_, promised)| *promised);
             let live = readable::returned(&self.oracle, at, &item)?;
             readable::check(&self.oracle, at, &promised, &live)?;
@@ -266,7 +318,13 @@ impl Cluster {
         let is_descending = ranging.of.range.descending;
         let is_passed = |at: &ItemIndex| {
             let key = at.key().sort_key.as_str();
-            next.is_none_or(|next| if is_descending { key > next } else { key < next })
+            next.is_none_or(|next| {
+                if is_descending {
+                    key > next
+                } else {
+                    key < next
+                }
+            })
         };
         for (at, promised) in &ranging.promised {
             if is_passed(at) && !ranging.returned.contains(at) {
@@ -286,6 +344,13 @@ impl Cluster {
 }
 
 fn hashes(ReplicaPage { page, .. }: &ReplicaPage<'_>) -> HashPage {
-    let rows = page.items.iter().map(|(key, item)| (key.to_string(), item.state_hash())).collect();
-    HashPage { rows, upto: page.upto.as_deref().map(str::to_owned) }
+    let rows = page
+        .items
+        .iter()
+        .map(|(key, item)| (key.to_string(), item.state_hash()))
+        .collect();
+    HashPage {
+        rows,
+        upto: page.upto.as_deref().map(str::to_owned),
+    }
 }

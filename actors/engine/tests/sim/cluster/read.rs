@@ -54,13 +54,26 @@ impl Cluster {
         let layout = self.layout_of(node);
         let set = layout.read_set(SHARDS[at.shard()]).clone();
         let candidates = self.reachable(node, &set.nodes);
-        let out = set.nodes.iter().filter(|replica| !candidates.contains(replica)).copied().collect();
+        let out = set
+            .nodes
+            .iter()
+            .filter(|replica| !candidates.contains(replica))
+            .copied()
+            .collect();
         let others = layout.other_sets(SHARDS[at.shard()]);
         let (core, effects) = ItemRead::start(candidates, &set, others);
         let promised = self.promises.of(at);
         let known = History::default();
         if let Some(process) = &mut self.machines[node].process {
-            let reading = Reading { asker, at, promised, core, known, out, layout };
+            let reading = Reading {
+                asker,
+                at,
+                promised,
+                core,
+                known,
+                out,
+                layout,
+            };
             process.reads.insert(request, reading);
         }
         self.run_read_effects(node, request, effects)
@@ -73,7 +86,9 @@ impl Cluster {
         at: ItemIndex,
     ) -> Result<Option<(ReplicaItem, History)>, Violation> {
         let machine = &self.machines[node];
-        let Some(process) = &machine.process else { return Ok(None) };
+        let Some(process) = &machine.process else {
+            return Ok(None);
+        };
         let core = &process.shards[at.shard()];
         if !self.may_vote(node, at.shard()) {
             return Ok(None);
@@ -81,7 +96,10 @@ impl Cluster {
         held::check(&self.oracle, &machine.disk, at)?;
         let clock = core.clock().advertised();
         let item = stored_item(&machine.disk, at.key()).unwrap_or_default();
-        Ok(Some((ReplicaItem { item, clock }, *machine.disk.held.of(at))))
+        Ok(Some((
+            ReplicaItem { item, clock },
+            *machine.disk.held.of(at),
+        )))
     }
 
     pub(super) fn read_locally(
@@ -91,11 +109,15 @@ impl Cluster {
         part: ReadKind,
     ) -> Result<(), Violation> {
         let process = self.machines[node].process.as_ref();
-        let Some(reading) = process.and_then(|process| process.reads.get(&request)) else { return Ok(()) };
+        let Some(reading) = process.and_then(|process| process.reads.get(&request)) else {
+            return Ok(());
+        };
         let returned = self.show(node, reading.at)?;
         let answer = match part {
             ReadKind::State => PeerAnswer::State(returned.map(Box::new)),
-            ReadKind::Hash => PeerAnswer::Hash(returned.map(|(returned, _)| returned.item.state_hash())),
+            ReadKind::Hash => {
+                PeerAnswer::Hash(returned.map(|(returned, _)| returned.item.state_hash()))
+            }
         };
         self.read_receives(node, request, node, Some(answer))
     }
@@ -132,7 +154,9 @@ impl Cluster {
             return Ok(());
         };
         match &event {
-            Event::Failed(replica) | Event::Repaired(replica, false) => _ = reading.out.insert(*replica),
+            Event::Failed(replica) | Event::Repaired(replica, false) => {
+                _ = reading.out.insert(*replica)
+            }
             Event::Repaired(replica, true) => _ = reading.out.remove(replica),
             Event::State(..) | Event::Hash(..) | Event::Late => {}
         }
@@ -148,8 +172,12 @@ impl Cluster {
     ) -> Result<(), Violation> {
         for effect in effects {
             match effect {
-                Effect::AskState(replica) => self.read_asks(node, request, replica, ReadKind::State)?,
-                Effect::AskHash(replica) => self.read_asks(node, request, replica, ReadKind::Hash)?,
+                Effect::AskState(replica) => {
+                    self.read_asks(node, request, replica, ReadKind::State)?
+                }
+                Effect::AskHash(replica) => {
+                    self.read_asks(node, request, replica, ReadKind::Hash)?
+                }
                 Effect::Hedge => {
                     let delay_us = self.random.between(200, 50_000);
                     self.inside(node, delay_us, Inside::Late { request });
@@ -176,7 +204,9 @@ impl Cluster {
     ) -> Result<(), Violation> {
         let to = self.node_of(replica);
         let process = self.machines[node].process.as_ref();
-        let Some(at) = process.and_then(|process| process.reads.get(&request)).map(|reading| reading.at)
+        let Some(at) = process
+            .and_then(|process| process.reads.get(&request))
+            .map(|reading| reading.at)
         else {
             return Ok(());
         };
@@ -205,12 +235,16 @@ impl Cluster {
         item: &Item<'static>,
     ) -> Result<(), Violation> {
         let process = self.machines[node].process.as_ref();
-        let Some(reading) = process.and_then(|process| process.reads.get(&request)) else { return Ok(()) };
+        let Some(reading) = process.and_then(|process| process.reads.get(&request)) else {
+            return Ok(());
+        };
         let at = reading.at;
         let known = vec![(reading.at, reading.known)];
         coverage::reach_if(Situation::ReadRepairDuringHandOver, || {
             let read_set = reading.layout.read_set(SHARDS[at.shard()]);
-            replicas.iter().any(|replica| !read_set.nodes.contains(replica))
+            replicas
+                .iter()
+                .any(|replica| !read_set.nodes.contains(replica))
         });
         let partition = PARTITIONS[at.partition()].clone();
         let state = ItemState::new(partition, at.key().sort_key.clone(), item.encode().into());
@@ -220,9 +254,19 @@ impl Cluster {
             if to == node && !self.is_holder(node, at.shard()) {
                 self.repaired(node, request, node, false)?;
             } else if to == node {
-                self.merge(node, at.shard(), Origin::Repair(request), &states, known.clone())?;
+                self.merge(
+                    node,
+                    at.shard(),
+                    Origin::Repair(request),
+                    &states,
+                    known.clone(),
+                )?;
             } else {
-                let ask = Ask::Merge { shard: at.shard(), states: states.clone(), known: known.clone() };
+                let ask = Ask::Merge {
+                    shard: at.shard(),
+                    states: states.clone(),
+                    known: known.clone(),
+                };
                 self.call(node, to, ask, Then::Repaired { request });
             }
         }
@@ -248,8 +292,18 @@ impl Cluster {
         item: &Item<'static>,
     ) -> Result<(), Violation> {
         let process = self.machines[node].process.as_mut();
-        let Some(reading) = process.and_then(|process| process.reads.remove(&request)) else { return Ok(()) };
-        let Reading { asker, at, promised, known, out, layout, core } = reading;
+        let Some(reading) = process.and_then(|process| process.reads.remove(&request)) else {
+            return Ok(());
+        };
+        let Reading {
+            asker,
+            at,
+            promised,
+            known,
+            out,
+            layout,
+            core,
+        } = reading;
         let is_promised = is_promised(&layout, SHARDS[at.shard()], &out);
         let live = readable::returned(&self.oracle, at, item)?;
         self.note(
@@ -265,7 +319,8 @@ impl Cluster {
                 if is_promised {
                     self.promises.keep_all(at, &live);
                 }
-                self.conditions.client_has_read(client, at, item.etag(), live);
+                self.conditions
+                    .client_has_read(client, at, item.etag(), live);
                 self.reply(client, request, Reply::Item(at, token));
                 Ok(())
             }
@@ -284,7 +339,10 @@ impl Cluster {
 
     fn read_fails(&mut self, node: usize, request: RequestNumber) -> Result<(), Violation> {
         let process = self.machines[node].process.as_mut();
-        match process.and_then(|process| process.reads.remove(&request)).map(|reading| reading.asker) {
+        match process
+            .and_then(|process| process.reads.remove(&request))
+            .map(|reading| reading.asker)
+        {
             Some(Asker::Client(client)) => self.reply(client, request, Reply::Unavailable),
             Some(Asker::Poll(poll)) => return self.poll_ends(node, poll, Reply::Unavailable),
             None => {}

@@ -21,14 +21,23 @@ impl Cluster {
     /// Removes the next rows of a dropped shard, or finishes its removal.
     pub(super) fn removes(&mut self, node: usize, shard: usize) -> Result<(), Violation> {
         let machine = &self.machines[node];
-        let Some(process) = &machine.process else { return Ok(()) };
-        let seen = LocalShards { store: &machine.disk.store, shards: &process.shards, votes: &[] };
+        let Some(process) = &machine.process else {
+            return Ok(());
+        };
+        let seen = LocalShards {
+            store: &machine.disk.store,
+            shards: &process.shards,
+            votes: &[],
+        };
         let rows = rows_of(&seen, SHARDS[shard]).map_err(|error| Violation {
             invariant: "a store in memory can be read",
             what: error.to_string(),
         })?;
         if rows.is_empty() {
-            self.note("node {} has nothing left of shard {}", &[node as u64, shard as u64]);
+            self.note(
+                "node {} has nothing left of shard {}",
+                &[node as u64, shard as u64],
+            );
             self.shard_steps(node, shard, shard::Event::Removed, Vec::new())?;
             self.stores_row(node, shard)?;
             let removed = Event::Removed(SHARDS[shard]);
@@ -47,13 +56,24 @@ impl Cluster {
     ) -> Result<(), Violation> {
         let now = self.wall(node);
         let machine = &mut self.machines[node];
-        let Some(process) = &mut machine.process else { return Ok(()) };
+        let Some(process) = &mut machine.process else {
+            return Ok(());
+        };
         let mut read = |key: &ItemKey| Ok(stored_row(&machine.disk, key));
         let staged = process.shards[shard].stage_removal(now, why, rows, &mut read);
-        let origin = if why == Removal::Dropped { Origin::Removal } else { Origin::Collection };
+        let origin = if why == Removal::Dropped {
+            Origin::Removal
+        } else {
+            Origin::Collection
+        };
         let request = self.request_to_shard(node, shard, origin);
         match staged {
-            Ok(staged) => self.shard_steps(node, shard, shard::Event::Submit { request, staged }, Vec::new()),
+            Ok(staged) => self.shard_steps(
+                node,
+                shard,
+                shard::Event::Submit { request, staged },
+                Vec::new(),
+            ),
             Err(error) => self.shard_answers(node, shard, request, Err(error)),
         }
     }
@@ -61,8 +81,14 @@ impl Cluster {
     /// The oracle's view of what a removal batch removes.
     pub(super) fn removed_by(&self, node: usize, shard: usize, keys: &[ItemKey]) -> Vec<Change> {
         let process = self.machines[node].process.as_ref();
-        let held = process.map_or(ShardTask::NotHeld, |process| process.entropy.core.task(SHARDS[shard]));
-        let change = if held == ShardTask::Remove { Change::Dropped } else { Change::Collected };
+        let held = process.map_or(ShardTask::NotHeld, |process| {
+            process.entropy.core.task(SHARDS[shard])
+        });
+        let change = if held == ShardTask::Remove {
+            Change::Dropped
+        } else {
+            Change::Collected
+        };
         keys.iter().filter_map(ItemIndex::of).map(change).collect()
     }
 
@@ -71,10 +97,20 @@ impl Cluster {
         let now = self.wall(node);
         for shard in 0..SHARDS.len() {
             let machine = &self.machines[node];
-            let Some(process) = &machine.process else { return Ok(()) };
-            let seen =
-                LocalShards { store: &machine.disk.store, shards: &process.shards, votes: &self.votes(node) };
-            let SweepPage { rows, next, overdue, .. } = sweep(&seen, shard, now)?;
+            let Some(process) = &machine.process else {
+                return Ok(());
+            };
+            let seen = LocalShards {
+                store: &machine.disk.store,
+                shards: &process.shards,
+                votes: &self.votes(node),
+            };
+            let SweepPage {
+                rows,
+                next,
+                overdue,
+                ..
+            } = sweep(&seen, shard, now)?;
             if !rows.is_empty() {
                 self.note(
                     "node {}, shard {}: collects {} tombstones",
@@ -88,13 +124,19 @@ impl Cluster {
             }
             if overdue > 0 {
                 let read_set = self.layout_of(node).read_set(SHARDS[shard]).clone();
-                let overdue = shard::Event::TombstonesOverdue { time: overdue, read_set };
+                let overdue = shard::Event::TombstonesOverdue {
+                    time: overdue,
+                    read_set,
+                };
                 self.shard_steps(node, shard, overdue, Vec::new())?;
                 self.stores_row(node, shard)?;
                 ItemIndex::all().try_for_each(|at| context::check(self, node, at))?;
             }
             if next > Position(0) || is_sole_replica {
-                let forget = shard::Event::AllowCollection { upto: next, is_sole_replica };
+                let forget = shard::Event::AllowCollection {
+                    upto: next,
+                    is_sole_replica,
+                };
                 self.shard_steps(node, shard, forget, Vec::new())?;
                 self.stores_row(node, shard)?;
             }
@@ -105,8 +147,10 @@ impl Cluster {
 
 /// Scans a shard, and returns all pages as one.
 fn sweep(seen: &LocalShards<'_>, shard: usize, now: WallMs) -> Result<SweepPage, Violation> {
-    let broken =
-        |error: StoreError| Violation { invariant: "a store in memory can be read", what: error.to_string() };
+    let broken = |error: StoreError| Violation {
+        invariant: "a store in memory can be read",
+        what: error.to_string(),
+    };
     let upto = Position(now.0.saturating_sub(SHARD_LIMITS.tombstone_delay_ms));
     let mut sweep = Sweep::new(seen, SHARDS[shard], upto).map_err(broken)?;
     let mut all = SweepPage::default();

@@ -1,5 +1,5 @@
-//! A replica's histories at the time when it built a message. Pushed states may wait for the rate limit, and their
-//! sender stores more in the meantime.
+//! A replica's histories at the time when it built a message. Pushed states may wait for the rate
+//! limit, and their sender stores more in the meantime.
 
 use crate::invariants::Violation;
 use crate::keyspace::ItemIndex;
@@ -23,21 +23,35 @@ impl Moments {
         }
     }
 
-    /// The histories when these states were read: they have the same values, and the states claim to know no less.
+    /// The histories when these states were read: they have the same values, and the states claim
+    /// to know no less.
     pub(super) fn of(&self, oracle: &Oracle, states: &States) -> Result<Box<Histories>, Violation> {
         let is_it = |held: &Histories| {
             states.items.iter().all(|state| {
-                let Some(at) = ItemIndex::of(&state.key()) else { return true };
+                let Some(at) = ItemIndex::of(&state.key()) else {
+                    return true;
+                };
                 let mut item = state.item().into_owned();
-                let live: Writes = item.siblings().filter_map(|(dot, _)| oracle.by_dot(dot)).collect();
+                let live: Writes = item
+                    .siblings()
+                    .filter_map(|(dot, _)| oracle.by_dot(dot))
+                    .collect();
                 item.fill(&states.clock);
-                let mut known = held.of(at).known.iter().filter_map(|id| oracle.tried(id).dot);
+                let mut known = held
+                    .of(at)
+                    .known
+                    .iter()
+                    .filter_map(|id| oracle.tried(id).dot);
                 held.of(at).live() == live && known.all(|dot| item.covers(dot))
             })
         };
-        self.0.iter().rfind(|held| is_it(held)).cloned().ok_or_else(|| Violation {
-            invariant: "a replica sends what it held",
-            what: format!("{states:?}"),
-        })
+        self.0
+            .iter()
+            .rfind(|held| is_it(held))
+            .cloned()
+            .ok_or_else(|| Violation {
+                invariant: "a replica sends what it held",
+                what: format!("{states:?}"),
+            })
     }
 }

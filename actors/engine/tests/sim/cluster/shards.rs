@@ -81,27 +81,53 @@ impl Cluster {
     ) -> Result<(), Violation> {
         let now = self.wall(node);
         let ids: Vec<WriteId> = writes.iter().map(|(id, _)| *id).collect();
-        let writes: Vec<ItemWrite> =
-            writes.into_iter().map(|(id, context)| self.item_write(id, context)).collect();
+        let writes: Vec<ItemWrite> = writes
+            .into_iter()
+            .map(|(id, context)| self.item_write(id, context))
+            .collect();
         let plan = write_plan(&layout, self.node_id(node), SHARDS[shard]);
         if self.conditions.include(ids[0]) && plan.is_ok() {
             let request = self.request_to_shard(node, shard, origin);
-            let Some(process) = &mut self.machines[node].process else { return Ok(()) };
-            process
-                .writing
-                .insert((shard, request), Writing { origin, layout: Some(layout), ids: Some(ids.clone()) });
+            let Some(process) = &mut self.machines[node].process else {
+                return Ok(());
+            };
+            process.writing.insert(
+                (shard, request),
+                Writing {
+                    origin,
+                    layout: Some(layout),
+                    ids: Some(ids.clone()),
+                },
+            );
             let queued = self.conditions.transaction(&ids, writes);
-            return self.lead(node, shard, Waiting { sender: Sender::Writes(request, ids), request: queued });
+            return self.lead(
+                node,
+                shard,
+                Waiting {
+                    sender: Sender::Writes(request, ids),
+                    request: queued,
+                },
+            );
         }
         let machine = &mut self.machines[node];
-        let Some(process) = &mut machine.process else { return Ok(()) };
+        let Some(process) = &mut machine.process else {
+            return Ok(());
+        };
         let mut read = |key: &ItemKey| Ok(stored_item(&machine.disk, key));
-        let plan = plan.map(|plan| WritePlan { wants_receipts: true, ..plan });
-        let staged = plan.and_then(|plan| process.shards[shard].stage(now, &writes, plan, &mut read));
+        let plan = plan.map(|plan| WritePlan {
+            wants_receipts: true,
+            ..plan
+        });
+        let staged =
+            plan.and_then(|plan| process.shards[shard].stage(now, &writes, plan, &mut read));
         process.requests_to_shards += 1;
         let request = RequestId(process.requests_to_shards);
         let changes = ids.iter().map(|id| Change::Write(*id)).collect();
-        let writing = Writing { origin, layout: Some(layout), ids: Some(ids.clone()) };
+        let writing = Writing {
+            origin,
+            layout: Some(layout),
+            ids: Some(ids.clone()),
+        };
         process.writing.insert((shard, request), writing);
         self.note(
             "node {}, shard {}, request {}: {} writes",
@@ -118,15 +144,28 @@ impl Cluster {
             .try_for_each(|(id, receipt)| self.keep_receipt(node, id, receipt.context))
     }
 
-    /// Records the token of a write that `node` has just submitted, and checks which values it covers.
-    fn keep_receipt(&mut self, node: usize, id: WriteId, context: Context) -> Result<(), Violation> {
+    /// Records the token of a write that `node` has just submitted, and checks which values it
+    /// covers.
+    fn keep_receipt(
+        &mut self,
+        node: usize,
+        id: WriteId,
+        context: Context,
+    ) -> Result<(), Violation> {
         let history = self.known_to_shard(node, self.oracle.tried(id).item);
         let token = Token::with(context, &self.oracle, &history.known);
-        let others = history.live().both(&token.seen).iter().filter(|other| *other != id).collect();
+        let others = history
+            .live()
+            .both(&token.seen)
+            .iter()
+            .filter(|other| *other != id)
+            .collect();
         let is_right = token.seen.contains(id) && self.oracle.are_deletions(&others);
-        require("the token of a write covers its value and no other", is_right, || {
-            format!("{id:?}: {token:?}")
-        })?;
+        require(
+            "the token of a write covers its value and no other",
+            is_right,
+            || format!("{id:?}: {token:?}"),
+        )?;
         self.oracle.record_receipt(id, token);
         Ok(())
     }
@@ -143,13 +182,20 @@ impl Cluster {
         let now = self.wall(node);
         let changes = self.merge_changes(node, states, known);
         let machine = &mut self.machines[node];
-        let Some(process) = &mut machine.process else { return Ok(()) };
+        let Some(process) = &mut machine.process else {
+            return Ok(());
+        };
         let mut read = |key: &ItemKey| Ok(stored_row(&machine.disk, key));
         let staged = process.shards[shard].stage_merge(now, states, &mut read);
         let request = self.request_to_shard(node, shard, origin);
         self.note(
             "node {}, shard {}, request {}: {} states to merge",
-            &[node as u64, shard as u64, request.0, states.items.len() as u64],
+            &[
+                node as u64,
+                shard as u64,
+                request.0,
+                states.items.len() as u64,
+            ],
         );
         match staged {
             Ok(staged) => self.shard_steps(node, shard, Event::Submit { request, staged }, changes),
@@ -160,25 +206,49 @@ impl Cluster {
     /// Records the layout by which a leader has decided a request.
     pub(super) fn replan(&mut self, node: usize, shard: usize, request: RequestId, layout: Layout) {
         let process = self.machines[node].process.as_mut();
-        if let Some(writing) = process.and_then(|process| process.writing.get_mut(&(shard, request))) {
+        if let Some(writing) =
+            process.and_then(|process| process.writing.get_mut(&(shard, request)))
+        {
             writing.layout = Some(layout);
         }
     }
 
     /// Registers a request that mints no dots.
-    pub(super) fn request_to_shard(&mut self, node: usize, shard: usize, origin: Origin) -> RequestId {
-        let Some(process) = &mut self.machines[node].process else { return RequestId(0) };
+    pub(super) fn request_to_shard(
+        &mut self,
+        node: usize,
+        shard: usize,
+        origin: Origin,
+    ) -> RequestId {
+        let Some(process) = &mut self.machines[node].process else {
+            return RequestId(0);
+        };
         process.requests_to_shards += 1;
         let request = RequestId(process.requests_to_shards);
-        process.writing.insert((shard, request), Writing { origin, layout: None, ids: None });
+        process.writing.insert(
+            (shard, request),
+            Writing {
+                origin,
+                layout: None,
+                ids: None,
+            },
+        );
         request
     }
 
     fn item_write(&self, id: WriteId, context: Context) -> ItemWrite {
         let tried = self.oracle.tried(id);
-        let value = tried.value.clone().map_or(Value::Tombstone, |bytes| Value::Bytes(bytes.into()));
+        let value = tried
+            .value
+            .clone()
+            .map_or(Value::Tombstone, |bytes| Value::Bytes(bytes.into()));
         let partition = PARTITIONS[tried.item.partition()].clone();
-        ItemWrite { partition, sort_key: tried.item.key().sort_key.clone(), context, value }
+        ItemWrite {
+            partition,
+            sort_key: tried.item.key().sort_key.clone(),
+            context,
+            value,
+        }
     }
 
     pub(super) fn shard_persisted(
@@ -194,11 +264,16 @@ impl Cluster {
         );
         self.machines[node].lacks_a_row |= outcome.is_err();
         if let Some(process) = &mut self.machines[node].process {
-            let ended = process.in_flight.iter().position(|sent| (sent.shard, sent.batch) == (shard, batch));
+            let ended = process
+                .in_flight
+                .iter()
+                .position(|sent| (sent.shard, sent.batch) == (shard, batch));
             let ended = ended.map(|at| process.in_flight.remove(at));
             if let (Some(ended), Err(_)) = (ended, &outcome) {
                 // The batches that build on it are refused too.
-                process.in_flight.retain(|sent| sent.shard != shard || sent.fence > ended.fence);
+                process
+                    .in_flight
+                    .retain(|sent| sent.shard != shard || sent.fence > ended.fence);
             }
         }
         self.shard_steps(node, shard, Event::Persisted { batch, outcome }, Vec::new())
@@ -217,10 +292,12 @@ impl Cluster {
             .collect()
     }
 
-    /// The history that a replica gains from another one. If either has closed a writer id, the writes of that writer id that
-    /// it does not know arrived too late and count as overwritten.
+    /// The history that a replica gains from another one. If either has closed a writer id, the
+    /// writes of that writer id that it does not know arrived too late and count as overwritten.
     fn gained(&self, node: usize, states: &States, at: ItemIndex, theirs: History) -> History {
-        let Some(process) = &self.machines[node].process else { return theirs };
+        let Some(process) = &self.machines[node].process else {
+            return theirs;
+        };
         let ours = self.known_to_shard(node, at);
         let own_clock = process.shards[at.shard()].clock().strips_by();
         let mut their_clock = states.clock.clone();
@@ -238,7 +315,8 @@ impl Cluster {
         gained
     }
 
-    /// Feeds an event to a shard's core and runs the effects. `changes` is the oracle's view of the event.
+    /// Feeds an event to a shard's core and runs the effects. `changes` is the oracle's view of the
+    /// event.
     pub(super) fn shard_steps(
         &mut self,
         node: usize,
@@ -246,31 +324,61 @@ impl Cluster {
         event: Event,
         changes: Vec<Change>,
     ) -> Result<(), Violation> {
-        let Some(process) = &mut self.machines[node].process else { return Ok(()) };
+        let Some(process) = &mut self.machines[node].process else {
+            return Ok(());
+        };
         let mut changes = Some(changes);
         for effect in process.shards[shard].step(event) {
             match effect {
-                Effect::Persist { batch, fence, writes } => {
+                Effect::Persist {
+                    batch,
+                    fence,
+                    writes,
+                } => {
                     let mut changes = changes.take().unwrap_or_default();
                     if changes.is_empty() {
                         changes = self.removed_by(node, shard, &removed(&writes));
                     }
                     self.check_minting(&writes, &changes)?;
                     self.explain(batch, &changes);
-                    self.persist(node, shard, fence, writes, Stored { shard: Some(shard), batch, changes });
+                    self.persist(
+                        node,
+                        shard,
+                        fence,
+                        writes,
+                        Stored {
+                            shard: Some(shard),
+                            batch,
+                            changes,
+                        },
+                    );
                 }
-                Effect::SendMerge { batch, peers, states } => {
+                Effect::SendMerge {
+                    batch,
+                    peers,
+                    states,
+                } => {
                     let known = self.known_of(node, &states);
                     for peer in peers {
-                        let ask = Ask::Merge { shard, states: states.clone(), known: known.clone() };
+                        let ask = Ask::Merge {
+                            shard,
+                            states: states.clone(),
+                            known: known.clone(),
+                        };
                         self.call(node, self.node_of(peer), ask, Then::Merged { shard, batch });
                     }
                 }
                 Effect::ScheduleTick => {
-                    require("a single node waits for no other replica", !self.is_alone(), String::new)?;
+                    require(
+                        "a single node waits for no other replica",
+                        !self.is_alone(),
+                        String::new,
+                    )?;
                     self.inside(node, 1000 * PEER_TICK_MS, Inside::Tick(shard));
                 }
-                Effect::Answer { request, outcome } => self.shard_answers(node, shard, request, outcome)?,
+                Effect::Answer { request, outcome } => {
+                    self.shard_answers(node, shard, request, outcome)?
+                }
                 Effect::Wake { poll } => self.wakes(node, poll),
             }
         }
@@ -286,44 +394,88 @@ impl Cluster {
                 Change::Dropped(at) => format!("{at:?} is removed"),
                 Change::Collected(at) => format!("the tombstone of {at:?} is collected"),
             });
-            format!("batch {}: {}", batch.0, names.collect::<Vec<_>>().join(", "))
+            format!(
+                "batch {}: {}",
+                batch.0,
+                names.collect::<Vec<_>>().join(", ")
+            )
         });
     }
 
-    fn persist(&mut self, node: usize, shard: usize, fence: Fence, writes: Vec<Write>, payload: Stored) {
+    fn persist(
+        &mut self,
+        node: usize,
+        shard: usize,
+        fence: Fence,
+        writes: Vec<Write>,
+        payload: Stored,
+    ) {
         if let Some(process) = &mut self.machines[node].process {
             let batch = payload.batch;
             let changes = payload.changes.clone();
-            process.in_flight.push(InFlight { shard, batch, fence, changes, is_stored: false });
+            process.in_flight.push(InFlight {
+                shard,
+                batch,
+                fence,
+                changes,
+                is_stored: false,
+            });
         }
         let batch = Batch::new(Owner::Shard(SHARDS[shard]), fence, writes, payload);
         let delay_us = self.hop_us();
-        self.inside_on(Channel::ShardToLane { node, shard }, node, delay_us, Inside::Persist(batch));
+        self.inside_on(
+            Channel::ShardToLane { node, shard },
+            node,
+            delay_us,
+            Inside::Persist(batch),
+        );
     }
 
     fn check_minting(&mut self, writes: &[Write], changes: &[Change]) -> Result<(), Violation> {
         for write in writes {
-            let Write::PutItem { partition, sort_key, row, .. } = write else { continue };
+            let Write::PutItem {
+                partition,
+                sort_key,
+                row,
+                ..
+            } = write
+            else {
+                continue;
+            };
             if partition.hash == BANK.hash {
                 continue;
             }
-            let key = ItemKey { partition: partition.hash, sort_key: sort_key.clone() };
+            let key = ItemKey {
+                partition: partition.hash,
+                sort_key: sort_key.clone(),
+            };
             let item = row.item();
             let (Some(at), Some(item)) = (ItemIndex::of(&key), Item::decode(&item)) else {
                 let what = format!("{write:?}");
-                return Err(Violation { invariant: "a shard stores items that were written", what });
+                return Err(Violation {
+                    invariant: "a shard stores items that were written",
+                    what,
+                });
             };
             let minted = changes.iter().filter_map(Change::minted);
-            let minted: Vec<WriteId> = minted.filter(|id| self.oracle.tried(*id).item == at).collect();
+            let minted: Vec<WriteId> = minted
+                .filter(|id| self.oracle.tried(*id).item == at)
+                .collect();
             dots::check(&mut self.oracle, at, &item, &minted)?;
         }
         Ok(())
     }
 
-    /// The oracle's histories of the states that a shard sends. They include every batch that it handed to the lane.
+    /// The oracle's histories of the states that a shard sends. They include every batch that it
+    /// handed to the lane.
     fn known_of(&self, node: usize, states: &States) -> Vec<(ItemIndex, History)> {
-        let items = states.items.iter().filter_map(|state| ItemIndex::of(&state.key()));
-        items.map(|at| (at, self.known_to_shard(node, at))).collect()
+        let items = states
+            .items
+            .iter()
+            .filter_map(|state| ItemIndex::of(&state.key()));
+        items
+            .map(|at| (at, self.known_to_shard(node, at)))
+            .collect()
     }
 
     pub(super) fn shard_answers(
@@ -333,10 +485,20 @@ impl Cluster {
         request: RequestId,
         outcome: Result<(), WriteError>,
     ) -> Result<(), Violation> {
-        let Some(process) = &mut self.machines[node].process else { return Ok(()) };
-        let Some(Writing { origin, layout, ids }) = process.writing.remove(&(shard, request)) else {
+        let Some(process) = &mut self.machines[node].process else {
+            return Ok(());
+        };
+        let Some(Writing {
+            origin,
+            layout,
+            ids,
+        }) = process.writing.remove(&(shard, request))
+        else {
             let what = format!("{request:?} of shard {shard}");
-            return Err(Violation { invariant: "a request is answered once", what });
+            return Err(Violation {
+                invariant: "a request is answered once",
+                what,
+            });
         };
         let sets = layout.map_or_else(Vec::new, |layout| self.sets_of(&layout, shard));
         coverage::reach_if(Situation::WriteAcknowledgedDuringHandOver, || {
@@ -355,17 +517,24 @@ impl Cluster {
         }
         self.conditional_request_ends(ids.as_deref().unwrap_or_default(), &outcome)?;
         match origin {
-            Origin::Decided(place, phase) => {
-                self.decision_steps(node, place, troupe_transactions::core::Event::Stored(phase, outcome))
+            Origin::Decided(place, phase) => self.decision_steps(
+                node,
+                place,
+                troupe_transactions::core::Event::Stored(phase, outcome),
+            ),
+            Origin::Register(caller) => {
+                self.register_answered(node, (shard, request), caller, outcome)
             }
-            Origin::Register(caller) => self.register_answered(node, (shard, request), caller, outcome),
             Origin::Client(request) => {
                 self.coordination_goes_on(node, request, shard, WriteAttempt::Local(outcome))
             }
             Origin::Repair(request) => self.repaired(node, request, node, outcome.is_ok()),
             Origin::Changes(place) => self.changes_stored(node, place, outcome.is_ok()),
             Origin::AntiEntropy(merge) => {
-                let merged = anti_entropy::Event::Merged { merge, outcome: outcome.into() };
+                let merged = anti_entropy::Event::Merged {
+                    merge,
+                    outcome: outcome.into(),
+                };
                 self.notify_entropy(node, merged);
                 Ok(())
             }
@@ -390,9 +559,14 @@ impl Cluster {
 /// The items whose rows a batch removes.
 fn removed(writes: &[Write]) -> Vec<ItemKey> {
     let key = |write: &Write| match write {
-        Write::RemoveItem { partition, sort_key, .. } => {
-            Some(ItemKey { partition: partition.hash, sort_key: sort_key.clone() })
-        }
+        Write::RemoveItem {
+            partition,
+            sort_key,
+            ..
+        } => Some(ItemKey {
+            partition: partition.hash,
+            sort_key: sort_key.clone(),
+        }),
         Write::PutItem { .. }
         | Write::PutShardMeta { .. }
         | Write::PutRegister { .. }

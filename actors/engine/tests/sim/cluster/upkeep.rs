@@ -1,5 +1,5 @@
-//! A store's background work, one step at a time: checkpoints, the syncs of a relaxed journal, and the tombstone
-//! collection of a single node.
+//! A store's background work, one step at a time: checkpoints, the syncs of a relaxed journal, and
+//! the tombstone collection of a single node.
 
 use super::machine::Inside;
 use super::world::Cluster;
@@ -29,7 +29,11 @@ impl Cluster {
         }
         // Nodes with peers collect while anti-entropy runs.
         if self.is_alone() && self.shape.has(Part::TombstoneCollection) {
-            self.plan(node, Upkeep::CollectTombstones, TOMBSTONE_PASS_INTERVAL_MS.map(|ms| 1_000 * ms));
+            self.plan(
+                node,
+                Upkeep::CollectTombstones,
+                TOMBSTONE_PASS_INTERVAL_MS.map(|ms| 1_000 * ms),
+            );
         }
     }
 
@@ -60,7 +64,11 @@ impl Cluster {
             let delay_us = self.hop_us();
             self.inside(node, delay_us, Inside::Exit);
         }
-        if self.is_alone() && self.random.percent(5) { self.check_replica(node) } else { Ok(()) }
+        if self.is_alone() && self.random.percent(5) {
+            self.check_replica(node)
+        } else {
+            Ok(())
+        }
     }
 
     fn checkpoint_step(&mut self, node: usize) -> Result<(), CommitError> {

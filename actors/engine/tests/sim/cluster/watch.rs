@@ -1,5 +1,6 @@
-//! Subscriptions of polls, at a read quorum of replicas. All polls of a node that watch the same thing share one
-//! subscription. Signals are lost only with their link, and subscribers are notified of that.
+//! Subscriptions of polls, at a read quorum of replicas. All polls of a node that watch the same
+//! thing share one subscription. Signals are lost only with their link, and subscribers are
+//! notified of that.
 
 use super::client::{Reply, RequestNumber};
 use super::frame::{Ask, CallNumber, PeerAnswer, Tell, Then};
@@ -53,10 +54,13 @@ enum ReplicaSubscription {
 
 impl Watch {
     fn is_confirmed(&self) -> bool {
-        self.subscriptions.values().all(|subscription| *subscription == ReplicaSubscription::Subscribed)
+        self.subscriptions
+            .values()
+            .all(|subscription| *subscription == ReplicaSubscription::Subscribed)
     }
 
-    /// Whether a commit was signalled, or the added subscriptions were confirmed, since the last call.
+    /// Whether a commit was signalled, or the added subscriptions were confirmed, since the last
+    /// call.
     pub(super) fn take_signal(&mut self) -> bool {
         let is_extended = self.is_confirmed() && std::mem::take(&mut self.is_extending);
         std::mem::take(&mut self.is_signalled) || is_extended
@@ -64,7 +68,10 @@ impl Watch {
 
     pub(super) fn is_lost(&self) -> bool {
         self.is_refused_locally
-            || self.subscriptions.values().any(|subscription| *subscription == ReplicaSubscription::Lost)
+            || self
+                .subscriptions
+                .values()
+                .any(|subscription| *subscription == ReplicaSubscription::Lost)
     }
 }
 
@@ -95,35 +102,62 @@ enum Who {
 
 impl Cluster {
     /// Drops a poll's subscriptions and subscribes anew.
-    pub(super) fn watch_begins(&mut self, node: usize, request: RequestNumber) -> Result<(), Violation> {
+    pub(super) fn watch_begins(
+        &mut self,
+        node: usize,
+        request: RequestNumber,
+    ) -> Result<(), Violation> {
         self.watch_ends(node, request);
-        let Some(poll) = self.poll_of(node, request) else { return Ok(()) };
+        let Some(poll) = self.poll_of(node, request) else {
+            return Ok(());
+        };
         let shard = poll.wants.shard();
-        let ReplicaSet { nodes: readers, read_quorum, .. } =
-            self.layout_of(node).read_set(SHARDS[shard]).clone();
+        let ReplicaSet {
+            nodes: readers,
+            read_quorum,
+            ..
+        } = self.layout_of(node).read_set(SHARDS[shard]).clone();
         let candidates = self.reachable(node, &readers).into();
         if let Some(poll) = self.poll_of(node, request) {
-            poll.watch = Watch { readers, read_quorum, candidates, ..Watch::default() };
+            poll.watch = Watch {
+                readers,
+                read_quorum,
+                candidates,
+                ..Watch::default()
+            };
         }
         self.watch_goes_on(node, request)
     }
 
-    /// Adds subscriptions at the replicas of the poll's last read. Unlike the real shell, it reports a failure at once.
-    pub(super) fn watch_extends(&mut self, node: usize, request: RequestNumber) -> Result<(), Violation> {
+    /// Adds subscriptions at the replicas of the poll's last read. Unlike the real shell, it
+    /// reports a failure at once.
+    pub(super) fn watch_extends(
+        &mut self,
+        node: usize,
+        request: RequestNumber,
+    ) -> Result<(), Violation> {
         let own = self.node_id(node);
         let layout = self.layout_of(node);
         let is_whole = self.shape.has(Part::PollQuorums);
-        let Some(open) = self.poll_of(node, request) else { return Ok(()) };
+        let Some(open) = self.poll_of(node, request) else {
+            return Ok(());
+        };
         let shard = open.wants.shard();
         let watched = open.wants.watched();
         let watch = &mut open.watch;
         let is_subscribed_at = |replica| {
             (replica == own && watch.own.is_some())
-                || watch.subscriptions.keys().any(|waiter| watch.peers[waiter] == replica)
+                || watch
+                    .subscriptions
+                    .keys()
+                    .any(|waiter| watch.peers[waiter] == replica)
         };
         let quorum = if is_whole { watch.read_quorum } else { 1 };
         let missing = missing_subscriptions(&watch.last_read_at, quorum, is_subscribed_at);
-        if missing.is_empty() || watch.is_lost() || layout.read_set(SHARDS[shard]).nodes != watch.readers {
+        if missing.is_empty()
+            || watch.is_lost()
+            || layout.read_set(SHARDS[shard]).nodes != watch.readers
+        {
             return Ok(());
         }
         coverage::reach(Situation::PollAddsSubscription);
@@ -145,11 +179,15 @@ impl Cluster {
     fn watch_goes_on(&mut self, node: usize, request: RequestNumber) -> Result<(), Violation> {
         let own = self.node_id(node);
         loop {
-            let Some(poll) = self.poll_of(node, request) else { return Ok(()) };
+            let Some(poll) = self.poll_of(node, request) else {
+                return Ok(());
+            };
             let watched = poll.wants.watched();
             let shard = poll.wants.shard();
             let watch = &mut poll.watch;
-            watch.subscriptions.retain(|_, subscription| *subscription != ReplicaSubscription::Lost);
+            watch
+                .subscriptions
+                .retain(|_, subscription| *subscription != ReplicaSubscription::Lost);
             if watch.subscriptions.len() + usize::from(watch.own.is_some()) >= watch.read_quorum {
                 if watch.is_confirmed() && !std::mem::replace(&mut watch.is_complete, true) {
                     return self.poll_receives(node, request, poll::Event::Subscribed);
@@ -159,7 +197,8 @@ impl Cluster {
             match watch.candidates.pop_front() {
                 None => return self.poll_ends(node, request, Reply::Unavailable),
                 Some(replica) if replica == own => {
-                    if let Some(id) = self.subscribe_locally(node, shard, Who::Own(request), watched)
+                    if let Some(id) =
+                        self.subscribe_locally(node, shard, Who::Own(request), watched)
                         && let Some(poll) = self.poll_of(node, request)
                     {
                         poll.watch.own = Some(id);
@@ -177,9 +216,14 @@ impl Cluster {
         replica: NodeId,
         watched: &Watched,
     ) -> Result<(), Violation> {
-        let Some(process) = &mut self.machines[node].process else { return Ok(()) };
+        let Some(process) = &mut self.machines[node].process else {
+            return Ok(());
+        };
         let watched = WireWatched::of(watched);
-        let (waiter, effect) = process.watching.subscriptions.join(replica, watched.clone());
+        let (waiter, effect) = process
+            .watching
+            .subscriptions
+            .join(replica, watched.clone());
         process.watching.waiters.insert(waiter, request);
         let subscription = if effect == Some(Effect::Subscribed(waiter)) {
             ReplicaSubscription::Subscribed
@@ -192,19 +236,37 @@ impl Cluster {
         }
         if let Some(Effect::Subscribe { peer, poll }) = effect {
             let to = self.node_of(peer);
-            self.call(node, to, Ask::Subscribe { poll, watched }, Then::Subscribed { poll });
+            self.call(
+                node,
+                to,
+                Ask::Subscribe { poll, watched },
+                Then::Subscribed { poll },
+            );
         }
         Ok(())
     }
 
-    /// Subscribes at a local shard. `None` if the shard may not vote, because it may miss writes that were acknowledged
-    /// without it.
-    fn subscribe_locally(&mut self, node: usize, shard: usize, who: Who, watched: Watched) -> Option<PollId> {
+    /// Subscribes at a local shard. `None` if the shard may not vote, because it may miss writes
+    /// that were acknowledged without it.
+    fn subscribe_locally(
+        &mut self,
+        node: usize,
+        shard: usize,
+        who: Who,
+        watched: Watched,
+    ) -> Option<PollId> {
         let process = self.machines[node].process.as_mut()?;
         process.watching.listeners_made += 1;
         let poll = PollId(process.watching.listeners_made);
-        let item = if let Watched::Item(key) = &watched { ItemIndex::of(key) } else { None };
-        process.watching.listeners.insert(poll, Listener { shard, who, item });
+        let item = if let Watched::Item(key) = &watched {
+            ItemIndex::of(key)
+        } else {
+            None
+        };
+        process
+            .watching
+            .listeners
+            .insert(poll, Listener { shard, who, item });
         process.shards[shard].step(Event::Subscribe { poll, watched });
         if self.may_vote(node, shard) {
             return Some(poll);
@@ -214,9 +276,14 @@ impl Cluster {
     }
 
     fn unsubscribe_locally(&mut self, node: usize, is_it: impl Fn(Who) -> bool) {
-        let Some(process) = &mut self.machines[node].process else { return };
-        let gone: Vec<_> =
-            process.watching.listeners.extract_if(.., |_, listener| is_it(listener.who)).collect();
+        let Some(process) = &mut self.machines[node].process else {
+            return;
+        };
+        let gone: Vec<_> = process
+            .watching
+            .listeners
+            .extract_if(.., |_, listener| is_it(listener.who))
+            .collect();
         for (poll, listener) in gone {
             process.shards[listener.shard].step(Event::Unsubscribe { poll });
         }
@@ -240,7 +307,9 @@ impl Cluster {
             Watched::Range(partition, _) => partition.shard(),
         };
         let who = Who::Node { from, poll };
-        let is_subscribed = self.subscribe_locally(node, number_of(shard), who, watched).is_some();
+        let is_subscribed = self
+            .subscribe_locally(node, number_of(shard), who, watched)
+            .is_some();
         self.answer_call(node, from, call, PeerAnswer::Subscribed(is_subscribed));
         Ok(())
     }
@@ -253,7 +322,9 @@ impl Cluster {
         poll: u64,
         is_subscribed: bool,
     ) -> Result<(), Violation> {
-        let Some(process) = &mut self.machines[node].process else { return Ok(()) };
+        let Some(process) = &mut self.machines[node].process else {
+            return Ok(());
+        };
         let effects = process.watching.subscriptions.answered(poll, is_subscribed);
         if effects.is_empty() || !is_subscribed {
             self.tell(node, peer, Tell::Unsubscribe { poll });
@@ -277,17 +348,31 @@ impl Cluster {
             Some(Who::Node { from, poll }) => {
                 let voting = item.filter(|at| self.may_vote(node, at.shard()));
                 let state = voting.and_then(|at| stored_item(&self.machines[node].disk, at.key()));
-                self.tell(node, from, Tell::Signal { poll, hash: state.map(|item| item.state_hash()) });
+                self.tell(
+                    node,
+                    from,
+                    Tell::Signal {
+                        poll,
+                        hash: state.map(|item| item.state_hash()),
+                    },
+                );
             }
             None => {}
         }
     }
 
-    pub(super) fn tell_arrives(&mut self, node: usize, from: usize, tell: &Tell) -> Result<(), Violation> {
+    pub(super) fn tell_arrives(
+        &mut self,
+        node: usize,
+        from: usize,
+        tell: &Tell,
+    ) -> Result<(), Violation> {
         match tell {
             Tell::Signal { poll, hash } => {
                 let peer = self.node_id(from);
-                let Some(process) = &mut self.machines[node].process else { return Ok(()) };
+                let Some(process) = &mut self.machines[node].process else {
+                    return Ok(());
+                };
                 let effects = process.watching.subscriptions.signalled(peer, *poll, *hash);
                 self.run_subscription_effects(node, effects)
             }
@@ -300,14 +385,18 @@ impl Cluster {
         }
     }
 
-    /// Ends the subscriptions over broken links, on both sides. Subscribers are notified after a delay.
+    /// Ends the subscriptions over broken links, on both sides. Subscribers are notified after a
+    /// delay.
     pub(super) fn links_break(&mut self) {
         for node in 0..self.machines.len() {
             for peer in (0..self.machines.len()).filter(|peer| *peer != node) {
                 if self.is_linked(node, peer) && self.is_linked(peer, node) {
                     continue;
                 }
-                self.unsubscribe_locally(node, |who| matches!(who, Who::Node { from, .. } if from == peer));
+                self.unsubscribe_locally(
+                    node,
+                    |who| matches!(who, Who::Node { from, .. } if from == peer),
+                );
                 let process = self.machines[node].process.as_ref();
                 if process.is_some_and(|process| !process.watching.waiters.is_empty()) {
                     let delay_us = self.random.between(1, 100_000);
@@ -319,14 +408,24 @@ impl Cluster {
 
     pub(super) fn link_is_lost(&mut self, node: usize, peer: usize) -> Result<(), Violation> {
         let peer = self.node_id(peer);
-        let Some(process) = &mut self.machines[node].process else { return Ok(()) };
+        let Some(process) = &mut self.machines[node].process else {
+            return Ok(());
+        };
         let effects = process.watching.subscriptions.link_lost(peer);
         self.run_subscription_effects(node, effects)
     }
 
-    fn run_subscription_effects(&mut self, node: usize, effects: Vec<Effect>) -> Result<(), Violation> {
+    fn run_subscription_effects(
+        &mut self,
+        node: usize,
+        effects: Vec<Effect>,
+    ) -> Result<(), Violation> {
         for effect in effects {
-            let hash = if let Effect::Wake(_, hash) = effect { hash } else { None };
+            let hash = if let Effect::Wake(_, hash) = effect {
+                hash
+            } else {
+                None
+            };
             let (waiter, subscription) = match effect {
                 Effect::Subscribed(waiter) => (waiter, Some(ReplicaSubscription::Subscribed)),
                 Effect::Wake(waiter, _) => (waiter, None),
@@ -339,9 +438,15 @@ impl Cluster {
                 // Only joining has this effect, and handles it itself.
                 Effect::Subscribe { .. } => continue,
             };
-            let Some(process) = &mut self.machines[node].process else { return Ok(()) };
-            let Some(request) = process.watching.waiters.get(&waiter).copied() else { continue };
-            let Some(poll) = process.polls.get_mut(&request) else { continue };
+            let Some(process) = &mut self.machines[node].process else {
+                return Ok(());
+            };
+            let Some(request) = process.watching.waiters.get(&waiter).copied() else {
+                continue;
+            };
+            let Some(poll) = process.polls.get_mut(&request) else {
+                continue;
+            };
             if let Some(peer) = poll.watch.peers.get(&waiter) {
                 poll.watch.hashes.remove(peer);
                 poll.watch.hashes.extend(hash.map(|hash| (*peer, hash)));
@@ -361,12 +466,18 @@ impl Cluster {
 
     /// Drops a poll's subscriptions.
     pub(super) fn watch_ends(&mut self, node: usize, request: RequestNumber) {
-        let Some(poll) = self.poll_of(node, request) else { return };
+        let Some(poll) = self.poll_of(node, request) else {
+            return;
+        };
         let watch = std::mem::take(&mut poll.watch);
         for waiter in watch.subscriptions.into_keys() {
-            let Some(process) = &mut self.machines[node].process else { return };
+            let Some(process) = &mut self.machines[node].process else {
+                return;
+            };
             process.watching.waiters.remove(&waiter);
-            if let Some(Effect::Unsubscribe { peer, poll }) = process.watching.subscriptions.leave(waiter) {
+            if let Some(Effect::Unsubscribe { peer, poll }) =
+                process.watching.subscriptions.leave(waiter)
+            {
                 let to = self.node_of(peer);
                 self.tell(node, to, Tell::Unsubscribe { poll });
             }

@@ -1,4 +1,5 @@
-//! One run of a cluster: its machines, the messages between them, and its clients, all driven by one seed.
+//! One run of a cluster: its machines, the messages between them, and its clients, all driven by
+//! one seed.
 
 use super::client::{Client, Reply, RequestNumber, Workload};
 use super::conditions::Conditions;
@@ -111,16 +112,25 @@ pub(crate) fn run(
     let mut random = Random::new(seed);
     let requests_left = (random.between(20, 150) as u32).min(shape.requests_max);
     let count = random.between(simulation.nodes[0], simulation.nodes[1]) as u8;
-    let machines: Vec<Machine> =
-        (0..count).map(|number| Machine::new(number, &mut random, shape, seed)).collect();
-    let usual = if random.percent(10) { random.between(1, 2) as u8 } else { 3 };
+    let machines: Vec<Machine> = (0..count)
+        .map(|number| Machine::new(number, &mut random, shape, seed))
+        .collect();
+    let usual = if random.percent(10) {
+        random.between(1, 2) as u8
+    } else {
+        3
+    };
     let copies = Copies::new(seed, machines.len(), usual.min(count), shape);
     let mut cluster = Cluster {
         scheduler: Scheduler::new(),
         trace,
         oracle: Oracle::default(),
         promises: Promises::default(),
-        conditions: if simulation.has_conditions { Conditions::of_seed(seed) } else { Conditions::default() },
+        conditions: if simulation.has_conditions {
+            Conditions::of_seed(seed)
+        } else {
+            Conditions::default()
+        },
         transactions: Transactions::new(),
         network: Network::new(&mut random, shape.standing),
         members: Members::new(seed),
@@ -188,8 +198,11 @@ impl Cluster {
     /// Delivers the next event. Returns `false` if there is none.
     pub(super) fn go_on(&mut self) -> Result<bool, Violation> {
         let before_us = self.scheduler.now_us();
-        let Some(message) = self.scheduler.next() else { return Ok(false) };
-        // Nodes do not tick during the last checks, and would seem to be cut off after a minute of slow requests.
+        let Some(message) = self.scheduler.next() else {
+            return Ok(false);
+        };
+        // Nodes do not tick during the last checks, and would seem to be cut off after a minute of
+        // slow requests.
         if !self.is_settling() || before_us < self.entropy_until_us {
             self.busy_us += (self.scheduler.now_us() - before_us).min(self.stretched(BUSY_US_MAX));
         }
@@ -199,7 +212,9 @@ impl Cluster {
     }
 
     pub(super) fn deliver(&mut self, message: Message) -> Result<(), Violation> {
-        let Some(message) = self.queue_if_hanging(message) else { return Ok(()) };
+        let Some(message) = self.queue_if_hanging(message) else {
+            return Ok(());
+        };
         match message {
             Message::ClientActs(client) => self.client_acts(client),
             Message::Reply(client, request, reply) => {
@@ -214,7 +229,8 @@ impl Cluster {
         }
     }
 
-    /// Whether clients have sent their last request, so that faults end and the run can come to rest.
+    /// Whether clients have sent their last request, so that faults end and the run can come to
+    /// rest.
     pub(super) fn is_settling(&self) -> bool {
         self.requests_left == 0
     }
@@ -245,16 +261,28 @@ impl Cluster {
             1..4 => self.random.between(0, 300),
             _ => self.random.between(0, 20),
         };
-        if self.shape.has(Part::SlowMessages) { hop_us } else { hop_us % 20 }
+        if self.shape.has(Part::SlowMessages) {
+            hop_us
+        } else {
+            hop_us % 20
+        }
     }
 
     pub(super) fn inside(&mut self, node: usize, delay_us: u64, inside: Inside) {
         let boot = self.machines[node].boot;
-        self.scheduler.send(delay_us, Message::Inside(node, boot, inside));
+        self.scheduler
+            .send(delay_us, Message::Inside(node, boot, inside));
     }
 
-    pub(super) fn inside_on(&mut self, channel: Channel, node: usize, delay_us: u64, inside: Inside) {
+    pub(super) fn inside_on(
+        &mut self,
+        channel: Channel,
+        node: usize,
+        delay_us: u64,
+        inside: Inside,
+    ) {
         let boot = self.machines[node].boot;
-        self.scheduler.send_on(channel, delay_us, Message::Inside(node, boot, inside));
+        self.scheduler
+            .send_on(channel, delay_us, Message::Inside(node, boot, inside));
     }
 }

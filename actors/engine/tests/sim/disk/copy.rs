@@ -25,7 +25,10 @@ pub(crate) struct Copy {
 impl Copy {
     /// The id and commit position that a node would report after restoring the copy.
     pub(crate) fn environment(&self) -> transport::Environment {
-        transport::Environment { id: self.environment.header.environment, sequence: self.sequence }
+        transport::Environment {
+            id: self.environment.header.environment,
+            sequence: self.sequence,
+        }
     }
 
     /// The node's incarnation file.

@@ -1,5 +1,6 @@
-//! A node's data directory: an environment with its journal and tree, the witness of its last clean close, backup
-//! copies, and the oracle's view of each. The node is not notified when a copy is restored. It must detect that itself.
+//! A node's data directory: an environment with its journal and tree, the witness of its last clean
+//! close, backup copies, and the oracle's view of each. The node is not notified when a copy is
+//! restored. It must detect that itself.
 
 mod copy;
 
@@ -66,7 +67,12 @@ impl Environment {
     fn new(header: JournalHeader) -> Environment {
         let tree = Image::default();
         let ledger = Ledger::new();
-        Environment { tree, journal: Records::none(header), header, ledger }
+        Environment {
+            tree,
+            journal: Records::none(header),
+            header,
+            ledger,
+        }
     }
 
     fn open(
@@ -79,7 +85,10 @@ impl Environment {
         let tree = DiskTree::new(self.tree.clone(), epoch, Space::plenty(), Arc::clone(fuse));
         let journal = DiskJournal::new(self.journal.clone(), Arc::clone(fuse));
         let store = JournalledStore::recover(tree, journal.clone(), self.header, durability)?;
-        Ok((store.with_deleted_run_rows_min(deleted_run_rows_min), journal))
+        Ok((
+            store.with_deleted_run_rows_min(deleted_run_rows_min),
+            journal,
+        ))
     }
 }
 
@@ -117,7 +126,10 @@ impl Disk {
         capacity: u64,
         deleted_run_rows_min: usize,
     ) -> Disk {
-        let header = JournalHeader { environment: epoch.0, capacity };
+        let header = JournalHeader {
+            environment: epoch.0,
+            capacity,
+        };
         let fuse = Arc::new(Fuse::default());
         let opened = Environment::new(header).open(epoch, durability, &fuse, deleted_run_rows_min);
         let (store, journal) = opened.expect("a new journal can be opened");
@@ -133,7 +145,10 @@ impl Disk {
             space: Space::plenty(),
             mark: None,
             witness: None,
-            file: FileIdentity { inode: 1, changed_ns: 0 },
+            file: FileIdentity {
+                inode: 1,
+                changed_ns: 0,
+            },
             incarnation_file: None,
             copies: Vec::new(),
         }
@@ -160,7 +175,9 @@ impl Disk {
         }
         let mut copy = self.found();
         copy.environment.journal = self.journal.read();
-        copy.environment.ledger.promise(self.store.last_commit().sequence);
+        copy.environment
+            .ledger
+            .promise(self.store.last_commit().sequence);
         self.copies.push(copy);
     }
 
@@ -184,7 +201,10 @@ impl Disk {
 
     /// The store's id and commit position, as the node reports them to its peers.
     pub(crate) fn environment(&self) -> transport::Environment {
-        transport::Environment { id: self.header.environment, sequence: self.store.last_commit().sequence }
+        transport::Environment {
+            id: self.header.environment,
+            sequence: self.store.last_commit().sequence,
+        }
     }
 
     pub(crate) fn copies(&self) -> usize {
@@ -204,7 +224,10 @@ impl Disk {
         self.promise_what_is_synced();
         self.change_file();
         self.mark = Some(nonce);
-        self.witness = Some(CloseWitness { nonce, file: self.file });
+        self.witness = Some(CloseWitness {
+            nonce,
+            file: self.file,
+        });
         true
     }
 
@@ -214,25 +237,64 @@ impl Disk {
     }
 
     /// Applies `fate`, opens the environment as a node does, and decides its epoch.
-    pub(crate) fn reopen(&mut self, fate: Fate, which: usize, fresh: Epoch) -> Result<Opened, Violation> {
-        let copy = self.any_copy(which).cloned().unwrap_or_else(|| self.nothing(fresh));
+    pub(crate) fn reopen(
+        &mut self,
+        fate: Fate,
+        which: usize,
+        fresh: Epoch,
+    ) -> Result<Opened, Violation> {
+        let copy = self
+            .any_copy(which)
+            .cloned()
+            .unwrap_or_else(|| self.nothing(fresh));
         let mut found = self.found();
         match fate {
             Fate::Kept => {}
             Fate::EnvironmentRestored { in_place } => {
                 let file = self.other_file(in_place);
                 let incarnation_file = self.incarnation_file.clone();
-                found = Copy { witness: self.witness, file, incarnation_file, ..copy };
+                found = Copy {
+                    witness: self.witness,
+                    file,
+                    incarnation_file,
+                    ..copy
+                };
             }
-            Fate::FolderRestored => found = Copy { file: self.other_file(false), ..copy },
+            Fate::FolderRestored => {
+                found = Copy {
+                    file: self.other_file(false),
+                    ..copy
+                }
+            }
             Fate::MachineRestored => found = copy,
-            Fate::RowsLost => found.environment.tree = without_some_items(&found.environment.tree, which),
+            Fate::RowsLost => {
+                found.environment.tree = without_some_items(&found.environment.tree, which)
+            }
             Fate::Vanished => found = self.nothing(fresh),
         }
-        let Copy { environment, epoch, mark, witness, file, incarnation_file, .. } = found;
-        let epoch = CloseEvidence { epoch, mark, witness, file: Some(file) }.epoch(fresh);
+        let Copy {
+            environment,
+            epoch,
+            mark,
+            witness,
+            file,
+            incarnation_file,
+            ..
+        } = found;
+        let epoch = CloseEvidence {
+            epoch,
+            mark,
+            witness,
+            file: Some(file),
+        }
+        .epoch(fresh);
         self.fuse = Arc::new(Fuse::default());
-        let opened = environment.open(epoch, self.durability, &self.fuse, self.deleted_run_rows_min);
+        let opened = environment.open(
+            epoch,
+            self.durability,
+            &self.fuse,
+            self.deleted_run_rows_min,
+        );
         let (store, journal) = opened.map_err(|error| recovered::refused(&error))?;
         store.tree().set_space(self.space.clone());
         let entry = recovered::check(&environment.ledger, store.last_commit().sequence)?;
@@ -252,10 +314,14 @@ impl Disk {
         if fate == Fate::RowsLost {
             self.drop_lost_items();
         }
-        Ok(Opened { goes_on: epoch != fresh, last })
+        Ok(Opened {
+            goes_on: epoch != fresh,
+            last,
+        })
     }
 
-    /// Removes the items whose rows are missing from the oracle's view. An item with a live value must have a row.
+    /// Removes the items whose rows are missing from the oracle's view. An item with a live value
+    /// must have a row.
     fn drop_lost_items(&mut self) {
         for at in ItemIndex::all() {
             if !self.held.of(at).live().is_empty() && stored_item(self, at.key()).is_none() {
@@ -265,7 +331,10 @@ impl Disk {
     }
 
     fn nothing(&mut self, fresh: Epoch) -> Copy {
-        let header = JournalHeader { environment: fresh.0, ..self.header };
+        let header = JournalHeader {
+            environment: fresh.0,
+            ..self.header
+        };
         let environment = Environment::new(header);
         let file = self.other_file(false);
         Copy {
@@ -282,7 +351,11 @@ impl Disk {
     /// The metadata of a file that was just written.
     fn other_file(&mut self, in_place: bool) -> FileIdentity {
         self.change_file();
-        let inode = if in_place { self.file.inode } else { self.file.inode + 1 };
+        let inode = if in_place {
+            self.file.inode
+        } else {
+            self.file.inode + 1
+        };
         FileIdentity { inode, ..self.file }
     }
 
@@ -319,11 +392,21 @@ impl Disk {
         self.store.tree().interrupt(Box::new(move || {
             let committed = store.commit(&mut writes.iter());
             // A step that fails is tried again in the background.
-            let _ = steps.iter().try_for_each(|rows| store.checkpoint_step(*rows).map(|_| ()));
-            *shared.lock().expect("nothing panics while it holds this lock") = committed;
+            let _ = steps
+                .iter()
+                .try_for_each(|rows| store.checkpoint_step(*rows).map(|_| ()));
+            *shared
+                .lock()
+                .expect("nothing panics while it holds this lock") = committed;
         }));
-        let snapshot = self.store.snapshot().expect("a store in memory can be read");
-        let outcome = outcome.lock().expect("nothing panics while it holds this lock").clone();
+        let snapshot = self
+            .store
+            .snapshot()
+            .expect("a store in memory can be read");
+        let outcome = outcome
+            .lock()
+            .expect("nothing panics while it holds this lock")
+            .clone();
         (self.end_group(group, outcome), snapshot)
     }
 
@@ -333,11 +416,18 @@ impl Disk {
         group
     }
 
-    fn end_group(&mut self, group: u64, outcome: Result<(), CommitError>) -> Result<(), CommitError> {
+    fn end_group(
+        &mut self,
+        group: u64,
+        outcome: Result<(), CommitError>,
+    ) -> Result<(), CommitError> {
         match &outcome {
             Ok(()) => {
                 self.change_file();
-                self.held = self.ledger.after(group).map_or(self.held, |entry| entry.held);
+                self.held = self
+                    .ledger
+                    .after(group)
+                    .map_or(self.held, |entry| entry.held);
                 if self.durability == Durability::Commit {
                     self.ledger.promise(group);
                 }
@@ -349,8 +439,12 @@ impl Disk {
         outcome
     }
 
-    /// Runs one transaction of a checkpoint. Retries with a single row if there is no space for more.
-    pub(crate) fn checkpoint_step(&mut self, rows_max: usize) -> Result<CheckpointStep, CommitError> {
+    /// Runs one transaction of a checkpoint. Retries with a single row if there is no space for
+    /// more.
+    pub(crate) fn checkpoint_step(
+        &mut self,
+        rows_max: usize,
+    ) -> Result<CheckpointStep, CommitError> {
         let step = match self.store.checkpoint_step(rows_max) {
             Err(CommitError::MapFull | CommitError::DiskFull) => self.store.checkpoint_step(1),
             step => step,
@@ -379,7 +473,8 @@ impl Disk {
 
     /// The disk fails within a few operations.
     pub(crate) fn fail_soon(&mut self, random: &mut Random, operations_max: u64) {
-        self.fuse.arm(random.between(1, operations_max), random.next());
+        self.fuse
+            .arm(random.between(1, operations_max), random.next());
     }
 
     /// Cancels a planned failure that has not happened yet.
@@ -387,16 +482,45 @@ impl Disk {
         self.fuse.disarm();
     }
 
-    /// The first transaction of a store that updates counters separately: the items without their counters.
+    /// The first transaction of a store that updates counters separately: the items without their
+    /// counters.
     pub(crate) fn without_counters(writes: &[Write]) -> Vec<Write> {
         let strip = |write: &Write| match write.clone() {
-            Write::PutItem { partition, sort_key, row, replaces_out_of_line, schedule, grows, .. } => {
+            Write::PutItem {
+                partition,
+                sort_key,
+                row,
+                replaces_out_of_line,
+                schedule,
+                grows,
+                ..
+            } => {
                 let delta = PartitionDelta::default();
-                Write::PutItem { partition, sort_key, row, delta, replaces_out_of_line, schedule, grows }
+                Write::PutItem {
+                    partition,
+                    sort_key,
+                    row,
+                    delta,
+                    replaces_out_of_line,
+                    schedule,
+                    grows,
+                }
             }
-            Write::RemoveItem { partition, sort_key, replaces_out_of_line, schedule, .. } => {
+            Write::RemoveItem {
+                partition,
+                sort_key,
+                replaces_out_of_line,
+                schedule,
+                ..
+            } => {
                 let delta = PartitionDelta::default();
-                Write::RemoveItem { partition, sort_key, delta, replaces_out_of_line, schedule }
+                Write::RemoveItem {
+                    partition,
+                    sort_key,
+                    delta,
+                    replaces_out_of_line,
+                    schedule,
+                }
             }
             other @ (Write::PutShardMeta { .. }
             | Write::PutRegister { .. }
@@ -417,7 +541,10 @@ pub(crate) fn stored_item(disk: &Disk, key: &ItemKey) -> Option<Item<'static>> {
 pub(crate) fn stored_row(disk: &Disk, key: &ItemKey) -> Option<StoredItem<'static>> {
     let snapshot = disk.store.snapshot().ok()?;
     let StoredItem { changed, item } = snapshot.stored_item(key).ok()??;
-    Some(StoredItem { changed, item: item.into_owned() })
+    Some(StoredItem {
+        changed,
+        item: item.into_owned(),
+    })
 }
 
 /// Removes one to three consecutive item rows from a tree.
@@ -425,10 +552,20 @@ fn without_some_items(tree: &Image, which: usize) -> Image {
     let tree = MemoryTree::from_image(tree.clone(), Epoch(0));
     let view = tree.view().expect("a store in memory can be read");
     let all = view.range(Keyspace::Items, (Bound::Unbounded, Bound::Unbounded), false);
-    let keys = all.expect("a store in memory can be read").filter_map(|row| Some(row.ok()?.0.to_vec()));
+    let keys = all
+        .expect("a store in memory can be read")
+        .filter_map(|row| Some(row.ok()?.0.to_vec()));
     let keys: Vec<Vec<u8>> = keys.collect();
-    let hidden = keys.iter().skip(which % keys.len().max(1)).take(1 + which % 3);
-    let mut rows = hidden.map(|key| RowChange { keyspace: Keyspace::Items, key, value: None });
-    tree.apply(&mut rows).expect("a store in memory takes everything");
+    let hidden = keys
+        .iter()
+        .skip(which % keys.len().max(1))
+        .take(1 + which % 3);
+    let mut rows = hidden.map(|key| RowChange {
+        keyspace: Keyspace::Items,
+        key,
+        value: None,
+    });
+    tree.apply(&mut rows)
+        .expect("a store in memory takes everything");
     tree.image()
 }

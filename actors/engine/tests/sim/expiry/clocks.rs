@@ -10,7 +10,8 @@ const START_MS: u64 = 1_800_000_000_000;
 /// A right wall clock is off by at most this much.
 pub(super) const ERROR_MS_MAX: u64 = 50;
 
-/// A wall clock and a monotonic clock. `elapsed_ms` is always the true time since the start of the run.
+/// A wall clock and a monotonic clock. `elapsed_ms` is always the true time since the start of the
+/// run.
 pub(super) struct Clocks {
     /// How far the wall clock was ahead at `set_at_ms`.
     ahead_ms: i64,
@@ -19,13 +20,18 @@ pub(super) struct Clocks {
     drift_percent: i64,
     /// How much faster the monotonic clock runs, in millionths.
     monotonic_drift: u64,
-    /// The true time that has passed outside `elapsed_ms`, and how much of it the monotonic clock has counted.
+    /// The true time that has passed outside `elapsed_ms`, and how much of it the monotonic clock
+    /// has counted.
     skipped_ms: u64,
     awake_ms: u64,
 }
 
 fn either_way(random: &mut Random, size: u64) -> i64 {
-    if random.percent(50) { size.cast_signed() } else { -size.cast_signed() }
+    if random.percent(50) {
+        size.cast_signed()
+    } else {
+        -size.cast_signed()
+    }
 }
 
 pub(super) fn jump_size(random: &mut Random) -> u64 {
@@ -63,7 +69,8 @@ impl Clocks {
         self.drift_percent = 0;
     }
 
-    /// Lets the wall clock run up to half too fast or too slow. A node that ticks each second sees no jump in that.
+    /// Lets the wall clock run up to half too fast or too slow. A node that ticks each second sees
+    /// no jump in that.
     pub(super) fn drift(&mut self, elapsed_ms: u64, random: &mut Random) {
         let percent = random.between(1, 50);
         self.ahead_ms = self.ahead_ms(elapsed_ms);
@@ -91,8 +98,13 @@ impl Clocks {
 
     pub(super) fn read(&self, elapsed_ms: u64) -> ClockReading {
         ClockReading {
-            wall: WallMs(self.true_ms(elapsed_ms).saturating_add_signed(self.ahead_ms(elapsed_ms))),
-            monotonic_ms: self.awake_ms + elapsed_ms + elapsed_ms * self.monotonic_drift / 1_000_000,
+            wall: WallMs(
+                self.true_ms(elapsed_ms)
+                    .saturating_add_signed(self.ahead_ms(elapsed_ms)),
+            ),
+            monotonic_ms: self.awake_ms
+                + elapsed_ms
+                + elapsed_ms * self.monotonic_drift / 1_000_000,
         }
     }
 }

@@ -1,9 +1,10 @@
-//! Expiry under wrong clocks: one, three or five replicas of a partition, with the production shard core, store, clock
-//! core and readers.
+//! Expiry under wrong clocks: one, three or five replicas of a partition, with the production shard
+//! core, store, clock core and readers.
 //!
-//! The wall clocks of a minority jump and drift, or all of them jump ahead, or all start a month behind, or a machine
-//! is suspended. Messages are late or lost, lanes refuse batches, and nodes restart. The oracle
-//! knows the true time. This simulation has seeds of its own, so it changes no run of the others.
+//! The wall clocks of a minority jump and drift, or all of them jump ahead, or all start a month
+//! behind, or a machine is suspended. Messages are late or lost, lanes refuse batches, and nodes
+//! restart. The oracle knows the true time. This simulation has seeds of its own, so it changes no
+//! run of the others.
 
 mod clocks;
 mod replica;
@@ -55,7 +56,11 @@ fn values_expire_on_time_under_wrong_clocks() {
 fn every_mutation_of_expiry_is_caught() {
     for (mutation, promise) in MUTATIONS.into_iter().take(tried(MUTATIONS.len(), 2)) {
         turn_on(Some(mutation));
-        let breaks = |seed: &u64| World::new(*seed).run().is_err_and(|(broken, _)| broken == promise);
+        let breaks = |seed: &u64| {
+            World::new(*seed)
+                .run()
+                .is_err_and(|(broken, _)| broken == promise)
+        };
         let seed = (0..SEEDS[0]).find(breaks);
         turn_on(None);
         println!("{mutation:?}: seed {seed:?}: {promise}");

@@ -20,14 +20,21 @@ use troupe_store::{Epoch, Snapshot};
 use troupe_test_kit::store::{MemoryStore, memory_store};
 
 /// The partition of all items.
-pub(super) static PARTITION: LazyLock<Partition> =
-    LazyLock::new(|| Partition::new(BucketId([1; 32]), PartitionKey::new("p").expect("a short key")));
+pub(super) static PARTITION: LazyLock<Partition> = LazyLock::new(|| {
+    Partition::new(
+        BucketId([1; 32]),
+        PartitionKey::new("p").expect("a short key"),
+    )
+});
 
 /// The number of items.
 pub(super) const ITEMS: usize = 4;
 
 pub(super) fn item_key(item: usize) -> ItemKey {
-    ItemKey { partition: PARTITION.hash, sort_key: SortKey::new(&item.to_string()).expect("a short key") }
+    ItemKey {
+        partition: PARTITION.hash,
+        sort_key: SortKey::new(&item.to_string()).expect("a short key"),
+    }
 }
 
 pub(super) fn node_id(at: usize) -> NodeId {
@@ -66,12 +73,30 @@ impl Process {
     ) -> Process {
         let shard = PARTITION.shard();
         let epoch = Epoch(random.next());
-        let meta = store.snapshot().and_then(|view| view.shard_meta(shard)).expect("the store is intact");
+        let meta = store
+            .snapshot()
+            .and_then(|view| view.shard_meta(shard))
+            .expect("the store is intact");
         let limits = ShardLimits::default();
         let fence = Fence::first(1);
-        let shard = ShardCore::open(shard, node_id(at), meta, epoch, limits, fence, random.seed());
+        let shard = ShardCore::open(
+            shard,
+            node_id(at),
+            meta,
+            epoch,
+            limits,
+            fence,
+            random.seed(),
+        );
         time.set_peers((0..nodes).filter(|peer| *peer != at).map(node_id));
-        Process { epoch, shard, time, heard: BTreeSet::new(), started_wrong: false, refused: None }
+        Process {
+            epoch,
+            shard,
+            time,
+            heard: BTreeSet::new(),
+            started_wrong: false,
+            refused: None,
+        }
     }
 }
 
@@ -81,10 +106,21 @@ impl Replica {
         let clocks = Clocks::right(random);
         let process = Process::start(at, nodes, &store, ClockCore::new(clocks.read(0)), random);
         let saved = process.time.to_save(clocks.read(0));
-        Replica { store, saved, clocks, process }
+        Replica {
+            store,
+            saved,
+            clocks,
+            process,
+        }
     }
 
-    pub(super) fn restart(&mut self, at: usize, nodes: usize, elapsed_ms: u64, random: &mut Random) {
+    pub(super) fn restart(
+        &mut self,
+        at: usize,
+        nodes: usize,
+        elapsed_ms: u64,
+        random: &mut Random,
+    ) {
         let mut time = ClockCore::new(self.clocks.read(elapsed_ms));
         time.resume(self.clocks.read(elapsed_ms), self.saved);
         self.process = Process::start(at, nodes, &self.store, time, random);
@@ -101,20 +137,33 @@ impl Replica {
     }
 
     pub(super) fn time(&self, elapsed_ms: u64) -> ClusterTime {
-        self.process.time.estimate().at(self.clocks.read(elapsed_ms))
+        self.process
+            .time
+            .estimate()
+            .at(self.clocks.read(elapsed_ms))
     }
 
     pub(super) fn doubt(&self, elapsed_ms: u64) -> ClockDoubt {
-        self.process.time.estimate().doubt(self.clocks.read(elapsed_ms))
+        self.process
+            .time
+            .estimate()
+            .doubt(self.clocks.read(elapsed_ms))
     }
 
     pub(super) fn item(&self, item: usize) -> Item<'static> {
         let snapshot = self.store.snapshot().expect("the store is intact");
-        snapshot.item(&item_key(item)).expect("the store is intact").unwrap_or_default().into_owned()
+        snapshot
+            .item(&item_key(item))
+            .expect("the store is intact")
+            .unwrap_or_default()
+            .into_owned()
     }
 
     pub(super) fn state(&self, item: usize) -> ReplicaItem {
-        ReplicaItem { item: self.item(item), clock: self.process.shard.clock().advertised() }
+        ReplicaItem {
+            item: self.item(item),
+            clock: self.process.shard.clock().advertised(),
+        }
     }
 
     /// Compares this replica's index at `now` with a count of its items.
@@ -122,16 +171,30 @@ impl Replica {
         let snapshot = self.store.snapshot().expect("the store is intact");
         let bucket = PARTITION.bucket;
         let budget = &mut PageBudget::new(PageLimits::default());
-        let page = index_page(&snapshot, bucket, &KeyRange::all(), 2, budget).expect("the store is intact");
-        let page =
-            page.expire(&snapshot, bucket, now, usize::MAX).ok().flatten().expect("the store is intact");
-        let listed = page.rows.first().map(|(_, state)| state.counters).unwrap_or_default();
+        let page = index_page(&snapshot, bucket, &KeyRange::all(), 2, budget)
+            .expect("the store is intact");
+        let page = page
+            .expire(&snapshot, bucket, now, usize::MAX)
+            .ok()
+            .flatten()
+            .expect("the store is intact");
+        let listed = page
+            .rows
+            .first()
+            .map(|(_, state)| state.counters)
+            .unwrap_or_default();
         let count = |item| {
             let mut item = self.item(item);
             item.expire(now);
             PartitionCounters::of(&item)
         };
-        let counted = (0..ITEMS).map(count).fold(PartitionCounters::default(), PartitionCounters::and);
-        if listed == counted { Ok(()) } else { Err((COUNTED, format!("{listed:?} instead of {counted:?}"))) }
+        let counted = (0..ITEMS)
+            .map(count)
+            .fold(PartitionCounters::default(), PartitionCounters::and);
+        if listed == counted {
+            Ok(())
+        } else {
+            Err((COUNTED, format!("{listed:?} instead of {counted:?}")))
+        }
     }
 }

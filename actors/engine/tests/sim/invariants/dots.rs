@@ -6,7 +6,8 @@ use troupe_causality::{Dot, Item, Value};
 pub(crate) const ONCE: &str = "a dot is minted once, ever";
 pub(crate) const ALIVE: &str = "a new value is alive in the state that it was minted for";
 
-/// Records the dot of each write that a shard applied to an item, in this order, and is about to store.
+/// Records the dot of each write that a shard applied to an item, in this order, and is about to
+/// store.
 pub(crate) fn check(
     oracle: &mut Oracle,
     at: ItemIndex,
@@ -33,7 +34,9 @@ pub(crate) fn check(
     })?;
     for (&id, (dot, value)) in minted.iter().zip(unnamed) {
         let is_its_own = oracle.tried(id).value.as_deref() == value.bytes();
-        require(ALIVE, is_its_own, || format!("{dot:?} stands for {id:?} and holds another value"))?;
+        require(ALIVE, is_its_own, || {
+            format!("{dot:?} stands for {id:?} and holds another value")
+        })?;
         oracle.name(id, dot);
     }
     Ok(())

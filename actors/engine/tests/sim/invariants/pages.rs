@@ -20,7 +20,8 @@ pub(crate) struct PageCheck {
     limit: Option<u64>,
     partition: usize,
     returned: Vec<String>,
-    /// The keys that belonged in the answer at the time of every page. `None` before the first page.
+    /// The keys that belonged in the answer at the time of every page. `None` before the first
+    /// page.
     always: Option<BTreeSet<String>>,
 }
 
@@ -32,14 +33,30 @@ impl PageCheck {
         filter: Option<ItemFilter>,
         limit: Option<u64>,
     ) -> PageCheck {
-        PageCheck { range, filter, limit, partition, returned: Vec::new(), always: None }
+        PageCheck {
+            range,
+            filter,
+            limit,
+            partition,
+            returned: Vec::new(),
+            always: None,
+        }
     }
 
     /// Checks the keys of a page.
-    pub(crate) fn page<'k>(&mut self, keys: impl Iterator<Item = &'k str>) -> Result<(), Violation> {
+    pub(crate) fn page<'k>(
+        &mut self,
+        keys: impl Iterator<Item = &'k str>,
+    ) -> Result<(), Violation> {
         for key in keys {
             let last = self.returned.last().map(String::as_str);
-            let goes_on = last.is_none_or(|last| if self.range.descending { key < last } else { key > last });
+            let goes_on = last.is_none_or(|last| {
+                if self.range.descending {
+                    key < last
+                } else {
+                    key > last
+                }
+            });
             require(ONCE, goes_on && self.range.contains(key), || {
                 format!("{key} after {:?} of {:?}", self.returned, self.range)
             })?;
@@ -55,13 +72,20 @@ impl PageCheck {
         held: &Histories,
         items: &[(ItemIndex, Item<'static>)],
     ) -> Result<(), Violation> {
-        let Some(filter) = self.filter.clone() else { return Ok(()) };
+        let Some(filter) = self.filter.clone() else {
+            return Ok(());
+        };
         let is_wanted = |at: ItemIndex| is_wanted(oracle, held, at, &filter);
         for (at, _) in items {
             require(WANTED, is_wanted(*at), || format!("{at:?} with {filter:?}"))?;
         }
-        let there = ItemIndex::all().filter(|at| at.is_in(self.partition, &self.range) && is_wanted(*at));
-        self.there(there.map(|at| at.key().sort_key.as_str().to_owned()).collect());
+        let there =
+            ItemIndex::all().filter(|at| at.is_in(self.partition, &self.range) && is_wanted(*at));
+        self.there(
+            there
+                .map(|at| at.key().sort_key.as_str().to_owned())
+                .collect(),
+        );
         Ok(())
     }
 
@@ -88,21 +112,35 @@ impl PageCheck {
             ReadProgress::Limit(next) => Some(next),
         };
         if let Some(next) = next {
-            let is_full = self.limit == Some(self.returned.len() as u64) && !self.returned.contains(next);
-            require(LIMIT, is_full, || format!("{:?} of {:?}, next: {next}", self.returned, self.limit))?;
+            let is_full =
+                self.limit == Some(self.returned.len() as u64) && !self.returned.contains(next);
+            require(LIMIT, is_full, || {
+                format!("{:?} of {:?}, next: {next}", self.returned, self.limit)
+            })?;
         }
         let is_before_next = |key: &String| {
-            next.is_none_or(|next| if self.range.descending { key > next } else { key < next })
+            next.is_none_or(|next| {
+                if self.range.descending {
+                    key > next
+                } else {
+                    key < next
+                }
+            })
         };
         let mut always = self.always.iter().flatten();
         let missing = always.find(|key| is_before_next(key) && !self.returned.contains(key));
-        require(WHOLE, missing.is_none(), || format!("{missing:?} is not among {:?}", self.returned))
+        require(WHOLE, missing.is_none(), || {
+            format!("{missing:?} is not among {:?}", self.returned)
+        })
     }
 }
 
 fn is_wanted(oracle: &Oracle, held: &Histories, at: ItemIndex, filter: &ItemFilter) -> bool {
     let live = held.of(at).live();
-    let values = live.iter().filter(|id| oracle.tried(*id).value.is_some()).count();
+    let values = live
+        .iter()
+        .filter(|id| oracle.tried(*id).value.is_some())
+        .count();
     let tombstones = live.iter().any(|id| oracle.tried(id).value.is_none());
     !live.is_empty()
         && (filter.with_tombstones || values > 0)
@@ -111,5 +149,8 @@ fn is_wanted(oracle: &Oracle, held: &Histories, at: ItemIndex, filter: &ItemFilt
 
 /// A page could not be read.
 pub(crate) fn broken(error: &impl Display) -> Violation {
-    Violation { invariant: "a page holds keys that were written", what: error.to_string() }
+    Violation {
+        invariant: "a page holds keys that were written",
+        what: error.to_string(),
+    }
 }

@@ -13,17 +13,28 @@ pub(crate) fn check(
     after: &Histories,
     snapshot: &impl Snapshot,
 ) -> Result<(), Violation> {
-    let Err(newer) = is_of(oracle, after, snapshot) else { return Ok(()) };
+    let Err(newer) = is_of(oracle, after, snapshot) else {
+        return Ok(());
+    };
     is_of(oracle, before, snapshot).map_err(|older| {
-        let what = format!("not of before: {}; not of afterwards: {}", older.what, newer.what);
-        Violation { invariant: MOMENT, what }
+        let what = format!(
+            "not of before: {}; not of afterwards: {}",
+            older.what, newer.what
+        );
+        Violation {
+            invariant: MOMENT,
+            what,
+        }
     })
 }
 
 fn is_of(oracle: &Oracle, moment: &Histories, snapshot: &impl Snapshot) -> Result<(), Violation> {
     for at in ItemIndex::all() {
         let item = snapshot.item(at.key());
-        let item = item.map_err(|error| Violation { invariant: MOMENT, what: error.to_string() })?;
+        let item = item.map_err(|error| Violation {
+            invariant: MOMENT,
+            what: error.to_string(),
+        })?;
         held::check_item(oracle, moment, at, &item.unwrap_or_default())?;
     }
     counters::check(oracle, moment, snapshot)

@@ -15,18 +15,32 @@ pub(crate) fn check(
     known: &Writes,
     live: &Writes,
 ) -> Result<(), Violation> {
-    require(EXACT, live.is_subset(&token.seen), || format!("{at:?}: {token:?} does not cover {live:?}"))?;
-    for id in oracle.ever_held.iter().filter(|id| oracle.tried(*id).item == at) {
-        let Some(dot) = oracle.tried(id).dot else { continue };
-        require(EXACT, !token.context.covers(dot) || known.contains(id), || {
-            format!("{at:?}: {token:?} and {id:?}, which is {dot:?}; known: {known:?}")
-        })?;
+    require(EXACT, live.is_subset(&token.seen), || {
+        format!("{at:?}: {token:?} does not cover {live:?}")
+    })?;
+    for id in oracle
+        .ever_held
+        .iter()
+        .filter(|id| oracle.tried(*id).item == at)
+    {
+        let Some(dot) = oracle.tried(id).dot else {
+            continue;
+        };
+        require(
+            EXACT,
+            !token.context.covers(dot) || known.contains(id),
+            || format!("{at:?}: {token:?} and {id:?}, which is {dot:?}; known: {known:?}"),
+        )?;
     }
     Ok(())
 }
 
 /// Checks that a node accepts a token for a write to `at` only if it was issued for that item.
-pub(crate) fn check_bound(at: ItemIndex, issued_for: ItemIndex, is_accepted: bool) -> Result<(), Violation> {
+pub(crate) fn check_bound(
+    at: ItemIndex,
+    issued_for: ItemIndex,
+    is_accepted: bool,
+) -> Result<(), Violation> {
     require(BOUND, is_accepted == (at == issued_for), || {
         format!("a token of {issued_for:?} for {at:?}: accepted: {is_accepted}")
     })

@@ -25,7 +25,9 @@ pub(super) fn refusal(status: u16, code: &str) -> Response<Full<Bytes>> {
 
 /// An HTML error page, as proxies send.
 pub(super) fn page(status: u16) -> Response<Full<Bytes>> {
-    let answer = Response::builder().status(status).header("content-type", "text/html");
+    let answer = Response::builder()
+        .status(status)
+        .header("content-type", "text/html");
     answer.body("<html>something else</html>".into()).unwrap()
 }
 
@@ -70,7 +72,10 @@ pub(super) async fn answer(head: &Parts, body: &Bytes, store: &Store) -> Answer 
 
 fn read_item(head: &Parts, pk: &str, sk: &str, store: &Store) -> Answer {
     let item = store.read(pk, sk).ok_or((404, "NoSuchKey"))?;
-    let accept = head.headers.get("accept").map_or("", |accept| accept.to_str().unwrap());
+    let accept = head
+        .headers
+        .get("accept")
+        .map_or("", |accept| accept.to_str().unwrap());
     let raw = accept.contains("application/octet-stream");
     let mut answer = match item.values().as_slice() {
         [None] if raw => empty(204),
@@ -81,16 +86,29 @@ fn read_item(head: &Parts, pk: &str, sk: &str, store: &Store) -> Answer {
         values => json_answer(200, &values.iter().map(encode).collect()),
     };
     let token = token(item.last_write()).parse().unwrap();
-    answer.headers_mut().insert("x-garage-causality-token", token);
+    answer
+        .headers_mut()
+        .insert("x-garage-causality-token", token);
     Ok(answer)
 }
 
 async fn poll_item(head: &Parts, pk: &str, query: &Query, store: &Store) -> Answer {
     let seen = parse_token(query.get("causality_token").unwrap_or_default())?;
-    let timeout = query.get("timeout").map_or(Ok(300), str::parse).map_err(|_| BAD_REQUEST)?;
+    let timeout = query
+        .get("timeout")
+        .map_or(Ok(300), str::parse)
+        .map_err(|_| BAD_REQUEST)?;
     let sk = query.sort_key()?;
-    let is_newer = || store.read(pk, sk).is_some_and(|item| item.last_write() > seen);
-    if wait(store, timeout, is_newer).await { read_item(head, pk, sk, store) } else { Ok(empty(304)) }
+    let is_newer = || {
+        store
+            .read(pk, sk)
+            .is_some_and(|item| item.last_write() > seen)
+    };
+    if wait(store, timeout, is_newer).await {
+        read_item(head, pk, sk, store)
+    } else {
+        Ok(empty(304))
+    }
 }
 
 async fn poll_range(pk: &str, body: &[u8], store: &Store) -> Answer {
@@ -110,7 +128,10 @@ async fn poll_range(pk: &str, body: &[u8], store: &Store) -> Answer {
     // Take the marker first, so that a concurrent write is returned twice instead of never.
     let marker = token(store.count());
     let items: Json = changed().iter().map(|(sk, item)| entry(sk, item)).collect();
-    Ok(json_answer(200, &json!({"seenMarker": marker, "items": items})))
+    Ok(json_answer(
+        200,
+        &json!({"seenMarker": marker, "items": items}),
+    ))
 }
 
 /// Waits until `holds` is true. Returns false on timeout.
@@ -146,10 +167,15 @@ fn read_index(query: &Query, store: &Store) -> Answer {
         });
         (pk, counts)
     });
-    let entries = counted.filter(|(_, counts)| counts["entries"] != 0).collect();
+    let entries = counted
+        .filter(|(_, counts)| counts["entries"] != 0)
+        .collect();
     let (listed, next_start) = range.list(entries);
     let more = next_start.is_some();
-    Ok(json_answer(200, &json!({"partitionKeys": listed, "more": more, "nextStart": next_start})))
+    Ok(json_answer(
+        200,
+        &json!({"partitionKeys": listed, "more": more, "nextStart": next_start}),
+    ))
 }
 
 fn read_batch(body: &[u8], store: &Store) -> Answer {
@@ -163,7 +189,10 @@ fn read_batch(body: &[u8], store: &Store) -> Answer {
             let is_single = query["singleItem"] != true || Some(sk) == range.start.as_ref();
             is_shown && is_wanted && is_single
         });
-        let entries = items.iter().map(|(sk, item)| (sk.clone(), entry(sk, item))).collect();
+        let entries = items
+            .iter()
+            .map(|(sk, item)| (sk.clone(), entry(sk, item)))
+            .collect();
         let (items, next_start) = range.list(entries);
         json!({"items": items, "more": next_start.is_some(), "nextStart": next_start})
     });
@@ -191,8 +220,15 @@ fn delete_batch(body: &[u8], store: &Store) -> Answer {
 fn insert_batch(body: &[u8], store: &Store) -> Answer {
     for op in queries(body)? {
         let seen = op["ct"].as_str().map_or(Ok(0), parse_token)?;
-        let value = op["v"].as_str().map(|value| STANDARD.decode(value).unwrap());
-        store.write(op["pk"].as_str().unwrap(), op["sk"].as_str().unwrap(), seen, value);
+        let value = op["v"]
+            .as_str()
+            .map(|value| STANDARD.decode(value).unwrap());
+        store.write(
+            op["pk"].as_str().unwrap(),
+            op["sk"].as_str().unwrap(),
+            seen,
+            value,
+        );
     }
     Ok(empty(204))
 }
@@ -217,15 +253,29 @@ impl Range {
             prefix: text("prefix"),
             start: text("start"),
             end: text("end"),
-            limit: query["limit"].as_u64().map(|limit| usize::try_from(limit).unwrap()),
+            limit: query["limit"]
+                .as_u64()
+                .map(|limit| usize::try_from(limit).unwrap()),
             reverse: query["reverse"] == true,
         }
     }
 
     fn holds(&self, key: &str) -> bool {
-        let (low, high) = if self.reverse { (&self.end, &self.start) } else { (&self.start, &self.end) };
-        let is_above = low.as_deref().is_none_or(|low| if self.reverse { key > low } else { key >= low });
-        let is_below = high.as_deref().is_none_or(|high| if self.reverse { key <= high } else { key < high });
+        let (low, high) = if self.reverse {
+            (&self.end, &self.start)
+        } else {
+            (&self.start, &self.end)
+        };
+        let is_above = low
+            .as_deref()
+            .is_none_or(|low| if self.reverse { key > low } else { key >= low });
+        let is_below = high.as_deref().is_none_or(|high| {
+            if self.reverse {
+                key <= high
+            } else {
+                key < high
+            }
+        });
         is_above && is_below && key.starts_with(self.prefix.as_deref().unwrap_or_default())
     }
 
@@ -237,7 +287,10 @@ impl Range {
         }
         let rest = entries.split_off(self.limit.unwrap_or(usize::MAX).min(entries.len()));
         let next_start = rest.into_iter().next().map(|(key, _)| key);
-        (entries.into_iter().map(|(_, json)| json).collect(), next_start)
+        (
+            entries.into_iter().map(|(_, json)| json).collect(),
+            next_start,
+        )
     }
 }
 
@@ -255,21 +308,31 @@ fn token(count: u64) -> String {
 }
 
 fn parse_token(token: &str) -> Result<u64, Refusal> {
-    token.strip_prefix('t').and_then(|count| count.parse().ok()).ok_or((400, "CausalityToken"))
+    token
+        .strip_prefix('t')
+        .and_then(|count| count.parse().ok())
+        .ok_or((400, "CausalityToken"))
 }
 
 fn header_token(head: &Parts) -> Result<Option<u64>, Refusal> {
     let token = head.headers.get("x-garage-causality-token");
-    token.map(|token| parse_token(token.to_str().unwrap())).transpose()
+    token
+        .map(|token| parse_token(token.to_str().unwrap()))
+        .transpose()
 }
 
 fn json_answer(status: u16, body: &Json) -> Response<Full<Bytes>> {
-    let answer = Response::builder().status(status).header("content-type", "application/json");
+    let answer = Response::builder()
+        .status(status)
+        .header("content-type", "application/json");
     answer.body(body.to_string().into()).unwrap()
 }
 
 fn empty(status: u16) -> Response<Full<Bytes>> {
-    Response::builder().status(status).body(Full::default()).unwrap()
+    Response::builder()
+        .status(status)
+        .body(Full::default())
+        .unwrap()
 }
 
 /// The parameters of a request.
@@ -286,11 +349,16 @@ impl Query {
     }
 
     fn get(&self, wanted: &str) -> Option<&str> {
-        self.0.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
+        self.0
+            .iter()
+            .find(|(name, _)| name == wanted)
+            .map(|(_, value)| value.as_str())
     }
 
     fn sort_key(&self) -> Result<&str, Refusal> {
-        self.get("sort_key").filter(|sk| !sk.is_empty()).ok_or(BAD_REQUEST)
+        self.get("sort_key")
+            .filter(|sk| !sk.is_empty())
+            .ok_or(BAD_REQUEST)
     }
 }
 

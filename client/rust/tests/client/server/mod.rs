@@ -119,7 +119,12 @@ impl Server {
         let mut tasks = JoinSet::new();
         let scheme = if tls.is_some() { "https" } else { "http" };
         tasks.spawn(accept(listener, tls, Arc::clone(&shared)));
-        Self { shared, address, scheme, tasks }
+        Self {
+            shared,
+            address,
+            scheme,
+            tasks,
+        }
     }
 
     /// Stops at once and closes all connections. The returned store can be served again.
@@ -133,7 +138,8 @@ impl Server {
         self.shared.faults.lock().unwrap().extend(faults);
     }
 
-    /// Imitates a stopped process: connections are accepted, but nothing is answered until it is unfrozen.
+    /// Imitates a stopped process: connections are accepted, but nothing is answered until it is
+    /// unfrozen.
     pub(crate) fn freeze(&self, is_frozen: bool) {
         self.shared.is_frozen.send_replace(is_frozen);
     }
@@ -165,8 +171,10 @@ impl Server {
     /// A client that retries without pauses.
     pub(crate) fn builder(&self) -> ClientBuilder {
         let no_pause = std::time::Duration::ZERO;
-        K2vClient::builder(REGION, self.endpoint(), KEY, SECRET)
-            .retry(RetryPolicy { backoff_base: no_pause, ..RetryPolicy::default() })
+        K2vClient::builder(REGION, self.endpoint(), KEY, SECRET).retry(RetryPolicy {
+            backoff_base: no_pause,
+            ..RetryPolicy::default()
+        })
     }
 
     pub(crate) fn bucket(&self) -> Bucket {
@@ -204,7 +212,9 @@ where
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http2().max_concurrent_streams(100);
     // An injected fault ends the connection with an error, which the client has to notice.
-    let _ended = builder.serve_connection(TokioIo::new(stream), service).await;
+    let _ended = builder
+        .serve_connection(TokioIo::new(stream), service)
+        .await;
 }
 
 /// The connection ends here.
@@ -212,22 +222,31 @@ where
 #[error("an injected fault")]
 struct Broken;
 
-async fn serve(request: Request<Incoming>, shared: Arc<Shared>) -> Result<Response<Full<Bytes>>, Broken> {
+async fn serve(
+    request: Request<Incoming>,
+    shared: Arc<Shared>,
+) -> Result<Response<Full<Bytes>>, Broken> {
     let _in_flight = InFlight::new(Arc::clone(&shared));
     let (head, body) = request.into_parts();
     let body = body.collect().await.map_err(|_| Broken)?.to_bytes();
     let mut is_frozen = shared.is_frozen.subscribe();
-    is_frozen.wait_for(|is_frozen| !is_frozen).await.map_err(|_| Broken)?;
+    is_frozen
+        .wait_for(|is_frozen| !is_frozen)
+        .await
+        .map_err(|_| Broken)?;
     // Probes get no faults, which are meant for the calls of the test.
     if head.uri.path().ends_with("/k2v-client-trial") {
         return Ok(answer::refusal(404, "NoSuchKey"));
     }
-    let text = |name: &str| head.headers.get(name).map(|value| value.to_str().unwrap().to_owned());
-    shared
-        .arrived
-        .lock()
-        .unwrap()
-        .push(Arrived { version: head.version, user_agent: text("user-agent").unwrap_or_default() });
+    let text = |name: &str| {
+        head.headers
+            .get(name)
+            .map(|value| value.to_str().unwrap().to_owned())
+    };
+    shared.arrived.lock().unwrap().push(Arrived {
+        version: head.version,
+        user_agent: text("user-agent").unwrap_or_default(),
+    });
     let fault = shared.faults.lock().unwrap().pop_front();
     match fault {
         Some(Fault::Refuse(status, code)) => return Ok(answer::refusal(status, code)),
@@ -242,7 +261,10 @@ async fn serve(request: Request<Incoming>, shared: Arc<Shared>) -> Result<Respon
         return Ok(answer::refusal(status, code));
     }
     let answer = answer::answer(&head, &body, &shared.store).await;
-    is_frozen.wait_for(|is_frozen| !is_frozen).await.map_err(|_| Broken)?;
+    is_frozen
+        .wait_for(|is_frozen| !is_frozen)
+        .await
+        .map_err(|_| Broken)?;
     if fault == Some(Fault::HangUpAfterwards) {
         return Err(Broken);
     }

@@ -29,7 +29,11 @@ pub(super) fn verify(head: &Parts, body: &[u8]) -> Result<(), Refusal> {
         assert_eq!(must, is_signed, "{name} in {signed_names}");
     }
     let expected = signed_again(head, body, signed_names, time(date));
-    if authorization == expected { Ok(()) } else { Err(DENIED) }
+    if authorization == expected {
+        Ok(())
+    } else {
+        Err(DENIED)
+    }
 }
 
 fn signed_again(head: &Parts, body: &[u8], signed_names: &str, time: SystemTime) -> String {
@@ -54,28 +58,59 @@ fn signed_again(head: &Parts, body: &[u8], signed_names: &str, time: SystemTime)
         .map(|name| (name, head.headers[name].to_str().unwrap()));
     let host = head.headers["host"].to_str().unwrap();
     let uri = format!("http://{host}{}", head.uri.path_and_query().unwrap());
-    let request =
-        SignableRequest::new(head.method.as_str(), uri, headers, SignableBody::Bytes(body)).unwrap();
+    let request = SignableRequest::new(
+        head.method.as_str(),
+        uri,
+        headers,
+        SignableBody::Bytes(body),
+    )
+    .unwrap();
     let (instructions, _signature) = sign(request, &params).unwrap().into_parts();
     let (headers, _query) = instructions.into_parts();
     let value = |wanted: &str| {
-        headers.iter().find(|header| header.name().eq_ignore_ascii_case(wanted)).unwrap().value()
+        headers
+            .iter()
+            .find(|header| header.name().eq_ignore_ascii_case(wanted))
+            .unwrap()
+            .value()
     };
-    assert_eq!(value("x-amz-content-sha256"), head.headers["x-amz-content-sha256"]);
+    assert_eq!(
+        value("x-amz-content-sha256"),
+        head.headers["x-amz-content-sha256"]
+    );
     value("authorization").to_owned()
 }
 
 fn between<'a>(text: &'a str, before: &str, after: &str) -> Option<&'a str> {
-    text.split_once(before)?.1.split_once(after).map(|(found, _)| found)
+    text.split_once(before)?
+        .1
+        .split_once(after)
+        .map(|(found, _)| found)
 }
 
 /// The moment that `20150830T123600Z` names.
 fn time(text: &str) -> SystemTime {
     let digits = |range: std::ops::Range<usize>| text[range].parse::<u64>().unwrap();
-    let is_leap =
-        |year: u64| year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-    let days_of_year: u64 = (1970..digits(0..4)).map(|year| 365 + u64::from(is_leap(year))).sum();
-    let lengths = [31, 28 + u64::from(is_leap(digits(0..4))), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
+    let is_leap = |year: u64| {
+        year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400))
+    };
+    let days_of_year: u64 = (1970..digits(0..4))
+        .map(|year| 365 + u64::from(is_leap(year)))
+        .sum();
+    let lengths = [
+        31,
+        28 + u64::from(is_leap(digits(0..4))),
+        31,
+        30,
+        31,
+        30,
+        31,
+        31,
+        30,
+        31,
+        30,
+        31,
+    ];
     let months_before = usize::try_from(digits(4..6)).unwrap() - 1;
     let days = days_of_year + lengths[..months_before].iter().sum::<u64>() + digits(6..8) - 1;
     let seconds = days * 86_400 + digits(9..11) * 3_600 + digits(11..13) * 60 + digits(13..15);

@@ -1,5 +1,5 @@
-//! The server's data. There is one replica, so one counter orders all writes, and a token is the counter's value at the
-//! time of the read.
+//! The server's data. There is one replica, so one counter orders all writes, and a token is the
+//! counter's value at the time of the read.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -33,7 +33,11 @@ impl StoredItem {
     }
 
     pub(crate) fn last_write(&self) -> u64 {
-        self.writes.iter().map(|(count, _)| *count).max().unwrap_or(0)
+        self.writes
+            .iter()
+            .map(|(count, _)| *count)
+            .max()
+            .unwrap_or(0)
     }
 }
 
@@ -57,7 +61,10 @@ impl Store {
         let mut contents = self.contents.lock().unwrap();
         contents.count += 1;
         let count = contents.count;
-        let item = contents.items.entry((pk.to_owned(), sk.to_owned())).or_default();
+        let item = contents
+            .items
+            .entry((pk.to_owned(), sk.to_owned()))
+            .or_default();
         item.writes.retain(|(written, _)| *written > seen);
         item.writes.push((count, value));
         drop(contents);
@@ -65,7 +72,12 @@ impl Store {
     }
 
     pub(crate) fn read(&self, pk: &str, sk: &str) -> Option<StoredItem> {
-        self.contents.lock().unwrap().items.get(&(pk.to_owned(), sk.to_owned())).cloned()
+        self.contents
+            .lock()
+            .unwrap()
+            .items
+            .get(&(pk.to_owned(), sk.to_owned()))
+            .cloned()
     }
 
     /// The count of writes so far.
@@ -77,7 +89,9 @@ impl Store {
     pub(crate) fn partition(&self, pk: &str) -> Vec<(String, StoredItem)> {
         let contents = self.contents.lock().unwrap();
         let of_partition = contents.items.iter().filter(|((of, _), _)| of == pk);
-        of_partition.map(|((_, sk), item)| (sk.clone(), item.clone())).collect()
+        of_partition
+            .map(|((_, sk), item)| (sk.clone(), item.clone()))
+            .collect()
     }
 
     pub(crate) fn partition_keys(&self) -> Vec<String> {

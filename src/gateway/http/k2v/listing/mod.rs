@@ -6,7 +6,8 @@ use troupe_base::ids::{KeyError, SortKey};
 use troupe_base::limits::{PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
 use troupe_store::range::KeyRange;
 
-/// The parameters that ReadIndex, ReadBatch, DeleteBatch and PollRange share. Absent and `null` are the same.
+/// The parameters that ReadIndex, ReadBatch, DeleteBatch and PollRange share. Absent and `null` are
+/// the same.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Listing {
     /// Only keys that begin with it.
@@ -28,7 +29,9 @@ pub enum ListingError {
     #[error("Start key '{start}' does not start with prefix '{prefix}'")]
     StartOutsidePrefix { start: String, prefix: String },
     /// A query for a single item also has range parameters.
-    #[error("a query with 'singleItem' needs 'start' and takes none of 'prefix', 'end', 'limit', 'reverse'")]
+    #[error(
+        "a query with 'singleItem' needs 'start' and takes none of 'prefix', 'end', 'limit', 'reverse'"
+    )]
     SingleItem,
     /// A call that deletes has an empty prefix, which is what an unset variable gives.
     #[error("'prefix' is empty, so nothing was deleted: leave it out if every key is meant")]
@@ -71,7 +74,11 @@ impl Listing {
 
     /// The keys that the parameters select for a call that deletes them.
     pub(super) fn range_to_delete(&self) -> Result<KeyRange, ListingError> {
-        if self.prefix.as_deref() == Some("") { Err(ListingError::EmptyPrefix) } else { self.range() }
+        if self.prefix.as_deref() == Some("") {
+            Err(ListingError::EmptyPrefix)
+        } else {
+            self.range()
+        }
     }
 
     /// The keys that the parameters select among those that begin with `prefix`.
@@ -93,11 +100,14 @@ impl Listing {
 }
 
 /// The longest key that a listing can meet.
-const KEY_BYTES_MAX: usize =
-    if PARTITION_KEY_BYTES_MAX > SORT_KEY_BYTES_MAX { PARTITION_KEY_BYTES_MAX } else { SORT_KEY_BYTES_MAX };
+const KEY_BYTES_MAX: usize = if PARTITION_KEY_BYTES_MAX > SORT_KEY_BYTES_MAX {
+    PARTITION_KEY_BYTES_MAX
+} else {
+    SORT_KEY_BYTES_MAX
+};
 
-/// A bound that is longer than any key is truncated, because the store cannot take it. No key lies between the
-/// truncated bound and the original.
+/// A bound that is longer than any key is truncated, because the store cannot take it. No key lies
+/// between the truncated bound and the original.
 fn shorten(range: KeyRange, bytes_max: usize) -> KeyRange {
     let cut = |bound: Bound<Vec<u8>>, cut_bound: fn(Vec<u8>) -> Bound<Vec<u8>>| match bound {
         Bound::Included(key) | Bound::Excluded(key) if key.len() > bytes_max => {
@@ -130,11 +140,22 @@ fn lower_high(high: Bound<Vec<u8>>, end: &[u8]) -> Bound<Vec<u8>> {
 
 /// The range that holds the one item at `start`.
 pub(super) fn single_item(listing: &Listing) -> Result<KeyRange, ListingError> {
-    let Listing { prefix: None, start: Some(start), end: None, limit: None, reverse: false } = listing else {
+    let Listing {
+        prefix: None,
+        start: Some(start),
+        end: None,
+        limit: None,
+        reverse: false,
+    } = listing
+    else {
         return Err(ListingError::SingleItem);
     };
     let key = SortKey::new(start)?.as_str().as_bytes().to_vec();
-    Ok(KeyRange { low: Bound::Included(key.clone()), high: Bound::Included(key), descending: false })
+    Ok(KeyRange {
+        low: Bound::Included(key.clone()),
+        high: Bound::Included(key),
+        descending: false,
+    })
 }
 
 /// Appends the echo of the bounds: `"prefix":…,"start":…,"end":…`.

@@ -21,28 +21,51 @@ fn expected(keys: &BTreeSet<String>, listing: &Listing) -> (Vec<String>, Option<
             }
         });
         let before_end = listing.end.as_ref().is_none_or(|end| {
-            if listing.reverse { key.as_bytes() > end.as_bytes() } else { key.as_bytes() < end.as_bytes() }
+            if listing.reverse {
+                key.as_bytes() > end.as_bytes()
+            } else {
+                key.as_bytes() < end.as_bytes()
+            }
         });
-        let in_prefix = listing.prefix.as_ref().is_none_or(|prefix| key.starts_with(prefix.as_str()));
+        let in_prefix = listing
+            .prefix
+            .as_ref()
+            .is_none_or(|prefix| key.starts_with(prefix.as_str()));
         after_start && before_end && in_prefix
     };
     let mut selected = keys.into_iter().filter(is_selected).cloned();
-    let limit = listing.limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap());
+    let limit = listing
+        .limit
+        .map_or(usize::MAX, |limit| usize::try_from(limit).unwrap());
     let returned = selected.by_ref().take(limit).collect();
     (returned, selected.next())
 }
 
 /// Reads the listing with the core that the gateway reads with, in pages of `page` keys.
-fn listed(keys: &BTreeSet<String>, listing: &Listing, page: usize) -> (Vec<String>, Option<String>) {
+fn listed(
+    keys: &BTreeSet<String>,
+    listing: &Listing,
+    page: usize,
+) -> (Vec<String>, Option<String>) {
     let selection = Selection::Range(listing.range().unwrap());
-    let filter = ItemFilter { with_tombstones: true, ..ItemFilter::default() };
+    let filter = ItemFilter {
+        with_tombstones: true,
+        ..ItemFilter::default()
+    };
     let mut reader = ItemsReader::new(selection, filter, listing.limit);
     let mut returned = Vec::new();
     loop {
-        let mut budget = PageBudget::new(PageLimits { items_max: page, ..PageLimits::default() });
-        let Some(ask) = reader.query(&budget) else { return (returned, None) };
+        let mut budget = PageBudget::new(PageLimits {
+            items_max: page,
+            ..PageLimits::default()
+        });
+        let Some(ask) = reader.query(&budget) else {
+            return (returned, None);
+        };
         let answer = source_page(keys, ask);
-        match reader.step(answer, &mut budget, &mut |key, _| returned.push(key.to_owned())) {
+        match reader.step(answer, &mut budget, &mut |key, _| {
+            returned.push(key.to_owned())
+        }) {
             ReadProgress::More => {}
             ReadProgress::End => return (returned, None),
             ReadProgress::Limit(next_start) => return (returned, Some(next_start)),
@@ -52,14 +75,28 @@ fn listed(keys: &BTreeSet<String>, listing: &Listing, page: usize) -> (Vec<Strin
 
 /// What a source that holds `keys` answers.
 fn source_page<'k>(keys: &'k BTreeSet<String>, ask: PageQuery<'_>) -> SourcePage<'k> {
-    let Selection::Range(range) = ask.selection else { panic!("{ask:?}") };
-    let mut selected: Vec<&str> = keys.iter().map(String::as_str).filter(|key| range.contains(key)).collect();
+    let Selection::Range(range) = ask.selection else {
+        panic!("{ask:?}")
+    };
+    let mut selected: Vec<&str> = keys
+        .iter()
+        .map(String::as_str)
+        .filter(|key| range.contains(key))
+        .collect();
     if range.descending {
         selected.reverse();
     }
     selected.truncate(ask.items_max);
-    let upto = selected.get(ask.items_max - 1).map(|key| Cow::Borrowed(*key));
-    SourcePage { items: selected.into_iter().map(|key| (Cow::Borrowed(key), Item::empty())).collect(), upto }
+    let upto = selected
+        .get(ask.items_max - 1)
+        .map(|key| Cow::Borrowed(*key));
+    SourcePage {
+        items: selected
+            .into_iter()
+            .map(|key| (Cow::Borrowed(key), Item::empty()))
+            .collect(),
+        upto,
+    }
 }
 
 fn key() -> impl Strategy<Value = String> {
@@ -68,12 +105,23 @@ fn key() -> impl Strategy<Value = String> {
 
 fn listing() -> impl Strategy<Value = Listing> {
     let optional = || proptest::option::of(key());
-    (optional(), optional(), optional(), proptest::option::of(0..8_u64), any::<bool>()).prop_map(
-        |(prefix, start, end, limit, reverse)| {
-            let start = start.map(|start| prefix.clone().unwrap_or_default() + &start);
-            Listing { prefix, start, end, limit, reverse }
-        },
+    (
+        optional(),
+        optional(),
+        optional(),
+        proptest::option::of(0..8_u64),
+        any::<bool>(),
     )
+        .prop_map(|(prefix, start, end, limit, reverse)| {
+            let start = start.map(|start| prefix.clone().unwrap_or_default() + &start);
+            Listing {
+                prefix,
+                start,
+                end,
+                limit,
+                reverse,
+            }
+        })
 }
 
 proptest! {
@@ -146,21 +194,41 @@ proptest! {
 
 #[test]
 fn a_start_outside_of_the_prefix_is_refused_in_these_words() {
-    let listing = Listing { prefix: Some("b".to_owned()), start: Some("a".to_owned()), ..Listing::default() };
-    assert_eq!(listing.range().unwrap_err().to_string(), "Start key 'a' does not start with prefix 'b'");
+    let listing = Listing {
+        prefix: Some("b".to_owned()),
+        start: Some("a".to_owned()),
+        ..Listing::default()
+    };
+    assert_eq!(
+        listing.range().unwrap_err().to_string(),
+        "Start key 'a' does not start with prefix 'b'"
+    );
 }
 
 #[test]
 fn an_end_before_the_start_selects_nothing() {
-    let listing = Listing { start: Some("m".to_owned()), end: Some("c".to_owned()), ..Listing::default() };
+    let listing = Listing {
+        start: Some("m".to_owned()),
+        end: Some("c".to_owned()),
+        ..Listing::default()
+    };
     assert!(listing.range().unwrap().is_void());
-    let listing = Listing { reverse: true, ..listing };
-    assert!(!listing.range().unwrap().is_void(), "in reverse it is a range like any other");
+    let listing = Listing {
+        reverse: true,
+        ..listing
+    };
+    assert!(
+        !listing.range().unwrap().is_void(),
+        "in reverse it is a range like any other"
+    );
 }
 
 #[test]
 fn a_limit_of_nothing_still_says_where_to_go_on() {
     let keys = BTreeSet::from(["a".to_owned()]);
-    let listing = Listing { limit: Some(0), ..Listing::default() };
+    let listing = Listing {
+        limit: Some(0),
+        ..Listing::default()
+    };
     assert_eq!(listed(&keys, &listing, 10), (vec![], Some("a".to_owned())));
 }

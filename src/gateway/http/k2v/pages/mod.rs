@@ -1,7 +1,7 @@
 //! Streams responses of any length in constant memory, page by page, at the client's pace.
 //!
-//! Each page is read from its own snapshot, which is dropped before the page is sent, so a slow client pins no page of
-//! the store. A response that fits in one page is sent with its length.
+//! Each page is read from its own snapshot, which is dropped before the page is sent, so a slow
+//! client pins no page of the store. A response that fits in one page is sent with its length.
 
 use super::service::json_ok;
 use crate::budget::Share;
@@ -32,8 +32,8 @@ pub(crate) trait Pages: Unpin + 'static {
     /// Appends the next page. Items may have at most `item_bytes_max` bytes each.
     ///
     /// # Errors
-    /// After [`ReadError::TooLarge`] it is called again with a higher limit, and must continue where it stopped. Any
-    /// other error is final.
+    /// After [`ReadError::TooLarge`] it is called again with a higher limit, and must continue
+    /// where it stopped. Any other error is final.
     fn next_page(
         &mut self,
         out: &mut Vec<u8>,
@@ -76,8 +76,9 @@ pub(crate) async fn next_page(
     }
 }
 
-/// A 200 response with the JSON body that `pages` write. A failure on the first page becomes an error response. A later
-/// one aborts the connection, so that no client mistakes a part for the whole.
+/// A 200 response with the JSON body that `pages` write. A failure on the first page becomes an
+/// error response. A later one aborts the connection, so that no client mistakes a part for the
+/// whole.
 pub(crate) async fn json_response(
     mut pages: impl Pages,
     memory: ResponseBudget,
@@ -100,7 +101,11 @@ pub(crate) fn json_response_from(
         PageEnd::More => {
             share.settle(first.len());
             let state = State::Ready(first, pages);
-            json_ok(PageBody { state, memory, share: Some(share) })
+            json_ok(PageBody {
+                state,
+                memory,
+                share: Some(share),
+            })
         }
     }
 }
@@ -139,9 +144,12 @@ impl<P: Pages> MessageBody for PageBody<P> {
         BodySize::Stream
     }
 
-    /// Called only when the connection can take more. It yields between two pages, so a fast client cannot starve the
-    /// worker's other connections.
-    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Self::Error>>> {
+    /// Called only when the connection can take more. It yields between two pages, so a fast client
+    /// cannot starve the worker's other connections.
+    fn poll_next(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Bytes, Self::Error>>> {
         let body = self.get_mut();
         loop {
             match std::mem::replace(&mut body.state, State::Over) {
@@ -163,7 +171,12 @@ impl<P: Pages> MessageBody for PageBody<P> {
                         body.state = State::Waiting(made);
                         return Poll::Pending;
                     }
-                    Poll::Ready(Ok(ReadyPage { page, end, share, pages })) => {
+                    Poll::Ready(Ok(ReadyPage {
+                        page,
+                        end,
+                        share,
+                        pages,
+                    })) => {
                         body.share = Some(share);
                         match end {
                             PageEnd::More if page.is_empty() => body.state = State::Resting(pages),
@@ -186,7 +199,12 @@ async fn make<P: Pages>(mut pages: P, memory: ResponseBudget) -> Result<ReadyPag
     let mut page = Vec::with_capacity(4096);
     let (end, mut share) = next_page(&mut pages, &mut page, &memory).await?;
     share.settle(page.len());
-    Ok(ReadyPage { page, end, share, pages })
+    Ok(ReadyPage {
+        page,
+        end,
+        share,
+        pages,
+    })
 }
 
 #[cfg(test)]

@@ -19,7 +19,11 @@ impl Pages for Script {
             }
             None => {}
         }
-        Ok(if self.0.len() == 0 { PageEnd::Last } else { PageEnd::More })
+        Ok(if self.0.len() == 0 {
+            PageEnd::Last
+        } else {
+            PageEnd::More
+        })
     }
 }
 
@@ -34,13 +38,20 @@ async fn wire(script: &'static [Option<&'static str>]) -> String {
             Ok::<_, actix_web::Error>(request.into_response(response))
         }))
     });
-    let server = server.workers(1).disable_signals().bind("127.0.0.1:0").unwrap();
+    let server = server
+        .workers(1)
+        .disable_signals()
+        .bind("127.0.0.1:0")
+        .unwrap();
     let addr: SocketAddr = server.addrs()[0];
     let server = server.run();
     let handle = server.handle();
     actix_web::rt::spawn(server);
     let mut client = TcpStream::connect(addr).await.unwrap();
-    client.write_all(b"GET / HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await.unwrap();
+    client
+        .write_all(b"GET / HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n")
+        .await
+        .unwrap();
     let mut answer = String::new();
     client.read_to_string(&mut answer).await.unwrap();
     handle.stop(false).await;
@@ -58,20 +69,32 @@ async fn an_answer_of_one_page_has_a_length() {
 #[actix_rt::test]
 async fn a_longer_answer_comes_in_chunks_and_empty_pages_are_skipped() {
     let answer = wire(&[Some("[1,"), Some(""), Some("2"), Some("]")]).await;
-    assert!(answer.contains("transfer-encoding: chunked\r\n"), "{answer}");
-    assert!(answer.ends_with("\r\n\r\n3\r\n[1,\r\n1\r\n2\r\n1\r\n]\r\n0\r\n\r\n"), "{answer}");
+    assert!(
+        answer.contains("transfer-encoding: chunked\r\n"),
+        "{answer}"
+    );
+    assert!(
+        answer.ends_with("\r\n\r\n3\r\n[1,\r\n1\r\n2\r\n1\r\n]\r\n0\r\n\r\n"),
+        "{answer}"
+    );
 }
 
 #[actix_rt::test]
 async fn what_fails_at_once_is_an_error_like_any_other() {
     let answer = wire(&[None]).await;
     assert!(answer.starts_with("HTTP/1.1 500 "), "{answer}");
-    assert!(!answer.contains("the disk is gone"), "the cause stays in the log: {answer}");
+    assert!(
+        !answer.contains("the disk is gone"),
+        "the cause stays in the log: {answer}"
+    );
 }
 
 #[actix_rt::test]
 async fn what_fails_later_breaks_the_connection_off_before_the_last_chunk() {
     let answer = wire(&[Some("[1,"), Some("2,"), None]).await;
     assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"), "{answer}");
-    assert!(!answer.ends_with("0\r\n\r\n"), "a part passes for the whole: {answer}");
+    assert!(
+        !answer.ends_with("0\r\n\r\n"),
+        "a part passes for the whole: {answer}"
+    );
 }

@@ -1,7 +1,8 @@
-//! Watch: the changes of several partitions, or of a whole bucket, as server-sent events on one connection.
+//! Watch: the changes of several partitions, or of a whole bucket, as server-sent events on one
+//! connection.
 //!
-//! The engine's feed decides what to send. This file renders it as events, and `stream` sends those at the
-//! client's pace.
+//! The engine's feed decides what to send. This file renders it as events, and `stream` sends those
+//! at the client's pace.
 
 mod stream;
 
@@ -10,7 +11,8 @@ use super::service::{Admitted, Outcome, Service};
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::http::error::ApiError;
 use crate::http::limits::{
-    WATCH_LOGS_MAX, WATCH_LOGS_PER_SEAL, WATCH_PARTITIONS_MAX, WATCH_SENT_ITEMS, WATCHED_PARTITION_BYTES,
+    WATCH_LOGS_MAX, WATCH_LOGS_PER_SEAL, WATCH_PARTITIONS_MAX, WATCH_SENT_ITEMS,
+    WATCHED_PARTITION_BYTES,
 };
 use crate::http::query::Query;
 use crate::http::response_budget::hold;
@@ -27,19 +29,29 @@ use troupe_base::ids::{BucketId, Partition, PartitionHash, PartitionKey, SortKey
 use troupe_base::limits::PARTITION_KEY_BYTES_MAX;
 use troupe_causality::{SeenMarker, TokenKey};
 use troupe_polls::feed::{
-    BucketFeed, BucketPosition, FeedEvent, PartitionPosition, PartitionPositions, PartitionsFeed, Stage,
+    BucketFeed, BucketPosition, FeedEvent, PartitionPosition, PartitionPositions, PartitionsFeed,
+    Stage,
 };
 use troupe_shard::{LogId, LogPosition};
 
-/// Only the request is checked here. Whatever fails later is an `error` event: an `EventSource` reconnects after a
-/// stream that ends, but gives up after any other status than 200.
+/// Only the request is checked here. Whatever fails later is an `error` event: an `EventSource`
+/// reconnects after a stream that ends, but gives up after any other status than 200.
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let is_in_body = request.head.method() == Method::POST;
-    let query =
-        if is_in_body { WatchQuery::from_body(request.body)? } else { WatchQuery::from_url(&request.query)? };
+    let query = if is_in_body {
+        WatchQuery::from_body(request.body)?
+    } else {
+        WatchQuery::from_url(&request.query)?
+    };
     // A browser keeps its URL when it reconnects, so the header is the newer of the two.
-    let header = request.head.headers().get(LAST_EVENT_ID).map(|id| id.to_str().unwrap_or_default());
-    let last_id = header.or(query.last_event_id.as_deref()).unwrap_or_default();
+    let header = request
+        .head
+        .headers()
+        .get(LAST_EVENT_ID)
+        .map(|id| id.to_str().unwrap_or_default());
+    let last_id = header
+        .or(query.last_event_id.as_deref())
+        .unwrap_or_default();
     let Some(keys) = query.keys()? else {
         let asked = query.prefix.as_deref().unwrap_or_default();
         if !asked.is_empty() {
@@ -50,14 +62,24 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
         let source = BucketEvents::resume(service, request, prefix, last_id);
         return Ok(Outcome::Now(stream::respond(service, request, source)));
     };
-    let partitions: Vec<Partition> =
-        keys.iter().map(|key| request.grant.partition(key.as_str())).collect::<Result<_, _>>()?;
-    partitions.iter().for_each(|partition| request.count(Some(partition)));
-    let bytes: usize =
-        partitions.iter().map(|partition| WATCHED_PARTITION_BYTES + partition.key.as_str().len()).sum();
+    let partitions: Vec<Partition> = keys
+        .iter()
+        .map(|key| request.grant.partition(key.as_str()))
+        .collect::<Result<_, _>>()?;
+    partitions
+        .iter()
+        .for_each(|partition| request.count(Some(partition)));
+    let bytes: usize = partitions
+        .iter()
+        .map(|partition| WATCHED_PARTITION_BYTES + partition.key.as_str().len())
+        .sum();
     let share = request.grant.weigh(bytes / UNCOUNTED_BYTES_MAX)?;
     let source = PartitionEvents::resume(service, request, partitions, last_id, query.prune);
-    Ok(Outcome::Now(share.into_iter().fold(stream::respond(service, request, source), hold)))
+    Ok(Outcome::Now(
+        share
+            .into_iter()
+            .fold(stream::respond(service, request, source), hold),
+    ))
 }
 
 /// What to follow. Unknown fields are refused: a misspelt one would follow the whole bucket.
@@ -70,7 +92,8 @@ pub struct WatchQuery {
     prefix: Option<String>,
     /// The id of the last event that was received, to resume from.
     pub last_event_id: Option<String>,
-    /// With `partitions`: an id that has expired is answered with the changed items and `prune` events, not with a `reset`.
+    /// With `partitions`: an id that has expired is answered with the changed items and `prune`
+    /// events, not with a `reset`.
     #[serde(default, deserialize_with = "null_is_false")]
     prune: bool,
 }
@@ -83,7 +106,11 @@ impl WatchQuery {
 
     /// Reads the form that an `EventSource` can send.
     pub fn from_url(query: &Query<'_>) -> Result<WatchQuery, ApiError> {
-        let partitions = query.partitions.as_deref().map(serde_json::from_str).transpose();
+        let partitions = query
+            .partitions
+            .as_deref()
+            .map(serde_json::from_str)
+            .transpose();
         Ok(WatchQuery {
             partitions: partitions.map_err(|_| ApiError::WatchedPartitions)?,
             prefix: query.prefix.as_deref().map(str::to_owned),
@@ -95,15 +122,25 @@ impl WatchQuery {
     /// The distinct keys of `partitions`; `None` without it.
     pub fn keys(&self) -> Result<Option<BTreeSet<PartitionKey>>, ApiError> {
         let Some(keys) = &self.partitions else {
-            return if self.prune { Err(ApiError::WatchedPartitions) } else { Ok(None) };
+            return if self.prune {
+                Err(ApiError::WatchedPartitions)
+            } else {
+                Ok(None)
+            };
         };
         if keys.is_empty() || self.prefix.is_some() {
             return Err(ApiError::WatchedPartitions);
         }
         if keys.len() > WATCH_PARTITIONS_MAX {
-            return Err(ApiError::TooManyElements { elements_max: WATCH_PARTITIONS_MAX });
+            return Err(ApiError::TooManyElements {
+                elements_max: WATCH_PARTITIONS_MAX,
+            });
         }
-        Ok(Some(keys.iter().map(|key| PartitionKey::new(key)).collect::<Result<_, _>>()?))
+        Ok(Some(
+            keys.iter()
+                .map(|key| PartitionKey::new(key))
+                .collect::<Result<_, _>>()?,
+        ))
     }
 }
 
@@ -115,7 +152,8 @@ impl WatchQuery {
 // stage    = "l" | "f" | "p"                           listing, following, pruning after the key
 // ```
 //
-// A marker is sealed for its partition, so the id needs no partition keys, and stays usable if the list changes.
+// A marker is sealed for its partition, so the id needs no partition keys, and stays usable if the
+// list changes.
 
 struct PartitionEvents {
     tokens: TokenKey,
@@ -129,14 +167,23 @@ impl PartitionEvents {
         last_id: &str,
         prunes: bool,
     ) -> Rendered<PartitionEvents> {
-        let events = PartitionEvents { tokens: request.control.token_key.clone() };
+        let events = PartitionEvents {
+            tokens: request.control.token_key.clone(),
+        };
         let partitions = partitions.into_iter().map(|partition| {
             let mut texts = last_id.split('.').take(WATCH_PARTITIONS_MAX);
             let position = texts.find_map(|text| events.open(partition.hash, text));
             (partition, position.unwrap_or_default())
         });
-        let feed = service.replicas.partitions_feed(service.control.layout_changes(), partitions, prunes);
-        Rendered { feed, events, has_id: !last_id.is_empty() }
+        let feed =
+            service
+                .replicas
+                .partitions_feed(service.control.layout_changes(), partitions, prunes);
+        Rendered {
+            feed,
+            events,
+            has_id: !last_id.is_empty(),
+        }
     }
 
     fn open(&self, partition: PartitionHash, text: &str) -> Option<PartitionPosition> {
@@ -153,7 +200,11 @@ impl PartitionEvents {
             Some((first, upto)) => Some((marker(first)?, decode_sort_key(upto))),
             None => None,
         };
-        Some(PartitionPosition { stage, seen, unfinished })
+        Some(PartitionPosition {
+            stage,
+            seen,
+            unfinished,
+        })
     }
 
     fn seal(&self, partition: PartitionHash, position: &PartitionPosition) -> String {
@@ -163,7 +214,9 @@ impl PartitionEvents {
             Stage::Following if position.unfinished.is_none() => {}
             Stage::Following => fields.push("f~".to_owned()),
             Stage::Unknown | Stage::Listing => fields.push("l~".to_owned()),
-            Stage::Pruning(after) => fields.extend(["p".to_owned(), encode_sort_key(after.as_ref())]),
+            Stage::Pruning(after) => {
+                fields.extend(["p".to_owned(), encode_sort_key(after.as_ref())])
+            }
         }
         if let Some((first, upto)) = &position.unfinished {
             fields.extend([marker(first), encode_sort_key(upto.as_ref())]);
@@ -178,7 +231,9 @@ impl Render for PartitionEvents {
     fn push(&mut self, out: &mut Vec<u8>, event: FeedEvent<'_, PartitionPositions>) {
         push_event(out, &event, &self.tokens);
         if let FeedEvent::Reset(.., positions) | FeedEvent::Position(positions) = event {
-            let sealed = positions.iter().map(|(partition, position)| self.seal(*partition, position));
+            let sealed = positions
+                .iter()
+                .map(|(partition, position)| self.seal(*partition, position));
             push_id(out, &sealed.collect::<Vec<_>>().join("."));
         }
     }
@@ -203,8 +258,8 @@ struct BucketEvents {
     ids: BucketEventIds,
     /// The feed's last position.
     position: Option<BucketPosition>,
-    /// Whether the client has had an event since its last id. The writes of others move the position too, and an id for
-    /// each move would reveal them.
+    /// Whether the client has had an event since its last id. The writes of others move the
+    /// position too, and an id for each move would reveal them.
     owes_id: bool,
     hasher: RandomState,
     /// Hashes of the latest events, each in the slot of its item's key.
@@ -244,10 +299,12 @@ impl Render for BucketEvents {
         push_event(out, &event, &self.ids.tokens);
         self.owes_id |= out.len() > start;
         match event {
-            // An item is not sent again in the same state: every replica logs a write, at its own time.
+            // An item is not sent again in the same state: every replica logs a write, at its own
+            // time.
             FeedEvent::Item(partition, sort_key, _) => {
                 self.sent.resize(WATCH_SENT_ITEMS, 0);
-                let slot = self.hasher.hash_one((partition.hash, sort_key)) as usize % WATCH_SENT_ITEMS;
+                let slot =
+                    self.hasher.hash_one((partition.hash, sort_key)) as usize % WATCH_SENT_ITEMS;
                 let event = self.hasher.hash_one(&out[start..]);
                 if std::mem::replace(&mut self.sent[slot], event) == event {
                     out.truncate(start);
@@ -258,10 +315,13 @@ impl Render for BucketEvents {
                 self.push(out, FeedEvent::Position(position));
             }
             FeedEvent::Position(position) => {
-                let logs =
-                    |position: &BucketPosition| position.logs.iter().map(|at| at.log).collect::<Vec<_>>();
+                let logs = |position: &BucketPosition| {
+                    position.logs.iter().map(|at| at.log).collect::<Vec<_>>()
+                };
                 let before = self.position.replace(position.clone());
-                if std::mem::take(&mut self.owes_id) || before.as_ref().map(logs) != Some(logs(position)) {
+                if std::mem::take(&mut self.owes_id)
+                    || before.as_ref().map(logs) != Some(logs(position))
+                {
                     self.renew_id(out);
                 }
             }
@@ -283,8 +343,8 @@ impl Render for BucketEvents {
 // part = (latest restore, nonce) (log, offset)*      sealed as a seen marker
 // ```
 //
-// An id has one log for each node, whatever the size of the bucket. Offsets count the writes of all users, so they are
-// encrypted, and the nonce hides whether they have changed.
+// An id has one log for each node, whatever the size of the bucket. Offsets count the writes of all
+// users, so they are encrypted, and the nonce hides whether they have changed.
 
 /// Writes and reads the ids for one prefix of one bucket.
 #[derive(Debug)]
@@ -297,19 +357,36 @@ pub struct BucketEventIds {
 impl BucketEventIds {
     /// The ids are valid at every node that has `tokens`.
     pub fn new(tokens: TokenKey, bucket: BucketId, prefix: &str) -> BucketEventIds {
-        let digest =
-            Sha256::new_with_prefix("event id").chain_update(bucket.0).chain_update(prefix).finalize();
-        BucketEventIds { scope: PartitionHash(std::array::from_fn(|at| digest[at])), tokens }
+        let digest = Sha256::new_with_prefix("event id")
+            .chain_update(bucket.0)
+            .chain_update(prefix)
+            .finalize();
+        BucketEventIds {
+            scope: PartitionHash(std::array::from_fn(|at| digest[at])),
+            tokens,
+        }
     }
 
     /// Reads the id that a client sends back; `None` unless it was issued for this prefix.
     pub fn open(&self, id: &str) -> Option<BucketPosition> {
         let mut fields = id.split('~');
         let mut position = BucketPosition::default();
-        for part in fields.next()?.split('.').take(WATCH_LOGS_MAX.div_ceil(WATCH_LOGS_PER_SEAL)) {
-            let mut pairs = self.tokens.open_marker(self.scope, part).ok()?.seen.into_iter();
+        for part in fields
+            .next()?
+            .split('.')
+            .take(WATCH_LOGS_MAX.div_ceil(WATCH_LOGS_PER_SEAL))
+        {
+            let mut pairs = self
+                .tokens
+                .open_marker(self.scope, part)
+                .ok()?
+                .seen
+                .into_iter();
             position.restored_at_ms = pairs.next()?.0.0;
-            position.logs.extend(pairs.map(|(log, offset)| LogPosition { log: LogId(log.0), offset }));
+            position.logs.extend(pairs.map(|(log, offset)| LogPosition {
+                log: LogId(log.0),
+                offset,
+            }));
         }
         if let Some(key) = fields.next() {
             let key = decode_key(key).filter(|key| key.len() <= PARTITION_KEY_BYTES_MAX)?;
@@ -322,14 +399,20 @@ impl BucketEventIds {
         let part = |first| {
             let logs = position.logs.iter().skip(first).take(WATCH_LOGS_PER_SEAL);
             let pairs = logs.map(|at| (WriterId(at.log.0), at.offset));
-            let seen = std::iter::once((WriterId(position.restored_at_ms), nonce)).chain(pairs).collect();
+            let seen = std::iter::once((WriterId(position.restored_at_ms), nonce))
+                .chain(pairs)
+                .collect();
             self.tokens.seal_marker(self.scope, &SeenMarker { seen })
         };
         let firsts = (0..position.logs.len().clamp(1, WATCH_LOGS_MAX)).step_by(WATCH_LOGS_PER_SEAL);
         let parts = firsts.map(part).collect::<Vec<_>>().join(".");
         match &position.listed_upto {
             Some((key, upto)) => {
-                format!("{parts}~{}~{}", URL_SAFE_NO_PAD.encode(key), encode_sort_key(upto.as_ref()))
+                format!(
+                    "{parts}~{}~{}",
+                    URL_SAFE_NO_PAD.encode(key),
+                    encode_sort_key(upto.as_ref())
+                )
             }
             None => parts,
         }

@@ -1,7 +1,8 @@
-//! The response of a watch: pages of events at the client's pace, until the client, the grant or the node ends.
+//! The response of a watch: pages of events at the client's pace, until the client, the grant or
+//! the node ends.
 //!
-//! Nothing is queued for a slow client. The next page is read only when the connection has taken the previous one, and
-//! then shows the items as they are by that time.
+//! Nothing is queued for a slow client. The next page is read only when the connection has taken
+//! the previous one, and then shows the items as they are by that time.
 
 use crate::budget::Share;
 use crate::http::error::ApiError;
@@ -12,8 +13,8 @@ use crate::http::k2v::pages::{PageEnd, Pages, next_page};
 use crate::http::k2v::rules::check_serving;
 use crate::http::k2v::service::{Admitted, Service};
 use crate::http::limits::{
-    FAN_OUT_BURST, FAN_OUT_PAGE_OVERHEAD, FAN_OUT_TIME_DIVISOR, WATCH_KEEP_ALIVE, WATCH_RETRIES_MAX,
-    WATCH_RETRY_PAUSE,
+    FAN_OUT_BURST, FAN_OUT_PAGE_OVERHEAD, FAN_OUT_TIME_DIVISOR, WATCH_KEEP_ALIVE,
+    WATCH_RETRIES_MAX, WATCH_RETRY_PAUSE,
 };
 use crate::http::response_budget::ResponseBudget;
 use actix_web::HttpResponse;
@@ -46,17 +47,27 @@ pub(super) trait Render: Send + Unpin + 'static {
     fn renew_id(&self, _out: &mut Vec<u8>) {}
 }
 
-/// A feed as pages of text. [`PageEnd::Last`] means that nothing is left for now, and no error is final.
+/// A feed as pages of text. [`PageEnd::Last`] means that nothing is left for now, and no error is
+/// final.
 pub(super) struct Rendered<R: Render> {
     pub(super) feed: R::Feed,
     pub(super) events: R,
-    /// Whether the client has sent an id. If the feed can use nothing of it, it is of another cluster or bucket.
+    /// Whether the client has sent an id. If the feed can use nothing of it, it is of another
+    /// cluster or bucket.
     pub(super) has_id: bool,
 }
 
 impl<R: Render> Pages for Rendered<R> {
-    async fn next_page(&mut self, out: &mut Vec<u8>, item_bytes_max: usize) -> Result<PageEnd, ReadError> {
-        let Rendered { feed, events, has_id } = self;
+    async fn next_page(
+        &mut self,
+        out: &mut Vec<u8>,
+        item_bytes_max: usize,
+    ) -> Result<PageEnd, ReadError> {
+        let Rendered {
+            feed,
+            events,
+            has_id,
+        } = self;
         let mut emit = |mut event: FeedEvent<'_, _>| {
             if let FeedEvent::Reset(None, reason @ ResetReason::New, _) = &mut event
                 && *has_id
@@ -66,7 +77,11 @@ impl<R: Render> Pages for Rendered<R> {
             events.push(out, event);
         };
         let is_last = feed.next_page(item_bytes_max, &mut emit).await?;
-        Ok(if is_last { PageEnd::Last } else { PageEnd::More })
+        Ok(if is_last {
+            PageEnd::Last
+        } else {
+            PageEnd::More
+        })
     }
 }
 
@@ -142,10 +157,14 @@ impl<R: Render> EventStream<R> {
             () = stopping.wait() => return None,
             filled = self.fill(&mut out) => filled,
         };
-        // Checked after the read, so that the chunk holds nothing that was written after a revocation.
+        // Checked after the read, so that the chunk holds nothing that was written after a
+        // revocation.
         if let Err(error) = self.check_grant().and(filled) {
             self.grant.log_stream_failure(&error);
-            let body = error.response(&self.region, &self.raw_path).into_body().try_into_bytes();
+            let body = error
+                .response(&self.region, &self.raw_path)
+                .into_body()
+                .try_into_bytes();
             out = Vec::new();
             push_error(&mut out, &body.unwrap_or_default());
             self.state = State::Over;
@@ -158,7 +177,8 @@ impl<R: Render> EventStream<R> {
         let keep_alive_at = Instant::now() + self.grant.shorten(WATCH_KEEP_ALIVE);
         loop {
             if self.state == State::CaughtUp {
-                // The source is also asked at a timeout, so that it can renew the client's position.
+                // The source is also asked at a timeout, so that it can renew the client's
+                // position.
                 tokio::select! {
                     biased;
                     _ = timeout_at(keep_alive_at, self.source.feed.changed()) => {}
@@ -171,7 +191,8 @@ impl<R: Render> EventStream<R> {
             pace(self.grant.requester().account(), self.last_page).await;
             let page = {
                 // Boxed, so that an idle stream does not carry the memory for it.
-                let mut reading = in_turns(Box::pin(next_page(&mut self.source, out, &self.memory)));
+                let mut reading =
+                    in_turns(Box::pin(next_page(&mut self.source, out, &self.memory)));
                 let page = (&mut reading).await;
                 self.last_page = reading.spent();
                 page
@@ -188,7 +209,9 @@ impl<R: Render> EventStream<R> {
                         return Ok(());
                     }
                 }
-                Err(ApiError::Read(ReadError::Unavailable)) if self.failures < WATCH_RETRIES_MAX => {
+                Err(ApiError::Read(ReadError::Unavailable))
+                    if self.failures < WATCH_RETRIES_MAX =>
+                {
                     self.failures += 1;
                     sleep(WATCH_RETRY_PAUSE).await;
                 }
@@ -228,7 +251,17 @@ pub(super) fn push_event<P>(out: &mut Vec<u8>, event: &FeedEvent<'_, P>, tokens:
             out.extend_from_slice(b"event: item\ndata: {\"pk\":");
             push_string(out, partition.key.as_str());
             let brace = out.len();
-            push_item(out, partition.hash, sort_key, item, tokens, ItemFields { etag: true, values: true });
+            push_item(
+                out,
+                partition.hash,
+                sort_key,
+                item,
+                tokens,
+                ItemFields {
+                    etag: true,
+                    values: true,
+                },
+            );
             out[brace] = b',';
         }
         FeedEvent::Reset(partition, reason, _) => {
@@ -240,7 +273,12 @@ pub(super) fn push_event<P>(out: &mut Vec<u8>, event: &FeedEvent<'_, P>, tokens:
                 ResetReason::Lost => br#","reason":"lost"}"#,
             });
         }
-        FeedEvent::Prune { partition, after, upto, kept } => {
+        FeedEvent::Prune {
+            partition,
+            after,
+            upto,
+            kept,
+        } => {
             out.extend_from_slice(b"event: prune\ndata: {\"pk\":");
             push_string(out, partition.as_str());
             out.extend_from_slice(br#","after":"#);
@@ -248,7 +286,13 @@ pub(super) fn push_event<P>(out: &mut Vec<u8>, event: &FeedEvent<'_, P>, tokens:
             out.extend_from_slice(br#","upto":"#);
             push_optional(out, upto.map(SortKey::as_str));
             out.extend_from_slice(br#","keep":"#);
-            push_base64(out, &kept.iter().flat_map(|key| fnv1a(key).to_be_bytes()).collect::<Vec<u8>>());
+            push_base64(
+                out,
+                &kept
+                    .iter()
+                    .flat_map(|key| fnv1a(key).to_be_bytes())
+                    .collect::<Vec<u8>>(),
+            );
             out.push(b'}');
         }
         FeedEvent::Ready => out.extend_from_slice(b"event: ready\ndata: {}"),
@@ -257,10 +301,12 @@ pub(super) fn push_event<P>(out: &mut Vec<u8>, event: &FeedEvent<'_, P>, tokens:
     out.extend_from_slice(END);
 }
 
-/// FNV-1a with 64 bits, which any client can compute in three lines. A collision keeps a deleted item, and deletes none.
+/// FNV-1a with 64 bits, which any client can compute in three lines. A collision keeps a deleted
+/// item, and deletes none.
 fn fnv1a(key: &str) -> u64 {
-    key.bytes()
-        .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
+    key.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
+    })
 }
 
 fn push_error(out: &mut Vec<u8>, body: &[u8]) {
@@ -273,7 +319,8 @@ fn push_comment(out: &mut Vec<u8>) {
     out.extend_from_slice(b": keep-alive\n\n");
 }
 
-/// Gives the last event of `out` an id. Without an event the id stands alone, which moves the client's position too.
+/// Gives the last event of `out` an id. Without an event the id stands alone, which moves the
+/// client's position too.
 pub(super) fn push_id(out: &mut Vec<u8>, id: &str) {
     if out.ends_with(END) {
         out.pop();
@@ -285,8 +332,9 @@ pub(super) fn push_id(out: &mut Vec<u8>, id: &str) {
 
 // Keeps the watches of all users together within a part of each worker's time.
 //
-// One write can wake thousands of watches, of one user or of many. Turns alone would let that keep every processor busy, and each
-// thread that serves another user would then wait for the operating system. A watch sends present states, so it loses nothing by waiting.
+// One write can wake thousands of watches, of one user or of many. Turns alone would let that keep
+// every processor busy, and each thread that serves another user would then wait for the operating
+// system. A watch sends present states, so it loses nothing by waiting.
 
 thread_local! {
     /// Held by the watch whose page is next.
@@ -295,7 +343,8 @@ thread_local! {
     static PAID_AT: Cell<Instant> = Cell::new(Instant::now());
 }
 
-/// Waits until a watch of `account` may read a page. It pays for its previous one, which took `last_page` of this thread.
+/// Waits until a watch of `account` may read a page. It pays for its previous one, which took
+/// `last_page` of this thread.
 pub(super) async fn pace(account: Account, last_page: Duration) {
     if !account.is_user() {
         return;
@@ -303,8 +352,13 @@ pub(super) async fn pace(account: Account, last_page: Duration) {
     let next = NEXT.with(FairSemaphore::clone);
     let cost = last_page + FAN_OUT_PAGE_OVERHEAD;
     let mut turn = Box::pin(async move {
-        let _permit =
-            next.acquire(Some(account), 1, u64::try_from(cost.as_micros()).unwrap_or(u64::MAX)).await;
+        let _permit = next
+            .acquire(
+                Some(account),
+                1,
+                u64::try_from(cost.as_micros()).unwrap_or(u64::MAX),
+            )
+            .await;
         let now = Instant::now();
         let paid_at = PAID_AT.get().max(now);
         let wait = (paid_at - now).saturating_sub(FAN_OUT_BURST);
@@ -315,7 +369,8 @@ pub(super) async fn pace(account: Account, last_page: Duration) {
         PAID_AT.set(paid_at + cost * FAN_OUT_TIME_DIVISOR);
     });
     if turn.as_mut().now_or_never().is_none() {
-        // In a task, because a response whose client stalls is not polled, and would keep its permit.
+        // In a task, because a response whose client stalls is not polled, and would keep its
+        // permit.
         JoinSet::from_iter([turn]).join_next().await;
     }
 }
@@ -329,7 +384,9 @@ mod tests {
 
     /// Wakes a watch of each user, and counts those that read at once.
     fn unpaced(users: impl IntoIterator<Item = usize>, last_page: Duration) -> usize {
-        let pages = users.into_iter().map(|user| pace(KEY.user("app", &user.to_string()), last_page));
+        let pages = users
+            .into_iter()
+            .map(|user| pace(KEY.user("app", &user.to_string()), last_page));
         pages.filter_map(FutureExt::now_or_never).count()
     }
 
@@ -337,7 +394,10 @@ mod tests {
     async fn watches_wait_by_what_they_cost_together_however_many_users_have_them() {
         let of_one_user = unpaced([0; 2000], Duration::ZERO);
         assert!((100..2000).contains(&of_one_user), "{of_one_user}");
-        assert!(pace(KEY, FAN_OUT_BURST).now_or_never().is_some(), "a key's own watches never wait");
+        assert!(
+            pace(KEY, FAN_OUT_BURST).now_or_never().is_some(),
+            "a key's own watches never wait"
+        );
         sleep(10 * FAN_OUT_BURST).await;
         assert_eq!(unpaced(0..2000, Duration::ZERO), of_one_user);
         sleep(10 * FAN_OUT_BURST).await;

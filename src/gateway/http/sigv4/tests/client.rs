@@ -1,4 +1,5 @@
-//! A signing client that uses plain strings and shares no code with the verification. It can also sign incorrectly.
+//! A signing client that uses plain strings and shares no code with the verification. It can also
+//! sign incorrectly.
 
 use super::super::{
     Authenticated, Authentication, HeaderSource, PayloadCheck, RequestHead, SigV4Error, SignerKey,
@@ -53,7 +54,8 @@ impl Request {
     }
 
     pub(super) fn with(mut self, name: &str, value: &str) -> Self {
-        self.headers.push((name.to_owned(), value.as_bytes().to_vec()));
+        self.headers
+            .push((name.to_owned(), value.as_bytes().to_vec()));
         self
     }
 
@@ -63,7 +65,11 @@ impl Request {
     }
 
     pub(super) fn with_query(mut self, more: &str) -> Self {
-        self.query = if self.query.is_empty() { more.to_owned() } else { format!("{}&{more}", self.query) };
+        self.query = if self.query.is_empty() {
+            more.to_owned()
+        } else {
+            format!("{}&{more}", self.query)
+        };
         self
     }
 
@@ -72,17 +78,28 @@ impl Request {
         let before = (self.query.clone(), self.headers.clone());
         self.query = self.query.replace(from, to);
         for (_, value) in &mut self.headers {
-            *value = String::from_utf8_lossy(value).replace(from, to).into_bytes();
+            *value = String::from_utf8_lossy(value)
+                .replace(from, to)
+                .into_bytes();
         }
-        assert_ne!(before, (self.query.clone(), self.headers.clone()), "'{from}' is not in the request");
+        assert_ne!(
+            before,
+            (self.query.clone(), self.headers.clone()),
+            "'{from}' is not in the request"
+        );
         self
     }
 
     pub(super) fn signed(self, how: &Signing<'_>) -> Self {
-        let payload = how.payload.map_or_else(|| hex::encode(Sha256::digest(&self.body)), str::to_owned);
+        let payload = how
+            .payload
+            .map_or_else(|| hex::encode(Sha256::digest(&self.body)), str::to_owned);
         let request = self.with("x-amz-date", how.date);
-        let request =
-            if how.states_payload { request.with("x-amz-content-sha256", &payload) } else { request };
+        let request = if how.states_payload {
+            request.with("x-amz-content-sha256", &payload)
+        } else {
+            request
+        };
         let names = how.signed_names(&request);
         let signature = how.signature(&request, &names, &payload);
         let credential = how.credential();
@@ -125,7 +142,9 @@ impl Request {
     }
 
     pub(super) fn needs_its_body(&self) -> Result<bool, SigV4Error> {
-        self.verify_head(NOW_S, |authentication| matches!(authentication, Authentication::Unproven(_)))
+        self.verify_head(NOW_S, |authentication| {
+            matches!(authentication, Authentication::Unproven(_))
+        })
     }
 
     fn verify_head<T>(
@@ -139,8 +158,10 @@ impl Request {
             raw_query: &self.query,
             headers: &self.headers,
         };
-        let config =
-            VerifierConfig { region: REGION.to_owned(), clock_window: Duration::from_secs(WINDOW_S) };
+        let config = VerifierConfig {
+            region: REGION.to_owned(),
+            clock_window: Duration::from_secs(WINDOW_S),
+        };
         authenticate(&head, now_s, &config, |id| (id == KEY_ID).then_some(Key)).map(then)
     }
 }
@@ -188,22 +209,42 @@ impl Signing<'_> {
     };
 
     fn credential(&self) -> String {
-        [self.key_id, self.day, self.region, self.service, self.terminator].join("/")
+        [
+            self.key_id,
+            self.day,
+            self.region,
+            self.service,
+            self.terminator,
+        ]
+        .join("/")
     }
 
     fn signed_names(&self, request: &Request) -> String {
-        let mut names: Vec<_> = request.headers.iter().map(|(name, _)| name.as_str()).collect();
+        let mut names: Vec<_> = request
+            .headers
+            .iter()
+            .map(|(name, _)| name.as_str())
+            .collect();
         names.sort_unstable();
         names.dedup();
         self.names.map_or_else(|| names.join(";"), str::to_owned)
     }
 
     fn signature(&self, request: &Request, names: &str, payload: &str) -> String {
-        let mut canonical =
-            format!("{}\n{}\n{}\n", request.method, encoded_path(&request.path), sorted(&request.query));
+        let mut canonical = format!(
+            "{}\n{}\n{}\n",
+            request.method,
+            encoded_path(&request.path),
+            sorted(&request.query)
+        );
         for name in names.split(';') {
-            let values = request.headers.iter().filter(|(present, _)| present == name);
-            let values: Vec<_> = values.map(|(_, value)| String::from_utf8_lossy(value)).collect();
+            let values = request
+                .headers
+                .iter()
+                .filter(|(present, _)| present == name);
+            let values: Vec<_> = values
+                .map(|(_, value)| String::from_utf8_lossy(value))
+                .collect();
             writeln!(canonical, "{name}:{}", values.join(",")).expect("a string takes everything");
         }
         write!(canonical, "\n{names}\n{payload}").expect("a string takes everything");
@@ -212,7 +253,9 @@ impl Signing<'_> {
         let to_sign = format!("AWS4-HMAC-SHA256\n{}\n{scope}\n{hash}", self.date);
         let key = [self.day, self.region, self.service, self.terminator]
             .iter()
-            .fold(format!("AWS4{}", self.secret).into_bytes(), |key, part| hmac(&key, part));
+            .fold(format!("AWS4{}", self.secret).into_bytes(), |key, part| {
+                hmac(&key, part)
+            });
         hex::encode(hmac(&key, &to_sign))
     }
 }
@@ -234,10 +277,17 @@ fn encoded_path(path: &str) -> String {
     })
 }
 
-/// The tests of this client write their queries in canonical encoding, so sorting is all that is left.
+/// The tests of this client write their queries in canonical encoding, so sorting is all that is
+/// left.
 fn sorted(query: &str) -> String {
     let segments = query.split('&').filter(|segment| !segment.is_empty());
-    let mut pairs: Vec<_> = segments.map(|pair| pair.split_once('=').unwrap_or((pair, ""))).collect();
+    let mut pairs: Vec<_> = segments
+        .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+        .collect();
     pairs.sort_unstable();
-    pairs.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join("&")
+    pairs
+        .iter()
+        .map(|(name, value)| format!("{name}={value}"))
+        .collect::<Vec<_>>()
+        .join("&")
 }

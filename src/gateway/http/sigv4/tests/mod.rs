@@ -1,5 +1,5 @@
-//! The verification as a whole, against published vectors, against another implementation, and against hostile
-//! requests.
+//! The verification as a whole, against published vectors, against another implementation, and
+//! against hostile requests.
 
 mod actix;
 mod client;
@@ -14,7 +14,10 @@ use client::Request;
 
 #[track_caller]
 fn check(request: &Request, expect: &Result<PayloadCheck, SigV4Error>) {
-    assert_eq!(&request.verify().map(|authenticated| authenticated.payload), expect);
+    assert_eq!(
+        &request.verify().map(|authenticated| authenticated.payload),
+        expect
+    );
 }
 
 #[track_caller]

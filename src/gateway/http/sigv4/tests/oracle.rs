@@ -1,4 +1,5 @@
-//! This server accepts every request that a widely used client library signs, and refuses it after any change.
+//! This server accepts every request that a widely used client library signs, and refuses it after
+//! any change.
 
 use super::super::{PayloadCheck, SigV4Error};
 use super::client::{KEY_ID, NOW_S, REGION, Request, SECRET};
@@ -13,13 +14,18 @@ use sha2::{Digest, Sha256};
 use std::time::{Duration, UNIX_EPOCH};
 
 /// Adds the headers or parameters that the library's signer returns.
-fn signed_by_library(mut request: Request, location: SignatureLocation, body: SignableBody<'_>) -> Request {
+fn signed_by_library(
+    mut request: Request,
+    location: SignatureLocation,
+    body: SignableBody<'_>,
+) -> Request {
     let mut settings = SigningSettings::default();
     settings.percent_encoding_mode = PercentEncodingMode::Double;
     settings.uri_path_normalization_mode = UriPathNormalizationMode::Disabled;
     settings.payload_checksum_kind = PayloadChecksumKind::XAmzSha256;
     settings.signature_location = location;
-    settings.expires_in = (location == SignatureLocation::QueryParams).then_some(Duration::from_secs(900));
+    settings.expires_in =
+        (location == SignatureLocation::QueryParams).then_some(Duration::from_secs(900));
     let identity = Credentials::new(KEY_ID, SECRET, None, None, "test").into();
     let params = v4::SigningParams::builder()
         .identity(&identity)
@@ -32,9 +38,13 @@ fn signed_by_library(mut request: Request, location: SignatureLocation, body: Si
         .into();
     let target = format!("http://k2v.example:3904{}?{}", request.path, request.query);
     let text = |value| std::str::from_utf8(value).expect("text");
-    let headers: Vec<_> = request.headers.iter().map(|(name, value)| (name.as_str(), text(value))).collect();
-    let signable =
-        SignableRequest::new(&request.method, target, headers.into_iter(), body).expect("a request");
+    let headers: Vec<_> = request
+        .headers
+        .iter()
+        .map(|(name, value)| (name.as_str(), text(value)))
+        .collect();
+    let signable = SignableRequest::new(&request.method, target, headers.into_iter(), body)
+        .expect("a request");
     let (instructions, _signature) = sign(signable, &params).expect("a signature").into_parts();
     let (headers, parameters) = instructions.into_parts();
     for header in headers {
@@ -52,7 +62,11 @@ fn escaped(text: &str, also: impl Fn(u8) -> bool) -> String {
     let escape = |byte: u8| {
         if must(byte) || (also(byte) && !byte.is_ascii_alphanumeric()) {
             // Both cases of hex digits are seen on the wire.
-            if byte.is_multiple_of(2) { format!("%{byte:02X}") } else { format!("%{byte:02x}") }
+            if byte.is_multiple_of(2) {
+                format!("%{byte:02X}")
+            } else {
+                format!("%{byte:02x}")
+            }
         } else {
             char::from(byte).to_string()
         }
@@ -60,7 +74,8 @@ fn escaped(text: &str, also: impl Fn(u8) -> bool) -> String {
     text.bytes().map(escape).collect()
 }
 
-/// Texts that have tripped canonicalisers: dots, slashes, quotes, spaces, signs of the query syntax, emoji.
+/// Texts that have tripped canonicalisers: dots, slashes, quotes, spaces, signs of the query
+/// syntax, emoji.
 fn tricky_text() -> impl Strategy<Value = String> {
     let piece = prop_oneof![
         "[a-zA-Z0-9]{1,6}",
@@ -79,7 +94,8 @@ fn tricky_text() -> impl Strategy<Value = String> {
 }
 
 prop_compose! {
-    /// Slashes stay slashes or become `%2F`; so do the other characters that a path may hold either way.
+    /// Slashes stay slashes or become `%2F`; so do the other characters that a path may hold either
+    /// way.
     fn path()(text in tricky_text(), escapes_more in any::<bool>(), keeps_slashes in any::<bool>()) -> String {
         let escaped = escaped(&text, |byte| escapes_more && (byte != b'/' || !keeps_slashes));
         format!("/bucket/{}", escaped.replace('?', "%3F"))
@@ -114,10 +130,10 @@ fn headers() -> impl Strategy<Value = Vec<(String, String)>> {
         Just("content-type".to_owned()),
         Just("x-garage-causality-token".to_owned()),
         Just("x-amz-meta-note".to_owned()),
-        "[a-w][a-z0-9-]{0,8}"
-            .prop_filter("these two the client sets, others the library leaves unsigned", |name| {
-                !["host", "authorization"].contains(&name.as_str())
-            }),
+        "[a-w][a-z0-9-]{0,8}".prop_filter(
+            "these two the client sets, others the library leaves unsigned",
+            |name| { !["host", "authorization"].contains(&name.as_str()) }
+        ),
     ];
     prop::collection::vec((name, "[ -~]{0,20}"), 0..6)
 }
@@ -143,8 +159,11 @@ fn with_one_change(request: &Request, place: prop::sample::Index) -> Request {
         1 => changed.path.push('~'),
         2 => changed = changed.with_query("added=1"),
         _ => {
-            let header =
-                changed.headers.iter_mut().find(|(name, _)| name == "host").expect("there is a host");
+            let header = changed
+                .headers
+                .iter_mut()
+                .find(|(name, _)| name == "host")
+                .expect("there is a host");
             header.1.push(b'x');
         }
     }

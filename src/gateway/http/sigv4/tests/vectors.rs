@@ -1,7 +1,9 @@
-//! The public test vectors for AWS Signature Version 4, in `tests/vectors/sigv4` (see NOTICE there).
+//! The public test vectors for AWS Signature Version 4, in `tests/vectors/sigv4` (see NOTICE
+//! there).
 //!
-//! They are for a service named `service` whose paths are normalised and whose payloads need no header, so they
-//! test the canonical request, the string to sign and the signature, each by itself.
+//! They are for a service named `service` whose paths are normalised and whose payloads need no
+//! header, so they test the canonical request, the string to sign and the signature, each by
+//! itself.
 
 use super::super::canonical::CanonicalParts;
 use super::super::credentials::Claim;
@@ -13,8 +15,8 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-/// The vectors that demand a normalised path. This project signs the path as it came, so they must come out as
-/// the unnormalised vector for the same request does.
+/// The vectors that demand a normalised path. This project signs the path as it came, so they must
+/// come out as the unnormalised vector for the same request does.
 const NORMALISED: [&str; 6] = [
     "get-relative-normalized",
     "get-relative-relative-normalized",
@@ -24,13 +26,16 @@ const NORMALISED: [&str; 6] = [
     "get-slashes-normalized",
 ];
 
-/// A session token added to the query after signing: this project leaves no parameter but the signature unsigned.
+/// A session token added to the query after signing: this project leaves no parameter but the
+/// signature unsigned.
 const TOKEN_AFTER_SIGNING: &str = "post-sts-header-after";
 
 const FORMS: [&str; 2] = ["header", "query"];
 
 fn folder() -> PathBuf {
-    [env!("CARGO_MANIFEST_DIR"), "../../tests/vectors/sigv4"].iter().collect()
+    [env!("CARGO_MANIFEST_DIR"), "../../tests/vectors/sigv4"]
+        .iter()
+        .collect()
 }
 
 fn read(vector: &str, file: &str) -> String {
@@ -73,7 +78,8 @@ impl Request {
 
 /// What this project makes of a signed request: canonical request, string to sign, signature.
 fn computed(request: &Request) -> [String; 3] {
-    let mut headers = Headers::collect(&request.headers).expect("no header that decides is repeated");
+    let mut headers =
+        Headers::collect(&request.headers).expect("no header that decides is repeated");
     let mut query = CanonicalQuery::default();
     query.read(&request.query).expect("a query");
     let claim = match headers.authorization {
@@ -90,7 +96,9 @@ fn computed(request: &Request) -> [String; 3] {
         signed_headers: &claim.signed_headers,
     };
     let mut canonical = Vec::new();
-    parts.write(&mut headers, &mut canonical).expect("every signed header is there");
+    parts
+        .write(&mut headers, &mut canonical)
+        .expect("every signed header is there");
     canonical.extend_from_slice(payload_hash);
     let mut to_sign = Vec::new();
     let hash = Sha256::digest(&canonical).into();
@@ -112,19 +120,32 @@ fn signed(vector: &str, form: &str) -> Request {
 }
 
 fn all_vectors() -> BTreeSet<String> {
-    let entries =
-        std::fs::read_dir(folder()).expect("the vectors are there").map(|entry| entry.expect("an entry"));
+    let entries = std::fs::read_dir(folder())
+        .expect("the vectors are there")
+        .map(|entry| entry.expect("an entry"));
     let folders = entries.filter(|entry| entry.file_type().expect("a type").is_dir());
-    folders.map(|entry| entry.file_name().into_string().expect("a name")).collect()
+    folders
+        .map(|entry| entry.file_name().into_string().expect("a name"))
+        .collect()
 }
 
 #[test]
 fn every_vector_that_does_not_normalise_comes_out_as_published() {
     let vectors = all_vectors();
     assert_eq!(vectors.len(), 38);
-    for vector in vectors.iter().filter(|vector| !NORMALISED.contains(&vector.as_str())) {
-        for form in FORMS.iter().filter(|form| (vector.as_str(), **form) != (TOKEN_AFTER_SIGNING, "query")) {
-            assert_eq!(computed(&signed(vector, form)), published(vector, form), "{vector}, {form}");
+    for vector in vectors
+        .iter()
+        .filter(|vector| !NORMALISED.contains(&vector.as_str()))
+    {
+        for form in FORMS
+            .iter()
+            .filter(|form| (vector.as_str(), **form) != (TOKEN_AFTER_SIGNING, "query"))
+        {
+            assert_eq!(
+                computed(&signed(vector, form)),
+                published(vector, form),
+                "{vector}, {form}"
+            );
         }
     }
 }
@@ -136,7 +157,11 @@ fn a_vector_that_normalises_comes_out_as_its_unnormalised_twin() {
         for form in FORMS {
             let ours = computed(&signed(vector, form));
             assert_eq!(ours, published(&twin, form), "{vector}, {form}");
-            assert_ne!(ours, published(vector, form), "{vector} is listed as differing, {form}");
+            assert_ne!(
+                ours,
+                published(vector, form),
+                "{vector} is listed as differing, {form}"
+            );
         }
     }
 }
@@ -145,8 +170,14 @@ fn a_vector_that_normalises_comes_out_as_its_unnormalised_twin() {
 fn a_session_token_added_to_the_query_after_signing_breaks_the_signature() {
     let request = signed(TOKEN_AFTER_SIGNING, "query");
     assert_ne!(computed(&request), published(TOKEN_AFTER_SIGNING, "query"));
-    let kept: Vec<_> =
-        request.query.split('&').filter(|pair| !pair.starts_with("X-Amz-Security-Token")).collect();
-    let without = Request { query: kept.join("&"), ..request };
+    let kept: Vec<_> = request
+        .query
+        .split('&')
+        .filter(|pair| !pair.starts_with("X-Amz-Security-Token"))
+        .collect();
+    let without = Request {
+        query: kept.join("&"),
+        ..request
+    };
     assert_eq!(computed(&without), published(TOKEN_AFTER_SIGNING, "query"));
 }

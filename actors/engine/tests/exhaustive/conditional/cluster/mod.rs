@@ -13,11 +13,13 @@ use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, SortK
 use troupe_causality::{Context, Item, Value};
 use troupe_control::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
 use troupe_quorum::message::transaction::{
-    Idempotency, ItemAction, ItemOperation, RequestOutcome, TakeKind, TakeQuery, Transaction, TransactionBody,
+    Idempotency, ItemAction, ItemOperation, RequestOutcome, TakeKind, TakeQuery, Transaction,
+    TransactionBody,
 };
 use troupe_shard::{
-    Condition, Effect, Event, ItemState, ItemWrite, PeerSide, Register, RegisterRequest, RequestId, RoundEnd,
-    ShardCore, ShardLimits, Staged, States, Transition, UnknownCause, WriteError, WritePlan,
+    Condition, Effect, Event, ItemState, ItemWrite, PeerSide, Register, RegisterRequest, RequestId,
+    RoundEnd, ShardCore, ShardLimits, Staged, States, Transition, UnknownCause, WriteError,
+    WritePlan,
 };
 use troupe_store::lane::{BatchId, Fence};
 use troupe_store::outcomes::{KnownOutcome, TransactionId};
@@ -39,10 +41,17 @@ const SORT_KEYS: [&str; 3] = ["k", "m", "n"];
 const ITEM: usize = 0;
 const COUNTERS: [usize; 2] = [1, 2];
 
-const ID: TransactionId = TransactionId { time_ms: NOW.0, hash: [1; 16] };
+const ID: TransactionId = TransactionId {
+    time_ms: NOW.0,
+    hash: [1; 16],
+};
 
-static PARTITION: LazyLock<Partition> =
-    LazyLock::new(|| Partition::new(BucketId([1; 32]), PartitionKey::new("p").expect("it is short")));
+static PARTITION: LazyLock<Partition> = LazyLock::new(|| {
+    Partition::new(
+        BucketId([1; 32]),
+        PartitionKey::new("p").expect("it is short"),
+    )
+});
 
 /// A client with one request.
 #[derive(Clone, Copy)]
@@ -58,7 +67,8 @@ pub(crate) struct Racer {
     pub(crate) waits: bool,
     /// Whether its leader may make an offer.
     pub(crate) offers: bool,
-    /// Whether it runs to its end in one step. What it sends to replicas other than its peers is lost.
+    /// Whether it runs to its end in one step. What it sends to replicas other than its peers is
+    /// lost.
     pub(crate) runs_alone: bool,
 }
 
@@ -71,7 +81,10 @@ pub(crate) enum Wish {
     /// The group without requests that finishes an idle proposal.
     Nothing,
     /// Adds 1 to both counters, if the condition holds for the item. All copies have the id [`ID`].
-    Count { condition: Option<Condition>, copies: usize },
+    Count {
+        condition: Option<Condition>,
+        copies: usize,
+    },
     /// Reads both counters.
     Read,
     /// Takes the item, with the candidates of its leader's replica and the id [`ID`].
@@ -192,10 +205,24 @@ struct Message {
 
 #[derive(Clone, Debug)]
 enum Body {
-    Register { racer: usize, phase: PhaseId, request: RegisterRequest },
-    Store { racer: usize, phase: PhaseId, states: Arc<States> },
-    Settle { racer: usize, register: Register },
-    Merge { batch: BatchId, states: States },
+    Register {
+        racer: usize,
+        phase: PhaseId,
+        request: RegisterRequest,
+    },
+    Store {
+        racer: usize,
+        phase: PhaseId,
+        states: Arc<States>,
+    },
+    Settle {
+        racer: usize,
+        register: Register,
+    },
+    Merge {
+        batch: BatchId,
+        states: States,
+    },
 }
 
 fn id(node: usize) -> NodeId {
@@ -207,7 +234,10 @@ fn sort_key(row: usize) -> SortKey {
 }
 
 fn row_of(sort_key: &SortKey) -> usize {
-    SORT_KEYS.iter().position(|key| *key == sort_key.as_str()).expect("no racer names another key")
+    SORT_KEYS
+        .iter()
+        .position(|key| *key == sort_key.as_str())
+        .expect("no racer names another key")
 }
 
 fn hash_of(value: &impl Hash) -> u64 {
@@ -217,24 +247,48 @@ fn hash_of(value: &impl Hash) -> u64 {
 }
 
 fn layouts(versions: &[&[usize]]) -> Vec<Layout> {
-    let role = NodeRole { zone: "zone".to_owned(), capacity_bytes: Some(1 << 30), tags: Vec::new() };
+    let role = NodeRole {
+        zone: "zone".to_owned(),
+        capacity_bytes: Some(1 << 30),
+        tags: Vec::new(),
+    };
     let mut all: Vec<Arc<LayoutVersion>> = Vec::new();
     for nodes in versions {
-        let last = all.last().cloned().unwrap_or_else(|| Arc::new(LayoutVersion::empty()));
-        let mut roles: BTreeMap<_, _> = last.roles.keys().map(|node| (*node, StagedRole::Remove)).collect();
-        roles.extend(nodes.iter().map(|node| (id(*node), StagedRole::Assign(role.clone()))));
+        let last = all
+            .last()
+            .cloned()
+            .unwrap_or_else(|| Arc::new(LayoutVersion::empty()));
+        let mut roles: BTreeMap<_, _> = last
+            .roles
+            .keys()
+            .map(|node| (*node, StagedRole::Remove))
+            .collect();
+        roles.extend(
+            nodes
+                .iter()
+                .map(|node| (id(*node), StagedRole::Assign(role.clone()))),
+        );
         let version = last.next(&roles, LayoutParameters::replicated(nodes.len() as u8));
         all.push(Arc::new(version.expect("there is a node for each replica")));
     }
-    (1..=all.len()).map(|known| Layout::of(all[..known].to_vec(), BTreeMap::new(), 0)).collect()
+    (1..=all.len())
+        .map(|known| Layout::of(all[..known].to_vec(), BTreeMap::new(), 0))
+        .collect()
 }
 
 impl Node {
     fn new(node: usize, epoch: u64) -> Node {
         let shard = PARTITION.shard();
         let epoch = Epoch(100 * epoch + node as u64);
-        let shard =
-            ShardCore::open(shard, id(node), None, epoch, ShardLimits::default(), Fence::first(0), [7; 32]);
+        let shard = ShardCore::open(
+            shard,
+            id(node),
+            None,
+            epoch,
+            ShardLimits::default(),
+            Fence::first(0),
+            [7; 32],
+        );
         Node {
             shard,
             rows: Default::default(),
@@ -249,8 +303,16 @@ impl Node {
     fn stage_plain(&mut self, racer: usize, layout: Layout) -> Result<Staged, WriteError> {
         let partition = PARTITION.clone();
         let value = Value::Bytes(vec![racer as u8].into());
-        let write = ItemWrite { partition, sort_key: sort_key(ITEM), context: Context::empty(), value };
-        self.shard.stage(NOW, &[write], WritePlan::new(layout), &mut |_| Ok(Some(self.rows[ITEM].clone())))
+        let write = ItemWrite {
+            partition,
+            sort_key: sort_key(ITEM),
+            context: Context::empty(),
+            value,
+        };
+        self.shard
+            .stage(NOW, &[write], WritePlan::new(layout), &mut |_| {
+                Ok(Some(self.rows[ITEM].clone()))
+            })
     }
 
     fn take(&self) -> QueuedTransaction {
@@ -264,19 +326,39 @@ impl Node {
         );
         let transaction = Arc::new(Transaction {
             partition: PARTITION.clone(),
-            once: Some(Idempotency { id: ID, fingerprint: [0; 8] }),
-            body: TransactionBody::Take(TakeQuery { kind, items_max: 1, will_wait: false }),
+            once: Some(Idempotency {
+                id: ID,
+                fingerprint: [0; 8],
+            }),
+            body: TransactionBody::Take(TakeQuery {
+                kind,
+                items_max: 1,
+                will_wait: false,
+            }),
             answer_bytes_max: usize::MAX,
             quota: None,
         });
-        QueuedTransaction { transaction, candidates: Some(candidates.into()), quota: None, may_record: true }
+        QueuedTransaction {
+            transaction,
+            candidates: Some(candidates.into()),
+            quota: None,
+            may_record: true,
+        }
     }
 
     /// Some of its rows, as anti-entropy sends them.
     fn states(&self, rows: &[usize]) -> States {
-        let state =
-            |row: &usize| ItemState::new(PARTITION.clone(), sort_key(*row), self.rows[*row].encode().into());
-        States::new(self.shard.clock().advertised(), rows.iter().filter_map(state).collect())
+        let state = |row: &usize| {
+            ItemState::new(
+                PARTITION.clone(),
+                sort_key(*row),
+                self.rows[*row].encode().into(),
+            )
+        };
+        States::new(
+            self.shard.clock().advertised(),
+            rows.iter().filter_map(state).collect(),
+        )
     }
 }
 
@@ -294,27 +376,65 @@ impl Wish {
             Wish::Take => return vec![leader.take()],
             Wish::Create => {
                 let set = ItemAction::Set(Value::Bytes(vec![racer as u8].into()));
-                (vec![operation(ITEM, Some(Condition::Absent), Some(set))], None, 1)
+                (
+                    vec![operation(ITEM, Some(Condition::Absent), Some(set))],
+                    None,
+                    1,
+                )
             }
             Wish::Count { condition, copies } => {
-                let add = ItemAction::Add { amount: 1, min: None, max: None, expiry: None };
-                let mut operations = Vec::from(COUNTERS.map(|row| operation(row, None, Some(add.clone()))));
+                let add = ItemAction::Add {
+                    amount: 1,
+                    min: None,
+                    max: None,
+                    expiry: None,
+                };
+                let mut operations =
+                    Vec::from(COUNTERS.map(|row| operation(row, None, Some(add.clone()))));
                 operations.extend(condition.map(|_| operation(ITEM, condition, None)));
-                (operations, Some(Idempotency { id: ID, fingerprint: [0; 8] }), copies)
+                (
+                    operations,
+                    Some(Idempotency {
+                        id: ID,
+                        fingerprint: [0; 8],
+                    }),
+                    copies,
+                )
             }
-            Wish::Read => (COUNTERS.map(|row| operation(row, None, None)).into(), None, 1),
+            Wish::Read => (
+                COUNTERS.map(|row| operation(row, None, None)).into(),
+                None,
+                1,
+            ),
         };
         let partition = PARTITION.clone();
         let body = TransactionBody::Operations(operations);
-        let transaction =
-            Arc::new(Transaction { partition, once, body, answer_bytes_max: usize::MAX, quota: None });
-        vec![QueuedTransaction { transaction, candidates: None, quota: None, may_record: true }; copies]
+        let transaction = Arc::new(Transaction {
+            partition,
+            once,
+            body,
+            answer_bytes_max: usize::MAX,
+            quota: None,
+        });
+        vec![
+            QueuedTransaction {
+                transaction,
+                candidates: None,
+                quota: None,
+                may_record: true
+            };
+            copies
+        ]
     }
 }
 
 impl Cluster {
     pub(crate) fn new(versions: &'static [&'static [usize]], racers: &'static [Racer]) -> Cluster {
-        let nodes = versions.iter().flat_map(|nodes| *nodes).max().map_or(0, |last| last + 1);
+        let nodes = versions
+            .iter()
+            .flat_map(|nodes| *nodes)
+            .max()
+            .map_or(0, |last| last + 1);
         Cluster {
             racers,
             layouts: Rc::new(layouts(versions)),
@@ -350,7 +470,8 @@ impl Cluster {
         for (message, sent) in self.messages.iter().enumerate() {
             steps.push(Step::Arrive { message });
             steps.extend(
-                (sent.is_awaited && self.timeouts < bounds.timeouts).then_some(Step::TimeOut { message }),
+                (sent.is_awaited && self.timeouts < bounds.timeouts)
+                    .then_some(Step::TimeOut { message }),
             );
         }
         for node in (0..self.nodes.len()).filter(|node| self.nodes[*node].deciding.is_some()) {
@@ -363,7 +484,8 @@ impl Cluster {
                 steps.push(Step::Purge { node: at });
             }
             if self.repairs < bounds.repairs && !node.rows[COUNTERS[0]].is_empty() {
-                let lacking = (0..self.nodes.len()).filter(|to| self.nodes[*to].rows[COUNTERS[0]].is_empty());
+                let lacking =
+                    (0..self.nodes.len()).filter(|to| self.nodes[*to].rows[COUNTERS[0]].is_empty());
                 steps.extend(lacking.map(|to| Step::Repair { from: at, to }));
             }
         }
@@ -394,7 +516,11 @@ impl Cluster {
                 self.timeouts += 1;
                 Rc::make_mut(&mut self.messages[message]).is_awaited = false;
                 let message = Rc::clone(&self.messages[message]);
-                self.reply(&message, Err(WriteError::Unknown(UnknownCause::Timeout)), None);
+                self.reply(
+                    &message,
+                    Err(WriteError::Unknown(UnknownCause::Timeout)),
+                    None,
+                );
             }
             Step::Crash { node } => {
                 self.crashes += 1;
@@ -426,7 +552,8 @@ impl Cluster {
             Step::Wipe => self.wipe(),
             Step::Compare { with } => self.compare(with),
         }
-        self.messages.sort_by_key(|message| (message.hash, message.is_awaited));
+        self.messages
+            .sort_by_key(|message| (message.hash, message.is_awaited));
     }
 
     pub(crate) fn fingerprint(&self) -> u64 {
@@ -434,20 +561,51 @@ impl Cluster {
             let register = node.shard.register();
             let may_vote = node.shard.status().may_vote();
             let outcome = (discriminant(&node.outcome), node.outcome.bytes());
-            (node.rows.each_ref().map(Item::encode), outcome, register.encode(), may_vote, node.inputs)
+            (
+                node.rows.each_ref().map(Item::encode),
+                outcome,
+                register.encode(),
+                may_vote,
+                node.inputs,
+            )
         };
         let nodes: Vec<_> = self.nodes.iter().map(node).collect();
-        let messages: Vec<_> =
-            self.messages.iter().map(|message| (message.hash, message.is_awaited)).collect();
+        let messages: Vec<_> = self
+            .messages
+            .iter()
+            .map(|message| (message.hash, message.is_awaited))
+            .collect();
         let outcome = |outcome: &Option<Result<(), WriteError>>| {
-            outcome.as_ref().map(|outcome| outcome.as_ref().map_err(discriminant).copied())
+            outcome
+                .as_ref()
+                .map(|outcome| outcome.as_ref().map_err(discriminant).copied())
         };
         let outcomes: Vec<_> = self.outcomes.iter().map(outcome).collect();
-        let faults =
-            (self.timeouts, self.crashes, self.stalls, self.hedges, &self.handed_over, &self.uncompared);
-        let counted =
-            (&self.counts, &self.answers, &self.reads, &self.found_nothing, self.purges, self.repairs);
-        hash_of(&(nodes, messages, outcomes, &self.acknowledged_before, &self.ever_stored, counted, faults))
+        let faults = (
+            self.timeouts,
+            self.crashes,
+            self.stalls,
+            self.hedges,
+            &self.handed_over,
+            &self.uncompared,
+        );
+        let counted = (
+            &self.counts,
+            &self.answers,
+            &self.reads,
+            &self.found_nothing,
+            self.purges,
+            self.repairs,
+        );
+        hash_of(&(
+            nodes,
+            messages,
+            outcomes,
+            &self.acknowledged_before,
+            &self.ever_stored,
+            counted,
+            faults,
+        ))
     }
 
     fn node(&mut self, node: usize) -> &mut Node {
@@ -461,7 +619,11 @@ impl Cluster {
     fn begin(&mut self) {
         let number = self.outcomes.len();
         let racer = self.racers[self.outcomes.len()];
-        self.acknowledged_before.push(self.acknowledged().filter(|wish| *wish != Wish::Read).count());
+        self.acknowledged_before.push(
+            self.acknowledged()
+                .filter(|wish| *wish != Wish::Read)
+                .count(),
+        );
         self.outcomes.push(None);
         let layout = self.layout(&racer);
         if racer.wish == Wish::Plain {
@@ -474,7 +636,15 @@ impl Cluster {
         let leader = number as u64 + 1;
         let node = id(racer.node);
         let may_offer = racer.offers;
-        let plan = DecisionPlan { node, shard: PARTITION.shard(), layout, peers, leader, limits, may_offer };
+        let plan = DecisionPlan {
+            node,
+            shard: PARTITION.shard(),
+            layout,
+            peers,
+            leader,
+            limits,
+            may_offer,
+        };
         let requests = racer.wish.requests(number, &self.nodes[racer.node]);
         let (decision, effects) = Decision::start(self.nodes[racer.node].term, plan, requests);
         self.node(racer.node).deciding = Some((number, decision));
@@ -483,31 +653,79 @@ impl Cluster {
 
     fn send(&mut self, from: usize, to: usize, body: Body) {
         let hash = hash_of(&(from, to, format!("{body:?}")));
-        self.messages.push(Rc::new(Message { from, to, body, is_awaited: true, hash }));
+        self.messages.push(Rc::new(Message {
+            from,
+            to,
+            body,
+            is_awaited: true,
+            hash,
+        }));
     }
 
     fn leader_steps(&mut self, at: usize, racer: usize, event: leader::Event) {
         let node = self.node(at);
-        let Some((_, decision)) = node.deciding.as_mut().filter(|(deciding, _)| *deciding == racer) else {
+        let Some((_, decision)) = node
+            .deciding
+            .as_mut()
+            .filter(|(deciding, _)| *deciding == racer)
+        else {
             return;
         };
         node.inputs = hash_of(&(node.inputs, format!("{event:?}")));
-        let effects = decision.step(LeaderTime { wall: NOW, cluster: NOW.into(), jobs: NOW }, event);
+        let effects = decision.step(
+            LeaderTime {
+                wall: NOW,
+                cluster: NOW.into(),
+                jobs: NOW,
+            },
+            event,
+        );
         self.run(at, racer, effects);
     }
 
     fn run(&mut self, at: usize, racer: usize, effects: Vec<leader::Effect>) {
         for effect in effects {
             match effect {
-                leader::Effect::Ask { phase, node, request } => {
-                    self.send(at, usize::from(node.0[0]) - 1, Body::Register { racer, phase, request });
+                leader::Effect::Ask {
+                    phase,
+                    node,
+                    request,
+                } => {
+                    self.send(
+                        at,
+                        usize::from(node.0[0]) - 1,
+                        Body::Register {
+                            racer,
+                            phase,
+                            request,
+                        },
+                    );
                 }
                 leader::Effect::Store(phase, states, _) => {
-                    self.send(at, at, Body::Store { racer, phase, states });
+                    self.send(
+                        at,
+                        at,
+                        Body::Store {
+                            racer,
+                            phase,
+                            states,
+                        },
+                    );
                 }
                 leader::Effect::HandOver(register) => {
-                    match self.racers[racer].peers.first().filter(|_| self.handed_over.insert(racer)) {
-                        Some(peer) => self.send(at, *peer, Body::Settle { racer, register: *register }),
+                    match self.racers[racer]
+                        .peers
+                        .first()
+                        .filter(|_| self.handed_over.insert(racer))
+                    {
+                        Some(peer) => self.send(
+                            at,
+                            *peer,
+                            Body::Settle {
+                                racer,
+                                register: *register,
+                            },
+                        ),
                         None => self.leader_steps(at, racer, leader::Event::Settled(None)),
                     }
                 }
@@ -517,8 +735,15 @@ impl Cluster {
                 }
                 leader::Effect::Finish(outcomes) => {
                     let node = self.node(at);
-                    let verdict = node.deciding.as_ref().and_then(|(_, decision)| decision.verdict());
-                    node.term = node.deciding.take().map(|(_, decision)| decision.term()).unwrap_or_default();
+                    let verdict = node
+                        .deciding
+                        .as_ref()
+                        .and_then(|(_, decision)| decision.verdict());
+                    node.term = node
+                        .deciding
+                        .take()
+                        .map(|(_, decision)| decision.term())
+                        .unwrap_or_default();
                     node.inputs = hash_of(&format!("{:?}", node.term));
                     match racer.checked_sub(SETTLING) {
                         Some(racer) => {
@@ -528,7 +753,9 @@ impl Cluster {
                                 leader::Event::Settled(verdict),
                             );
                         }
-                        None => outcomes.into_iter().for_each(|outcome| self.answer(racer, outcome)),
+                        None => outcomes
+                            .into_iter()
+                            .for_each(|outcome| self.answer(racer, outcome)),
                     }
                 }
             }
@@ -541,7 +768,13 @@ impl Cluster {
                 self.answers.insert(hash_of(&format!("{outcome:?}")));
             }
             (Wish::Read, Ok(results)) => {
-                self.reads.insert(racer, results.iter().map(|result| !result.values.is_empty()).collect());
+                self.reads.insert(
+                    racer,
+                    results
+                        .iter()
+                        .map(|result| !result.values.is_empty())
+                        .collect(),
+                );
             }
             (Wish::Take, Ok(results)) if results.is_empty() => _ = self.found_nothing.insert(racer),
             _ => {}
@@ -549,9 +782,15 @@ impl Cluster {
         self.outcomes[racer] = Some(outcome.map(drop));
     }
 
-    /// The replicas that the leader `at` asks. One that settles a proposal leaves out the node that handed it over.
+    /// The replicas that the leader `at` asks. One that settles a proposal leaves out the node that
+    /// handed it over.
     fn peers(&self, at: usize, racer: usize) -> Vec<usize> {
-        self.racers[racer % SETTLING].peers.iter().copied().filter(|peer| *peer != at).collect()
+        self.racers[racer % SETTLING]
+            .peers
+            .iter()
+            .copied()
+            .filter(|peer| *peer != at)
+            .collect()
     }
 
     fn settle(&mut self, message: &Message, racer: usize, register: Register) {
@@ -579,33 +818,66 @@ impl Cluster {
             Body::Store { racer, .. } | Body::Register { racer, .. } => {
                 self.layout(&self.racers[*racer % SETTLING])
             }
-            Body::Settle { racer, register } => return self.settle(message, *racer, register.clone()),
+            Body::Settle { racer, register } => {
+                return self.settle(message, *racer, register.clone());
+            }
             Body::Merge { .. } => self.layouts[0].clone(),
         };
-        let Node { shard, rows, outcome, stores, .. } = self.node(message.to);
+        let Node {
+            shard,
+            rows,
+            outcome,
+            stores,
+            ..
+        } = self.node(message.to);
         let mut reply = None;
         let mut read = |key: &ItemKey| {
-            Ok(Some(StoredItem { changed: Position(0), item: rows[row_of(&key.sort_key)].clone() }))
+            Ok(Some(StoredItem {
+                changed: Position(0),
+                item: rows[row_of(&key.sort_key)].clone(),
+            }))
         };
         let (request, staged) = match &message.body {
             Body::Register { request, .. } => {
                 let is_sole = layout.is_sole_holder(id(message.to), PARTITION.shard());
-                let item = ItemKey { partition: PARTITION.hash, sort_key: sort_key(ITEM) };
+                let item = ItemKey {
+                    partition: PARTITION.hash,
+                    sort_key: sort_key(ITEM),
+                };
                 let is_unlisted = request.heads().iter().any(|head| head.keys.is_empty());
-                let unlisted = Vec::from_iter((is_unlisted && !rows[ITEM].is_tombstone()).then_some(item));
+                let unlisted =
+                    Vec::from_iter((is_unlisted && !rows[ITEM].is_tombstone()).then_some(item));
                 let outcome = &|_| Ok(outcome.clone());
-                let staged = shard.stage_register(NOW, request, is_sole, &mut read, outcome, Some(&unlisted));
-                (u64::MAX, staged.map(|(staged, replied)| (reply = Some(replied), staged).1))
+                let staged = shard.stage_register(
+                    NOW,
+                    request,
+                    is_sole,
+                    &mut read,
+                    outcome,
+                    Some(&unlisted),
+                );
+                (
+                    u64::MAX,
+                    staged.map(|(staged, replied)| (reply = Some(replied), staged).1),
+                )
             }
             Body::Settle { .. } => return,
-            Body::Store { racer, phase, states } => {
+            Body::Store {
+                racer,
+                phase,
+                states,
+            } => {
                 stores.push((*racer, *phase));
-                ((FIRST_STORE + stores.len() - 1) as u64, shard.stage_decided(NOW, states, layout, &mut read))
+                (
+                    (FIRST_STORE + stores.len() - 1) as u64,
+                    shard.stage_decided(NOW, states, layout, &mut read),
+                )
             }
             Body::Merge { states, .. } => (u64::MAX, shard.stage_merge(NOW, states, &mut read)),
         };
-        if let Some(outcome) =
-            self.submit(message.to, RequestId(request), staged).filter(|_| message.is_awaited)
+        if let Some(outcome) = self
+            .submit(message.to, RequestId(request), staged)
+            .filter(|_| message.is_awaited)
         {
             self.reply(message, outcome, reply);
         }
@@ -622,19 +894,37 @@ impl Cluster {
         match message.body {
             Body::Register { racer, phase, .. } => {
                 let reply = outcome.map(|()| reply.expect("a request that succeeds has a reply"));
-                self.leader_steps(from, racer, leader::Event::Replied { phase, node: peer, reply });
+                self.leader_steps(
+                    from,
+                    racer,
+                    leader::Event::Replied {
+                        phase,
+                        node: peer,
+                        reply,
+                    },
+                );
             }
             Body::Store { racer, phase, .. } => {
                 self.leader_steps(from, racer, leader::Event::Stored(phase, outcome));
             }
-            Body::Settle { racer, .. } => self.leader_steps(from, racer, leader::Event::Settled(None)),
+            Body::Settle { racer, .. } => {
+                self.leader_steps(from, racer, leader::Event::Settled(None))
+            }
             Body::Merge { batch, .. } => {
-                self.acknowledgement(from, Event::PeerAnswered { batch, peer, durable: outcome.is_ok() });
+                self.acknowledgement(
+                    from,
+                    Event::PeerAnswered {
+                        batch,
+                        peer,
+                        durable: outcome.is_ok(),
+                    },
+                );
             }
         }
     }
 
-    /// Has a shard count or void a replica's acknowledgement, and passes on the answer that may follow.
+    /// Has a shard count or void a replica's acknowledgement, and passes on the answer that may
+    /// follow.
     fn acknowledgement(&mut self, at: usize, event: Event) {
         let node = self.node(at);
         if node.shard.awaits_answers() {
@@ -658,7 +948,9 @@ impl Cluster {
         staged: Result<Staged, WriteError>,
     ) -> Option<Result<(), WriteError>> {
         match staged {
-            Ok(staged) => self.shard_steps(at, Event::Submit { request, staged }).map(|(_, outcome)| outcome),
+            Ok(staged) => self
+                .shard_steps(at, Event::Submit { request, staged })
+                .map(|(_, outcome)| outcome),
             Err(error) => Some(Err(error)),
         }
     }
@@ -669,14 +961,27 @@ impl Cluster {
             match effect {
                 Effect::Persist { batch, writes, .. } => {
                     writes.into_iter().for_each(|write| self.store(at, write));
-                    answer = self.shard_steps(at, Event::Persisted { batch, outcome: Ok(()) });
+                    answer = self.shard_steps(
+                        at,
+                        Event::Persisted {
+                            batch,
+                            outcome: Ok(()),
+                        },
+                    );
                 }
-                Effect::SendMerge { batch, peers, states } => {
+                Effect::SendMerge {
+                    batch,
+                    peers,
+                    states,
+                } => {
                     for peer in peers {
                         self.send(
                             at,
                             usize::from(peer.0[0]) - 1,
-                            Body::Merge { batch, states: states.clone() },
+                            Body::Merge {
+                                batch,
+                                states: states.clone(),
+                            },
                         );
                     }
                 }
@@ -689,7 +994,9 @@ impl Cluster {
 
     fn store(&mut self, at: usize, write: Write) {
         if let Write::PutItem { sort_key, row, .. } = write {
-            let item = Item::decode(&row.item()).expect("a shard stores items").into_owned();
+            let item = Item::decode(&row.item())
+                .expect("a shard stores items")
+                .into_owned();
             let row = row_of(&sort_key);
             let bytes = item.siblings().filter_map(|(_, value)| value.bytes());
             let bytes: Vec<u8> = bytes.flatten().copied().collect();
@@ -709,8 +1016,17 @@ impl Cluster {
     }
 
     fn merge(&mut self, from: usize, to: usize, states: States) {
-        let body = Body::Merge { batch: BatchId(0), states };
-        self.arrive(&Message { from, to, body, is_awaited: false, hash: 0 });
+        let body = Body::Merge {
+            batch: BatchId(0),
+            states,
+        };
+        self.arrive(&Message {
+            from,
+            to,
+            body,
+            is_awaited: false,
+            hash: 0,
+        });
     }
 
     fn wiped(&self) -> usize {
@@ -720,9 +1036,14 @@ impl Cluster {
     fn wipe(&mut self) {
         let wiped = self.wiped();
         self.nodes[wiped] = Rc::new(Node::new(wiped, 2));
-        self.node(wiped).shard.step(Event::Transition(Transition::DataLost));
-        let others: BTreeSet<usize> =
-            self.versions[0].iter().copied().filter(|node| *node != wiped).collect();
+        self.node(wiped)
+            .shard
+            .step(Event::Transition(Transition::DataLost));
+        let others: BTreeSet<usize> = self.versions[0]
+            .iter()
+            .copied()
+            .filter(|node| *node != wiped)
+            .collect();
         for &other in &others {
             if let Some((racer, _)) = self.nodes[other].deciding {
                 self.leader_steps(other, racer, leader::Event::PeerLostData);
@@ -753,14 +1074,22 @@ impl Cluster {
                 is_complete: true,
                 finished: other.shard.clock().finished(),
             },
-            others: self.versions[0].iter().filter(|node| **node != wiped).map(|node| id(*node)).collect(),
+            others: self.versions[0]
+                .iter()
+                .filter(|node| **node != wiped)
+                .map(|node| id(*node))
+                .collect(),
             under_way: BTreeSet::new(),
             is_answer: true,
             clock: other.shard.clock().advertised(),
             register: other.shard.register().clone(),
         };
         self.shard_steps(wiped, Event::RoundStored(end));
-        if self.uncompared.as_mut().is_some_and(|others| others.remove(&with) && others.is_empty()) {
+        if self
+            .uncompared
+            .as_mut()
+            .is_some_and(|others| others.remove(&with) && others.is_empty())
+        {
             let losses = self.nodes[wiped].shard.status().losses;
             self.shard_steps(wiped, Event::Transition(Transition::CaughtUp(losses)));
         }

@@ -12,10 +12,10 @@ fn a_leader_that_fails_to_finish_an_open_proposal_does_not_use_its_ballot_again(
     let uses_it_again = |mutation| {
         turn_on(mutation);
         let mut cluster = Cluster::new(THREE, RACERS);
-        // Delivers Prepare messages until the racer asks its own replica to accept, and returns that message.
+        // Delivers Prepare messages until the racer asks its own replica to accept, and returns
+        // that message.
         let propose = |cluster: &mut Cluster, racer: usize| loop {
-            let is_of_racer =
-                |sent: &Rc<Message>| matches!(sent.body, Body::Register { racer: of, .. } if of == racer);
+            let is_of_racer = |sent: &Rc<Message>| matches!(sent.body, Body::Register { racer: of, .. } if of == racer);
             let message = cluster
                 .messages
                 .iter()
@@ -43,14 +43,20 @@ fn a_leader_that_fails_to_finish_an_open_proposal_does_not_use_its_ballot_again(
     assert!(uses_it_again(Some(Mutation::BallotKeptOverAnOpenProposal)));
 }
 
-/// The search commits at once. If this commit failed, the new replica would keep a value that was never chosen.
+/// The search commits at once. If this commit failed, the new replica would keep a value that was
+/// never chosen.
 #[test]
 fn a_plain_write_does_not_spread_what_a_sole_replica_has_yet_to_commit() {
-    const RACERS: &[Racer] = &[Racer { versions: 1, ..at(0, &[]) }];
+    const RACERS: &[Racer] = &[Racer {
+        versions: 1,
+        ..at(0, &[])
+    }];
     let mut cluster = Cluster::new(&[&[0], &[0, 1]], RACERS);
     cluster.apply(Step::Begin);
     cluster.apply(Step::Arrive { message: 0 });
-    let Body::Register { request, .. } = &cluster.messages[0].body else { panic!("the leader proposes") };
+    let Body::Register { request, .. } = &cluster.messages[0].body else {
+        panic!("the leader proposes")
+    };
     for outcome in [Ok(()), Err(PersistError::Fenced)] {
         let mut node = Node::clone(&cluster.nodes[0]);
         let staged = node.shard.stage_register(
@@ -61,16 +67,33 @@ fn a_plain_write_does_not_spread_what_a_sole_replica_has_yet_to_commit() {
             &|_| Ok(KnownOutcome::Unseen),
             None,
         );
-        let effects = node.shard.step(Event::Submit { request: RequestId(0), staged: staged.unwrap().0 });
-        let [Effect::Persist { batch, .. }] = effects[..] else { panic!("{effects:?}") };
-        let refusal =
-            |node: &Node, layout: usize| node.clone().stage_plain(1, cluster.layouts[layout].clone()).err();
-        assert_eq!((refusal(&node, 0), refusal(&node, 1)), (None, Some(WriteError::Overloaded)));
+        let effects = node.shard.step(Event::Submit {
+            request: RequestId(0),
+            staged: staged.unwrap().0,
+        });
+        let [Effect::Persist { batch, .. }] = effects[..] else {
+            panic!("{effects:?}")
+        };
+        let refusal = |node: &Node, layout: usize| {
+            node.clone()
+                .stage_plain(1, cluster.layouts[layout].clone())
+                .err()
+        };
+        assert_eq!(
+            (refusal(&node, 0), refusal(&node, 1)),
+            (None, Some(WriteError::Overloaded))
+        );
         node.shard.step(Event::Persisted { batch, outcome });
         assert_eq!(refusal(&node, 1), None);
     }
 }
 
 fn is_prepare(message: &Message) -> bool {
-    matches!(message.body, Body::Register { request: RegisterRequest::Prepare { .. }, .. })
+    matches!(
+        message.body,
+        Body::Register {
+            request: RegisterRequest::Prepare { .. },
+            ..
+        }
+    )
 }

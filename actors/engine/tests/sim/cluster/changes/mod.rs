@@ -1,5 +1,5 @@
-//! Reads of the changes in a range since a seen marker. The production core decides what to request, repair and return.
-//! This module sends the requests, as the gateway does.
+//! Reads of the changes in a range since a seen marker. The production core decides what to
+//! request, repair and return. This module sends the requests, as the gateway does.
 
 mod read;
 mod repair;
@@ -21,7 +21,9 @@ use troupe_causality::SeenMarker;
 use troupe_control::layout::Layout;
 use troupe_polls::range_poll::core::{ChangedPage, ChangesRead, Effect, Event, PollQuorums};
 use troupe_quorum::page::Selection;
-use troupe_quorum::page::merge::{HashPage, PageDifferences, ReplicaPage, differences, merge_differences};
+use troupe_quorum::page::merge::{
+    HashPage, PageDifferences, ReplicaPage, differences, merge_differences,
+};
 use troupe_store::range::KeyRange;
 
 /// An open read of a range poll.
@@ -89,7 +91,9 @@ impl Cluster {
         let changing = OpenChangesRead {
             poll,
             partition,
-            promised: items.map(|at| (at, self.promises.of(at).without(&self.unnotified(at)))).collect(),
+            promised: items
+                .map(|at| (at, self.promises.of(at).without(&self.unnotified(at))))
+                .collect(),
             range: range.clone(),
             marker: marker.clone(),
             layout,
@@ -107,24 +111,42 @@ impl Cluster {
         if let Some(process) = &mut self.machines[node].process {
             process.changes.insert(read_id, changing);
         }
-        let question = ChangesRequest::Since { partition, range, marker: marker.unwrap_or_default() };
-        let asks = readers.iter().map(|reader| (*reader, question.clone())).collect();
+        let question = ChangesRequest::Since {
+            partition,
+            range,
+            marker: marker.unwrap_or_default(),
+        };
+        let asks = readers
+            .iter()
+            .map(|reader| (*reader, question.clone()))
+            .collect();
         let patience_us = self.random.between(200, 50_000);
         self.inside(node, patience_us, Inside::ChangesAreLate { read_id });
         self.changes_ask(node, read_id, Phase::Reporting, asks)
     }
 
-    /// Writes that readers already see on a disk, but whose shard has not been notified of the commit. The shard
-    /// signals its followers once it is.
+    /// Writes that readers already see on a disk, but whose shard has not been notified of the
+    /// commit. The shard signals its followers once it is.
     fn unnotified(&self, at: ItemIndex) -> Writes {
-        let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
-        let changes = processes.flat_map(|process| &process.in_flight).flat_map(|sent| &sent.changes);
-        let minted = changes.filter_map(Change::minted).filter(|id| self.oracle.tried(*id).item == at);
+        let processes = self
+            .machines
+            .iter()
+            .filter_map(|machine| machine.process.as_ref());
+        let changes = processes
+            .flat_map(|process| &process.in_flight)
+            .flat_map(|sent| &sent.changes);
+        let minted = changes
+            .filter_map(Change::minted)
+            .filter(|id| self.oracle.tried(*id).item == at);
         minted.collect()
     }
 
     fn changing(&mut self, node: usize, read_id: RequestNumber) -> Option<&mut OpenChangesRead> {
-        self.machines[node].process.as_mut()?.changes.get_mut(&read_id)
+        self.machines[node]
+            .process
+            .as_mut()?
+            .changes
+            .get_mut(&read_id)
     }
 
     /// Sends the requests in parallel.
@@ -135,7 +157,9 @@ impl Cluster {
         phase: Phase,
         asks: Vec<(NodeId, ChangesRequest)>,
     ) -> Result<(), Violation> {
-        let Some(changing) = self.changing(node, read_id) else { return Ok(()) };
+        let Some(changing) = self.changing(node, read_id) else {
+            return Ok(());
+        };
         changing.step += 1;
         changing.phase = phase;
         changing.asked = asks.iter().map(|(asked, _)| *asked).collect();
@@ -153,7 +177,10 @@ impl Cluster {
                 self.inside(
                     node,
                     delay_us,
-                    Inside::ReadChangesLocally { place, question: Box::new(question) },
+                    Inside::ReadChangesLocally {
+                        place,
+                        question: Box::new(question),
+                    },
                 );
             } else {
                 self.call(node, to, Ask::Changes(question), Then::Changes(place));
@@ -168,8 +195,9 @@ impl Cluster {
         place: ChangesStep,
         report: Option<ChangesAnswer>,
     ) -> Result<(), Violation> {
-        let Some(changing) =
-            self.changing(node, place.read_id).filter(|changing| changing.step == place.step)
+        let Some(changing) = self
+            .changing(node, place.read_id)
+            .filter(|changing| changing.step == place.step)
         else {
             return Ok(());
         };
@@ -178,8 +206,13 @@ impl Cluster {
         self.changes_go_on(node, place.read_id)
     }
 
-    /// Handles the hedge timer: if enough replicas have reported their changes, the read stops waiting for the others.
-    pub(super) fn changes_are_late(&mut self, node: usize, read_id: RequestNumber) -> Result<(), Violation> {
+    /// Handles the hedge timer: if enough replicas have reported their changes, the read stops
+    /// waiting for the others.
+    pub(super) fn changes_are_late(
+        &mut self,
+        node: usize,
+        read_id: RequestNumber,
+    ) -> Result<(), Violation> {
         match self.changing(node, read_id) {
             Some(changing) if matches!(changing.phase, Phase::Reporting) => {
                 changing.is_patient = false;
@@ -190,12 +223,21 @@ impl Cluster {
     }
 
     fn changes_go_on(&mut self, node: usize, read_id: RequestNumber) -> Result<(), Violation> {
-        let Some(changing) = self.changing(node, read_id) else { return Ok(()) };
-        let set = changing.layout.read_set(SHARDS[shard_of(changing.partition)]);
+        let Some(changing) = self.changing(node, read_id) else {
+            return Ok(());
+        };
+        let set = changing
+            .layout
+            .read_set(SHARDS[shard_of(changing.partition)]);
         let needed = set.read_quorum;
         let wanted = set.repair_quorum;
         if matches!(changing.phase, Phase::Reporting) {
-            if changing.answers.iter().flatten().any(|report| matches!(report, ChangesAnswer::Expired)) {
+            if changing
+                .answers
+                .iter()
+                .flatten()
+                .any(|report| matches!(report, ChangesAnswer::Expired))
+            {
                 return self.changes_are_over(node, read_id, Reply::MarkerExpired);
             }
             let tellers = changing.answers.iter().flatten().count();
@@ -212,18 +254,32 @@ impl Cluster {
         let event = match std::mem::replace(&mut changing.phase, Phase::Reporting) {
             Phase::Reporting => return self.changes_are_reported(node, read_id, needed, answers),
             Phase::Listing => Event::Listed(
-                answers.into_iter().map(|report| report.and_then(ChangesAnswer::keys)).collect(),
+                answers
+                    .into_iter()
+                    .map(|report| report.and_then(ChangesAnswer::keys))
+                    .collect(),
             ),
             Phase::Reading => {
-                let pages: Vec<_> =
-                    answers.into_iter().map(|report| report.and_then(ChangesAnswer::page)).collect();
+                let pages: Vec<_> = answers
+                    .into_iter()
+                    .map(|report| report.and_then(ChangesAnswer::page))
+                    .collect();
                 if let Some(lost) = pages.iter().position(Option::is_none) {
                     Event::Read(Err(asked[lost]))
                 } else {
-                    return self.pages_are_read(node, read_id, asked, pages.into_iter().flatten().collect());
+                    return self.pages_are_read(
+                        node,
+                        read_id,
+                        asked,
+                        pages.into_iter().flatten().collect(),
+                    );
                 }
             }
-            Phase::Completing { first, differences, hashes } => {
+            Phase::Completing {
+                first,
+                differences,
+                hashes,
+            } => {
                 let mut others = Vec::new();
                 let mut lost = None;
                 for (replica, report) in asked[1..].iter().zip(answers.into_iter().skip(1)) {
@@ -247,7 +303,10 @@ impl Cluster {
             Phase::Repairing => {
                 let is_stored =
                     |report: &Option<ChangesAnswer>| matches!(report, Some(ChangesAnswer::Stored));
-                let stored = asked.into_iter().zip(&answers).filter(|(_, report)| is_stored(report));
+                let stored = asked
+                    .into_iter()
+                    .zip(&answers)
+                    .filter(|(_, report)| is_stored(report));
                 Event::Repaired(stored.map(|(replica, _)| replica).collect())
             }
         };
@@ -261,24 +320,35 @@ impl Cluster {
         needed: usize,
         answers: Vec<Option<ChangesAnswer>>,
     ) -> Result<(), Violation> {
-        let tellers: Vec<_> = answers.into_iter().flatten().filter_map(ChangesAnswer::teller).collect();
+        let tellers: Vec<_> = answers
+            .into_iter()
+            .flatten()
+            .filter_map(ChangesAnswer::teller)
+            .collect();
         if tellers.len() < needed {
             return self.changes_fail(node, read_id);
         }
-        let Some(changing) = self.changing(node, read_id) else { return Ok(()) };
+        let Some(changing) = self.changing(node, read_id) else {
+            return Ok(());
+        };
         let shard = SHARDS[shard_of(changing.partition)];
         let seen = changing.marker.clone().unwrap_or_default();
         let quorums = PollQuorums::of(&changing.layout, shard);
-        // If the read quorum is smaller than the write quorum, too few replicas of another version may hold the result.
+        // If the read quorum is smaller than the write quorum, too few replicas of another version
+        // may hold the result.
         changing.is_promised = tellers.len() >= quorums.read.write_quorum
-            && quorums.others.iter().all(|set| set.read_quorum == set.write_quorum);
+            && quorums
+                .others
+                .iter()
+                .all(|set| set.read_quorum == set.write_quorum);
         let mut core = ChangesRead::new(changing.range.clone(), seen, tellers, quorums);
         let effects = core.next_page();
         changing.core = Some(core);
         self.run_changes_effects(node, read_id, effects)
     }
 
-    /// The first replica returned states and the others returned hashes. Requests the states that differ.
+    /// The first replica returned states and the others returned hashes. Requests the states that
+    /// differ.
     fn pages_are_read(
         &mut self,
         node: usize,
@@ -287,10 +357,18 @@ impl Cluster {
         pages: Vec<(ReplicaPage<'static>, Box<Histories>)>,
     ) -> Result<(), Violation> {
         let hashes: Vec<HashPage> = pages.iter().map(|(page, _)| hash_page(page)).collect();
-        let Some((first, known)) = pages.into_iter().next() else { return Ok(()) };
+        let Some((first, known)) = pages.into_iter().next() else {
+            return Ok(());
+        };
         let found = differences(&first.page, &hashes[1..], false);
-        let Some(changing) = self.changing(node, read_id) else { return Ok(()) };
-        let read = first.page.items.iter().filter_map(|(key, _)| SortKey::new(key).ok());
+        let Some(changing) = self.changing(node, read_id) else {
+            return Ok(());
+        };
+        let read = first
+            .page
+            .items
+            .iter()
+            .filter_map(|(key, _)| SortKey::new(key).ok());
         let keys: Vec<SortKey> = read.chain(found.keys.iter().cloned()).collect();
         changing.knows(&known, &keys);
         if found.keys.is_empty() {
@@ -303,22 +381,40 @@ impl Cluster {
             selection: Selection::Keys(found.keys.clone()),
         };
         // The request to the first replica is redundant. It keeps the answers in their positions.
-        let asks = asked.into_iter().map(|replica| (replica, question.clone())).collect();
-        let phase = Phase::Completing { first: Box::new(first), differences: found, hashes };
+        let asks = asked
+            .into_iter()
+            .map(|replica| (replica, question.clone()))
+            .collect();
+        let phase = Phase::Completing {
+            first: Box::new(first),
+            differences: found,
+            hashes,
+        };
         self.changes_ask(node, read_id, phase, asks)
     }
 
-    fn changes_step(&mut self, node: usize, read_id: RequestNumber, event: Event) -> Result<(), Violation> {
-        let Some(changing) = self.changing(node, read_id) else { return Ok(()) };
+    fn changes_step(
+        &mut self,
+        node: usize,
+        read_id: RequestNumber,
+        event: Event,
+    ) -> Result<(), Violation> {
+        let Some(changing) = self.changing(node, read_id) else {
+            return Ok(());
+        };
         let is_lost = match &event {
             Event::Listed(lists) => lists.iter().any(Option::is_none),
             Event::Read(read) => read.is_err(),
             Event::Repaired(_) => false,
         };
-        let read = changing.layout.read_set(SHARDS[shard_of(changing.partition)]);
+        let read = changing
+            .layout
+            .read_set(SHARDS[shard_of(changing.partition)]);
         // The read may continue without that replica, and with fewer than a write quorum.
         changing.is_promised &= !is_lost || read.read_quorum == read.write_quorum;
-        let Some(core) = &mut changing.core else { return Ok(()) };
+        let Some(core) = &mut changing.core else {
+            return Ok(());
+        };
         let effects = core.step(event);
         self.run_changes_effects(node, read_id, effects)
     }
@@ -330,21 +426,45 @@ impl Cluster {
         effects: Vec<Effect>,
     ) -> Result<(), Violation> {
         for effect in effects {
-            let Some(changing) = self.changing(node, read_id) else { return Ok(()) };
+            let Some(changing) = self.changing(node, read_id) else {
+                return Ok(());
+            };
             let partition = changing.partition;
             match effect {
                 Effect::List(selection, since) => {
                     let ask = |(replica, since)| {
-                        (replica, ChangesRequest::Changed { partition, selection: selection.clone(), since })
+                        (
+                            replica,
+                            ChangesRequest::Changed {
+                                partition,
+                                selection: selection.clone(),
+                                since,
+                            },
+                        )
                     };
-                    self.changes_ask(node, read_id, Phase::Listing, since.into_iter().map(ask).collect())?;
+                    self.changes_ask(
+                        node,
+                        read_id,
+                        Phase::Listing,
+                        since.into_iter().map(ask).collect(),
+                    )?;
                 }
                 Effect::Read(replicas, keys) => {
-                    if changing.core.as_ref().is_some_and(|core| replicas.len() < core.readers().len()) {
+                    if changing
+                        .core
+                        .as_ref()
+                        .is_some_and(|core| replicas.len() < core.readers().len())
+                    {
                         self.note("node {}: reported hashes stand for a read", &[node as u64]);
                     }
-                    let question = ChangesRequest::Page { partition, selection: Selection::Keys(keys) };
-                    let asks = replicas.into_iter().map(|replica| (replica, question.clone())).collect();
+                    let question = ChangesRequest::Page {
+                        partition,
+                        selection: Selection::Keys(keys),
+                    };
+                    let asks = replicas
+                        .into_iter()
+                        .map(|replica| (replica, question.clone()))
+                        .collect();
                     self.changes_ask(node, read_id, Phase::Reading, asks)?;
                 }
                 Effect::Repair(repairs) => {
@@ -373,27 +493,42 @@ impl Cluster {
         page: &ChangedPage,
     ) -> Result<(), Violation> {
         for (key, item) in &page.items {
-            let Some(changing) = self.changing(node, read_id) else { return Ok(()) };
+            let Some(changing) = self.changing(node, read_id) else {
+                return Ok(());
+            };
             let partition = PARTITIONS[changing.partition].hash;
-            let at =
-                SortKey::new(key).ok().and_then(|sort_key| ItemIndex::of(&ItemKey { partition, sort_key }));
+            let at = SortKey::new(key).ok().and_then(|sort_key| {
+                ItemIndex::of(&ItemKey {
+                    partition,
+                    sort_key,
+                })
+            });
             let at = at.ok_or_else(|| Violation {
                 invariant: readable::WRITTEN,
                 what: format!("{key} of partition {}", changing.partition),
             })?;
             let live = readable::returned(&self.oracle, at, item)?;
-            if self.changing(node, read_id).is_some_and(|changing| changing.is_promised) {
+            if self
+                .changing(node, read_id)
+                .is_some_and(|changing| changing.is_promised)
+            {
                 self.promises.keep_all(at, &live);
             }
             if let Some(changing) = self.changing(node, read_id) {
                 changing.returned.push((at, live));
             }
         }
-        let Some(changing) = self.changing(node, read_id) else { return Ok(()) };
+        let Some(changing) = self.changing(node, read_id) else {
+            return Ok(());
+        };
         if page.is_last {
             return self.changes_end(node, read_id);
         }
-        let effects = changing.core.as_mut().map(ChangesRead::next_page).unwrap_or_default();
+        let effects = changing
+            .core
+            .as_mut()
+            .map(ChangesRead::next_page)
+            .unwrap_or_default();
         self.run_changes_effects(node, read_id, effects)
     }
 

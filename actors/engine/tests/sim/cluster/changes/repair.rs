@@ -22,18 +22,29 @@ impl Cluster {
         repairs: Vec<ReplicaRepair>,
     ) -> Result<(), Violation> {
         for (at, (replica, items)) in repairs.into_iter().enumerate() {
-            let Some(changing) = self.changing(node, read_id) else { return Ok(()) };
+            let Some(changing) = self.changing(node, read_id) else {
+                return Ok(());
+            };
             let partition = PARTITIONS[changing.partition].clone();
             let shard = shard_of(changing.partition);
             let index = |sort_key: &SortKey| {
-                ItemIndex::of(&ItemKey { partition: partition.hash, sort_key: sort_key.clone() })
+                ItemIndex::of(&ItemKey {
+                    partition: partition.hash,
+                    sort_key: sort_key.clone(),
+                })
             };
-            let known = items.iter().filter_map(|(key, _)| index(key)).map(|at| (at, *changing.known.of(at)));
+            let known = items
+                .iter()
+                .filter_map(|(key, _)| index(key))
+                .map(|at| (at, *changing.known.of(at)));
             let known: Vec<_> = known.collect();
             let state = |(key, item): (SortKey, Item<'static>)| {
                 ItemState::new(partition.clone(), key, item.encode().into())
             };
-            let states = States::new(Context::empty(), items.into_iter().filter_map(state).collect());
+            let states = States::new(
+                Context::empty(),
+                items.into_iter().filter_map(state).collect(),
+            );
             let to = self.node_of(replica);
             let place = ChangesStep { read_id, step, at };
             if to == node && !self.is_holder(node, shard) {
@@ -41,7 +52,16 @@ impl Cluster {
             } else if to == node {
                 self.merge(node, shard, Origin::Changes(place), &states, known)?;
             } else {
-                self.call(node, to, Ask::Merge { shard, states, known }, Then::ChangesStored(place));
+                self.call(
+                    node,
+                    to,
+                    Ask::Merge {
+                        shard,
+                        states,
+                        known,
+                    },
+                    Then::ChangesStored(place),
+                );
             }
         }
         Ok(())

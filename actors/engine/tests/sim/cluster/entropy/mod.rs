@@ -1,5 +1,5 @@
-//! The simulated shell of anti-entropy: ticks, links, requests, and notifications to shards. The core and the stores
-//! are the production ones.
+//! The simulated shell of anti-entropy: ticks, links, requests, and notifications to shards. The
+//! core and the stores are the production ones.
 
 mod to_shard;
 
@@ -15,9 +15,9 @@ use crate::random::Random;
 use crate::shape::Part;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_anti_entropy::{
-    AntiEntropyCore, AntiEntropyLimits, AntiEntropyRequest, AntiEntropyResponse, AntiEntropyView, AskId,
-    ComparisonSide, Effect, Event, IncomingId, MergeId, Rate, ResponseLimits, ShardTask, StoredReplica,
-    respond,
+    AntiEntropyCore, AntiEntropyLimits, AntiEntropyRequest, AntiEntropyResponse, AntiEntropyView,
+    AskId, ComparisonSide, Effect, Event, IncomingId, MergeId, Rate, ResponseLimits, ShardTask,
+    StoredReplica, respond,
 };
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_shard::{self as shard, PeerSide, ReplicaStatus, RoundEnd, States, Transition};
@@ -29,8 +29,12 @@ const SIDES_MAX: usize = 64;
 const AWAKE_US: [u64; 2] = [10_000, 400_000];
 
 /// Sizes so small that listings and copies are cut in every run.
-const ANSWERS: ResponseLimits =
-    ResponseLimits { list_rows: 2, scan_rows: 4, response_rows: 3, states_bytes: 120 };
+const ANSWERS: ResponseLimits = ResponseLimits {
+    list_rows: 2,
+    scan_rows: 4,
+    response_rows: 3,
+    states_bytes: 120,
+};
 
 /// Anti-entropy of one process.
 pub(crate) struct AntiEntropy {
@@ -65,8 +69,15 @@ pub(crate) struct EntropySender {
 
 /// A message from anti-entropy to a local shard. These messages keep their order.
 pub(crate) enum ShardInput {
-    Merge { merge: MergeId, states: States, known: Vec<(ItemIndex, History)> },
-    RoundStored { end: Box<RoundEnd>, known: Box<Known> },
+    Merge {
+        merge: MergeId,
+        states: States,
+        known: Vec<(ItemIndex, History)>,
+    },
+    RoundStored {
+        end: Box<RoundEnd>,
+        known: Box<Known>,
+    },
     Transition(Transition),
     Remove,
 }
@@ -82,9 +93,14 @@ pub(super) fn limits(random: &mut Random, ask_ms: u64, stretch: u64) -> AntiEntr
         rounds_max: *random.pick(&[1, 2]),
         running_max: 0,
         answers: ANSWERS,
-        rate: Rate { bytes_per_s: 1 << 20 },
+        rate: Rate {
+            bytes_per_s: 1 << 20,
+        },
     };
-    AntiEntropyLimits { running_max: limits.rounds_max, ..limits }
+    AntiEntropyLimits {
+        running_max: limits.rounds_max,
+        ..limits
+    }
 }
 
 impl AntiEntropy {
@@ -117,28 +133,37 @@ impl AntiEntropy {
     /// Records the other replica's histories when it opens a round.
     fn remember(&mut self, event: &Event, sender: &EntropySender, asked: Option<&[ShardIndex]>) {
         let (way, sides): (Direction, Vec<(ShardIndex, ComparisonSide)>) = match event {
-            Event::Asked { question: AntiEntropyRequest::Compare(sides, _), .. } => {
-                (Direction::Request, sides.clone())
-            }
-            Event::Answered { answer: Some(AntiEntropyResponse::Compared(_, sides)), .. } => {
+            Event::Asked {
+                question: AntiEntropyRequest::Compare(sides, _),
+                ..
+            } => (Direction::Request, sides.clone()),
+            Event::Answered {
+                answer: Some(AntiEntropyResponse::Compared(_, sides)),
+                ..
+            } => {
                 let sides = asked.unwrap_or_default().iter().zip(sides);
                 (
                     Direction::Response,
-                    sides.filter_map(|(shard, side)| Some((*shard, side.clone()?))).collect(),
+                    sides
+                        .filter_map(|(shard, side)| Some((*shard, side.clone()?)))
+                        .collect(),
                 )
             }
             _ => return,
         };
         for (shard, side) in sides {
-            let of_peer = self.sides.entry((sender.from, number_of(shard), way)).or_default();
+            let of_peer = self
+                .sides
+                .entry((sender.from, number_of(shard), way))
+                .or_default();
             of_peer.push((side, sender.known.clone()));
             let surplus = of_peer.len().saturating_sub(SIDES_MAX);
             of_peer.drain(..surplus);
         }
     }
 
-    /// The other replica's histories when it opened the round that has ended. `began` is that opening, if the replica
-    /// sent it along.
+    /// The other replica's histories when it opened the round that has ended. `began` is that
+    /// opening, if the replica sent it along.
     fn known_at_begin(
         &self,
         peer: usize,
@@ -152,7 +177,10 @@ impl AntiEntropy {
             Some(began) => side == began,
             None => (side.writer, side.committed) == (end.writer, end.committed),
         };
-        sides.iter().rfind(|(side, _)| is_it(side)).map(|(_, known)| known.clone())
+        sides
+            .iter()
+            .rfind(|(side, _)| is_it(side))
+            .map(|(_, known)| known.clone())
     }
 }
 
@@ -166,7 +194,9 @@ impl Cluster {
     }
 
     pub(super) fn entropy_works_for(&mut self, awake_us: u64) {
-        self.entropy_until_us = self.entropy_until_us.max(self.scheduler.now_us() + awake_us);
+        self.entropy_until_us = self
+            .entropy_until_us
+            .max(self.scheduler.now_us() + awake_us);
         for node in 0..self.machines.len() {
             self.plan_beat(node);
             self.plan_tick(node);
@@ -177,9 +207,13 @@ impl Cluster {
         if self.scheduler.now_us() >= self.entropy_until_us {
             return;
         }
-        let Some(process) = &mut self.machines[node].process else { return };
+        let Some(process) = &mut self.machines[node].process else {
+            return;
+        };
         if !std::mem::replace(&mut process.entropy.tick_is_planned, true) {
-            let delay_us = self.random.between(1_000, if self.is_settling() { 30_000 } else { 10_000 });
+            let delay_us = self
+                .random
+                .between(1_000, if self.is_settling() { 30_000 } else { 10_000 });
             self.inside(node, self.stretched(delay_us), Inside::EntropyTick);
         }
     }
@@ -187,42 +221,62 @@ impl Cluster {
     /// Runs the actor's tick.
     pub(super) fn entropy_ticks(&mut self, node: usize) -> Result<(), Violation> {
         let view = self.entropy_view(node);
-        let links: BTreeSet<usize> =
-            (0..self.machines.len()).filter(|other| *other != node && self.is_linked(node, *other)).collect();
-        let Some(process) = &mut self.machines[node].process else { return Ok(()) };
+        let links: BTreeSet<usize> = (0..self.machines.len())
+            .filter(|other| *other != node && self.is_linked(node, *other))
+            .collect();
+        let Some(process) = &mut self.machines[node].process else {
+            return Ok(());
+        };
         process.entropy.tick_is_planned = false;
         let recovering = process.entropy.recovering();
         if process.entropy.view != view {
             process.entropy.view = view.clone();
             self.entropy_steps(node, Event::Layout(view), None, None)?;
         }
-        let Some(process) = &mut self.machines[node].process else { return Ok(()) };
+        let Some(process) = &mut self.machines[node].process else {
+            return Ok(());
+        };
         let before = std::mem::replace(&mut process.entropy.links, links.clone());
         for other in before.symmetric_difference(&links) {
-            let event = Event::Link { peer: self.node_id(*other), is_up: links.contains(other) };
+            let event = Event::Link {
+                peer: self.node_id(*other),
+                is_up: links.contains(other),
+            };
             self.entropy_steps(node, event, None, None)?;
         }
         self.follow_shards(node, &recovering)?;
         self.entropy_steps(node, Event::Tick, None, None)?;
-        // The end of a run schedules its own passes. A replica that collects tombstones during the last round would
-        // differ from the others.
-        if self.random.percent(10) && self.shape.has(Part::TombstoneCollection) && !self.is_settling() {
+        // The end of a run schedules its own passes. A replica that collects tombstones during the
+        // last round would differ from the others.
+        if self.random.percent(10)
+            && self.shape.has(Part::TombstoneCollection)
+            && !self.is_settling()
+        {
             self.collect_tombstones(node)?;
         }
         self.plan_tick(node);
         Ok(())
     }
 
-    /// Delivers the shards' notifications, as late as this tick. `recovering` are the recoveries from before the tick.
-    fn follow_shards(&mut self, node: usize, recovering: &BTreeSet<ShardIndex>) -> Result<(), Violation> {
+    /// Delivers the shards' notifications, as late as this tick. `recovering` are the recoveries
+    /// from before the tick.
+    fn follow_shards(
+        &mut self,
+        node: usize,
+        recovering: &BTreeSet<ShardIndex>,
+    ) -> Result<(), Violation> {
         self.entropy_steps(node, Event::StatusChanged, None, None)?;
-        let Some(process) = &self.machines[node].process else { return Ok(()) };
+        let Some(process) = &self.machines[node].process else {
+            return Ok(());
+        };
         let voided: Vec<NodeId> = process.data_loss.answered().collect();
         // A node may report the same loss again while a shard recovers. Here it always does.
         for shard in &process.entropy.recovering() - recovering {
             self.send_to_shard(node, shard, ShardInput::Transition(Transition::DataLost));
         }
-        voided.into_iter().try_for_each(|peer| self.entropy_steps(node, Event::Voided { peer }, None, None))
+        voided
+            .into_iter()
+            .try_for_each(|peer| self.entropy_steps(node, Event::Voided { peer }, None, None))
     }
 
     /// Handles another replica's request.
@@ -233,13 +287,19 @@ impl Cluster {
         body: &[u8],
         sender: &EntropySender,
     ) -> Result<(), Violation> {
-        let Some(process) = &mut self.machines[node].process else { return Ok(()) };
+        let Some(process) = &mut self.machines[node].process else {
+            return Ok(());
+        };
         let question = AntiEntropyRequest::decode(body).map_err(malformed)?;
         let from = sender.from;
         process.entropy.requests_made += 1;
         let request = IncomingId(process.entropy.requests_made);
         process.entropy.requests.insert(request, (from, call));
-        let event = Event::Asked { request, from: self.node_id(from), question };
+        let event = Event::Asked {
+            request,
+            from: self.node_id(from),
+            question,
+        };
         self.entropy_steps(node, event, Some(sender), None)
     }
 
@@ -256,19 +316,30 @@ impl Cluster {
             _ => (None, None),
         };
         let bytes = answer.as_ref().map_or(0, |body| body.len() as u64);
-        let answer = answer.map(|body| AntiEntropyResponse::decode(&body).map_err(malformed)).transpose()?;
-        if matches!(&answer, Some(AntiEntropyResponse::Compared(_, sides)) if sides.len() < asked.len()) {
+        let answer = answer
+            .map(|body| AntiEntropyResponse::decode(&body).map_err(malformed))
+            .transpose()?;
+        if matches!(&answer, Some(AntiEntropyResponse::Compared(_, sides)) if sides.len() < asked.len())
+        {
             self.note("node {}: one hash shows equal shards", &[node as u64]);
         }
-        self.entropy_steps(node, Event::Answered { ask, answer, bytes }, sender.as_ref(), Some(asked))
+        self.entropy_steps(
+            node,
+            Event::Answered { ask, answer, bytes },
+            sender.as_ref(),
+            Some(asked),
+        )
     }
 
     fn sender(&self, node: usize) -> EntropySender {
-        EntropySender { from: node, known: Box::new(self.machines[node].disk.held) }
+        EntropySender {
+            from: node,
+            known: Box::new(self.machines[node].disk.held),
+        }
     }
 
-    /// Feeds an event to the core and runs the effects. `sender` sent the message in the event, and `asked` are the
-    /// shards of the request that it answers.
+    /// Feeds an event to the core and runs the effects. `sender` sent the message in the event, and
+    /// `asked` are the shards of the request that it answers.
     pub(super) fn entropy_steps(
         &mut self,
         node: usize,
@@ -279,37 +350,66 @@ impl Cluster {
         let now_ms = self.scheduler.now_us() / 1_000;
         let votes = self.votes(node);
         let machine = &mut self.machines[node];
-        let Some(process) = &mut machine.process else { return Ok(()) };
+        let Some(process) = &mut machine.process else {
+            return Ok(());
+        };
         if let Some(sender) = sender {
             process.entropy.remember(&event, sender, asked);
         }
         process.entropy.moments.add(&machine.disk.held);
         let is_asked = matches!(event, Event::Asked { .. });
         // The answer may leave out sides, so it is its own record.
-        let is_compared =
-            matches!(event, Event::Answered { answer: Some(AntiEntropyResponse::Compared(..)), .. });
+        let is_compared = matches!(
+            event,
+            Event::Answered {
+                answer: Some(AntiEntropyResponse::Compared(..)),
+                ..
+            }
+        );
         let began = match &event {
-            Event::Asked { question: AntiEntropyRequest::Finish { asker, .. }, .. } => Some(asker.clone()),
+            Event::Asked {
+                question: AntiEntropyRequest::Finish { asker, .. },
+                ..
+            } => Some(asker.clone()),
             _ => None,
         };
-        let shards = LocalShards { store: &machine.disk.store, shards: &process.shards, votes: &votes };
+        let shards = LocalShards {
+            store: &machine.disk.store,
+            shards: &process.shards,
+            votes: &votes,
+        };
         let replica = StoredReplica { shards };
-        let effects =
-            process.entropy.core.step(now_ms, event, &replica).into_iter().map(|effect| match effect {
-                Effect::Read { request, question } => {
-                    Effect::Reply { request, answer: respond(&replica, &question, ANSWERS) }
-                }
+        let effects = process
+            .entropy
+            .core
+            .step(now_ms, event, &replica)
+            .into_iter()
+            .map(|effect| match effect {
+                Effect::Read { request, question } => Effect::Reply {
+                    request,
+                    answer: respond(&replica, &question, ANSWERS),
+                },
                 other => other,
             });
         for effect in effects.collect::<Vec<_>>() {
             match effect {
-                Effect::Ask { ask, peer, question } => {
+                Effect::Ask {
+                    ask,
+                    peer,
+                    question,
+                } => {
                     let asked = match &question {
                         AntiEntropyRequest::Compare(sides, expected) => {
-                            let is_expected =
-                                |shard: &ShardIndex| expected.iter().any(|it| it.shards.contains(*shard));
-                            let expected = BTreeSet::from_iter(SHARDS.iter().copied().filter(is_expected));
-                            sides.iter().map(|(shard, _)| *shard).chain(expected).collect()
+                            let is_expected = |shard: &ShardIndex| {
+                                expected.iter().any(|it| it.shards.contains(*shard))
+                            };
+                            let expected =
+                                BTreeSet::from_iter(SHARDS.iter().copied().filter(is_expected));
+                            sides
+                                .iter()
+                                .map(|(shard, _)| *shard)
+                                .chain(expected)
+                                .collect()
                         }
                         other => other.shard().into_iter().collect(),
                     };
@@ -321,11 +421,17 @@ impl Cluster {
                     {
                         sender.known = process.entropy.moments.of(&self.oracle, states)?;
                     }
-                    self.call(node, to, Ask::AntiEntropy(body, sender), Then::AntiEntropy(ask, asked));
+                    self.call(
+                        node,
+                        to,
+                        Ask::AntiEntropy(body, sender),
+                        Then::AntiEntropy(ask, asked),
+                    );
                 }
                 Effect::Reply { request, answer } => {
                     let process = self.machines[node].process.as_mut();
-                    let asker = process.and_then(|process| process.entropy.requests.remove(&request));
+                    let asker =
+                        process.and_then(|process| process.entropy.requests.remove(&request));
                     if let Some((from, call)) = asker {
                         self.answer_call(
                             node,
@@ -335,30 +441,64 @@ impl Cluster {
                         );
                     }
                 }
-                Effect::Merge { merge, shard, states, .. } => {
+                Effect::Merge {
+                    merge,
+                    shard,
+                    states,
+                    ..
+                } => {
                     let known = |state: &shard::ItemState| {
                         let at = ItemIndex::of(&state.key())?;
                         Some((at, *sender?.known.of(at)))
                     };
                     let known = states.items.iter().filter_map(known).collect();
-                    self.send_to_shard(node, shard, ShardInput::Merge { merge, states, known });
+                    self.send_to_shard(
+                        node,
+                        shard,
+                        ShardInput::Merge {
+                            merge,
+                            states,
+                            known,
+                        },
+                    );
                 }
                 Effect::RoundStored { shard, end } => {
-                    let way = if is_asked { Direction::Request } else { Direction::Response };
+                    let way = if is_asked {
+                        Direction::Request
+                    } else {
+                        Direction::Response
+                    };
                     let peer = self.node_of(end.side.peer);
                     let process = self.machines[node].process.as_ref();
                     let known = process.and_then(|process| {
-                        process.entropy.known_at_begin(peer, number_of(shard), way, &end.side, began.as_ref())
+                        process.entropy.known_at_begin(
+                            peer,
+                            number_of(shard),
+                            way,
+                            &end.side,
+                            began.as_ref(),
+                        )
                     });
-                    let known = sender.filter(|_| is_compared).map(|sender| sender.known.clone()).or(known);
+                    let known = sender
+                        .filter(|_| is_compared)
+                        .map(|sender| sender.known.clone())
+                        .or(known);
                     let known = known.ok_or_else(|| Violation {
                         invariant: "a round that has ended had begun",
                         what: format!("{end:?}"),
                     })?;
-                    self.send_to_shard(node, shard, ShardInput::RoundStored { end: Box::new(end), known });
+                    self.send_to_shard(
+                        node,
+                        shard,
+                        ShardInput::RoundStored {
+                            end: Box::new(end),
+                            known,
+                        },
+                    );
                 }
                 Effect::Transition { shard, transition } => {
-                    self.trace.explain(|| format!("node {node}, shard {shard}: {transition:?}"));
+                    self.trace
+                        .explain(|| format!("node {node}, shard {shard}: {transition:?}"));
                     self.send_to_shard(node, shard, ShardInput::Transition(transition));
                 }
                 Effect::Read { .. } => unreachable!("it was read above"),
@@ -372,7 +512,15 @@ impl Cluster {
         let shard = number_of(shard);
         let delay_us = self.hop_us();
         let channel = Channel::EntropyToShard { node, shard };
-        self.inside_on(channel, node, delay_us, Inside::EntropyToShard { shard, input: Box::new(input) });
+        self.inside_on(
+            channel,
+            node,
+            delay_us,
+            Inside::EntropyToShard {
+                shard,
+                input: Box::new(input),
+            },
+        );
     }
 
     pub(super) fn stores_row(&mut self, node: usize, shard: usize) -> Result<(), Violation> {
@@ -386,10 +534,17 @@ impl Cluster {
     /// Reports the end of a merge or a removal to anti-entropy.
     pub(super) fn notify_entropy(&mut self, node: usize, event: Event) {
         let delay_us = self.hop_us();
-        self.inside(node, delay_us, Inside::AntiEntropyCompletion(Box::new(event)));
+        self.inside(
+            node,
+            delay_us,
+            Inside::AntiEntropyCompletion(Box::new(event)),
+        );
     }
 }
 
 fn malformed(error: troupe_anti_entropy::MalformedAntiEntropyMessage) -> Violation {
-    Violation { invariant: "what anti-entropy sends can be read", what: error.to_string() }
+    Violation {
+        invariant: "what anti-entropy sends can be read",
+        what: error.to_string(),
+    }
 }

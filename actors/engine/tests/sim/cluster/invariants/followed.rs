@@ -12,10 +12,21 @@ fn held(cluster: &Cluster, at: ItemIndex) -> &Histories {
 }
 
 pub(crate) fn check_waits(waits: bool) -> Result<(), Violation> {
-    if waits { Ok(()) } else { Err(Violation { invariant: WAITS, what: "it was let down".to_owned() }) }
+    if waits {
+        Ok(())
+    } else {
+        Err(Violation {
+            invariant: WAITS,
+            what: "it was let down".to_owned(),
+        })
+    }
 }
 
-pub(crate) fn check_asleep(cluster: &Cluster, at: ItemIndex, seen: &Writes) -> Result<(), Violation> {
+pub(crate) fn check_asleep(
+    cluster: &Cluster,
+    at: ItemIndex,
+    seen: &Writes,
+) -> Result<(), Violation> {
     polls::check_asleep(held(cluster, at), at, seen)
 }
 

@@ -15,15 +15,22 @@ pub(crate) fn check(cluster: &Cluster) -> Result<(), Violation> {
             false => (DOWN, MemberState::Down),
         };
         if published(cluster, node).any(|(_, published)| published != state) {
-            let what = format!("node {node}: {:?}", published(cluster, node).collect::<Vec<_>>());
+            let what = format!(
+                "node {node}: {:?}",
+                published(cluster, node).collect::<Vec<_>>()
+            );
             return Err(Violation { invariant, what });
         }
         let machine = &cluster.machines[node];
         let others = (0..cluster.machines.len()).filter(|other| cluster.is_running(*other));
         let processes = others.filter_map(|other| cluster.machines[other].process.as_ref());
-        let mut known = processes.filter_map(|process| process.member.core.members().get(machine.id));
+        let mut known =
+            processes.filter_map(|process| process.member.core.members().get(machine.id));
         if cluster.is_running(node) && known.any(|member| member.addr != address_of(machine)) {
-            return Err(Violation { invariant: MOVED, what: format!("node {node}") });
+            return Err(Violation {
+                invariant: MOVED,
+                what: format!("node {node}"),
+            });
         }
     }
     Ok(())
@@ -32,8 +39,8 @@ pub(crate) fn check(cluster: &Cluster) -> Result<(), Violation> {
 /// The state that each other running node reports for this one.
 fn published(cluster: &Cluster, node: usize) -> impl Iterator<Item = (usize, MemberState)> {
     let id = cluster.machines[node].id;
-    let others =
-        (0..cluster.machines.len()).filter(move |other| *other != node && cluster.is_running(*other));
+    let others = (0..cluster.machines.len())
+        .filter(move |other| *other != node && cluster.is_running(*other));
     others.filter_map(move |other| {
         let process = cluster.machines[other].process.as_ref()?;
         Some((other, process.member.core.members().state(id)))

@@ -6,9 +6,12 @@ use troupe_quorum::page::merge::ReplicaPage;
 
 pub(crate) const JOINED: &str = "a page has no value that one of its replicas had overwritten";
 
-/// Checks a merged page against the states that were fetched for it. Unlike the oracle's promises, this includes
-/// deletions that were not acknowledged yet.
-pub(crate) fn check_joined(merged: &SourcePage<'_>, fetched: &[ReplicaPage<'_>]) -> Result<(), Violation> {
+/// Checks a merged page against the states that were fetched for it. Unlike the oracle's promises,
+/// this includes deletions that were not acknowledged yet.
+pub(crate) fn check_joined(
+    merged: &SourcePage<'_>,
+    fetched: &[ReplicaPage<'_>],
+) -> Result<(), Violation> {
     for (key, state) in fetched.iter().flat_map(|replica| &replica.page.items) {
         let returned = merged.items.iter().filter(|(other, _)| other == key);
         for (dot, _) in returned.flat_map(|(_, item)| item.siblings()) {
@@ -33,10 +36,19 @@ pub(crate) fn check_next(
     let goes_on = |at: &ItemIndex| {
         let sort_key = |at: &ItemIndex| at.key().sort_key.clone();
         let last = returned.last().map(sort_key);
-        last.is_none_or(|last| if is_descending { sort_key(at) < last } else { sort_key(at) > last })
+        last.is_none_or(|last| {
+            if is_descending {
+                sort_key(at) < last
+            } else {
+                sort_key(at) > last
+            }
+        })
     };
     at.filter(goes_on).ok_or_else(|| {
         let what = format!("{key} after {returned:?}");
-        Violation { invariant: ONCE, what }
+        Violation {
+            invariant: ONCE,
+            what,
+        }
     })
 }
