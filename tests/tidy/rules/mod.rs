@@ -2,7 +2,6 @@
 
 mod behaviours;
 mod deploy;
-mod dialect;
 mod documents;
 mod grants;
 mod io;
@@ -16,7 +15,6 @@ use crate::source::Source;
 
 const RULES: &[Rule] = &[
     deploy::rule,
-    dialect::rule,
     documents::rule,
     grants::rule,
     io::rule,
