@@ -384,15 +384,15 @@ impl ShardAcceptor {
 
     /// Records that `batch` stores `register`, which includes the current one.
     pub(super) fn begin(&mut self, batch: BatchId, register: Register) {
-        debug_assert!(
+        assert!(
             self.pending_batch() < Some(batch),
             "registers are stored in order"
         );
-        debug_assert!(
+        assert!(
             register.promised >= self.kept.promised,
             "a promise is never taken back"
         );
-        debug_assert!(
+        assert!(
             register.accepted >= self.kept.accepted,
             "an accepted proposal yields only to a later one"
         );
@@ -402,7 +402,7 @@ impl ShardAcceptor {
 
     /// Returns whether the batch has stored the register.
     pub(super) fn committed(&mut self, batch: BatchId) -> bool {
-        debug_assert!(
+        assert!(
             self.pending
                 .iter()
                 .skip(1)

@@ -217,7 +217,7 @@ impl ShardClock {
 
     /// Retires the current writer id. `writer` mints from now on.
     pub fn writer_begins(&mut self, writer: WriterId) {
-        debug_assert_ne!(writer, self.writer, "a retired writer id mints no more");
+        assert_ne!(writer, self.writer, "a retired writer id mints no more");
         self.raise(self.writer, self.committed);
         self.has_ended(self.writer);
         self.writer = writer;

@@ -296,12 +296,12 @@ impl ShardCore {
 
     fn assert_invariants(&self) {
         let is_writing = || self.in_flight.newest_unstored().is_some();
-        debug_assert_eq!(
+        assert_eq!(
             self.clock.writer(),
             self.dots.writer(),
             "the clock follows the writer id"
         );
-        debug_assert!(
+        assert!(
             self.clock.committed() <= self.dots.newest_time(),
             "only minted dots are committed"
         );

@@ -216,7 +216,7 @@ impl Dots {
     }
 
     fn begin_writer(&mut self, writer: WriterId) {
-        debug_assert!(!self.writers.contains(&writer), "a writer id begins once");
+        assert!(!self.writers.contains(&writer), "a writer id begins once");
         self.ends.resize(self.writers.len(), self.newest);
         self.writers.push(writer);
         let surplus = self.writers.len().saturating_sub(self.writers_max);

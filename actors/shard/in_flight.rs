@@ -133,7 +133,7 @@ impl InFlightBatches {
     pub(super) fn begin(&mut self, id: BatchId, batch: InFlightBatch) {
         self.bytes += batch.bytes;
         self.under_way.add(&batch.writers);
-        debug_assert!(
+        assert!(
             self.batches.back().is_none_or(|(last, _)| *last < id),
             "batches ascend"
         );
@@ -144,7 +144,7 @@ impl InFlightBatches {
     pub(super) fn stored(&mut self, id: BatchId) -> Option<&mut InFlightBatch> {
         let index = self.index_of(id)?;
         let batch = &mut self.batches[index].1;
-        debug_assert!(!batch.quorum.is_own_durable(), "a batch commits once");
+        assert!(!batch.quorum.is_own_durable(), "a batch commits once");
         batch.quorum.set_own_durable();
         self.stored += 1;
         self.bytes -= std::mem::take(&mut batch.bytes);
@@ -156,7 +156,7 @@ impl InFlightBatches {
     /// builds on it.
     pub(super) fn refused(&mut self, id: BatchId) -> Option<InFlightBatch> {
         let batch = self.end(id)?;
-        debug_assert!(
+        assert!(
             !batch.quorum.is_own_durable(),
             "a committed batch is never refused"
         );

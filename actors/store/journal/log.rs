@@ -156,7 +156,7 @@ impl<F: JournalFile> Journal<F> {
 
     /// Records that everything up to `sequence` is synced.
     pub(crate) fn synced(&mut self, sequence: u64) {
-        debug_assert!(
+        assert!(
             sequence <= self.last.sequence,
             "only appended records are synced"
         );
@@ -180,7 +180,7 @@ impl<F: JournalFile> Journal<F> {
 
     /// Frees the records before an earlier [`Journal::head`]. The tree must hold them durably.
     pub(crate) fn release(&mut self, head: u64) {
-        debug_assert!(
+        assert!(
             head <= self.ring.head(),
             "only appended records are released"
         );
@@ -266,7 +266,7 @@ impl Ring {
 
     /// Commits to the space that [`Ring::place`] found.
     fn advance(&mut self, head: u64) {
-        debug_assert!(
+        assert!(
             (self.head..=self.tail + self.capacity).contains(&head),
             "no unreleased record is overwritten"
         );
