@@ -8,7 +8,7 @@
 //! | [`mod@format`] | the version of all stored and sent formats |
 //! | [`clock`] | the only reader of this machine's clocks |
 //! | [`cluster_time`] | the time that the nodes agree on, by which values expire |
-//! | [`mutation`], [`coverage`] | known bugs that tests switch on, and rare situations that they must reach |
+//! | [`mutation`](mod@mutation), [`coverage`] | known bugs that tests switch on, and rare situations that they must reach |
 //! | [`request_context`] | the request that a task works for: its id, its account and its waits |
 //! | [`job`] | the loop, pacing, progress and cancellation of background jobs |
 //! | [`probation`] | how long a disk or a link that has failed is distrusted |

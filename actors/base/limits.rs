@@ -388,6 +388,17 @@ pub const SLOW_COMMIT_MS: u64 = 250;
 /// disks differ less.
 pub const SLOW_COMMIT_FACTOR: u64 = 3;
 
+/// A disk that was slow has recovered after this many commits in a row that took less than
+/// [`SLOW_COMMIT_MS`] divided by [`SLOW_COMMIT_FACTOR`]. Two transactions cause as many.
+pub const RECOVERY_COMMITS: u32 = 3;
+
+/// Milliseconds between two attempts to send a large packet over a link that has returned. An
+/// attempt fails at once while the bulk link is still down.
+pub const LINK_TRIAL_PAUSE_MS: u64 = 200;
+
+/// Seconds between two log lines on changes of leaders. One fault moves hundreds of shards.
+pub const LEADER_LOG_INTERVAL_S: u64 = 5;
+
 /// The first and the longest probation, in seconds. The first one outlasts the next loss of a link.
 pub const PROBATION_S: [u64; 2] = [10, 600];
 

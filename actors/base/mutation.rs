@@ -1,9 +1,29 @@
 //! Mutations: bugs that tests switch on deliberately, to prove that the simulators detect them.
 //!
-//! A core calls [`is_on`] at the place of each bug. Only tests call [`turn_on`]. Without debug
-//! assertions `is_on` is the constant `false`, and the compiler removes the branch.
+//! A core has a [`mutation!`](crate::mutation!) at the place of each bug, or calls [`is_on`]. Only
+//! tests call [`turn_on`]. Without debug assertions `is_on` is the constant `false`, and the
+//! compiler removes the branch.
 
 use std::cell::Cell;
+
+/// A deliberate bug, as a statement that a reader can skip: without it, the code is the algorithm.
+///
+/// `mutation!(Name => expression)` evaluates the expression only while that mutation is on.
+/// `mutation!(Name => let variable = value)` then shadows the variable with a wrong value.
+#[macro_export]
+macro_rules! mutation {
+    ($name:ident => let $variable:ident = $wrong:expr) => {
+        let $variable = match $crate::mutation::is_on($crate::mutation::Mutation::$name) {
+            true => $wrong,
+            false => $variable,
+        };
+    };
+    ($name:ident => $bug:expr) => {
+        if $crate::mutation::is_on($crate::mutation::Mutation::$name) {
+            $bug;
+        }
+    };
+}
 
 macro_rules! mutations {
     ($($(#[$doc:meta])* $name:ident,)*) => {
@@ -264,8 +284,6 @@ mutations! {
     BallotKeptOverAnOpenProposal,
     /// A leader evaluates conditions on its own replica's items alone.
     ConditionCheckedAtTheLeaderOnly,
-    /// A leader is content with a majority of the newest layout version.
-    MajorityOfTheNewestVersionOnly,
     /// A conditional write is answered once it is chosen, before a majority has stored it.
     AnsweredBeforeTheStore,
     /// A write is refused because of a value that only a minority holds, and the value is not
@@ -300,44 +318,16 @@ mutations! {
     /// A group that only reads is answered although the replies show a part of a newer leader's
     /// proposal.
     NewerProposalReadInPart,
-    /// A new leader answers without a proposal, so an older one that its majority lacks can still
-    /// take effect.
-    AnsweredBeforeTheFirstProposal,
-    /// A leader drops a proposal that its own replica refuses, although it has sent it to another
-    /// one.
-    SentProposalWithdrawn,
     /// A leader that finds its previous proposal open again takes it for the present one.
     ProposalKnownByItsBallot,
-    /// A leader that learns of a finished proposal evaluates on rows which were reported before it
-    /// was finished.
-    EvaluatedOnRowsBeforeTheFinish,
-    /// A leader takes its proposal for void although another leader has finished it.
-    LineageIgnored,
     /// A leader that is outbid after it has proposed does not find out what became of its proposal.
     OutbidLeaderGivesUp,
-    /// A leader takes its proposal for void although a replica outside its majority may have
-    /// accepted it.
-    UnseenProposalTakenForVoid,
     /// A replica accepts an offer although it has other states of the items than the leader.
     OfferAcceptedOverOtherRows,
     /// A replica accepts an offer although it has the outcome of one of its requests.
     OfferAcceptedOverAnOutcome,
     /// A replica accepts an offer although it may have purged the outcome of one of its requests.
     OfferAcceptedOverAPurge,
-    /// A leader makes an offer although it and one other replica are no majority of each layout
-    /// version.
-    OfferCheckedByAMinority,
-    /// A leader accepts its offer beside the other replica, not after it.
-    OfferAcceptedByTheLeaderFirst,
-    /// A leader takes its offer for chosen although its own replica has promised a higher ballot
-    /// meanwhile.
-    OfferChosenWithoutTheLeader,
-    /// A leader withdraws an offer that one replica declines, although it has sent it to another
-    /// one too.
-    SentOfferWithdrawn,
-    /// A leader proposes its own proposal again although no replica reports it, and so none may
-    /// have checked it.
-    UnreportedProposalAdopted,
     /// A take misses a key that the leader's replica lacks.
     TakeTrustsTheLeadersKeys,
     /// A leader evaluates a request whose client has gone.
@@ -346,6 +336,12 @@ mutations! {
     StalledLeaderStays,
     /// A disk or a link is trusted again as soon as it works.
     FailuresForgotten,
+    /// A link counts as faulty for its whole probation, even if it carries large packets.
+    HealedLinkDistrusted,
+    /// A link that has returned counts as working before it has carried a large packet.
+    ReturnedLinkTrusted,
+    /// A disk counts as slow for its whole probation, even if its commits are quick again.
+    HealedDiskDistrusted,
     /// A take does not check whether its candidates still have a value.
     TakeTrustsItsCandidates,
     /// A take misses the items that transactions have written since its candidates were read.

@@ -2,6 +2,7 @@
 
 use crate::limits::PROBATION_S;
 use crate::mutation::{Mutation, is_on};
+use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
 
 /// Each failure begins the term anew. The term doubles whenever trust was given back and then
@@ -39,5 +40,37 @@ impl Probation {
     pub fn failed_at(&self, now: Instant) -> Option<Instant> {
         self.last
             .filter(|last| now < *last + self.term && !is_on(Mutation::FailuresForgotten))
+    }
+}
+
+/// What a node reports about itself in each ping, so that all nodes rank it alike as a leader.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct RecentHealth {
+    /// The time of a commit. It exceeds [`SLOW_COMMIT_MS`](crate::limits::SLOW_COMMIT_MS) only if
+    /// the disk has stalled, or has failed and not recovered, so one late commit moves no leader.
+    pub commit_ms: u64,
+    /// Whether its disk has recovered, and is still on probation.
+    pub was_slow: bool,
+    /// Whether most of its links are on probation.
+    pub was_cut_off: bool,
+}
+
+impl RecentHealth {
+    /// Sets `was_cut_off` from the probations of the node's links to all its peers.
+    #[must_use]
+    pub fn with_links(self, links: impl Iterator<Item = Probation>, now: Instant) -> RecentHealth {
+        let mut all = 0;
+        let mut lost = 0;
+        for link in links {
+            all += 1;
+            lost += usize::from(link.failures(now) > 0);
+        }
+
+        // The loss of one link does not tell which of its ends is at fault.
+        let was_cut_off = lost > 1 && 2 * lost > all;
+        RecentHealth {
+            was_cut_off,
+            ..self
+        }
     }
 }

@@ -207,7 +207,7 @@ impl Engine {
         let holds = Arc::new(move |shard| holders.snapshot().layout.is_holder(node, shard));
         let services = Services::default()
             .trusting(move |peer| roles.trusts(peer))
-            .committing_in(move || lane.commit_ms())
+            .with_disk_health(move || lane.health())
             .with(Subsystem::Control, control.service())
             .with(Subsystem::Replication, Arc::new(replica_service))
             .with(Subsystem::Membership, Arc::new(membership_service))

@@ -15,3 +15,4 @@ pub use replicas::{ReplaceRowError, Replicas};
 pub use revocation_cache::UserRevocations;
 pub use service::ReplicaService;
 pub use totals::{CollectedTotals, RangeTotals};
+pub use troupe_transactions::Fitness;

@@ -32,7 +32,7 @@ use troupe_shard::{
 };
 use troupe_store::range::KeyRange;
 use troupe_transactions::batch_gate::RunningBatch;
-use troupe_transactions::{AdmittedWrite, TakeWaiter, Transactions};
+use troupe_transactions::{AdmittedWrite, Fitness, TakeWaiter, Transactions};
 use troupe_transport::Peers;
 
 /// The replicas of all shards, as one node reaches them. Cheap to clone. Every wait for another
@@ -606,6 +606,12 @@ impl Replicas {
             .calls()
             .drain_after(self.operations.transactions.leaders.drain())
             .await;
+    }
+
+    /// The reachable replicas that lead last, as this node sees them, each with the reason.
+    pub fn unfit_leaders(&self) -> BTreeMap<NodeId, Fitness> {
+        let finder = self.operations.transactions.leaders.finder();
+        finder.passed_over(self.router())
     }
 
     /// Counters since the node started.

@@ -101,6 +101,8 @@ impl PeerService for ReplicaService {
 
     fn link(&self, peer: NodeId, is_up: bool) {
         self.inner.transactions.batch_gate.link(peer, is_up);
+        let finder = self.inner.transactions.leaders.finder();
+        finder.link_changed(&self.inner.router, peer, is_up);
         if !is_up {
             self.inner.router.subscriptions().link_lost(peer);
             self.inner.router.calls().link_lost(peer);
@@ -373,11 +375,14 @@ impl Inner {
                 }
                 Ok(encode(&outcome.unwrap_or(Err(WITHDRAWN))))
             }
-            Message::Probe { leader, padding } => {
-                if leader != self.router.node() && !self.router.reaches(leader).await {
-                    return Err(Refusal::NotServed);
-                }
+            Message::Probe { leader, padding } if leader == self.router.node() => {
                 self.router.calls().serve(async { padding.into() }).await
+            }
+            Message::Probe { leader, .. } => {
+                let finder = self.transactions.leaders.finder();
+                let health = finder.offer_relay(&self.router, leader).await;
+                let answer = encode(&health.ok_or(Refusal::NotServed)?);
+                self.router.calls().serve(async { answer }).await
             }
             Message::Withdraw { .. }
             | Message::Revoked(_)

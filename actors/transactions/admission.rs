@@ -68,6 +68,7 @@ impl WriteAdmission {
         if expected <= SMALL_WRITE_COST_MAX {
             return Ok(None);
         }
+
         let turn = async move {
             if expected < LARGE_WRITE_COST_MIN {
                 let permit = self
@@ -82,6 +83,7 @@ impl WriteAdmission {
                     };
                 }
             }
+
             let expected = cost();
             let permit = self.large.acquire(account, 1, expected as u64).await;
             self.pace(requests).await;
@@ -91,6 +93,7 @@ impl WriteAdmission {
                 pause: Some((Arc::clone(&self.next_large), pause)),
             }
         };
+
         // Boxed, so that a small write carries no timer.
         Box::pin(timeout(Duration::from_secs(ADMISSION_TIMEOUT_S), turn))
             .await
@@ -101,12 +104,17 @@ impl WriteAdmission {
     /// Leaves the shards to small requests between two large writes. A fair order is not enough: a
     /// client that sends one request after the other would find a large write running each time.
     async fn pace(&self, requests: impl Fn() -> u64) {
-        let until = *lock(&self.next_large);
-        let mut seen = None;
-        while let Some(until) = until.filter(|until| now() < *until)
-            && seen.replace(requests()) != seen
-        {
+        let Some(until) = *lock(&self.next_large) else {
+            return;
+        };
+
+        while now() < until {
+            let before = requests();
             sleep_until(until.min(now() + Duration::from_millis(LARGE_WRITE_QUIET_MS))).await;
+            let is_quiet = requests() == before;
+            if is_quiet {
+                return;
+            }
         }
     }
 }

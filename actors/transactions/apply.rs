@@ -67,18 +67,24 @@ impl Applier {
     ) -> Result<(ItemsByKey<'i>, Vec<OperationResult>), WriteError> {
         let missing = Item::empty();
         let old = |key: &SortKey| olds.get(key).unwrap_or(&missing);
+
+        // Without the cluster's time, it is unknown whether a value with an expiry still exists.
         if self.now.cluster.latest.is_err() {
             let check = |key| self.shown(old(key)).check_unexpired(self.now.cluster);
             let mut keys = operations.iter().filter_map(ItemOperation::item);
             keys.try_for_each(check)
                 .map_err(|_| WriteError::TimeUnknown)?;
         }
+
+        // All conditions see the items as they were before the transaction.
         let failure =
             |operation: &ItemOperation| failure(operation, &self.shown(old(&operation.sort_key)));
         let failed: Vec<_> = operations.iter().filter_map(failure).collect();
         if !failed.is_empty() {
             return Err(WriteError::ConditionFailed(failed));
         }
+
+        // Each action sees those before it.
         let mut news = ItemsByKey::new();
         let mut results = Vec::with_capacity(operations.len());
         for operation in operations {
@@ -87,6 +93,7 @@ impl Applier {
                 .map(|key| news.get(key).unwrap_or_else(|| old(key)).clone());
             results.push(self.act(partition, operation, item.unwrap_or_default(), &mut news)?);
         }
+
         if let Some(quota) = quota {
             let only_deletes = operations.iter().all(ItemOperation::adds_no_value);
             let charge = |(key, new): (&SortKey, &Item<'_>)| {
@@ -142,6 +149,8 @@ impl Applier {
         if operation.wants_values {
             result.values = values();
         }
+
+        // An action replaces the item's values, creates a job under a new key, or does both.
         let mut job = None;
         let mut replacement = Vec::new();
         match &operation.action {
@@ -173,9 +182,8 @@ impl Applier {
                 max,
                 expiry,
             }) => {
-                let sum = *result
-                    .sum
-                    .insert(sum(&shown, *amount, *min, *max).map_err(refusal)?);
+                let sum = sum(&shown, *amount, *min, *max).map_err(refusal)?;
+                result.sum = Some(sum);
                 let expiry = if result.existed {
                     last_expiry(&shown)
                 } else {
@@ -210,6 +218,8 @@ impl Applier {
                 replacement.push(Value::Tombstone);
             }
         }
+
+        // The result describes the new job if there is one, and otherwise the item.
         let is_written = !replacement.is_empty() || job.is_some();
         let mut described = &item;
         if !replacement.is_empty() {
@@ -218,10 +228,12 @@ impl Applier {
         }
         if let Some((key, values)) = job {
             // The key is new, so its item need not be read.
-            let job = news.entry(result.sort_key.insert(key).clone()).or_default();
+            let job = news.entry(key.clone()).or_default();
+            result.sort_key = Some(key);
             self.replace(job, values);
             described = job;
         }
+
         // A new value has its own tag even if it has expired already. With the tag of absent items,
         // its writer could renew a lock that it does not hold.
         let shown = if is_written {

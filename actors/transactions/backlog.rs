@@ -77,14 +77,14 @@ impl<C> Backlog<C> {
             self.queue = FairQueue::default();
             return Vec::new();
         };
+
+        // The accounts take turns, each charged for what it adds.
         let is_shared =
             first.is_some_and(Account::is_user) || self.queue.len_of(first) < self.queue.len();
         let mut group = Vec::new();
         let mut total = 0;
-        while let Some((account, next)) = self
-            .queue
-            .peek()
-            .filter(|_| group.len() < CONDITIONAL_ITEMS_MAX)
+        while group.len() < CONDITIONAL_ITEMS_MAX
+            && let Some((account, next)) = self.queue.peek()
         {
             let cost = if is_shared {
                 self.cost(&next.request.transaction)
@@ -100,6 +100,8 @@ impl<C> Backlog<C> {
                 self.queue.charge(account, cost as u64);
             }
         }
+
+        // Only with the candidates is it known how many items the group names.
         group.iter_mut().for_each(complete);
         let size = group_size(group.iter().map(|entry| &entry.request));
         self.put_back(group.split_off(size));
@@ -136,6 +138,7 @@ impl<C> Backlog<C> {
             };
             self.large_reads.insert(transaction.partition.hash, large);
         }
+
         if self.large_reads.len() > LARGE_READS_MAX
             && let Some((&smallest, _)) =
                 self.large_reads.iter().min_by_key(|(_, large)| large.bytes)

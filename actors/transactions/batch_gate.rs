@@ -28,7 +28,7 @@ use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{BucketId, NodeId, Partition, PartitionKey, ShardIndex, SortKey};
 use troupe_base::limits::{COORDINATE_TIMEOUT_S, PAGE_BYTES_MAX};
 use troupe_base::lock;
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 use troupe_control::layout::Layout;
 use troupe_quorum::message::transaction::{
     ItemOperation, RequestOutcome, Transaction, TransactionBody,
@@ -147,11 +147,10 @@ impl BatchGate {
     /// The shards that may have a transaction of unknown outcome.
     fn undecided(&self, shards: &Shards) -> BTreeMap<ShardIndex, (u64, Instant)> {
         let mut state = self.state();
-        if let Some(relinked) = state
-            .relinked
-            .take()
-            .filter(|_| !is_on(Mutation::LostNodeNotAwaited))
-        {
+        mutation!(LostNodeNotAwaited => state.relinked = None);
+
+        // A node whose link has changed may have left a proposal in any shard.
+        if let Some(relinked) = state.relinked.take() {
             // No proposal is sent before a majority has promised its ballot.
             for shard in
                 ShardIndex::all().filter(|shard| shards.register(*shard) != Register::default())
@@ -160,6 +159,7 @@ impl BatchGate {
                 *last = relinked.max(*last);
             }
         }
+
         state
             .undecided
             .retain(|_, (_, ended)| now() < *ended + UNDECIDED_WAIT);
@@ -176,6 +176,9 @@ impl BatchGate {
         let deadline = now() + BATCH_HOLD;
         let mut undecided = self.undecided(shards);
         let count = undecided.len();
+
+        // A read through a shard's leader settles its open proposal. Any partition of the shard
+        // will do, so keys are tried until each shard has one.
         let keys = (0_u64..).filter_map(|number| PartitionKey::new(&number.to_string()).ok());
         let partitions = keys.map(|key| Partition::new(bucket, key));
         let one_of_each = partitions
@@ -191,6 +194,7 @@ impl BatchGate {
                 }
                 is_decided
             });
+
         let reads: Vec<_> = reads.collect();
         let outcomes = stream::iter(reads)
             .buffer_unordered(UNDECIDED_READS_MAX)
@@ -220,6 +224,8 @@ impl BatchGate {
                             .await_undecided(router.shards(), bucket, &transact)
                             .await);
             }
+
+            // Each peer passes the hold on to the nodes that this one does not reach.
             let nodes = nodes
                 .iter()
                 .copied()

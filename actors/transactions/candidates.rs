@@ -12,7 +12,7 @@ use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::{PartitionHash, SortKey};
 use troupe_base::limits::TAKE_ITEMS_MAX;
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 use troupe_quorum::message::transaction::TakeKind;
 use troupe_quorum::page::merge::order;
 use troupe_shard::{HeadScan, RangeHead, Register};
@@ -106,14 +106,13 @@ impl TakeCandidates {
 
     /// What the other replicas have to check, if anything.
     pub(super) fn head(&self) -> Option<RangeHead> {
-        self.omitted
-            .filter(|_| !is_on(Mutation::TakeTrustsTheLeadersKeys))
-            .map(|omitted| RangeHead {
-                omitted,
-                partition: self.partition,
-                range: self.covered.clone(),
-                keys: self.keys.iter().cloned().collect(),
-            })
+        mutation!(TakeTrustsTheLeadersKeys => return None);
+        self.omitted.map(|omitted| RangeHead {
+            omitted,
+            partition: self.partition,
+            range: self.covered.clone(),
+            keys: self.keys.iter().cloned().collect(),
+        })
     }
 
     /// Adds the keys of the proposal in `register`, which is finished, unless a proposal before it
@@ -122,9 +121,11 @@ impl TakeCandidates {
         let Some(proposal) = &register.open else {
             return;
         };
-        if !(proposal.previous..register.accepted.time).contains(&self.finished) {
+        let is_next = (proposal.previous..register.accepted.time).contains(&self.finished);
+        if !is_next {
             return;
         }
+
         self.finished = register.accepted.time;
         for state in &proposal.states.items {
             if state.partition.hash == self.partition && !state.item().is_tombstone() {
@@ -151,10 +152,8 @@ impl TakeCandidates {
 
     /// Notes that a transaction has left a value in an item.
     pub(super) fn add_written(&mut self, partition: PartitionHash, key: &SortKey, now: WallMs) {
-        if partition != self.partition
-            || is_on(Mutation::TakeMissesNewItems)
-            || !self.kind.offers(key.as_str())
-        {
+        mutation!(TakeMissesNewItems => return);
+        if partition != self.partition || !self.kind.offers(key.as_str()) {
             return;
         }
         // A new job is due after those that the read has covered.

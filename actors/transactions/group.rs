@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use troupe_base::ids::{ItemKey, NodeId, Partition, SortKey, WriterId};
 use troupe_base::limits::{CONDITIONAL_GROUP_BYTES_MAX, CONDITIONAL_ITEMS_MAX, OUTCOME_KEPT_MS};
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 use troupe_causality::{Context, Item};
 use troupe_quorum::message::transaction::{
     Idempotency, ItemOperation, OperationResult, RequestOutcome, TakeKind, TakeQuery, Transaction,
@@ -60,6 +60,7 @@ pub fn group_size<'r>(queue: impl Iterator<Item = &'r QueuedTransaction>) -> usi
             .iter()
             .map(ItemOperation::value_bytes)
             .sum::<usize>();
+
         let is_full = (items + taken).max(requests + 1) > CONDITIONAL_ITEMS_MAX
             || bytes > CONDITIONAL_GROUP_BYTES_MAX;
         if requests > 0 && is_full {
@@ -80,6 +81,7 @@ pub fn list_candidates(
     now: LeaderTime,
     finished: u64,
 ) {
+    // Takes of the same range share their candidates: the range, the items wanted, and the takes.
     let mut sources: Vec<(_, usize, Vec<usize>)> = Vec::new();
     for (at, request) in requests
         .iter()
@@ -103,6 +105,7 @@ pub fn list_candidates(
             None => sources.push((source, query.items_max, vec![at])),
         }
     }
+
     let mut scan = HeadScan::new(snapshot);
     let mut seen = BTreeSet::new();
     let mut room =
@@ -254,6 +257,7 @@ impl MergedItems {
         {
             return None;
         }
+
         self.has_unlisted_keys |= theirs.has_unlisted_keys;
         self.items.truncate(theirs.items.len());
         for (item, encoded) in self.items.iter_mut().zip(&theirs.items) {
@@ -263,19 +267,21 @@ impl MergedItems {
             };
             let mut state = Item::decode(encoded)?.into_owned();
             item.differs |= state.state_hash() != item.own_hash;
+            // Each side has left out what its own clock covers.
             state.fill(&theirs.clock);
             item.state.fill(&self.own_clock);
             item.state.merge(&state);
         }
+
         self.outcomes.truncate(theirs.outcomes.len());
         for (known, theirs) in self.outcomes.iter_mut().zip(&theirs.outcomes) {
-            let is_ignored = is_on(match theirs {
-                KnownOutcome::Forgotten => Mutation::OnlyTheLeadersPurgeCounts,
-                KnownOutcome::Recorded(_) | KnownOutcome::Unseen => {
-                    Mutation::OutcomeReadAtTheLeaderOnly
-                }
+            mutation!(OnlyTheLeadersPurgeCounts => if *theirs == KnownOutcome::Forgotten {
+                continue;
             });
-            if *theirs > *known && !is_ignored {
+            mutation!(OutcomeReadAtTheLeaderOnly => if *theirs != KnownOutcome::Forgotten {
+                continue;
+            });
+            if *theirs > *known {
                 known.clone_from(theirs);
             }
         }
@@ -433,77 +439,59 @@ impl Group {
             .newest_time()
             .max(predecessor.newest_time)
             .max(finished);
-        let applier = Applier { now, limits, time };
-        let written = BTreeMap::new();
-        let recorded = BTreeMap::new();
-        let mut candidates = BTreeMap::new();
-        for shared in self
-            .requests
-            .iter()
-            .filter_map(|request| request.candidates.as_ref())
-        {
-            if shared.are_current(finished, merged.has_unlisted_keys) {
-                candidates
-                    .entry(Arc::as_ptr(shared))
-                    .or_insert_with(|| TakeCandidates::clone(shared));
-            }
-        }
         let mut evaluator = Evaluator {
             group: self,
             merged,
-            applier,
-            written,
-            recorded,
+            applier: Applier { now, limits, time },
+            written: BTreeMap::new(),
+            recorded: BTreeMap::new(),
             bytes: 0,
-            candidates,
+            candidates: self.current_candidates(finished, merged),
         };
+
+        // The evaluation ends at the first request for which the replies or the proposal have no
+        // room.
         let mut known = merged.outcomes.iter();
         let outcomes = (0..self.len()).map_while(|at| match self.requests[at].transaction.once {
             Some(once) => evaluator.decide(at, Some((once, known.next()?))),
             None => evaluator.decide(at, None),
         });
         let outcomes: Vec<RequestOutcome> = outcomes.collect();
-        let Evaluator {
-            mut applier,
-            mut written,
-            recorded,
-            ..
-        } = evaluator;
+
         // Rows spread one by one, so the replies may show a part of a newer leader's proposal. Then
         // the group is proposed even if it only reads. That fails if there is such a leader, and
         // otherwise moves the register past the trace.
-        let is_overtaken = time > finished && !is_on(Mutation::NewerProposalReadInPart);
-        let voids_rival = predecessor.may_have_rival
-            && outcomes
-                .iter()
-                .any(|outcome| *outcome != Err(WriteError::Contended));
-        let has_changes = !written.is_empty() || !recorded.is_empty();
-        let time = (has_changes || is_overtaken || voids_rival).then(|| applier.next_time());
-        let repairs = has_changes || !is_on(Mutation::RefusedWithoutTheRepair);
-        for ((at, key), item) in self
-            .items
+        let is_overtaken = time > finished;
+        mutation!(NewerProposalReadInPart => let is_overtaken = false);
+
+        // A rival's open proposal must not take effect after an answer that did not see it.
+        let has_answers = outcomes
             .iter()
-            .zip(&merged.items)
-            .filter(|(_, item)| item.differs && repairs)
-        {
-            written.entry(key.clone()).or_insert((
-                &self.requests[*at].transaction.partition,
-                item.state.borrowed(),
-            ));
+            .any(|one| *one != Err(WriteError::Contended));
+        let must_void_rival = predecessor.may_have_rival && has_answers;
+
+        let needs_proposal = evaluator.has_changes() || is_overtaken || must_void_rival;
+        evaluator.add_repairs();
+        evaluator.conclude(outcomes, needs_proposal)
+    }
+
+    /// A copy of each list of candidates that is still complete.
+    fn current_candidates(
+        &self,
+        finished: u64,
+        merged: &MergedItems,
+    ) -> BTreeMap<CandidatesId, TakeCandidates> {
+        let mut current = BTreeMap::new();
+        for request in &self.requests {
+            if let Some(shared) = &request.candidates
+                && shared.are_current(finished, merged.has_unlisted_keys)
+            {
+                current
+                    .entry(Arc::as_ptr(shared))
+                    .or_insert_with(|| TakeCandidates::clone(shared));
+            }
         }
-        let state = |(key, (partition, item)): (ItemKey, (&Partition, Item<'_>))| {
-            ItemState::own(partition.clone(), key.sort_key, item.encode().into())
-        };
-        let recorded = Outcomes {
-            recorded: recorded.into_iter().collect(),
-            ..Outcomes::default()
-        };
-        Evaluation {
-            outcomes,
-            states: written.into_iter().map(state).collect(),
-            recorded,
-            time,
-        }
+        current
     }
 }
 
@@ -515,45 +503,35 @@ impl<'g> Evaluator<'g> {
         once: Option<(Idempotency, &KnownOutcome)>,
     ) -> Option<RequestOutcome> {
         let group = self.group;
-        let bytes_max = self.applier.limits.proposal_bytes_max;
         let request = &group.requests[at];
-        if group.abandoned.contains(&at) && !is_on(Mutation::AbandonedRequestEvaluated) {
+        let is_abandoned = group.abandoned.contains(&at);
+        mutation!(AbandonedRequestEvaluated => let is_abandoned = false);
+        if is_abandoned {
             return Some(Err(WriteError::Contended));
         }
+
+        // The first request cannot wait for the next group, because it would be the first again.
+        let is_first = at == 0;
         let earlier = once.and_then(|(once, known)| self.without_evaluation(request, once, known));
         let is_new = earlier.is_none();
-        let too_large = WriteError::BatchTooLarge { bytes_max };
         let applied = match earlier {
             Some(outcome) => outcome.map(|results| (ItemsByKey::new(), results)),
-            None => self
-                .apply(request)
-                .or((at == 0).then(|| Err(too_large.clone())))?,
+            None => match self.apply(request) {
+                Some(applied) => applied,
+                None if is_first => Err(self.too_large()),
+                None => return None,
+            },
         };
         let outcome = match applied {
-            Ok((news, results)) => {
-                let written = news.values().map(Item::encoded_bytes).sum::<usize>();
-                let answered = results.iter().map(OperationResult::bytes).sum::<usize>();
-                if at > 0 && self.bytes + written + answered > bytes_max {
-                    return None;
-                }
-                // A single item is never too large, nor is what a take has chosen.
-                if written > bytes_max
-                    && news.len() > 1
-                    && request.transaction.operations().len() > 1
-                {
-                    Err(too_large)
-                } else if answered > request.transaction.answer_bytes_max {
-                    Err(WriteError::AnswerTooLarge { bytes: answered })
-                } else {
-                    self.bytes += written + answered;
-                    self.write(request, news);
-                    Ok(results)
-                }
-            }
+            Ok((news, results)) => self.include(request, is_first, news, results)?,
             Err(refusal) => Err(refusal),
         };
-        if let Some((once, _)) = once.filter(|_| is_new && request.transaction.ends_with(&outcome))
-            && (outcome.is_ok() || !is_on(Mutation::RefusalNotRecorded))
+
+        // A refusal is recorded too, or a delayed copy of the request could take effect after it.
+        mutation!(RefusalNotRecorded => if outcome.is_err() { return Some(outcome); });
+        if let Some((once, _)) = once
+            && is_new
+            && request.transaction.ends_with(&outcome)
         {
             let record =
                 postcard::to_allocvec(&(self.applier.next_time(), once.fingerprint, &outcome));
@@ -563,6 +541,77 @@ impl<'g> Evaluator<'g> {
         Some(outcome)
     }
 
+    /// Adds the new states of a request to the proposal, unless they or its answer are too large.
+    /// `None` if they may fit into the next group.
+    fn include(
+        &mut self,
+        request: &'g QueuedTransaction,
+        is_first: bool,
+        news: ItemsByKey<'g>,
+        results: Vec<OperationResult>,
+    ) -> Option<RequestOutcome> {
+        let bytes_max = self.applier.limits.proposal_bytes_max;
+        let written = news.values().map(Item::encoded_bytes).sum::<usize>();
+        let answered = results.iter().map(OperationResult::bytes).sum::<usize>();
+        if !is_first && self.bytes + written + answered > bytes_max {
+            return None;
+        }
+
+        // A single item is never too large, nor is what a take has chosen.
+        let can_be_split = news.len() > 1 && request.transaction.operations().len() > 1;
+        if written > bytes_max && can_be_split {
+            return Some(Err(self.too_large()));
+        }
+        if answered > request.transaction.answer_bytes_max {
+            return Some(Err(WriteError::AnswerTooLarge { bytes: answered }));
+        }
+
+        self.bytes += written + answered;
+        self.write(request, news);
+        Some(Ok(results))
+    }
+
+    fn too_large(&self) -> WriteError {
+        let bytes_max = self.applier.limits.proposal_bytes_max;
+        WriteError::BatchTooLarge { bytes_max }
+    }
+
+    fn has_changes(&self) -> bool {
+        !self.written.is_empty() || !self.recorded.is_empty()
+    }
+
+    /// Adds the items on which the replicas differed, because an answer may rest on them.
+    fn add_repairs(&mut self) {
+        mutation!(RefusedWithoutTheRepair => if !self.has_changes() { return; });
+        let group = self.group;
+        let merged = self.merged;
+        for ((at, key), item) in group.items.iter().zip(&merged.items) {
+            if item.differs {
+                let partition = &group.requests[*at].transaction.partition;
+                self.written
+                    .entry(key.clone())
+                    .or_insert((partition, item.state.borrowed()));
+            }
+        }
+    }
+
+    fn conclude(mut self, outcomes: Vec<RequestOutcome>, needs_proposal: bool) -> Evaluation {
+        let time = needs_proposal.then(|| self.applier.next_time());
+        let states = self.written.into_iter().map(|(key, (partition, item))| {
+            ItemState::own(partition.clone(), key.sort_key, item.encode().into())
+        });
+        let recorded = Outcomes {
+            recorded: self.recorded.into_iter().collect(),
+            ..Outcomes::default()
+        };
+        Evaluation {
+            outcomes,
+            states: states.collect(),
+            recorded,
+            time,
+        }
+    }
+
     /// The answer to a request with an id, unless it is new and may be evaluated.
     fn without_evaluation(
         &self,
@@ -570,10 +619,13 @@ impl<'g> Evaluator<'g> {
         once: Idempotency,
         known: &KnownOutcome,
     ) -> Option<RequestOutcome> {
-        let in_group = self
-            .recorded
-            .get(&once.id)
-            .filter(|_| !is_on(Mutation::IdEvaluatedTwiceInAGroup));
+        let in_group = self.recorded.get(&once.id);
+        mutation!(IdEvaluatedTwiceInAGroup => let in_group = None);
+        mutation!(PurgedIdEvaluatedAnew => let known = match known {
+            KnownOutcome::Forgotten => &KnownOutcome::Unseen,
+            _ => known,
+        });
+
         // Its outcome would be purged at once.
         let is_old =
             once.id.time_ms.saturating_add(OUTCOME_KEPT_MS) < self.applier.now.cluster.agreed.0;
@@ -587,9 +639,7 @@ impl<'g> Evaluator<'g> {
                     Err(_) => WriteError::IdExpired,
                 }
             }
-            (None, KnownOutcome::Forgotten) if !is_on(Mutation::PurgedIdEvaluatedAnew) => {
-                WriteError::IdExpired
-            }
+            (None, KnownOutcome::Forgotten) => WriteError::IdExpired,
             _ if is_old => WriteError::IdExpired,
             _ if !request.may_record => WriteError::TooManyOutcomes,
             _ => return None,
@@ -613,21 +663,23 @@ impl<'g> Evaluator<'g> {
                     return Some(Err(WriteError::Contended));
                 };
                 let olds = self.states(request, &operations)?;
-                self.applier
-                    .apply(partition, &operations, &olds, request.quota)
-                    .map(|(news, mut results)| {
-                        for (result, operation) in results.iter_mut().zip(&operations) {
-                            result
-                                .sort_key
-                                .get_or_insert_with(|| operation.sort_key.clone());
-                        }
-                        (
-                            news.into_iter()
-                                .map(|(key, new)| (key, new.into_owned()))
-                                .collect(),
-                            results,
-                        )
-                    })
+                let (news, mut results) =
+                    match self
+                        .applier
+                        .apply(partition, &operations, &olds, request.quota)
+                    {
+                        Ok(applied) => applied,
+                        Err(refusal) => return Some(Err(refusal)),
+                    };
+
+                // The client has not named the items, so the results do.
+                for (result, operation) in results.iter_mut().zip(&operations) {
+                    result
+                        .sort_key
+                        .get_or_insert_with(|| operation.sort_key.clone());
+                }
+                let news = news.into_iter().map(|(key, new)| (key, new.into_owned()));
+                Ok((news.collect(), results))
             }
         })
     }
@@ -645,6 +697,7 @@ impl<'g> Evaluator<'g> {
             .min(self.applier.limits.proposal_bytes_max);
         let id = Arc::as_ptr(request.candidates.as_ref()?);
         let candidates = self.candidates.get(&id)?;
+
         let mut has_more = candidates.has_more();
         let mut operations = Vec::new();
         let mut bytes = 0;
@@ -655,10 +708,13 @@ impl<'g> Evaluator<'g> {
                 break;
             };
             let shown = self.applier.shown(&item);
-            if shown.is_tombstone() && !is_on(Mutation::TakeTrustsItsCandidates) {
+            let is_gone = shown.is_tombstone();
+            mutation!(TakeTrustsItsCandidates => let is_gone = false);
+            if is_gone {
                 gone += usize::from(operations.is_empty());
                 continue;
             }
+
             bytes += weight(sort_key.as_str(), &shown);
             let is_alone = query.kind.takes_alone(sort_key.as_str());
             let must_be_first = is_alone || bytes > bytes_max;
@@ -670,8 +726,11 @@ impl<'g> Evaluator<'g> {
                 break;
             }
         }
+
+        // The next take need not pass the keys that were gone at the head.
         self.candidates.get_mut(&id)?.skip(gone);
-        Some(operations).filter(|operations| !operations.is_empty() || !has_more)
+        let needs_new_candidates = operations.is_empty() && has_more;
+        (!needs_new_candidates).then_some(operations)
     }
 
     /// Makes the new states of a request visible to those after it.

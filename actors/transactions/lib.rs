@@ -11,11 +11,13 @@
 //! | file | part |
 //! |---|---|
 //! | `route` | [`Transactions`], which brings a transaction to the shard's leader |
+//! | `succession` | ranks the leaders, and decides when one steps down or yields |
 //! | `admission` | lets the large writes of users in by turns |
 //! | [`batch_gate`] | holds back a bucket's batches while a backup reads its last changes |
-//! | `take`, `candidates` | finds the candidates of takes, keeps them current, and waits until there are some |
+//! | `take`, `candidates`, `take_waiter` | finds the candidates of takes, keeps them current, and waits until there are some |
 //! | `backlog` | the leader's queue, which is fair between accounts |
-//! | `shell`, [`core`] | the leader's task, and its part in Paxos |
+//! | [`core`] | the leader's part in Paxos: begin to read here |
+//! | `shell` | the queues, tasks, timers and probes around `core` and `succession` |
 //! | `group` | evaluates queued transactions in turn, each of them once |
 //! | `apply` | what the operations do to items |
 //! | [`outcomes`] | bounds the stored outcomes |
@@ -33,7 +35,9 @@ mod group;
 pub mod outcomes;
 mod route;
 mod shell;
+mod succession;
 mod take;
+mod take_waiter;
 #[cfg(test)]
 mod tests;
 
@@ -42,5 +46,8 @@ pub use apply::LeaderTime;
 pub use candidates::TakeCandidates;
 pub use group::{QueuedTransaction, group_size, list_candidates};
 pub use route::Transactions;
-pub use shell::{LeaderQueues, settle};
-pub use take::TakeWaiter;
+pub use shell::LeaderQueues;
+pub use shell::finder::LeaderFinder;
+pub use shell::settlement::settle;
+pub use succession::Fitness;
+pub use take_waiter::TakeWaiter;

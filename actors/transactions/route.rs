@@ -4,8 +4,12 @@
 
 use crate::admission::{AdmittedWrite, NotAdmitted, WriteAdmission, cost_of};
 use crate::batch_gate::BatchGate;
-use crate::shell::{LeaderQueues, enqueue, finish_idle_proposals};
-use crate::take::{TakeQueues, TakeWaiter, WaiterLines};
+use crate::shell::changes::LeaderChanges;
+use crate::shell::settlement::finish_idle_proposals;
+use crate::shell::{LeaderQueues, enqueue};
+use crate::succession::Stance;
+use crate::take::TakeQueues;
+use crate::take_waiter::{TakeWaiter, WaiterLines};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -29,6 +33,7 @@ use troupe_transport::{RequestError, wait_for_peers};
 pub struct Transactions {
     router: Arc<Router>,
     pub leaders: LeaderQueues,
+    changes: LeaderChanges,
     takes: TakeQueues,
     waiters: WaiterLines,
     admission: WriteAdmission,
@@ -37,7 +42,6 @@ pub struct Transactions {
 
 impl Transactions {
     pub fn start(router: Arc<Router>) -> Transactions {
-        let (takes, waiters, admission, batch_gate) = Default::default();
         let leaders = LeaderQueues::default();
         let accepted = router.shards().proposal_accepted();
         router.spawn(finish_idle_proposals(
@@ -48,10 +52,11 @@ impl Transactions {
         Transactions {
             router,
             leaders,
-            takes,
-            waiters,
-            admission,
-            batch_gate,
+            changes: LeaderChanges::default(),
+            takes: TakeQueues::default(),
+            waiters: WaiterLines::default(),
+            admission: WriteAdmission::default(),
+            batch_gate: Arc::default(),
         }
     }
 
@@ -96,6 +101,7 @@ impl Transactions {
         if !layout.is_assigned() {
             return Err(WriteError::NoLayout);
         }
+
         let mut waits_for_disk = layout.read_set(transaction.partition.shard()).nodes.len() == 1;
         loop {
             match self.ask_in_turn(&layout, transaction, waits_for_disk).await {
@@ -130,7 +136,7 @@ impl Transactions {
         }
     }
 
-    /// Decides a transaction with this node as its leader. If it is [unfit](Router::is_unfit), it
+    /// Decides a transaction with this node as its leader. If it is [unfit](Stance::Unfit), it
     /// refuses with [`WriteError::Overloaded`], unless it `waits_for_disk`.
     async fn run_here(
         &self,
@@ -144,11 +150,12 @@ impl Transactions {
             .admit(transaction)
             .await
             .map_err(|NotAdmitted| WriteError::Contended)?;
-        if write_plan(layout, router.node(), shard).is_err()
-            || !has_write_quorum(router, layout, shard)
-        {
+
+        let is_replica = write_plan(layout, router.node(), shard).is_ok();
+        if !is_replica || !has_write_quorum(router, layout, shard) {
             return Err(WriteError::NoCoordinator);
         }
+
         if waits_for_disk {
             // A write that is handed to a stalled lane could take effect long after its client has
             // gone. A sole replica cannot hand it over to another leader, so it does not wait to be
@@ -162,46 +169,38 @@ impl Transactions {
             timeout(Duration::from_secs(STALL_WAIT_S), answered)
                 .await
                 .map_err(|_| WriteError::Overloaded)?;
-        } else if router.is_unfit(shard) {
+        } else if self.leaders.finder().stance(router, shard) == Stance::Unfit {
             return Err(WriteError::Overloaded);
         }
-        let decided = async {
-            let stopping = || Err(WriteError::Unknown(UnknownCause::Stopping));
-            let answered = enqueue(
-                router,
-                &self.leaders,
-                RequestOrigin::current(),
-                transaction,
-                None,
-                waits_for_disk,
-            );
-            match (
-                answered.await.unwrap_or_else(|_| stopping()),
-                &transaction.body,
-            ) {
-                // The candidates of the leader's own replica were not enough.
-                (Err(WriteError::Contended), TransactionBody::Take(query)) => {
-                    let answered = self.takes.enqueue(
-                        router,
-                        &self.leaders,
-                        transaction,
-                        query,
-                        waits_for_disk,
-                    )?;
-                    answered.await.unwrap_or_else(|_| stopping())
-                }
-                (outcome, _) => outcome,
-            }
-        };
-        let outcome = wait_for_peers(
-            &**router.peers(),
-            Duration::from_secs(WRITE_TIMEOUT_S),
-            decided,
-        )
-        .await;
+
+        let decided = self.decide(transaction, waits_for_disk);
+        let patience = Duration::from_secs(WRITE_TIMEOUT_S);
+        let outcome = wait_for_peers(&**router.peers(), patience, decided).await;
         outcome.unwrap_or(Err(WriteError::Unknown(UnknownCause::Replicas)))
     }
 
+    /// Queues a transaction at this node, and waits for its outcome.
+    async fn decide(&self, transaction: &Arc<Transaction>, waits_for_disk: bool) -> RequestOutcome {
+        let router = &self.router;
+        let leaders = &self.leaders;
+        let stopping = |_| Err(WriteError::Unknown(UnknownCause::Stopping));
+        let origin = RequestOrigin::current();
+        let answered = enqueue(router, leaders, origin, transaction, None, waits_for_disk);
+
+        match (answered.await.unwrap_or_else(stopping), &transaction.body) {
+            // The candidates of the leader's own replica were not enough.
+            (Err(WriteError::Contended), TransactionBody::Take(query)) => {
+                let answered =
+                    self.takes
+                        .enqueue(router, leaders, transaction, query, waits_for_disk)?;
+                answered.await.unwrap_or_else(stopping)
+            }
+            (outcome, _) => outcome,
+        }
+    }
+
+    /// Waits for the transaction's turn. It gives up early while a backup holds the bucket's
+    /// batches, because the hold waits for the transactions that are under way.
     async fn admit(&self, transaction: &Transaction) -> Result<Option<AdmittedWrite>, NotAdmitted> {
         let cost = || self.leaders.cost(transaction);
         let requests = || self.router.shards().client_requests();
@@ -220,6 +219,8 @@ impl Transactions {
         }
     }
 
+    /// Asks the replicas in the order of their ranks, until one decides the transaction or may
+    /// have.
     async fn ask_in_turn(
         &self,
         layout: &Layout,
@@ -228,56 +229,79 @@ impl Transactions {
     ) -> RequestOutcome {
         let router = &self.router;
         let shard = transaction.partition.shard();
-        let start =
-            || Coordination::start(router.leaders(layout, shard), &layout.read_set(shard).nodes);
-        let (mut coordination, mut effect) = start();
+        let finder = self.leaders.finder();
+        let readers = &layout.read_set(shard).nodes;
+        let mut succession = finder.succession(router, layout, shard);
+        let (mut coordination, mut effect) = Coordination::start(succession.ranking(), readers);
         let mut restarts = 0;
-        let mut results = Vec::new();
+
         loop {
-            let attempt = match effect {
-                Effect::Ask(node) if node == router.node() => {
-                    let outcome = self.run_here(layout, transaction, waits_for_disk).await;
-                    WriteAttempt::Local(outcome.map(|answered| results = answered))
-                }
-                Effect::Ask(node) => {
-                    match self
-                        .run_at(
-                            node,
-                            router.relay_to(node),
-                            layout,
-                            transaction,
-                            waits_for_disk,
-                        )
-                        .await
-                    {
-                        Ok(outcome) => {
-                            WriteAttempt::Remote(outcome.map(|answered| results = answered))
-                        }
-                        Err(error) => WriteAttempt::NoAnswer(error),
-                    }
-                }
+            let leader = match effect {
+                Effect::Ask(leader) => leader,
+                // A read can be repeated whatever became of it.
                 Effect::Answer(Err(WriteError::Unknown(_))) if !transaction.writes() => {
-                    WriteAttempt::Remote(Err(WriteError::NoCoordinator))
+                    effect =
+                        coordination.step(WriteAttempt::Remote(Err(WriteError::NoCoordinator)));
+                    continue;
                 }
                 Effect::Answer(outcome) => {
-                    return outcome
-                        .map(|()| results)
-                        .inspect_err(|error| router.counts().write_failed(error));
+                    let error = outcome.err().unwrap_or(WriteError::NoCoordinator);
+                    router.counts().write_failed(&error);
+                    return Err(error);
                 }
             };
-            // A leader answers this when it steps down for one that comes before it.
-            let has_yielded = matches!(
-                attempt,
-                WriteAttempt::Local(Err(WriteError::NotHere))
-                    | WriteAttempt::Remote(Err(WriteError::NotHere))
-            );
-            if has_yielded && restarts < LEADER_RESTARTS_MAX {
-                restarts += 1;
-                (coordination, effect) = start();
-            } else {
-                effect = coordination.step(attempt);
-            }
+
+            let attempt = match self.ask(leader, layout, transaction, waits_for_disk).await {
+                Ok(decided @ (Ok(_) | Err(WriteError::ConditionFailed(_)))) => {
+                    self.changes.note(router, shard, leader, &succession);
+                    return decided;
+                }
+                // The leader has yielded to one that comes before it.
+                Ok(Err(WriteError::NotHere)) if restarts < LEADER_RESTARTS_MAX => {
+                    restarts += 1;
+                    succession = finder.succession(router, layout, shard);
+                    (coordination, effect) = Coordination::start(succession.ranking(), readers);
+                    continue;
+                }
+                Ok(Err(error)) if leader == router.node() => WriteAttempt::Local(Err(error)),
+                Ok(Err(error)) => WriteAttempt::Remote(Err(error)),
+                Err(error) => WriteAttempt::NoAnswer(error),
+            };
+            effect = coordination.step(attempt);
         }
+    }
+
+    /// Asks one leader: this node, another one, or another one through a relay.
+    async fn ask(
+        &self,
+        leader: NodeId,
+        layout: &Layout,
+        transaction: &Arc<Transaction>,
+        waits_for_disk: bool,
+    ) -> Result<RequestOutcome, RequestError> {
+        if leader == self.router.node() {
+            return Ok(self.run_here(layout, transaction, waits_for_disk).await);
+        }
+
+        let finder = self.leaders.finder();
+        let way = finder.contender(&self.router, leader);
+        let send = |relay| self.run_at(leader, relay, layout, transaction, waits_for_disk);
+        if way.relay.is_some() {
+            self.router.counts().relayed_transactions += 1;
+            let answer = send(way.relay).await;
+
+            // A relay that only avoids a healed link must not cost the leader its turn.
+            let has_failed = matches!(
+                answer,
+                Ok(Err(WriteError::NoCoordinator))
+                    | Err(RequestError::NotSent(_) | RequestError::Refused(_))
+            );
+            if !has_failed || way.is_behind_relay() {
+                return answer;
+            }
+            finder.forget_relay(leader);
+        }
+        send(None).await
     }
 
     async fn run_at(
@@ -300,6 +324,7 @@ impl Transactions {
             relay_to,
             transaction,
         };
+
         let answer = self
             .router
             .ask_within(node, &message, Duration::from_secs(COORDINATE_TIMEOUT_S))

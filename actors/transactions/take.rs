@@ -1,5 +1,4 @@
-//! Finds the candidates of takes at a quorum if those of the leader's replica were not enough, and
-//! waits until there are some.
+//! Finds the candidates of takes at a quorum if those of the leader's replica were not enough.
 //!
 //! The takes of one range wait in line. A task reads the head of the range once for all that are
 //! waiting, and queues them for the leader with these keys. So the cost of a take does not grow
@@ -11,31 +10,28 @@ use futures_util::future::join_all;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::{Mutex as FairMutex, OwnedMutexGuard, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{Partition, SortKey};
 use troupe_base::limits::{
-    CONDITIONAL_QUEUE_MAX, TAKE_ATTEMPTS_MAX, TAKE_ITEMS_MAX, TAKE_PAUSE_MS, TAKE_SEARCH_TIMEOUT_S,
+    CONDITIONAL_QUEUE_MAX, TAKE_ATTEMPTS_MAX, TAKE_ITEMS_MAX, TAKE_SEARCH_TIMEOUT_S,
 };
 use troupe_base::lock;
 use troupe_base::request_context::{RequestContext, RequestOrigin};
 use troupe_causality::Item;
 use troupe_quorum::message::WireWatched;
-use troupe_quorum::message::transaction::{
-    JobKey, RequestOutcome, TakeKind, TakeQuery, Transaction,
-};
+use troupe_quorum::message::transaction::{RequestOutcome, TakeKind, TakeQuery, Transaction};
 use troupe_quorum::page::items::{ItemFilter, ItemsReader, ReadProgress};
 use troupe_quorum::page::{PageBudget, PageLimits, Selection};
 use troupe_quorum::repair::RepairTime::BeforeAnswer;
 use troupe_quorum::router::Router;
-use troupe_quorum::subscription::{QuorumSubscription, WakeReason};
 use troupe_quorum::{ReadError, range_read};
 use troupe_shard::{UnknownCause, Watched, WriteError};
 
 /// What takes compete for.
 #[derive(Clone)]
-struct TakeSource {
+pub(super) struct TakeSource {
     partition: Partition,
     /// The length of a lease does not matter.
     kind: TakeKind,
@@ -59,29 +55,29 @@ struct WaitingTake {
 }
 
 impl TakeSource {
-    fn new(partition: &Partition, kind: &TakeKind) -> TakeSource {
+    pub(super) fn new(partition: &Partition, kind: &TakeKind) -> TakeSource {
         TakeSource {
             partition: partition.clone(),
             kind: kind.clone(),
         }
     }
 
-    fn key(&self) -> SourceKey {
+    pub(super) fn key(&self) -> SourceKey {
         (WireWatched::of(&self.watched()), self.is_of_jobs())
     }
 
-    fn is_of_jobs(&self) -> bool {
+    pub(super) fn is_of_jobs(&self) -> bool {
         matches!(self.kind, TakeKind::Lease { .. })
     }
 
     /// Every key that a take may ever get.
-    fn watched(&self) -> Watched {
+    pub(super) fn watched(&self) -> Watched {
         Watched::Range(self.partition.hash, self.kind.range_at(WallMs(u64::MAX)))
     }
 
     /// Reads up to `wanted` keys that can be taken at `now`, and whether there are more. It ends
     /// with the first page that has one.
-    async fn read(
+    pub(super) async fn read(
         &self,
         router: &Router,
         now: WallMs,
@@ -98,6 +94,7 @@ impl TakeSource {
         let limits = PageLimits::default();
         let mut keys = Vec::new();
         let mut reader = reader_of(range.clone(), wanted);
+
         loop {
             let emit = &mut |key: &str, _: &Item<'_>| {
                 if self.kind.offers(key) {
@@ -115,6 +112,7 @@ impl TakeSource {
                 budget,
                 emit,
             );
+
             match read.await? {
                 ReadProgress::End if keys.len() <= wanted => return Ok((keys, false)),
                 _ if !keys.is_empty() => {
@@ -157,6 +155,7 @@ impl TakeQueues {
         if line.len() >= CONDITIONAL_QUEUE_MAX {
             return Err(WriteError::Contended);
         }
+
         let (answer, answered) = oneshot::channel();
         let transaction = Arc::clone(transaction);
         line.push_back(WaitingTake {
@@ -170,6 +169,7 @@ impl TakeQueues {
         Ok(answered)
     }
 
+    /// The task of one line. It ends when the line is empty.
     async fn serve(self, router: Arc<Router>, leaders: LeaderQueues, source: TakeSource) {
         let key = source.key();
         let mut batch = Vec::new();
@@ -181,6 +181,8 @@ impl TakeQueues {
                 .flat_map(|take| take.origin.ids.iter())
                 .collect();
             let context = RequestContext::from(RequestOrigin { account, ids });
+
+            // The candidates follow the leader's proposals from before the read, and so miss none.
             let now = leaders.job_time(&router);
             let shared =
                 leaders.begin_candidates(&router, &source.partition, source.kind.clone(), now);
@@ -193,6 +195,8 @@ impl TakeQueues {
                 Ok(Err(ReadError::Store(error))) => Err(error.into()),
                 Ok(Err(_)) | Err(_) => Err(WriteError::NoCoordinator),
             };
+
+            // The takes that find all candidates gone stay in the batch for the next read.
             let attempts = batch.into_iter().map(|take| {
                 let queued = candidates.clone().map(|candidates| {
                     shell::enqueue(
@@ -220,6 +224,7 @@ impl TakeQueues {
         let line = lines.get_mut(key)?;
         line.retain(|take| !take.answer.is_closed());
         batch.extend(line.drain(..line.len().min(TAKE_ITEMS_MAX - batch.len())));
+
         let Some(first) = batch.first_mut() else {
             lines.remove(key);
             return None;
@@ -258,106 +263,4 @@ impl WaitingTake {
         let _ = self.answer.send(outcome);
         None
     }
-}
-
-// Waiting for an item to take, at the node of the client.
-//
-// The waiters of one range stand in line, and only the first one watches it. A new item therefore
-// wakes one waiter at each node, however many there are.
-
-/// A line of waiters. The first one holds the lock, and leaves the subscription to the next.
-type WaiterLine = Arc<FairMutex<Option<QuorumSubscription>>>;
-
-/// The lines of one node, each with the number of its waiters. Clones share them.
-#[derive(Clone, Default)]
-pub(crate) struct WaiterLines(Arc<Mutex<BTreeMap<SourceKey, (usize, WaiterLine)>>>);
-
-/// A take that has found nothing. Dropping it makes way for the next one.
-pub struct TakeWaiter {
-    router: Arc<Router>,
-    leaders: LeaderQueues,
-    lines: WaiterLines,
-    source: TakeSource,
-    line: WaiterLine,
-    /// Set once this waiter is the first in line.
-    turn: Option<OwnedMutexGuard<Option<QuorumSubscription>>>,
-}
-
-impl WaiterLines {
-    pub(crate) fn waiter(
-        &self,
-        router: Arc<Router>,
-        leaders: LeaderQueues,
-        partition: &Partition,
-        kind: &TakeKind,
-    ) -> TakeWaiter {
-        let source = TakeSource::new(partition, kind);
-        let mut lines = lock(&self.0);
-        let (waiters, line) = lines.entry(source.key()).or_default();
-        *waiters += 1;
-        TakeWaiter {
-            router,
-            leaders,
-            lines: self.clone(),
-            source,
-            line: Arc::clone(line),
-            turn: None,
-        }
-    }
-}
-
-impl TakeWaiter {
-    /// Returns when another attempt may find an item. Call it after each attempt that found none.
-    /// Cancelling it loses only the place in line.
-    ///
-    /// # Errors
-    /// As [`QuorumSubscription::new`].
-    pub async fn ready(&mut self) -> Result<(), ReadError> {
-        let was_first = self.turn.is_some();
-        let subscription = match &mut self.turn {
-            Some(turn) => &mut **turn,
-            turn => &mut **turn.insert(Arc::clone(&self.line).lock_owned().await),
-        };
-        // A waiter that has just moved up tries at once, because the one before it may have left
-        // items.
-        if let Some(subscribed) = subscription.as_mut().filter(|_| was_first) {
-            let pause = Box::pin(until_due(&self.router, &self.leaders, &self.source)).await?;
-            if timeout(pause, subscribed.wait()).await == Ok(WakeReason::Lost) {
-                *subscription = None;
-            }
-        }
-        if subscription.is_none() {
-            *subscription =
-                Some(QuorumSubscription::new(&self.router, self.source.watched()).await?);
-        }
-        Ok(())
-    }
-}
-
-impl Drop for TakeWaiter {
-    fn drop(&mut self) {
-        let key = self.source.key();
-        let mut lines = lock(&self.lines.0);
-        match lines.get_mut(&key) {
-            Some((waiters @ 2.., _)) => *waiters -= 1,
-            Some(_) | None => _ = lines.remove(&key),
-        }
-    }
-}
-
-/// The time until the next job is due, within [`TAKE_PAUSE_MS`].
-async fn until_due(
-    router: &Router,
-    leaders: &LeaderQueues,
-    source: &TakeSource,
-) -> Result<Duration, ReadError> {
-    let now = leaders.job_time(router);
-    let [shortest_ms, mut pause_ms] = TAKE_PAUSE_MS;
-    if source.is_of_jobs() {
-        let (next, _) = source.read(router, WallMs(now.0 + pause_ms), 1).await?;
-        if let Some(job) = next.first().and_then(|key| JobKey::parse(key.as_str())) {
-            pause_ms = job.due_ms.saturating_sub(now.0);
-        }
-    }
-    Ok(Duration::from_millis(pause_ms.max(shortest_ms)))
 }

@@ -6,7 +6,7 @@ use troupe_base::limits::{
     DUPLICATES_REPORTED_MAX, LINK_ROUND_TRIP_MS_MAX, LINK_ROUND_TRIPS, LOCATION_BYTES_MAX,
     PING_TIMEOUT_MS, TRANSFER_MS_DEFAULT,
 };
-use troupe_base::probation::Probation;
+use troupe_base::probation::{Probation, RecentHealth};
 
 /// One of the two connections to a peer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -131,8 +131,7 @@ pub struct NodeCondition {
     pub disk: DiskState,
     /// The duplicate nodes that tried to connect to it in the last minutes.
     pub duplicates: Vec<Duplicate>,
-    /// See [`crate::Services::commit_ms`].
-    pub commit_ms: u64,
+    pub health: RecentHealth,
 }
 
 impl NodeCondition {

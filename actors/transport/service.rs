@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::PEER_REQUEST_SLOW_MS;
+use troupe_base::probation::RecentHealth;
 use troupe_base::request_context::{REQUEST_LOG_TARGET, RequestContext, RequestOrigin};
 
 /// The recipient of a message within a node. The number is the wire format.
@@ -97,7 +98,7 @@ pub trait PeerService: Send + Sync + 'static {
 pub struct Services {
     subsystems: BTreeMap<Subsystem, Arc<dyn PeerService>>,
     trusts: Option<Arc<dyn Fn(NodeId) -> bool + Send + Sync>>,
-    commit_ms: Option<Arc<dyn Fn() -> u64 + Send + Sync>>,
+    disk_health: Option<Arc<dyn Fn() -> RecentHealth + Send + Sync>>,
 }
 
 impl Services {
@@ -118,18 +119,23 @@ impl Services {
         }
     }
 
-    /// Sets the source of [`Services::commit_ms`].
+    /// Sets the source of [`Services::disk_health`].
     #[must_use]
-    pub fn committing_in(self, commit_ms: impl Fn() -> u64 + Send + Sync + 'static) -> Services {
+    pub fn with_disk_health(
+        self,
+        disk_health: impl Fn() -> RecentHealth + Send + Sync + 'static,
+    ) -> Services {
         Services {
-            commit_ms: Some(Arc::new(commit_ms)),
+            disk_health: Some(Arc::new(disk_health)),
             ..self
         }
     }
 
-    /// How long the node's disk takes for a commit. Each ping reports it.
-    pub fn commit_ms(&self) -> u64 {
-        self.commit_ms.as_ref().map_or(0, |commit_ms| commit_ms())
+    /// The disk's part of the node's health. Each ping reports it.
+    pub fn disk_health(&self) -> RecentHealth {
+        self.disk_health
+            .as_ref()
+            .map_or_else(RecentHealth::default, |health| health())
     }
 
     pub(crate) fn trusts(&self, peer: NodeId) -> bool {

@@ -187,6 +187,7 @@ finding_kinds! {
         Removed = "removed",
         NoLayout = "no_layout",
         NoRole = "no_role",
+        LeaderUnfit = "leader_unfit",
     }
 }
 

@@ -27,6 +27,7 @@ use troupe_integrity::repair::{RepairKind, RepairProgress, RepairState};
 use troupe_membership::{MemberState, Membership};
 use troupe_quorum::message::transaction::OutcomePool;
 use troupe_quorum::router::ReplicaCounts;
+use troupe_replication::Fitness;
 use troupe_replication::quota::QuotaScope;
 use troupe_shard::Shards;
 use troupe_store::journalled::JournalStats;
@@ -65,6 +66,7 @@ pub(super) fn report(node: &NodeParts) -> JobReport {
     };
     let reports = [
         requests(&engine.shards, engine.replicas.counts()),
+        leaders(engine),
         store(node.tree.latest()),
         upkeep
             .garage
@@ -154,6 +156,7 @@ fn requests(shards: &Shards, counts: ReplicaCounts) -> JobReport {
         quorum_failures,
         conditional_writes,
         conditions_failed,
+        ..
     } = counts;
     let mut count = |name, help, value: u64| report.metric(name, help, value as f64);
     count(
@@ -181,6 +184,59 @@ fn requests(shards: &Shards, counts: ReplicaCounts) -> JobReport {
         "Conditional writes that were refused with 412.",
         conditions_failed,
     );
+    report
+}
+
+/// What slows transactions down.
+fn leaders(engine: &Engine) -> JobReport {
+    let mut report = JobReport::default();
+    let counts = engine.replicas.counts();
+    let mut count = |name, help, value: u64| report.metric(name, help, value as f64);
+    count(
+        "leader_ballots_total",
+        "Ballots that this node began as a leader.",
+        counts.ballots,
+    );
+    count(
+        "leader_offers_total",
+        "Proposals that this node sent with their Prepare, to save a round trip.",
+        counts.offers,
+    );
+    count(
+        "leader_pauses_total",
+        "Times that this node waited for another leader or for a majority.",
+        counts.leader_pauses,
+    );
+    count(
+        "leader_hand_overs_total",
+        "Proposals that this node asked another leader to settle.",
+        counts.hand_overs,
+    );
+    count(
+        "leader_relays_total",
+        "Transactions that this node sent to their leader through a third node.",
+        counts.relayed_transactions,
+    );
+    count(
+        "leader_changes_total",
+        "Transactions of this node that had another leader than the last one of their shard.",
+        counts.leader_changes,
+    );
+
+    for (node, fitness) in engine.replicas.unfit_leaders() {
+        let next_step = match fitness {
+            Fitness::SlowDisk => "check its disk, and what else uses it",
+            Fitness::LinksInDoubt => "if that lasts, check the network and its MTU",
+            Fitness::WasSlow | Fitness::WasCutOff => "it leads again by itself, within ten minutes",
+            // Such a node answers again, or has a finding of its own within seconds.
+            Fitness::Fit | Fitness::Silent | Fitness::Unreachable => continue,
+        };
+        let text =
+            format!("node {node} leads transactions last, because it {fitness}: {next_step}");
+        report
+            .findings
+            .push(FindingKind::LeaderUnfit.found(text).about(node));
+    }
     report
 }
 

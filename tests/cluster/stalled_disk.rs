@@ -49,6 +49,10 @@ fn a_node_whose_disk_hangs_reports_that_and_is_not_ready_until_the_disk_goes_on(
         });
         let status = cluster.command(at, &["status"]);
         assert!(status.contains("has completed no write"), "{status}");
+        wait_for_text(
+            "leads transactions last, because it has a much slower disk",
+            || cluster.command(at, &["status"]),
+        );
         // With `status`, these make the calls of the console's overview.
         assert!(
             cluster

@@ -17,7 +17,7 @@ use troupe_base::limits::{
     DIAL_STAGGER_MS, LINK_SUSPECT_MS, MESSAGE_BYTES_MAX, PING_INTERVAL_BUSY_MS, PING_INTERVAL_MS,
     PING_TIMEOUT_MS,
 };
-use troupe_base::probation::Probation;
+use troupe_base::probation::{Probation, RecentHealth};
 use troupe_base::request_context::RequestOrigin;
 use troupe_transport::{
     Link, LinkState, NodeCondition, NotSent, OnOutcome, Refusal, RequestError, Services, Subsystem,
@@ -62,8 +62,8 @@ pub struct MemoryTraffic {
 struct MemoryEndpoint {
     services: Services,
     boot: u64,
-    /// The time of its commits as its last ping has reported it, and when that was.
-    pinged: (u64, Instant),
+    /// Its health as its last ping has reported it, and when that was.
+    pinged: (RecentHealth, Instant),
 }
 
 #[derive(Clone, Copy, Default)]
@@ -114,7 +114,7 @@ impl MemoryNetwork {
             MemoryEndpoint {
                 services,
                 boot,
-                pinged: (0, monotonic_now()),
+                pinged: (RecentHealth::default(), monotonic_now()),
             },
         );
         let up = inner.linked_with(id);
@@ -332,6 +332,21 @@ impl NetworkState {
         a != b && !is_severed && self.nodes.contains_key(&a) && self.nodes.contains_key(&b)
     }
 
+    /// Renews the health that each node reports, if its ping is due.
+    fn ping(&mut self, now: Instant) {
+        let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
+        for (id, node) in &mut self.nodes {
+            if now < node.pinged.1 + Duration::from_millis(PING_INTERVAL_MS) {
+                continue;
+            }
+            let probations = ids.iter().filter(|peer| *peer != id).map(|peer| {
+                let pair = self.pairs.get(&(*id.min(peer), *id.max(peer)));
+                pair.map(|pair| pair.probation).unwrap_or_default()
+            });
+            node.pinged = (node.services.disk_health().with_links(probations, now), now);
+        }
+    }
+
     /// Both ends of a link between running nodes.
     fn ends(&self, a: NodeId, b: NodeId) -> Vec<LinkEndpoint> {
         let (Some(at_a), Some(at_b)) = (self.nodes.get(&a), self.nodes.get(&b)) else {
@@ -373,7 +388,7 @@ impl Transport for MemoryNode {
     fn ask(
         &self,
         to: NodeId,
-        _: Link,
+        link: Link,
         subsystem: Subsystem,
         body: Bytes,
         deadline: Duration,
@@ -383,9 +398,15 @@ impl Transport for MemoryNode {
         let network = self.network.clone();
         let from = self.id;
         let origin = RequestOrigin::current();
+        // The bulk link is a connection of its own, so a packet that it loses blocks no request.
+        let bytes_max = network.lock().pair(from, to).packet_bytes_max;
+        let is_lost = link == Link::Bulk && bytes_max.is_some_and(|max| body.len() > max);
         // A separate task: the peer keeps working even if the link or the caller goes away.
         let carried = self.network.runtime.spawn(async move {
             let delivered = async {
+                if is_lost {
+                    std::future::pending::<()>().await;
+                }
                 match network.deliver(from, to, subsystem, origin, body).await {
                     Some(answer) => answer,
                     None => std::future::pending().await,
@@ -422,11 +443,7 @@ impl Transport for MemoryNode {
     fn links(&self) -> Arc<BTreeMap<NodeId, LinkState>> {
         let mut inner = self.network.lock();
         let now = monotonic_now();
-        for node in inner.nodes.values_mut() {
-            if now >= node.pinged.1 + Duration::from_millis(PING_INTERVAL_MS) {
-                node.pinged = (node.services.commit_ms(), now);
-            }
-        }
+        inner.ping(now);
         // The bulk link of a peer on probation keeps failing in a tunnel, each time after a ping's
         // timeout.
         let is_due = |failed_at| now >= failed_at + Duration::from_millis(PING_TIMEOUT_MS);
@@ -456,7 +473,7 @@ impl Transport for MemoryNode {
                     .is_some_and(|at| now >= at + suspected_after),
                 probation: pair.map(|pair| pair.probation).unwrap_or_default(),
                 condition: NodeCondition {
-                    commit_ms: node.pinged.0,
+                    health: node.pinged.0,
                     ..NodeCondition::default()
                 },
                 is_up: inner.is_up(self.id, *id),

@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
-use troupe_base::limits::PROBATION_S;
 use troupe_harness::promised;
 
 const NODES: usize = 3;
@@ -65,11 +64,6 @@ pub(crate) fn run() {
         .zip((0..NODES).cycle().skip(seed as usize % NODES))
     {
         let fault = named(name).expect("there is such a fault");
-        if name == "slow-flushes" {
-            // Links on probation are a second fault: without them, no majority is quicker than the
-            // slow disk.
-            sleep(2 * Duration::from_secs(PROBATION_S[0]));
-        }
         let gaps = gaps_during(&mut arena, Some(at), Some(name), |arena| {
             (fault.begin)(arena, at, &mut rng).expect("the fault strikes");
             sleep(if name == "small-mtu" {

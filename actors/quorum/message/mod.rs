@@ -225,8 +225,8 @@ pub enum Message<'a> {
         /// Partitions to read at most, at least one.
         rows_max: u32,
     },
-    /// Checks that the receiver can pass transactions on to a leader, or is that leader. The answer
-    /// is the padding.
+    /// Checks that the receiver can pass transactions on to a leader, or is that leader. The leader
+    /// answers with the padding, and a relay with the leader's `RecentHealth`.
     Probe { leader: NodeId, padding: &'a str },
     /// Requests the bytes of the outcomes that the receiver has recorded as a leader. Answered by a
     /// `u64`.

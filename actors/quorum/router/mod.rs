@@ -17,12 +17,10 @@ use tokio::task::JoinHandle;
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{NodeId, PartitionHash, ShardIndex};
 use troupe_base::limits::{
-    DRAIN_TIMEOUT_S, HEDGE_MS, HEDGE_MS_DEFAULT, LARGE_PACKET_BYTES, PING_TIMEOUT_MS,
-    RELAY_KEPT_MS, RELAY_PROBE_MS, REPLICA_READ_TIMEOUT_S, SLOW_COMMIT_FACTOR, SLOW_COMMIT_MS,
+    DRAIN_TIMEOUT_S, HEDGE_MS, HEDGE_MS_DEFAULT, REPLICA_READ_TIMEOUT_S, SLOW_COMMIT_MS,
 };
 use troupe_base::lock;
-use troupe_base::mutation::{Mutation, is_on};
-use troupe_control::layout::{CurrentLayout, Layout, ReplicaSet};
+use troupe_control::layout::{CurrentLayout, Layout};
 use troupe_shard::{Shards, UnknownCause, WriteError};
 use troupe_store::segments::SegmentSet;
 use troupe_transport::{Link, LinkState, Peers, Refusal, RequestError, Subsystem};
@@ -39,16 +37,6 @@ pub struct Router {
     runtime: Handle,
     counts: Mutex<ReplicaCounts>,
     calls: Calls,
-    /// By leader.
-    relays: Arc<Mutex<BTreeMap<NodeId, Relay>>>,
-}
-
-/// The search for a third node that reaches a leader to which this node has no working link.
-#[derive(Clone, Copy)]
-struct Relay {
-    probe_at: Instant,
-    /// The last node that has reached the leader, and until when that counts.
-    found: Option<(NodeId, Instant)>,
 }
 
 impl Router {
@@ -65,7 +53,6 @@ impl Router {
             runtime,
             counts: Mutex::default(),
             calls: Calls::default(),
-            relays: Arc::default(),
         }
     }
 
@@ -116,159 +103,6 @@ impl Router {
     pub fn readers(&self, layout: &Layout, shard: ShardIndex) -> (Vec<NodeId>, usize) {
         let set = layout.read_set(shard);
         (self.nearest(&set.nodes), set.read_quorum)
-    }
-
-    /// The replicas that may lead the shard's transactions and can be reached, if only through a
-    /// [relay](Router::relay_to), in the order in which all nodes try them. The fit ones come
-    /// first, then those with a slow disk, those whose links were lost lately (the latest last),
-    /// and those that have stopped answering pings.
-    pub fn leaders(&self, layout: &Layout, shard: ShardIndex) -> Vec<NodeId> {
-        let links = self.peers.links();
-        let set = layout.read_set(shard);
-        let now = monotonic_now();
-        let lost_at = |node: &NodeId| match links.get(node) {
-            _ if *node == self.node => None,
-            Some(link) if link.is_up => link.probation.failed_at(now),
-            Some(_) | None => Some(now),
-        };
-        // The others distrust the same links, and so this node ranks itself as they do.
-        let suffices = |max: &_| {
-            set.nodes
-                .iter()
-                .filter(|node| lost_at(node) <= *max)
-                .count()
-                >= set.majority()
-        };
-        let own_loss = set
-            .nodes
-            .iter()
-            .map(lost_at)
-            .filter(suffices)
-            .min()
-            .unwrap_or(Some(now));
-        // One fault ends several links at about the same time.
-        let same_fault = own_loss.map(|at| at + Duration::from_millis(PING_TIMEOUT_MS));
-        let mut ranked = Vec::new();
-        for leader in layout.leaders(shard) {
-            let is_own = leader == self.node;
-            let is_direct = if is_own {
-                own_loss.is_none()
-            } else {
-                is_working(&links, leader)
-            };
-            // Leading beside a better leader would slow both down.
-            if !is_direct && !is_own && ranked.iter().all(|((rank, _), _)| *rank > 0) {
-                self.seek_relay(leader, &set.nodes, &links);
-            }
-            let rank = match links.get(&leader) {
-                _ if is_direct || self.relay_to(leader).is_some() => {
-                    (u8::from(self.is_slow(leader, set, &links)), None)
-                }
-                _ if is_own => (2, same_fault),
-                Some(link) if link.is_up => (
-                    2 + u8::from(link.is_suspected),
-                    lost_at(&leader).max(same_fault),
-                ),
-                Some(_) | None => continue,
-            };
-            ranked.push((rank, leader));
-        }
-        ranked.sort_by_key(|(rank, _)| *rank);
-        ranked.into_iter().map(|(_, leader)| leader).collect()
-    }
-
-    pub fn is_first_leader(&self, shard: ShardIndex) -> bool {
-        self.leaders(&self.layout(), shard).first() == Some(&self.node)
-    }
-
-    /// Whether this node leaves the shard's transactions to others, because its disk has stalled or
-    /// is slow.
-    pub fn is_unfit(&self, shard: ShardIndex) -> bool {
-        let is_slow = || {
-            self.is_slow(
-                self.node,
-                self.layout().read_set(shard),
-                &self.peers.links(),
-            )
-        };
-        (self.shards.lane().is_stalled() || is_slow()) && !is_on(Mutation::StalledLeaderStays)
-    }
-
-    /// Whether a majority of `set` commits much sooner than `node`. Disks that are all slow
-    /// therefore move no leader.
-    fn is_slow(&self, node: NodeId, set: &ReplicaSet, links: &BTreeMap<NodeId, LinkState>) -> bool {
-        let commit_ms = |node: &NodeId| match *node == self.node {
-            true => Some(self.shards.lane().commit_ms()),
-            false => is_working(links, *node).then(|| links[node].condition.commit_ms),
-        };
-        let quick_ms =
-            commit_ms(&node).unwrap_or(0).saturating_sub(SLOW_COMMIT_MS) / SLOW_COMMIT_FACTOR;
-        quick_ms > 0
-            && set
-                .nodes
-                .iter()
-                .filter_map(commit_ms)
-                .filter(|ms| *ms < quick_ms)
-                .count()
-                >= set.majority()
-    }
-
-    /// A node that has lately reached `leader`, unless this node has a working link to it.
-    pub fn relay_to(&self, leader: NodeId) -> Option<NodeId> {
-        let links = self.peers.links();
-        if is_working(&links, leader) {
-            return None;
-        }
-        let (relay, until) = lock(&self.relays).get(&leader)?.found?;
-        (monotonic_now() < until && is_working(&links, relay)).then_some(relay)
-    }
-
-    /// Whether this node can pass transactions on to `leader`, also those that need large packets.
-    pub async fn reaches(&self, leader: NodeId) -> bool {
-        let padding = &" ".repeat(LARGE_PACKET_BYTES);
-        is_working(&self.peers.links(), leader)
-            && self
-                .ask(leader, &Message::Probe { leader, padding })
-                .await
-                .is_ok()
-    }
-
-    /// Asks `replicas` in the background whether they reach `leader`. Their links alone do not
-    /// tell: the leader may hang.
-    fn seek_relay(&self, leader: NodeId, replicas: &[NodeId], links: &BTreeMap<NodeId, LinkState>) {
-        let now = monotonic_now();
-        let mut relays = lock(&self.relays);
-        let relay = relays.entry(leader).or_insert(Relay {
-            probe_at: now,
-            found: None,
-        });
-        if now < relay.probe_at {
-            return;
-        }
-        relay.probe_at = now + Duration::from_millis(RELAY_PROBE_MS);
-        drop(relays);
-        for replica in replicas
-            .iter()
-            .copied()
-            .filter(|replica| is_working(links, *replica))
-        {
-            let probe = self.ask(
-                replica,
-                &Message::Probe {
-                    leader,
-                    padding: "",
-                },
-            );
-            let relays = Arc::clone(&self.relays);
-            self.spawn(async move {
-                if probe.await.is_ok() {
-                    let until = monotonic_now() + Duration::from_millis(RELAY_KEPT_MS);
-                    lock(&relays)
-                        .entry(leader)
-                        .and_modify(|relay| relay.found = Some((replica, until)));
-                }
-            });
-        }
     }
 
     pub fn nearest(&self, nodes: &[NodeId]) -> Vec<NodeId> {
@@ -428,15 +262,9 @@ fn hedge_delay(candidates: &[NodeId], links: &BTreeMap<NodeId, LinkState>) -> Du
     Duration::from_millis(usual_ms.clamp(*HEDGE_MS.start(), round_trip_ms + HEDGE_MS.end()))
 }
 
-fn is_working(links: &BTreeMap<NodeId, LinkState>, node: NodeId) -> bool {
-    links
-        .get(&node)
-        .is_some_and(|link| link.is_steady(monotonic_now()) && !link.is_suspected)
-}
-
 /// The replicas of `nodes` that can be asked at all, the nearest first. A replica whose link is
-/// down is left out. One that was never timed comes after the others, and then the unfit ones, as
-/// in [`Router::leaders`].
+/// down is left out. One that was never timed comes after the others, then those whose links
+/// are on probation, those with a slow disk, and those that have stopped answering pings.
 fn nearest_first(
     own: NodeId,
     nodes: &[NodeId],
@@ -448,8 +276,8 @@ fn nearest_first(
         Some(link) if link.is_up => {
             let troubles = [
                 link.is_suspected,
+                link.condition.health.commit_ms > SLOW_COMMIT_MS,
                 !link.is_steady(now),
-                link.condition.commit_ms > SLOW_COMMIT_MS,
             ];
             Some((
                 troubles,
@@ -481,6 +309,18 @@ pub struct ReplicaCounts {
     pub conditional_writes: u64,
     /// Those of them that were refused because a condition did not hold.
     pub conditions_failed: u64,
+    /// Ballots that this node began as a leader. An undisturbed leader needs one for each shard.
+    pub ballots: u64,
+    /// Proposals that it sent with its Prepare, to save a round trip.
+    pub offers: u64,
+    /// Times that it waited before its next ballot, for a rival or for a majority.
+    pub leader_pauses: u64,
+    /// Proposals that it asked another leader to settle.
+    pub hand_overs: u64,
+    /// Transactions that this node sent to their leader through a third node.
+    pub relayed_transactions: u64,
+    /// Transactions of this node that had another leader than the one before in their shard.
+    pub leader_changes: u64,
 }
 
 impl ReplicaCounts {

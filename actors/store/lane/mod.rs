@@ -28,9 +28,13 @@ use std::time::Instant;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::ShardIndex;
-use troupe_base::limits::{LANE_BATCHES_MAX, LANE_BYTES_MAX, SLOW_COMMIT_MS, STALLED_AFTER_MS};
+use troupe_base::limits::{
+    LANE_BATCHES_MAX, LANE_BYTES_MAX, RECOVERY_COMMITS, SLOW_COMMIT_FACTOR, SLOW_COMMIT_MS,
+    STALLED_AFTER_MS,
+};
 use troupe_base::lock;
-use troupe_base::probation::Probation;
+use troupe_base::mutation;
+use troupe_base::probation::{Probation, RecentHealth};
 use troupe_base::request_context::TimedWrite;
 
 /// The sender of a batch. The batches of one owner are stored in order; a refusal fences off only
@@ -181,6 +185,8 @@ struct RecentCommits {
     slow_ms: u64,
     /// The one with which the disk last failed.
     failed_ms: u64,
+    /// The quick ones in a row since then. It stays at [`RECOVERY_COMMITS`] until the next failure.
+    quick: u32,
     probation: Probation,
 }
 
@@ -240,8 +246,14 @@ impl LanePermit {
         } else {
             commits.slow_ms + took_ms
         };
+        if commits.quick < RECOVERY_COMMITS {
+            let is_quick = took_ms < SLOW_COMMIT_MS / SLOW_COMMIT_FACTOR;
+            commits.quick = if is_quick { commits.quick + 1 } else { 0 };
+        }
+
         if commits.slow_ms >= STALLED_AFTER_MS {
             commits.slow_ms = 0;
+            commits.quick = 0;
             commits.failed_ms = took_ms;
             commits.probation.fail(monotonic_now());
         }
@@ -330,17 +342,25 @@ impl LaneHandle {
         self.wait.waited_ms() >= STALLED_AFTER_MS
     }
 
-    /// The time of a commit, by which nodes compare their disks. It exceeds [`SLOW_COMMIT_MS`] only
-    /// while the disk is stalled or on probation, so that one late commit moves no leader.
-    pub fn commit_ms(&self) -> u64 {
+    /// The disk's part of the node's health, by which nodes compare their disks.
+    pub fn health(&self) -> RecentHealth {
         let waited_ms = self.wait.waited_ms();
         let commits = lock(&self.wait.commits);
-        if waited_ms >= STALLED_AFTER_MS {
+        let is_on_probation = commits.probation.failures(monotonic_now()) > 0;
+        let has_recovered = commits.quick >= RECOVERY_COMMITS;
+        mutation!(HealedDiskDistrusted => let has_recovered = false);
+
+        let commit_ms = if waited_ms >= STALLED_AFTER_MS {
             waited_ms
-        } else if commits.probation.failures(monotonic_now()) > 0 {
+        } else if is_on_probation && !has_recovered {
             commits.failed_ms
         } else {
             commits.latest_ms.max(waited_ms).min(SLOW_COMMIT_MS)
+        };
+        RecentHealth {
+            commit_ms,
+            was_slow: is_on_probation && has_recovered,
+            was_cut_off: false,
         }
     }
 

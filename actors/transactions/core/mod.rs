@@ -18,6 +18,18 @@
 //! * A leader that is interrupted after it has proposed finds out what became of its proposal, from
 //!   the [`Lineage`] of the newest one. If its own replica fails or stalls, it hands the proposal
 //!   over to another leader.
+//!
+//! `docs/design/conditional-writes.md` argues why that is safe. The methods follow this order:
+//!
+//! ```text
+//! next_ballot ─▶ prepare ─▶ prepared ─▶ decide_group ─▶ propose ─▶ store ─▶ stored ─▶ finish
+//!      ▲           │ ▲         └── an open proposal ──────▲          ▲        │
+//!      │           │ └──────────── it was not the group's ───────────┼────────┘
+//!      │           └─▶ offer_if_possible ─▶ offer_accepted ──────────┘
+//!      └─ pause ◀─ outbid                     stalled, superseded ─▶ fail ─▶ settled or give_up
+//! ```
+//!
+//! Each `mutation!` is a bug that only tests switch on. Skip them when you read.
 
 use crate::apply::LeaderTime;
 use crate::group::{Evaluation, Group, MergedItems, Predecessor, QueuedTransaction};
@@ -28,7 +40,7 @@ use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{
     CONDITIONAL_BALLOTS_MAX, CONDITIONAL_PAUSES_IN_DOUBT_MAX, CONDITIONAL_PAUSES_MS,
 };
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 use troupe_causality::Context;
 use troupe_control::layout::{Layout, ReplicaSet};
 use troupe_quorum::message::transaction::RequestOutcome;
@@ -40,7 +52,7 @@ use troupe_shard::{
 /// What a leader remembers from one group to the next. It may be forgotten at any time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LeaderTerm {
-    /// The ballot that the last group ended with, if it may be used again.
+    /// A ballot that a majority has promised, and under which no proposal is open.
     ballot: Option<RegisterBallot>,
     /// The number in all its ballots, or 0 before the first decision.
     leader: u64,
@@ -158,37 +170,45 @@ pub struct Decision {
     plan: DecisionPlan,
     term: LeaderTerm,
     group: Group,
+    /// The ballot of the present attempt. It is also in `term` while it may carry a new proposal.
     ballot: RegisterBallot,
-    ballots_used: u32,
+    ballots_since_pause: u32,
     pauses_made: usize,
     /// Whether it has given way to a leader that has returned. It does so once.
     has_yielded: bool,
+    attempts: DecisionAttempts,
+
     phase: Phase,
     phase_id: PhaseId,
     /// The replicas that were asked in this phase.
     votes: BTreeMap<NodeId, Vote>,
     /// Whether this phase asks all replicas, and not only as many as its quorum needs.
     asks_all: bool,
-    /// Whether the Prepare of this phase offers the doubted proposal.
+    /// Whether the Prepare of this phase offers the pending proposal.
     is_offering: bool,
+
     /// The outcomes of the evaluated group, from the moment when it may take effect.
-    evaluation: Option<Vec<RequestOutcome>>,
-    /// A register that holds the proposal whose fate the decision has to find out: the group's, or
-    /// one to be settled.
-    doubted: Option<Register>,
+    outcomes: Option<Vec<RequestOutcome>>,
+    /// The proposal whose fate the decision has to find out: the group's if there are `outcomes`,
+    /// and otherwise one that another node wants settled.
+    pending: Option<Register>,
     verdict: Option<Verdict>,
     /// See [`Decision::last_finished`].
     last_finished: Option<Register>,
+    /// The effects of the present step.
+    effects: Vec<Effect>,
+}
+
+/// What a decision has tried, for the node's metrics.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct DecisionAttempts {
+    pub(crate) ballots: u64,
+    pub(crate) offers: u64,
 }
 
 #[derive(Clone, Debug)]
 enum Phase {
-    Prepare {
-        items: MergedItems,
-        /// The join of the registers that were reported.
-        newest: Register,
-        newest_time: u64,
-    },
+    Prepare(Promises),
     /// The register that the replicas are asked to have.
     Accept(Register),
     /// The proposal of this register is chosen. Without one, the group's states are stored and no
@@ -200,6 +220,16 @@ enum Phase {
     Done,
 }
 
+/// What the replicas have reported in one Prepare phase.
+#[derive(Clone, Debug)]
+struct Promises {
+    items: MergedItems,
+    /// The join of their registers.
+    newest: Register,
+    /// The newest time that one of them knows to be used.
+    newest_time: u64,
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Vote {
     Asked,
@@ -208,6 +238,25 @@ enum Vote {
         is_complete: bool,
     },
     Failed,
+}
+
+/// How far a replica set is with a phase.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Majority {
+    Reached,
+    Awaited,
+    Impossible,
+}
+
+/// What a majority's promises show about the pending proposal.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Fate {
+    /// It depends on the open proposal, which may be the pending one itself.
+    Undecided,
+    Finished,
+    Void,
+    /// Too many leaders have followed for the lineage to tell.
+    Forgotten,
 }
 
 impl Decision {
@@ -228,113 +277,45 @@ impl Decision {
         plan: DecisionPlan,
         register: Register,
     ) -> (Decision, Vec<Effect>) {
-        term.ballot = term
-            .ballot
-            .filter(|ballot| *ballot >= register.accepted.ballot);
-        term.round = term.round.max(register.accepted.ballot.round);
-        Decision::begin(
-            term,
-            plan,
-            Vec::new(),
-            Some(register).filter(|register| register.open.is_some()),
-        )
-    }
-
-    fn begin(
-        term: LeaderTerm,
-        plan: DecisionPlan,
-        requests: Vec<QueuedTransaction>,
-        doubted: Option<Register>,
-    ) -> (Decision, Vec<Effect>) {
-        let mut decision = Decision {
-            term: LeaderTerm {
-                leader: if term.leader == 0 {
-                    plan.leader
-                } else {
-                    term.leader
-                },
-                ..term
-            },
-            plan,
-            group: Group::new(requests),
-            ballot: term.ballot.unwrap_or_default(),
-            ballots_used: 0,
-            pauses_made: 0,
-            has_yielded: false,
-            phase: Phase::Done,
-            phase_id: PhaseId::default(),
-            votes: BTreeMap::new(),
-            asks_all: false,
-            is_offering: false,
-            evaluation: None,
-            doubted,
-            verdict: None,
-            last_finished: None,
-        };
-        let mut effects = Vec::new();
-        match term.ballot {
-            Some(_) => decision.prepare(&mut effects),
-            None => decision.retry(&mut effects),
+        // A lower ballot could not make the proposal void.
+        let theirs = register.accepted.ballot;
+        if term.ballot < Some(theirs) {
+            term.ballot = None;
         }
-        (decision, effects)
+        term.round = term.round.max(theirs.round);
+
+        let pending = register.open.is_some().then_some(register);
+        Decision::begin(term, plan, Vec::new(), pending)
     }
 
+    /// Handles one event. One that does not concern the present phase has no effects.
     pub fn step(&mut self, now: LeaderTime, event: Event) -> Vec<Effect> {
-        let mut effects = Vec::new();
-        let is_voting = matches!(self.phase, Phase::Prepare { .. } | Phase::Accept(..));
+        let is_voting = matches!(self.phase, Phase::Prepare(_) | Phase::Accept(_));
         match event {
             Event::Replied { phase, node, reply } if phase == self.phase_id && is_voting => {
-                self.replied(now, node, reply, &mut effects);
+                self.replied(now, node, reply);
             }
-            Event::Stored(phase, outcome) if phase == self.phase_id => {
-                self.stored(outcome, &mut effects)
-            }
+            Event::Stored(phase, outcome) if phase == self.phase_id => self.stored(outcome),
             Event::Late if is_voting => {
                 self.asks_all = true;
-                self.advance(now, &mut effects);
+                self.advance(now);
             }
-            // The shard voids the acknowledgements of a store itself.
-            Event::PeerLostData if is_voting => self.retry(&mut effects),
+            // In the Store phase, the shard itself voids that peer's acknowledgements.
+            Event::PeerLostData if is_voting => self.next_ballot(),
             Event::Abandoned(request) => self.group.abandon(request),
-            Event::Stalled
-                if (is_voting || matches!(self.phase, Phase::Store(_) | Phase::Pause))
-                    && !is_on(Mutation::StalledLeaderStays) =>
-            {
-                self.term.was_refused = true;
-                self.fail(WriteError::Overloaded, &mut effects);
-            }
-            Event::Superseded
-                if matches!(self.phase, Phase::Prepare { .. } | Phase::Pause)
-                    && !self.is_offering
-                    && !self.has_yielded =>
-            {
-                self.has_yielded = true;
-                // The ballots of the leader that takes over are no reason to pause once that one
-                // has gone again.
-                self.term.is_current = false;
-                self.fail(WriteError::NotHere, &mut effects);
-            }
-            Event::Settled(verdict) => self.settled(verdict, &mut effects),
-            Event::Resumed(peers) if matches!(self.phase, Phase::Pause) => {
-                self.plan.peers = peers;
-                self.ballots_used = 0;
-                self.retry(&mut effects);
-            }
-            Event::Replied { .. }
-            | Event::Stored(..)
-            | Event::Late
-            | Event::PeerLostData
-            | Event::Stalled
-            | Event::Superseded
-            | Event::Resumed(_) => {}
+            Event::Stalled => self.stalled(),
+            Event::Superseded => self.superseded(),
+            Event::Settled(verdict) => self.settled(verdict),
+            Event::Resumed(peers) => self.resumed(peers),
+            Event::Replied { .. } | Event::Stored(..) | Event::Late | Event::PeerLostData => {}
         }
-        effects
+        std::mem::take(&mut self.effects)
     }
 
     /// The outcomes that the group's first requests have if the leader's own proposal is chosen;
     /// `None` without one.
     pub fn proposed(&self) -> Option<&[RequestOutcome]> {
-        self.evaluation.as_deref()
+        self.outcomes.as_deref()
     }
 
     /// The bytes that this node's replica has read for each request, if `event` is its promise.
@@ -366,184 +347,310 @@ impl Decision {
         self.term
     }
 
-    /// Starts over with a higher ballot, after a pause if several have failed.
-    fn retry(&mut self, effects: &mut Vec<Effect>) {
-        self.term.ballot = None;
-        if self.ballots_used >= CONDITIONAL_BALLOTS_MAX {
-            return self.pause(WriteError::Contended, effects);
+    pub(crate) fn attempts(&self) -> DecisionAttempts {
+        self.attempts
+    }
+
+    fn begin(
+        mut term: LeaderTerm,
+        plan: DecisionPlan,
+        requests: Vec<QueuedTransaction>,
+        pending: Option<Register>,
+    ) -> (Decision, Vec<Effect>) {
+        if term.leader == 0 {
+            term.leader = plan.leader;
         }
-        self.ballots_used += 1;
+        let mut decision = Decision {
+            plan,
+            term,
+            group: Group::new(requests),
+            ballot: term.ballot.unwrap_or_default(),
+            ballots_since_pause: 0,
+            pauses_made: 0,
+            has_yielded: false,
+            attempts: DecisionAttempts::default(),
+            phase: Phase::Done,
+            phase_id: PhaseId::default(),
+            votes: BTreeMap::new(),
+            asks_all: false,
+            is_offering: false,
+            outcomes: None,
+            pending,
+            verdict: None,
+            last_finished: None,
+            effects: Vec::new(),
+        };
+
+        match term.ballot {
+            Some(_) => decision.prepare(),
+            None => decision.next_ballot(),
+        }
+        let effects = std::mem::take(&mut decision.effects);
+        (decision, effects)
+    }
+}
+
+/// The phases, in their order.
+impl Decision {
+    /// Starts over with a higher ballot, after a pause if several have failed.
+    fn next_ballot(&mut self) {
+        self.term.ballot = None;
+        if self.ballots_since_pause >= CONDITIONAL_BALLOTS_MAX {
+            return self.pause(WriteError::Contended);
+        }
+
+        self.ballots_since_pause += 1;
+        self.attempts.ballots += 1;
         self.term.round = self.term.round.saturating_add(1);
         self.ballot = RegisterBallot {
             round: self.term.round,
             leader: self.term.leader,
         };
-        self.prepare(effects);
+        self.prepare();
     }
 
-    /// Waits before the next ballot, or gives up because of `cause`.
-    fn pause(&mut self, cause: WriteError, effects: &mut Vec<Effect>) {
-        self.term.ballot = None;
-        self.term.is_current = false;
-        let pauses_max = if self.is_in_doubt() {
-            CONDITIONAL_PAUSES_IN_DOUBT_MAX
-        } else {
-            CONDITIONAL_PAUSES_MS.len()
-        };
-        if self.pauses_made >= pauses_max {
-            return self.give_up(cause, effects);
-        }
-        self.enter(Phase::Pause);
-        effects.push(Effect::Pause(
-            CONDITIONAL_PAUSES_MS[self.pauses_made.min(CONDITIONAL_PAUSES_MS.len() - 1)],
-        ));
-        self.pauses_made += 1;
-    }
-
-    /// Whether writes of the group are in a proposal that a replica may have accepted.
-    fn is_in_doubt(&self) -> bool {
-        self.evaluation.is_some() && self.doubted.is_some()
-    }
-
-    /// Whether the open proposal of `register` is the doubted one. A leader proposes many times
-    /// under one ballot, so the ballot alone does not identify it.
-    fn is_doubted(&self, register: &Register) -> bool {
-        register
-            .origin()
-            .zip(self.doubted.as_ref().and_then(Register::origin))
-            .is_some_and(|(one, other)| {
-                one.ballot == other.ballot
-                    && (one.time == other.time || is_on(Mutation::ProposalKnownByItsBallot))
-            })
-    }
-
-    fn prepare(&mut self, effects: &mut Vec<Effect>) {
-        let LeaderTerm {
-            finished, lineage, ..
-        } = self.term;
-        let mut newest = Register {
-            accepted: finished,
-            lineage,
+    /// Asks this node's replica first. The others then send only what differs from its reply.
+    fn prepare(&mut self) {
+        let newest = Register {
+            accepted: self.term.finished,
+            lineage: self.term.lineage,
             ..Register::default()
         };
-        if let Some(doubted) = self
-            .doubted
-            .as_ref()
-            .filter(|_| is_on(Mutation::UnreportedProposalAdopted))
-        {
-            newest.join(doubted);
-        }
-        self.enter(Phase::Prepare {
+        self.enter(Phase::Prepare(Promises {
             items: MergedItems::default(),
             newest,
             newest_time: 0,
-        });
+        }));
+
+        // An empty group tells every replica which proposal is finished.
         self.asks_all = self.group.is_empty();
-        self.ask(self.plan.node, effects);
+        self.ask(self.plan.node);
     }
 
-    /// Proposes the open proposal of `register` under this leader's ballot.
-    fn propose(&mut self, mut register: Register, effects: &mut Vec<Effect>) {
+    /// A majority of each replica set has promised. Earlier proposals come before the group.
+    fn prepared(&mut self, now: LeaderTime, mut promises: Promises) {
+        self.term.ballot = Some(self.ballot);
+        mutation!(OpenProposalIgnored => promises.newest.open = None);
+        mutation!(OutcomeAnsweredWhileOpen => {
+            if self.pending.is_none() && self.group.is_repeated(&promises.items) {
+                return self.finish(self.evaluate(now, &promises).outcomes);
+            }
+        });
+
+        // First: what became of the proposal that an earlier attempt has sent?
+        if let Some(outranking) = self.outranking(&promises) {
+            return self.propose(outranking);
+        }
+        if let Some(pending) = &self.pending {
+            let is_own = self.outcomes.is_some();
+            match fate(pending, &promises.newest) {
+                Fate::Undecided => {}
+                // The leader that finished it may have known fewer layout versions.
+                Fate::Finished if is_own => return self.store(states_of(pending), None),
+                Fate::Forgotten if is_own => return self.give_up(WriteError::Contended),
+                Fate::Finished => self.close_pending(Some(Verdict::Finished)),
+                Fate::Void => self.close_pending(Some(Verdict::Void)),
+                Fate::Forgotten => self.close_pending(None),
+            }
+        }
+
+        // Second, as in any Paxos: an open proposal may be chosen, so it is proposed unchanged.
+        if promises.newest.open.is_some() {
+            coverage::reach_if(Situation::OpenProposalFinishedByAnotherLeader, || {
+                !self.is_pending(&promises.newest)
+            });
+            return self.propose(promises.newest);
+        }
+
+        // Third: a replica that knows a proposal to be finished need not have its rows, and the
+        // others may have reported theirs before it was stored. Replies to a new request have them.
+        let is_news = promises.newest.accepted > self.term.finished;
+        self.term.finished = promises.newest.accepted;
+        self.term.lineage = promises.newest.lineage;
+        if is_news {
+            return self.prepare();
+        }
+
+        self.decide_group(now, &promises);
+    }
+
+    /// All earlier proposals are finished, and `promises` show their rows.
+    fn decide_group(&mut self, now: LeaderTime, promises: &Promises) {
+        if self.group.is_empty() {
+            return self.finish(Vec::new());
+        }
+
+        let evaluation = self.evaluate(now, promises);
+        let only_reads = evaluation.time.is_none() && evaluation.states.is_empty();
+        if only_reads {
+            return self.finish(evaluation.outcomes);
+        }
+
+        let states = self.adopt(evaluation);
+        match self.pending.clone() {
+            Some(proposal) => self.propose(proposal),
+            // Nothing changes, but the answers rest on rows that a majority may lack.
+            None => self.store(states, None),
+        }
+    }
+
+    fn evaluate(&self, now: LeaderTime, promises: &Promises) -> Evaluation {
+        debug_assert!(
+            self.outcomes.is_none(),
+            "a group is evaluated again only once its proposal is void"
+        );
+        debug_assert_eq!(
+            self.term.ballot,
+            Some(self.ballot),
+            "a majority has promised the ballot"
+        );
+
+        let DecisionPlan {
+            node,
+            shard,
+            limits,
+            ..
+        } = self.plan;
+        let is_new_ballot = self.term.finished.ballot != self.ballot;
+        let may_have_rival = is_new_ballot && !self.plan.layout.is_sole_holder(node, shard);
+
+        let predecessor = Predecessor {
+            time: self.term.finished.time,
+            newest_time: promises.newest_time,
+            may_have_rival,
+        };
+        self.group
+            .evaluate(&promises.items, predecessor, now, limits)
+    }
+
+    /// Keeps the outcomes of an evaluation, makes its proposal the pending one if it needs any, and
+    /// returns its states.
+    fn adopt(&mut self, evaluation: Evaluation) -> Arc<States> {
+        self.outcomes = Some(evaluation.outcomes);
+        let states = Arc::new(States {
+            // Each item has its whole context.
+            clock: Context::empty(),
+            items: evaluation.states,
+            outcomes: evaluation.recorded,
+        });
+
+        let previous = self.term.finished.time;
+        self.pending = evaluation.time.map(|time| {
+            debug_assert!(
+                time > previous,
+                "times ascend from one proposal to the next"
+            );
+            let mut register = self.new_proposal(previous, time, Arc::clone(&states));
+            register.lineage = self.term.lineage.followed_by(register.accepted);
+            register
+        });
+        states
+    }
+
+    /// A register with a proposal of this ballot. The caller sets its lineage.
+    fn new_proposal(&self, previous: u64, time: u64, states: Arc<States>) -> Register {
+        let ballot = self.ballot;
+        Register {
+            promised: ballot,
+            accepted: ProposalId { ballot, time },
+            open: Some(Proposal {
+                origin: ballot,
+                previous,
+                states,
+            }),
+            lineage: Lineage::default(),
+        }
+    }
+
+    /// Begins the Accept phase for the open proposal of `register`, under this leader's ballot.
+    fn propose(&mut self, mut register: Register) {
         debug_assert!(
             register.open.is_some(),
             "a finished proposal is not proposed again"
         );
+
         // The replicas that have just answered are the likeliest to answer again.
-        let votes = &self.votes;
-        self.plan
-            .peers
-            .sort_by_key(|peer| !matches!(votes.get(peer), Some(Vote::Granted { .. })));
+        let has_granted =
+            |peer: &NodeId| matches!(self.votes.get(peer), Some(Vote::Granted { .. }));
+        self.plan.peers.sort_by_key(|peer| !has_granted(peer));
+
+        // Until this proposal is finished, it could outrank a second one under the same ballot.
+        self.term.ballot = None;
+        mutation!(BallotKeptOverAnOpenProposal => self.term.ballot = Some(self.ballot));
+
         register.accepted.ballot = self.ballot;
         self.enter(Phase::Accept(register));
-        // Until this proposal is finished, a second one under the same ballot could be outranked by
-        // it.
-        self.term.ballot = self
-            .term
-            .ballot
-            .filter(|_| is_on(Mutation::BallotKeptOverAnOpenProposal));
-        self.ask(self.plan.node, effects);
-        self.ask_peers_early(effects);
-    }
+        self.ask(self.plan.node);
 
-    /// Evaluates the group on the promise of this node's replica, if that of one other replica is
-    /// all that is missing. The other one accepts the proposal only if its promise would have led
-    /// to the same one.
-    fn offer(&mut self, now: LeaderTime, effects: &mut Vec<Effect>) {
-        let Phase::Prepare {
-            items,
-            newest,
-            newest_time,
-        } = &self.phase
-        else {
-            return;
-        };
-        let is_pair = matches!(self.plan.layout.write_sets(self.plan.shard), [set] if set.majority() == 2)
-            || is_on(Mutation::OfferCheckedByAMinority);
-        let is_settled = self.term.ballot == Some(self.ballot)
-            && newest.accepted == self.term.finished
-            && self.doubted.is_none();
-        let is_worthwhile = self.plan.may_offer && !self.term.was_refused && self.group.writes();
-        if !(is_pair && is_settled && is_worthwhile) || self.plan.peers.is_empty() {
-            return;
-        }
-        let evaluation = self.evaluation_of(now, items, *newest_time);
-        if evaluation.time.is_none() {
-            return;
-        }
-        self.adopt(evaluation);
-        self.is_offering = true;
-        self.term.ballot = None;
-        if let Some(Register {
-            accepted,
-            open: Some(proposal),
-            lineage,
-            ..
-        }) = self
-            .doubted
-            .clone()
-            .filter(|_| is_on(Mutation::OfferAcceptedByTheLeaderFirst))
-        {
-            let request = RegisterRequest::Accept {
-                id: accepted,
-                proposal,
-                lineage,
-            };
-            effects.push(Effect::Ask {
-                phase: PhaseId::default(),
-                node: self.plan.node,
-                request,
-            });
-        }
-    }
-
-    /// Another replica has checked and accepted the offer. It is chosen once this node's replica
-    /// accepts it too.
-    fn offer_accepted(&mut self, node: NodeId, effects: &mut Vec<Effect>) {
-        let Some(offer) = self.doubted.clone() else {
-            return;
-        };
-        if is_on(Mutation::OfferChosenWithoutTheLeader) {
-            return self.store(states_of(&offer), Some(offer), effects);
-        }
-        let mut votes = std::mem::take(&mut self.votes);
-        votes.remove(&self.plan.node);
-        votes.insert(node, Vote::Granted { is_complete: true });
-        self.enter(Phase::Accept(offer));
-        self.votes = votes;
-        self.ask(self.plan.node, effects);
-    }
-
-    /// Lets the other replicas commit a proposal at the same time as this node's own. If that one
-    /// then refuses, the proposal has to be handed over, so a leader that was refused lately waits
-    /// for it.
-    fn ask_peers_early(&mut self, effects: &mut Vec<Effect>) {
+        // The other replicas commit at the same time as this node's own. If that one then refuses,
+        // the proposal has to be handed over, so a leader that was refused lately waits for it.
         if !self.term.was_refused {
             let layout = self.plan.layout.clone();
-            layout
-                .write_sets(self.plan.shard)
-                .iter()
-                .for_each(|set| _ = self.recruit(set, false, effects));
+            for set in layout.write_sets(self.plan.shard) {
+                self.recruit(set, false);
+            }
         }
+    }
+
+    /// Begins the Store phase: for the states of a `chosen` proposal, or for states that need none.
+    fn store(&mut self, states: Arc<States>, chosen: Option<Register>) {
+        // The peers that were sent the proposal need not be sent its values again.
+        let acceptors = chosen.as_ref().map(|chosen| {
+            let asked = self.votes.iter().filter(|(_, vote)| **vote != Vote::Failed);
+            let peers = asked
+                .map(|(node, _)| *node)
+                .filter(|node| *node != self.plan.node);
+            Acceptors {
+                id: chosen.accepted,
+                nodes: peers.collect(),
+            }
+        });
+
+        self.enter(Phase::Store(chosen));
+        self.effects
+            .push(Effect::Store(self.phase_id, states, acceptors));
+        mutation!(AnsweredBeforeTheStore => if self.is_storing_the_group() { self.stored(Ok(())); });
+    }
+
+    fn is_storing_the_group(&self) -> bool {
+        let Phase::Store(chosen) = &self.phase else {
+            return false;
+        };
+        self.outcomes.is_some() && chosen.as_ref().is_none_or(|chosen| self.is_pending(chosen))
+    }
+
+    fn stored(&mut self, outcome: Result<(), WriteError>) {
+        let Phase::Store(chosen) = &self.phase else {
+            return;
+        };
+        if let Err(error) = outcome {
+            return self.fail(error);
+        }
+
+        // The proposal is finished, so the ballot is free for the next one.
+        if let Some(finished) = chosen {
+            self.term.finished = finished.accepted;
+            self.term.lineage = finished.lineage;
+            self.term.ballot = Some(self.ballot);
+            self.last_finished = Some(finished.clone());
+        }
+
+        if self.is_storing_the_group()
+            && let Some(outcomes) = self.outcomes.take()
+        {
+            self.finish(outcomes);
+        } else {
+            self.prepare();
+        }
+    }
+
+    fn finish(&mut self, outcomes: Vec<RequestOutcome>) {
+        debug_assert!(
+            outcomes.len() <= self.group.len(),
+            "a request has one outcome"
+        );
+        self.enter(Phase::Done);
+        self.effects.push(Effect::Finish(outcomes));
     }
 
     fn enter(&mut self, phase: Phase) {
@@ -553,123 +660,386 @@ impl Decision {
         self.is_offering = false;
         self.votes.clear();
     }
+}
 
-    fn ask(&mut self, node: NodeId, effects: &mut Vec<Effect>) {
+/// Collecting the votes of a Prepare or an Accept phase.
+impl Decision {
+    fn ask(&mut self, node: NodeId) {
         let request = match &self.phase {
-            Phase::Prepare { items, .. } => {
-                let (items, heads) = match node == self.plan.node {
-                    true => (self.group.queries(), Vec::new()),
-                    false => (self.group.queries_of(items), self.group.heads()),
-                };
-                let LeaderTerm {
-                    finished, lineage, ..
-                } = self.term;
-                RegisterRequest::Prepare {
-                    ballot: self.ballot,
-                    finished,
-                    lineage,
-                    items,
-                    ids: self.group.ids(),
-                    heads,
-                    offer: self
-                        .doubted
-                        .as_ref()
-                        .filter(|_| self.is_offering)
-                        .cloned()
-                        .map(Box::new),
-                }
-            }
-            Phase::Accept(Register {
-                accepted,
-                open: Some(proposal),
-                lineage,
-                ..
-            }) => RegisterRequest::Accept {
-                id: *accepted,
-                proposal: proposal.clone(),
-                lineage: *lineage,
-            },
-            Phase::Accept(_)
-            | Phase::Store(_)
-            | Phase::HandOver(_)
-            | Phase::Pause
-            | Phase::Done => return,
+            Phase::Prepare(promises) => self.prepare_request(node, &promises.items),
+            Phase::Accept(register) => accept_request(register),
+            Phase::Store(_) | Phase::HandOver(_) | Phase::Pause | Phase::Done => return,
         };
+
         let earlier = self.votes.insert(node, Vote::Asked);
         debug_assert_eq!(earlier, None, "a replica has one vote in a phase");
-        effects.push(Effect::Ask {
+        self.effects.push(Effect::Ask {
             phase: self.phase_id,
             node,
             request,
         });
     }
 
-    fn replied(
-        &mut self,
-        now: LeaderTime,
-        node: NodeId,
-        reply: Result<RegisterReply, WriteError>,
-        effects: &mut Vec<Effect>,
-    ) {
+    fn prepare_request(&self, node: NodeId, known: &MergedItems) -> RegisterRequest {
+        let (items, heads) = match node == self.plan.node {
+            true => (self.group.queries(), Vec::new()),
+            false => (self.group.queries_of(known), self.group.heads()),
+        };
+        let offer = match self.is_offering {
+            true => self.pending.clone().map(Box::new),
+            false => None,
+        };
+        RegisterRequest::Prepare {
+            ballot: self.ballot,
+            finished: self.term.finished,
+            lineage: self.term.lineage,
+            items,
+            ids: self.group.ids(),
+            heads,
+            offer,
+        }
+    }
+
+    fn replied(&mut self, now: LeaderTime, node: NodeId, reply: Result<RegisterReply, WriteError>) {
         let is_own = node == self.plan.node;
         let was_offering = self.is_offering;
         self.withdraw_if_declined(is_own, &reply);
+        let has_withdrawn_offer = was_offering && !self.is_offering;
+
         let was_current = self.term.is_current;
-        self.term.is_current = was_current || (!is_own && reply.is_ok());
+        if !is_own && reply.is_ok() {
+            self.term.is_current = true;
+        }
+
         let vote = match (reply, &self.phase) {
             (Ok(RegisterReply::Rejected(promised)), _) => {
-                coverage::reach_if(Situation::LeaderOutbidDuringAccept, || {
-                    matches!(self.phase, Phase::Accept(..))
-                });
-                self.term.round = self.term.round.max(promised.round);
-                self.term.was_refused = true;
-                if is_on(Mutation::OutbidLeaderGivesUp) && self.is_in_doubt() {
-                    return self.give_up(WriteError::Contended, effects);
-                }
-                // A new ballot would interrupt the rival, which would do the same in turn.
-                if was_current {
-                    return self.pause(WriteError::Contended, effects);
-                }
-                return self.retry(effects);
+                return self.outbid(promised, was_current);
             }
+            // No majority counts without this node's replica.
             (Err(error), _) if is_own => {
                 self.term.was_refused = true;
-                return self.fail(error, effects);
+                return self.fail(error);
             }
+
             (Ok(RegisterReply::Accepted { is_complete: true }), _) if self.is_offering => {
-                return self.offer_accepted(node, effects);
+                return self.offer_accepted(node);
             }
-            // The other replica may still accept the offer, so no other proposal can have this
-            // ballot.
-            (Ok(_), _) if self.is_offering => return self.retry(effects),
-            // A full disk still promises.
-            (Err(WriteError::InsufficientStorage(_)), _) if was_offering && !self.is_offering => {
+            // A second replica has the offer and may still accept it, so no other proposal can have
+            // this ballot.
+            (Ok(_), _) if self.is_offering => return self.next_ballot(),
+            // A full disk refuses an offer and still promises, so it is asked again.
+            (Err(WriteError::InsufficientStorage(_)), _) if has_withdrawn_offer => {
                 self.votes.remove(&node);
-                return self.advance(now, effects);
+                return self.advance(now);
             }
-            (Ok(RegisterReply::Promised(promise)), Phase::Prepare { .. }) => {
-                self.promised(node, &promise)
+
+            (Ok(RegisterReply::Promised(promise)), Phase::Prepare(_)) => {
+                self.promised(node, &promise).unwrap_or(Vote::Failed)
             }
             (Ok(RegisterReply::Accepted { is_complete }), Phase::Accept(register)) => {
-                // A full disk still accepts deletions.
-                let grows = register.open.as_ref().is_some_and(Proposal::grows);
-                self.term.was_refused = self.term.was_refused && !(is_own && grows);
-                Some(Vote::Granted { is_complete })
+                // A deletion proves nothing, because a full disk accepts that too.
+                if is_own && register.open.as_ref().is_some_and(Proposal::grows) {
+                    self.term.was_refused = false;
+                }
+                Vote::Granted { is_complete }
             }
+            // A sole replica accepts and stores in one commit.
             (Ok(RegisterReply::Finished), Phase::Accept(register)) if is_own => {
                 self.enter(Phase::Store(Some(register.clone())));
-                return self.stored(Ok(()), effects);
+                return self.stored(Ok(()));
             }
-            (Ok(_) | Err(_), _) => None,
+            (Ok(_) | Err(_), _) => Vote::Failed,
         };
-        self.votes.insert(node, vote.unwrap_or(Vote::Failed));
-        if is_own && vote == Some(Vote::Granted { is_complete: true }) {
-            self.offer(now, effects);
+
+        self.votes.insert(node, vote);
+        if is_own && matches!(vote, Vote::Granted { is_complete: true }) {
+            self.offer_if_possible(now);
         }
-        self.advance(now, effects);
+        self.advance(now);
     }
 
-    /// Forgets a new proposal if the only replica that has received it has not accepted it.
+    /// Records a promise. `None` if it is malformed.
+    fn promised(&mut self, node: NodeId, promise: &RegisterPromise) -> Option<Vote> {
+        let Phase::Prepare(promises) = &mut self.phase else {
+            return None;
+        };
+        let vote = Vote::Granted {
+            is_complete: promise.is_complete,
+        };
+
+        if let Some(newer) = &promise.newer {
+            if !newer.is_of(self.plan.shard) {
+                return None;
+            }
+            promises.newest.join(newer);
+        }
+        promises.newest_time = promises.newest_time.max(promise.newest_time);
+
+        if node == self.plan.node {
+            promises.items = MergedItems::new(promise)?;
+        } else {
+            mutation!(ConditionCheckedAtTheLeaderOnly => return Some(vote));
+            promises.items.merge(node, promise)?;
+        }
+        Some(vote)
+    }
+
+    /// Asks as many replicas as the phase still needs, and ends it once each replica set has a
+    /// majority.
+    fn advance(&mut self, now: LeaderTime) {
+        // This node's replica is part of every majority.
+        match self.votes.get(&self.plan.node) {
+            Some(Vote::Granted { .. }) => {}
+            Some(Vote::Asked) => return,
+            Some(Vote::Failed) | None => return self.fail(WriteError::NoCoordinator),
+        }
+
+        // A replica that has only confirmed the hash of an item that differs is asked again.
+        if let Phase::Prepare(promises) = &mut self.phase {
+            for unsure in promises.items.take_unsure() {
+                if matches!(self.votes.get(&unsure), Some(Vote::Granted { .. })) {
+                    self.votes.remove(&unsure);
+                }
+            }
+        }
+
+        let may_be_accepted = matches!(self.phase, Phase::Accept(_)) || self.is_offering;
+        match self.recruit_all() {
+            Majority::Awaited => {}
+            // A new ballot finds out what became of the proposal, if the replicas answer it.
+            Majority::Impossible if may_be_accepted => self.next_ballot(),
+            Majority::Impossible => self.fail(WriteError::NoCoordinator),
+            Majority::Reached => match std::mem::replace(&mut self.phase, Phase::Done) {
+                Phase::Prepare(promises) => self.prepared(now, promises),
+                Phase::Accept(chosen) => self.store(states_of(&chosen), Some(chosen)),
+                other => self.phase = other,
+            },
+        }
+    }
+
+    /// [`Decision::recruit`] for the replica set of each live layout version.
+    fn recruit_all(&mut self) -> Majority {
+        let layout = self.plan.layout.clone();
+        let mut of_all = Majority::Reached;
+        for set in layout.write_sets(self.plan.shard) {
+            let is_read = set.nodes == layout.read_set(self.plan.shard).nodes;
+            match self.recruit(set, is_read) {
+                Majority::Reached => {}
+                Majority::Awaited => of_all = Majority::Awaited,
+                Majority::Impossible => return Majority::Impossible,
+            }
+        }
+        of_all
+    }
+
+    /// Asks further members of `set` if its majority needs them. In the set that is read, only
+    /// complete replicas count.
+    fn recruit(&mut self, set: &ReplicaSet, is_read: bool) -> Majority {
+        let mut granted = 0;
+        let mut asked = 0;
+        for vote in set.nodes.iter().filter_map(|node| self.votes.get(node)) {
+            match vote {
+                Vote::Granted { is_complete } if *is_complete || !is_read => granted += 1,
+                Vote::Asked => asked += 1,
+                Vote::Granted { .. } | Vote::Failed => {}
+            }
+        }
+
+        for at in 0..self.plan.peers.len() {
+            let peer = self.plan.peers[at];
+            let is_needed = self.asks_all || granted + asked < set.majority();
+            let is_available = set.nodes.contains(&peer) && !self.votes.contains_key(&peer);
+            if is_needed && is_available {
+                self.ask(peer);
+                asked += 1;
+            }
+        }
+
+        if granted >= set.majority() {
+            Majority::Reached
+        } else if granted + asked >= set.majority() {
+            Majority::Awaited
+        } else {
+            Majority::Impossible
+        }
+    }
+}
+
+/// Offers: Prepare and Accept in one message.
+impl Decision {
+    /// Evaluates the group on the promise of this node's replica, if that of one other replica is
+    /// all that is missing. The other one accepts the proposal only if its promise would have led
+    /// to the same one.
+    fn offer_if_possible(&mut self, now: LeaderTime) {
+        let Phase::Prepare(promises) = &self.phase else {
+            return;
+        };
+
+        let sets = self.plan.layout.write_sets(self.plan.shard);
+        let two_are_a_majority = matches!(sets, [set] if set.majority() == 2);
+        let has_kept_ballot = self.term.ballot == Some(self.ballot);
+        let nothing_is_open =
+            promises.newest.accepted == self.term.finished && self.pending.is_none();
+        let is_safe = two_are_a_majority && has_kept_ballot && nothing_is_open;
+
+        let may_succeed = !self.term.was_refused && !self.plan.peers.is_empty();
+        let is_worthwhile = self.plan.may_offer && self.group.writes() && may_succeed;
+        if !is_safe || !is_worthwhile {
+            return;
+        }
+
+        // A group that needs no proposal has to wait for the other promise anyway.
+        let evaluation = self.evaluate(now, promises);
+        if evaluation.time.is_none() {
+            return;
+        }
+
+        // The Prepare that goes to the peer next carries the proposal, which uses up the ballot.
+        self.adopt(evaluation);
+        self.is_offering = true;
+        self.attempts.offers += 1;
+        self.term.ballot = None;
+    }
+
+    /// Another replica has checked and accepted the offer. It is chosen once this node's replica
+    /// accepts it too.
+    fn offer_accepted(&mut self, node: NodeId) {
+        let Some(offer) = self.pending.clone() else {
+            return;
+        };
+
+        // The peers' votes carry over into the Accept phase. This node's replica has only promised.
+        let mut votes = std::mem::take(&mut self.votes);
+        votes.remove(&self.plan.node);
+        votes.insert(node, Vote::Granted { is_complete: true });
+        self.enter(Phase::Accept(offer));
+        self.votes = votes;
+        self.ask(self.plan.node);
+    }
+}
+
+/// Interruptions, and the proposal that they leave pending.
+impl Decision {
+    /// A replica has promised a higher ballot. `is_rival_at_work` if it has done so just now.
+    fn outbid(&mut self, promised: RegisterBallot, is_rival_at_work: bool) {
+        coverage::reach_if(Situation::LeaderOutbidDuringAccept, || {
+            matches!(self.phase, Phase::Accept(_))
+        });
+        self.term.round = self.term.round.max(promised.round);
+        self.term.was_refused = true;
+        mutation!(OutbidLeaderGivesUp => if self.is_in_doubt() {
+            return self.give_up(WriteError::Contended);
+        });
+
+        // A new ballot would interrupt the rival, which would do the same in turn.
+        if is_rival_at_work {
+            self.pause(WriteError::Contended);
+        } else {
+            self.next_ballot();
+        }
+    }
+
+    /// Waits before the next ballot, or gives up because of `cause`.
+    fn pause(&mut self, cause: WriteError) {
+        self.term.ballot = None;
+        self.term.is_current = false;
+
+        // Giving up in doubt leaves outcomes unknown, so the leader tries for longer.
+        let pauses_max = if self.is_in_doubt() {
+            CONDITIONAL_PAUSES_IN_DOUBT_MAX
+        } else {
+            CONDITIONAL_PAUSES_MS.len()
+        };
+        if self.pauses_made >= pauses_max {
+            return self.give_up(cause);
+        }
+
+        let longest = CONDITIONAL_PAUSES_MS.len() - 1;
+        let pause_ms = CONDITIONAL_PAUSES_MS[self.pauses_made.min(longest)];
+        self.pauses_made += 1;
+        self.enter(Phase::Pause);
+        self.effects.push(Effect::Pause(pause_ms));
+    }
+
+    fn resumed(&mut self, peers: Vec<NodeId>) {
+        if matches!(self.phase, Phase::Pause) {
+            self.plan.peers = peers;
+            self.ballots_since_pause = 0;
+            self.next_ballot();
+        }
+    }
+
+    fn stalled(&mut self) {
+        if !matches!(self.phase, Phase::HandOver(_) | Phase::Done) {
+            self.term.was_refused = true;
+            self.fail(WriteError::Overloaded);
+        }
+    }
+
+    fn superseded(&mut self) {
+        // A proposal that is on its way is finished sooner here than by another leader.
+        let is_before_proposal =
+            matches!(self.phase, Phase::Prepare(_) | Phase::Pause) && !self.is_offering;
+        if !is_before_proposal || self.has_yielded {
+            return;
+        }
+
+        self.has_yielded = true;
+        // The ballots of the leader that takes over are no reason to pause once it has gone again.
+        self.term.is_current = false;
+        self.fail(WriteError::NotHere);
+    }
+
+    /// This leader cannot go on. If it has proposed the group's writes, another one may finish
+    /// them.
+    fn fail(&mut self, cause: WriteError) {
+        match self.pending.clone() {
+            Some(proposal) if self.is_in_doubt() => {
+                self.term.ballot = None;
+                self.enter(Phase::HandOver(cause));
+                self.effects.push(Effect::HandOver(Box::new(proposal)));
+            }
+            Some(_) | None => self.give_up(cause),
+        }
+    }
+
+    fn settled(&mut self, verdict: Option<Verdict>) {
+        let Phase::HandOver(cause) = &self.phase else {
+            return;
+        };
+        let cause = cause.clone();
+
+        // No other leader could tell, so this one tries again.
+        let Some(verdict) = verdict else {
+            return self.pause(cause);
+        };
+        match (verdict, self.outcomes.take()) {
+            (Verdict::Finished, Some(outcomes)) => self.finish(outcomes),
+            _ => self.give_up(cause),
+        }
+    }
+
+    /// Ends without a decision. Only the writes in a proposal that a replica may have accepted have
+    /// an unknown outcome.
+    fn give_up(&mut self, cause: WriteError) {
+        let (not_applied, unknown) = match cause {
+            WriteError::Unknown(_) => (WriteError::NoCoordinator, cause),
+            _ => (cause, WriteError::Unknown(UnknownCause::Replicas)),
+        };
+
+        let in_doubt = |outcome: &RequestOutcome| match outcome {
+            Ok(_) => Err(unknown.clone()),
+            // A refusal may rest on the writes before it, so it cannot be answered either.
+            Err(_) => Err(not_applied.clone()),
+        };
+        let errors = match (self.outcomes.take(), &self.pending) {
+            (Some(outcomes), Some(_)) => outcomes.iter().map(in_doubt).collect(),
+            _ => vec![Err(not_applied.clone()); self.group.len()],
+        };
+        self.finish(errors);
+    }
+
+    /// Forgets the group's proposal if the only replica that has received it has not accepted it.
     fn withdraw_if_declined(&mut self, is_own: bool, reply: &Result<RegisterReply, WriteError>) {
         let is_declined = match reply {
             Ok(RegisterReply::Rejected(_)) => true,
@@ -677,419 +1047,110 @@ impl Decision {
             Ok(RegisterReply::Accepted { .. } | RegisterReply::Finished) => false,
             Err(error) => error.is_certainly_not_stored(),
         };
-        let is_only_asked = match self.is_offering {
-            true => self.votes.len() == 2 || is_on(Mutation::SentOfferWithdrawn),
-            false => is_own && (self.votes.len() == 1 || is_on(Mutation::SentProposalWithdrawn)),
+        if !is_declined || !self.is_in_doubt() {
+            return;
+        }
+
+        // An offer goes to a peer first, and any other proposal to this node's replica.
+        let peers_asked = self
+            .votes
+            .keys()
+            .filter(|node| **node != self.plan.node)
+            .count();
+        let is_alone = match self.is_offering {
+            true => peers_asked == 1,
+            false => is_own && peers_asked == 0,
         };
-        let is_new = self
-            .doubted
-            .as_ref()
-            .is_some_and(|doubted| doubted.accepted.ballot == self.ballot);
-        if is_only_asked && is_declined && is_new && self.is_in_doubt() {
-            self.evaluation = None;
-            self.doubted = None;
-            if std::mem::take(&mut self.is_offering) {
-                self.term.ballot = Some(self.ballot);
-            }
+        let first_ballot = self.pending.as_ref().map(|own| own.accepted.ballot);
+        let was_sent_before = first_ballot != Some(self.ballot);
+        if !is_alone || was_sent_before {
+            return;
+        }
+
+        self.outcomes = None;
+        self.pending = None;
+        if self.is_offering {
+            // The phase goes on as a plain Prepare, and its ballot is unused again.
+            self.is_offering = false;
+            self.term.ballot = Some(self.ballot);
         }
     }
 
-    /// Records a promise. `None` if it is malformed.
-    fn promised(&mut self, node: NodeId, promise: &RegisterPromise) -> Option<Vote> {
-        let Phase::Prepare {
-            items,
-            newest,
-            newest_time,
-        } = &mut self.phase
-        else {
-            return None;
-        };
-        if let Some(newer) = &promise.newer {
-            newer.is_of(self.plan.shard).then(|| newest.join(newer))?;
-        }
-        *newest_time = promise.newest_time.max(*newest_time);
-        match node == self.plan.node {
-            true => *items = MergedItems::new(promise)?,
-            false if is_on(Mutation::ConditionCheckedAtTheLeaderOnly) => {}
-            false => items.merge(node, promise)?,
-        }
-        Some(Vote::Granted {
-            is_complete: promise.is_complete,
-        })
-    }
-
-    /// Asks as many replicas as the phase still needs, and ends it once each replica set has a
-    /// majority.
-    fn advance(&mut self, now: LeaderTime, effects: &mut Vec<Effect>) {
-        match self.votes.get(&self.plan.node) {
-            Some(Vote::Granted { .. }) => {}
-            Some(Vote::Asked) => return,
-            Some(Vote::Failed) | None => return self.fail(WriteError::NoCoordinator, effects),
-        }
-        if let Phase::Prepare { items, .. } = &mut self.phase {
-            for unsure in items.take_unsure() {
-                self.votes
-                    .retain(|node, vote| *node != unsure || !matches!(vote, Vote::Granted { .. }));
-            }
-        }
-        let layout = self.plan.layout.clone();
-        let mut sets = layout.write_sets(self.plan.shard);
-        if is_on(Mutation::MajorityOfTheNewestVersionOnly) {
-            sets = &sets[sets.len().saturating_sub(1)..];
-        }
-        let mut is_reached = true;
-        for set in sets {
-            let is_read = set.nodes == layout.read_set(self.plan.shard).nodes;
-            let (granted, asked) = self.recruit(set, is_read, effects);
-            if granted + asked < set.majority() {
-                // The proposal may be accepted. A new ballot finds out, if the replicas answer it.
-                if matches!(self.phase, Phase::Accept(..)) || self.is_offering {
-                    return self.retry(effects);
-                }
-                return self.fail(WriteError::NoCoordinator, effects);
-            }
-            is_reached &= granted >= set.majority();
-        }
-        match std::mem::replace(&mut self.phase, Phase::Done) {
-            Phase::Prepare {
-                items,
-                newest,
-                newest_time,
-            } if is_reached => {
-                self.prepared(now, &items, newest, newest_time, effects);
-            }
-            Phase::Accept(chosen) if is_reached => {
-                self.store(states_of(&chosen), Some(chosen), effects)
-            }
-            phase => self.phase = phase,
-        }
-    }
-
-    /// Asks further members of `set` if it needs them. Returns how many have granted the request,
-    /// and how many still may. In the set that is read, only complete replicas count.
-    fn recruit(
-        &mut self,
-        set: &ReplicaSet,
-        is_read: bool,
-        effects: &mut Vec<Effect>,
-    ) -> (usize, usize) {
-        let mut granted = 0;
-        let mut asked = 0;
-        for vote in set.nodes.iter().filter_map(|node| self.votes.get(node)) {
-            match vote {
-                Vote::Granted { is_complete, .. } => {
-                    granted += usize::from(*is_complete || !is_read)
-                }
-                Vote::Asked => asked += 1,
-                Vote::Failed => {}
-            }
-        }
-        for at in 0..self.plan.peers.len() {
-            let peer = self.plan.peers[at];
-            let is_needed = self.asks_all || granted + asked < set.majority();
-            if is_needed && set.nodes.contains(&peer) && !self.votes.contains_key(&peer) {
-                self.ask(peer, effects);
-                asked += 1;
-            }
-        }
-        (granted, asked)
-    }
-
-    /// A majority of each replica set has promised.
-    fn prepared(
-        &mut self,
-        now: LeaderTime,
-        items: &MergedItems,
-        mut newest: Register,
-        newest_time: u64,
-        effects: &mut Vec<Effect>,
-    ) {
-        self.term.ballot = Some(self.ballot);
-        let is_news = newest.accepted > self.term.finished;
-        if is_on(Mutation::OutcomeAnsweredWhileOpen)
-            && self.doubted.is_none()
-            && self.group.is_repeated(items)
-        {
-            let evaluation =
-                self.group
-                    .evaluate(items, Predecessor::default(), now, self.plan.limits);
-            return self.finish(evaluation.outcomes, effects);
-        }
-        if is_on(Mutation::OpenProposalIgnored) {
-            newest.open = None;
-        }
-        if let Some(outranking) = self.outranking(&newest, newest_time) {
-            return self.propose(outranking, effects);
-        }
-        if !self.is_doubted(&newest)
-            && let Some(doubted) = &self.doubted
-            && let Some(origin) = doubted.origin()
-        {
-            match newest.lineage.verdict(origin, doubted.finished_time()) {
-                Some(Verdict::Finished) if !is_on(Mutation::LineageIgnored) => {
-                    if self.evaluation.is_some() {
-                        // The other leader may have known fewer layout versions.
-                        return self.store(states_of(doubted), None, effects);
-                    }
-                    self.doubted = None;
-                    self.verdict = Some(Verdict::Finished);
-                }
-                // A proposal that outranks the doubted one makes it void only once it is chosen.
-                Some(_) | None if newest.open.is_some() => {}
-                Some(_) => {
-                    self.evaluation = None;
-                    self.doubted = None;
-                    self.verdict = Some(Verdict::Void);
-                }
-                None if self.evaluation.is_some() => {
-                    return self.give_up(WriteError::Contended, effects);
-                }
-                None => self.doubted = None,
-            }
-        }
-        if newest.open.is_some() {
-            coverage::reach_if(Situation::OpenProposalFinishedByAnotherLeader, || {
-                !self.is_doubted(&newest)
-            });
-            return self.propose(newest, effects);
-        }
-        self.term.finished = newest.accepted;
-        self.term.lineage = newest.lineage;
-        // The replica that knows the proposal to be finished need not have its rows, and the others
-        // may have reported theirs before it was stored. Replies to a new request have them.
-        if is_news && (self.group.is_empty() || !is_on(Mutation::EvaluatedOnRowsBeforeTheFinish)) {
-            return self.prepare(effects);
-        }
-        match self.group.is_empty() {
-            true => self.finish(Vec::new(), effects),
-            false => self.evaluate(now, items, newest_time, effects),
-        }
-    }
-
-    /// An empty proposal, if nothing that the majority has reported outranks the doubted one. A
+    /// An empty proposal, if nothing that the majority has reported outranks the pending one. A
     /// replica that was not asked may have accepted that one. It cannot simply be proposed again,
     /// because it may be an offer that no replica has checked.
-    fn outranking(&self, newest: &Register, newest_time: u64) -> Option<Register> {
-        let doubted = self.doubted.as_ref()?.accepted;
-        if newest.open.is_some()
-            || newest.accepted >= doubted
-            || is_on(Mutation::UnseenProposalTakenForVoid)
-        {
+    fn outranking(&self, promises: &Promises) -> Option<Register> {
+        let pending = self.pending.as_ref()?.accepted;
+        let newest = &promises.newest;
+        if newest.open.is_some() || newest.accepted >= pending {
             return None;
         }
+
         let previous = newest.accepted.time;
-        let time = newest_time
-            .max(previous)
-            .max(doubted.time)
-            .saturating_add(1);
-        let open = Some(Proposal {
-            origin: self.ballot,
-            previous,
-            states: Arc::default(),
-        });
-        // It stays out of the lineage, where it would displace the record by which the doubted one
+        let last_used = promises.newest_time.max(previous).max(pending.time);
+        let mut empty = self.new_proposal(previous, last_used.saturating_add(1), Arc::default());
+        // It stays out of the lineage, where it would displace the record by which the pending one
         // is known to be void.
-        let accepted = ProposalId {
-            ballot: self.ballot,
-            time,
-        };
-        Some(Register {
-            promised: self.ballot,
-            accepted,
-            open,
-            lineage: newest.lineage,
-        })
+        empty.lineage = newest.lineage;
+        Some(empty)
     }
 
-    fn evaluate(
-        &mut self,
-        now: LeaderTime,
-        items: &MergedItems,
-        newest_time: u64,
-        effects: &mut Vec<Effect>,
-    ) {
-        let evaluation = self.evaluation_of(now, items, newest_time);
-        if evaluation.time.is_none() && evaluation.states.is_empty() {
-            return self.finish(evaluation.outcomes, effects);
-        }
-        let states = self.adopt(evaluation);
-        match self.doubted.clone() {
-            Some(register) => self.propose(register, effects),
-            None => self.store(states, None, effects),
-        }
+    /// Nothing more can be found out about the pending proposal. If it was the group's, it is void,
+    /// and the group is evaluated anew.
+    fn close_pending(&mut self, verdict: Option<Verdict>) {
+        self.outcomes = None;
+        self.pending = None;
+        self.verdict = verdict;
     }
 
-    fn evaluation_of(&self, now: LeaderTime, items: &MergedItems, newest_time: u64) -> Evaluation {
-        debug_assert!(
-            self.evaluation.is_none(),
-            "a group is evaluated again only once its proposal is void"
-        );
-        debug_assert_eq!(
-            self.term.ballot,
-            Some(self.ballot),
-            "a majority has promised the ballot"
-        );
-        let may_have_rival = self.term.finished.ballot != self.ballot
-            && !self
-                .plan
-                .layout
-                .is_sole_holder(self.plan.node, self.plan.shard)
-            && !is_on(Mutation::AnsweredBeforeTheFirstProposal);
-        let predecessor = Predecessor {
-            time: self.term.finished.time,
-            newest_time,
-            may_have_rival,
-        };
-        self.group
-            .evaluate(items, predecessor, now, self.plan.limits)
+    /// Whether writes of the group are in a proposal that a replica may have accepted.
+    fn is_in_doubt(&self) -> bool {
+        self.outcomes.is_some() && self.pending.is_some()
     }
 
-    /// Keeps the outcomes of an evaluation, makes its proposal the doubted one if it needs any, and
-    /// returns its states.
-    fn adopt(
-        &mut self,
-        Evaluation {
-            outcomes,
-            states,
-            recorded,
-            time,
-        }: Evaluation,
-    ) -> Arc<States> {
-        self.evaluation = Some(outcomes);
-        // The contexts are in the states.
-        let states = Arc::new(States {
-            clock: Context::empty(),
-            items: states,
-            outcomes: recorded,
-        });
-        let previous = self.term.finished.time;
-        self.doubted = time.map(|time| {
-            debug_assert!(
-                time > previous,
-                "times ascend from one proposal to the next"
-            );
-            let id = ProposalId {
-                ballot: self.ballot,
-                time,
-            };
-            let open = Some(Proposal {
-                origin: id.ballot,
-                previous,
-                states: Arc::clone(&states),
-            });
-            Register {
-                promised: id.ballot,
-                accepted: id,
-                open,
-                lineage: self.term.lineage.followed_by(id),
-            }
-        });
-        states
+    fn is_pending(&self, register: &Register) -> bool {
+        self.pending
+            .as_ref()
+            .is_some_and(|pending| is_same_proposal(pending, register))
+    }
+}
+
+/// What became of the open proposal of `pending`, by the `newest` register of a majority.
+fn fate(pending: &Register, newest: &Register) -> Fate {
+    if is_same_proposal(pending, newest) {
+        return Fate::Undecided;
     }
 
-    fn store(&mut self, states: Arc<States>, chosen: Option<Register>, effects: &mut Vec<Effect>) {
-        let answers_early = is_on(Mutation::AnsweredBeforeTheStore)
-            && self.evaluation.is_some()
-            && chosen.as_ref().is_none_or(|chosen| self.is_doubted(chosen));
-        let asked = self
-            .votes
-            .iter()
-            .filter(|(node, vote)| **node != self.plan.node && **vote != Vote::Failed);
-        let nodes = asked.map(|(node, _)| *node).collect();
-        let acceptors = chosen.as_ref().map(|chosen| Acceptors {
-            id: chosen.accepted,
-            nodes,
-        });
-        self.enter(Phase::Store(chosen));
-        effects.push(Effect::Store(self.phase_id, states, acceptors));
-        if answers_early {
-            self.stored(Ok(()), effects);
-        }
+    let verdict = pending
+        .origin()
+        .and_then(|origin| newest.lineage.verdict(origin, pending.finished_time()));
+    match verdict {
+        Some(Verdict::Finished) => Fate::Finished,
+        // A proposal that outranks the pending one makes it void only once it is chosen.
+        Some(Verdict::Void) | None if newest.open.is_some() => Fate::Undecided,
+        Some(Verdict::Void) => Fate::Void,
+        None => Fate::Forgotten,
     }
+}
 
-    fn stored(&mut self, outcome: Result<(), WriteError>, effects: &mut Vec<Effect>) {
-        let Phase::Store(chosen) = &self.phase else {
-            return;
-        };
-        if let Err(error) = outcome {
-            return self.fail(error, effects);
-        }
-        let is_own = chosen.as_ref().is_none_or(|chosen| self.is_doubted(chosen));
-        if let Some(Register {
-            accepted, lineage, ..
-        }) = chosen
-        {
-            self.term.finished = *accepted;
-            self.term.lineage = *lineage;
-            self.term.ballot = Some(self.ballot);
-            self.last_finished.clone_from(chosen);
-        }
-        match self.evaluation.take_if(|_| is_own) {
-            Some(outcomes) => self.finish(outcomes, effects),
-            None => self.prepare(effects),
-        }
-    }
+/// Whether two registers have the same open proposal, under whichever ballots. A leader proposes
+/// many times under one ballot, so the first ballot alone does not identify it.
+fn is_same_proposal(one: &Register, other: &Register) -> bool {
+    let (Some(one), Some(other)) = (one.origin(), other.origin()) else {
+        return false;
+    };
+    mutation!(ProposalKnownByItsBallot => return one.ballot == other.ballot);
+    one == other
+}
 
-    /// This leader cannot go on. If it has proposed the group's writes, another one may finish
-    /// them.
-    fn fail(&mut self, cause: WriteError, effects: &mut Vec<Effect>) {
-        match self.doubted.clone().filter(|_| self.evaluation.is_some()) {
-            Some(doubted) => {
-                self.term.ballot = None;
-                self.enter(Phase::HandOver(cause));
-                effects.push(Effect::HandOver(Box::new(doubted)));
-            }
-            None => self.give_up(cause, effects),
-        }
-    }
-
-    fn settled(&mut self, verdict: Option<Verdict>, effects: &mut Vec<Effect>) {
-        let Phase::HandOver(cause) = &self.phase else {
-            return;
-        };
-        let cause = cause.clone();
-        let Some(verdict) = verdict else {
-            return self.pause(cause, effects);
-        };
-        match self
-            .evaluation
-            .take()
-            .filter(|_| verdict == Verdict::Finished)
-        {
-            Some(outcomes) => self.finish(outcomes, effects),
-            None => self.give_up(cause, effects),
-        }
-    }
-
-    /// Ends without a decision. Only the writes in a proposal that a replica may have accepted have
-    /// an unknown outcome.
-    fn give_up(&mut self, cause: WriteError, effects: &mut Vec<Effect>) {
-        let (not_applied, unknown) = match cause {
-            WriteError::Unknown(_) => (WriteError::NoCoordinator, cause),
-            _ => (cause, WriteError::Unknown(UnknownCause::Replicas)),
-        };
-        let outcomes = match self.evaluation.take().filter(|_| self.doubted.is_some()) {
-            // A refusal may rest on the writes before it, so it cannot be answered either.
-            Some(outcomes) => outcomes.iter().map(Result::is_ok).collect(),
-            None => vec![false; self.group.len()],
-        };
-        let error = |is_proposed| {
-            Err(if is_proposed {
-                unknown.clone()
-            } else {
-                not_applied.clone()
-            })
-        };
-        self.finish(outcomes.into_iter().map(error).collect(), effects);
-    }
-
-    fn finish(&mut self, outcomes: Vec<RequestOutcome>, effects: &mut Vec<Effect>) {
-        debug_assert!(
-            outcomes.len() <= self.group.len(),
-            "a request has one outcome"
-        );
-        self.enter(Phase::Done);
-        effects.push(Effect::Finish(outcomes));
+fn accept_request(register: &Register) -> RegisterRequest {
+    RegisterRequest::Accept {
+        id: register.accepted,
+        proposal: register
+            .open
+            .clone()
+            .expect("only an open proposal is sent"),
+        lineage: register.lineage,
     }
 }
 

@@ -6,7 +6,7 @@ use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey, WriterId};
 use troupe_base::limits::LINEAGE_LEADERS_MAX;
-use troupe_base::mutation::turn_on;
+use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::{Dot, Item, Value};
 use troupe_quorum::message::transaction::{
     ItemAction, ItemOperation, Transaction, TransactionBody,

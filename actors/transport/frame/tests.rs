@@ -101,7 +101,7 @@ fn the_bytes_of_every_kind_of_frame_stay_as_they_are() {
         cluster: None,
         condition,
     };
-    check(ping, b"", "0000000701060900000000");
+    check(ping, b"", "00000009010609000000000000");
     check(
         Head::Pong {
             sent_us: 9,

@@ -575,16 +575,11 @@ impl Roster {
     }
 
     /// Records the process that an accepted link to `peer` leads to. `new` is its kind, unless it
-    /// has crossed another. Returns whether the peer is on probation.
+    /// has crossed another.
     ///
     /// A new request link to the same process means that one has failed. A new bulk link only
     /// prolongs a probation. A new process cannot know of one, and so has none.
-    pub(crate) fn set_process(
-        &mut self,
-        peer: NodeId,
-        run: PeerProcess,
-        new: Option<Link>,
-    ) -> bool {
+    pub(crate) fn set_process(&mut self, peer: NodeId, run: PeerProcess, new: Option<Link>) {
         let now = run.seen_at;
         let KnownPeer {
             run: known,
@@ -597,7 +592,6 @@ impl Roster {
             probation.fail(now);
         }
         *known = Some(run);
-        probation.failures(now) > 0
     }
 
     /// Records that a link ended. Returns whether it was the current one.

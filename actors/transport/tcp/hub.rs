@@ -3,7 +3,6 @@
 use super::TcpOptions;
 use super::handle::{LinkHandle, LinkSignal};
 use crate::hello::{ConnectionSide, Goodbye, Hello, HelloCheck};
-use crate::outbox::OutgoingMessage;
 use crate::ping_counts::PingCounts;
 use crate::roster::{EstablishedLink, LinkConflict, PeerProcess, Roster};
 use crate::{
@@ -19,10 +18,9 @@ use tokio::sync::{Notify, watch};
 use troupe_base::clock;
 use troupe_base::format::{FormatVersion, SUPPORTED};
 use troupe_base::ids::{ClusterId, NodeId};
-use troupe_base::limits::{
-    DUPLICATE_REPORTED_MS, DUPLICATES_REPORTED_MAX, LARGE_PACKET_BYTES, LINK_TICK_MS,
-};
+use troupe_base::limits::{DUPLICATE_REPORTED_MS, DUPLICATES_REPORTED_MAX, LINK_TICK_MS};
 use troupe_base::lock;
+use troupe_base::probation::RecentHealth;
 
 type PeerLinks = [Option<Arc<LinkHandle>>; 2];
 
@@ -162,11 +160,14 @@ impl Hub {
     }
 
     /// The health that this node reports to its peers.
-    pub(super) fn condition(&self, commit_ms: u64) -> NodeCondition {
+    pub(super) fn condition(&self, of_disk: RecentHealth) -> NodeCondition {
+        // Probations change only when a link comes up, which is published at once.
+        let links = self.states.load();
+        let probations = links.values().map(|link| link.probation);
         NodeCondition {
             disk: (self.disk)(),
             duplicates: self.duplicates(),
-            commit_ms,
+            health: of_disk.with_links(probations, clock::monotonic_now()),
         }
     }
 
@@ -390,14 +391,7 @@ impl Hub {
             },
         )?;
         let new = matches!(conflict, LinkConflict::First | LinkConflict::Replaces).then_some(link);
-        if roster.set_process(peer, run, new) && link == Link::Bulk {
-            // No subsystem receives this. If large packets are lost, the link fails again, and no
-            // request with it.
-            let _ = handle.send(OutgoingMessage::Tell {
-                subsystem: 0,
-                body: vec![0; LARGE_PACKET_BYTES].into(),
-            });
-        }
+        roster.set_process(peer, run, new);
         roster.note(peer, |state| {
             state.boot = hello.boot;
             state.program = Some(hello.program);

@@ -195,7 +195,7 @@ impl LinkTask {
         // The side that joins a cluster last names it to a peer that has one.
         let cluster = self.hub.cluster().filter(|_| !self.has_named_cluster);
         self.has_named_cluster |= cluster.is_some();
-        let condition = self.hub.condition(self.services.commit_ms());
+        let condition = self.hub.condition(self.services.disk_health());
         self.send(OutgoingMessage::Link(Head::Ping {
             sent_us,
             cluster,

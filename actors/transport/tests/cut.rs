@@ -332,10 +332,16 @@ async fn a_link_that_loses_large_packets_stays_on_probation_and_carries_small_re
     };
     let keeps_failing = async {
         while failures() < 4 || dialer.node.ask(id, "small").await.is_err() {
+            // As a node tries a link that has returned.
+            let large = vec![0; 3000].into();
+            let trial = dialer
+                .tcp
+                .request(id, Link::Bulk, Subsystem::Merge, large, TIMEOUT);
+            assert!(trial.await.is_err());
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
     tokio::time::timeout(6 * TIMEOUT, keeps_failing)
         .await
-        .expect("the bulk link tries a large packet");
+        .expect("each loss of the bulk link prolongs the probation");
 }

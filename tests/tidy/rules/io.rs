@@ -3,7 +3,13 @@
 use crate::source::Source;
 
 /// Names of the files and folders that may do IO.
-const SHELLS: &[&str] = &["/actor.rs", "/clock.rs", "/store/lmdb/", "/transport/tcp/"];
+const SHELLS: &[&str] = &[
+    "/actor.rs",
+    "/clock.rs",
+    "/store/lmdb/",
+    "/transactions/shell/",
+    "/transport/tcp/",
+];
 
 /// Beyond the design's list: path and why.
 const ADDITIONS: &[(&str, &str)] = &[
@@ -34,10 +40,6 @@ const ADDITIONS: &[(&str, &str)] = &[
     (
         "actors/shard/batch_sender.rs",
         "what the shells of a thread's shards send together",
-    ),
-    (
-        "actors/transactions/shell.rs",
-        "a task for each shard that this node leads",
     ),
     (
         "actors/garbage_collection/expiries/mod.rs",

@@ -49,7 +49,7 @@ struct Observed {
 }
 
 /// The number in the ballots of the shard's present leader.
-fn leader(cluster: &Cluster) -> u64 {
+pub(crate) fn leader(cluster: &Cluster) -> u64 {
     let promises = cluster
         .nodes
         .iter()
@@ -57,7 +57,7 @@ fn leader(cluster: &Cluster) -> u64 {
     promises.max().expect("there are nodes").leader
 }
 
-async fn set(cluster: &Cluster, node: usize) -> Result<(), WriteError> {
+pub(crate) async fn set(cluster: &Cluster, node: usize) -> Result<(), WriteError> {
     let set = ItemAction::Set(Value::Bytes(vec![b'v'; 3000].into()));
     cluster
         .decide(node, vec![operation(&node.to_string(), Some(set))])
@@ -181,9 +181,9 @@ fn a_leader_behind_a_tunnel_that_drops_large_packets_leads_last() {
 }
 
 #[test]
-fn of_links_that_are_all_on_probation_the_one_that_failed_last_comes_last() {
-    for seed in 0..seeds(3) {
-        let observed = simulate(3, None, async move |cluster| {
+fn a_leader_behind_a_tunnel_leads_last_even_if_all_links_are_on_probation() {
+    let is_kept = |seed, mutation| {
+        let observed = simulate(3, mutation, async move |cluster| {
             let [one, other] = [1, 2].map(|place| cluster.nodes[cluster.leaders()[place]].id);
             // Two relapses make the probation between the sound replicas outlast the run, and it
             // counts three losses.
@@ -193,11 +193,11 @@ fn of_links_that_are_all_on_probation_the_one_that_failed_last_comes_last() {
             }
             play(&cluster, Trouble::Tunnel, seed).await
         });
-        assert!(
-            observed.settled <= GAP_MAX / 10 && observed.unknown <= 1,
-            "seed {seed}: {observed:?}"
-        );
-    }
+        println!("seed {seed}, {mutation:?}: {observed:?}");
+        observed.settled <= GAP_MAX / 10 && observed.unknown <= 1
+    };
+    assert!((0..seeds(3)).all(|seed| is_kept(seed, None)));
+    assert!(!is_kept(0, Some(Mutation::ReturnedLinkTrusted)));
 }
 
 #[test]

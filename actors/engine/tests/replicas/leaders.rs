@@ -314,3 +314,32 @@ fn a_replica_that_has_missed_many_takes_does_not_hold_up_the_next() {
         });
     }
 }
+
+#[test]
+fn ballots_offers_relays_and_hand_overs_are_counted() {
+    simulate(3, None, async |cluster| {
+        let [first, second, _] = cluster.leaders()[..] else {
+            panic!("three replicas")
+        };
+        let counts = |node: usize| cluster.nodes[node].replicas.counts();
+        for _ in 0..3 {
+            add(&cluster, second).await.expect("all are up");
+        }
+        assert_eq!((counts(first).ballots, counts(first).offers), (1, 2));
+        assert_eq!(counts(second).leader_changes, 0);
+
+        // The first transaction after the cut starts the search for a relay.
+        cluster
+            .network
+            .sever(cluster.nodes[3].id, cluster.nodes[first].id);
+        for _ in 0..2 {
+            add(&cluster, 3).await.expect("all are up");
+            sleep(Duration::from_millis(10)).await;
+        }
+        assert_eq!(counts(3).relayed_transactions, 1);
+
+        cluster.nodes[first].disk.stall(GAP_MAX);
+        add(&cluster, second).await.expect("a majority is sound");
+        assert_eq!(counts(first).hand_overs, 1);
+    });
+}

@@ -8,6 +8,7 @@ mod deleted_runs;
 mod expiries;
 mod half_broken;
 mod hangs;
+mod healed;
 mod holds;
 mod index;
 mod items;

@@ -110,7 +110,7 @@ const SCENARIOS: &[Scenario] = &[
             },
         ],
         bounds: Bounds { steps: 17, ..NONE },
-        mutations: &[Mutation::EvaluatedOnRowsBeforeTheFinish],
+        mutations: &[],
     },
     Scenario {
         name: "another replica finishes the proposal of a leader that is still at work",
@@ -123,7 +123,7 @@ const SCENARIOS: &[Scenario] = &[
             },
         ],
         bounds: Bounds { steps: 26, ..NONE },
-        mutations: &[Mutation::LineageIgnored],
+        mutations: &[],
     },
     Scenario {
         name: "a leader whose disk stalls hands its proposal over, beside another leader",
@@ -145,14 +145,14 @@ const SCENARIOS: &[Scenario] = &[
             steps: 18,
             ..NONE
         },
-        mutations: &[Mutation::UnseenProposalTakenForVoid],
+        mutations: &[],
     },
     Scenario {
         name: "a leader that is outbid at its own replica",
         versions: THREE,
         racers: &[at(0, &[2, 1]), at(1, &[0, 2])],
         bounds: Bounds { steps: 24, ..NONE },
-        mutations: &[Mutation::SentProposalWithdrawn],
+        mutations: &[],
     },
     Scenario {
         name: "two leaders, a lost reply and a crash",
@@ -239,7 +239,7 @@ const SCENARIOS: &[Scenario] = &[
             },
         ],
         bounds: Bounds { steps: 20, ..NONE },
-        mutations: &[Mutation::MajorityOfTheNewestVersionOnly],
+        mutations: &[],
     },
     Scenario {
         name: "a sole replica gains a second one",
@@ -431,7 +431,7 @@ const SCENARIOS: &[Scenario] = &[
             steps: 20,
             ..NONE
         },
-        mutations: &[Mutation::AnsweredBeforeTheFirstProposal],
+        mutations: &[],
     },
     Scenario {
         name: "a read of two items after their leader may have crashed",
@@ -469,11 +469,7 @@ const SCENARIOS: &[Scenario] = &[
             steps: 18,
             ..NONE
         },
-        mutations: &[
-            Mutation::OfferAcceptedOverOtherRows,
-            Mutation::OfferAcceptedByTheLeaderFirst,
-            Mutation::UnreportedProposalAdopted,
-        ],
+        mutations: &[Mutation::OfferAcceptedOverOtherRows],
     },
     Scenario {
         name: "an offer that one replica accepts and the other one declines",
@@ -493,14 +489,14 @@ const SCENARIOS: &[Scenario] = &[
             steps: 18,
             ..NONE
         },
-        mutations: &[Mutation::SentOfferWithdrawn],
+        mutations: &[],
     },
     Scenario {
         name: "an offer beside another leader",
         versions: THREE,
         racers: &[SETTLE, offer(&[1]), at(2, &[0])],
         bounds: Bounds { steps: 22, ..NONE },
-        mutations: &[Mutation::OfferChosenWithoutTheLeader],
+        mutations: &[],
     },
     Scenario {
         name: "an offer of a copy whose refusal the leader has missed, and purges",
@@ -535,7 +531,7 @@ const SCENARIOS: &[Scenario] = &[
             steps: 12,
             ..NONE
         },
-        mutations: &[Mutation::OfferCheckedByAMinority],
+        mutations: &[],
     },
     Scenario {
         name: "a take beside a plain write",

@@ -1,0 +1,75 @@
+//! Counts and logs the changes of leaders that this node's transactions meet. One fault moves
+//! hundreds of shards, so the log has one line for all that moved alike.
+
+use crate::succession::{ChangeCause, Succession};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::limits::LEADER_LOG_INTERVAL_S;
+use troupe_base::lock;
+use troupe_quorum::router::Router;
+
+pub(crate) struct LeaderChanges {
+    /// By shard index: the leader that decided this node's last transaction.
+    last: Vec<Mutex<Option<NodeId>>>,
+    /// A task is waiting to log them, unless there are none.
+    unlogged: Arc<Mutex<BTreeMap<Change, BTreeSet<ShardIndex>>>>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Change {
+    from: NodeId,
+    to: NodeId,
+    cause: ChangeCause,
+}
+
+impl Default for LeaderChanges {
+    fn default() -> LeaderChanges {
+        LeaderChanges {
+            last: ShardIndex::all().map(|_| Mutex::default()).collect(),
+            unlogged: Arc::default(),
+        }
+    }
+}
+
+impl LeaderChanges {
+    /// Notes that `leader` has decided a transaction that was routed by `succession`.
+    pub(crate) fn note(
+        &self,
+        router: &Router,
+        shard: ShardIndex,
+        leader: NodeId,
+        succession: &Succession,
+    ) {
+        let last = lock(&self.last[shard.index()]).replace(leader);
+        let usual = succession.contenders.first().map(|first| first.node);
+        let Some(from) = last.or(usual).filter(|from| *from != leader) else {
+            return;
+        };
+        router.counts().leader_changes += 1;
+
+        let change = Change {
+            from,
+            to: leader,
+            cause: succession.cause_of_change(from, leader),
+        };
+        let mut unlogged = lock(&self.unlogged);
+        if unlogged.is_empty() {
+            self.log_soon(router);
+        }
+        unlogged.entry(change).or_default().insert(shard);
+    }
+
+    fn log_soon(&self, router: &Router) {
+        let unlogged = Arc::clone(&self.unlogged);
+        router.spawn(async move {
+            tokio::time::sleep(Duration::from_secs(LEADER_LOG_INTERVAL_S)).await;
+            let changes = std::mem::take(&mut *lock(&unlogged));
+            for (Change { from, to, cause }, shards) in changes {
+                let count = shards.len();
+                log::info!("node {to} now leads {count} of the shards in place of node {from}, which {cause}");
+            }
+        });
+    }
+}

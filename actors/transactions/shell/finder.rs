@@ -1,0 +1,296 @@
+//! Gathers what [`Succession`] ranks by: it tries the links that return, and looks for relays.
+
+use crate::succession::{Contender, Fitness, LinkTrust, Stance, Succession};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, Instant};
+use tokio::time::sleep;
+use troupe_base::clock::monotonic_now;
+use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::limits::{
+    LARGE_PACKET_BYTES, LINK_TRIAL_PAUSE_MS, RELAY_KEPT_MS, RELAY_PROBE_MS, REPLICA_READ_TIMEOUT_S,
+};
+use troupe_base::probation::RecentHealth;
+use troupe_base::{lock, mutation};
+use troupe_control::layout::Layout;
+use troupe_quorum::message::{Message, decode};
+use troupe_quorum::router::Router;
+use troupe_transport::{Link, LinkState, Peers, Subsystem};
+
+type Links = BTreeMap<NodeId, LinkState>;
+
+/// What one node has found out about its ways to the leaders.
+#[derive(Default)]
+pub struct LeaderFinder {
+    /// Whether the present link to a peer has carried a large packet. Each new link gets a new
+    /// flag, so a late answer vouches for no later link.
+    trials: Mutex<BTreeMap<NodeId, Arc<AtomicBool>>>,
+    /// By leader.
+    relays: Arc<Mutex<BTreeMap<NodeId, RelaySearch>>>,
+}
+
+/// The search for a third node that reaches a leader.
+#[derive(Default)]
+struct RelaySearch {
+    next_probe: Option<Instant>,
+    found: Option<Relay>,
+}
+
+#[derive(Clone, Copy)]
+struct Relay {
+    node: NodeId,
+    leader_health: RecentHealth,
+    valid_until: Instant,
+}
+
+impl LeaderFinder {
+    /// Must be called whenever the request link to `peer` comes up or goes down.
+    pub fn link_changed(&self, router: &Router, peer: NodeId, is_up: bool) {
+        if !is_up {
+            lock(&self.trials).remove(&peer);
+            return;
+        }
+
+        let has_passed = Arc::new(AtomicBool::new(false));
+        let trial = try_link(
+            Arc::clone(router.peers()),
+            peer,
+            Arc::downgrade(&has_passed),
+        );
+        lock(&self.trials).insert(peer, has_passed);
+        router.spawn(trial);
+    }
+
+    /// The health of `leader`, if this node can pass transactions on to it, large ones too. The
+    /// link alone does not tell: the leader may hang, or be stopping.
+    pub async fn offer_relay(&self, router: &Router, leader: NodeId) -> Option<RecentHealth> {
+        let contender = self.contender(router, leader);
+        if !contender.link.works() {
+            return None;
+        }
+
+        let padding = &" ".repeat(LARGE_PACKET_BYTES);
+        let answer = router
+            .ask(leader, &Message::Probe { leader, padding })
+            .await;
+        answer.is_ok().then_some(contender.health)
+    }
+
+    /// The replicas that this node ranks behind a fitter one in some shard, each with the reason.
+    pub fn passed_over(&self, router: &Router) -> BTreeMap<NodeId, Fitness> {
+        let layout = router.layout();
+        let mut passed_over = BTreeMap::new();
+        if layout.is_assigned() {
+            for shard in ShardIndex::all() {
+                passed_over.extend(self.observe(router, &layout, shard).passed_over());
+            }
+        }
+        passed_over
+    }
+
+    /// The shard's replicas as they are now. Relays that they need are sought in the background.
+    pub(crate) fn succession(
+        &self,
+        router: &Router,
+        layout: &Layout,
+        shard: ShardIndex,
+    ) -> Succession {
+        let succession = self.observe(router, layout, shard);
+        for leader in succession.in_need_of_relay() {
+            self.seek_relay(router, leader, &succession.contenders);
+        }
+        succession
+    }
+
+    pub(crate) fn is_first(&self, router: &Router, shard: ShardIndex) -> bool {
+        self.succession(router, &router.layout(), shard)
+            .is_own_first()
+    }
+
+    pub(crate) fn stance(&self, router: &Router, shard: ShardIndex) -> Stance {
+        let is_stalled = router.shards().lane().is_stalled();
+        self.succession(router, &router.layout(), shard)
+            .stance(is_stalled)
+    }
+
+    pub(crate) fn contender(&self, router: &Router, node: NodeId) -> Contender {
+        self.contender_by(router, &router.peers().links(), node, monotonic_now())
+    }
+
+    /// The other replicas of all live layout versions that can be reached: the nearest first, and
+    /// those whose links do not work last.
+    pub(crate) fn acceptors(
+        &self,
+        router: &Router,
+        layout: &Layout,
+        shard: ShardIndex,
+    ) -> Vec<NodeId> {
+        let holders = layout.holders(shard).into_iter();
+        let others: Vec<NodeId> = holders.filter(|node| *node != router.node()).collect();
+
+        let links = router.peers().links();
+        let now = monotonic_now();
+        let mut acceptors = router.nearest(&others);
+        acceptors.sort_by_key(|node| !self.trust(&links, *node, now).works());
+        acceptors
+    }
+
+    /// Stops using the relay to `leader`, until a probe finds one again.
+    pub(crate) fn forget_relay(&self, leader: NodeId) {
+        lock(&self.relays).entry(leader).or_default().found = None;
+    }
+
+    fn observe(&self, router: &Router, layout: &Layout, shard: ShardIndex) -> Succession {
+        let links = router.peers().links();
+        let now = monotonic_now();
+        let contender = |node| self.contender_by(router, &links, node, now);
+        Succession {
+            own: router.node(),
+            contenders: layout.leaders(shard).map(contender).collect(),
+        }
+    }
+
+    fn contender_by(
+        &self,
+        router: &Router,
+        links: &Links,
+        node: NodeId,
+        now: Instant,
+    ) -> Contender {
+        if node == router.node() {
+            let probations = links.values().map(|link| link.probation);
+            let health = router.shards().lane().health().with_links(probations, now);
+            return Contender {
+                node,
+                link: LinkTrust::Steady,
+                relay: None,
+                health,
+            };
+        }
+
+        let link = self.trust(links, node, now);
+        let found = match link {
+            LinkTrust::Steady => None,
+            _ => lock(&self.relays)
+                .get(&node)
+                .and_then(|search| search.found),
+        };
+        let relay = found.filter(|relay| {
+            now < relay.valid_until && link.is_worse_than(self.trust(links, relay.node, now))
+        });
+
+        let health = match (relay, links.get(&node)) {
+            (Some(relay), _) if !link.works() => relay.leader_health,
+            (_, Some(state)) => state.condition.health,
+            (_, None) => RecentHealth::default(),
+        };
+        Contender {
+            node,
+            link,
+            relay: relay.map(|relay| relay.node),
+            health,
+        }
+    }
+
+    fn trust(&self, links: &Links, peer: NodeId, now: Instant) -> LinkTrust {
+        match links.get(&peer).filter(|link| link.is_up) {
+            None => LinkTrust::Down,
+            Some(link) if link.is_suspected => LinkTrust::Silent,
+            Some(link) if link.is_steady(now) => LinkTrust::Steady,
+            Some(_) if self.has_passed_trial(peer) => LinkTrust::Healed,
+            Some(_) => LinkTrust::Untried,
+        }
+    }
+
+    fn has_passed_trial(&self, peer: NodeId) -> bool {
+        mutation!(HealedLinkDistrusted => return false);
+        mutation!(ReturnedLinkTrusted => return true);
+        let trials = lock(&self.trials);
+        trials
+            .get(&peer)
+            .is_some_and(|has_passed| has_passed.load(Ordering::Relaxed))
+    }
+
+    /// Asks the other `replicas` whether they reach `leader`, unless they were asked just now.
+    fn seek_relay(&self, router: &Router, leader: &Contender, replicas: &[Contender]) {
+        let now = monotonic_now();
+        let mut relays = lock(&self.relays);
+        let search = relays.entry(leader.node).or_default();
+        if search.next_probe.is_some_and(|next| now < next) {
+            return;
+        }
+        search.next_probe = Some(now + Duration::from_millis(RELAY_PROBE_MS));
+        drop(relays);
+
+        for replica in replicas {
+            if replica.node != router.node() && leader.link.is_worse_than(replica.link) {
+                self.probe_relay(router, leader.node, replica.node);
+            }
+        }
+    }
+
+    fn probe_relay(&self, router: &Router, leader: NodeId, node: NodeId) {
+        let answer = router.ask(
+            node,
+            &Message::Probe {
+                leader,
+                padding: "",
+            },
+        );
+        let relays = Arc::clone(&self.relays);
+        router.spawn(async move {
+            let health = answer
+                .await
+                .ok()
+                .and_then(|body| decode::<RecentHealth>(&body).ok());
+            let valid_until = monotonic_now() + Duration::from_millis(RELAY_KEPT_MS);
+
+            let mut relays = lock(&relays);
+            let found = &mut relays.entry(leader).or_default().found;
+            match health {
+                Some(leader_health) => {
+                    *found = Some(Relay {
+                        node,
+                        leader_health,
+                        valid_until,
+                    })
+                }
+                None => *found = found.filter(|relay| relay.node != node),
+            }
+        });
+    }
+}
+
+/// Has `peer` echo a large packet, until that succeeds, the link is lost, or its probation ends.
+///
+/// The packet takes the bulk link. With a wrong MTU that link fails, which prolongs the probation
+/// and holds up no request.
+async fn try_link(peers: Peers, peer: NodeId, has_passed: Weak<AtomicBool>) {
+    let is_on_probation = |link: &LinkState| link.probation.failures(monotonic_now()) > 0;
+    let deadline = Duration::from_secs(REPLICA_READ_TIMEOUT_S);
+
+    while let Some(has_passed) = has_passed.upgrade() {
+        if !peers.links().get(&peer).is_some_and(is_on_probation) {
+            return;
+        }
+
+        let padding = &" ".repeat(LARGE_PACKET_BYTES);
+        let probe = Message::Probe {
+            leader: peer,
+            padding,
+        }
+        .encode();
+        let echo = peers.request(
+            peer,
+            Link::Bulk,
+            Subsystem::Replication,
+            probe.into(),
+            deadline,
+        );
+        if echo.await.is_ok() {
+            return has_passed.store(true, Ordering::Relaxed);
+        }
+        sleep(Duration::from_millis(LINK_TRIAL_PAUSE_MS)).await;
+    }
+}

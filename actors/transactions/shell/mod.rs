@@ -1,0 +1,351 @@
+//! The leader's shell: a queue for each shard, and a task that decides it group by group.
+
+pub(crate) mod changes;
+mod effects;
+pub(crate) mod finder;
+mod leader;
+pub(crate) mod settlement;
+
+use self::finder::LeaderFinder;
+use self::leader::Leader;
+use crate::apply::LeaderTime;
+use crate::backlog::{Backlog, BacklogEntry};
+use crate::candidates::TakeCandidates;
+use crate::core::LeaderTerm;
+use crate::group::QueuedTransaction;
+use crate::outcomes::{OutcomeBudget, OutcomeReservation};
+use crate::succession::{QueueTerms, Stance, Tenure};
+use std::cmp::Reverse;
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::time::Duration;
+use tokio::sync::{RwLock, oneshot};
+use tokio::time::{Instant, sleep_until};
+use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::ClusterTime;
+use troupe_base::ids::{Partition, ShardIndex};
+use troupe_base::limits::{
+    JOB_TIME_SETBACK_MS_MAX, STALL_CHECK_MS, TAKEOVER_MS_MAX, TAKEOVER_PHASES,
+};
+use troupe_base::lock;
+use troupe_base::request_context::{CorrelationIds, RequestOrigin};
+use troupe_quorum::message::transaction::{RequestOutcome, TakeKind, Transaction};
+use troupe_quorum::router::Router;
+use troupe_shard::{Quota, Register, Verdict, WriteError};
+
+/// The queues of the shards that this node leads. Clones share them.
+#[derive(Clone)]
+pub struct LeaderQueues(Arc<Leadership>);
+
+struct Leadership {
+    /// By shard index.
+    queues: Vec<Mutex<LeaderQueue>>,
+    finder: LeaderFinder,
+    outcomes: OutcomeBudget,
+    started: Instant,
+    /// The last result of [`LeaderQueues::job_time`].
+    job_time: Mutex<WallMs>,
+    /// Each decision holds it for reading. A node that stops takes it for writing, for good.
+    leading: RwLock<()>,
+    /// How long this node's replicas take to accept a proposal, unless they are busy.
+    commit_us: AtomicU64,
+    /// Until when leaders wait for this node to vote. It is set when the first one finds that the
+    /// node does not.
+    vote_awaited_until: OnceLock<Instant>,
+}
+
+/// How fast the decisions of one shard have been lately.
+#[derive(Clone, Copy, Default)]
+struct Pace {
+    /// The last waits for a replica that did what it was asked.
+    waits_ms: [u16; 8],
+    /// When the last decision ended.
+    ended_ms: u64,
+}
+
+impl Pace {
+    fn note(&mut self, wait_ms: u64) {
+        self.waits_ms.rotate_right(1);
+        self.waits_ms[0] = u16::try_from(wait_ms).unwrap_or(u16::MAX);
+    }
+
+    /// How long another leader needs for its first group. The longest wait is left out, because a
+    /// disk may have stalled.
+    fn takeover_ms(mut self) -> u64 {
+        self.waits_ms.sort_unstable_by_key(|wait| Reverse(*wait));
+        (TAKEOVER_PHASES * u64::from(self.waits_ms[1])).min(TAKEOVER_MS_MAX)
+    }
+}
+
+#[derive(Default)]
+struct LeaderQueue {
+    waiting: Backlog<Client>,
+    /// Proposals that other nodes want settled. They go first.
+    settlements: VecDeque<(Register, oneshot::Sender<Verdict>)>,
+    /// `None` while a task decides the queue.
+    term: Option<LeaderTerm>,
+    /// The candidates that follow the leader's proposals.
+    candidates: Vec<Weak<SharedCandidates>>,
+    /// The time of the newest finished proposal that they can have followed.
+    finished_time: u64,
+    pace: Pace,
+    tenure: Tenure,
+}
+
+impl LeaderQueue {
+    /// Refuses the queued work that this node leaves to other replicas in its present `stance`.
+    fn shed(&mut self, stance: Stance) {
+        self.tenure.observe(stance);
+        if stance == Stance::First {
+            return;
+        }
+        if stance.steps_down() {
+            self.settlements.clear();
+        }
+
+        let tenure = self.tenure;
+        self.refuse(|client| tenure.refusal(stance, client.terms));
+    }
+
+    fn refuse(&mut self, refusal: impl Fn(&Client) -> Option<WriteError>) {
+        for waiting in self.waiting.extract(|client| refusal(client).is_some()) {
+            if let Some(error) = refusal(&waiting.client) {
+                let _ = waiting.client.answer.send(Err(error));
+            }
+        }
+    }
+}
+
+/// The candidates of some takes, from the beginning of their read. A group gets those of the moment
+/// when it is formed.
+pub(super) struct SharedCandidates(Mutex<Arc<TakeCandidates>>);
+
+impl SharedCandidates {
+    pub(super) fn change(&self, change: impl FnOnce(&mut TakeCandidates)) {
+        change(Arc::make_mut(&mut lock(&self.0)));
+    }
+}
+
+type Waiting = BacklogEntry<Client>;
+
+struct Client {
+    ids: CorrelationIds,
+    terms: QueueTerms,
+    candidates: Option<Arc<SharedCandidates>>,
+    outcome_room: Option<OutcomeReservation>,
+    answer: oneshot::Sender<RequestOutcome>,
+}
+
+impl Default for LeaderQueues {
+    fn default() -> LeaderQueues {
+        let queue = |_| {
+            Mutex::new(LeaderQueue {
+                term: Some(LeaderTerm::default()),
+                ..LeaderQueue::default()
+            })
+        };
+        let queues = ShardIndex::all().map(queue).collect();
+        let started = Instant::now();
+        LeaderQueues(Arc::new(Leadership {
+            queues,
+            finder: LeaderFinder::default(),
+            outcomes: OutcomeBudget::default(),
+            started,
+            job_time: Mutex::new(WallMs(0)),
+            leading: RwLock::default(),
+            commit_us: AtomicU64::new(0),
+            vote_awaited_until: OnceLock::new(),
+        }))
+    }
+}
+
+impl LeaderQueues {
+    /// Waits for the decisions that are under way. After its decision, each shard refuses its
+    /// requests, and so the next leader never competes with this one.
+    pub async fn drain(&self) {
+        std::mem::forget(self.0.leading.write().await);
+    }
+
+    /// The time by which jobs are due. It is the time that hides expired values, without small
+    /// steps back.
+    pub(super) fn job_time(&self, router: &Router) -> WallMs {
+        self.job_time_at(router.shards().time().now())
+    }
+
+    fn job_time_at(&self, cluster: ClusterTime) -> WallMs {
+        let now = cluster.earliest;
+        let mut last = lock(&self.0.job_time);
+        let is_small_step_back = (now.0..now.0 + JOB_TIME_SETBACK_MS_MAX).contains(&last.0);
+        if !is_small_step_back {
+            *last = now;
+        }
+        *last
+    }
+
+    fn leader_time(&self, router: &Router) -> LeaderTime {
+        let cluster = router.shards().time().now();
+        LeaderTime {
+            wall: cluster.estimate,
+            cluster,
+            jobs: self.job_time_at(cluster),
+        }
+    }
+
+    /// The estimate follows a quicker commit at once, and slower ones gradually.
+    fn note_commit(&self, took: Duration) {
+        let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        let before_us = self.0.commit_us.load(Ordering::Relaxed);
+        let raised_us = before_us + took_us.saturating_sub(before_us) / 32;
+        self.0
+            .commit_us
+            .store(took_us.min(raised_us), Ordering::Relaxed);
+    }
+
+    /// Empty candidates for a read at `now`, which must begin after this call.
+    pub(super) fn begin_candidates(
+        &self,
+        router: &Router,
+        partition: &Partition,
+        kind: TakeKind,
+        now: WallMs,
+    ) -> Arc<SharedCandidates> {
+        let finished_here = router.shards().register(partition.shard()).finished_time();
+        let mut queue = self.of(partition.shard());
+        let candidates = TakeCandidates::new(
+            partition.hash,
+            kind,
+            now,
+            queue.finished_time.max(finished_here),
+        );
+
+        let shared = Arc::new(SharedCandidates(Mutex::new(Arc::new(candidates))));
+        queue.candidates.retain(|shared| shared.strong_count() > 0);
+        queue.candidates.push(Arc::downgrade(&shared));
+        shared
+    }
+
+    fn of(&self, shard: ShardIndex) -> MutexGuard<'_, LeaderQueue> {
+        lock(&self.0.queues[shard.index()])
+    }
+
+    pub fn finder(&self) -> &LeaderFinder {
+        &self.0.finder
+    }
+
+    pub fn outcomes(&self) -> &OutcomeBudget {
+        &self.0.outcomes
+    }
+
+    fn now_ms(&self) -> u64 {
+        u64::try_from(self.0.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// What a transaction is expected to cost.
+    pub(super) fn cost(&self, transaction: &Transaction) -> usize {
+        self.of(transaction.partition.shard())
+            .waiting
+            .cost(transaction)
+    }
+
+    /// Answers a request, and charges its outcome if that is recorded. Repetitions are charged too.
+    fn answer(&self, waiting: Waiting, outcome: RequestOutcome) {
+        if let Some(room) = waiting.client.outcome_room {
+            self.outcomes()
+                .record(room, &waiting.request.transaction, &outcome);
+        }
+        // The client may have hung up.
+        let _ = waiting.client.answer.send(outcome);
+    }
+}
+
+/// Queues a transaction with this node as its leader. Dropping the receiver withdraws it, unless it
+/// is proposed already.
+pub(super) fn enqueue(
+    router: &Arc<Router>,
+    queues: &LeaderQueues,
+    RequestOrigin { account, ids }: RequestOrigin,
+    transaction: &Arc<Transaction>,
+    candidates: Option<Arc<SharedCandidates>>,
+    waits_for_disk: bool,
+) -> oneshot::Receiver<RequestOutcome> {
+    let of_bucket = router.shards().quota(transaction.partition.bucket);
+    let of_bucket = of_bucket.map(|quota| quota.times(transaction.quota_factor()));
+    let quota = of_bucket
+        .into_iter()
+        .chain(transaction.quota)
+        .reduce(Quota::and);
+
+    // A request without room for its outcome is queued all the same: it may be a repetition.
+    let store = router.shards().store();
+    let outcome_room = queues.outcomes().reserve(
+        account,
+        transaction,
+        quota,
+        store.free_bytes(),
+        store.outcome_bytes(),
+    );
+    let may_record = outcome_room.is_some();
+    let request = QueuedTransaction {
+        transaction: Arc::clone(transaction),
+        candidates: None,
+        quota,
+        may_record,
+    };
+
+    let (answer, answered) = oneshot::channel();
+    let shard = transaction.partition.shard();
+    let is_first = queues.finder().is_first(router, shard);
+    submit(router, queues, shard, |queue| {
+        let client = Client {
+            ids,
+            terms: queue.tenure.admit(is_first, waits_for_disk),
+            candidates,
+            outcome_room,
+            answer,
+        };
+        let waiting = Waiting {
+            account,
+            request,
+            client,
+        };
+        if let Some(refused) = queue.waiting.push(waiting) {
+            let _ = refused.client.answer.send(Err(WriteError::Contended));
+        }
+    });
+    answered
+}
+
+/// Adds work to a shard's queue, and starts the shard's task unless it runs. The work is dropped if
+/// its receiver is.
+fn submit(
+    router: &Arc<Router>,
+    queues: &LeaderQueues,
+    shard: ShardIndex,
+    add: impl FnOnce(&mut LeaderQueue),
+) {
+    let mut queue = queues.of(shard);
+    add(&mut queue);
+    let idle = queue.term.take();
+    let pace = queue.pace;
+    drop(queue);
+
+    if let Some(term) = idle {
+        // Half of a leader's requests go to its own shard, and then wake no other thread.
+        let leader = Leader {
+            router: Arc::clone(router),
+            queues: queues.clone(),
+            shard,
+            term: Some(term),
+            pace,
+        };
+        router.shards().spawn_beside(shard, leader.run());
+    }
+}
+
+/// Waits until `end` at most.
+async fn wait_while(end: Instant, holds: impl Fn() -> bool) {
+    while Instant::now() < end && holds() {
+        sleep_until(end.min(Instant::now() + Duration::from_millis(STALL_CHECK_MS))).await;
+    }
+}

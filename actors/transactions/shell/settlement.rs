@@ -1,0 +1,151 @@
+//! Settles the proposals that their leaders have left open: afterwards each is finished or void.
+
+use super::{LeaderQueues, submit};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::sleep;
+use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::limits::{
+    CONDITIONAL_QUEUE_MAX, PROPOSAL_IDLE_MS, PROPOSAL_REMINDER_TICKS, SETTLE_TIMEOUT_S,
+};
+use troupe_quorum::message::{Message, decode};
+use troupe_quorum::router::Router;
+use troupe_shard::{ProposalId, Register, Verdict};
+
+/// Settles the open proposal of a register for the node `from`. This node leads only if no better
+/// leader can, because it would interrupt that one. `None` if it cannot either. With an empty
+/// register, it only finishes whatever is open.
+pub async fn settle(
+    router: &Arc<Router>,
+    queues: &LeaderQueues,
+    from: NodeId,
+    shard: ShardIndex,
+    register: Register,
+) -> Option<Verdict> {
+    // A layout that is held keeps its version from retiring, so it is not held over the wait.
+    let layout = router.layout();
+    let version = layout.version().number;
+    let better = queues
+        .finder()
+        .succession(router, &layout, shard)
+        .better_settlers(from);
+    drop(layout);
+
+    let request = Message::Settle {
+        version,
+        shard,
+        register: Box::new(register.clone()),
+    };
+    let takeover_ms = queues.of(shard).pace.takeover_ms();
+    if let Some(verdict) = settle_at(router, queues, better, &request, takeover_ms).await {
+        return Some(verdict);
+    }
+
+    let (answer, answered) = oneshot::channel();
+    submit(router, queues, shard, |queue| {
+        if queue.settlements.len() < CONDITIONAL_QUEUE_MAX {
+            queue.settlements.push_back((register, answer));
+        }
+    });
+    answered.await.ok()
+}
+
+/// Sends a [`Message::Settle`] to other nodes in turn, until one has a verdict.
+pub(super) async fn settle_at(
+    router: &Router,
+    queues: &LeaderQueues,
+    nodes: Vec<NodeId>,
+    request: &Message<'_>,
+    takeover_ms: u64,
+) -> Option<Verdict> {
+    let deadline = Duration::from_secs(SETTLE_TIMEOUT_S) + Duration::from_millis(2 * takeover_ms);
+    for node in nodes {
+        // A leader behind a cut link is left to the next node, which passes the request on.
+        if queues.finder().contender(router, node).is_behind_relay() {
+            continue;
+        }
+
+        let answer = router.ask_within(node, request, deadline).await;
+        if let Some(verdict) = answer.ok().and_then(|answer| decode(&answer).ok()?) {
+            return Some(verdict);
+        }
+    }
+    None
+}
+
+/// Finishes the proposals that stay open at this node: those of a leader that has failed, and each
+/// last one before a shard falls idle. The task sleeps while there is none, and ends with the
+/// router.
+pub(crate) async fn finish_idle_proposals(
+    router: Weak<Router>,
+    queues: LeaderQueues,
+    accepted: Arc<Notify>,
+) {
+    // Each open proposal, and for how many ticks it has been left alone.
+    let mut open = BTreeMap::<ShardIndex, (ProposalId, u32)>::new();
+    loop {
+        sleep(Duration::from_millis(PROPOSAL_IDLE_MS)).await;
+        let Some(router) = router.upgrade() else {
+            return;
+        };
+
+        let before = std::mem::take(&mut open);
+        for shard in ShardIndex::all() {
+            let register = router.shards().register(shard);
+            if register.open.is_none() {
+                continue;
+            }
+            let id = register.accepted;
+            let unchanged = before.get(&shard).filter(|(earlier, _)| *earlier == id);
+            let ticks = unchanged.map_or(0, |(_, ticks)| ticks + 1);
+            let was_due = settle_if_due(&router, &queues, shard, register, ticks);
+            open.insert(shard, (id, if was_due { 0 } else { ticks }));
+        }
+
+        drop(router);
+        if open.is_empty() {
+            accepted.notified().await;
+        }
+    }
+}
+
+/// Returns whether a proposal that was left alone for `ticks` is due. A settlement that fails
+/// leaves it open, and it comes due again.
+fn settle_if_due(
+    router: &Arc<Router>,
+    queues: &LeaderQueues,
+    shard: ShardIndex,
+    register: Register,
+    ticks: u32,
+) -> bool {
+    // The leader gets the first chance. The other replicas only remind it.
+    let finder = queues.finder();
+    let leader = finder.succession(router, &router.layout(), shard).first();
+    let is_leader = leader == Some(router.node());
+    let patience = if is_leader {
+        0
+    } else {
+        PROPOSAL_REMINDER_TICKS
+    };
+    if ticks <= patience {
+        return false;
+    }
+
+    // A leader that answers through a third node finishes or outranks the proposal by itself.
+    let is_direct = leader.is_some_and(|node| !finder.contender(router, node).is_behind_relay());
+    let is_idle = queues.of(shard).term.is_some();
+    if is_direct && is_idle {
+        // The leader's own Prepare finds the proposal, and no node waits for a verdict.
+        let register = if is_leader {
+            Register::default()
+        } else {
+            register
+        };
+        let router = Arc::clone(router);
+        let queues = queues.clone();
+        tokio::spawn(async move { settle(&router, &queues, router.node(), shard, register).await });
+    }
+    true
+}

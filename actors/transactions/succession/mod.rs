@@ -1,0 +1,375 @@
+//! Which replica leads a shard: the ranking, and when a leader steps down or yields.
+//!
+//! There is no election. Each node ranks the replicas by their [`Fitness`], and equally fit ones by
+//! the layout's order. Paxos is safe whatever the rankings are, but two leaders slow each other
+//! down. So a rank rests on facts that all nodes share:
+//!
+//! * What has failed *earlier* counts only as the replica itself reports it in its pings.
+//! * A node's own links count only while they do not work, and only if no relay makes up for them.
+//!
+//! This core reads no clock and sends nothing. `shell::finder` supplies its inputs.
+
+use crate::core::Event;
+use std::fmt;
+use troupe_base::ids::NodeId;
+use troupe_base::limits::{
+    CONDITIONAL_PAUSES_MS, SLOW_COMMIT_FACTOR, SLOW_COMMIT_MS, STALL_CHECK_MS,
+};
+use troupe_base::mutation;
+use troupe_base::probation::RecentHealth;
+use troupe_shard::WriteError;
+
+/// How well a replica can lead, the best first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Fitness {
+    Fit,
+    /// It works, and its disk is on probation.
+    WasSlow,
+    /// It works, and most of its links are on probation.
+    WasCutOff,
+    /// A majority commits much sooner. Disks that are all slow therefore move no leader.
+    SlowDisk,
+    /// Its link has returned, and has carried no large packet since. Of this node itself: its
+    /// working links make no majority.
+    LinksInDoubt,
+    /// It has stopped answering pings.
+    Silent,
+    /// It is not asked at all.
+    Unreachable,
+}
+
+/// This node's link to a replica.
+///
+/// ```text
+/// Steady ─▶ Silent ─▶ Down ─▶ Untried ─(a large packet passes)─▶ Healed ─(probation ends)─▶ Steady
+/// ```
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum LinkTrust {
+    Steady,
+    Healed,
+    /// A link with a wrong MTU stays here: it answers pings, and loses the large packets.
+    Untried,
+    Silent,
+    Down,
+}
+
+impl LinkTrust {
+    pub(crate) fn works(self) -> bool {
+        matches!(self, LinkTrust::Steady | LinkTrust::Healed)
+    }
+
+    /// Whether transactions avoid this link in favour of a relay behind the link `to_relay`.
+    pub(crate) fn is_worse_than(self, to_relay: LinkTrust) -> bool {
+        match self {
+            LinkTrust::Steady => false,
+            // It may be flapping. The detour changes no rank, so it need not be agreed.
+            LinkTrust::Healed => to_relay == LinkTrust::Steady,
+            LinkTrust::Untried | LinkTrust::Silent | LinkTrust::Down => to_relay.works(),
+        }
+    }
+}
+
+/// What this node knows of one replica of a shard.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Contender {
+    pub(crate) node: NodeId,
+    /// [`LinkTrust::Steady`] for this node itself.
+    pub(crate) link: LinkTrust,
+    /// The third node through which transactions reach it.
+    pub(crate) relay: Option<NodeId>,
+    /// From its last ping, to this node or to the relay.
+    pub(crate) health: RecentHealth,
+}
+
+impl Contender {
+    pub(crate) fn is_behind_relay(&self) -> bool {
+        self.relay.is_some() && !self.link.works()
+    }
+
+    fn answers(&self) -> bool {
+        self.relay.is_some() || self.link.works()
+    }
+}
+
+/// The replicas of one shard, as one node sees them at one moment.
+#[derive(Clone, Debug)]
+pub(crate) struct Succession {
+    /// This node. It need not be a replica.
+    pub(crate) own: NodeId,
+    /// The shard's read set, in the layout's order of leaders.
+    pub(crate) contenders: Vec<Contender>,
+}
+
+impl Succession {
+    /// The replicas to which a transaction is brought, one after the other.
+    pub(crate) fn ranking(&self) -> Vec<NodeId> {
+        let mut ranked: Vec<_> = self.reachable().collect();
+        ranked.sort_by_key(|(_, fitness)| *fitness);
+        ranked.into_iter().map(|(node, _)| node).collect()
+    }
+
+    pub(crate) fn first(&self) -> Option<NodeId> {
+        let best = self.reachable().min_by_key(|(_, fitness)| *fitness);
+        best.map(|(node, _)| node)
+    }
+
+    pub(crate) fn is_own_first(&self) -> bool {
+        self.first() == Some(self.own)
+    }
+
+    pub(crate) fn fitness(&self, contender: &Contender) -> Fitness {
+        if contender.node == self.own && !self.majority_has(|other| other.link.works()) {
+            // The others distrust the same links, so this node ranks itself as they do.
+            return Fitness::LinksInDoubt;
+        }
+
+        match (contender.link, contender.relay) {
+            (LinkTrust::Down, None) => Fitness::Unreachable,
+            (LinkTrust::Silent, None) => Fitness::Silent,
+            (LinkTrust::Untried, None) => Fitness::LinksInDoubt,
+            _ if self.is_slow(contender) => Fitness::SlowDisk,
+            _ if contender.health.was_cut_off => Fitness::WasCutOff,
+            _ if contender.health.was_slow => Fitness::WasSlow,
+            _ => Fitness::Fit,
+        }
+    }
+
+    /// What this node does with the shard's requests. `is_stalled` is the state of its disk.
+    pub(crate) fn stance(&self, is_stalled: bool) -> Stance {
+        let is_unfit = is_stalled || self.fitness_of(self.own) == Some(Fitness::SlowDisk);
+        mutation!(StalledLeaderStays => let is_unfit = false);
+
+        if is_unfit {
+            Stance::Unfit
+        } else if self.is_own_first() {
+            Stance::First
+        } else {
+            Stance::Substitute
+        }
+    }
+
+    /// The replicas for which this node should look for a relay: those that the other nodes may
+    /// rank first. Leading beside one of them would slow both down.
+    pub(crate) fn in_need_of_relay(&self) -> Vec<&Contender> {
+        let mut in_need = Vec::new();
+        for contender in &self.contenders {
+            let is_fit = self.fitness(contender) == Fitness::Fit;
+            if !contender.link.works() || (is_fit && contender.link == LinkTrust::Healed) {
+                in_need.push(contender);
+            }
+            if is_fit {
+                break;
+            }
+        }
+        in_need
+    }
+
+    /// The replicas that are asked to settle a proposal of `from` before this node does so itself,
+    /// which would interrupt them.
+    pub(crate) fn better_settlers(&self, from: NodeId) -> Vec<NodeId> {
+        // Nodes may rank each other differently. A proposal that is only passed forward in the
+        // layout's order makes no circle.
+        let is_forward = |node: NodeId| {
+            let in_order = self.contenders.iter().map(|contender| contender.node);
+            in_order
+                .take_while(|other| *other != self.own)
+                .any(|other| other == node)
+        };
+
+        let better = self
+            .ranking()
+            .into_iter()
+            .take_while(|node| *node != self.own);
+        better
+            .filter(|node| *node != from && (from == self.own || is_forward(*node)))
+            .collect()
+    }
+
+    /// The replicas that are less fit than the first.
+    pub(crate) fn passed_over(&self) -> impl Iterator<Item = (NodeId, Fitness)> {
+        let best = self.reachable().map(|(_, fitness)| fitness).min();
+        self.reachable()
+            .filter(move |(_, fitness)| Some(*fitness) > best)
+    }
+
+    /// Why `successor` has decided a transaction, when `previous` decided the one before.
+    pub(crate) fn cause_of_change(&self, previous: NodeId, successor: NodeId) -> ChangeCause {
+        let Some(fitness) = self.fitness_of(previous) else {
+            return ChangeCause::Layout;
+        };
+
+        if Some(fitness) > self.fitness_of(successor) {
+            ChangeCause::Unfit(fitness)
+        } else if self.first() == Some(successor) {
+            ChangeCause::Outranked
+        } else {
+            ChangeCause::Refused
+        }
+    }
+
+    fn reachable(&self) -> impl Iterator<Item = (NodeId, Fitness)> {
+        let all = self
+            .contenders
+            .iter()
+            .map(|one| (one.node, self.fitness(one)));
+        all.filter(|(_, fitness)| *fitness != Fitness::Unreachable)
+    }
+
+    fn fitness_of(&self, node: NodeId) -> Option<Fitness> {
+        let contender = self.contenders.iter().find(|one| one.node == node)?;
+        Some(self.fitness(contender))
+    }
+
+    fn is_slow(&self, contender: &Contender) -> bool {
+        let excess_ms = contender.health.commit_ms.saturating_sub(SLOW_COMMIT_MS);
+        let quick_ms = excess_ms / SLOW_COMMIT_FACTOR;
+        self.majority_has(|other| other.answers() && other.health.commit_ms < quick_ms)
+    }
+
+    fn majority_has(&self, property: impl Fn(&Contender) -> bool) -> bool {
+        let count = self.contenders.iter().filter(|one| property(one)).count();
+        2 * count > self.contenders.len()
+    }
+}
+
+/// What a replica does with the requests of a shard.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Stance {
+    /// It ranks first, and decides them all.
+    First,
+    /// Another replica ranks first. This one decides the requests which that one has refused, and
+    /// *yields* the others to it.
+    Substitute,
+    /// Its disk has stalled or is slow. It *steps down*: it keeps only the requests that no other
+    /// replica would take.
+    Unfit,
+    /// The node is stopping, and steps down likewise.
+    Stopping,
+}
+
+impl Stance {
+    pub(crate) fn steps_down(self) -> bool {
+        matches!(self, Stance::Unfit | Stance::Stopping)
+    }
+}
+
+/// Decides which of its queued requests a replica gives up.
+///
+/// A request that reaches a substitute has been refused by the better leaders, and would go round
+/// in a circle if it were sent back. So it is yielded only if those may have changed since it came.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Tenure {
+    /// Rises whenever this node ranks first, or pauses for a rival.
+    generation: u64,
+}
+
+/// The terms on which a request was queued.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct QueueTerms {
+    /// Whether it stays even with an unfit leader, because no other replica would take it.
+    waits_for_disk: bool,
+    generation: u64,
+}
+
+impl Tenure {
+    /// Notes a new request.
+    pub(crate) fn admit(&mut self, is_first: bool, waits_for_disk: bool) -> QueueTerms {
+        let generation = self.generation;
+        self.generation += u64::from(is_first);
+        QueueTerms {
+            waits_for_disk,
+            generation,
+        }
+    }
+
+    /// Notes the present stance.
+    pub(crate) fn observe(&mut self, stance: Stance) {
+        self.generation += u64::from(stance == Stance::First);
+    }
+
+    /// The error with which a queued request is sent on to another replica; `None` if it stays.
+    pub(crate) fn refusal(self, stance: Stance, request: QueueTerms) -> Option<WriteError> {
+        match stance {
+            Stance::Substitute if request.generation < self.generation => Some(WriteError::NotHere),
+            Stance::Unfit if !request.waits_for_disk => Some(WriteError::Overloaded),
+            Stance::Stopping if !request.waits_for_disk => Some(WriteError::Stopping),
+            Stance::First | Stance::Substitute | Stance::Unfit | Stance::Stopping => None,
+        }
+    }
+
+    /// The event that interrupts the decision of `group`, if all its requests may go elsewhere.
+    pub(crate) fn interruption(self, stance: Stance, group: &[QueueTerms]) -> Option<Event> {
+        let may_all_go = group
+            .iter()
+            .all(|request| self.refusal(stance, *request).is_some());
+        match stance {
+            Stance::Unfit if may_all_go => Some(Event::Stalled),
+            // A settlement has no requests, and the better leaders were asked for it already.
+            Stance::Substitute if may_all_go && !group.is_empty() => Some(Event::Superseded),
+            Stance::First | Stance::Substitute | Stance::Unfit | Stance::Stopping => None,
+        }
+    }
+
+    /// Notes that the leader was outbid, and returns how many milliseconds it leaves to its rival.
+    /// `pause_ms` is that of [`Effect::Pause`](crate::core::Effect::Pause), and `takeover_ms` what
+    /// a new leader needs for its first group.
+    pub(crate) fn pause(
+        &mut self,
+        is_first: bool,
+        pause_ms: u64,
+        takeover_ms: u64,
+        random: u64,
+    ) -> u64 {
+        // The rival of the first leader has mostly gone, or is about to yield.
+        let expects_no_rival = is_first && pause_ms == CONDITIONAL_PAUSES_MS[0];
+        let rival_ms = if expects_no_rival { 0 } else { takeover_ms };
+
+        // The rival may be a better leader that works again. Rather than wait this long, the
+        // requests that it once refused go back to it.
+        if rival_ms > STALL_CHECK_MS {
+            self.generation += 1;
+        }
+        rival_ms + random % pause_ms.max(rival_ms / 2)
+    }
+}
+
+/// Why a shard's transactions have left their previous leader.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum ChangeCause {
+    Unfit(Fitness),
+    /// It has refused a transaction, before its pings told why.
+    Refused,
+    /// A replica that comes before it is fit again.
+    Outranked,
+    Layout,
+}
+
+/// Completes a sentence whose subject is the replica.
+impl fmt::Display for Fitness {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Fitness::Fit => "is fit",
+            Fitness::WasSlow => "had a slow disk lately",
+            Fitness::WasCutOff => "lost most of its links lately",
+            Fitness::SlowDisk => "has a much slower disk than the other replicas",
+            Fitness::LinksInDoubt => "has links that are down or have not carried a large packet",
+            Fitness::Silent => "does not answer pings",
+            Fitness::Unreachable => "cannot be reached",
+        })
+    }
+}
+
+/// Completes a sentence whose subject is the previous leader.
+impl fmt::Display for ChangeCause {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            ChangeCause::Unfit(fitness) => return fmt::Display::fmt(fitness, formatter),
+            ChangeCause::Refused => "refuses them (it stops, starts, or its disk is full or slow)",
+            ChangeCause::Outranked => "comes later in their order of leaders",
+            ChangeCause::Layout => "no longer holds them",
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,161 @@
+//! Replicas 0, 1 and 2 lead in that order. Node 3 is a gateway.
+
+use super::LinkTrust::{Down, Healed, Silent, Steady, Untried};
+use super::*;
+
+const WELL: RecentHealth = RecentHealth {
+    commit_ms: 1,
+    was_slow: false,
+    was_cut_off: false,
+};
+const SLOW: RecentHealth = RecentHealth {
+    commit_ms: 900,
+    ..WELL
+};
+const WAS_SLOW: RecentHealth = RecentHealth {
+    was_slow: true,
+    ..WELL
+};
+const WAS_CUT_OFF: RecentHealth = RecentHealth {
+    was_cut_off: true,
+    ..WELL
+};
+
+fn node(number: u8) -> NodeId {
+    NodeId([number; 32])
+}
+
+fn seen_by(own: u8, links: [LinkTrust; 3], health: [RecentHealth; 3]) -> Succession {
+    let contender = |at: u8| Contender {
+        node: node(at),
+        link: if at == own {
+            Steady
+        } else {
+            links[usize::from(at)]
+        },
+        relay: None,
+        health: health[usize::from(at)],
+    };
+    Succession {
+        own: node(own),
+        contenders: (0..3).map(contender).collect(),
+    }
+}
+
+fn triples<T: Copy>(of: &[T]) -> impl Iterator<Item = [T; 3]> {
+    let base = of.len();
+    (0..base.pow(3)).map(move |number| [1, base, base * base].map(|unit| of[number / unit % base]))
+}
+
+#[test]
+fn all_nodes_rank_alike_whichever_of_their_links_have_healed() {
+    for health in triples(&[WELL, SLOW, WAS_SLOW, WAS_CUT_OFF]) {
+        let expected = seen_by(3, [Steady; 3], health).ranking();
+        for links in triples(&[Steady, Healed]) {
+            for own in 0..4 {
+                let seen = seen_by(own, links, health);
+                assert_eq!(seen.ranking(), expected, "{seen:?}");
+                assert_eq!(seen.first(), Some(expected[0]));
+            }
+        }
+    }
+}
+
+#[test]
+fn a_present_fault_ranks_behind_a_past_one() {
+    let ranking = |links, health| seen_by(3, links, health).ranking();
+    assert_eq!(
+        ranking([Healed; 3], [SLOW, WAS_CUT_OFF, WAS_SLOW]),
+        [2, 1, 0].map(node)
+    );
+    assert_eq!(
+        ranking([Silent, Untried, Healed], [WELL, WELL, WAS_CUT_OFF]),
+        [2, 1, 0].map(node)
+    );
+    assert_eq!(
+        ranking([Down, Steady, Steady], [WELL, WAS_SLOW, WELL]),
+        [2, 1].map(node)
+    );
+}
+
+#[test]
+fn a_slow_leader_steps_down_only_for_a_quick_majority_and_a_stalled_one_always() {
+    let stance = |links, health| seen_by(0, links, health).stance(false);
+    assert_eq!(
+        stance([Healed; 3], [SLOW, WAS_SLOW, WAS_CUT_OFF]),
+        Stance::Unfit
+    );
+    assert_eq!(stance([Steady; 3], [SLOW, SLOW, WELL]), Stance::First);
+    assert_eq!(
+        stance([Steady, Down, Steady], [SLOW, WELL, WELL]),
+        Stance::First
+    );
+    assert_eq!(
+        seen_by(0, [Steady; 3], [SLOW; 3]).stance(true),
+        Stance::Unfit
+    );
+}
+
+#[test]
+fn a_node_whose_links_are_all_untried_does_not_put_itself_first() {
+    assert_eq!(seen_by(1, [Untried; 3], [WELL; 3]).first(), Some(node(0)));
+}
+
+#[test]
+fn a_relay_is_sought_for_a_better_leader_only_and_restores_its_rank() {
+    let mut seen = seen_by(1, [Down, Steady, Healed], [WELL; 3]);
+    assert!(matches!(seen.in_need_of_relay()[..], [only] if only.node == node(0)));
+    assert_eq!(seen.stance(false), Stance::First);
+
+    seen.contenders[0].relay = Some(node(2));
+    assert_eq!(seen.stance(false), Stance::Substitute);
+}
+
+#[test]
+fn another_nodes_proposal_is_only_passed_forward() {
+    let seen = seen_by(1, [Steady; 3], [WELL, SLOW, WELL]);
+    assert_eq!(seen.better_settlers(node(1)), [0, 2].map(node));
+    assert_eq!(seen.better_settlers(node(2)), [node(0)]);
+    assert!(seen.better_settlers(node(0)).is_empty());
+}
+
+#[test]
+fn a_substitute_yields_a_request_unless_the_better_leader_has_just_refused_it() {
+    let mut tenure = Tenure::default();
+    let while_first = tenure.admit(true, false);
+    let refused_elsewhere = tenure.admit(false, false);
+    let group = [while_first, refused_elsewhere];
+    let refusals = group.map(|request| tenure.refusal(Stance::Substitute, request));
+    assert_eq!(refusals, [Some(WriteError::NotHere), None]);
+    assert!(tenure.interruption(Stance::Substitute, &group).is_none());
+
+    assert_eq!(tenure.pause(false, CONDITIONAL_PAUSES_MS[0], 1000, 0), 1000);
+    let interruption = tenure.interruption(Stance::Substitute, &group);
+    assert!(matches!(interruption, Some(Event::Superseded)));
+}
+
+#[test]
+fn a_leader_that_steps_down_keeps_what_no_other_replica_would_take() {
+    let mut tenure = Tenure::default();
+    let group = [false, true].map(|waits_for_disk| tenure.admit(true, waits_for_disk));
+    let refusals = |stance| group.map(|request| tenure.refusal(stance, request));
+    assert_eq!(
+        refusals(Stance::Unfit),
+        [Some(WriteError::Overloaded), None]
+    );
+    assert_eq!(
+        refusals(Stance::Stopping),
+        [Some(WriteError::Stopping), None]
+    );
+    assert!(tenure.interruption(Stance::Unfit, &group).is_none());
+}
+
+#[test]
+fn a_change_of_the_leader_has_a_cause() {
+    let seen = seen_by(3, [Steady; 3], [SLOW, WELL, WELL]);
+    let cause = |previous, successor| seen.cause_of_change(node(previous), node(successor));
+    assert_eq!(cause(0, 1), ChangeCause::Unfit(Fitness::SlowDisk));
+    assert_eq!(cause(1, 2), ChangeCause::Refused);
+    assert_eq!(cause(2, 1), ChangeCause::Outranked);
+    assert_eq!(cause(9, 1), ChangeCause::Layout);
+}

@@ -1,0 +1,117 @@
+//! Waiting for an item to take, at the node of the client.
+//!
+//! The waiters of one range stand in line, and only the first one watches it. A new item therefore
+//! wakes one waiter at each node, however many there are.
+
+use crate::shell::LeaderQueues;
+use crate::take::{SourceKey, TakeSource};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::{Mutex as FairMutex, OwnedMutexGuard};
+use tokio::time::timeout;
+use troupe_base::clock::WallMs;
+use troupe_base::ids::Partition;
+use troupe_base::limits::TAKE_PAUSE_MS;
+use troupe_base::lock;
+use troupe_quorum::ReadError;
+use troupe_quorum::message::transaction::{JobKey, TakeKind};
+use troupe_quorum::router::Router;
+use troupe_quorum::subscription::{QuorumSubscription, WakeReason};
+
+/// A line of waiters. The first one holds the lock, and leaves the subscription to the next.
+type WaiterLine = Arc<FairMutex<Option<QuorumSubscription>>>;
+
+/// The lines of one node, each with the number of its waiters. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct WaiterLines(Arc<Mutex<BTreeMap<SourceKey, (usize, WaiterLine)>>>);
+
+/// A take that has found nothing. Dropping it makes way for the next one.
+pub struct TakeWaiter {
+    router: Arc<Router>,
+    leaders: LeaderQueues,
+    lines: WaiterLines,
+    source: TakeSource,
+    line: WaiterLine,
+    /// Set once this waiter is the first in line.
+    turn: Option<OwnedMutexGuard<Option<QuorumSubscription>>>,
+}
+
+impl WaiterLines {
+    pub(crate) fn waiter(
+        &self,
+        router: Arc<Router>,
+        leaders: LeaderQueues,
+        partition: &Partition,
+        kind: &TakeKind,
+    ) -> TakeWaiter {
+        let source = TakeSource::new(partition, kind);
+        let mut lines = lock(&self.0);
+        let (waiters, line) = lines.entry(source.key()).or_default();
+        *waiters += 1;
+        TakeWaiter {
+            router,
+            leaders,
+            lines: self.clone(),
+            source,
+            line: Arc::clone(line),
+            turn: None,
+        }
+    }
+}
+
+impl TakeWaiter {
+    /// Returns when another attempt may find an item. Call it after each attempt that found none.
+    /// Cancelling it loses only the place in line.
+    ///
+    /// # Errors
+    /// As [`QuorumSubscription::new`].
+    pub async fn ready(&mut self) -> Result<(), ReadError> {
+        let was_first = self.turn.is_some();
+        let subscription = match &mut self.turn {
+            Some(turn) => &mut **turn,
+            turn => &mut **turn.insert(Arc::clone(&self.line).lock_owned().await),
+        };
+        // A waiter that has just moved up tries at once, because the one before it may have left
+        // items.
+        if let Some(subscribed) = subscription.as_mut().filter(|_| was_first) {
+            let pause = Box::pin(until_due(&self.router, &self.leaders, &self.source)).await?;
+            if timeout(pause, subscribed.wait()).await == Ok(WakeReason::Lost) {
+                *subscription = None;
+            }
+        }
+        if subscription.is_none() {
+            *subscription =
+                Some(QuorumSubscription::new(&self.router, self.source.watched()).await?);
+        }
+        Ok(())
+    }
+}
+
+impl Drop for TakeWaiter {
+    fn drop(&mut self) {
+        let key = self.source.key();
+        let mut lines = lock(&self.lines.0);
+        match lines.get_mut(&key) {
+            Some((waiters @ 2.., _)) => *waiters -= 1,
+            Some(_) | None => _ = lines.remove(&key),
+        }
+    }
+}
+
+/// The time until the next job is due, within [`TAKE_PAUSE_MS`].
+async fn until_due(
+    router: &Router,
+    leaders: &LeaderQueues,
+    source: &TakeSource,
+) -> Result<Duration, ReadError> {
+    let now = leaders.job_time(router);
+    let [shortest_ms, mut pause_ms] = TAKE_PAUSE_MS;
+    if source.is_of_jobs() {
+        let (next, _) = source.read(router, WallMs(now.0 + pause_ms), 1).await?;
+        if let Some(job) = next.first().and_then(|key| JobKey::parse(key.as_str())) {
+            pause_ms = job.due_ms.saturating_sub(now.0);
+        }
+    }
+    Ok(Duration::from_millis(pause_ms.max(shortest_ms)))
+}
