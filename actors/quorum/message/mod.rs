@@ -184,8 +184,8 @@ pub enum Message<'a> {
         /// Bytes of changes at most. The change that exceeds it is the last one.
         bytes_max: u32,
     },
-    /// Find out, as the shard's leader, what becomes of a proposal. Answered by an optional
-    /// [`troupe_shard::Verdict`].
+    /// Find out, as the shard's leader, what becomes of a proposal. Answered by a
+    /// [`transaction::Settlement`].
     Settle {
         /// The newest layout version that the sender knows.
         version: u64,

@@ -11,7 +11,7 @@ use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, Partition, SortKey};
 use troupe_base::limits::{JOB_QUOTA_FACTOR, SORT_KEY_BYTES_MAX};
 use troupe_causality::{Context, Expiry, Value};
-use troupe_shard::{Condition, Quota, Receipt, WriteError};
+use troupe_shard::{Condition, Quota, Receipt, Verdict, WriteError};
 use troupe_store::outcomes::TransactionId;
 use troupe_store::range::KeyRange;
 
@@ -424,6 +424,27 @@ impl fmt::Display for JobKey<'_> {
             "{PREFIX}{:013}/{serial:013x}/{attempts}{lease}/{name}",
             due_ms.min(DUE_MS_MAX)
         )
+    }
+}
+
+/// The answer to [`Message::Settle`](super::Message::Settle). The order of the variants is the wire
+/// format.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Settlement {
+    /// The node could not lead. Another one may.
+    Failed,
+    Known(Verdict),
+    /// The proposal is finished or void, and later ones have displaced the record of which. No
+    /// other node can tell either.
+    Forgotten,
+}
+
+impl Settlement {
+    pub fn verdict(self) -> Option<Verdict> {
+        match self {
+            Settlement::Known(verdict) => Some(verdict),
+            Settlement::Failed | Settlement::Forgotten => None,
+        }
     }
 }
 

@@ -43,7 +43,7 @@ use troupe_base::limits::{
 use troupe_base::mutation;
 use troupe_causality::Context;
 use troupe_control::layout::{Layout, ReplicaSet};
-use troupe_quorum::message::transaction::RequestOutcome;
+use troupe_quorum::message::transaction::{RequestOutcome, Settlement};
 use troupe_shard::{
     Acceptors, Lineage, Proposal, ProposalId, Register, RegisterBallot, RegisterPromise,
     RegisterReply, RegisterRequest, ShardLimits, States, UnknownCause, Verdict, WriteError,
@@ -192,7 +192,7 @@ pub struct Decision {
     /// The proposal whose fate the decision has to find out: the group's if there are `outcomes`,
     /// and otherwise one that another node wants settled.
     pending: Option<Register>,
-    verdict: Option<Verdict>,
+    settlement: Settlement,
     /// See [`Decision::last_finished`].
     last_finished: Option<Register>,
     /// The effects of the present step.
@@ -334,7 +334,12 @@ impl Decision {
     /// The result of [`Decision::settle`], once the decision has finished. `None` if it could not
     /// find out.
     pub fn verdict(&self) -> Option<Verdict> {
-        self.verdict
+        self.settlement.verdict()
+    }
+
+    /// Like [`Decision::verdict`], with the reason if there is none.
+    pub(crate) fn settlement(&self) -> Settlement {
+        self.settlement
     }
 
     /// A register that holds the last proposal which this decision has finished.
@@ -376,7 +381,7 @@ impl Decision {
             is_offering: false,
             outcomes: None,
             pending,
-            verdict: None,
+            settlement: Settlement::Failed,
             last_finished: None,
             effects: Vec::new(),
         };
@@ -448,9 +453,9 @@ impl Decision {
                 // The leader that finished it may have known fewer layout versions.
                 Fate::Finished if is_own => return self.store(states_of(pending), None),
                 Fate::Forgotten if is_own => return self.give_up(WriteError::Contended),
-                Fate::Finished => self.close_pending(Some(Verdict::Finished)),
-                Fate::Void => self.close_pending(Some(Verdict::Void)),
-                Fate::Forgotten => self.close_pending(None),
+                Fate::Finished => self.close_pending(Settlement::Known(Verdict::Finished)),
+                Fate::Void => self.close_pending(Settlement::Known(Verdict::Void)),
+                Fate::Forgotten => self.close_pending(Settlement::Forgotten),
             }
         }
 
@@ -609,7 +614,9 @@ impl Decision {
         self.enter(Phase::Store(chosen));
         self.effects
             .push(Effect::Store(self.phase_id, states, acceptors));
-        mutation!(AnsweredBeforeTheStore => if self.is_storing_the_group() { self.stored(Ok(())); });
+        mutation!(AnsweredBeforeTheStore => if self.is_storing_the_group() {
+            self.stored(Ok(()));
+        });
     }
 
     fn is_storing_the_group(&self) -> bool {
@@ -1097,10 +1104,10 @@ impl Decision {
 
     /// Nothing more can be found out about the pending proposal. If it was the group's, it is void,
     /// and the group is evaluated anew.
-    fn close_pending(&mut self, verdict: Option<Verdict>) {
+    fn close_pending(&mut self, settlement: Settlement) {
         self.outcomes = None;
         self.pending = None;
-        self.verdict = verdict;
+        self.settlement = settlement;
     }
 
     /// Whether writes of the group are in a proposal that a replica may have accepted.

@@ -68,7 +68,10 @@ impl LeaderChanges {
             let changes = std::mem::take(&mut *lock(&unlogged));
             for (Change { from, to, cause }, shards) in changes {
                 let count = shards.len();
-                log::info!("node {to} now leads {count} of the shards in place of node {from}, which {cause}");
+                log::info!(
+                    "node {to} now leads {count} of the shards in place of node {from}, \
+                     which {cause}"
+                );
             }
         });
     }

@@ -98,7 +98,8 @@ impl<'r> EffectRunner<'r> {
                 shard,
                 register,
             };
-            Event::Settled(settle_at(router, queues, others, &request, takeover_ms).await)
+            let settlement = settle_at(router, queues, others, &request, takeover_ms).await;
+            Event::Settled(settlement.verdict())
         })
     }
 

@@ -22,10 +22,10 @@ use troupe_base::limits::{
 use troupe_base::lock;
 use troupe_base::request_context::{RequestContext, RequestOrigin};
 use troupe_control::layout::Layout;
-use troupe_quorum::message::transaction::RequestOutcome;
+use troupe_quorum::message::transaction::{RequestOutcome, Settlement};
 use troupe_quorum::router::Router;
 use troupe_quorum::write::core::write_plan;
-use troupe_shard::{Proposal, Register, RegisterReply, RegisterRequest, Verdict, WriteError};
+use troupe_shard::{Proposal, Register, RegisterReply, RegisterRequest, WriteError};
 use troupe_store::segments::SegmentSet;
 
 const STANCE_CHECK: Duration = Duration::from_millis(STALL_CHECK_MS);
@@ -55,7 +55,7 @@ struct Running<'g> {
 /// What one decision is about.
 enum LeaderWork {
     Group(Vec<Waiting>),
-    Settlement(Box<Register>, oneshot::Sender<Verdict>),
+    Settlement(Box<Register>, oneshot::Sender<Settlement>),
 }
 
 impl Leader {
@@ -88,8 +88,8 @@ impl Leader {
                     }
                 }
                 LeaderWork::Settlement(register, answer) => {
-                    if let Ok((_, Some(verdict))) = self.decide(&[], Some(*register)).await {
-                        let _ = answer.send(verdict);
+                    if let Ok((_, settlement)) = self.decide(&[], Some(*register)).await {
+                        let _ = answer.send(settlement);
                     }
                 }
             }
@@ -175,7 +175,7 @@ impl Leader {
         &mut self,
         group: &[Waiting],
         settled: Option<Register>,
-    ) -> Result<(Vec<RequestOutcome>, Option<Verdict>), WriteError> {
+    ) -> Result<(Vec<RequestOutcome>, Settlement), WriteError> {
         let now_ms = self.queues.now_ms();
         let mut term = self.term.unwrap_or_default();
         if now_ms > self.pace.ended_ms + self.pace.takeover_ms() {
@@ -202,7 +202,7 @@ impl Leader {
         };
         let outcomes = self.drive(&mut running, &layout, effects).await;
         self.conclude(&running.decision);
-        Ok((outcomes, running.decision.verdict()))
+        Ok((outcomes, running.decision.settlement()))
     }
 
     /// Carries out effects and feeds their events back, until the decision has finished.

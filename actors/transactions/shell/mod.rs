@@ -30,9 +30,9 @@ use troupe_base::limits::{
 };
 use troupe_base::lock;
 use troupe_base::request_context::{CorrelationIds, RequestOrigin};
-use troupe_quorum::message::transaction::{RequestOutcome, TakeKind, Transaction};
+use troupe_quorum::message::transaction::{RequestOutcome, Settlement, TakeKind, Transaction};
 use troupe_quorum::router::Router;
-use troupe_shard::{Quota, Register, Verdict, WriteError};
+use troupe_shard::{Quota, Register, WriteError};
 
 /// The queues of the shards that this node leads. Clones share them.
 #[derive(Clone)]
@@ -82,7 +82,7 @@ impl Pace {
 struct LeaderQueue {
     waiting: Backlog<Client>,
     /// Proposals that other nodes want settled. They go first.
-    settlements: VecDeque<(Register, oneshot::Sender<Verdict>)>,
+    settlements: VecDeque<(Register, oneshot::Sender<Settlement>)>,
     /// `None` while a task decides the queue.
     term: Option<LeaderTerm>,
     /// The candidates that follow the leader's proposals.

@@ -10,20 +10,21 @@ use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{
     CONDITIONAL_QUEUE_MAX, PROPOSAL_IDLE_MS, PROPOSAL_REMINDER_TICKS, SETTLE_TIMEOUT_S,
 };
+use troupe_quorum::message::transaction::Settlement;
 use troupe_quorum::message::{Message, decode};
 use troupe_quorum::router::Router;
-use troupe_shard::{ProposalId, Register, Verdict};
+use troupe_shard::{ProposalId, Register};
 
 /// Settles the open proposal of a register for the node `from`. This node leads only if no better
-/// leader can, because it would interrupt that one. `None` if it cannot either. With an empty
-/// register, it only finishes whatever is open.
+/// leader can, because it would interrupt that one. With an empty register, it only finishes
+/// whatever is open.
 pub async fn settle(
     router: &Arc<Router>,
     queues: &LeaderQueues,
     from: NodeId,
     shard: ShardIndex,
     register: Register,
-) -> Option<Verdict> {
+) -> Settlement {
     // A layout that is held keeps its version from retiring, so it is not held over the wait.
     let layout = router.layout();
     let version = layout.version().number;
@@ -39,8 +40,9 @@ pub async fn settle(
         register: Box::new(register.clone()),
     };
     let takeover_ms = queues.of(shard).pace.takeover_ms();
-    if let Some(verdict) = settle_at(router, queues, better, &request, takeover_ms).await {
-        return Some(verdict);
+    let settlement = settle_at(router, queues, better, &request, takeover_ms).await;
+    if settlement != Settlement::Failed {
+        return settlement;
     }
 
     let (answer, answered) = oneshot::channel();
@@ -49,17 +51,17 @@ pub async fn settle(
             queue.settlements.push_back((register, answer));
         }
     });
-    answered.await.ok()
+    answered.await.unwrap_or(Settlement::Failed)
 }
 
-/// Sends a [`Message::Settle`] to other nodes in turn, until one has a verdict.
+/// Sends a [`Message::Settle`] to other nodes in turn, until one has settled the proposal.
 pub(super) async fn settle_at(
     router: &Router,
     queues: &LeaderQueues,
     nodes: Vec<NodeId>,
     request: &Message<'_>,
     takeover_ms: u64,
-) -> Option<Verdict> {
+) -> Settlement {
     let deadline = Duration::from_secs(SETTLE_TIMEOUT_S) + Duration::from_millis(2 * takeover_ms);
     for node in nodes {
         // A leader behind a cut link is left to the next node, which passes the request on.
@@ -68,11 +70,15 @@ pub(super) async fn settle_at(
         }
 
         let answer = router.ask_within(node, request, deadline).await;
-        if let Some(verdict) = answer.ok().and_then(|answer| decode(&answer).ok()?) {
-            return Some(verdict);
+        match answer
+            .ok()
+            .and_then(|body| decode::<Settlement>(&body).ok())
+        {
+            Some(Settlement::Failed) | None => {}
+            Some(settlement) => return settlement,
         }
     }
-    None
+    Settlement::Failed
 }
 
 /// Finishes the proposals that stay open at this node: those of a leader that has failed, and each

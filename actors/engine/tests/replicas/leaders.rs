@@ -252,16 +252,20 @@ fn a_replica_that_is_asked_to_settle_does_not_interrupt_the_leader() {
         .encode();
         let peers = cluster.network.node(cluster.nodes[second].id);
         let to = cluster.nodes[third].id;
-        let verdict = peers
-            .request(
+        let settle = || {
+            peers.request(
                 to,
                 Link::Request,
                 Subsystem::Replication,
-                settle.into(),
+                settle.clone().into(),
                 PATIENCE,
             )
-            .await;
-        assert_eq!(verdict.as_deref(), Ok(&[1, 0][..]), "it is finished");
+        };
+        assert_eq!(settle().await.as_deref(), Ok(&[1, 0][..]), "it is finished");
+
+        // A replica with a slow disk asks about a proposal long after the next one.
+        add(&cluster, first).await.expect("a majority is up");
+        assert_eq!(settle().await.as_deref(), Ok(&[2][..]), "it is forgotten");
         assert_eq!(cluster.nodes[third].shards.register(shard).promised, ballot);
     });
 }
