@@ -20,8 +20,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout_at};
+use troupe_base::change_signal::ChangeListener;
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{
@@ -134,9 +135,9 @@ impl From<Event> for TaskResult {
 struct StatusChanged;
 
 /// The shards' notifications. A short delay lets the thousand of one layout change arrive as a few.
-fn status_changes(changes: watch::Receiver<()>) -> impl Stream<Item = StatusChanged> {
+fn status_changes(changes: ChangeListener) -> impl Stream<Item = StatusChanged> {
     unfold(changes, |mut changes| async move {
-        changes.changed().await.ok()?;
+        changes.changed().await;
         tokio::time::sleep(Duration::from_millis(ANTI_ENTROPY_BUSY_TICK_MS)).await;
         changes.mark_unchanged();
         Some((StatusChanged, changes))

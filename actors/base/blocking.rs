@@ -3,6 +3,7 @@
 //! Tokio's blocking pool panics if the system refuses its first thread, which can happen at any
 //! time under a memory or thread limit. This module returns an error instead.
 
+use crate::process;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
@@ -22,6 +23,11 @@ pub enum BlockingError {
 pub async fn run<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, BlockingError> {
+    // A thread would end at a moment that no seed determines.
+    if process::is_simulated() {
+        return Ok(work());
+    }
+
     let (done, result) = oneshot::channel();
     // The caller may have stopped waiting.
     let run = move || _ = done.send(work());

@@ -1,8 +1,8 @@
 //! The only place that reads clocks. Cores take the time as an argument.
 
 use crate::limits::{CLOCK_JUMP_MS_MIN, WALL_MS_MAX};
+use crate::process;
 use arc_swap::ArcSwap;
-use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Milliseconds since the Unix epoch by this machine's wall clock.
@@ -47,8 +47,8 @@ pub fn monotonic_now() -> Instant {
 /// The monotone clock plus all that the process's [`LeaseClock`] takes for suspensions. Compare it
 /// only with itself.
 pub fn lease_now() -> Instant {
-    static OF_PROCESS: LazyLock<LeaseClock> = LazyLock::new(LeaseClock::start);
-    monotonic_now() + Duration::from_millis(OF_PROCESS.read().1.slept_ms)
+    let (_, sleeps) = process::with(|it| it.lease_clock.get_or_init(LeaseClock::start).read());
+    monotonic_now() + Duration::from_millis(sleeps.slept_ms)
 }
 
 /// Ages a permission that must end in time. It takes each leap ahead of the wall clock for a

@@ -22,6 +22,7 @@ compile_error!(
 
 pub mod account;
 pub mod blocking;
+pub mod change_signal;
 pub mod clock;
 pub mod cluster_time;
 pub mod coverage;
@@ -32,6 +33,7 @@ pub mod limits;
 pub mod machine;
 pub mod mutation;
 pub mod probation;
+pub mod process;
 pub mod request_context;
 pub mod wake;
 pub mod whole_file;

@@ -103,6 +103,8 @@ mutations! {
     MarkerFromBeforeRestoreAccepted,
     /// A follower of a quiet partition gets no new seen marker.
     QuietMarkerNotRenewed,
+    /// The key of a collected tombstone expires the marker of a pruning watch, again and again.
+    LastingMarkerExpires,
     /// A seen marker is as old as the last commit that it covers, however recently it was issued.
     MarkerAgedByItsPositions,
     /// A backup's hold does not wait for the transactions that a lost node has left behind.

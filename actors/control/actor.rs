@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
+use troupe_base::change_signal::{ChangeListener, ChangeSignal};
 use troupe_base::clock::LeaseClock;
 use troupe_base::cluster_time::cluster_now;
 use troupe_base::format::FormatVersion;
@@ -64,7 +65,7 @@ struct ControlActor {
 /// The state that handles read without a message to the actor.
 struct PublishedState {
     snapshot: ArcSwap<ControlSnapshot>,
-    layout_changed: watch::Sender<()>,
+    layout_changed: ChangeSignal,
     published: watch::Sender<()>,
     status: ArcSwap<ControlStatus>,
     linked: ArcSwap<BTreeSet<NodeId>>,
@@ -109,7 +110,7 @@ impl Control {
         };
         let shared = Arc::new(PublishedState {
             snapshot: ArcSwap::from_pointee(ControlSnapshot::empty(&token_key)),
-            layout_changed: watch::Sender::default(),
+            layout_changed: ChangeSignal::default(),
             published: watch::Sender::default(),
             status: ArcSwap::from_pointee(status),
             linked: ArcSwap::default(),
@@ -167,7 +168,7 @@ impl Control {
     }
 
     /// Subscribes to changes of the layout, including progress of a layout change.
-    pub fn layout_changes(&self) -> watch::Receiver<()> {
+    pub fn layout_changes(&self) -> ChangeListener {
         self.shared.layout_changed.subscribe()
     }
 
@@ -399,7 +400,7 @@ impl ControlActor {
         }
         self.shared.snapshot.store(snapshot);
         if is_new {
-            self.shared.layout_changed.send_replace(());
+            self.shared.layout_changed.notify();
         }
         self.report_start(Ok(()));
     }

@@ -9,12 +9,14 @@
 //! passes files and sockets, and tests pass memory. No safety rule can be switched off, and all of
 //! them hold before a peer is served.
 
+pub mod last_time;
 mod quotas;
 
 use actix::ArbiterHandle;
 use quotas::QuotaTracker;
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::AbortHandle;
@@ -228,6 +230,21 @@ impl Engine {
             data_loss_task,
         };
         Ok((engine, services))
+    }
+
+    /// Call it at the first start on a copy of the store, before the node serves. The restore is
+    /// recorded in `dir` last, so a node that stops before that begins again.
+    pub fn finish_restore(&self, dir: PathBuf) {
+        let Engine {
+            data_loss,
+            shards,
+            replicas,
+            ..
+        } = self.clone();
+        actix_rt::spawn(replicas.distrust_revocations_during(async move {
+            data_loss.revoke_after_restore().await;
+            data_loss::record_restore(&dir, shards.change_logs().restored_at_ms());
+        }));
     }
 
     /// Finishes the writes that this node serves for others, and tells the peers that it stops.

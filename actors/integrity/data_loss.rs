@@ -132,7 +132,7 @@ impl DataLossStatus {
         if !self.control.snapshot().layout.holds_any_alone(self.node) {
             let mut statuses = self.incarnation.status_changes();
             let data = || self.incarnation.status().data;
-            _ = statuses.wait_for(|()| data() != DataState::Verifying).await;
+            statuses.wait_for(|| data() != DataState::Verifying).await;
             if data() != DataState::Intact {
                 return;
             }
@@ -200,11 +200,10 @@ impl DataLossStatus {
             }
             forwarded = now;
             tokio::time::sleep(CHECK_INTERVAL).await;
-            // Neither channel closes: the handles that are held here keep their senders.
             tokio::select! {
                 biased;
-                _ = layouts.changed() => {}
-                _ = statuses.changed() => {}
+                () = layouts.changed() => {}
+                () = statuses.changed() => {}
             }
         }
     }

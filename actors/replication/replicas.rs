@@ -7,7 +7,7 @@ use crate::totals::{self, CollectedTotals, RangeTotals};
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use tokio::sync::watch;
+use troupe_base::change_signal::ChangeListener;
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, ShardIndex, SortKey};
 use troupe_causality::{Item, SeenMarker};
@@ -432,7 +432,7 @@ impl Replicas {
     /// See [`ReadSetSubscription::new`].
     pub async fn subscribe_at_read_set(
         &self,
-        layout_changes: watch::Receiver<()>,
+        layout_changes: ChangeListener,
         watched: &Watched,
     ) -> Result<ReadSetSubscription, ReadError> {
         ReadSetSubscription::new(self.router(), layout_changes, watched).await
@@ -457,7 +457,7 @@ impl Replicas {
     /// See [`PartitionsFeed::new`].
     pub fn partitions_feed(
         &self,
-        layout_changes: watch::Receiver<()>,
+        layout_changes: ChangeListener,
         partitions: impl IntoIterator<Item = (Partition, PartitionPosition)>,
         prunes: bool,
     ) -> PartitionsFeed {

@@ -25,8 +25,9 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::timeout;
+use troupe_base::change_signal::{ChangeListener, ChangeSignal};
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::{BucketId, NodeId, Partition, PartitionHash, ShardIndex, SortKey, WriterId};
@@ -64,7 +65,7 @@ struct ShardsInner {
     published: Vec<Arc<PublishedShard>>,
     /// The threads of the shards.
     arbiters: Vec<ArbiterHandle>,
-    status_changed: watch::Sender<()>,
+    status_changed: ChangeSignal,
     store: Arc<dyn Store>,
     lane: LaneHandle,
     peers: Peers,
@@ -147,7 +148,7 @@ impl Shards {
             lane: lane.clone(),
             peers: Arc::clone(&peers),
             pollers: Arc::default(),
-            status_changed: watch::Sender::default(),
+            status_changed: ChangeSignal::default(),
             next_poll: AtomicU64::new(0),
             change_logs: Arc::default(),
             may_vote,
@@ -809,7 +810,7 @@ impl Shards {
     }
 
     /// Signals whenever any shard publishes a new status.
-    pub fn status_changes(&self) -> watch::Receiver<()> {
+    pub fn status_changes(&self) -> ChangeListener {
         self.inner.status_changed.subscribe()
     }
 
@@ -817,8 +818,7 @@ impl Shards {
     pub async fn recovered(&self) {
         let mut changes = self.status_changes();
         while ShardIndex::all().any(|shard| self.status(shard).is_recovering()) {
-            // `self` holds a sender, so this cannot fail.
-            let _ = changes.changed().await;
+            changes.changed().await;
         }
     }
 

@@ -8,7 +8,8 @@ use smallvec::SmallVec;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
+use troupe_base::change_signal::ChangeSignal;
 use troupe_base::ids::WriterId;
 use troupe_causality::Context;
 
@@ -76,7 +77,7 @@ pub(super) struct Publisher {
     status: ReplicaStatus,
     register_revision: u64,
     /// Signals a change of the status. All shards of a node share the channel.
-    status_changed: watch::Sender<()>,
+    status_changed: ChangeSignal,
     /// Signals that the register has an open proposal. All shards of a node share it.
     proposal_accepted: Arc<Notify>,
 }
@@ -84,7 +85,7 @@ pub(super) struct Publisher {
 impl Publisher {
     pub(super) fn new(
         core: &ShardCore,
-        status_changed: watch::Sender<()>,
+        status_changed: ChangeSignal,
         proposal_accepted: Arc<Notify>,
     ) -> Publisher {
         let clock = Arc::new(PublishedClock::of(core.clock()));
@@ -135,7 +136,7 @@ impl Publisher {
         if self.status != core.status() {
             self.status = core.status();
             self.shared.status.store(Arc::new(self.status));
-            self.status_changed.send_replace(());
+            self.status_changed.notify();
         }
         if self.moment == clock.moment() && self.clock.writer == clock.writer() {
             self.clock

@@ -15,7 +15,6 @@ pub mod identity;
 mod jobs;
 mod known_peers;
 mod lane;
-mod last_time;
 mod metrics;
 mod new_cluster;
 mod operator;
@@ -36,13 +35,12 @@ use availability::Prober;
 use disk::Disk;
 use identity::Identity;
 use lane::Lane;
-use last_time::TimeSaver;
 use operator::OperatorService;
 use parts::{NodeParts, Sample};
 use rpc::Rpc;
 use servers::{Certificates, K2vPort, UnopenedPort};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -60,6 +58,7 @@ use troupe_base::machine::memory_limit_bytes;
 use troupe_base::wake::batch_wakes;
 use troupe_config::Config;
 use troupe_control::Control;
+use troupe_engine::last_time::{self, TimeSaver};
 use troupe_engine::{Engine, EngineSettings, EngineStores};
 use troupe_gateway::budget::memory_warning;
 use troupe_gateway::edge::ConnectionLimits;
@@ -174,7 +173,7 @@ impl Node {
         }
         let time_saver = TimeSaver::start(dir, clock);
         if last_restore_ms.is_none() {
-            finish_restore(&engine, dir.clone());
+            engine.finish_restore(dir.clone());
         }
 
         let stop = Stop::default();
@@ -438,20 +437,6 @@ fn engine_stores(dir: &Path, lane: &Lane, rpc: &Rpc) -> Result<EngineStores, Nod
         positions,
         incarnation,
     })
-}
-
-/// The restore is recorded last, so a node that stops before that begins again.
-fn finish_restore(engine: &Engine, dir: PathBuf) {
-    let Engine {
-        data_loss,
-        shards,
-        replicas,
-        ..
-    } = engine.clone();
-    actix_rt::spawn(replicas.distrust_revocations_during(async move {
-        data_loss.revoke_after_restore().await;
-        data_loss::record_restore(&dir, shards.change_logs().restored_at_ms());
-    }));
 }
 
 fn engine_settings(

@@ -9,7 +9,7 @@
 //! Each is a `metadata_dir` that a node can start with: the store, the node's key and time, and
 //! their checksums.
 
-use super::{identity, last_time};
+use super::identity;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
@@ -31,6 +31,7 @@ use troupe_base::limits::COPY_FREE_BYTES_MIN as FREE_BYTES_MIN;
 use troupe_base::whole_file::{create_dir, sync_dir};
 use troupe_base::{blocking, job};
 use troupe_config::{Bytes, SnapshotConfig};
+use troupe_engine::last_time;
 use troupe_integrity::checksums;
 use troupe_store::StoreError;
 use troupe_store::journalled::NodeStore;

@@ -14,19 +14,15 @@ pub use self::core::{
 
 use super::clock::{WallMs, monotonic_now, wall_now};
 use super::ids::NodeId;
+use super::process;
 use arc_swap::ArcSwap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
-
-/// The clock of the node that this process runs. Like the wall clock that it corrects, it is one
-/// for the process.
-static OF_PROCESS: OnceLock<ClusterClock> = OnceLock::new();
 
 /// The cluster's time. In a process that runs no node, it is the wall clock.
 pub fn cluster_time() -> ClusterTime {
-    OF_PROCESS
-        .get()
-        .map_or_else(|| wall_now().into(), ClusterClock::now)
+    process::with(|it| it.cluster_clock.get().map(ClusterClock::now))
+        .unwrap_or_else(|| wall_now().into())
 }
 
 /// [`ClusterTime::estimate`]. It may be far too early: see [`ClusterTime::current`].
@@ -64,7 +60,7 @@ impl ClusterClock {
 
     /// Makes this the clock behind [`cluster_time`], unless the process has one.
     pub fn install(&self) {
-        OF_PROCESS.get_or_init(|| self.clone());
+        process::with(|it| _ = it.cluster_clock.set(self.clone()));
     }
 
     pub fn now(&self) -> ClusterTime {

@@ -14,8 +14,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use troupe_base::blocking;
+use troupe_base::change_signal::{ChangeListener, ChangeSignal};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::MEMBERSHIP_INBOX_MAX;
 use troupe_base::whole_file::WholeFile;
@@ -102,7 +103,7 @@ impl OpenedIncarnation {
         let status = Arc::new(ArcSwap::from_pointee(status(&core)));
         let handle = IncarnationHandle {
             status,
-            status_changed: watch::Sender::default(),
+            status_changed: ChangeSignal::default(),
             events: sender,
         };
         OpenedIncarnation {
@@ -153,7 +154,7 @@ struct IncarnationActor {
     file: Option<WholeFile>,
     parts: IncarnationParts,
     status: Arc<ArcSwap<IncarnationStatus>>,
-    status_changed: watch::Sender<()>,
+    status_changed: ChangeSignal,
     /// The task that waits for the shards to recover.
     recovery: Option<SpawnHandle>,
 }
@@ -232,7 +233,7 @@ impl IncarnationActor {
         let now = status(&self.core);
         if **self.status.load() != now {
             self.status.store(Arc::new(now));
-            self.status_changed.send_replace(());
+            self.status_changed.notify();
         }
     }
 
@@ -316,7 +317,7 @@ pub struct IncarnationStatus {
 #[derive(Clone, Debug)]
 pub struct IncarnationHandle {
     pub(super) status: Arc<ArcSwap<IncarnationStatus>>,
-    status_changed: watch::Sender<()>,
+    status_changed: ChangeSignal,
     pub(super) events: mpsc::Sender<Event>,
 }
 
@@ -325,7 +326,7 @@ impl IncarnationHandle {
         self.status.load_full()
     }
 
-    pub fn status_changes(&self) -> watch::Receiver<()> {
+    pub fn status_changes(&self) -> ChangeListener {
         self.status_changed.subscribe()
     }
 

@@ -20,8 +20,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
+use troupe_base::change_signal::ChangeListener;
 use troupe_base::clock::{WallMs, monotonic_now};
 use troupe_base::ids::{NodeId, Partition, PartitionHash, SortKey};
 use troupe_base::limits::{PAGE_BYTES_MAX, WATCH_MARKER_RENEWAL_S, WATCH_PARTITIONS_AHEAD};
@@ -62,7 +62,7 @@ pub enum Stage {
 /// The changes of some partitions.
 pub struct PartitionsFeed {
     router: Arc<Router>,
-    layout_changes: watch::Receiver<()>,
+    layout_changes: ChangeListener,
     partitions: Vec<WatchedPartition>,
     /// Whether the client keeps its copy when its marker has expired, and is told which items still
     /// exist.
@@ -96,7 +96,7 @@ impl WatchedPartition {
     async fn begin(
         &mut self,
         router: &Arc<Router>,
-        layout_changes: &watch::Receiver<()>,
+        layout_changes: &ChangeListener,
         prunes: bool,
         bytes_max: usize,
     ) -> Result<(), ReadError> {
@@ -176,7 +176,7 @@ impl PartitionsFeed {
     /// Continues each partition from its position. `layout_changes` signals each new layout.
     pub fn new(
         router: Arc<Router>,
-        layout_changes: watch::Receiver<()>,
+        layout_changes: ChangeListener,
         partitions: impl IntoIterator<Item = (Partition, PartitionPosition)>,
         prunes: bool,
     ) -> PartitionsFeed {

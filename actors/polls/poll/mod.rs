@@ -6,7 +6,7 @@ mod tests;
 
 use self::core::Event;
 use std::sync::Arc;
-use tokio::sync::watch;
+use troupe_base::change_signal::ChangeListener;
 use troupe_base::ids::NodeId;
 use troupe_quorum::ReadError;
 use troupe_quorum::router::Router;
@@ -18,14 +18,14 @@ pub struct ReadSetSubscription {
     router: Arc<Router>,
     subscription: QuorumSubscription,
     read_set: Arc<[NodeId]>,
-    layout_changes: watch::Receiver<()>,
+    layout_changes: ChangeListener,
 }
 
 impl ReadSetSubscription {
     /// Subscribes at a read quorum. `layout_changes` signals each new layout.
     pub async fn new(
         router: &Arc<Router>,
-        layout_changes: watch::Receiver<()>,
+        layout_changes: ChangeListener,
         watched: &Watched,
     ) -> Result<ReadSetSubscription, ReadError> {
         let read_set = read_set_of(router, watched);
@@ -51,9 +51,7 @@ impl ReadSetSubscription {
         }
         let moved = async {
             while read_set_of(router, watched) == self.read_set {
-                if self.layout_changes.changed().await.is_err() {
-                    std::future::pending::<()>().await;
-                }
+                self.layout_changes.changed().await;
             }
         };
         tokio::select! {

@@ -268,7 +268,8 @@ impl ChangesRead {
                     return self.read(keys, lists, upto);
                 }
                 read.upto = read.upto.or(upto);
-                if self.has_missed(&read, &lists) && !self.seen.is_lasting() {
+                let may_expire = !self.seen.is_lasting() || is_on(Mutation::LastingMarkerExpires);
+                if self.has_missed(&read, &lists) && may_expire {
                     return vec![Effect::Expired];
                 }
                 let candidates = self.seen_of(&read, &lists);

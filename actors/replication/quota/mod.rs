@@ -210,7 +210,8 @@ impl TrackedScope {
     }
 
     fn now_ms(&self) -> u64 {
-        u64::try_from(self.created.elapsed().as_millis()).unwrap_or(u64::MAX)
+        let age = monotonic_now().saturating_duration_since(self.created);
+        u64::try_from(age.as_millis()).unwrap_or(u64::MAX)
     }
 
     fn count_in_background(self: &Arc<Self>, router: &Arc<Router>) {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Context;
 use std::time::Duration;
-use tokio::sync::watch;
+use troupe_base::change_signal::ChangeSignal;
 use troupe_base::format::FormatRange;
 use troupe_base::lock;
 use troupe_base::wake::wake_soon;
@@ -20,7 +20,8 @@ pub(super) struct LinkHandle {
     outbox: Mutex<Outbox<OnOutcome>>,
     waker: Arc<AtomicWaker>,
     signals: [AtomicBool; 3],
-    probes: watch::Sender<Probes>,
+    probes: Mutex<Probes>,
+    probes_changed: ChangeSignal,
 }
 
 pub(super) enum LinkSignal {
@@ -52,38 +53,43 @@ impl LinkHandle {
             outbox,
             waker: Arc::default(),
             signals: Default::default(),
-            probes: watch::Sender::default(),
+            probes: Mutex::default(),
+            probes_changed: ChangeSignal::default(),
         }
     }
 
     /// Whether the peer's process answers a new ping within `timeout`.
     pub(super) async fn is_answered_within(&self, timeout: Duration) -> bool {
-        let mut probes = self.probes.subscribe();
-        let mut number = 0;
-        self.probes.send_modify(|probes| {
+        let mut changes = self.probes_changed.subscribe();
+        let number = {
+            let mut probes = lock(&self.probes);
             probes.asked += 1;
-            number = probes.asked;
-        });
+            probes.asked
+        };
         self.waker.wake();
-        let settled = probes.wait_for(|probes| probes.answered >= number || probes.is_over);
-        let settled = tokio::time::timeout(timeout, settled).await;
-        settled.is_ok_and(|probes| probes.is_ok_and(|probes| probes.answered >= number))
+
+        let is_answered = || lock(&self.probes).answered >= number;
+        let settled = changes.wait_for(|| is_answered() || lock(&self.probes).is_over);
+        tokio::time::timeout(timeout, settled).await.is_ok() && is_answered()
     }
 
     /// Records that the link has ended, which fails all probes.
     pub(super) fn mark_closed(&self) {
-        self.probes.send_modify(|probes| probes.is_over = true);
+        lock(&self.probes).is_over = true;
+        self.probes_changed.notify();
     }
 
     /// The number of the newest probe by [`LinkHandle::is_answered_within`], or 0 before the first.
     pub(super) fn newest_probe(&self) -> u64 {
-        self.probes.borrow().asked
+        lock(&self.probes).asked
     }
 
     /// Records that the probes up to `number` are answered.
     pub(super) fn probe_answered(&self, number: u64) {
-        self.probes
-            .send_modify(|probes| probes.answered = number.max(probes.answered));
+        let mut probes = lock(&self.probes);
+        probes.answered = number.max(probes.answered);
+        drop(probes);
+        self.probes_changed.notify();
     }
 
     pub(super) fn serial(&self) -> u64 {

@@ -4,6 +4,7 @@ use super::buffers::{Incoming, Unsent};
 use super::handle::LinkHandle;
 use super::hub::Hub;
 use super::link::{LinkSocket, LinkTask};
+use super::network::{PeerSocket, SocketDialer};
 use super::tls::Tls;
 use crate::frame::{self, Head, Read};
 use crate::hello::{ConnectionSide, Goodbye, HANDSHAKE_VERSION, Hello};
@@ -14,10 +15,8 @@ use futures_util::stream::FuturesUnordered;
 use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
-use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 use troupe_base::blocking;
 use troupe_base::clock;
@@ -71,6 +70,7 @@ pub(super) struct Handshake {
     hub: Arc<Hub>,
     services: Services,
     tls: Tls,
+    dialer: Arc<dyn SocketDialer>,
 }
 
 /// An accepted connection whose dialer has proven that it knows the cluster's secret.
@@ -92,8 +92,22 @@ impl ProvenConnection {
 }
 
 impl Handshake {
-    pub(super) fn new(hub: Arc<Hub>, services: Services, tls: Tls) -> Handshake {
-        Handshake { hub, services, tls }
+    pub(super) fn new(
+        hub: Arc<Hub>,
+        services: Services,
+        tls: Tls,
+        dialer: Arc<dyn SocketDialer>,
+    ) -> Handshake {
+        Handshake {
+            hub,
+            services,
+            tls,
+            dialer,
+        }
+    }
+
+    pub(super) fn jitter(&self) -> u32 {
+        self.dialer.jitter()
     }
 
     pub(super) fn hub(&self) -> &Arc<Hub> {
@@ -108,9 +122,9 @@ impl Handshake {
         let first = dial.failures as usize % addrs.len().max(1);
         addrs.rotate_left(first);
         in_time(async {
-            let tcp = connect(addrs).await?;
-            minimise_delay(&tcp)?;
-            let there = tcp.peer_addr()?.ip();
+            let tcp = connect(&*self.dialer, addrs).await?;
+            tcp.minimise_delay()?;
+            let there = tcp.remote_addr()?.ip();
             let (stream, peer, session) = self.tls.handshake(ConnectionSide::Dialer, tcp).await?;
             if dial.expects.is_some_and(|expected| expected != peer) {
                 return Err(HandshakeError::OtherNode(peer));
@@ -174,9 +188,12 @@ impl Handshake {
     }
 
     /// Does the work that an unauthenticated client can cause: TLS, and the check of the proof.
-    pub(super) async fn verify(&self, tcp: TcpStream) -> Result<ProvenConnection, HandshakeError> {
-        minimise_delay(&tcp)?;
-        let from = tcp.peer_addr()?;
+    pub(super) async fn verify(
+        &self,
+        tcp: Box<dyn PeerSocket>,
+    ) -> Result<ProvenConnection, HandshakeError> {
+        tcp.minimise_delay()?;
+        let from = tcp.remote_addr()?;
         let (stream, peer, session) = self.tls.handshake(ConnectionSide::Listener, tcp).await?;
         let mut opened = TlsSession {
             stream,
@@ -222,7 +239,7 @@ impl Handshake {
         } = proven;
         let there = from.ip();
         self.check_not_reverted(peer, &hello)?;
-        opened.move_to_this_thread()?;
+        opened.stream.get_mut().0.move_to_this_thread()?;
         in_time(async {
             if peer == self.hub.own() || self.hub.rival(peer, hello.run).is_some() {
                 // The hello may have been queued since before its sender died.
@@ -349,19 +366,11 @@ impl Handshake {
 
 /// A TLS session before both hellos.
 struct TlsSession {
-    stream: TlsStream<TcpStream>,
+    stream: TlsStream<Box<dyn PeerSocket>>,
     incoming: Incoming,
 }
 
 impl TlsSession {
-    /// Registers the socket with the current runtime. Otherwise the thread that accepted it would
-    /// deliver all of its events.
-    fn move_to_this_thread(&mut self) -> io::Result<()> {
-        let (tcp, _) = self.stream.get_mut();
-        *tcp = TcpStream::from_std(tcp.as_fd().try_clone_to_owned()?.into())?;
-        Ok(())
-    }
-
     async fn send(&mut self, head: &Head) -> io::Result<()> {
         let mut unsent = Unsent::default();
         frame::write(unsent.next(), HANDSHAKE_VERSION, head, b"");
@@ -430,15 +439,6 @@ pub(super) async fn in_time<T>(
     outcome.unwrap_or(Err(HandshakeError::TooSlow))
 }
 
-/// Keeps short messages from waiting in the socket, for more bytes or behind long messages.
-fn minimise_delay(tcp: &TcpStream) -> io::Result<()> {
-    // Some sandboxes lack the option. Links work without it.
-    #[cfg(target_os = "linux")]
-    let _ = socket2::SockRef::from(tcp)
-        .set_tcp_notsent_lowat(troupe_base::limits::SOCKET_UNSENT_BYTES_MAX);
-    tcp.set_nodelay(true)
-}
-
 /// Resolves `host:port`. A lookup may take seconds, so it runs on a thread of its own.
 async fn resolve(addr: &str) -> io::Result<Vec<SocketAddr>> {
     if let Ok(addr) = addr.parse() {
@@ -451,7 +451,10 @@ async fn resolve(addr: &str) -> io::Result<Vec<SocketAddr>> {
 
 /// Connects to whichever of `addrs` accepts first. Each has a head start over the next, as in
 /// RFC 8305.
-async fn connect(addrs: Vec<SocketAddr>) -> Result<TcpStream, HandshakeError> {
+async fn connect(
+    dialer: &dyn SocketDialer,
+    addrs: Vec<SocketAddr>,
+) -> Result<Box<dyn PeerSocket>, HandshakeError> {
     // The last one must still have time for its handshake.
     let head_start_ms =
         DIAL_HEAD_START_MS.min(HANDSHAKE_MS_MAX.div_ceil(2 * addrs.len().max(1) as u64));
@@ -459,7 +462,7 @@ async fn connect(addrs: Vec<SocketAddr>) -> Result<TcpStream, HandshakeError> {
     let mut connecting = FuturesUnordered::new();
     let mut failure = HandshakeError::NoHost;
     loop {
-        connecting.extend(addrs.next().map(TcpStream::connect));
+        connecting.extend(addrs.next().map(|addr| dialer.connect(addr)));
         match tokio::time::timeout(Duration::from_millis(head_start_ms), connecting.next()).await {
             Ok(Some(Ok(tcp))) => return Ok(tcp),
             Ok(Some(Err(error))) => failure = error.into(),
@@ -472,7 +475,9 @@ async fn connect(addrs: Vec<SocketAddr>) -> Result<TcpStream, HandshakeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tcp::network::SystemDialer;
     use socket2::{Domain, Socket, Type};
+    use tokio::net::TcpStream;
 
     #[tokio::test]
     async fn a_name_is_reached_although_its_first_addresses_drop_packets() {
@@ -485,15 +490,17 @@ mod tests {
         let _waiting = TcpStream::connect(dead).await.unwrap();
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let live = listener.local_addr().unwrap();
-        let tcp = in_time(connect(vec![dead, dead, live])).await.unwrap();
-        assert_eq!(tcp.peer_addr().unwrap(), live);
+        let tcp = in_time(connect(&SystemDialer, vec![dead, dead, live]))
+            .await
+            .unwrap();
+        assert_eq!(tcp.remote_addr().unwrap(), live);
         drop(listener);
         assert!(matches!(
-            connect(vec![live]).await,
+            connect(&SystemDialer, vec![live]).await,
             Err(HandshakeError::Io(_))
         ));
         assert!(matches!(
-            connect(Vec::new()).await,
+            connect(&SystemDialer, Vec::new()).await,
             Err(HandshakeError::NoHost)
         ));
     }

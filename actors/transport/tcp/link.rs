@@ -4,6 +4,7 @@
 use super::buffers::{Incoming, Unsent};
 use super::handle::{LinkHandle, LinkSignal};
 use super::hub::Hub;
+use super::network::PeerSocket;
 use crate::connection::{Effect, LATE, LinkError, LinkProtocol, not_understood};
 use crate::frame::{self, Head, Read};
 use crate::hello::{Goodbye, agree};
@@ -20,7 +21,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
 use tokio_rustls::TlsStream;
 use troupe_base::clock;
@@ -46,7 +46,7 @@ pub(super) enum LinkEnd {
 
 /// A connection after its handshake, with the bytes that the handshake left in its buffers.
 pub(super) struct LinkSocket {
-    pub(super) stream: TlsStream<TcpStream>,
+    pub(super) stream: TlsStream<Box<dyn PeerSocket>>,
     pub(super) incoming: Incoming,
     pub(super) unsent: Unsent,
 }
@@ -57,7 +57,7 @@ pub(super) struct LinkTask {
     peer: NodeId,
     link: Link,
     handle: Arc<LinkHandle>,
-    stream: TlsStream<TcpStream>,
+    stream: TlsStream<Box<dyn PeerSocket>>,
     connection: LinkProtocol<OnOutcome>,
     incoming: Incoming,
     unsent: Unsent,

@@ -14,12 +14,14 @@ mod handle;
 mod handshake;
 mod hub;
 mod link;
+mod network;
 mod run;
 #[cfg(test)]
 mod tests;
 mod tls;
 
 pub use hub::Traffic;
+pub use network::{PeerSocket, SocketDialer};
 
 use super::outbox::OutgoingMessage;
 use super::{
@@ -29,6 +31,7 @@ use super::{
 use bytes::Bytes;
 use handshake::Handshake;
 use hub::Hub;
+use network::SystemDialer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
 use std::str::FromStr;
@@ -96,8 +99,9 @@ pub struct KnownPeers {
 /// The links of one node.
 pub struct Tcp {
     hub: Arc<Hub>,
+    tls: Tls,
     /// Held until the transport starts.
-    port: Mutex<Option<(Tls, TcpListener)>>,
+    port: Mutex<Option<TcpListener>>,
     stopped: watch::Sender<bool>,
 }
 
@@ -108,11 +112,20 @@ impl Tcp {
     /// [`TcpError`] if the key or the listener is unusable.
     pub fn new(options: TcpOptions, listener: TcpListener) -> Result<Arc<Tcp>, TcpError> {
         listener.set_nonblocking(true)?;
-        let tls = Tls::new(options.node, &options.key)?;
-        let port = Mutex::new(Some((tls, listener)));
+        let tcp = Tcp::without_port(options)?;
+        *lock(&tcp.port) = Some(listener);
+        Ok(tcp)
+    }
+
+    /// Creates a transport for [`Tcp::start_over`].
+    ///
+    /// # Errors
+    /// [`TcpError`] if the key is unusable.
+    pub fn without_port(options: TcpOptions) -> Result<Arc<Tcp>, TcpError> {
         Ok(Arc::new(Tcp {
+            tls: Tls::new(options.node, &options.key)?,
             hub: Arc::new(Hub::new(options)),
-            port,
+            port: Mutex::default(),
             stopped: watch::Sender::new(true),
         }))
     }
@@ -124,19 +137,49 @@ impl Tcp {
     /// If a thread cannot be started.
     pub fn start(self: &Arc<Self>, services: Services) -> io::Result<()> {
         let port = lock(&self.port).take();
-        let Some((tls, listener)) = port else {
+        let Some(listener) = port else {
             return Ok(());
         };
-        let handshake = Handshake::new(Arc::clone(&self.hub), services, tls);
-        self.stopped.send_replace(false);
-        let stopped = Arc::new(Stopped(Arc::clone(self)));
+        let (handshake, stopped) = self.begin(services, Arc::new(SystemDialer));
         let (hand_over, proven) = mpsc::channel(1);
         spawn_thread(
             "handshakes",
             Arc::clone(&stopped),
             run::accept_links(handshake.clone(), listener, hand_over),
         )?;
-        spawn_thread("transport", stopped, run::run(handshake, proven))
+        spawn_thread(
+            "transport",
+            stopped,
+            run::run_on_own_thread(handshake, proven),
+        )
+    }
+
+    /// Like [`Tcp::start`], but on the current runtime, and over the caller's sockets: those that
+    /// `dialer` opens, and those that were `accepted`. The simulator calls it, once.
+    pub fn start_over(
+        self: &Arc<Self>,
+        services: Services,
+        dialer: Arc<dyn SocketDialer>,
+        accepted: mpsc::Receiver<Box<dyn PeerSocket>>,
+    ) {
+        let (handshake, stopped) = self.begin(services, dialer);
+        let (hand_over, proven) = mpsc::channel(1);
+        tokio::spawn(run::verify_all(handshake.clone(), accepted, hand_over));
+        tokio::spawn(async move {
+            run::run(handshake, proven).await;
+            drop(stopped);
+        });
+    }
+
+    /// The transport counts as running until the second result is dropped.
+    fn begin(
+        self: &Arc<Self>,
+        services: Services,
+        dialer: Arc<dyn SocketDialer>,
+    ) -> (Handshake, Arc<Stopped>) {
+        self.stopped.send_replace(false);
+        let handshake = Handshake::new(Arc::clone(&self.hub), services, self.tls.clone(), dialer);
+        (handshake, Arc::new(Stopped(Arc::clone(self))))
     }
 
     /// Connects to a peer and stays connected, also to one that was removed. Returns once there is

@@ -2,11 +2,11 @@
 
 use super::handshake::{Handshake, HandshakeError, ProvenConnection, in_time};
 use super::link::{LinkEnd, LinkTask};
+use super::network::{PeerSocket, jitter};
 use crate::Link;
 use crate::hello::Goodbye;
 use crate::roster::{Dial, DialError};
 use futures_util::{StreamExt, stream};
-use rand::Rng;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -26,11 +26,16 @@ use troupe_base::wake::batch_wakes;
 /// How long a stopping node waits for its peers to read their answers.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// [`run`], on a thread that does nothing else.
+pub(super) async fn run_on_own_thread(handshake: Handshake, proven: Receiver<ProvenConnection>) {
+    tokio::spawn(batch_wakes());
+    tokio::spawn(take_turns());
+    run(handshake, proven).await;
+}
+
 /// Runs until the node stops.
 pub(super) async fn run(handshake: Handshake, proven: Receiver<ProvenConnection>) {
     let hub = Arc::clone(handshake.hub());
-    tokio::spawn(batch_wakes());
-    tokio::spawn(take_turns());
     let listening = tokio::spawn(answer_all(handshake.clone(), proven));
     let mut stopping = hub.subscribe_stopping();
     while !hub.is_stopping() {
@@ -41,6 +46,7 @@ pub(super) async fn run(handshake: Handshake, proven: Receiver<ProvenConnection>
         }
         let pause = hub.roster().until_due(now);
         tokio::select! {
+            biased;
             () = tokio::time::sleep(pause) => {}
             () = hub.dial_wanted() => {}
             // An error means that the transport was dropped.
@@ -85,7 +91,7 @@ async fn dial_and_run(handshake: Handshake, dial: Dial) {
                 goodbye,
                 is_from_node,
             };
-            let is_new = hub.roster().failed(now, &dial, problem, jitter());
+            let is_new = hub.roster().failed(now, &dial, problem, handshake.jitter());
             hub.changed();
             let level = if is_new {
                 log::Level::Warn
@@ -157,14 +163,6 @@ async fn run_link(task: LinkTask) {
     }
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "nodes that fail together must not retry together, and strangers must not predict evictions"
-)]
-pub(super) fn jitter() -> u32 {
-    rand::rng().next_u32()
-}
-
 // The thread `handshakes`: accepts connections, and hands those that prove the secret to the
 // transport's thread.
 //
@@ -196,6 +194,23 @@ pub(super) async fn accept_links(
     tokio::select! {
         () = acceptor.hand_over.closed() => {}
         () = acceptor.accept_all(listener) => {}
+    }
+}
+
+/// Like [`accept_links`] for connections that were accepted elsewhere, and without its limits.
+pub(super) async fn verify_all(
+    handshake: Handshake,
+    mut accepted: Receiver<Box<dyn PeerSocket>>,
+    hand_over: Sender<ProvenConnection>,
+) {
+    while let Some(socket) = accepted.recv().await {
+        let handshake = handshake.clone();
+        let hand_over = hand_over.clone();
+        tokio::spawn(async move {
+            if let Ok(proven) = in_time(handshake.verify(socket)).await {
+                drop(hand_over.send(proven).await);
+            }
+        });
     }
 }
 
@@ -249,7 +264,7 @@ impl HandshakeAcceptor {
             }
             unproven.is_silent.store(false, Ordering::Relaxed);
             self.turns.lock().await.tick().await;
-            self.handshake.verify(tcp).await
+            self.handshake.verify(Box::new(tcp)).await
         });
         match verified.await {
             // Without a receiver the node is stopping.

@@ -22,7 +22,7 @@ use rustls::{
 use std::io;
 use std::ops::Deref;
 use std::sync::Arc;
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use troupe_base::ids::NodeId;
 
@@ -89,11 +89,11 @@ impl Tls {
 
     /// Runs the TLS handshake. Returns the stream, the peer's id, and the exported keying material
     /// for proofs.
-    pub(super) async fn handshake(
+    pub(super) async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         side: ConnectionSide,
-        tcp: TcpStream,
-    ) -> io::Result<(TlsStream<TcpStream>, NodeId, [u8; 32])> {
+        tcp: S,
+    ) -> io::Result<(TlsStream<S>, NodeId, [u8; 32])> {
         match side {
             ConnectionSide::Dialer => {
                 // The name is not checked: a node is identified by its key.

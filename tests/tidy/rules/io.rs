@@ -51,6 +51,10 @@ const ADDITIONS: &[(&str, &str)] = &[
         "actors/base/blocking.rs",
         "threads for what would hold up those of the actors",
     ),
+    (
+        "actors/engine/last_time.rs",
+        "the file with the time of the last run",
+    ),
     ("actors/store/readers.rs", "threads that wait for the disk"),
     (
         "actors/base/machine.rs",

@@ -5,8 +5,8 @@ use super::oracle::{Items, Key, Oracle, set};
 use super::{PREFIX, Run};
 use std::cell::RefCell;
 use std::time::Duration;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
+use troupe_base::change_signal::ChangeListener;
 use troupe_polls::feed::{Feed, FeedEvent, PartitionPositions, PartitionsFeed};
 use troupe_replication::Replicas;
 use troupe_test_engines::{BUCKET, partition, texts};
@@ -98,7 +98,11 @@ pub(crate) fn list_feed(
             marker.map(|(_, marker)| marker.clone()).unwrap_or_default(),
         )
     };
-    replicas.partitions_feed(watch::channel(()).1, keys.iter().map(with_marker), prunes)
+    replicas.partitions_feed(
+        ChangeListener::default(),
+        keys.iter().map(with_marker),
+        prunes,
+    )
 }
 
 impl Run {

@@ -18,13 +18,13 @@ use troupe_base::cluster_time::{ClusterClock, SavedTime};
 use troupe_base::limits::CLOCK_SAVE_INTERVAL_MS;
 use troupe_base::whole_file::WholeFile;
 
-pub(super) const FILE: &str = "last-time";
+pub const FILE: &str = "last-time";
 
 /// How often the saver looks for a jump of the clock.
 const CHECK_INTERVAL_MS: u64 = 1000;
 
 /// The node's clock, which knows when the node last ran.
-pub(super) fn resumed_clock(metadata_dir: &Path) -> ClusterClock {
+pub fn resumed_clock(metadata_dir: &Path) -> ClusterClock {
     let clock = ClusterClock::start();
     if let Some(saved) = read(metadata_dir) {
         clock.resume(saved);
@@ -34,13 +34,13 @@ pub(super) fn resumed_clock(metadata_dir: &Path) -> ClusterClock {
 }
 
 /// Saves the time now, every [`CLOCK_SAVE_INTERVAL_MS`], after a jump, and when it is stopped.
-pub(super) struct TimeSaver {
+pub struct TimeSaver {
     stop: oneshot::Sender<()>,
     task: JoinHandle<()>,
 }
 
 impl TimeSaver {
-    pub(super) fn start(metadata_dir: &Path, clock: ClusterClock) -> TimeSaver {
+    pub fn start(metadata_dir: &Path, clock: ClusterClock) -> TimeSaver {
         let file = WholeFile::new(metadata_dir, FILE);
         let (stop, mut stopped) = oneshot::channel();
         let task = actix_rt::spawn(async move {
@@ -64,7 +64,7 @@ impl TimeSaver {
         TimeSaver { stop, task }
     }
 
-    pub(super) async fn stop(self) {
+    pub async fn stop(self) {
         drop(self.stop);
         // An error means a panic, which was reported.
         let _ = self.task.await;

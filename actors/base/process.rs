@@ -1,0 +1,42 @@
+//! What a process has only once. The simulator runs several nodes on one thread, and gives each a
+//! [`ProcessState`] of its own.
+
+use crate::clock::LeaseClock;
+use crate::cluster_time::ClusterClock;
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::{LazyLock, OnceLock};
+
+/// The clocks that any code may read without a handle.
+#[derive(Debug, Default)]
+pub struct ProcessState {
+    pub(crate) lease_clock: OnceLock<LeaseClock>,
+    /// Set if the process runs a node.
+    pub(crate) cluster_clock: OnceLock<ClusterClock>,
+}
+
+static REAL: LazyLock<ProcessState> = LazyLock::new(ProcessState::default);
+
+thread_local! {
+    static SIMULATED: RefCell<Option<Rc<ProcessState>>> = const { RefCell::new(None) };
+}
+
+/// Makes this thread a part of the process with `state`, until the next call.
+/// [Blocking jobs](crate::blocking) then run on this thread too. Without debug assertions it has no
+/// effect.
+pub fn simulate(state: Rc<ProcessState>) {
+    SIMULATED.set(Some(state));
+}
+
+pub(crate) fn is_simulated() -> bool {
+    cfg!(debug_assertions) && SIMULATED.with_borrow(Option::is_some)
+}
+
+pub(crate) fn with<T>(read: impl FnOnce(&ProcessState) -> T) -> T {
+    if cfg!(debug_assertions)
+        && let Some(state) = SIMULATED.with_borrow(Option::clone)
+    {
+        return read(&state);
+    }
+    read(&REAL)
+}
