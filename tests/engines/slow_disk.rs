@@ -48,7 +48,7 @@ impl Gate {
 
 impl SlowDisk {
     /// Returns the switch, and the address to use in place of `lane`.
-    pub(crate) fn before(lane: Recipient<PersistAll>) -> (SlowDisk, Recipient<PersistAll>) {
+    pub fn before(lane: Recipient<PersistAll>) -> (SlowDisk, Recipient<PersistAll>) {
         let disk = SlowDisk::default();
         let gate = Gate::create(|context| {
             context.set_mailbox_capacity(LANE_BATCHES_MAX);

@@ -3,6 +3,7 @@
 //! | module | replaces |
 //! |---|---|
 //! | [`store`] | the journal's file and LMDB |
+//! | [`disk`] | the same, with faults |
 //! | [`gossip`] | the sockets and timers of membership cores |
 //! | [`layouts`] | an operator who applies layouts |
 //! | [`network`] | the sockets between nodes |
@@ -14,10 +15,12 @@
 //! [`model`] makes writes and knows what a store must hold after them. [`effort`] decides how much
 //! an open-ended test tries.
 
+pub mod disk;
 pub mod effort;
 pub mod gossip;
 pub mod layouts;
 pub mod model;
 pub mod network;
 pub mod no_peers;
+pub mod random;
 pub mod store;

@@ -3,7 +3,6 @@
 
 use crate::conditional::{Leading, operation};
 use crate::queues::{GAP_MAX, simulate};
-use crate::seeded::seeds;
 use futures_util::future::{join, join_all};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -16,6 +15,7 @@ use troupe_causality::Value;
 use troupe_quorum::message::transaction::ItemAction;
 use troupe_shard::WriteError;
 use troupe_test_engines::{Cluster, partition};
+use troupe_test_kit::effort::seeds;
 use troupe_test_kit::effort::tried;
 
 /// Longer than two probations, if the second one were not prolonged.

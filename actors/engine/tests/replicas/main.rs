@@ -18,7 +18,6 @@ mod queues;
 mod quotas;
 mod ranges;
 mod revocations;
-mod seeded;
 mod transactions;
 mod watches;
 mod writes;

@@ -3,7 +3,6 @@
 //! waits long).
 
 use crate::conditional::{Leading, transaction, write_if};
-use crate::seeded::seeds;
 use futures_util::future::{join, join_all, join3};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -19,6 +18,7 @@ use troupe_quorum::range_read::tombstone;
 use troupe_shard::{Condition, ShardLimits, WriteError, WritePlan};
 use troupe_store::range::KeyRange;
 use troupe_test_engines::{Cluster, partition, with_paused_time};
+use troupe_test_kit::effort::seeds;
 use troupe_test_kit::effort::tried;
 use troupe_test_kit::layouts::held_by;
 

@@ -1,6 +1,5 @@
 //! Users' revocations and the nodes' caches of them, in stories and under seeded faults.
 
-use crate::seeded::seeds;
 use futures_util::future::{join, join_all};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -14,6 +13,7 @@ use troupe_base::mutation::{Mutation, turn_on};
 use troupe_control::{Command, KeyId, Limits, Revocation, SecretKey};
 use troupe_replication::UserRevocations;
 use troupe_test_engines::{BUCKET, Cluster, until, with_cluster, with_paused_time};
+use troupe_test_kit::effort::seeds;
 
 const KEY: KeyId = KeyId::from_random([7; 12]);
 const CUT_OFF_AFTER: Duration = Duration::from_millis(CUT_OFF_AFTER_MS);

@@ -15,9 +15,7 @@ mod deleted_runs;
 mod disk;
 mod expiry;
 mod follower;
-mod fuse;
 mod invariants;
-mod journal;
 mod keyspace;
 mod ledger;
 mod limits;
@@ -26,16 +24,13 @@ mod mailbox;
 mod minimise;
 mod mutations;
 mod oracle;
-mod random;
 mod replay;
 mod scheduler;
 mod shape;
 mod simulation;
-mod space;
 mod standing;
 mod token;
 mod trace;
-mod tree;
 
 use coverage::Coverage;
 use minimise::minimise;
@@ -51,7 +46,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use troupe_base::clock::{monotonic_now, wall_now};
 use troupe_base::mutation::Mutation;
+use troupe_test_kit::disk::{fuse, journal, space, tree};
 use troupe_test_kit::effort::tried;
+use troupe_test_kit::random;
 
 /// The number of fixed seeds in a whole and in a short test run. A run of a cluster takes longer
 /// than a run of one node.

@@ -8,7 +8,6 @@ mod oracle;
 mod returning;
 
 use crate::queues::simulate;
-use crate::seeded::seeds;
 use faults::Trouble;
 use follower::{Follower, Scope};
 use futures_util::future::{join, join_all, join3};
@@ -23,6 +22,7 @@ use troupe_base::mutation::Mutation;
 use troupe_causality::{Context, Value};
 use troupe_polls::feed::{BucketPosition, Feed, FeedEvent};
 use troupe_test_engines::{BUCKET, Cluster, texts};
+use troupe_test_kit::effort::seeds;
 use troupe_test_kit::effort::tried;
 
 /// The seeds of each trouble, unless `TROUPE_SIM_SHELL_SEEDS` names another number.

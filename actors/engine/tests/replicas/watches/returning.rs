@@ -369,7 +369,7 @@ fn is_whole_at_every_ready(seed: u64, mutation: Option<Mutation>) -> bool {
 #[test]
 #[ignore = "slow: run `.ci/run`"]
 fn a_device_that_is_cut_off_at_random_is_whole_at_every_ready() {
-    for seed in 0..crate::seeded::seeds(8) {
+    for seed in 0..troupe_test_kit::effort::seeds(8) {
         assert!(is_whole_at_every_ready(seed, None), "seed {seed}");
     }
     assert!((0..8).any(|seed| !is_whole_at_every_ready(

@@ -1,6 +1,6 @@
 //! The journal's file, with the sectors that are durable and those that a power cut may lose.
 
-use crate::fuse::{Done, Fuse, failed};
+use super::fuse::{Done, Fuse, failed};
 use crate::random::Random;
 use std::collections::BTreeMap;
 use std::io;
@@ -11,7 +11,7 @@ type Sector = [u8; SECTOR_BYTES];
 
 /// The contents of the file after its header page.
 #[derive(Clone, Debug)]
-pub(crate) struct Records {
+pub struct Records {
     /// What a reader sees.
     written: Vec<Sector>,
     /// The durable contents of the sectors that were written since the last sync.
@@ -19,7 +19,7 @@ pub(crate) struct Records {
 }
 
 impl Records {
-    pub(crate) fn none(header: JournalHeader) -> Records {
+    pub fn none(header: JournalHeader) -> Records {
         let sectors = header.capacity as usize / SECTOR_BYTES;
         Records {
             written: vec![[0; SECTOR_BYTES]; sectors],
@@ -30,13 +30,13 @@ impl Records {
 
 /// The file. Clones are the same file.
 #[derive(Clone, Debug)]
-pub(crate) struct DiskJournal {
+pub struct DiskJournal {
     records: Arc<Mutex<Records>>,
     fuse: Arc<Fuse>,
 }
 
 impl DiskJournal {
-    pub(crate) fn new(records: Records, fuse: Arc<Fuse>) -> DiskJournal {
+    pub fn new(records: Records, fuse: Arc<Fuse>) -> DiskJournal {
         DiskJournal {
             records: Arc::new(Mutex::new(records)),
             fuse,
@@ -44,7 +44,7 @@ impl DiskJournal {
     }
 
     /// The contents that a backup of the file reads.
-    pub(crate) fn read(&self) -> Records {
+    pub fn read(&self) -> Records {
         Records {
             written: self.lock().written.clone(),
             unsynced: BTreeMap::new(),
@@ -53,16 +53,16 @@ impl DiskJournal {
 
     /// The synced and unsynced contents, which the operating system keeps when the process is
     /// killed.
-    pub(crate) fn left(&self) -> Records {
+    pub fn left(&self) -> Records {
         self.lock().clone()
     }
 
-    pub(crate) fn is_synced(&self) -> bool {
+    pub fn is_synced(&self) -> bool {
         self.lock().unsynced.is_empty()
     }
 
     /// Cuts the power: a random subset of the unsynced sectors is lost. Returns how many.
-    pub(crate) fn cut_power(&self, random: &mut Random) -> u64 {
+    pub fn cut_power(&self, random: &mut Random) -> u64 {
         let mut records = self.lock();
         let lost_percent = *random.pick(&[0, 25, 50, 75, 100]);
         let mut lost = 0;

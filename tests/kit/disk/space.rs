@@ -3,18 +3,18 @@
 use troupe_store::CommitError;
 
 /// Bytes that only writes that do not grow may use. One deletion writes less.
-pub(crate) const RESERVE_BYTES: u64 = 256;
+pub const RESERVE_BYTES: u64 = 256;
 
 /// How large the environment may become.
 #[derive(Clone, Debug)]
-pub(crate) struct Space {
+pub struct Space {
     bytes_max: u64,
     /// The error of a commit that does not fit.
     shortage: CommitError,
 }
 
 impl Space {
-    pub(crate) fn plenty() -> Space {
+    pub fn plenty() -> Space {
         Space {
             bytes_max: u64::MAX,
             shortage: CommitError::DiskFull,
@@ -22,7 +22,7 @@ impl Space {
     }
 
     /// As much as an environment of `used` bytes needs, and `left` bytes beyond the reserve.
-    pub(crate) fn of(used: u64, left: u64, is_map: bool) -> Space {
+    pub fn of(used: u64, left: u64, is_map: bool) -> Space {
         let shortage = if is_map {
             CommitError::MapFull
         } else {
@@ -35,7 +35,7 @@ impl Space {
     }
 
     /// So little that nothing at all can be stored.
-    pub(crate) fn none() -> Space {
+    pub fn none() -> Space {
         Space {
             bytes_max: 0,
             shortage: CommitError::DiskFull,
@@ -44,7 +44,7 @@ impl Space {
 
     /// Checks that an environment of `used` bytes has space for a commit of `written` bytes. The
     /// rows that the commit replaces are freed only afterwards.
-    pub(crate) fn take(&self, used: u64, written: u64, grows: bool) -> Result<(), CommitError> {
+    pub fn take(&self, used: u64, written: u64, grows: bool) -> Result<(), CommitError> {
         let reserve = if grows { RESERVE_BYTES } else { 0 };
         let needed = used.saturating_add(written).saturating_add(reserve);
         if needed <= self.bytes_max {

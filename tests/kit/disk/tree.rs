@@ -1,17 +1,17 @@
 //! The tree behind the journal. It can fill up, fail, and run a hook just before a reader takes a
 //! view.
 
-use crate::fuse::{Done, Fuse, failed};
-use crate::space::Space;
+use super::fuse::{Done, Fuse, failed};
+use super::space::Space;
+use crate::store::{Image, MemorySnapshot, MemoryTree};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use troupe_store::rows::{Keyspace, RowChange};
 use troupe_store::tree::{SpaceNeed, Tree};
 use troupe_store::{CommitError, Epoch, FailureCause, StoreError};
-use troupe_test_kit::store::{Image, MemorySnapshot, MemoryTree};
 
 type Hook = Box<dyn FnOnce() + Send>;
 
-pub(crate) struct DiskTree {
+pub struct DiskTree {
     rows: MemoryTree,
     space: Mutex<Space>,
     fuse: Arc<Fuse>,
@@ -22,7 +22,7 @@ pub(crate) struct DiskTree {
 }
 
 impl DiskTree {
-    pub(crate) fn new(image: Image, epoch: Epoch, space: Space, fuse: Arc<Fuse>) -> DiskTree {
+    pub fn new(image: Image, epoch: Epoch, space: Space, fuse: Arc<Fuse>) -> DiskTree {
         DiskTree {
             rows: MemoryTree::from_image(image, epoch),
             space: Mutex::new(space),
@@ -32,20 +32,20 @@ impl DiskTree {
         }
     }
 
-    pub(crate) fn image(&self) -> Image {
+    pub fn image(&self) -> Image {
         self.rows.image()
     }
 
-    pub(crate) fn epoch_ends(&self) -> bool {
+    pub fn epoch_ends(&self) -> bool {
         self.rows.epoch_ends()
     }
 
-    pub(crate) fn set_space(&self, space: Space) {
+    pub fn set_space(&self, space: Space) {
         *lock(&self.space) = space;
     }
 
     /// Runs `meanwhile` just before the next view is taken.
-    pub(crate) fn interrupt(&self, meanwhile: Hook) {
+    pub fn interrupt(&self, meanwhile: Hook) {
         *lock(&self.meanwhile) = Some(meanwhile);
     }
 }

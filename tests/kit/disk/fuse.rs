@@ -7,7 +7,7 @@ const NEVER: u32 = u32::MAX;
 
 /// Counts operations of the journal's file and of the tree until the disk fails.
 #[derive(Debug)]
-pub(crate) struct Fuse {
+pub struct Fuse {
     left: AtomicU32,
     /// A bit mask of the parts of the failing operation that are done.
     parts: AtomicU64,
@@ -15,7 +15,7 @@ pub(crate) struct Fuse {
 
 /// The outcome of an operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Done {
+pub enum Done {
     Whole,
     /// It fails, and the parts whose bits are set are done all the same.
     Parts(u64),
@@ -33,19 +33,19 @@ impl Default for Fuse {
 
 impl Fuse {
     /// Makes the disk fail after `operations` more operations.
-    pub(crate) fn arm(&self, operations: u64, parts: u64) {
+    pub fn arm(&self, operations: u64, parts: u64) {
         self.left.store(operations as u32, Ordering::Relaxed);
         self.parts.store(parts, Ordering::Relaxed);
     }
 
     /// Cancels a failure that has not happened yet.
-    pub(crate) fn disarm(&self) {
+    pub fn disarm(&self) {
         if self.left.load(Ordering::Relaxed) > 0 {
             self.left.store(NEVER, Ordering::Relaxed);
         }
     }
 
-    pub(crate) fn operation(&self) -> Done {
+    pub fn operation(&self) -> Done {
         let left = self.left.load(Ordering::Relaxed);
         if left != NEVER {
             self.left.store(left.saturating_sub(1), Ordering::Relaxed);
@@ -59,6 +59,6 @@ impl Fuse {
 }
 
 /// The I/O error of a failed operation.
-pub(crate) fn failed() -> std::io::Error {
+pub fn failed() -> std::io::Error {
     std::io::Error::other("input/output error")
 }

@@ -1,0 +1,173 @@
+//! Devices that keep a copy of the notes by a watch. They come and go, and resume at any node.
+
+use super::items::{LAG_MAX, NOTES, keys_of};
+use super::{Client, Served};
+use crate::oracle::Moment;
+use crate::run::{Promise, Run};
+use std::collections::BTreeMap;
+use tokio::sync::Mutex;
+use tokio::time::sleep;
+use troupe_base::ids::SortKey;
+use troupe_causality::Item;
+use troupe_polls::feed::{BucketPosition, Feed, FeedEvent, PartitionPositions, ResetReason};
+use troupe_test_engines::{BUCKET, partition};
+
+/// Far more than the few notes need.
+const PAGES_UNTIL_READY_MAX: usize = 20;
+
+/// A device is locked while it is connected.
+#[derive(Default)]
+pub(super) struct Devices {
+    of_bucket: Mutex<Device<BucketPosition>>,
+    of_list: Mutex<Device<PartitionPositions>>,
+    pruning: Mutex<Device<PartitionPositions>>,
+}
+
+#[derive(Default)]
+struct Device<P> {
+    copy: BTreeMap<String, Item<'static>>,
+    position: P,
+    is_ready: bool,
+    was_told_lost: bool,
+    away_until_ms: u64,
+}
+
+/// Connects one of the devices for some seconds, unless another node has it.
+pub(super) async fn watch(client: &Client) -> Served {
+    let Client { run, engine, .. } = client;
+    let devices = &run.oracles.devices;
+    if run.draw(3) == 0
+        && let Ok(mut device) = devices.of_bucket.try_lock()
+    {
+        let open = |position| {
+            engine
+                .replicas
+                .bucket_feed(BUCKET, NOTES.to_owned(), position)
+        };
+        return device.connect(run, "the bucket", open).await;
+    }
+
+    let (name, device, prunes) = run.pick(&[
+        ("a list", &devices.of_list, false),
+        ("a list, pruning", &devices.pruning, true),
+    ]);
+    let Ok(mut device) = device.try_lock() else {
+        return Ok(());
+    };
+    let open = |positions: PartitionPositions| {
+        let position = positions
+            .first()
+            .map(|(_, it)| it.clone())
+            .unwrap_or_default();
+        engine.replicas.partitions_feed(
+            engine.control.layout_changes(),
+            [(partition(NOTES), position)],
+            prunes,
+        )
+    };
+    device.connect(run, name, open).await
+}
+
+impl<P: Clone + Send> Device<P> {
+    async fn connect<F: Feed<Position = P>>(
+        &mut self,
+        run: &Run,
+        name: &str,
+        open: impl FnOnce(P) -> F,
+    ) -> Served {
+        let was_settled = run.is_settled();
+        if run.now_ms() < self.away_until_ms && !was_settled {
+            return Ok(());
+        }
+        // The long absence outlasts the tombstones of some plans.
+        self.away_until_ms = run.now_ms() + run.pick(&[0, 0, 0, 60_000]);
+        self.is_ready = false;
+        run.note(format_args!("watches {name}"));
+
+        let feed = open(self.position.clone());
+        let stay = async {
+            sleep(LAG_MAX).await;
+            run.pause(3000).await;
+            let due = run.oracles.items.borrow().now(run);
+            sleep(LAG_MAX).await;
+            due
+        };
+        let due = tokio::select! {
+            biased;
+            due = stay => due,
+            failure = self.follow(run, feed) => return failure,
+        };
+
+        run.note(format_args!("ends the watch of {name}"));
+        if !self.is_ready {
+            return Err("the watch is not ready".into());
+        }
+        if was_settled {
+            self.check(run, due);
+        }
+        Ok(())
+    }
+
+    /// Applies events until a page fails.
+    async fn follow(&mut self, run: &Run, mut feed: impl Feed<Position = P>) -> Served {
+        let connected = run.oracles.items.borrow().now(run);
+        let mut pages = 0;
+        loop {
+            let outcome = feed
+                .next_page(usize::MAX, &mut |event| self.apply(&event))
+                .await;
+            if self.was_told_lost && !run.plan.loses_data() {
+                run.fail(Promise::NoLossIsInvented, "a follower is told `lost`");
+            }
+            if self.is_ready {
+                self.check(run, connected);
+            }
+
+            if outcome? {
+                feed.changed().await;
+            } else if !self.is_ready {
+                pages += 1;
+            }
+            if pages > PAGES_UNTIL_READY_MAX {
+                run.fail(
+                    Promise::WatchesCatchUp,
+                    format_args!("not ready after {pages} pages"),
+                );
+            }
+            run.pause(5).await;
+        }
+    }
+
+    fn apply(&mut self, event: &FeedEvent<'_, P>) {
+        match *event {
+            FeedEvent::Reset(_, reason, position) => {
+                self.copy.clear();
+                self.position = position.clone();
+                self.is_ready = false;
+                self.was_told_lost |= reason == ResetReason::Lost;
+            }
+            FeedEvent::Item(_, key, item) => {
+                self.copy.insert(key.to_owned(), item.clone().into_owned());
+            }
+            FeedEvent::Prune {
+                after, upto, kept, ..
+            } => self.copy.retain(|key, _| {
+                let is_upto = |bound: &SortKey| key.as_str() <= bound.as_str();
+                let is_in_range = !after.is_some_and(is_upto) && upto.is_none_or(is_upto);
+                !is_in_range || kept.contains(key)
+            }),
+            FeedEvent::Position(position) => self.position = position.clone(),
+            FeedEvent::Ready => self.is_ready = true,
+        }
+    }
+
+    fn check(&self, run: &Run, moment: Moment) {
+        for key in keys_of(NOTES) {
+            let item = self.copy.get(key.1).cloned().unwrap_or_default();
+            run.oracles
+                .items
+                .borrow_mut()
+                .check_copy(run, moment, key, &item);
+        }
+    }
+}

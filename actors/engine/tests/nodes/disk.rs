@@ -1,0 +1,120 @@
+//! A node's `metadata_dir`. The store lies on the simulated disk of the test kit. The small files
+//! are real ones, which the production code reads and writes in a temporary folder.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use tempfile::TempDir;
+use troupe_store::journal::{JournalError, JournalHeader};
+use troupe_store::journalled::{Durability, JournalledStore};
+use troupe_store::{Epoch, Store};
+use troupe_test_kit::disk::fuse::Fuse;
+use troupe_test_kit::disk::journal::{DiskJournal, Records};
+use troupe_test_kit::disk::space::Space;
+use troupe_test_kit::disk::tree::DiskTree;
+use troupe_test_kit::random::Random;
+use troupe_test_kit::store::Image;
+
+/// So small that the journal wraps around many times in a run.
+const JOURNAL_BYTES: u64 = 128 << 10;
+
+pub(crate) type DiskStore = JournalledStore<DiskTree, DiskJournal>;
+
+pub(crate) struct Disk {
+    folder: TempDir,
+    header: JournalHeader,
+    journal: DiskJournal,
+    /// The tree before the first opening. Afterwards `store` has it.
+    first_tree: Image,
+    store: Option<Arc<DiskStore>>,
+    fuse: Arc<Fuse>,
+    /// Set by a clean close.
+    resumable: Option<Epoch>,
+}
+
+impl Disk {
+    pub(crate) fn empty(environment: u64) -> Disk {
+        let header = JournalHeader {
+            environment,
+            capacity: JOURNAL_BYTES,
+        };
+        // In memory if possible, where a flush costs nothing.
+        let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
+        Disk {
+            folder: folder.expect("there is room for a temporary folder"),
+            header,
+            journal: DiskJournal::new(Records::none(header), Arc::default()),
+            first_tree: Image::default(),
+            store: None,
+            fuse: Arc::default(),
+            resumable: None,
+        }
+    }
+
+    /// What `cp -a` makes of it, if no write comes in between.
+    pub(crate) fn copy(&self) -> Disk {
+        let copy = Disk {
+            journal: DiskJournal::new(self.journal.read(), Arc::default()),
+            first_tree: self.tree(),
+            ..Disk::empty(self.header.environment)
+        };
+        for entry in fs::read_dir(self.folder()).expect("it exists").flatten() {
+            let target = copy.folder().join(entry.file_name());
+            if entry.path().is_dir() {
+                fs::create_dir(target).expect("the folder is writable");
+            } else {
+                fs::copy(entry.path(), target).expect("the folder is writable");
+            }
+        }
+        copy
+    }
+
+    pub(crate) fn folder(&self) -> &Path {
+        self.folder.path()
+    }
+
+    /// Recovers the store from what the last process has left.
+    pub(crate) fn open(
+        &mut self,
+        fresh: Epoch,
+        is_alone: bool,
+    ) -> Result<Arc<DiskStore>, JournalError> {
+        fs::create_dir_all(self.folder().join("store")).expect("the folder is writable");
+        let epoch = self.resumable.take().filter(|_| is_alone).unwrap_or(fresh);
+        self.fuse = Arc::default();
+        self.journal = DiskJournal::new(self.journal.left(), Arc::clone(&self.fuse));
+        let tree = DiskTree::new(self.tree(), epoch, Space::plenty(), Arc::clone(&self.fuse));
+
+        let store =
+            JournalledStore::recover(tree, self.journal.clone(), self.header, Durability::Commit)?;
+        Ok(Arc::clone(self.store.insert(Arc::new(store))))
+    }
+
+    pub(crate) fn close_clean(&mut self) {
+        let store = self.store.as_ref().expect("it was opened");
+        if store.checkpoint().is_ok() && !store.tree().epoch_ends() {
+            self.resumable = Some(store.epoch());
+        }
+    }
+
+    pub(crate) fn cut_power(&self, random: &mut Random) {
+        self.journal.cut_power(random);
+    }
+
+    /// One of the next operations is done in part, and all later ones fail.
+    pub(crate) fn fail_soon(&self, random: &mut Random) {
+        self.fuse.arm(random.between(1, 8), random.next());
+    }
+
+    pub(crate) fn set_space(&self, space: Space) {
+        if let Some(store) = &self.store {
+            store.tree().set_space(space);
+        }
+    }
+
+    fn tree(&self) -> Image {
+        self.store
+            .as_ref()
+            .map_or_else(|| self.first_tree.clone(), |store| store.tree().image())
+    }
+}

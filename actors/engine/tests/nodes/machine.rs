@@ -1,0 +1,167 @@
+//! A machine: a disk, a wall clock, and at most one process. The process has a runtime of its own,
+//! whose paused time is its monotonic clock. It runs only in its turns, and a crash drops it.
+
+use crate::disk::Disk;
+use crate::node::Node;
+use crate::run::Run;
+use crate::trace;
+use actix::{System, SystemRunner};
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::time::{advance, sleep};
+use troupe_base::clock::{WallMs, simulate_clocks};
+use troupe_base::process::{self, ProcessState};
+use troupe_engine::Engine;
+
+pub(crate) struct Machine {
+    run: Rc<Run>,
+    number: usize,
+    process: Option<Process>,
+    last_boot: u64,
+    pub(crate) disk: Disk,
+    /// How far the wall clock is ahead of the true time.
+    pub(crate) clock_error_ms: i64,
+}
+
+struct Process {
+    node: Rc<Node>,
+    runtime: SystemRunner,
+    state: Rc<ProcessState>,
+    pause: Option<Pause>,
+}
+
+/// Why a process gets no turns.
+#[derive(Clone, Copy)]
+pub(crate) enum Pause {
+    /// Its monotonic clock goes on, and the system still accepts its connections.
+    Hung { since_ms: u64 },
+    /// The machine is suspended, and its monotonic clock stands still.
+    Asleep,
+}
+
+impl Machine {
+    pub(crate) fn new(run: &Rc<Run>, number: usize) -> Machine {
+        Machine {
+            run: Rc::clone(run),
+            number,
+            process: None,
+            last_boot: 0,
+            disk: Disk::empty(run.draw(u64::MAX)),
+            clock_error_ms: run.plan.first_clock_error_ms(number),
+        }
+    }
+
+    /// Starts a process, unless there is one.
+    pub(crate) fn start(&mut self) {
+        if self.has_process() {
+            return;
+        }
+        self.run.network.set_silent(self.number, false);
+        let wall = self.wall();
+        self.last_boot = wall.0.max(self.last_boot + 1);
+
+        let runtime = System::with_tokio_rt(|| {
+            let mut builder = tokio::runtime::Builder::new_current_thread();
+            builder
+                .enable_time()
+                .start_paused(true)
+                .build()
+                .expect("it needs no thread")
+        });
+        let state = Rc::default();
+        process::simulate(Rc::clone(&state));
+        let node = runtime.block_on(async {
+            simulate_clocks(wall);
+            Node::spawn(&self.run, self.number, self.last_boot, &mut self.disk)
+        });
+        self.process = node.map(|node| Process {
+            node,
+            runtime,
+            state,
+            pause: None,
+        });
+
+        // The node asks for `Arbiter::current`, which is this runtime's only until the next start.
+        self.enter(async |_| tokio::task::yield_now().await);
+    }
+
+    pub(crate) fn has_process(&self) -> bool {
+        self.process.is_some()
+    }
+
+    /// Lets the process run for this long.
+    pub(crate) fn take_turn(&mut self, length: Duration) {
+        if self.process.as_ref().is_some_and(|it| it.pause.is_some()) {
+            return;
+        }
+        let has_exited = self.enter(async |node| {
+            sleep(length).await;
+            node.has_exited()
+        });
+        if has_exited == Some(true) {
+            self.kill();
+        }
+    }
+
+    pub(crate) fn kill(&mut self) {
+        if let Some(process) = self.process.take() {
+            process::simulate(Rc::clone(&process.state));
+        }
+    }
+
+    pub(crate) fn cut_power(&mut self) {
+        self.run.network.set_silent(self.number, true);
+        self.kill();
+        self.disk.cut_power(&mut self.run.random());
+    }
+
+    pub(crate) fn pause(&mut self, pause: Pause) {
+        if let Some(process) = self.process.as_mut().filter(|it| it.pause.is_none()) {
+            process.pause = Some(pause);
+            self.run
+                .network
+                .set_silent(self.number, matches!(pause, Pause::Asleep));
+        }
+    }
+
+    pub(crate) fn resume(&mut self) {
+        let Some(process) = &mut self.process else {
+            return;
+        };
+        self.run.network.set_silent(self.number, false);
+        if let Some(Pause::Hung { since_ms }) = process.pause.take() {
+            let missed_ms = self.run.now_ms() - since_ms;
+            self.enter(async |_| {
+                simulate_clocks(WallMs(self.wall().0 - missed_ms));
+                advance(Duration::from_millis(missed_ms)).await;
+            });
+        }
+    }
+
+    /// Runs `work` within the process, if there is one.
+    pub(crate) fn enter<T>(&self, work: impl AsyncFnOnce(&Node) -> T) -> Option<T> {
+        let process = self.process.as_ref()?;
+        process::simulate(Rc::clone(&process.state));
+        trace::set_node(Some(self.number));
+        let result = process.runtime.block_on(async {
+            simulate_clocks(self.wall());
+            work(&process.node).await
+        });
+        trace::set_node(None);
+        Some(result)
+    }
+
+    /// The same, if its engine has started.
+    pub(crate) fn with_engine<T>(&self, work: impl FnOnce(&Engine) -> T) -> Option<T> {
+        self.enter(async |node| node.engine.get().map(work))?
+    }
+
+    fn wall(&self) -> WallMs {
+        WallMs(
+            self.run
+                .true_wall()
+                .0
+                .saturating_add_signed(self.clock_error_ms),
+        )
+    }
+}

@@ -1,0 +1,183 @@
+//! The simulator of nodes: one to five real engines on one thread, each with its own runtime,
+//! clocks and disk, and linked by the production transport. `docs/design/simulator.md` explains it.
+//!
+//! ```text
+//! options ─▶ plan ─▶ world ─ turns, episodes ─▶ machine ─▶ node ─▶ clients ─▶ oracles
+//!                                                  └─ disk   └─ network
+//! ```
+
+mod clients;
+mod disk;
+mod machine;
+mod network;
+mod node;
+mod operator;
+mod options;
+mod oracle;
+mod plan;
+mod rest;
+mod run;
+mod trace;
+mod world;
+
+use options::Options;
+use plan::{Plan, Scenario};
+use run::{Promise, Run};
+use std::rc::Rc;
+use std::time::Duration;
+use troupe_base::clock::{monotonic_now, wall_now};
+use troupe_base::mutation::turn_on;
+use troupe_test_kit::random::Random;
+use world::World;
+
+/// Known bugs, each with the runs that find it soonest.
+const MUTATIONS: &[&str] = &[];
+
+/// A search for a known bug gives up after so many seeds. Nearly all end within a few.
+const SEARCH_SEEDS_MAX: u64 = 100;
+
+struct Outcome {
+    broken: Option<(Promise, String)>,
+    trace: Vec<String>,
+    simulated_ms: u64,
+}
+
+/// Runs on a thread of its own, so that no thread-local state carries over.
+fn simulate(options: &Options, is_printed: bool) -> Outcome {
+    let play = || {
+        trace::begin(is_printed);
+        turn_on(options.mutation);
+        let mut random = Random::new(options.seed);
+        let run = Rc::new(Run::new(Plan::draw(options, &mut random), random));
+        run.note(format_args!("{:?}", run.plan));
+
+        let mut world = World::new(&run);
+        world.play();
+        Outcome {
+            broken: run.broken.get().cloned(),
+            trace: trace::end(),
+            simulated_ms: world.simulated_ms,
+        }
+    };
+    let outcome = std::thread::scope(|scope| scope.spawn(play).join());
+    outcome.unwrap_or_else(|_| panic!("the run panicked: {}", replay_command(options)))
+}
+
+fn replay_command(options: &Options) -> String {
+    format!(
+        "TROUPE_SIM_REPLAY='{options}' cargo test --workspace --test nodes replay -- --nocapture"
+    )
+}
+
+fn assert_holds(options: &Options) -> Outcome {
+    let outcome = simulate(options, false);
+    let last_lines = outcome.trace[outcome.trace.len().saturating_sub(40)..].join("\n");
+    assert!(
+        outcome.broken.is_none(),
+        "{last_lines}\n{}",
+        replay_command(options)
+    );
+    outcome
+}
+
+/// The promise that the first failing seed breaks.
+fn search(options: &str) -> Option<Promise> {
+    Options::parse(options)
+        .seeds(SEARCH_SEEDS_MAX)
+        .find_map(|options| {
+            let (promise, how) = simulate(&options, false).broken?;
+            println!("{options}: {promise:?}: {how}");
+            Some(promise)
+        })
+}
+
+/// Runs what `TROUPE_SIM_REPLAY` names, or else a short sample.
+#[test]
+fn replay() {
+    let sample = "--nodes 1 --episodes 2 --only TornWrite".to_owned();
+    let options = Options::parse(&std::env::var("TROUPE_SIM_REPLAY").unwrap_or(sample));
+    let mut failures = 0;
+    for options in options.seeds(options.search.unwrap_or(1)) {
+        let Outcome {
+            broken,
+            simulated_ms,
+            ..
+        } = simulate(&options, options.search.is_none());
+        println!(
+            "{options}: {} s simulated, broken: {broken:?}",
+            simulated_ms / 1000
+        );
+        failures += usize::from(broken.is_some());
+    }
+    assert_eq!(failures, 0, "runs have broken a promise");
+}
+
+#[test]
+#[ignore = "long: run `.ci/run simulator`"]
+fn a_seed_gives_the_same_trace_of_real_nodes() {
+    for scenario in Scenario::ALL {
+        let options = Options {
+            nodes: Some(3),
+            ..Options::new(scenario, 0)
+        };
+        let [first, second] = [(); 2].map(|()| simulate(&options, false).trace);
+        for (one, other) in first.iter().zip(&second) {
+            assert_eq!(one, other, "{options}");
+        }
+        assert_eq!(first.len(), second.len(), "{options}");
+    }
+}
+
+#[test]
+#[ignore = "long: run `.ci/run simulator`"]
+fn real_nodes_keep_their_promises_under_faults() {
+    for seed in 0..8 {
+        assert_holds(&Options::new(Scenario::Faults, seed));
+    }
+}
+
+#[test]
+#[ignore = "long: run `.ci/run simulator`"]
+fn a_day_that_loses_nothing_costs_nothing() {
+    for seed in 0..8 {
+        assert_holds(&Options::new(Scenario::Days, seed));
+    }
+}
+
+/// When this fails, take the event out of `COSTLY_DAYS` and out of the list in the design page.
+#[test]
+#[ignore = "long: run `.ci/run simulator`"]
+fn a_moved_folder_is_still_taken_for_a_loss() {
+    let broken = search("--scenario Days --nodes 1 --only MovedFolder");
+    assert_eq!(broken, Some(Promise::NoLossIsInvented));
+}
+
+#[test]
+#[ignore = "long: run `.ci/run simulator`"]
+fn real_nodes_reveal_known_bugs() {
+    for options in MUTATIONS {
+        assert!(
+            search(&format!("--mutation {options}")).is_some(),
+            "no seed finds {options}"
+        );
+    }
+}
+
+/// Begins at `TROUPE_TEST_SEED`, and goes on for `TROUPE_SIM_SECONDS`.
+#[test]
+#[ignore = "long: run `.ci/run simulator`"]
+fn fresh_seeds_of_real_nodes() {
+    let number = |name| Some(std::env::var(name).ok()?.parse::<u64>().expect("a number"));
+    let mut seed = number("TROUPE_TEST_SEED").unwrap_or(wall_now().0);
+    let end = monotonic_now() + Duration::from_secs(number("TROUPE_SIM_SECONDS").unwrap_or(30));
+    println!("the first seed is {seed}");
+
+    let mut simulated_ms = 0;
+    while monotonic_now() < end {
+        for scenario in [Scenario::Faults, Scenario::Days] {
+            simulated_ms += assert_holds(&Options::new(scenario, seed)).simulated_ms;
+        }
+        seed = seed.wrapping_add(1);
+    }
+    println!("{} minutes simulated", simulated_ms / 60_000);
+}

@@ -1,0 +1,218 @@
+//! One process: it starts and stops an [`Engine`] in the same order as the server does.
+
+use crate::clients;
+use crate::disk::{Disk, DiskStore};
+use crate::network::addr_of;
+use crate::run::{Promise, Run};
+use actix::Arbiter;
+use ed25519_dalek::SigningKey;
+use std::cell::OnceCell;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::sync::Notify;
+use troupe_base::ids::NodeId;
+use troupe_control::layout::LayoutParameters;
+use troupe_engine::last_time::{TimeSaver, resumed_clock};
+use troupe_engine::{Engine, EngineSettings, EngineStores, EngineTransport};
+use troupe_integrity::data_loss;
+use troupe_membership::incarnation::actor::OpenedIncarnation;
+use troupe_membership::{About, MemberId};
+use troupe_shard::ShardLimits;
+use troupe_store::lane::LaneHandle;
+use troupe_store::lane::actor::LaneActor;
+use troupe_store::{CommitError, Epoch};
+use troupe_test_engines::SlowDisk;
+use troupe_transport::tcp::{Tcp, TcpOptions};
+use troupe_transport::{DiskState, Environment, LinkTimeouts, PeerAddr, RpcSecret};
+
+pub(crate) fn id_of(machine: usize) -> NodeId {
+    NodeId(
+        SigningKey::from_bytes(&key_of(machine))
+            .verifying_key()
+            .to_bytes(),
+    )
+}
+
+fn key_of(machine: usize) -> [u8; 32] {
+    [machine as u8 + 1; 32]
+}
+
+pub(crate) struct Node {
+    run: Rc<Run>,
+    machine: usize,
+    boot: u64,
+    folder: PathBuf,
+    store: Arc<DiskStore>,
+    pub(crate) tcp: Arc<Tcp>,
+    pub(crate) slow_disk: SlowDisk,
+    /// Set once it has started.
+    pub(crate) engine: OnceCell<Engine>,
+    /// Stands for SIGTERM.
+    pub(crate) stop: Notify,
+    has_exited: Arc<AtomicBool>,
+}
+
+impl Node {
+    /// Starts the process on the current runtime. `None` if that has broken a promise.
+    pub(crate) fn spawn(
+        run: &Rc<Run>,
+        machine: usize,
+        boot: u64,
+        disk: &mut Disk,
+    ) -> Option<Rc<Node>> {
+        let had_store = data_loss::has_store(disk.folder());
+        let opened = disk.open(Epoch(run.draw(u64::MAX)), run.plan.nodes == 1);
+        let store = opened
+            .inspect_err(|error| run.fail(Promise::StoreOpens, error))
+            .ok()?;
+        run.stores.borrow_mut().insert(machine, Arc::clone(&store));
+
+        let has_exited = Arc::new(AtomicBool::new(false));
+        let exit = Arc::clone(&has_exited);
+        let on_broken = Box::new(move |_: &CommitError| exit.store(true, Ordering::Relaxed));
+        let lane = LaneActor::start_on(&Arbiter::current(), Arc::clone(&store) as _, on_broken);
+        let (slow_disk, lane) = SlowDisk::before(lane.recipient());
+        slow_disk.set_flush(run.plan.flush);
+
+        let node = Rc::new(Node {
+            run: Rc::clone(run),
+            machine,
+            boot,
+            folder: disk.folder().to_owned(),
+            store,
+            tcp: transport(run, machine, boot),
+            slow_disk,
+            engine: OnceCell::new(),
+            stop: Notify::new(),
+            has_exited,
+        });
+        actix_rt::spawn(Rc::clone(&node).serve(LaneHandle::new(lane), had_store));
+        actix_rt::spawn(Rc::clone(&node).keep_checkpointing());
+        Some(node)
+    }
+
+    pub(crate) fn has_exited(&self) -> bool {
+        self.has_exited.load(Ordering::Relaxed)
+    }
+
+    async fn serve(self: Rc<Node>, lane: LaneHandle, had_store: bool) {
+        let stores = self.stores(lane);
+        let clock = resumed_clock(&self.folder);
+        let last_restore_ms = data_loss::last_restore_ms(&self.folder, had_store);
+        let settings = self.settings(last_restore_ms.unwrap_or(clock.now().estimate.0));
+        let started = Engine::start(stores, self.links(), clock.clone(), settings).await;
+        let Ok((engine, services)) = started.inspect_err(|error| self.run.note(error)) else {
+            return self.has_exited.store(true, Ordering::Relaxed);
+        };
+
+        let time_saver = TimeSaver::start(&self.folder, clock);
+        if last_restore_ms.is_none() {
+            engine.finish_restore(self.folder.clone());
+        }
+        let network = &self.run.network;
+        self.tcp.start_over(
+            services,
+            network.dialer(self.machine),
+            network.listen(self.machine),
+        );
+        let engine = self.engine.get_or_init(|| engine);
+        let clients = clients::spawn(&self.run, self.machine, engine);
+
+        self.stop.notified().await;
+        clients.iter().for_each(tokio::task::JoinHandle::abort);
+        engine.leave().await;
+        self.tcp.stop().await;
+        time_saver.stop().await;
+        self.has_exited.store(true, Ordering::Relaxed);
+    }
+
+    fn stores(&self, lane: LaneHandle) -> EngineStores {
+        let store = Arc::clone(&self.store);
+        let positions = Arc::new(move || Environment {
+            id: store.environment_number(),
+            sequence: store.last_commit().sequence,
+        });
+        let incarnation = OpenedIncarnation::open(
+            &self.folder,
+            positions(),
+            self.boot,
+            self.run.draw(u64::MAX),
+        );
+        EngineStores {
+            store: Arc::clone(&self.store) as _,
+            lane,
+            positions,
+            incarnation: incarnation.expect("no fault damages a small file"),
+        }
+    }
+
+    fn links(&self) -> EngineTransport {
+        let tcp = Arc::clone(&self.tcp);
+        EngineTransport {
+            peers: Arc::clone(&tcp) as _,
+            own: MemberId::new(id_of(self.machine), self.boot, None),
+            on_cluster: Box::new(move |cluster, format| {
+                tcp.raise_format(format);
+                tcp.set_cluster(cluster);
+            }),
+        }
+    }
+
+    fn settings(&self, restored_at_ms: u64) -> EngineSettings {
+        let plan = &self.run.plan;
+        EngineSettings {
+            node_key: key_of(self.machine),
+            seed: self.run.random().seed(),
+            about: About::default(),
+            has_peers: plan.nodes > 1,
+            first_parameters: LayoutParameters::replicated(plan.copies() as u8),
+            limits: ShardLimits {
+                tombstone_delay_ms: plan.tombstone_delay_ms,
+                restored_at_ms,
+                ..ShardLimits::default()
+            },
+            shard_threads: vec![Arbiter::current()],
+            background_thread: Arbiter::current(),
+        }
+    }
+
+    /// Stands for the store's thread. Its steps are small, so that crashes fall between them.
+    async fn keep_checkpointing(self: Rc<Node>) {
+        loop {
+            self.run.pause(4000).await;
+            let step = self.store.checkpoint_step(1 + self.run.draw(40) as usize);
+            if matches!(step, Err(CommitError::Broken(_))) {
+                return self.has_exited.store(true, Ordering::Relaxed);
+            }
+        }
+    }
+}
+
+fn transport(run: &Run, machine: usize, boot: u64) -> Arc<Tcp> {
+    let peer = |other| PeerAddr {
+        node: Some(id_of(other)),
+        addr: addr_of(other).to_string(),
+    };
+    let options = TcpOptions {
+        node: id_of(machine),
+        key: key_of(machine),
+        secret: RpcSecret::new([7; 32]),
+        cluster: None,
+        boot,
+        run: run.draw(u64::MAX),
+        public_addr: Some(addr_of(machine).to_string()),
+        timeouts: LinkTimeouts::default(),
+        disk: Arc::new(|| DiskState::Writable),
+        peers: (0..run.plan.nodes)
+            .filter(|other| *other != machine)
+            .map(peer)
+            .collect(),
+        remembered: Vec::new(),
+        removed: BTreeSet::new(),
+        ping_counts: Vec::new(),
+    };
+    Tcp::without_port(options).expect("any 32 bytes are a key")
+}

@@ -1,0 +1,104 @@
+//! All inputs of a run, and their text in `TROUPE_SIM_REPLAY`.
+
+use crate::plan::{Event, Scenario};
+use std::fmt::{self, Debug};
+use troupe_base::mutation::Mutation;
+
+const USAGE: &str = "the options are:
+  --seed NUMBER
+  --scenario NAME     Faults (the default), Days or Takeovers
+  --nodes NUMBER      1 to 5; by default the seed decides
+  --only NAME,NAME    these events and no others
+  --episodes NUMBER   how many happen; fewer make a failing run shorter
+  --mutation NAME     switches a known bug on
+  --search NUMBER     tries so many seeds, and prints a line for each in place of the trace";
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Options {
+    pub(crate) seed: u64,
+    pub(crate) scenario: Scenario,
+    pub(crate) nodes: Option<usize>,
+    pub(crate) only: Vec<Event>,
+    pub(crate) episodes: usize,
+    pub(crate) mutation: Option<Mutation>,
+    pub(crate) search: Option<u64>,
+}
+
+impl Options {
+    pub(crate) fn new(scenario: Scenario, seed: u64) -> Options {
+        Options {
+            seed,
+            scenario,
+            nodes: None,
+            only: Vec::new(),
+            episodes: 10,
+            mutation: None,
+            search: None,
+        }
+    }
+
+    /// # Panics
+    /// With the usage, if the text is wrong.
+    pub(crate) fn parse(text: &str) -> Options {
+        let mut options = Options::new(Scenario::Faults, 0);
+        let events = Scenario::ALL.map(Scenario::events).concat();
+        let mut words = text.split_whitespace();
+        while let Some(option) = words.next() {
+            let value = words.next().unwrap_or_default();
+            match (option, value.parse::<u64>()) {
+                ("--seed", Ok(seed)) => options.seed = seed,
+                ("--nodes", Ok(nodes @ 1..=5)) => options.nodes = Some(nodes as usize),
+                ("--episodes", Ok(count)) => options.episodes = count as usize,
+                ("--search", Ok(seeds)) => options.search = Some(seeds),
+                ("--scenario", _) => options.scenario = named(&Scenario::ALL, value),
+                ("--mutation", _) => options.mutation = Some(named(Mutation::ALL, value)),
+                ("--only", _) => options
+                    .only
+                    .extend(value.split(',').map(|it| named(&events, it))),
+                _ => panic!("`{option} {value}` is not understood; {USAGE}"),
+            }
+        }
+        options
+    }
+
+    /// The same with each of `count` seeds, from this one on.
+    pub(crate) fn seeds(&self, count: u64) -> impl Iterator<Item = Options> {
+        (0..count).map(|step| Options {
+            seed: self.seed.wrapping_add(step),
+            ..self.clone()
+        })
+    }
+}
+
+/// The options that replay this one run.
+impl fmt::Display for Options {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "--scenario {:?} --seed {} --episodes {}",
+            self.scenario, self.seed, self.episodes
+        )?;
+        if let Some(nodes) = self.nodes {
+            write!(f, " --nodes {nodes}")?;
+        }
+        if let Some(mutation) = self.mutation {
+            write!(f, " --mutation {mutation:?}")?;
+        }
+        self.only
+            .iter()
+            .try_for_each(|event| write!(f, " --only {event:?}"))
+    }
+}
+
+fn named<T: Copy + Debug>(all: &[T], name: &str) -> T {
+    let found = all.iter().find(|it| format!("{it:?}") == name);
+    *found.unwrap_or_else(|| panic!("`{name}` is none of {all:?}"))
+}
+
+#[test]
+fn the_printed_options_name_the_same_run() {
+    let text = "--scenario Days --seed 7 --nodes 2 --only Night,Sleep --mutation MergeReplaces";
+    let options = Options::parse(text);
+    assert_eq!(options.only, [Event::Night, Event::Sleep]);
+    assert_eq!(Options::parse(&options.to_string()), options);
+}

@@ -1,0 +1,140 @@
+//! What all machines and clients of a run share: the true time, the random numbers, the oracles,
+//! and the verdict.
+
+use crate::clients::Oracles;
+use crate::disk::DiskStore;
+use crate::network::Network;
+use crate::plan::Plan;
+use crate::trace;
+use std::cell::{Cell, OnceCell, RefCell, RefMut};
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
+use troupe_base::clock::WallMs;
+use troupe_test_kit::random::Random;
+
+/// The true time at which every run begins: 1 January 2027.
+const FIRST_WALL_MS: u64 = 1_798_761_600_000;
+
+/// The invariants.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Promise {
+    NothingPanics,
+    /// Also after a crash in the middle of a commit.
+    StoreOpens,
+    /// An acknowledged write is on the disks of a write quorum.
+    WritesAreDurable,
+    /// A value that was acknowledged or read stays until a token covers it, or it expires.
+    ValuesAreKept,
+    /// No read returns what such a value has overwritten, what was refused, or what has expired.
+    DeadValuesStayDead,
+    /// A write has one dot, and a dot has one write.
+    WritesHappenOnce,
+    /// The pages of a range hold each key once, in order.
+    PagesAreOrdered,
+    /// Each takes effect once and as a whole, after those that were answered before it began.
+    TransactionsAreSerial,
+    /// No job is lost, no lease is given twice, and a finished job does not return.
+    JobsAreDone,
+    /// No node admits credentials that were revoked a minute ago.
+    RevocationsHold,
+    /// A watch gets ready after a bounded number of pages.
+    WatchesCatchUp,
+    /// Unless a disk was lost or restored, no follower is told `lost` and no user is signed out.
+    NoLossIsInvented,
+    /// A cluster that has settled serves every call, and needs no operator.
+    CallsAreServed,
+    /// One fault stops the transactions of the other nodes only briefly.
+    TakeoversAreQuick,
+    /// At rest the replicas are equal, and their counters match their rows.
+    ReplicasConverge,
+}
+
+/// A run has these parts, in this order.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Phase {
+    Founding,
+    /// The plan's episodes happen. Any call may fail.
+    Eventful,
+    /// All episodes have ended. Clients call seldom, which saves processor time.
+    Settling,
+    /// Every call must succeed.
+    Settled,
+    /// The clients have left.
+    Resting,
+}
+
+pub(crate) struct Run {
+    pub(crate) plan: Plan,
+    pub(crate) network: Network,
+    pub(crate) oracles: Oracles,
+    /// The store that each machine has opened last.
+    pub(crate) stores: RefCell<BTreeMap<usize, Arc<DiskStore>>>,
+    pub(crate) phase: Cell<Phase>,
+    /// The first promise that was broken, and how.
+    pub(crate) broken: OnceCell<(Promise, String)>,
+    now_ms: Cell<u64>,
+    random: RefCell<Random>,
+}
+
+impl Run {
+    pub(crate) fn new(plan: Plan, mut random: Random) -> Run {
+        Run {
+            network: Network::new(random.next(), plan.latency_ms),
+            plan,
+            oracles: Oracles::default(),
+            stores: RefCell::default(),
+            phase: Cell::new(Phase::Founding),
+            broken: OnceCell::new(),
+            now_ms: Cell::new(0),
+            random: RefCell::new(random),
+        }
+    }
+
+    /// The true time from the start of the run to that of the present turn.
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.now_ms.get()
+    }
+
+    pub(crate) fn true_wall(&self) -> WallMs {
+        WallMs(FIRST_WALL_MS + self.now_ms())
+    }
+
+    pub(crate) fn advance(&self, ms: u64) {
+        self.now_ms.set(self.now_ms() + ms);
+        trace::set_time(self.now_ms());
+    }
+
+    pub(crate) fn is_settled(&self) -> bool {
+        self.phase.get() == Phase::Settled
+    }
+
+    pub(crate) fn random(&self) -> RefMut<'_, Random> {
+        self.random.borrow_mut()
+    }
+
+    /// One of `0..bound`.
+    pub(crate) fn draw(&self, bound: u64) -> u64 {
+        self.random().next() % bound
+    }
+
+    pub(crate) fn pick<T: Copy>(&self, from: &[T]) -> T {
+        *self.random().pick(from)
+    }
+
+    /// Sleeps for a random time.
+    pub(crate) async fn pause(&self, ms_max: u64) {
+        tokio::time::sleep(Duration::from_millis(1 + self.draw(ms_max))).await;
+    }
+
+    pub(crate) fn note(&self, what: impl Display) {
+        trace::note(what);
+    }
+
+    pub(crate) fn fail(&self, promise: Promise, how: impl Display) {
+        if self.broken.set((promise, how.to_string())).is_ok() {
+            self.note(format_args!("broken: {promise:?}: {how}"));
+        }
+    }
+}

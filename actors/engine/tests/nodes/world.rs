@@ -1,0 +1,359 @@
+//! Plays a plan: gives the machines their turns, and makes the episodes happen.
+
+use crate::disk::Disk;
+use crate::machine::{Machine, Pause};
+use crate::network::Route;
+use crate::plan::{Episode, Event, Scenario};
+use crate::run::{Phase, Promise, Run};
+use crate::{operator, rest, trace};
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+use troupe_test_kit::disk::space::Space;
+
+/// The longest turn. What a node sends arrives after its turn, so this adds to the latency.
+const TURN_MS_MAX: u64 = 40;
+
+const MINUTE_MS: u64 = 60_000;
+const NIGHT_MS: u64 = 8 * 60 * MINUTE_MS;
+
+/// From the backup to the first episode. By then the peers have saved that the node is ahead of
+/// its backup. Before that, nobody could notice a restore.
+const BACKUP_AGE_MS: u64 = 8000;
+
+/// How long every call must succeed.
+const SETTLED_MS: u64 = 10_000;
+
+/// How long anti-entropy may take to refill a disk, to move shards, or to make replicas equal.
+const REPAIR_MS_MAX: u64 = 10 * MINUTE_MS;
+
+/// The promised 5 s, and five undisturbed transactions on the slowest links and disks of any plan.
+const TAKEOVER_MS_MAX: u64 = 5000 + 5 * 300;
+
+pub(crate) struct World {
+    run: Rc<Run>,
+    machines: Vec<Machine>,
+    backups: Vec<Disk>,
+    /// Since when the only fault has lasted, and the machines whose clients it may stop.
+    takeover: Option<(u64, Range<usize>)>,
+    /// The time that has passed in turns, and so without nights.
+    pub(crate) simulated_ms: u64,
+}
+
+impl World {
+    pub(crate) fn new(run: &Rc<Run>) -> World {
+        World {
+            run: Rc::clone(run),
+            machines: (0..run.plan.nodes)
+                .map(|number| Machine::new(run, number))
+                .collect(),
+            backups: Vec::new(),
+            takeover: None,
+            simulated_ms: 0,
+        }
+    }
+
+    /// Returns `None` as soon as a promise is broken, as do all methods that let time pass.
+    pub(crate) fn play(&mut self) -> Option<()> {
+        self.found()?;
+
+        self.enter(Phase::Eventful);
+        self.pass(2000)?;
+        if self.run.plan.loses_data() {
+            self.backups = self.machines.iter().map(|it| it.disk.copy()).collect();
+            self.pass(BACKUP_AGE_MS)?;
+        }
+        self.play_episodes()?;
+
+        self.enter(Phase::Settling);
+        self.machines.iter_mut().for_each(Machine::start);
+        if self.run.plan.scenario == Scenario::Faults {
+            self.wait(REPAIR_MS_MAX, Promise::CallsAreServed, World::alarm)?;
+        }
+        self.pass(MINUTE_MS)?;
+        self.wait(0, Promise::CallsAreServed, World::alarm)?;
+
+        self.enter(Phase::Settled);
+        self.pass(SETTLED_MS)?;
+
+        self.enter(Phase::Resting);
+        self.wait(SETTLED_MS, Promise::CallsAreServed, |world| {
+            world.run.oracles.open_calls()
+        })?;
+        let layout = self.machines[0]
+            .with_engine(|engine| engine.replicas.layout())
+            .expect("it has no alarm");
+        self.wait(REPAIR_MS_MAX, Promise::ReplicasConverge, |world| {
+            rest::difference(&world.run, &layout)
+        })?;
+        rest::check(&self.run, &layout);
+        Some(())
+    }
+
+    fn found(&mut self) -> Option<()> {
+        self.machines.iter_mut().for_each(Machine::start);
+        self.wait(MINUTE_MS, Promise::CallsAreServed, |world| {
+            let serves =
+                |it: &Machine| it.with_engine(|engine| engine.control.serves()) == Some(true);
+            (!world.machines.iter().all(serves)).then(|| "the nodes have not met".to_owned())
+        })?;
+
+        let run = Rc::clone(&self.run);
+        self.machines[0]
+            .with_engine(|engine| actix_rt::spawn(operator::found(run, engine.control.clone())));
+        self.wait(MINUTE_MS, Promise::CallsAreServed, World::alarm)
+    }
+
+    fn enter(&self, phase: Phase) {
+        let bytes = self.run.network.delivered_bytes();
+        self.run.note(format_args!(
+            "{phase:?}, after {bytes} bytes between the nodes"
+        ));
+        self.run.phase.set(phase);
+    }
+
+    fn alarm(&self) -> Option<String> {
+        self.machines
+            .iter()
+            .enumerate()
+            .find_map(|(number, machine)| {
+                let alarm = machine.enter(async |node| operator::alarm(node));
+                let alarm = alarm.unwrap_or_else(|| Some("it has exited".to_owned()))?;
+                Some(format!("node {number}: {alarm}"))
+            })
+    }
+
+    fn play_episodes(&mut self) -> Option<()> {
+        let episodes = self.run.plan.episodes.clone();
+        let mut agenda: Vec<_> = episodes
+            .iter()
+            .flat_map(|it| [(it.time_ms.start, it), (it.time_ms.end, it)])
+            .collect();
+        agenda.sort_by_key(|(at_ms, _)| *at_ms);
+
+        let mut reached_ms = 0;
+        for (at_ms, episode) in agenda {
+            self.pass(at_ms - reached_ms)?;
+            reached_ms = at_ms;
+            if at_ms == episode.time_ms.start {
+                self.begin(episode)?;
+            } else {
+                self.end(episode);
+            }
+        }
+        Some(())
+    }
+
+    fn begin(&mut self, episode: &Episode) -> Option<()> {
+        let run = Rc::clone(&self.run);
+        run.note(format_args!("begins: {episode:?}"));
+        if run.plan.scenario == Scenario::Takeovers {
+            // Both ends of one cut link still reach a majority.
+            let victims = if episode.event == Event::LinkDropout {
+                0..0
+            } else {
+                episode.machines.clone()
+            };
+            self.takeover = Some((run.now_ms(), victims));
+        }
+        if matches!(
+            episode.event,
+            Event::Restart | Event::Night | Event::MovedFolder
+        ) {
+            self.stop(episode.machines.clone())?;
+        }
+
+        for number in episode.machines.clone() {
+            self.strike(number, episode);
+        }
+
+        let hits_all = episode.machines.len() == self.machines.len();
+        if hits_all && matches!(episode.event, Event::Night | Event::Sleep) {
+            run.advance(NIGHT_MS);
+        }
+        Some(())
+    }
+
+    fn strike(&mut self, number: usize, episode: &Episode) {
+        let run = &self.run;
+        let machine = &mut self.machines[number];
+        match episode.event {
+            Event::Crash | Event::Restart => machine.kill(),
+            Event::PowerCut | Event::Night => machine.cut_power(),
+            Event::Hang => machine.pause(Pause::Hung {
+                since_ms: run.now_ms(),
+            }),
+            Event::Sleep => machine.pause(Pause::Asleep),
+            Event::WrongClock => machine.clock_error_ms = episode.clock_error_ms,
+            Event::ClockForward | Event::ClockBack => machine.clock_error_ms = 0,
+            Event::TornWrite => machine.disk.fail_soon(&mut run.random()),
+            Event::FullDisk => machine.disk.set_space(Space::none()),
+            Event::SlowDisk => {
+                let flush = Duration::from_millis(100 + run.draw(900));
+                machine.enter(async |node| node.slow_disk.set_flush(flush));
+            }
+            Event::StalledDisk => {
+                let time = Duration::from_millis(episode.time_ms.end - episode.time_ms.start);
+                machine.enter(async |node| {
+                    // Only a disk without a flush time stalls.
+                    node.slow_disk.set_flush(Duration::ZERO);
+                    node.slow_disk.stall(time);
+                });
+            }
+            Event::LostDisk => {
+                machine.cut_power();
+                machine.disk = Disk::empty(run.draw(u64::MAX));
+            }
+            Event::OlderDisk => {
+                machine.cut_power();
+                machine.disk = self.backups[number].copy();
+            }
+            Event::MovedFolder => machine.disk = machine.disk.copy(),
+            Event::LayoutChange => {
+                machine.with_engine(|engine| {
+                    actix_rt::spawn(operator::change_layout(
+                        Rc::clone(run),
+                        engine.control.clone(),
+                    ))
+                });
+            }
+            Event::OneWayCut | Event::LinkDropout | Event::NodeDropout => {
+                self.set_routes(number, episode, Route::Cut)
+            }
+            Event::Congestion => self.set_routes(number, episode, Route::Congested),
+            Event::WrongMtu => self.set_routes(number, episode, Route::Narrow),
+        }
+    }
+
+    /// Where episodes overlap, the end of one may end another early.
+    fn end(&mut self, episode: &Episode) {
+        use Event::*;
+        self.run.note(format_args!(
+            "ends: {:?} at {:?}",
+            episode.event, episode.machines
+        ));
+        self.takeover = None;
+        for number in episode.machines.clone() {
+            let machine = &mut self.machines[number];
+            match episode.event {
+                Crash | Restart | PowerCut | Night | LostDisk | OlderDisk | MovedFolder => {
+                    machine.start()
+                }
+                TornWrite => {
+                    machine.cut_power();
+                    machine.start();
+                }
+                Hang | Sleep => machine.resume(),
+                WrongClock => machine.clock_error_ms = 0,
+                FullDisk => machine.disk.set_space(Space::plenty()),
+                SlowDisk | StalledDisk => {
+                    machine.enter(async |node| node.slow_disk.set_flush(self.run.plan.flush));
+                }
+                OneWayCut | LinkDropout | NodeDropout | Congestion | WrongMtu => {
+                    self.set_routes(number, episode, Route::Sound)
+                }
+                ClockForward | ClockBack | LayoutChange => {}
+            }
+        }
+    }
+
+    fn set_routes(&self, machine: usize, episode: &Episode, route: Route) {
+        let peers = match episode.event {
+            Event::OneWayCut | Event::LinkDropout => episode.peer..episode.peer + 1,
+            _ => 0..self.machines.len(),
+        };
+        for peer in peers {
+            self.run.network.set_route(machine, peer, route);
+            if episode.event != Event::OneWayCut {
+                self.run.network.set_route(peer, machine, route);
+            }
+        }
+    }
+
+    /// Stops the nodes gracefully, all at once.
+    fn stop(&mut self, machines: Range<usize>) -> Option<()> {
+        let running: Vec<usize> = machines
+            .filter(|at| self.machines[*at].has_process())
+            .collect();
+        for at in &running {
+            self.machines[*at].resume();
+            self.machines[*at].enter(async |node| node.stop.notify_one());
+        }
+
+        self.wait(MINUTE_MS, Promise::CallsAreServed, |world| {
+            let left = running
+                .iter()
+                .find(|at| world.machines[**at].has_process())?;
+            Some(format!("node {left} does not stop"))
+        })?;
+        for at in running {
+            self.machines[at].disk.close_clean();
+        }
+        Some(())
+    }
+
+    /// Lets time pass until there is no `obstacle`. One that outlasts `ms_max` breaks `promise`.
+    fn wait(
+        &mut self,
+        ms_max: u64,
+        promise: Promise,
+        obstacle: impl Fn(&World) -> Option<String>,
+    ) -> Option<()> {
+        let deadline_ms = self.run.now_ms() + ms_max;
+        while let Some(obstacle) = obstacle(self) {
+            if self.run.now_ms() >= deadline_ms {
+                self.run.fail(promise, obstacle);
+            }
+            self.pass(500)?;
+        }
+        Some(())
+    }
+
+    fn pass(&mut self, ms: u64) -> Option<()> {
+        let end_ms = self.run.now_ms() + ms;
+        while self.run.broken.get().is_none() {
+            if self.run.now_ms() >= end_ms {
+                return Some(());
+            }
+            self.give_turns();
+            self.check_takeover();
+            if let Some(panic) = trace::take_panic() {
+                self.run.fail(Promise::NothingPanics, panic);
+            }
+        }
+        None
+    }
+
+    /// Gives each machine one turn. Turns are short while the nodes talk, and long in between.
+    fn give_turns(&mut self) {
+        let Run { network, plan, .. } = &*self.run;
+        let now_ms = self.run.now_ms();
+        let quiet_ms = if network.deliver(now_ms) {
+            0
+        } else {
+            network.next_arrival_ms().unwrap_or(u64::MAX) - now_ms
+        };
+        let turn_ms = quiet_ms.clamp(plan.latency_ms, TURN_MS_MAX);
+
+        for machine in &mut self.machines {
+            machine.take_turn(Duration::from_millis(turn_ms));
+        }
+        self.run.advance(turn_ms);
+        self.simulated_ms += turn_ms;
+    }
+
+    fn check_takeover(&self) {
+        let Some((began_ms, victims)) = &self.takeover else {
+            return;
+        };
+        for (machine, since_ms) in self.run.oracles.bank.borrow().waiting() {
+            let waited_ms = self.run.now_ms() - since_ms.max(*began_ms);
+            if waited_ms > TAKEOVER_MS_MAX && !victims.contains(&machine) {
+                self.run.fail(
+                    Promise::TakeoversAreQuick,
+                    format_args!("a client of node {machine} has waited for {waited_ms} ms"),
+                );
+            }
+        }
+    }
+}
