@@ -35,6 +35,9 @@ const SELECTION: &[&str] = &[
     "dead",
 ];
 
+/// Begins the sort key of the item in which a device's `LocalCopy` notes its last batch.
+const RECEIPT_PREFIX: &str = "~copy/";
+
 /// What a list shows of an item.
 #[derive(Hash)]
 struct ItemSummary {
@@ -172,6 +175,7 @@ async fn partition(
             tr {
                 td { @if let Some(job) = JobKey::parse(key) { (queue::label(&job, &href)) } @else { a.key href=(href) { (cell(key)) } } }
                 td.preview {
+                    @if key.starts_with(RECEIPT_PREFIX) { (badge(Tone::Neutral, "receipt of a local copy")) " " }
                     @if item.siblings > 1 { (badge(Tone::Warning, &format!("{} siblings", item.siblings))) " " }
                     @if let Some(unix_ms) = item.expires { span.badge.neutral { "expires " (when(&rfc3339(unix_ms))) } " " }
                     @if let Some(bytes) = &item.beginning { (preview(bytes)) } @else { (badge(Tone::Bad, "deleted")) }
