@@ -232,6 +232,13 @@ pub enum Command {
         /// The nodes whose stores have it.
         raised: BTreeSet<NodeId>,
     },
+    /// Records whether a node is configured for the continuous backup. Nodes issue it themselves.
+    SetBackupNode {
+        node: NodeId,
+        has_repository: bool,
+    },
+    /// Expects no continuous backup any more, until a node is configured for one again.
+    RetireBackup,
     /// A command of an admin token. The token is checked against the state that the command
     /// changes, so no change is decided after the token's revocation.
     ByToken {

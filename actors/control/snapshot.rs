@@ -217,6 +217,9 @@ pub struct ControlSnapshot {
     pub imported: BTreeSet<Imported>,
     /// See [`Command::Import`](crate::Command::Import).
     pub import_revision: u64,
+    /// The nodes that had a backup repository in their configuration when they last ran. `None` if
+    /// no continuous backup is expected: there never was one, or an operator has retired it.
+    pub backup_nodes: Option<BTreeSet<NodeId>>,
     buckets: HashMap<BucketId, Bucket>,
     keys: HashMap<KeyId, AccessKey>,
     admin_tokens: BTreeMap<AdminTokenId, AdminToken>,
@@ -343,6 +346,7 @@ impl ControlSnapshot {
                 .collect(),
             imported: state.imported.clone(),
             import_revision: state.import_revision,
+            backup_nodes: state.backup_nodes().cloned(),
             buckets: live_buckets(state),
             keys: live_keys(state),
             admin_tokens: live_admin_tokens(state),

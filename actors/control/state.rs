@@ -67,6 +67,8 @@ pub struct ControlState {
     /// one.
     pub electorate: u64,
     pub format: ClusterFormat,
+    /// See [`ControlSnapshot::backup_nodes`](crate::ControlSnapshot::backup_nodes).
+    pub backup_nodes: Option<Latest<Option<BTreeSet<NodeId>>>>,
 }
 
 impl Merge for Arc<LayoutVersion> {
@@ -274,6 +276,7 @@ impl ControlState {
         stamps
             .chain(quotas)
             .chain(self.withdrawn.iter().map(Latest::stamp))
+            .chain(self.backup_nodes.iter().map(Latest::stamp))
     }
 }
 

@@ -172,6 +172,7 @@ finding_kinds! {
         SnapshotFailed = "snapshot_failed",
         BackupFailed = "backup_failed",
         BackupLate = "backup_late",
+        BackupStopped = "backup_stopped",
         GarageFailed = "garage_failed",
         GarageLate = "garage_late",
         CertificateExpires = "certificate_expires",

@@ -59,3 +59,7 @@ pub(crate) const KEY_COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Buckets whose outcomes `ListBucketsInfo` counts at the same time. Each count asks every node.
 pub(crate) const OUTCOME_COUNTS_MAX: usize = 64;
+
+/// How long `RetireBackup` waits for a node that has just started to record that it has no
+/// repository. The node looks once a second, and then needs one decree. After that: 400.
+pub(crate) const BACKUP_RECORD_TIMEOUT: Duration = Duration::from_secs(3);

@@ -13,6 +13,7 @@
 //! | `repository` | objects, their names and formats, encryption and authentication, and the leases that keep a prune from a running backup |
 //! | `capture` | scans buckets, follows their changes, and writes manifests |
 //! | `continuous` | lets one node at a time capture without an end |
+//! | `monitor` | notices that no running node is configured for that any more |
 //! | `history` | notices the backups of a copy of the cluster |
 //! | `restore` | merges a backup's objects into one sorted stream, and writes it to a cluster |
 //! | `verify`, `prune` | work on the repository alone |
@@ -29,6 +30,7 @@ mod error;
 mod history;
 pub mod limits;
 mod meter;
+mod monitor;
 mod prune;
 mod record;
 mod repository;
@@ -44,6 +46,7 @@ pub use cluster::{Cluster, ClusterAccess};
 pub use continuous::{BackupStatus, ContinuousBackup};
 pub use error::BackupError;
 pub use meter::{Meter, MeterReading};
+pub use monitor::{BackupMonitor, BackupStopped};
 pub use prune::{Pruned, Retention, prune};
 pub use record::BackupTime;
 pub use repository::encryption::{PrivateKeys, Recipient};

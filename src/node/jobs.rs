@@ -10,7 +10,7 @@ use troupe_admin::model::{DiskReadsResp, WorkerInfoResp, WorkerLastError, Worker
 use troupe_admin::{FindingKind, JobReport};
 use troupe_anti_entropy::{AntiEntropyProgress, FillProgress};
 use troupe_audit::{IS_LOG_FAILING, LOST_LOG_LINES};
-use troupe_backup::BackupStatus;
+use troupe_backup::{BackupStatus, BackupStopped};
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::NodeId;
 use troupe_base::job::Progress;
@@ -73,6 +73,11 @@ pub(super) fn report(node: &NodeParts) -> JobReport {
             .unwrap_or_default(),
         backups
             .map(|status| backup(&status, id, has_role))
+            .unwrap_or_default(),
+        upkeep
+            .backup_monitor
+            .stopped()
+            .map(stopped_backup)
             .unwrap_or_default(),
         journal(&node.store.journal_stats()),
         links(&node.peering),
@@ -292,6 +297,28 @@ fn backup(status: &BackupStatus, node: NodeId, has_role: bool) -> JobReport {
             format!("the continuous backup failed on this node, and is tried again: {failure}");
         report.findings.push(FindingKind::BackupFailed.found(text));
     }
+    report
+}
+
+fn stopped_backup(stopped: BackupStopped) -> JobReport {
+    let cause = match stopped {
+        BackupStopped::Unconfigured => "no node has a repository any more".to_owned(),
+        BackupStopped::NodesAway(nodes) => {
+            let nodes: Vec<String> = nodes.into_iter().map(short).collect();
+            format!(
+                "the nodes with a repository are away ({})",
+                nodes.join(", ")
+            )
+        }
+    };
+    let mut report = JobReport::default();
+    report
+        .findings
+        .push(FindingKind::BackupStopped.found(format!(
+            "the continuous backup has stopped, because {cause}: start a node with \
+         `backup.repository` or TROUPE_BACKUP__REPOSITORY. If the cluster is meant to run without \
+         that backup, run `troupe backup retire`"
+        )));
     report
 }
 

@@ -7,8 +7,8 @@ use actix::Arbiter;
 use std::path::{Path, PathBuf};
 use tokio::runtime::Handle;
 use troupe_backup::{
-    BackupError, BackupOptions, BackupService, BackupStatus, ContinuousBackup, Recipient,
-    RepositoryLocation,
+    BackupError, BackupMonitor, BackupOptions, BackupService, BackupStatus, ContinuousBackup,
+    Recipient, RepositoryLocation,
 };
 use troupe_base::ids::NodeId;
 use troupe_base::job::{Progress, Stop};
@@ -25,6 +25,7 @@ pub(super) struct Upkeep {
     /// Ends it. That comes later than the rest, because other nodes take over only when this one
     /// has left.
     pub(super) backup_stop: Stop,
+    pub(super) backup_monitor: BackupMonitor,
     pub(super) garage: GarageService,
     pub(super) snapshots: Snapshots,
     pub(super) repairs: Repairs,
@@ -52,6 +53,8 @@ impl Upkeep {
             replicas: replicas.clone(),
             control: control.clone(),
         };
+        let backup_monitor = BackupMonitor::new(backup_service.clone(), backup.is_some());
+        actix_rt::spawn(until_stopped(backup_monitor.clone().run(), stop.clone()));
         let backup_stop = Stop::default();
         let backup = backup
             .map(|backup| backup.start(backup_service.clone(), backup_stop.clone()))
@@ -87,6 +90,7 @@ impl Upkeep {
             backup_service,
             backup,
             backup_stop,
+            backup_monitor,
             garage,
             snapshots,
             repairs,
@@ -153,12 +157,7 @@ impl BackupSettings {
             interval: config.interval,
             status: status.clone(),
         };
-        run_on_own_thread(async move || {
-            tokio::select! {
-                () = backup.run() => {}
-                () = stop.wait() => {}
-            }
-        })?;
+        run_on_own_thread(async move || until_stopped(backup.run(), stop).await)?;
         Ok(status)
     }
 }
@@ -201,6 +200,13 @@ pub(super) fn read(config: &Config) -> Result<Option<GarageAdmin>, NodeError> {
         .as_ref()
         .map(|garage| GarageAdmin::new(&garage.url, garage.token.reveal()));
     garage.transpose().map_err(NodeError::GarageSetting)
+}
+
+async fn until_stopped(work: impl Future<Output = ()>, stop: Stop) {
+    tokio::select! {
+        () = work => {}
+        () = stop.wait() => {}
+    }
 }
 
 fn run_on_own_thread(work: impl AsyncFnOnce() + Send + 'static) -> Result<(), NodeError> {

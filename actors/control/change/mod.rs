@@ -3,6 +3,7 @@
 
 mod access_key;
 mod admin_token;
+mod backup;
 mod bucket;
 pub(super) mod import;
 pub(super) mod layout;
@@ -148,6 +149,11 @@ pub(super) fn delta_of(
         Command::ActivateFormat { version, raised } => {
             Ok(upgrade::activate(state, version, &raised))
         }
+        Command::SetBackupNode {
+            node,
+            has_repository,
+        } => Ok(backup::set_node(state, stamp, node, has_repository)),
+        Command::RetireBackup => Ok(backup::retire(state, stamp)),
         Command::RevertLayout => Ok(layout::revert(state, stamp)),
         Command::MoveElectorate { version } => Ok(layout::move_electorate(state, version)),
     }

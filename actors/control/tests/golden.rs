@@ -330,6 +330,13 @@ fn what_was_imported() {
 }
 
 #[test]
+fn which_nodes_back_up() {
+    let nodes = Latest::new(AT, Some([AT.node].into()));
+    let value = format!("01 01 S 01 01 {}", "aa".repeat(32));
+    check(with(|d| d.backup_nodes = Some(nodes)), "1b", &value);
+}
+
+#[test]
 fn what_a_node_keeps_for_itself() {
     let position = DecreePosition {
         cluster: Some(troupe_base::ids::ClusterId([0xcc; 32])),

@@ -226,16 +226,23 @@ fn progress() -> impl Strategy<Value = ControlState> {
         ),
         btree_map(bucket_id(), latest(quotas), 0..3),
         option::of(latest(option::of(0..3_u64))),
+        option::of(latest(option::of(proptest::collection::btree_set(
+            node(),
+            0..3,
+        )))),
     );
     parts.prop_map(
-        |(incarnations, trackers, skipped, closing, quotas, withdrawn)| ControlState {
-            withdrawn,
-            closing,
-            quotas,
-            incarnations,
-            trackers,
-            skipped,
-            ..ControlState::default()
+        |(incarnations, trackers, skipped, closing, quotas, withdrawn, backup_nodes)| {
+            ControlState {
+                backup_nodes,
+                withdrawn,
+                closing,
+                quotas,
+                incarnations,
+                trackers,
+                skipped,
+                ..ControlState::default()
+            }
         },
     )
 }
@@ -300,6 +307,7 @@ fn state() -> impl Strategy<Value = ControlState> {
                 trackers: progress.trackers,
                 skipped: progress.skipped,
                 withdrawn: progress.withdrawn,
+                backup_nodes: progress.backup_nodes,
                 provisioned,
                 imported: imports.0,
                 import_revision: imports.1,

@@ -1,14 +1,18 @@
-//! The two calls behind `troupe backup`. Their bodies are a protocol between programs of one
+//! The calls behind `troupe backup`. The binary bodies are a protocol between programs of one
 //! version.
 
 use crate::Admin;
 use crate::audit::APPLIED;
-use crate::call::AdminCall;
+use crate::call::{AdminCall, json};
 use crate::endpoint::{BINARY_MEDIA_TYPE, Endpoint, SuccessResponse};
 use crate::error::AdminResult;
+use crate::limits::BACKUP_RECORD_TIMEOUT;
 use actix_web::HttpResponse;
+use tokio::time::timeout;
 use troupe_backup::limits::REQUEST_BYTES_MAX;
 use troupe_backup::{BackupError, BackupRequest};
+use troupe_base::ids::NodeId;
+use troupe_control::Command;
 
 const RESTORE: &str = "RestoreBackup";
 
@@ -28,6 +32,12 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
             RESTORE,
             "For `troupe backup restore`: also writes items, and creates buckets, keys and permissions",
         ),
+        Endpoint::post::<()>(
+            "RetireBackup",
+            retire,
+            "Confirm that the cluster is meant to run without its continuous backup",
+        )
+        .extension(),
     ]
 }
 
@@ -49,4 +59,30 @@ async fn serve(admin: &Admin, call: &AdminCall) -> AdminResult {
     Ok(HttpResponse::Ok()
         .content_type(BINARY_MEDIA_TYPE)
         .body(answer))
+}
+
+async fn retire(admin: &Admin, call: &AdminCall) -> AdminResult {
+    let mut changes = admin.control.changes();
+    let unconfigured = changes.wait_for(|()| running_backup_node(admin).is_none());
+    let _ = timeout(BACKUP_RECORD_TIMEOUT, unconfigured).await;
+
+    // That node would go on with the backup, and record itself again.
+    if let Some(node) = running_backup_node(admin) {
+        let reason = format!(
+            "node {node} still has a backup repository: first remove `[backup]` and the variables \
+             TROUPE_BACKUP__… from every node, and restart them"
+        );
+        return Err(BackupError::Refused(reason).into());
+    }
+
+    call.change(admin, Command::RetireBackup).await?;
+    json(&())
+}
+
+fn running_backup_node(admin: &Admin) -> Option<NodeId> {
+    let control = admin.control.snapshot();
+    let recorded = control.backup_nodes.iter().flatten().copied();
+    recorded
+        .filter(|node| !control.lacks_role(*node))
+        .find(|node| *node == admin.identity.node || admin.control.is_linked(*node))
 }

@@ -11,6 +11,7 @@ use futures_util::future::LocalBoxFuture;
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
 use reqwest::StatusCode;
+use serde_json::json;
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -115,6 +116,7 @@ pub(super) async fn run(
                 .await?;
             Ok(Report::new(&pruned, text::pruned(&pruned, dry_run)))
         }
+        BackupCommand::Retire { yes } => retire(&client()?, yes).await,
     }
 }
 
@@ -195,6 +197,17 @@ async fn restore(
     Ok(Report::new(&done, text::restored(&done, &options)))
 }
 
+async fn retire(client: &Client, yes: bool) -> Result<Report, CliError> {
+    confirm(
+        yes,
+        "Run without a continuous backup, and without an alarm about that?",
+    )?;
+    client.post::<()>("RetireBackup", &[], &json!({})).await?;
+    Ok(Report::done(
+        "The cluster expects no continuous backup. No backup was deleted.".to_owned(),
+    ))
+}
+
 async fn open(repository: &RepositoryArg, identity: &IdentityArg) -> Result<Repository, CliError> {
     let keys = identity
         .identity
@@ -267,6 +280,12 @@ pub(crate) enum BackupCommand {
         /// Only show what would be deleted
         #[arg(long)]
         dry_run: bool,
+    },
+    /// Confirm that the continuous backup was ended on purpose, which ends the alarm about it
+    Retire {
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
     },
 }
 

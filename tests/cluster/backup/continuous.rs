@@ -90,6 +90,46 @@ fn a_repository_that_cannot_be_used_is_an_alarm_and_a_new_cluster_leaves_old_bac
 }
 
 #[test]
+fn a_backup_whose_settings_were_lost_is_an_alarm_until_it_is_retired() {
+    let repository = Repository::folder();
+    let mut cluster = Cluster::start(3);
+    let is_raised = |cluster: &Cluster, at| {
+        let series = r#"troupe_findings{finding="backup_stopped",severity="warning"} 1"#;
+        cluster.admin(at).metrics().contains(series)
+    };
+    let wait_for_all = |cluster: &Cluster, expected: bool| {
+        wait_until("all nodes agree on the alarm", || {
+            let raised = [0, 1, 2].map(|at| is_raised(cluster, at));
+            (raised == [expected; 3])
+                .then_some(())
+                .ok_or(format!("{raised:?}"))
+        });
+    };
+    let retire = ["backup", "retire", "--yes"];
+    assert!(!is_raised(&cluster, 0), "it never had a backup");
+
+    cluster.stop(0);
+    cluster.start_node_under(0, &repository.settings());
+    wait_for_text("still has a backup repository", || {
+        cluster.try_command(1, &retire).err
+    });
+    cluster.stop(0);
+    assert!(!is_raised(&cluster, 1), "this may be a restart");
+
+    cluster.start_node(0);
+    wait_for_all(&cluster, true);
+    while_stopped(&mut cluster, &[0, 1, 2], |_, _| {});
+    wait_for_all(&cluster, true);
+    let alarms = cluster.try_command(1, &["alarms"]);
+    assert!(!alarms.is_success() && alarms.text().contains("troupe backup retire"));
+
+    for at in [1, 2] {
+        cluster.command(at, &retire);
+        wait_for_all(&cluster, false);
+    }
+}
+
+#[test]
 fn a_copy_of_a_single_node_writes_no_backup_after_those_of_the_original() {
     let repository = Repository::folder();
     let mut cluster = Cluster::start_under(1, "", &repository.settings());

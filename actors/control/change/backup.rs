@@ -1,0 +1,40 @@
+//! Which nodes are configured for the continuous backup. The set outlasts its last member, so that
+//! a cluster can tell a backup that has stopped from one that it never had.
+
+use crate::merge::{Latest, Stamp};
+use crate::state::ControlState;
+use std::collections::BTreeSet;
+use troupe_base::ids::NodeId;
+
+pub(super) fn set_node(
+    state: &ControlState,
+    stamp: Stamp,
+    node: NodeId,
+    has_repository: bool,
+) -> ControlState {
+    let mut nodes = state.backup_nodes().cloned();
+    if has_repository {
+        nodes.get_or_insert_default().insert(node);
+    } else if let Some(nodes) = &mut nodes {
+        nodes.remove(&node);
+    }
+    replace(state, stamp, nodes)
+}
+
+pub(super) fn retire(state: &ControlState, stamp: Stamp) -> ControlState {
+    replace(state, stamp, None)
+}
+
+fn replace(state: &ControlState, stamp: Stamp, nodes: Option<BTreeSet<NodeId>>) -> ControlState {
+    let is_changed = state.backup_nodes() != nodes.as_ref();
+    ControlState {
+        backup_nodes: is_changed.then(|| Latest::after(state.backup_nodes.as_ref(), stamp, nodes)),
+        ..ControlState::default()
+    }
+}
+
+impl ControlState {
+    pub(crate) fn backup_nodes(&self) -> Option<&BTreeSet<NodeId>> {
+        self.backup_nodes.as_ref()?.get().as_ref()
+    }
+}
