@@ -1,9 +1,11 @@
 //! Listening sockets.
 
 use super::stream::NOT_READ_ANSWER;
+use rustix::io::Errno;
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use std::io;
-use std::net::{Shutdown, SocketAddr, TcpListener, ToSocketAddrs};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, ToSocketAddrs};
+use std::num::NonZeroU32;
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::UnixListener;
 use std::path::Path;
@@ -34,15 +36,16 @@ impl AcceptGate {
             .try_for_each(|socket| socket.listen(BACKLOG))
     }
 
-    /// Ignores new connection attempts, which are refused once the socket is closed. Attempts in
-    /// progress still complete. Closing the socket at once would reset the connections in its
-    /// backlog, whose clients may have sent a request that is not safe to retry.
+    /// Refuses new connection attempts, and lets those in progress complete. Closing the socket at
+    /// once would reset these, although their clients may have sent a request that is not safe to
+    /// retry.
     pub(crate) fn stop_accepting(&self) {
         for socket in &self.sockets {
-            // On systems without this feature, the few clients that connect at this moment are
-            // reset.
-            if let Err(error) = ignore_new_clients(socket) {
-                log::debug!("clients that connect while the node stops may be reset: {error}");
+            if let Err(error) = refuse_new_clients(socket) {
+                log::warn!(
+                    "clients that connect while the node stops may be reset: {error}. \
+                     Linux 5.7 or later prevents that"
+                );
             }
         }
     }
@@ -69,26 +72,18 @@ impl AcceptGate {
     }
 }
 
-/// Drops new connection attempts: packets with SYN but without ACK in the fourteenth byte of the
-/// TCP header.
-fn ignore_new_clients(socket: &Socket) -> io::Result<()> {
-    use socket2::SockFilter;
-    const LOAD_BYTE: u16 = 0x30;
-    const AND: u16 = 0x54;
-    const JUMP_IF_EQUAL: u16 = 0x15;
-    const RETURN: u16 = 0x06;
-    const SYN: u32 = 0x02;
-    const ACK: u32 = 0x10;
+/// Binds a listener to a network interface that does not exist, which needs no privilege.
+///
+/// The kernel then finds no listener for a new attempt, and refuses it. It looks up a handshake in
+/// progress by its addresses, not by the listener, so that one still enters the backlog.
+fn refuse_new_clients(socket: &Socket) -> io::Result<()> {
     if socket.domain()? == Domain::UNIX {
         return Ok(());
     }
-    socket.attach_filter(&[
-        SockFilter::new(LOAD_BYTE, 0, 0, 13),
-        SockFilter::new(AND, 0, 0, SYN | ACK),
-        SockFilter::new(JUMP_IF_EQUAL, 0, 1, SYN),
-        SockFilter::new(RETURN, 0, 0, 0),
-        SockFilter::new(RETURN, 0, 0, u32::MAX),
-    ])
+
+    // On Linux this is `SO_BINDTOIFINDEX`, which applies to IPv6 too.
+    let absent_interface = NonZeroU32::new(i32::MAX.cast_unsigned());
+    socket.bind_device_by_index_v4(absent_interface)
 }
 
 /// Connections that wait to be accepted.
@@ -144,7 +139,7 @@ fn bind_tcp(addr: &str) -> io::Result<Vec<TcpListener>> {
     let mut listeners = Vec::new();
     let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
     for addr in addr.to_socket_addrs()? {
-        match bind_socket(addr) {
+        match bind_socket(addr, tcp_socket) {
             Ok(listener) => listeners.push(listener),
             Err(error) => failure = error,
         }
@@ -156,8 +151,28 @@ fn bind_tcp(addr: &str) -> io::Result<Vec<TcpListener>> {
     }
 }
 
-fn bind_socket(addr: SocketAddr) -> io::Result<TcpListener> {
-    let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
+fn tcp_socket(domain: Domain) -> io::Result<Socket> {
+    Socket::new(domain, Type::STREAM, Some(Protocol::TCP))
+}
+
+/// `[::]` means all addresses of the machine: those of IPv4 too, and only those if the kernel has
+/// no IPv6.
+fn bind_socket(
+    addr: SocketAddr,
+    new_socket: fn(Domain) -> io::Result<Socket>,
+) -> io::Result<TcpListener> {
+    let is_every_address = addr.is_ipv6() && addr.ip().is_unspecified();
+    let lacks_ipv6 = |error: &io::Error| Errno::from_io_error(error) == Some(Errno::AFNOSUPPORT);
+    let socket = match new_socket(Domain::for_address(addr)) {
+        Err(error) if is_every_address && lacks_ipv6(&error) => {
+            return bind_socket((Ipv4Addr::UNSPECIFIED, addr.port()).into(), new_socket);
+        }
+        socket => socket?,
+    };
+
+    if is_every_address {
+        socket.set_only_v6(false)?;
+    }
     // A restarted node must bind its port while old connections are still closing.
     socket.set_reuse_address(true)?;
     socket.bind(&addr.into())?;
@@ -182,7 +197,6 @@ mod tests {
     use super::*;
     use std::io::{Read, Write};
     use std::net::TcpStream;
-    use std::time::Duration;
 
     #[test]
     fn a_client_in_the_backlog_learns_that_its_request_was_not_read() {
@@ -215,27 +229,39 @@ mod tests {
     }
 
     #[test]
-    fn through_a_narrow_gate_only_those_come_who_had_begun_to() {
-        let bound = BoundSocket::bind(&ListenAddr::Tcp("127.0.0.1:0".into())).unwrap();
-        let addr = bound.addrs()[0];
-        let gate = bound.gate().unwrap();
-        let mut early = TcpStream::connect(addr).unwrap();
-        gate.stop_accepting();
-        let late = std::thread::spawn(move || TcpStream::connect(addr));
-        early.write_all(b"x").unwrap();
-        let BoundSocket::Tcp(listeners) = &bound else {
-            panic!("it is TCP")
-        };
-        let (mut accepted, _) = listeners[0].accept().unwrap();
-        accepted.read_exact(&mut [0]).unwrap();
-        std::thread::sleep(Duration::from_millis(100));
-        gate.close();
-        assert_eq!(
-            late.join().unwrap().unwrap_err().kind(),
-            io::ErrorKind::ConnectionRefused
-        );
-        accepted.write_all(b"x").unwrap();
-        early.read_exact(&mut [0]).unwrap();
+    fn a_stopping_listener_refuses_new_clients_and_serves_its_backlog() {
+        for listen_at in ["127.0.0.1:0", "[::]:0"] {
+            let bound = BoundSocket::bind(&ListenAddr::Tcp(listen_at.into())).unwrap();
+            let addr = (Ipv4Addr::LOCALHOST, bound.addrs()[0].port());
+            let mut early = TcpStream::connect(addr).unwrap();
+
+            bound.gate().unwrap().stop_accepting();
+            let late = TcpStream::connect(addr).unwrap_err();
+            assert_eq!(late.kind(), io::ErrorKind::ConnectionRefused);
+
+            let BoundSocket::Tcp(listeners) = &bound else {
+                panic!("it is TCP")
+            };
+            early.write_all(b"x").unwrap();
+            let (mut accepted, _) = listeners[0].accept().unwrap();
+            accepted.read_exact(&mut [0]).unwrap();
+            accepted.write_all(b"x").unwrap();
+            early.read_exact(&mut [0]).unwrap();
+        }
+    }
+
+    #[test]
+    fn without_ipv6_only_its_wildcard_falls_back_to_ipv4() {
+        fn without_ipv6(domain: Domain) -> io::Result<Socket> {
+            if domain == Domain::IPV6 {
+                return Err(Errno::AFNOSUPPORT.into());
+            }
+            tcp_socket(domain)
+        }
+
+        let wildcard = bind_socket("[::]:0".parse().unwrap(), without_ipv6).unwrap();
+        assert_eq!(wildcard.local_addr().unwrap().ip(), Ipv4Addr::UNSPECIFIED);
+        assert!(bind_socket("[::1]:0".parse().unwrap(), without_ipv6).is_err());
     }
 
     #[test]
