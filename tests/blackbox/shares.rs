@@ -190,6 +190,22 @@ fn probes_are_answered_before_their_bodies_and_beside_a_flood() {
 }
 
 #[test]
+#[ignore = "slow: run `.ci/run`"]
+fn a_probe_that_has_just_connected_outlasts_withheld_bodies_from_its_own_address() {
+    let node = Node::dev();
+    let addr = node.admin_addr();
+    let probe = || Request::new("GET", "/livez", "").with("host", "node");
+
+    let mut first = Connection::of(flood::send(addr, b"", 1).remove(0));
+
+    let mut others = flood::send(addr, &probe().with_body("never").head(), ADMIN_PLACES + 20);
+    // Its answer or its end shows that the node has made room for all.
+    let _ = Connection::of(others.pop().unwrap()).receive();
+
+    first.call(&probe()).unwrap().expect(200);
+}
+
+#[test]
 fn refusals_and_probes_of_http2_wait_for_no_body_and_no_window() {
     let signed = Signed::new();
     let secure = Secure::start(&signed, "");

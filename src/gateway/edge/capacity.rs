@@ -2,8 +2,8 @@
 
 use super::limits::{
     ADMIN_CONNECTIONS_MAX, CONNECTIONS_MAX_DEFAULT, DESCRIPTORS_FOR_PEERS, DESCRIPTORS_PER_THREAD,
-    DESCRIPTORS_RESERVED, NO_POLLS_DIVISOR, SHARE_PER_FREE_SLOT, UNAUTHENTICATED_DIVISOR,
-    UNCOUNTED_DIVISOR,
+    DESCRIPTORS_RESERVED, NO_POLLS_DIVISOR, SHARE_PER_FREE_SLOT, SPARE_SOCKETS_DIVISOR,
+    UNAUTHENTICATED_DIVISOR, UNCOUNTED_DIVISOR,
 };
 use crate::budget::{Budget, BudgetExhausted, Payer, Share};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -71,6 +71,12 @@ impl Capacity {
         self.open.load(Ordering::Relaxed)
     }
 
+    /// How many sockets each of `workers` may hold. Together they exceed the slots, so that a full
+    /// listener still accepts a client, for which it can shed another.
+    pub(super) fn sockets_per_worker(&self, workers: usize) -> usize {
+        with_spare_sockets(self.connections_max) / workers + 1
+    }
+
     /// Takes a slot; `None` if all are in use.
     pub(super) fn slot(self: &Arc<Capacity>) -> Option<Slot> {
         let slot = Slot(Arc::clone(self));
@@ -96,6 +102,10 @@ impl Capacity {
         }
         Ok(vec![self.requests.take_one(payer.clone())?])
     }
+}
+
+fn with_spare_sockets(slots: usize) -> usize {
+    slots.saturating_add(slots / SPARE_SOCKETS_DIVISOR)
 }
 
 impl Drop for Slot {
@@ -139,11 +149,12 @@ impl ConnectionLimits {
         let admin = ADMIN_CONNECTIONS_MAX.min(descriptors / 8).max(1);
         let k2v = connections_max.map_or(CONNECTIONS_MAX_DEFAULT, NonZeroUsize::get);
         let peers = DESCRIPTORS_FOR_PEERS.min(descriptors / 8);
+
         // The admin API has two listeners.
+        let sockets = descriptors.saturating_sub(2 * with_spare_sockets(admin) + peers);
+        let slots = sockets - sockets / (SPARE_SOCKETS_DIVISOR + 1);
         ConnectionLimits {
-            k2v: k2v
-                .min(descriptors.saturating_sub(2 * admin + peers))
-                .max(1),
+            k2v: k2v.min(slots).max(1),
             admin,
         }
     }
@@ -229,9 +240,9 @@ mod tests {
         );
         check(usize::MAX, 100_000, 100_000, ADMIN_CONNECTIONS_MAX);
         check(1_048_576, 0, CONNECTIONS_MAX_DEFAULT, ADMIN_CONNECTIONS_MAX);
-        check(4096, 0, 4096 - 64 - 512 - 256, 256);
+        check(4096, 0, 4096 - 64 - 2 * 272 - 256 - 190, 256);
         check(4096, 100, 100, 256);
-        check(256, 0, 256 - 64 - 48 - 24, 24);
+        check(256, 0, 256 - 64 - 2 * 25 - 24 - 6, 24);
         check(64, 0, 1, 1);
     }
 }

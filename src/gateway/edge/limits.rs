@@ -106,6 +106,11 @@ pub(super) const PROGRESS_BYTES_PER_S_MIN: u32 = 64 << 10;
 /// lost packet. The client sees its connection closed or its stream reset.
 pub(super) const STALLED_AFTER: Duration = Duration::from_secs(1);
 
+/// A listener holds its number of slots divided by this as further sockets: new ones that wait for
+/// a slot, and shed ones that are not closed yet. At the limit, clients wait in the kernel's
+/// backlog, where they cost no descriptor.
+pub(super) const SPARE_SOCKETS_DIVISOR: usize = 16;
+
 /// One shedding pass frees the number of candidates divided by this, because choosing them scans
 /// all connections.
 pub(super) const SHED_DIVISOR: usize = 64;

@@ -13,7 +13,7 @@ use super::stream::{Stream, ends_of_heads};
 use super::tls::{Certificate, HTTP2};
 use crate::watchdog::{Beats, HTTP_WORKER};
 use actix_http::error::DispatchError;
-use actix_http::header::{HeaderMap, HeaderName, HeaderValue};
+use actix_http::header::{CACHE_CONTROL, HeaderMap, HeaderName, HeaderValue};
 use actix_http::{
     ConnectionType, HttpMessage, HttpService, KeepAlive, Protocol, Request, Response,
 };
@@ -42,6 +42,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use troupe_base::request_context::CorrelationId;
 use troupe_base::request_context::{RequestContext, set_current_traceparent};
 use troupe_control::Control;
+
+/// The most workers that actix starts.
+const WORKERS_MAX: usize = 512;
 
 /// The socket, TLS settings and limits of a server.
 pub struct Listener {
@@ -89,14 +92,17 @@ where
         control,
         beats,
     } = listener;
+
+    let cores = || std::thread::available_parallelism().map_or(1, usize::from);
+    let worker_count = workers.unwrap_or_else(|| cores().min(WORKERS_MAX));
     let mut server = ServerBuilder::new()
+        .workers(worker_count)
         .shutdown_timeout(drain_s)
-        // The registry enforces the limit: when full, it sheds connections instead of waiting.
-        .max_concurrent_connections(usize::MAX)
+        // The registry limits connections, by shedding some. This limit only keeps the accepting
+        // thread from outrunning the workers, and from using up the descriptors.
+        .max_concurrent_connections(capacity.sockets_per_worker(worker_count))
         .disable_signals();
-    if let Some(workers) = workers {
-        server = server.workers(workers);
-    }
+
     let check_expect = move |request: &Request| {
         let context = context_of(request);
         context
@@ -430,7 +436,7 @@ fn serve_in_context<F: Future<Output = Result<ServiceResponse, Response<BoxBody>
 ) -> impl Future<Output = F::Output> {
     context.scope(call).map(move |answer| {
         let mut response = answer.map_err(|refusal| named(&context, refusal))?;
-        insert_id(&context, response.headers_mut());
+        insert_common_headers(&context, response.headers_mut());
         if response.response().body().size() != BodySize::Stream {
             return Ok(response);
         }
@@ -450,13 +456,20 @@ fn context_of(request: &Request) -> RequestContext {
     context
 }
 
-/// Adds the request's id to a refusal.
+/// Adds the request's id and the other common headers to a refusal.
 pub(super) fn named(context: &RequestContext, mut refusal: Response<BoxBody>) -> Response<BoxBody> {
-    insert_id(context, refusal.headers_mut());
+    insert_common_headers(context, refusal.headers_mut());
     refusal
 }
 
-fn insert_id(context: &RequestContext, headers: &mut HeaderMap) {
+/// Adds what every response of every listener has.
+fn insert_common_headers(context: &RequestContext, headers: &mut HeaderMap) {
+    // Nearly every answer depends on credentials or on data, errors included. A proxy that kept one
+    // would give it to other clients, so only a handler can allow that.
+    if !headers.contains_key(CACHE_CONTROL) {
+        headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    }
+
     if let Some(id) = context.ids().iter().next() {
         headers.insert(
             REQUEST_ID_HEADER,

@@ -121,8 +121,14 @@ impl ConnectionCore {
         }
     }
 
+    /// A client that owes a body counts like one that owes the rest of a head. A flood of those is
+    /// then shed before a client that has just connected.
     pub(super) fn head(&self) -> HeadProgress {
-        self.head
+        if self.is_body_read {
+            self.head
+        } else {
+            HeadProgress::Part
+        }
     }
 
     /// How many more bytes the parser may get before it has found the end of a head.

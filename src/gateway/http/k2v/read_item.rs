@@ -13,7 +13,7 @@ use crate::http::preconditions::{Preconditions, ReadVerdict};
 use crate::http::query::Query;
 use crate::http::response_budget::{ResponseBudget, settle_any};
 use actix_web::http::StatusCode;
-use actix_web::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
+use actix_web::http::header::{CONTENT_TYPE, HeaderValue};
 use actix_web::{HttpResponse, HttpResponseBuilder};
 use troupe_base::ids::{ItemKey, Partition};
 use troupe_causality::{Item, TokenKey, Value};
@@ -146,9 +146,6 @@ fn answer(key: &ItemKey, item: &Item<'_>, accept: Accept, tokens: &TokenKey) -> 
     };
     let with_token = |status| -> HttpResponseBuilder {
         let mut response = ItemVersion::of(key, item, tokens).response(status);
-        // Both formats share the ETag, so a cache that revalidated one could serve it for the
-        // other.
-        response.insert_header((CACHE_CONTROL, HeaderValue::from_static("no-store")));
         if let Some(expires) = expires_header(item) {
             response.insert_header((EXPIRES_HEADER, expires));
         }
