@@ -60,8 +60,8 @@ pub struct LinkState {
     pub probation: Probation,
     /// Whether the link has had a backlog, for less than [`LinkTimeouts::transfer`].
     pub is_backlogged: bool,
-    /// The peer's address as `host:port`. `None` if the peer connects to this node and advertises
-    /// no address.
+    /// The peer's address as `host:port`. It is the one that the peer advertises, or else the one
+    /// at which it is seen.
     pub addr: Option<String>,
     /// The smoothed ping round-trip time in microseconds. `None` before the first pong.
     pub round_trip_us: Option<u64>,

@@ -23,8 +23,9 @@ use troupe_base::whole_file::WholeFile;
 use troupe_config::{Config, ListenAddr, RpcConfig, Secret};
 use troupe_control::Control;
 use troupe_engine::{Engine, EngineTransport};
+use troupe_gateway::edge::BoundSocket;
 use troupe_gateway::metrics::{CountedPeers, Exposition};
-use troupe_membership::{AdvertisedAddr, MemberId, Membership};
+use troupe_membership::{AdvertisedAddr, MemberId, MemberState, Membership};
 use troupe_store::journalled::NodeStore;
 use troupe_transport::tcp::{KnownPeers, Tcp, TcpOptions};
 use troupe_transport::{Duplicate, PeerAddr, RpcSecret, Services, Transport};
@@ -240,15 +241,20 @@ impl Peering {
 }
 
 fn listen(addr: &ListenAddr) -> Result<(TcpListener, SocketAddr), NodeError> {
-    let ListenAddr::Tcp(addr) = addr else {
+    let ListenAddr::Tcp(name) = addr else {
         return Err(NodeError::RpcAddr);
     };
     let cannot = |source| NodeError::Bind {
         what: "RPC",
-        addr: addr.clone(),
+        addr: name.clone(),
         source,
     };
-    let listener = TcpListener::bind(addr).map_err(cannot)?;
+
+    // Of a name with several addresses, the transport serves the first.
+    let listener = match BoundSocket::bind(addr).map_err(cannot)? {
+        BoundSocket::Tcp(mut listeners) => listeners.swap_remove(0),
+        BoundSocket::Unix(_) => return Err(NodeError::RpcAddr),
+    };
     let bound = listener.local_addr().map_err(cannot)?;
     Ok((listener, bound))
 }
@@ -289,12 +295,14 @@ async fn report_if_alone(peers: Vec<PeerAddr>, tcp: Arc<Tcp>, control: Control) 
 }
 
 /// Passes the addresses that membership discovers to the transport, so that it connects to every
-/// member.
+/// member. The transport asks its peers for the address of a member that advertises none.
 async fn keep_following(membership: Membership, tcp: Arc<Tcp>) {
     loop {
         for (node, member) in membership.members().iter() {
-            if let Some(addr) = &member.addr {
-                tcp.learn(node, addr.as_str());
+            match &member.addr {
+                Some(addr) => tcp.learn(node, addr.as_str()),
+                None if member.state != MemberState::Down => tcp.ask_for_addr(node),
+                None => {}
             }
         }
         job::next_second().await;

@@ -247,3 +247,46 @@ fn two_nodes_behind_nat_name_their_missing_link_and_found_a_cluster_through_the_
     });
     wait_for_status("the other returns them", 200, || reader.get("pk", "sk"));
 }
+
+#[test]
+fn nodes_without_public_addresses_serve_on_without_the_one_that_introduced_them() {
+    let start = |port: u16, peers: &[String]| {
+        let config = Config::at(free_address(), ([0, 0, 0, 0], port).into(), 3)
+            .with_peers(RPC_SECRET, peers)
+            .ending_with("[troupe]\nbootstrap_expect = 3");
+        let arguments = [
+            "--default-bucket",
+            BUCKET,
+            "--default-key",
+            troupe_harness::KEY,
+        ];
+        Node::server(Home::new(), &config, &arguments)
+    };
+    let first_addr = free_address();
+    let first = start(first_addr.port(), &[]);
+    let peers = [first_addr.to_string()];
+    let ports = [(); 2].map(|()| free_address().port());
+    let [second, third] = ports.map(|port| start(port, &peers));
+
+    wait_for_text(&format!("127.0.0.1:{}", ports[1]), || {
+        second.cli.try_run(&["status"]).text()
+    });
+    for node in [&second, &third] {
+        wait_for_status("the node serves", 204, || {
+            node.client().put("pk", "before", None, "x")
+        });
+        troupe_harness::wait_until("the cluster is healthy", || {
+            let health = node.cli.try_run(&["healthcheck"]);
+            health
+                .is_success()
+                .then_some(())
+                .ok_or_else(|| health.printed())
+        });
+    }
+
+    first.kill();
+    wait_for_status("the second node writes", 204, || {
+        second.client().put("pk", "sk", None, "x")
+    });
+    wait_for_status("the third reads", 200, || third.client().get("pk", "sk"));
+}

@@ -112,8 +112,8 @@ impl Stranger {
             Some(cluster) => hello.extend([&[1][..], &cluster].concat()),
             None => hello.push(0),
         }
-        // First start, new process, a link for requests, its address, no stores, no duplicate
-        // reported, one secret, no format version, no counts of pings.
+        // First start, new process, a link for requests, its address, no duplicate
+        // reported, one secret, no format version, no counts of pings, no port.
         let addr = free_address().to_string();
         hello.extend([
             1,

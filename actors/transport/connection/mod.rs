@@ -19,9 +19,10 @@ use super::{
     Link, LinkTimeouts, NodeCondition, NotSent, Refusal, RequestError, Subsystem, UnknownOutcome,
 };
 use bytes::Bytes;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use troupe_base::format::{FormatVersion, SUPPORTED};
-use troupe_base::ids::ClusterId;
+use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::limits::{
     LINK_ANSWER_BYTES_MAX, LINK_BACKLOG_MS, LINK_ROUND_TRIP_MS_MAX, LINK_ROUND_TRIPS,
     LINK_SERVED_BYTES_MAX, LINK_SERVED_MAX, LINK_SUSPECT_MS, LINK_TICK_MS, MESSAGE_BYTES_MAX,
@@ -50,6 +51,10 @@ pub enum Effect<A> {
     },
     /// Send this back.
     Reply(OutgoingMessage<A>),
+    /// Tell the peer where this node sees `node`, if the roster knows that.
+    AddrWanted { node: NodeId },
+    /// Pass this address to the roster.
+    AddrSeen { node: NodeId, addr: SocketAddr },
     /// Answer the ping with the same number, compare cluster ids, and record the peer's condition.
     Pinged {
         sent_us: u64,
@@ -278,6 +283,8 @@ impl<A> LinkProtocol<A> {
                 }
                 Ok(Some(Effect::Measured { sent_us, pings }))
             }
+            Head::AddrWanted { node } => Ok(Some(Effect::AddrWanted { node })),
+            Head::AddrSeen { node, addr } => Ok(Some(Effect::AddrSeen { node, addr })),
             Head::NotUnderstood { kind } => Ok(Some(Effect::NotUnderstood { kind })),
             Head::Goodbye(goodbye) => {
                 // A stopping peer has replied to every request that it began.

@@ -11,8 +11,9 @@
 use super::hello::{Goodbye, Hello};
 use super::{NodeCondition, Refusal};
 use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
 use troupe_base::format::FormatVersion;
-use troupe_base::ids::ClusterId;
+use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::limits::FRAME_BYTES_MAX;
 use troupe_base::request_context::RequestOrigin;
 
@@ -72,10 +73,20 @@ pub enum Head {
     Expired {
         id: u64,
     },
+    /// Asks where the receiver sees `node`, which advertises no address. A receiver that cannot
+    /// tell does not answer.
+    AddrWanted {
+        node: NodeId,
+    },
+    /// The sender has a link with `node`, and sees it at `addr`.
+    AddrSeen {
+        node: NodeId,
+        addr: SocketAddr,
+    },
 }
 
 /// How many variants [`Head`] has.
-const KINDS: u8 = 11;
+const KINDS: u8 = 13;
 
 impl Head {
     fn has_body(&self) -> bool {
@@ -90,7 +101,9 @@ impl Head {
             | Head::Ping { .. }
             | Head::Pong { .. }
             | Head::NotUnderstood { .. }
-            | Head::Expired { .. } => false,
+            | Head::Expired { .. }
+            | Head::AddrWanted { .. }
+            | Head::AddrSeen { .. } => false,
         }
     }
 }

@@ -20,6 +20,7 @@ fn hello() -> Box<Hello> {
         uptime_us: 7,
         link: Link::Bulk,
         public_addr: Some("a:1".to_owned()),
+        port: 6,
         duplicate: None,
         previous_proof: None,
         ping_counts: vec![PingCount { run: 3, pings: 4 }],
@@ -47,7 +48,7 @@ fn the_bytes_of_every_kind_of_frame_stay_as_they_are() {
     check(
         Head::Hello(hello()),
         b"",
-        &format!("0000003501000101{proof}00050907010103613a3100000101010304"),
+        &format!("0000003601000101{proof}00050907010103613a310000010101030406"),
     );
     check(Head::Goodbye(Goodbye::OtherCluster), b"", "00000003010101");
     let mismatch = crate::hello::agree(
@@ -138,7 +139,10 @@ fn a_whole_piece_fits_into_a_frame_with_the_longest_head() {
 
 #[test]
 fn kinds_are_counted() {
-    let last = head_bytes(&Head::Expired { id: 0 });
+    let last = head_bytes(&Head::AddrSeen {
+        node: NodeId([0; 32]),
+        addr: ([192, 0, 2, 1], 1).into(),
+    });
     assert_eq!(last[0] + 1, KINDS);
     assert_eq!(
         read(&[0, 0, 0, 3, 1, KINDS, 9]),

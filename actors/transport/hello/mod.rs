@@ -54,6 +54,9 @@ pub struct Hello {
     /// How many of its pings the receiver's latest processes have answered. A receiver that is
     /// behind must exit.
     pub(crate) ping_counts: Vec<PingCount>,
+    /// The port on which it listens. Without `public_addr`, peers dial this port at the address
+    /// that its connection comes from.
+    pub(crate) port: u16,
 }
 
 /// Why a node rejects another. The variant order is the wire format: append only.

@@ -21,6 +21,7 @@ fn hello() -> Hello {
         uptime_us: 7,
         link: Link::Request,
         public_addr: None,
+        port: 6,
         duplicate: None,
         previous_proof: None,
         ping_counts: Vec::new(),

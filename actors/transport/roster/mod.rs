@@ -14,22 +14,23 @@
 //! of a peer replaces the links of its older one. If the older one is still running, the node was
 //! copied: see [`PeerProcess`].
 
-use super::hello::{Goodbye, Hello};
+use super::hello::{ConnectionSide, Goodbye, Hello};
 use super::{Duplicate, Link, LinkState};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::{
-    DIAL_PAUSE_MS, DIAL_RECHECK_MS, DIAL_STAGGER_MS, LINK_TICK_MS, PEER_ADDR_BYTES_MAX,
-    PEER_ADDRS_MAX,
+    DIAL_PAUSE_MS, DIAL_RECHECK_MS, DIAL_STAGGER_MS, HANDSHAKE_MS_MAX, LINK_TICK_MS,
+    PEER_ADDR_BYTES_MAX, PEER_ADDRS_MAX,
 };
 use troupe_base::probation::Probation;
 
 /// Where an address comes from. That decides when it is forgotten.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AddrSource {
-    /// Another node passed it on. It may be stale, so it supersedes only earlier gossip.
+    /// Another node passed it on, or the peer connected from there. It may be stale or wrong, so it
+    /// supersedes only earlier gossip.
     Gossip,
     /// The peer advertised it. It supersedes gossip, and what the peer advertised before.
     Hello,
@@ -89,6 +90,9 @@ pub(crate) struct PeerProcess {
     pub(crate) id: u64,
     /// Its location, for display.
     pub(crate) location: String,
+    /// Where this node sees it: the address that was dialed, or else its port at the address that
+    /// it connected from. `None` for this node's own process.
+    pub(crate) addr: Option<SocketAddr>,
     /// When its hello arrived.
     pub(crate) seen_at: Instant,
     /// Its uptime at that moment.
@@ -96,8 +100,9 @@ pub(crate) struct PeerProcess {
 }
 
 impl PeerProcess {
-    /// The process that sent `hello` from this address.
-    pub(crate) fn of(now: Instant, hello: &Hello, from: IpAddr) -> PeerProcess {
+    /// The process that sent `hello`, and is seen at `addr`.
+    pub(crate) fn of(now: Instant, hello: &Hello, addr: SocketAddr) -> PeerProcess {
+        let from = addr.ip();
         let location = match &hello.public_addr {
             // Copies of a configuration name the same address.
             Some(addr) if from.is_loopback() || addr.contains(&from.to_string()) => addr.clone(),
@@ -108,6 +113,7 @@ impl PeerProcess {
         PeerProcess {
             id: hello.run,
             location,
+            addr: Some(addr),
             seen_at: now,
             uptime,
         }
@@ -224,11 +230,19 @@ impl KnownPeer {
     }
 }
 
+/// The latest question for the address of a node.
+struct AddrQuestion {
+    peer: NodeId,
+    asked_at: Instant,
+}
+
 /// Peers and addresses.
 pub(crate) struct Roster {
     own: NodeId,
     targets: BTreeMap<String, DialTarget>,
     peers: BTreeMap<NodeId, KnownPeer>,
+    /// By the node whose address is wanted.
+    questions: BTreeMap<NodeId, AddrQuestion>,
     removed: BTreeSet<NodeId>,
 }
 
@@ -239,6 +253,7 @@ impl Roster {
             own,
             targets: BTreeMap::new(),
             peers: BTreeMap::new(),
+            questions: BTreeMap::new(),
             removed,
         }
     }
@@ -315,6 +330,94 @@ impl Roster {
             self.supersede(node, addr, AddrSource::Gossip);
         }
         is_new
+    }
+
+    /// Records that the hello of `node` names no address. The one at which it is seen stands in.
+    /// `side` is this node's side of the connection.
+    pub(crate) fn advertised_nothing(&mut self, now: Instant, node: NodeId, side: ConnectionSide) {
+        let Some(addr) = self.seen_addr(node) else {
+            return;
+        };
+        self.note(node, |state| state.addr = Some(addr.to_string()));
+
+        // A dialer has an address that works already.
+        if matches!(side, ConnectionSide::Listener) {
+            self.guess(now, node, addr);
+        }
+    }
+
+    /// The linked peer to ask now where it sees `node`. Peers take turns, because they may see it
+    /// in different networks, and each answer gets the time of a handshake.
+    pub(crate) fn peer_to_ask(&mut self, now: Instant, node: NodeId) -> Option<NodeId> {
+        if self.is_up(node) || self.removed.contains(&node) {
+            self.questions.remove(&node);
+            return None;
+        }
+
+        let last = self.questions.get(&node);
+        let pause = Duration::from_millis(HANDSHAKE_MS_MAX);
+        if last.is_some_and(|last| now < last.asked_at + pause) {
+            return None;
+        }
+
+        let linked = || self.peers.keys().copied().filter(|peer| self.is_up(*peer));
+        let next = last.and_then(|last| linked().find(|peer| *peer > last.peer));
+        let peer = next.or_else(|| linked().next())?;
+
+        // Nodes that have left the cluster are never asked for again.
+        self.questions
+            .retain(|_, question| now < question.asked_at + 2 * pause);
+        self.questions.insert(
+            node,
+            AddrQuestion {
+                peer,
+                asked_at: now,
+            },
+        );
+        Some(peer)
+    }
+
+    /// Where this node sees `node`, if that can be of use to `asker`.
+    pub(crate) fn addr_to_pass_on(&self, node: NodeId, asker: NodeId) -> Option<SocketAddr> {
+        let addr = self.seen_addr(node)?;
+        let is_asker_local = self.seen_addr(asker)?.ip().is_loopback();
+        (is_asker_local || !addr.ip().is_loopback()).then_some(addr)
+    }
+
+    /// Records that `peer` sees `node` at `addr`, if it was asked. Returns whether the address was
+    /// new.
+    pub(crate) fn passed_on(
+        &mut self,
+        now: Instant,
+        peer: NodeId,
+        node: NodeId,
+        addr: SocketAddr,
+    ) -> bool {
+        let question = self.questions.get(&node);
+        question.is_some_and(|question| question.peer == peer) && self.guess(now, node, addr)
+    }
+
+    /// Where a linked node is seen.
+    fn seen_addr(&self, node: NodeId) -> Option<SocketAddr> {
+        let peer = self.peers.get(&node).filter(|peer| peer.is_up())?;
+        peer.run.as_ref()?.addr
+    }
+
+    /// Dials `node` also at an address that it was seen at. Returns whether the address was new.
+    fn guess(&mut self, now: Instant, node: NodeId, addr: SocketAddr) -> bool {
+        // Behind NAT several nodes are seen at one address, which leads to one of them at most. So
+        // a guess takes an address only from a node that has since been seen elsewhere.
+        let text = addr.to_string();
+        if let Some(target) = self.targets.get(&text) {
+            let owner_seen_at = target.node().and_then(|owner| self.seen_addr(owner));
+            let has_owner_moved = owner_seen_at.is_some_and(|seen| seen != addr);
+            if !has_owner_moved || target.source != AddrSource::Gossip {
+                return false;
+            }
+        }
+
+        self.supersede(node, &text, AddrSource::Gossip);
+        self.learn(now, &text, Some(node), AddrSource::Gossip)
     }
 
     /// Forgets the addresses of `node` that `addr` from `source` supersedes, except one that is

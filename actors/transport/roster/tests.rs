@@ -172,6 +172,7 @@ fn run(id: u64, location: &str, seen_at: Instant, uptime_s: u64) -> PeerProcess 
     PeerProcess {
         id,
         location: location.to_owned(),
+        addr: location.parse().ok(),
         seen_at,
         uptime: Duration::from_secs(uptime_s),
     }
@@ -477,4 +478,60 @@ fn a_link_that_keeps_failing_is_distrusted_for_a_growing_time_and_a_new_process_
     assert_eq!(relapses, [20, 40, 80, 160, 320, 600, 600]);
     assert_eq!(returns(1, 2700), (10, 1), "a long calm ends the growth");
     assert_eq!(returns(2, 2701), (0, 0));
+}
+
+/// The roster of node 0, to which nodes that advertise nothing have connected from these addresses.
+/// Their ids count from 1.
+fn dialed_from(now: Instant, addrs: &[&str]) -> Roster {
+    let mut roster = Roster::new(NodeId([0; 32]), BTreeSet::new());
+    for (number, addr) in (1..).zip(addrs) {
+        let dialer = NodeId([number; 32]);
+        let link = EstablishedLink {
+            serial: number.into(),
+            dialer,
+            run: 1,
+        };
+        roster.link_up(dialer, Link::Request, link).unwrap();
+        roster.set_process(dialer, run(1, addr, now, 0), Some(Link::Request));
+        roster.advertised_nothing(now, dialer, ConnectionSide::Listener);
+    }
+    roster
+}
+
+#[test]
+fn a_second_node_behind_one_router_does_not_take_the_address_of_the_first() {
+    let now = troupe_base::clock::monotonic_now();
+    let roster = dialed_from(now, &["192.0.2.1:3901", "192.0.2.1:3901"]);
+    let owners: Vec<_> = roster.addrs().iter().map(|known| known.node).collect();
+    assert_eq!(owners, [NodeId([1; 32])]);
+}
+
+#[test]
+fn a_loopback_address_is_passed_on_only_within_the_machine() {
+    let now = troupe_base::clock::monotonic_now();
+    let roster = dialed_from(now, &["127.0.0.1:1", "127.0.0.1:2", "192.0.2.1:3"]);
+    let [local, neighbour, remote] = [1, 2, 3].map(|number| NodeId([number; 32]));
+    let port = |node, asker| roster.addr_to_pass_on(node, asker).map(|addr| addr.port());
+
+    assert_eq!(port(local, neighbour), Some(1));
+    assert_eq!(port(remote, local), Some(3));
+    assert_eq!(port(local, remote), None);
+}
+
+#[test]
+fn peers_are_asked_for_an_address_in_turn_and_only_their_answers_count() {
+    let now = troupe_base::clock::monotonic_now();
+    let pause = Duration::from_millis(HANDSHAKE_MS_MAX);
+    let mut roster = dialed_from(now, &["192.0.2.1:3901", "192.0.2.2:3901"]);
+    let [first, second, wanted] = [1, 2, 3].map(|number| NodeId([number; 32]));
+
+    let asked = [0, 0, 1, 2].map(|pauses| roster.peer_to_ask(now + pause * pauses, wanted));
+    assert_eq!(asked, [Some(first), None, Some(second), Some(first)]);
+    assert_eq!(roster.peer_to_ask(now, second), None, "it has a link");
+
+    let addr = "192.0.2.3:3901".parse().unwrap();
+    assert!(!roster.passed_on(now, second, wanted, addr));
+    assert!(roster.passed_on(now, first, wanted, addr));
+    let dialed: Vec<_> = roster.due(now).into_iter().map(|dial| dial.addr).collect();
+    assert_eq!(dialed, ["192.0.2.3:3901"]);
 }

@@ -13,7 +13,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use std::future::poll_fn;
 use std::io;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
@@ -110,7 +110,7 @@ impl Handshake {
         in_time(async {
             let tcp = connect(addrs).await?;
             minimise_delay(&tcp)?;
-            let there = tcp.peer_addr()?.ip();
+            let there = tcp.peer_addr()?;
             let (stream, peer, session) = self.tls.handshake(ConnectionSide::Dialer, tcp).await?;
             if dial.expects.is_some_and(|expected| expected != peer) {
                 return Err(HandshakeError::OtherNode(peer));
@@ -220,7 +220,7 @@ impl Handshake {
             own,
             version,
         } = proven;
-        let there = from.ip();
+        let there = SocketAddr::new(from.ip().to_canonical(), hello.port);
         self.check_not_reverted(peer, &hello)?;
         opened.move_to_this_thread()?;
         in_time(async {
@@ -288,7 +288,7 @@ impl Handshake {
         &self,
         peer: NodeId,
         hello: &Hello,
-        there: IpAddr,
+        there: SocketAddr,
     ) -> Result<(), HandshakeError> {
         let hub = &self.hub;
         let newcomer = PeerProcess::of(clock::monotonic_now(), hello, there);

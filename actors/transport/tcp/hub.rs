@@ -31,6 +31,8 @@ pub(super) struct Hub {
     own: NodeId,
     secret: RpcSecret,
     public_addr: Option<String>,
+    /// The port on which this node listens.
+    port: u16,
     boot: u64,
     /// The random id of this process.
     run: u64,
@@ -66,7 +68,7 @@ pub(super) struct Hub {
 }
 
 impl Hub {
-    pub(super) fn new(options: TcpOptions) -> Hub {
+    pub(super) fn new(options: TcpOptions, port: u16) -> Hub {
         let now = clock::monotonic_now();
         let mut roster = Roster::new(options.node, options.removed);
         for known in options.remembered {
@@ -83,6 +85,7 @@ impl Hub {
             own: options.node,
             secret: options.secret,
             public_addr: options.public_addr,
+            port,
             boot: options.boot,
             run: options.run,
             started: now,
@@ -206,6 +209,7 @@ impl Hub {
         PeerProcess {
             id: self.run,
             location,
+            addr: None,
             seen_at: clock::monotonic_now(),
             uptime: self.uptime(),
         }
@@ -326,6 +330,7 @@ impl Hub {
             duplicate: None,
             previous_proof: self.secret.prove_previous(side, session),
             ping_counts: self.ping_counts().of(peer),
+            port: self.port,
         }
     }
 
@@ -402,8 +407,9 @@ impl Hub {
             state.boot = hello.boot;
             state.program = Some(hello.program);
         });
-        if let Some(addr) = &hello.public_addr {
-            roster.advertised(clock::monotonic_now(), peer, addr);
+        match &hello.public_addr {
+            Some(addr) => roster.advertised(clock::monotonic_now(), peer, addr),
+            None => roster.advertised_nothing(clock::monotonic_now(), peer, side),
         }
         match conflict {
             LinkConflict::First => {}

@@ -336,6 +336,18 @@ impl LinkTask {
             Effect::Tell { subsystem, body } => self.services.on_tell(self.peer, subsystem, body),
             Effect::Ended { recipient, outcome } => recipient(outcome),
             Effect::Reply(message) => self.send(message),
+            Effect::AddrWanted { node } => {
+                let addr = self.hub.roster().addr_to_pass_on(node, self.peer);
+                if let Some(addr) = addr {
+                    self.send(OutgoingMessage::Link(Head::AddrSeen { node, addr }));
+                }
+            }
+            Effect::AddrSeen { node, addr } => {
+                let now = clock::monotonic_now();
+                if self.hub.roster().passed_on(now, self.peer, node, addr) {
+                    self.hub.want_dial();
+                }
+            }
             Effect::Pinged {
                 sent_us,
                 cluster,

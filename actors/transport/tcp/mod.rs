@@ -21,6 +21,7 @@ mod tls;
 
 pub use hub::Traffic;
 
+use super::frame::Head;
 use super::outbox::OutgoingMessage;
 use super::{
     AddrSource, DiskState, Duplicate, Goodbye, KnownAddr, Link, LinkState, LinkTimeouts, NotSent,
@@ -109,9 +110,10 @@ impl Tcp {
     pub fn new(options: TcpOptions, listener: TcpListener) -> Result<Arc<Tcp>, TcpError> {
         listener.set_nonblocking(true)?;
         let tls = Tls::new(options.node, &options.key)?;
+        let hub = Hub::new(options, listener.local_addr()?.port());
         let port = Mutex::new(Some((tls, listener)));
         Ok(Arc::new(Tcp {
-            hub: Arc::new(Hub::new(options)),
+            hub: Arc::new(hub),
             port,
             stopped: watch::Sender::new(true),
         }))
@@ -265,6 +267,18 @@ impl Tcp {
         {
             self.hub.changed();
             self.hub.want_dial();
+        }
+    }
+
+    /// Asks a peer where it sees `node`, and dials that address, unless `node` has a link. Call it
+    /// repeatedly: every few seconds a call asks the next peer.
+    pub fn ask_for_addr(&self, node: NodeId) {
+        let peer = self.hub.roster().peer_to_ask(clock::monotonic_now(), node);
+        if let Some(peer) = peer
+            && let Ok(link) = self.hub.route(peer, Link::Request)
+        {
+            // A later call makes up for a question that is lost.
+            let _ = link.send(OutgoingMessage::Link(Head::AddrWanted { node }));
         }
     }
 

@@ -146,6 +146,7 @@ impl RawPeer {
             public_addr: None,
             duplicate: None,
             previous_proof: None,
+            port: 0,
             ping_counts: Vec::new(),
         }
     }

@@ -112,7 +112,7 @@ async fn carry(
 /// Both nodes notice a cut within seconds, and are linked again soon after it ends.
 async fn check_cut(dropped: Dropped) {
     let mut server = TcpNode::start(NodeConfig {
-        advertises_addr: false,
+        is_hidden: true,
         ..NodeConfig::of(1)
     });
     let network = Network::to(server.addr.clone(), Duration::ZERO).await;
@@ -121,7 +121,7 @@ async fn check_cut(dropped: Dropped) {
         addr: network.addr.clone(),
     }];
     let mut dialer = TcpNode::start(NodeConfig {
-        advertises_addr: false,
+        is_hidden: true,
         peers,
         ..NodeConfig::of(2)
     });
@@ -172,7 +172,7 @@ async fn check_cut(dropped: Dropped) {
 #[tokio::test]
 async fn a_request_is_not_lost_on_a_bulk_link_from_before_a_cut() {
     let server = TcpNode::start(NodeConfig {
-        advertises_addr: false,
+        is_hidden: true,
         ..NodeConfig::of(1)
     });
     let network = Network::to(server.addr.clone(), Duration::ZERO).await;
@@ -181,7 +181,7 @@ async fn a_request_is_not_lost_on_a_bulk_link_from_before_a_cut() {
         addr: network.addr.clone(),
     }];
     let mut dialer = TcpNode::start(NodeConfig {
-        advertises_addr: false,
+        is_hidden: true,
         peers,
         ..NodeConfig::of(2)
     });
@@ -244,7 +244,7 @@ async fn on_a_thin_link_long_requests_outlast_their_deadlines_and_a_small_one_pa
         ..LinkTimeouts::default()
     };
     let config = |number| NodeConfig {
-        advertises_addr: false,
+        is_hidden: true,
         timeouts,
         ..NodeConfig::of(number)
     };
@@ -303,7 +303,7 @@ async fn a_link_that_loses_large_packets_stays_on_probation_and_carries_small_re
         ..LinkTimeouts::default()
     };
     let config = |number| NodeConfig {
-        advertises_addr: false,
+        is_hidden: true,
         timeouts,
         ..NodeConfig::of(number)
     };

@@ -352,7 +352,7 @@ async fn a_node_without_an_address_is_reached_over_the_connection_it_dialed() {
     let (first, second, outcome) = connect(NodeConfig::of(1), second).await;
     assert_eq!(outcome, Ok(()));
     first.reaches(second.node.id).await;
-    assert_eq!(first.tcp.links()[&second.node.id].addr, None);
+    assert_eq!(first.tcp.links()[&second.node.id].addr, Some(second.addr));
 }
 
 #[tokio::test]

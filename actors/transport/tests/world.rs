@@ -109,6 +109,8 @@ pub(crate) struct NodeConfig {
     pub(crate) secret: u8,
     pub(crate) cluster: Option<u8>,
     pub(crate) advertises_addr: bool,
+    /// Whether it advertises a closed port, so that no link can bypass a test's relay.
+    pub(crate) is_hidden: bool,
     pub(crate) trusts_peers: bool,
     pub(crate) timeouts: LinkTimeouts,
     pub(crate) peers: Vec<PeerAddr>,
@@ -127,6 +129,7 @@ impl NodeConfig {
             secret: 9,
             cluster: None,
             advertises_addr,
+            is_hidden: false,
             trusts_peers: true,
             timeouts: LinkTimeouts::default(),
             peers: Vec::new(),
@@ -167,7 +170,11 @@ impl TcpNode {
             cluster: config.cluster.map(|cluster| ClusterId([cluster; 32])),
             boot: config.boot,
             run: config.run,
-            public_addr: config.advertises_addr.then(|| addr.clone()),
+            public_addr: if config.is_hidden {
+                Some("127.0.0.1:1".to_owned())
+            } else {
+                config.advertises_addr.then(|| addr.clone())
+            },
             timeouts: config.timeouts,
             disk: Arc::new(DiskState::default),
             peers: config.peers,
