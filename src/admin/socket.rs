@@ -1,5 +1,6 @@
 //! The Unix socket over which the commands reach the running node.
 
+use rustix::io::Errno;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
@@ -7,7 +8,7 @@ use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, thiserror::Error)]
-#[error("cannot listen on {}: {source}{}", .path.display(), hint(.path))]
+#[error("cannot listen on {}: {source}{}", .path.display(), hint(.path, .source))]
 pub struct SocketError {
     path: PathBuf,
     source: io::Error,
@@ -16,9 +17,17 @@ pub struct SocketError {
 /// The kernel's limit on the path of a Unix socket.
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 
-fn hint(path: &Path) -> &'static str {
+fn hint(path: &Path, error: &io::Error) -> &'static str {
+    // FUSE answers with EIO if a driver has made a plain file instead.
+    let is_unsupported = matches!(
+        Errno::from_io_error(error),
+        Some(Errno::PERM | Errno::NOSYS | Errno::OPNOTSUPP | Errno::IO)
+    );
+
     if path.as_os_str().len() > SOCKET_PATH_BYTES_MAX {
         " (the path of a Unix socket has at most 107 bytes: choose a shorter metadata_dir)"
+    } else if is_unsupported {
+        " (its file system seems to lack Unix sockets: put metadata_dir on ext4, XFS, Btrfs or ZFS)"
     } else {
         ""
     }

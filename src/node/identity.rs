@@ -8,6 +8,7 @@
 //! The halves must match, so a damaged file never names another node. Garage has the same format,
 //! so a migrated node keeps its id.
 
+use super::file_system::missing_features;
 use ed25519_dalek::{KEYPAIR_LENGTH, SECRET_KEY_LENGTH, SigningKey};
 use rand::Rng;
 use std::fs::{self, File};
@@ -26,6 +27,16 @@ pub(super) const KEY_FILE: &str = "node_key";
 pub enum IdentityError {
     #[error("metadata_dir {}: {source}", path.display())]
     Folder { path: PathBuf, source: io::Error },
+    #[error(
+        "metadata_dir {}: its file system lacks {}, which a node needs: put it on ext4, XFS, \
+         Btrfs or ZFS",
+        path.display(),
+        missing.join(" and ")
+    )]
+    FileSystem {
+        path: PathBuf,
+        missing: Vec<&'static str>,
+    },
     #[error("there is no node in {}: mount its disk. To begin a new, empty node there, run `troupe node init`", .0.display())]
     Missing(PathBuf),
     #[error("the node's key {}: {source}", path.display())]
@@ -72,6 +83,8 @@ fn read_as(metadata_dir: &Path, file: &str) -> Result<Option<Identity>, Identity
     let mode = file.metadata().map_err(failed)?.permissions().mode() & 0o7777;
     // Group access is allowed, because orchestrators assign volumes to groups.
     if mode & 0o007 != 0 {
+        // Where `chmod` has no effect, it would be the wrong advice.
+        check_file_system(metadata_dir)?;
         return Err(IdentityError::Open { path, mode });
     }
     let mut bytes = Vec::new();
@@ -84,6 +97,17 @@ fn read_as(metadata_dir: &Path, file: &str) -> Result<Option<Identity>, Identity
         node: NodeId(key.verifying_key().to_bytes()),
         key: key.to_bytes(),
     }))
+}
+
+fn check_file_system(metadata_dir: &Path) -> Result<(), IdentityError> {
+    let missing = missing_features(metadata_dir);
+    if missing.is_empty() {
+        return Ok(());
+    }
+    Err(IdentityError::FileSystem {
+        path: metadata_dir.to_owned(),
+        missing,
+    })
 }
 
 fn signing_key(bytes: &[u8]) -> Option<SigningKey> {
@@ -103,6 +127,8 @@ pub(super) fn read_or_create_as(
     if let Some(identity) = read_as(metadata_dir, file)? {
         return Ok(identity);
     }
+    check_file_system(metadata_dir)?;
+
     let mut secret = [0; SECRET_KEY_LENGTH];
     rand::rng().fill_bytes(&mut secret);
     let path = metadata_dir.join(file);

@@ -11,6 +11,7 @@ mod admin;
 mod availability;
 mod disk;
 mod error;
+mod file_system;
 pub mod identity;
 mod jobs;
 mod known_peers;

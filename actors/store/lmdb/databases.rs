@@ -9,6 +9,7 @@ use crate::keys::{
 use crate::rows::{Keyspace, RowChange};
 use heed::types::Bytes;
 use heed::{CommitOrAbort, Database, Env, EnvFlags, EnvOpenOptions, RwTxn, WithoutTls};
+use rustix::io::Errno;
 use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
 use std::path::Path;
@@ -163,6 +164,11 @@ pub(super) fn open_environment(dir: &Path, map_size: usize) -> Result<Env<Withou
             OpenAbort::Known(OpenError::AddressSpace {
                 dir: dir.to_path_buf(),
                 map_size,
+            })
+        }
+        heed::Error::Io(cause) if Errno::from_io_error(&cause) == Some(Errno::NODEV) => {
+            OpenAbort::Known(OpenError::NoMemoryMaps {
+                dir: dir.to_path_buf(),
             })
         }
         error => OpenAbort::Lmdb(error),

@@ -65,6 +65,12 @@ pub enum OpenError {
         /// The size that was refused, in bytes.
         map_size: usize,
     },
+    #[error(
+        "{}: its file system lacks shared memory maps, which the store needs: put `metadata_dir` \
+         on ext4, XFS, Btrfs or ZFS. With mergerfs, use one of the pool's disks directly",
+        dir.display()
+    )]
+    NoMemoryMaps { dir: PathBuf },
     #[error("{}: LMDB: {source}", dir.display())]
     Lmdb { dir: PathBuf, source: heed::Error },
 }

@@ -1,0 +1,61 @@
+//! Finds out what the file system of `metadata_dir` lacks, as exFAT and NTFS do.
+//!
+//! These are the needs of the node's key. The store reports a lack of memory maps itself, and the
+//! admin API a lack of Unix sockets.
+
+use rustix::io::Errno;
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+/// The features that a node needs and `dir` lacks, found by trying each on an empty file.
+///
+/// A trial that fails for another reason, such as a full disk, proves nothing and is ignored.
+pub(super) fn missing_features(dir: &Path) -> Vec<&'static str> {
+    let path = dir.join(format!("trial-{:016x}", rand::random::<u64>()));
+    let link = path.with_extension("link");
+    let Ok(file) = File::create_new(&path) else {
+        return Vec::new();
+    };
+
+    let mut missing = Vec::new();
+    if stays_public(&file) {
+        missing.push("file permissions");
+    }
+    if is_unsupported(fs::hard_link(&path, &link)) {
+        missing.push("hard links");
+    }
+
+    drop(file);
+    for trial in [path, link] {
+        // It may not have been made.
+        let _ = fs::remove_file(trial);
+    }
+    missing
+}
+
+/// Whether other users keep their access to `file` after a `chmod 600`.
+fn stays_public(file: &File) -> bool {
+    // Some file systems refuse the call and others ignore it, so only its effect counts.
+    let _ = file.set_permissions(Permissions::from_mode(0o600));
+    file.metadata()
+        .is_ok_and(|file| file.permissions().mode() & 0o007 != 0)
+}
+
+fn is_unsupported(outcome: io::Result<()>) -> bool {
+    let errno = outcome.err().as_ref().and_then(Errno::from_io_error);
+    matches!(errno, Some(Errno::PERM | Errno::NOSYS | Errno::OPNOTSUPP))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_ordinary_folder_lacks_nothing_and_stays_empty() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(missing_features(dir.path()).is_empty());
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+    }
+}
