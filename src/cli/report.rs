@@ -126,8 +126,8 @@ pub(super) fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or("-".to_owned(), |value| value.to_string())
 }
 
-/// Escapes what would command a terminal or reverse the text, because other callers chose much of
-/// what tables show.
+/// Escapes what would command a terminal, end a line or reverse the text, because other callers
+/// chose much of what tables show.
 fn harmless(cell: &str) -> String {
     cell.chars()
         .map(|c| {
@@ -154,7 +154,7 @@ fn harmless_json(value: &Value) -> String {
 
 fn is_command(c: char) -> bool {
     (c.is_control() && c != '\n')
-        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 fn plain() -> Table {
@@ -203,12 +203,15 @@ mod tests {
 
     #[test]
     fn no_cell_commands_the_terminal() {
-        let cell = "é\u{1b}[2J\r\u{9b}\u{202e}".to_owned();
+        let cell = "é\u{1b}[2J\r\u{9b}\u{2028}\u{202e}".to_owned();
         for text in [
             table(&["Name"], [vec![cell.clone()]]),
             fields(&[("Name", cell)]),
         ] {
-            assert!(text.ends_with(r"é\u{1b}[2J\r\u{9b}\u{202e}"), "{text}");
+            assert!(
+                text.ends_with(r"é\u{1b}[2J\r\u{9b}\u{2028}\u{202e}"),
+                "{text}"
+            );
         }
     }
 

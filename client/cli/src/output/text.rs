@@ -34,11 +34,11 @@ pub(crate) fn printable_json(json: &str) -> String {
     out
 }
 
-/// Whether a terminal only prints the character. Unicode's directional overrides are not control
-/// characters, but they reorder the displayed text.
+/// Whether a terminal only prints the character. Unicode's line separators and directional
+/// overrides are not control characters, but they break or reorder the displayed text.
 fn is_harmless(character: char) -> bool {
     !character.is_control()
-        && !matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+        && !matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Formats a key for a table or a message: unchanged if it is unambiguous, otherwise quoted and
