@@ -166,7 +166,7 @@ impl Key {
         for value in values {
             assert!(
                 self.fates.contains_key(value),
-                "{place}: {value} came from nowhere"
+                "{place}: {value} was refused or never written, and is there"
             );
         }
     }
@@ -254,6 +254,18 @@ impl Worker {
         answer: Option<&Response>,
     ) {
         let key = self.promises.keys.entry(sk.to_owned()).or_default();
+
+        // A node that stops, too many concurrent values, or `x-troupe-applied: no`. The value must
+        // never appear, and those that it would have replaced must stay.
+        let is_refusal =
+            |answer: &Response| matches!(answer.status, 408 | 409) || answer.is_unapplied();
+        if answer.is_some_and(is_refusal) {
+            if let Some(value) = value {
+                key.fates.remove(value);
+            }
+            return;
+        }
+
         match answer.map(|answer| answer.status) {
             Some(204) => {
                 self.promises.acknowledged += 1;
@@ -264,10 +276,6 @@ impl Worker {
                 for old in covered {
                     key.fates.entry(old.clone()).or_default().superseded = true;
                 }
-            }
-            // A node that stops, or too many concurrent values: nothing happened.
-            Some(408 | 409) => {
-                value.map(|value| key.fates.remove(value));
             }
             None | Some(503) => {
                 self.promises.unknown += 1;
