@@ -6,7 +6,7 @@ start_node() { # FOLDER COMMAND...
     shift
     node_output=$folder.out
     mkdir "$folder"
-    (cd "$folder" && exec "$@" --k2v-addr 127.0.0.1:0 --admin-addr 127.0.0.1:0 --rpc-addr 127.0.0.1:0) \
+    (cd "$folder" && exec "${unprivileged[@]}" "$@" --k2v-addr 127.0.0.1:0 --admin-addr 127.0.0.1:0 --rpc-addr 127.0.0.1:0) \
         >"$node_output" 2>"$node_output.log" &
     node=$!
     running+=("$node")

@@ -5,6 +5,7 @@ packages() {
     local name
     provide_conda garage || true
     provide libfaketime tmux nginx caddy haproxy prometheus systemd nodejs node-aws4 || true
+    provide mergerfs exfat-fuse exfatprogs ntfs-3g || true
     for name in blackbox kubernetes grafana signers openapi; do
         provide_python "$name" || true
     done
@@ -63,6 +64,8 @@ is_installed() { # PACKAGE
         build-essential) command -v cc && command -v c++ && command -v make ;;
         python3-venv) python3 -c 'import ensurepip' ;;
         iproute2) command -v ip ;;
+        exfat-fuse) command -v mount.exfat-fuse ;;
+        exfatprogs) command -v mkfs.exfat ;;
         e2fsprogs) command -v mkfs.ext4 ;;
         qemu-system-x86) command -v qemu-system-x86_64 ;;
         busybox-static) command -v busybox && ! ldd "$(command -v busybox)" ;;
@@ -118,4 +121,12 @@ install_conda() { # PROGRAM PACKAGE
         command -v micromamba >/dev/null \
             && micromamba create --quiet --yes --prefix "$shared/conda-$1" --channel conda-forge "$2"
     }
+}
+
+# Makes `docker compose` work, if need be with the oldest version that docs/how-to/compose.md names.
+provide_compose() {
+    ! docker compose version >/dev/null 2>&1 || return 0
+    export DOCKER_CONFIG=$shared/compose
+    locked conda once compose micromamba create --quiet --yes --prefix "$DOCKER_CONFIG" --channel conda-forge docker-compose=2.26 \
+        && echo "{\"cliPluginsExtraDirs\": [\"$DOCKER_CONFIG/bin\"]}" >"$DOCKER_CONFIG/config.json"
 }

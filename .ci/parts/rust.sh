@@ -51,11 +51,24 @@ program() {
     export TROUPE_TEST_PROGRAM=$programs/troupe
 }
 
-# The README's second command.
+# The README's second command, as a stranger runs it.
 tests() {
     local command="cargo test --workspace"
     grep -qxF "$command" README.md || fail "README.md does not hold the line \`$command\`"
-    PROPTEST_RNG_SEED=1 $command --no-fail-fast
+    export PROPTEST_RNG_SEED=1
+    ulimit -Sn 1024
+    if [ "$(id -u)" -ne 0 ] || ! unshare --mount true; then
+        skip "the tests as another user with an empty cache of crates" "that needs root and a mount namespace"
+        $command --no-fail-fast
+        return
+    fi
+
+    build
+    unshare --mount .ci/as-stranger "$scratch" $command --no-fail-fast 2>&1 | tee "$scratch/output"
+    rm -rf "$scratch/target"
+    # The programs name their commit, so git can make them stale.
+    ! grep '^ *Compiling ' "$scratch/output" | grep -vE 'Compiling (troupe|k2v-cli) ' \
+        || fail "the stranger has built the above a second time"
 }
 
 # The tests that this command ignores, because they are slow or need something.
@@ -125,6 +138,7 @@ provide_need() { # NEED
         libfaketime | tmux) provide "$1" ;;
         root) provide e2fsprogs && mkdir -p "$scratch/mount" && mkfs.ext4 -qF "$scratch/image" 8M >/dev/null &&
             mount -o loop "$scratch/image" "$scratch/mount" && umount "$scratch/mount" ;;
+        FUSE) provide_need root && [ -w /dev/fuse ] && provide mergerfs exfat-fuse exfatprogs ntfs-3g ;;
         Debian) [ -e /var/lib/dpkg/status ] ;;
         "ext4 or XFS") mkdir -p "$built" && [ -z "$(stat -f -c %T "$scratch" "$built" | grep -vxE 'ext2/ext3|xfs')" ] ;;
     esac

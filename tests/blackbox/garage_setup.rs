@@ -114,6 +114,7 @@ fn a_key_and_the_public_endpoints_reach_a_shell_and_the_admin_api() {
         Home::new(),
         &[
             ("TROUPE_K2V_API__PUBLIC_ENDPOINT", "https://k2v.example"),
+            ("TROUPE_ADMIN__PUBLIC_ENDPOINT", "https://admin.example/"),
             ("TROUPE_S3_API__PUBLIC_ENDPOINT", "https://s3.example"),
             ("TROUPE_S3_API__PUBLIC_ENDPOINT_PATH_STYLE", "true"),
         ],
@@ -129,6 +130,9 @@ fn a_key_and_the_public_endpoints_reach_a_shell_and_the_admin_api() {
             .trim_end(),
         SECRET
     );
+
+    let link = node.cli.run(&["console", "-q"]);
+    assert!(link.starts_with("https://admin.example/console/"), "{link}");
 
     let lines = node.cli.run(&["key", "export-env", "imported"]);
     assert!(
@@ -190,13 +194,20 @@ fn a_node_that_starts_empty_beside_garages_database_names_the_import() {
 
 #[test]
 fn cargo_takes_the_features_that_garages_guide_builds_with() {
-    let mut tree = Command::new(env!("CARGO"));
-    tree.args(["tree", "--frozen", "--depth=0", "--features=k2v,cli"])
+    // Resolving the features would need crates that the tests do not download.
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo
+        .args(["metadata", "--format-version=1", "--no-deps", "--frozen"])
         .current_dir(env!("CARGO_MANIFEST_DIR"));
-    let output = tree.output().unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    let workspace = troupe_harness::run(cargo).json();
+
+    let built = workspace["workspace_default_members"].as_array().unwrap();
+    let packages = workspace["packages"].as_array().unwrap();
+    for feature in ["k2v", "cli"] {
+        let is_offered = packages
+            .iter()
+            .filter(|package| built.contains(&package["id"]))
+            .any(|package| package["features"].get(feature).is_some());
+        assert!(is_offered, "`cargo build --features {feature}` fails");
+    }
 }

@@ -77,6 +77,7 @@ mod snapshots;
 mod spread;
 mod starts;
 mod stop;
+mod surroundings;
 mod take;
 mod temporary_credentials;
 mod three_nodes;

@@ -10,6 +10,7 @@ start() {
     [ ! -e "$MACHINE/etc/troupe.env" ] || . "$MACHINE/etc/troupe.env"
     set +a
     unset TROUPE_CONFIG_FILE
+    [ "$(id -u)" -ne 0 ] || command="setpriv --bounding-set=-all --inh-caps=-all $command"
     setsid $command </dev/null >>"$MACHINE/log" 2>&1 &
     echo $! >"$MACHINE/pid"
     # Type=notify: the node notifies systemd when it has started.

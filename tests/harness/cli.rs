@@ -16,9 +16,24 @@ pub fn program() -> PathBuf {
 }
 
 /// A command that runs the program under test, without the environment variables that would
-/// configure it.
+/// configure it, and without capabilities.
 pub fn troupe() -> Command {
-    unconfigured(&program())
+    unprivileged(&program())
+}
+
+/// The options of `setpriv` with which even a program of root has no capabilities.
+pub const NO_CAPABILITIES: [&str; 2] = ["--bounding-set=-all", "--inh-caps=-all"];
+
+/// Like [`unconfigured`], and without capabilities, as the systemd unit and the image run a node.
+pub fn unprivileged(program: &Path) -> Command {
+    let setpriv = Path::new("/usr/bin/setpriv");
+    if !rustix::process::geteuid().is_root() || !setpriv.exists() {
+        return unconfigured(program);
+    }
+
+    let mut command = unconfigured(setpriv);
+    command.args(NO_CAPABILITIES).arg(program);
+    command
 }
 
 /// A command that runs `program` without the environment variables that would configure a node.
@@ -53,7 +68,7 @@ impl Cli {
 
     /// The command, not started yet.
     pub fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = unconfigured(&self.program);
+        let mut command = unprivileged(&self.program);
         command.arg("-c").arg(&self.file).args(arguments);
         command
     }

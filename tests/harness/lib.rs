@@ -41,7 +41,7 @@ pub mod wait;
 
 pub use admin::Admin;
 pub use answers::{Item, check_error, page_items};
-pub use cli::{Cli, program, troupe, unconfigured};
+pub use cli::{Cli, NO_CAPABILITIES, program, troupe, unconfigured, unprivileged};
 pub use cluster::{Cluster, Member, RPC_SECRET};
 pub use config::{Config, free_address};
 pub use connection::Connection;

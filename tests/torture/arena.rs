@@ -428,7 +428,9 @@ impl Arena {
         command
             .args(["sh", "-c", r#"mount --bind "$0" /etc/hosts && exec "$@""#])
             .arg(self.root.join("hosts"));
-        command.args(["setpriv", "--pdeathsig", "KILL"]);
+        command
+            .args(["setpriv", "--pdeathsig", "KILL"])
+            .args(troupe_harness::NO_CAPABILITIES);
         if self.fakes_clocks {
             let offset = self.members[at].dir.join("clock");
             command.arg("env").arg(format!(

@@ -168,6 +168,7 @@ impl Rig {
             let mut command = unconfigured(Path::new("setpriv"));
             command
                 .args(["--pdeathsig", "KILL"])
+                .args(troupe_harness::NO_CAPABILITIES)
                 .arg(&node.program)
                 .arg("-c")
                 .arg(node.dir.join("troupe.toml"));
