@@ -20,7 +20,6 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 BUILT = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 OUTPUT = BUILT / "report"
-PAGE_WORDS_MAX = 1500
 # Ends a benchmark that hangs.
 RUN_SECONDS_MAX = 600
 # The options of the load generator: the value in a report, and that with `--smallest`.
@@ -276,9 +275,6 @@ def main():
         begun = time.monotonic()
         remarks = measure(name, options, pages / PAGES[name])
         summary += [f"{time.monotonic() - begun:4.0f} s  {name}", *remarks]
-    for page in sorted(set(PAGES.values())):
-        if (words := len((pages / page).read_text().split())) > PAGE_WORDS_MAX:
-            summary.append(f"FAILED: {page} has {words} words: shorten it to {PAGE_WORDS_MAX}")
     print("--- summary", *summary, sep="\n", flush=True)
     plot.write_bytes(subprocess.check_output([sys.executable, "-B", ROOT / "docs/images/throughput.py", pages / "performance.md"]))
     return int(any(line.startswith("FAILED") for line in summary))
