@@ -49,7 +49,7 @@ pub struct Admin {
 
 /// What the admin API shares with the console.
 pub struct ConsoleEntrance {
-    /// The URL of the port on this machine; `None` for a Unix socket.
+    /// The public URL of the port, or else that on this machine, which a Unix socket lacks.
     pub origin: Option<String>,
     /// The links that were not used yet.
     pub links: Tickets<()>,

@@ -9,7 +9,7 @@ use troupe_admin::model::CreateConsoleLinkResponse;
 #[derive(Debug, Args)]
 pub(super) struct ConsoleArgs {
     /// Where the browser reaches this node's admin port, such as `https://node1:3903` [default:
-    /// --endpoint, or else the port's own address]
+    /// --endpoint, or `admin.public_endpoint`, or else the port's own address]
     #[arg(long, value_name = "URL")]
     url: Option<String>,
 }

@@ -101,6 +101,8 @@ pub struct K2vConfig {
 #[derive(Clone, Default, Debug)]
 pub struct PublicEndpoints {
     pub k2v_endpoint: Option<String>,
+    /// Of this node's admin port, for the links to its console.
+    pub admin_endpoint: Option<String>,
     /// Of a Garage beside this cluster.
     pub s3_endpoint: Option<String>,
     /// Whether that Garage wants a bucket's name in the path, and not in the host name.

@@ -63,6 +63,7 @@ pub(super) const KEYS: &[ConfigKey] = &[
     key!("k2v_api.tls_key_file", path => k2v.tls.get_or_insert_default().key)
         .needs("k2v_api.tls_cert_file"),
     key!("admin.api_bind_addr", listen_addr => admin.bind_addr),
+    key!("admin.public_endpoint", text => public.admin_endpoint),
     key!("admin.admin_token", secret => admin.admin_token).or_variable("GARAGE_ADMIN_TOKEN"),
     key!("admin.admin_token_file", secret_file => admin.admin_token)
         .or_variable("GARAGE_ADMIN_TOKEN_FILE"),

@@ -76,7 +76,7 @@ impl AdminServers {
         let port = config.admin.bind_addr.as_ref().map(bind).transpose()?;
         let console = port
             .as_ref()
-            .map(|(_, bound)| Arc::new(entrance(bound, certificate.is_some())));
+            .map(|(_, bound)| Arc::new(entrance(config, bound, certificate.is_some())));
         let admin = Admin {
             console,
             ..admin_of(config, parts)
@@ -165,26 +165,25 @@ impl AdminServers {
     }
 }
 
-fn entrance(bound: &BoundSocket, is_tls: bool) -> ConsoleEntrance {
+fn entrance(config: &Config, bound: &BoundSocket, is_tls: bool) -> ConsoleEntrance {
     let scheme = if is_tls { "https" } else { "http" };
-    let origin = bound
+    let local = bound
         .addrs()
         .first()
         .map(|addr| format!("{scheme}://{}", reachable(*addr)));
     ConsoleEntrance {
-        origin,
+        origin: config.public.admin_endpoint.clone().or(local),
         links: Tickets::new(LINK_LIFETIME),
     }
 }
 
 /// The address at which this machine reaches a listener.
 pub fn reachable(addr: SocketAddr) -> SocketAddr {
-    match addr {
-        SocketAddr::V4(v4) if v4.ip().is_unspecified() => ([127, 0, 0, 1], v4.port()).into(),
-        SocketAddr::V6(v6) if v6.ip().is_unspecified() => {
-            (std::net::Ipv6Addr::LOCALHOST, v6.port()).into()
-        }
-        addr => addr,
+    if addr.ip().is_unspecified() {
+        // `[::]` includes IPv4, and not every machine has `::1`.
+        ([127, 0, 0, 1], addr.port()).into()
+    } else {
+        addr
     }
 }
 

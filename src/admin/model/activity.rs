@@ -108,7 +108,7 @@ pub struct RecentRequest {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CreateConsoleLinkResponse {
-    /// The admin port, as the node's own machine reaches it. Null if it is a Unix socket.
+    /// `admin.public_endpoint`, or else the port's local address. Null if there is neither.
     pub origin: Option<String>,
     /// The path and query of the link. They hold a secret.
     pub path: String,
