@@ -2,13 +2,14 @@
 # folder that holds deploy/:
 #
 #   install -d -m 700 deploy/secrets
-#   id="GK$(openssl rand -hex 12)" secret="$(openssl rand -hex 32)"
-#   openssl rand -hex 32 > deploy/secrets/rpc_secret
-#   printf 'GARAGE_DEFAULT_ACCESS_KEY=%s\nGARAGE_DEFAULT_SECRET_KEY=%s\n' "$id" "$secret" > deploy/secrets/garage.env
+#   once() { [ -s "deploy/secrets/$1" ] || "${@:2}" > "deploy/secrets/$1"; }
+#   once rpc_secret openssl rand -hex 32
+#   once garage.env printf 'GARAGE_DEFAULT_ACCESS_KEY=GK%s\nGARAGE_DEFAULT_SECRET_KEY=%s\n' \
+#       "$(openssl rand -hex 12)" "$(openssl rand -hex 32)"
 #   docker compose -f deploy/docker-compose.garage.yml up --wait s3
-#   docker compose -f deploy/docker-compose.garage.yml exec -T s3 /garage admin-token create --quiet troupe \
-#       --scope ListKeys,GetKeyInfo,ListKeysInfo,ListBuckets,GetBucketInfo,ListBucketsInfo > deploy/secrets/garage_token
-#   docker compose -f deploy/docker-compose.garage.yml up --build --wait
+#   once garage_token docker compose -f deploy/docker-compose.garage.yml exec -T s3 /garage admin-token create --quiet troupe \
+#       --scope ListKeys,GetKeyInfo,ListKeysInfo,ListBuckets,GetBucketInfo,ListBucketsInfo
+#   docker compose -f deploy/docker-compose.garage.yml up --wait
 #
 # K2V is at http://127.0.0.1:3904, served by Troupe; S3 at http://127.0.0.1:3900, served by Garage (2.3 or newer, which creates
 # its first layout, bucket and key automatically). Both know the bucket `data` and the key, in the region `garage`. Manage keys,
@@ -18,12 +19,15 @@
 # Keep the files: a restart needs the same ones. The folder's mode protects them. Do not restrict the files themselves: the
 # containers' users are not their owner. Troupe's token can only read Garage's keys and buckets.
 
+name: troupe-garage
+
 services:
   k2v:
     build:
       context: ..
       dockerfile: deploy/Dockerfile
     image: troupe
+    pull_policy: never
     command: ["server", "--single-node"]
     environment:
       TROUPE_ADMIN__METRICS_REQUIRE_TOKEN: "false"
@@ -52,7 +56,7 @@ services:
       GARAGE_DEFAULT_BUCKET: data
       GARAGE_RPC_SECRET_FILE: /run/secrets/rpc_secret
       GARAGE_ALLOW_WORLD_READABLE_SECRETS: "true"
-    env_file: ["${TROUPE_SECRETS:-./secrets}/garage.env"]
+    env_file: ["./secrets/garage.env"]
     secrets: [rpc_secret]
     restart: unless-stopped
     ports: ["127.0.0.1:3900:3900"]
@@ -69,9 +73,9 @@ services:
 
 secrets:
   rpc_secret:
-    file: ${TROUPE_SECRETS:-./secrets}/rpc_secret
+    file: ./secrets/rpc_secret
   garage_token:
-    file: ${TROUPE_SECRETS:-./secrets}/garage_token
+    file: ./secrets/garage_token
 
 volumes:
   k2v:

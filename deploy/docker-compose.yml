@@ -1,50 +1,66 @@
-# Three nodes in three zones, each with a copy of everything. From the folder that holds deploy/:
+# Three nodes in three zones, each with a copy of everything:
 #
-#   install -d -m 700 deploy/secrets
-#   openssl rand -hex 32 > deploy/secrets/rpc_secret
-#   echo "GK$(openssl rand -hex 12):$(openssl rand -hex 32)" > deploy/secrets/default_key
-#   docker compose -f deploy/docker-compose.yml up --build --wait
+#   docker compose -f deploy/docker-compose.yml up --wait
+#   docker compose -f deploy/docker-compose.yml exec node1 client-settings
 #
-# The nodes find each other, create the first layout from the zones and capacities below, and then the bucket `data` and
-# the key. Each node serves all of it, at http://127.0.0.1:3904, :3914 and :3924. A client library that is given all
-# three fails over when one is down: K2V_ENDPOINT=http://127.0.0.1:3904,http://127.0.0.1:3914,http://127.0.0.1:3924
-# Their metrics are at http://127.0.0.1:3903/metrics, :3913 and :3923; the admin API there needs a token.
-#
-# Keep the two files: a restart needs the same ones. The folder's mode protects them. Do not restrict the files
-# themselves: the containers' user is not their owner.
+# Your settings, also those of backups, go into `.env` beside this file: docs/how-to/compose.md.
 
-x-node: &node
-  build:
-    context: ..
-    dockerfile: deploy/Dockerfile
-  image: troupe
-  command: ["server"]
-  restart: unless-stopped
-  stop_grace_period: 20s
-  secrets: [rpc_secret, default_key]
+name: troupe
+
+x-container: &container
+  image: ${CLUSTER_IMAGE:-troupe}
+  pull_policy: never
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  healthcheck:
-    test: ["CMD", "troupe", "healthcheck"]
+
+x-node: &node
+  <<: *container
+  command: [server]
+  depends_on:
+    setup: { condition: service_completed_successfully }
+  env_file: [{ path: .env, required: false }]
+  restart: unless-stopped
+  stop_grace_period: 20s
+  healthcheck: &healthcheck
+    test: [CMD, troupe, healthcheck]
     interval: 5s
     timeout: 5s
     retries: 12
     start_period: 60s
 
 x-environment: &environment
-  TROUPE_REPLICATION_FACTOR: "3"
-  TROUPE_RPC_BIND_ADDR: "0.0.0.0:3901"
-  TROUPE_ADMIN__METRICS_REQUIRE_TOKEN: "false"
-  TROUPE_RPC_SECRET_FILE: /run/secrets/rpc_secret
-  TROUPE_DEFAULT_KEY_FILE: /run/secrets/default_key
-  TROUPE_ALLOW_WORLD_READABLE_SECRETS: "true"
-  TROUPE_DEFAULT_BUCKET: data
+  TROUPE_REPLICATION_FACTOR: ${TROUPE_REPLICATION_FACTOR:-3}
+  TROUPE_CAPACITY: ${TROUPE_CAPACITY:-10G}
   TROUPE_BOOTSTRAP_PEERS: node1:3901,node2:3901,node3:3901
-  TROUPE_BOOTSTRAP_EXPECT: "3"
-  TROUPE_CAPACITY: "${TROUPE_CAPACITY:-10G}"
+  TROUPE_BOOTSTRAP_EXPECT: ${TROUPE_BOOTSTRAP_EXPECT:-3}
+  TROUPE_RPC_BIND_ADDR: 0.0.0.0:3901
+  TROUPE_RPC_SECRET_FILE: ${TROUPE_RPC_SECRET_FILE-/secrets/rpc_secret}
+  TROUPE_DEFAULT_KEY_FILE: /secrets/default_key
+  TROUPE_DEFAULT_BUCKET: ${TROUPE_DEFAULT_BUCKET:-data}
+  TROUPE_ADMIN__METRICS_REQUIRE_TOKEN: ${TROUPE_ADMIN__METRICS_REQUIRE_TOKEN:-false}
+  TROUPE_K2V_API__PUBLIC_ENDPOINT: "\
+    http://${CLUSTER_ADDRESS:-127.0.0.1}:${CLUSTER_PORTS:-39}04,\
+    http://${CLUSTER_ADDRESS:-127.0.0.1}:${CLUSTER_PORTS:-39}14,\
+    http://${CLUSTER_ADDRESS:-127.0.0.1}:${CLUSTER_PORTS:-39}24"
+
+x-mounts:
+  - &secrets secrets:/secrets:ro
+  # A folder of the host or nothing, because `down --volumes` would delete backups in a volume.
+  - &backups ${CLUSTER_BACKUPS:-/dev/null}:/backups
 
 services:
+  # Makes the secrets at the first start. It alone builds the image: builds of one tag collide.
+  setup:
+    <<: *container
+    build:
+      context: ..
+      dockerfile: deploy/Dockerfile
+    entrypoint: [make-secrets]
+    network_mode: none
+    healthcheck: { disable: true }
+    volumes: ["secrets:/var/lib/troupe"]
+
   node1:
     <<: *node
     hostname: node1
@@ -52,8 +68,12 @@ services:
       <<: *environment
       TROUPE_ZONE: zone1
       TROUPE_RPC_PUBLIC_ADDR: node1:3901
-    ports: ["127.0.0.1:3904:3904", "127.0.0.1:3903:3903"]
-    volumes: ["node1:/var/lib/troupe"]
+      TROUPE_ADMIN__PUBLIC_ENDPOINT: http://127.0.0.1:${CLUSTER_PORTS:-39}03
+    ports:
+      - ${CLUSTER_ADDRESS:-127.0.0.1}:${CLUSTER_PORTS:-39}04:3904
+      - 127.0.0.1:${CLUSTER_PORTS:-39}03:3903
+    volumes: ["node1:/var/lib/troupe", *secrets, *backups]
+
   node2:
     <<: *node
     hostname: node2
@@ -61,8 +81,12 @@ services:
       <<: *environment
       TROUPE_ZONE: zone2
       TROUPE_RPC_PUBLIC_ADDR: node2:3901
-    ports: ["127.0.0.1:3914:3904", "127.0.0.1:3913:3903"]
-    volumes: ["node2:/var/lib/troupe"]
+      TROUPE_ADMIN__PUBLIC_ENDPOINT: http://127.0.0.1:${CLUSTER_PORTS:-39}13
+    ports:
+      - ${CLUSTER_ADDRESS:-127.0.0.1}:${CLUSTER_PORTS:-39}14:3904
+      - 127.0.0.1:${CLUSTER_PORTS:-39}13:3903
+    volumes: ["node2:/var/lib/troupe", *secrets, *backups]
+
   node3:
     <<: *node
     hostname: node3
@@ -70,16 +94,33 @@ services:
       <<: *environment
       TROUPE_ZONE: zone3
       TROUPE_RPC_PUBLIC_ADDR: node3:3901
-    ports: ["127.0.0.1:3924:3904", "127.0.0.1:3923:3903"]
-    volumes: ["node3:/var/lib/troupe"]
+      TROUPE_ADMIN__PUBLIC_ENDPOINT: http://127.0.0.1:${CLUSTER_PORTS:-39}23
+    ports:
+      - ${CLUSTER_ADDRESS:-127.0.0.1}:${CLUSTER_PORTS:-39}24:3904
+      - 127.0.0.1:${CLUSTER_PORTS:-39}23:3903
+    volumes: ["node3:/var/lib/troupe", *secrets, *backups]
 
-secrets:
-  rpc_secret:
-    file: ${TROUPE_SECRETS:-./secrets}/rpc_secret
-  default_key:
-    file: ${TROUPE_SECRETS:-./secrets}/default_key
+  node4:
+    <<: *node
+    profiles: [node4]
+    # It also counts as healthy while it waits for its role, so that `up --wait` returns.
+    healthcheck:
+      <<: *healthcheck
+      test: troupe healthcheck || case $$(troupe status) in *"this node has no role"*) ;; *) exit 1; esac
+    hostname: node4
+    environment:
+      <<: *environment
+      TROUPE_ZONE: zone4
+      TROUPE_RPC_PUBLIC_ADDR: node4:3901
+      TROUPE_ADMIN__PUBLIC_ENDPOINT: http://127.0.0.1:${CLUSTER_PORTS:-39}33
+    ports:
+      - ${CLUSTER_ADDRESS:-127.0.0.1}:${CLUSTER_PORTS:-39}34:3904
+      - 127.0.0.1:${CLUSTER_PORTS:-39}33:3903
+    volumes: ["node4:/var/lib/troupe", *secrets, *backups]
 
 volumes:
+  secrets:
   node1:
   node2:
   node3:
+  node4:

@@ -112,8 +112,8 @@ images() {
     require buildah mmdebstrap
     for arch in "${architectures[@]}"; do
         context=$scratch/image-$arch
-        install -D -t "$context/out/bin" "$staging/$arch"/*
-        install -D -m 644 -t "$context/deploy" deploy/image.toml
+        install -D -t "$context/out/bin" "$staging/$arch"/* deploy/image-bin/*
+        install -m 644 deploy/image.toml "$context/out/troupe.toml"
         install -D -m 644 -t "$context/doc" LICENSE "$out/NOTICES.txt"
         # Mozilla's authorities. The builder's own file may hold private ones.
         install -D -m 644 "$staging/tools/ssl/cacert.pem" "$context/etc/ssl/certs/ca-certificates.crt"
@@ -256,7 +256,8 @@ write_share() { # FOLDER ZSH-FOLDER
     for file in deploy/{docker-compose*.yml,garage.toml,prometheus/*,grafana/*} examples/shell/*.sh; do
         install -D -m 644 "$file" "$1/troupe/$file"
     done
-    sed -i -e '/^ *build:$/,/^ *dockerfile:/d' -e 's/ up --build / up /' "$1"/troupe/deploy/*.yml
+    install -t "$1/troupe/deploy" deploy/rolling-up.sh
+    sed -i '/^ *build:$/,/^ *dockerfile:/d' "$1"/troupe/deploy/*.yml
     mkdir -p "$1"/{man/man1,bash-completion/completions,fish/vendor_completions.d,"zsh/$2"}
     for name in troupe k2v-cli; do
         program=$staging/$host/$name

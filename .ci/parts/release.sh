@@ -49,8 +49,8 @@ check_lints() {
 containers() {
     provide_release "the compose files and the unit" || return 0
     tests/containers/systemd.sh "$artefacts"
-    if ! { docker compose version || command -v docker-compose; } >/dev/null 2>&1 || ! provide age; then
-        skip "the compose files" "there is no docker compose, or apt cannot install age for a key"
+    if ! provide_compose || ! provide age; then
+        skip "the compose files" "micromamba cannot install docker compose, or apt age for a key"
         return
     fi
     load_image

@@ -1,242 +1,311 @@
 #!/usr/bin/env bash
-# Brings the compose files up, uses what they promise, and takes everything away again.
+# Follows docs/how-to/compose.md in a copy of deploy/, and takes everything away again. It runs each
+# block twice, each time in a new shell. It needs the image `troupe`: see docs/how-to/install.md.
 #
-#   tests/containers/compose.sh             needs the image `troupe`, see docs/how-to/install.md
+#   tests/containers/compose.sh             all stories
 #   tests/containers/compose.sh FOLDER      the same with a release's files, in its share/troupe
-#   tests/containers/compose.sh --parse     only looks at what needs no image
+#   tests/containers/compose.sh . growth    only these stories
 #   tests/containers/compose.sh --bench --only read,insert
 #                                           measures the first of three nodes, with arguments of the gateway's benchmark
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/../.."
-root=$PWD
-[ ! -d "${1:-}" ] || cd "$1"
+exec </dev/null
+root=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../..")
+files=$root
+[ ! -d "${1:-}" ] || { files=$(realpath "$1") && shift; }
 
 scratch=$(mktemp -d)
-export COMPOSE_PROJECT_NAME=troupe-test-$$ TROUPE_SECRETS=$scratch
-file=
-cleanup() {
-    [ -z "$file" ] || compose down --volumes --timeout 20 >"$scratch/down" 2>&1 || cat "$scratch/down" >&2
-    rm -rf "$scratch"
-}
-trap cleanup EXIT
+name=troupe-test-$$
+export DOCKER_CONFIG=${DOCKER_CONFIG:-$HOME/.docker}
+unset "${!COMPOSE_@}" "${!CLUSTER_@}"
 
-compose() {
-    docker compose -f "$file" "$@"
+main() {
+    local story
+    trap cleanup EXIT
+    if [ "${1:-}" = --bench ]; then
+        benchmark "${@:2}"
+        return
+    fi
+
+    [ $# -gt 0 ] || set -- beside_garage first_week growth three_machines
+    for story; do
+        enter "$story"
+        "$story"
+        remove_clusters
+        echo "compose: $story holds"
+    done
 }
 
-fail() {
-    echo "$*" >&2
-    compose logs --tail 40 >&2 || true
+first_week() {
+    local settings step
+    [ "$(grep -c '^ *build:' "$root/deploy/docker-compose.yml")" = 1 ] || fail "builds of one tag collide"
+    (cd .. && eval "$(grep '^docker compose ' "$root/README.md")") >"$scratch/output" 2>&1 || fail "the README's commands"
+    settings=$(grep '^export ' "$scratch/output")
+
+    for step in connect back_up restore wrong_setting upgrade fourth_node second_cluster restart lost_site; do
+        echo "compose: $step"
+        "$step"
+    done
+}
+
+connect() {
+    local n link
+    follow start connect client
+    for n in 1 2 3; do
+        link=$(on "node$n" troupe console -q)
+        signs_in "$link" || fail "node$n: $link does not sign in"
+        [ "$(http_status "${link%/console/*}/metrics")" = 200 ] || fail "node$n has no metrics"
+    done
+
+    quietly docker compose kill node1
+    expect_item apple red
+    follow start
+}
+
+back_up() {
+    follow back-up
+    wait_for is_backed_up 1
+    follow check-backup
+    [ "$(stat --format %a .env)" = 600 ] || fail "others can read the secret in .env"
+    ! grep -rl AGE-SECRET-KEY .. || fail "the private key lies among the source"
+}
+
+restore() {
+    local before
+    before=$(date --utc +%FT%T.%3NZ)
+    k2v rm fruit apple
+    follow restore
+    expect_item apple red
+}
+
+wrong_setting() {
+    local others
+    others=$(started node2 node3)
+    echo TROUPE_DURABILITY=perhaps >>.env
+    ! ./rolling-up.sh >"$scratch/output" 2>&1 || fail "a node that does not start goes unnoticed"
+    grep -q TROUPE_DURABILITY "$scratch/output" || fail "the cause is not shown"
+    expect_item apple red
+
+    sed -i /TROUPE_DURABILITY/d .env
+    quietly ./rolling-up.sh
+    [ "$(started node2 node3)" = "$others" ] || fail "a wrong setting has stopped more than one node"
+}
+
+# A client counts throughout, and no call may fail.
+upgrade() {
+    docker tag troupe "$name:next"
+    # shellcheck disable=SC2016
+    quietly client --detach --name "$name-counter" --entrypoint sh troupe -ec \
+        'n=0; until [ -e stop ]; do k2v-cli incr visits all >/dev/null; n=$((n + 1)); sleep 0.2; done; echo $n'
+    follow upgrade
+    [ "$(docker compose ps --format '{{.Image}}' | sort -u)" = "$name:next" ] || fail "a node has the old image"
+
+    docker exec "$name-counter" touch stop || true
+    [ "$(docker wait "$name-counter")" = 0 ] || fail "a call failed: $(docker logs "$name-counter" 2>&1)"
+    [ "$(k2v get visits all)" = "$(docker logs "$name-counter")" ] || fail "the count is wrong"
+}
+
+fourth_node() {
+    follow fourth-node
+    [[ $(on node4 troupe health) =~ Storage\ nodes\ up:?\ +4\ of\ 4 ]] || fail "node4 stores nothing"
+}
+
+second_cluster() {
+    local first
+    first=$(started)
+    follow second-cluster
+    (
+        cd "$scratch/$name-second"
+        settings=$(on node1 client-settings)
+        k2v set fruit apple green
+        quietly docker compose down --volumes
+    )
+    [ "$(started)" = "$first" ] || fail "the second cluster has restarted the first"
+    expect_item apple red
+}
+
+# The README's command, from another folder, keeps the secrets and the backups.
+restart() {
+    quietly docker compose down
+    (cd .. && quietly docker compose -f deploy/docker-compose.yml up --wait)
+    [ "$(on node4 client-settings)" = "$settings" ] || fail "the secrets were made again"
+    k2v set fruit plum blue
+    wait_for is_backed_up 2
+}
+
+lost_site() {
+    quietly docker compose down --volumes
+    follow start back-up lost-site
+    expect_item plum blue
+    wait_for is_backed_up 2
+}
+
+# From one node to three and back, with secrets of the operator's own.
+growth() {
+    local settings
+    documented own-secrets | sed "s/ID:SECRET/my-own-key:$(openssl rand -hex 16)/; s/64-HEX-DIGITS/$(openssl rand -hex 32)/" >>.env
+    follow single client
+    settings=$(on node1 client-settings)
+    [[ $settings == *=my-own-key* ]] || fail "the operator's key is not used"
+
+    follow three
+    settings=$(on node1 client-settings)
+    quietly docker compose kill node1
+    expect_item apple red
+    k2v set fruit plum blue
+    quietly ./rolling-up.sh
+
+    follow one
+    [ "$(docker ps --quiet --filter "name=$name" | wc -l)" = 1 ] || fail "the other nodes still run"
+    expect_item plum blue
+}
+
+# Each machine is a folder, with an address of the loopback interface.
+three_machines() {
+    local settings machine shared=$PWD/.env
+    follow shared-settings
+    for machine in 1 2 3; do
+        enter "machine$machine"
+        cp -p "$shared" .env
+        follow each-machine
+    done
+    follow any-machine
+    settings=$(on node client-settings)
+    k2v set fruit apple red
+    signs_in "$(on node troupe console -q)" || fail "the console's link does not sign in"
+
+    echo TROUPE_SLOW_REQUEST_MS=2000 >>.env
+    quietly ./rolling-up.sh
+    (cd "$scratch/machine1/deploy" && quietly docker compose kill)
+    k2v set fruit plum blue
+    expect_item apple red
+}
+
+# Garage's image comes from a registry, which tests do not reach. So the commands in the file's
+# header run without docker, and the file is only parsed.
+beside_garage() {
+    local file=docker-compose.garage.yml header secrets wanted
+    header="cd ..; umask 022; docker() { echo \$RANDOM; }; $(sed -n 's/^#   //p' $file)"
+    quietly bash -ec "$header"
+    secrets=$(cat secrets/{garage.env,garage_token,rpc_secret})
+    quietly bash -ec "$header"
+    [ "$(cat secrets/{garage.env,garage_token,rpc_secret})" = "$secrets" ] || fail "the header of $file replaces secrets"
+    [ "$(stat --format %a secrets)" = 700 ] || fail "the header of $file leaves secrets readable by all"
+
+    quietly docker compose -f $file config
+    for wanted in "TROUPE_GARAGE__FOLLOW: http://s3:3903" "GARAGE_DEFAULT_BUCKET: data" "GARAGE_DEFAULT_ACCESS_KEY: GK" \
+        GARAGE_DEFAULT_SECRET_KEY "TROUPE_GARAGE__ADMIN_TOKEN_FILE: /run/secrets/garage_token"; do
+        grep -q "$wanted" "$scratch/output" || fail "$file does not say '$wanted'"
+    done
+    ! grep -q ' GARAGE_ADMIN_TOKEN' "$scratch/output" || fail "$file gives Garage a token that allows everything"
+}
+
+# The load comes from outside of the containers, straight to the first one's address. The long tier
+# replaces cargo's subcommand, so that it needs no optimised build.
+benchmark() { # ARGUMENTS...
+    local address
+    enter benchmark
+    follow start
+    eval "$(on node1 client-settings)"
+    address=$(docker inspect --format '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' "$(docker compose ps --quiet node1)")
+    cd "$root"
+    # shellcheck disable=SC2086
+    K2V_ENDPOINT=http://$address:3904 cargo ${TROUPE_TEST_CARGO_BENCH:-bench} --bench gateway -- --running "$@"
+}
+
+# Changes into a new copy of deploy/, whose name and ports leave this machine's own cluster alone.
+enter() { # FOLDER
+    install -D -t "$scratch/$1/deploy" "$files"/deploy/{*.yml,garage.toml,rolling-up.sh}
+    cd "$scratch/$1/deploy"
+    sed -i "s/^name: troupe/name: $name-$1/; s/CLUSTER_PORTS:-39/CLUSTER_PORTS:-139/g" ./*.yml
+}
+
+follow() { # BLOCK...
+    local block commands
+    for block; do
+        commands=$(documented "$block")
+        HOME=$scratch quietly timeout 10m bash -euc "$commands"
+        HOME=$scratch quietly timeout 10m bash -euc "$commands"
+    done
+}
+
+# A block of the guides, with this test's names, places and times.
+documented() { # BLOCK
+    "$root/tests/containers/documented.sh" "$1" | sed "
+        s|/srv/troupe-backups|$scratch/backups|g
+        s/troupe-second/$name-second/g
+        s/troupe:0.2.0/$name:next/
+        s/PORTS=49/PORTS=149/
+        s/ADDRESS=10.0.0.11/ADDRESS=10.0.0.1${machine:-}/
+        s/10\.0\.0\./127.0.39./g
+        s/20m ago/${before:-}/"
+}
+
+on() { # SERVICE COMMAND...
+    docker compose exec -T "$@"
+}
+
+# A container that has only $settings and the published ports, like a client on this machine.
+client() ( # ARGUMENTS-OF-DOCKER-RUN...
+    eval "$settings"
+    docker run --network host --no-healthcheck --env={AWS_{ACCESS_KEY_ID,SECRET_ACCESS_KEY,REGION},K2V_{URL,ENDPOINT,BUCKET}} "$@"
+)
+
+k2v() { # ARGUMENTS...
+    client --rm --entrypoint k2v-cli troupe "$@"
+}
+
+expect_item() { # FRUIT COLOUR
+    [ "$(k2v get fruit "$1")" = "$2" ] || fail "the $1 is not $2"
+}
+
+is_backed_up() { # FRUITS
+    on node1 troupe backup restore /backups/current --identity /dev/stdin --bucket data --partition fruit --dry-run -o json \
+        <"$scratch/troupe-backup.key" | grep "\"unchanged\": $1"
+}
+
+started() { # [SERVICE...]
+    docker compose ps --quiet "$@" | xargs docker inspect --format '{{.State.StartedAt}}' | sort
+}
+
+signs_in() { # LINK
+    [ "$(http_status "${1%\?*}" --data "${1#*\?}")" = 303 ]
+}
+
+http_status() { # URL [OPTION...]
+    curl --silent --noproxy '*' --output /dev/null --write-out '%{http_code}' "$@"
+}
+
+wait_for() { # COMMAND...
+    local deadline=$((SECONDS + 120))
+    until "$@" >"$scratch/output" 2>&1; do
+        [ $SECONDS -lt $deadline ] || fail "not within two minutes: $*"
+        sleep 1
+    done
+}
+
+quietly() { # COMMAND...
+    "$@" >"$scratch/output" 2>&1 || fail "this failed: $*"
+}
+
+fail() { # WHY
+    docker compose logs --tail 20 >&2 || true
+    tail -n 40 "$scratch/output" >&2 || true
+    echo "error: $1" >&2
     exit 1
 }
 
-# Waits until a command succeeds, for a minute at most.
-wait_for() {
-    local deadline=$((SECONDS + 60))
-    until "$@" >"$scratch/output" 2>&1; do
-        [ $SECONDS -lt $deadline ] || fail "not within a minute: $*: $(cat "$scratch/output")"
-        sleep 0.2
-    done
+remove_clusters() {
+    docker ps --all --quiet --filter "name=$name-" | xargs -r docker rm --force --volumes
+    docker volume ls --quiet --filter "name=$name-" | xargs -r docker volume rm
+    docker network ls --quiet --filter "name=$name-" | xargs -r docker network rm
+} >/dev/null
+
+cleanup() {
+    remove_clusters || true
+    docker image rm "$name:next" >/dev/null 2>&1 || true
+    # The backups belong to the containers' user.
+    docker run --rm --user 0 --volume "$scratch:/scratch" --entrypoint rm troupe -rf /scratch/backups || true
+    rm -rf "$scratch"
 }
 
-# k2v-cli in the container of a service, which speaks to the port there.
-k2v() {
-    local service=$1
-    shift
-    compose exec -T -e K2V_ENDPOINT=http://127.0.0.1:3904 -e K2V_BUCKET=data -e AWS_REGION=garage \
-        -e AWS_ACCESS_KEY_ID="${key%%:*}" -e AWS_SECRET_ACCESS_KEY="${key##*:}" "$service" k2v-cli "$@"
-}
-
-# The metrics of a node, through the port that the compose file publishes.
-has_metrics() { # PORT
-    curl --silent --show-error --fail --noproxy '*' "http://127.0.0.1:$1/metrics" | grep '^troupe_disk_available_bytes '
-}
-
-key=GK$(printf '7%.0s' {1..24}):$(printf '8%.0s' {1..64})
-
-printf '6%.0s' {1..64} >"$scratch/rpc_secret"
-printf '5%.0s' {1..64} >"$scratch/garage_token"
-echo "$key" >"$scratch/default_key"
-printf 'GARAGE_DEFAULT_ACCESS_KEY=%s\nGARAGE_DEFAULT_SECRET_KEY=%s\n' "${key%%:*}" "${key##*:}" >"$scratch/garage.env"
-chmod 644 "$scratch"/*
-chmod 755 "$scratch"
-
-# Garage's image comes from a registry, which the machines of the tests do not reach: the file is parsed, and what it says of the
-# two servers is compared.
-beside_garage() {
-    file=deploy/docker-compose.garage.yml
-    compose config >"$scratch/parsed" || fail "$file is not a compose file"
-    local wanted
-    for wanted in "TROUPE_GARAGE__FOLLOW: http://s3:3903" "GARAGE_DEFAULT_BUCKET: data" "GARAGE_DEFAULT_ACCESS_KEY: ${key%%:*}" \
-        "GARAGE_DEFAULT_SECRET_KEY: '\?${key##*:}'\?" "TROUPE_GARAGE__ADMIN_TOKEN_FILE: /run/secrets/garage_token"; do
-        grep -q "$wanted" "$scratch/parsed" || fail "$file does not say '$wanted': $(cat "$scratch/parsed")"
-    done
-    ! grep -q ' GARAGE_ADMIN_TOKEN' "$scratch/parsed" || fail "$file gives Garage a token that allows everything"
-    file=
-}
-
-# The commands in the header of each file, without docker: its secrets must be there, in a folder that others cannot enter.
-headers() {
-    local header folder secret
-    for header in deploy/docker-compose{,.single,.garage}.yml; do
-        folder=$scratch/${header#deploy/}
-        (umask 022 && docker() { echo "$*"; } && eval "$(sed -n "s|deploy/secrets|$folder|;s/^#   //p" "$header")") >/dev/null
-        [ "$(stat --format %a "$folder")" = 700 ] || fail "the commands of $header leave secrets readable by all"
-        for secret in $(grep -oP 'secrets}/\K[\w.]+' "$header"); do
-            [ -s "$folder/$secret" ] || fail "the commands of $header do not make $secret"
-        done
-    done
-}
-
-start_three_nodes() {
-    file=deploy/docker-compose.yml
-    compose up --detach --no-build
-    local node
-    for node in node1 node2 node3; do
-        wait_for k2v "$node" ls
-    done
-}
-
-three_nodes() {
-    start_three_nodes
-    local node
-    k2v node1 insert mail first --text hello
-    for node in node2 node3; do
-        [ "$(k2v "$node" read mail first --raw)" = hello ] || fail "$node does not show what node1 acknowledged"
-    done
-    local port
-    for port in 3903 3913 3923; do
-        wait_for has_metrics "$port"
-    done
-    compose kill node2
-    k2v node3 insert mail second --text world
-    [ "$(k2v node1 read mail second --raw)" = world ] || fail "node1 does not show what node3 acknowledged"
-    compose start node2
-    wait_for k2v node2 read mail second --raw
-    compose exec -T node2 troupe status
-    compose down --volumes --timeout 20
-    file=
-}
-
-# The commands of the guides behind `<!-- tried in containers: NAME -->`, with this test's secrets.
-documented() { # NAME
-    "$root/tests/containers/documented.sh" "$1" | sed "s|deploy/secrets|$scratch|g;s|/srv/backups|$scratch/backups|;s#backup\.\(key\|pub\|auth\)#$scratch/&#;s|--wait 1h|--wait 5m|"
-}
-
-# `docker`, where `docker compose` may only be there as the older docker-compose, which cannot wait until services are healthy.
-docker() {
-    if [ "$1" != compose ] || command docker compose version >/dev/null 2>&1; then
-        command docker "$@"
-    elif [[ "$*" == *" up --wait" ]]; then
-        docker-compose "${@:2:$#-2}" --detach --no-build
-        wait_for are_healthy
-    else
-        docker-compose "${@:2}"
-    fi
-}
-
-are_healthy() {
-    local project=label=com.docker.compose.project=$COMPOSE_PROJECT_NAME
-    [ -z "$(command docker ps --quiet --filter "$project" --filter health=starting)" ]
-}
-
-# From one node to three and back, as the page says.
-growth() {
-    file=deploy/docker-compose.single.yml
-    compose up --detach --no-build
-    wait_for k2v node insert mail first --text hello
-    eval "$(documented three)"
-    file=deploy/docker-compose.yml
-    local node
-    for node in node1 node2 node3; do
-        wait_for k2v "$node" read mail first --raw
-        grep -q hello "$scratch/output" || fail "$node does not show what the single node acknowledged: $(cat "$scratch/output")"
-    done
-    compose kill node1
-    wait_for k2v node3 insert mail second --text world
-    compose start node1
-    wait_for compose exec -T node1 troupe healthcheck
-    compose exec -T node1 troupe healthcheck --wait 5m
-    eval "$(documented one)"
-    unset COMPOSE_FILE
-    file=deploy/docker-compose.single.yml
-    wait_for k2v node read mail second --raw
-    grep -q world "$scratch/output" || fail "the node does not show what three acknowledged: $(cat "$scratch/output")"
-    compose down --timeout 20
-    # The volumes of all three.
-    file=deploy/docker-compose.yml
-    compose down --volumes
-    file=
-}
-
-# A continuous backup brings back an item, a bucket and a site, as the pages say.
-backups() {
-    file=deploy/docker-compose.yml
-    age-keygen -o "$scratch/backup.key"
-    age-keygen -y "$scratch/backup.key" >"$scratch/backup.pub"
-    docker run --rm --interactive troupe backup auth-key --identity /dev/stdin <"$scratch/backup.key" >"$scratch/backup.auth"
-    eval "$(documented back-up)"
-    wait_for k2v node1 insert ann first --text hello
-    wait_for is_shipped 1
-    local before page
-    before=$(date --utc +%FT%T.%3NZ)
-    eval "$(documented check-backup)"
-    for page in restore undelete-bucket lost-site; do
-        if [ $page = lost-site ]; then
-            k2v node1 insert bob first --text last
-            wait_for is_shipped 2
-            compose down --volumes --timeout 20
-        else
-            k2v node1 rm ann first
-            [ $page = restore ] || compose exec -T node1 troupe bucket delete data --yes
-        fi
-        eval "$(documented $page | sed "s/20m ago/$before/")"
-        [ "$(k2v node1 read ann first --raw)" = hello ] || fail "docs/how-to/$page.md does not bring the item back"
-    done
-    unset COMPOSE_FILE
-    compose down --volumes --timeout 20
-    file=
-}
-
-is_shipped() { # ITEMS
-    compose exec -T node1 troupe backup restore /backups/first --identity /dev/stdin --bucket data --dry-run -o json \
-        <"$scratch/backup.key" | grep "\"unchanged\": $1"
-}
-
-single_node() {
-    file=deploy/docker-compose.single.yml
-    compose up --detach --no-build
-    wait_for k2v node insert mail first --text hello
-    wait_for has_metrics 3903
-    compose kill node
-    compose start node
-    wait_for k2v node read mail first --raw
-    grep -q hello "$scratch/output" || fail "the node does not show what it acknowledged: $(cat "$scratch/output")"
-    compose down --volumes --timeout 20
-    file=
-}
-
-# The load comes from outside of the containers, straight to the first one's address. The long tier replaces cargo's
-# subcommand, so that it needs no optimised build.
-benchmark() { # ARGUMENTS...
-    start_three_nodes
-    local address
-    address=$(docker inspect --format '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' "$(compose ps --quiet node1)")
-    K2V_ENDPOINT=http://$address:3904 K2V_BUCKET=data AWS_REGION=garage AWS_ACCESS_KEY_ID=${key%%:*} \
-        AWS_SECRET_ACCESS_KEY=${key##*:} cargo ${TROUPE_TEST_CARGO_BENCH:-bench} --bench gateway -- --running "$@"
-}
-
-if [ "${1:-}" = --bench ]; then
-    benchmark "${@:2}"
-    exit
-fi
-headers
-beside_garage
-[ "${1:-}" = --parse ] || {
-    single_node
-    three_nodes
-    growth
-    backups
-    echo "the compose files of one and of three nodes come up, serve, survive a kill, and follow each other with their data"
-}
-echo "the compose file of Troupe beside Garage is well-formed"
+main "$@"

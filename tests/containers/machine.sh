@@ -69,5 +69,6 @@ check_examples() { # FOLDER
     for file in $(grep -rhoE '(deploy|examples/shell)/[a-z/.-]+\.(yml|json|sh)' "$root/docs/how-to" | sort -u); do
         [[ $file == deploy/release* ]] || inside test -s "$1/$file" || fail "$1 lacks $file"
     done
+    inside test -x "$1/deploy/rolling-up.sh" || fail "$1 lacks deploy/rolling-up.sh"
     ! inside grep -rE 'build:|--build|Dockerfile' "$1/deploy" || fail "the compose files need the source"
 }
