@@ -23,6 +23,7 @@ mod tls;
 pub use hub::Traffic;
 pub use network::{PeerSocket, SocketDialer};
 
+use super::frame::Head;
 use super::outbox::OutgoingMessage;
 use super::{
     AddrSource, DiskState, Duplicate, Goodbye, KnownAddr, Link, LinkState, LinkTimeouts, NotSent,
@@ -112,19 +113,19 @@ impl Tcp {
     /// [`TcpError`] if the key or the listener is unusable.
     pub fn new(options: TcpOptions, listener: TcpListener) -> Result<Arc<Tcp>, TcpError> {
         listener.set_nonblocking(true)?;
-        let tcp = Tcp::without_port(options)?;
+        let tcp = Tcp::without_listener(options, listener.local_addr()?.port())?;
         *lock(&tcp.port) = Some(listener);
         Ok(tcp)
     }
 
-    /// Creates a transport for [`Tcp::start_over`].
+    /// Creates a transport for [`Tcp::start_over`], which peers reach at `port`.
     ///
     /// # Errors
     /// [`TcpError`] if the key is unusable.
-    pub fn without_port(options: TcpOptions) -> Result<Arc<Tcp>, TcpError> {
+    pub fn without_listener(options: TcpOptions, port: u16) -> Result<Arc<Tcp>, TcpError> {
         Ok(Arc::new(Tcp {
             tls: Tls::new(options.node, &options.key)?,
-            hub: Arc::new(Hub::new(options)),
+            hub: Arc::new(Hub::new(options, port)),
             port: Mutex::default(),
             stopped: watch::Sender::new(true),
         }))
@@ -308,6 +309,18 @@ impl Tcp {
         {
             self.hub.changed();
             self.hub.want_dial();
+        }
+    }
+
+    /// Asks a peer where it sees `node`, and dials that address, unless `node` has a link. Call it
+    /// repeatedly: every few seconds a call asks the next peer.
+    pub fn ask_for_addr(&self, node: NodeId) {
+        let peer = self.hub.roster().peer_to_ask(clock::monotonic_now(), node);
+        if let Some(peer) = peer
+            && let Ok(link) = self.hub.route(peer, Link::Request)
+        {
+            // A later call makes up for a question that is lost.
+            let _ = link.send(OutgoingMessage::Link(Head::AddrWanted { node }));
         }
     }
 

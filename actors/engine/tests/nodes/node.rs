@@ -214,5 +214,5 @@ fn transport(run: &Run, machine: usize, boot: u64) -> Arc<Tcp> {
         removed: BTreeSet::new(),
         ping_counts: Vec::new(),
     };
-    Tcp::without_port(options).expect("any 32 bytes are a key")
+    Tcp::without_listener(options, addr_of(machine).port()).expect("any 32 bytes are a key")
 }
