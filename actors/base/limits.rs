@@ -1346,6 +1346,15 @@ pub const CLOCK_JUMP_MS_MIN: u64 = 1000;
 /// expire late meanwhile.
 pub const CLOCK_DISTRUST_MS: u64 = 60 * 60 * 1000;
 
+/// How far a running node's clock may be set back without any request being refused. It covers
+/// months of drift without a time server. Beyond it the clock counts as behind.
+pub const CLOCK_CORRECTION_MS_MAX: u64 = 10 * 60_000;
+
+/// How far `issued` in a policy and `now` in a revocation may be ahead of the node's clock.
+/// Credentials from the future would escape revocations, and a revocation from the future would
+/// lock its user out. Beyond it: 400.
+pub const ISSUED_AHEAD_MS_MAX: u64 = 15 * 60_000;
+
 /// How often a node saves the time that it trusts. It saves a jump within a second.
 pub const CLOCK_SAVE_INTERVAL_MS: u64 = 240_000;
 

@@ -385,6 +385,10 @@ mutations! {
     ClockJumpForgottenAtRestart,
     /// A node trusts a wall clock that starts behind the saved time.
     OldClockTrustedAtStart,
+    /// The time that a clock which is behind has to pass advances as fast as that clock.
+    ClockMarkAdvances,
+    /// A node that started with a clock far ahead still reckons with that time after a correction.
+    WrongStartTimeKept,
     /// A peer's clock counts as if its report had taken no time.
     ClockTransitIgnored,
     /// The peers' clocks count as if the monotonic clock never stood still.

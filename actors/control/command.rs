@@ -144,6 +144,10 @@ pub enum Command {
         key: Option<KeyId>,
         up_to_ms: u64,
     },
+    /// Records that the clocks were set right: see [`ClockCorrections`](super::ClockCorrections).
+    RecordClockCorrection {
+        now_ms: u64,
+    },
     /// Deletes an access key; its id cannot be used again.
     DeleteKey {
         id: KeyId,

@@ -153,7 +153,7 @@ impl ControlCore {
                         up_to_ms,
                     },
             } => {
-                let delta = Box::new(ControlState::revoking(None, up_to_ms));
+                let delta = Box::new(self.durable.state().revoking(None, up_to_ms));
                 self.queue.push(Job::Stage { delta, request });
             }
             Event::Command { request, command } => {

@@ -19,6 +19,7 @@
 
 mod actor;
 mod change;
+mod clock_corrections;
 mod command;
 mod confirmations;
 mod core;
@@ -51,6 +52,7 @@ mod voter;
 mod work;
 
 pub use actor::{Control, ControlOptions, OnCluster, PublishedLayouts, StartError};
+pub use clock_corrections::{ClockCorrections, RevocationDate};
 pub use command::{Command, ControlError, ImportChange};
 pub use core::ControlCore;
 pub use cors::{CorsError, CorsRule, check_cors_rules};

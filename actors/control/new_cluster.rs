@@ -86,7 +86,7 @@ impl NewCluster {
             skipped: Default::default(),
             ..state
         };
-        after.merge_with(&ControlState::revoking(None, now.0));
+        after.merge_with(&after.revoking(None, now.0));
         let mut written = after.to_rows();
         let keys: BTreeSet<&[u8]> = written.iter().map(|(key, _)| key.as_slice()).collect();
         let dropped = rows

@@ -3,7 +3,7 @@
 
 use super::durable::DurableState;
 use super::entities::{ClusterSecret, Secrets};
-use super::merge::Latest;
+use super::merge::{Latest, Merge};
 use super::stamps::HybridClock;
 use super::state::ControlState;
 use crate::layout::{Incarnation, Layout, LayoutsInUse, ShardSet, Tracker};
@@ -121,7 +121,7 @@ impl OwnRows {
         let is_new_store = current.is_some_and(|current| *current.get() != self.incarnation);
         if is_new_store && durable.layout().holds_any_alone(durable.node()) {
             // The users' revocations in these shards are gone.
-            delta.revoked_up_to_ms.insert(None, stamp.time_ms);
+            delta.merge_with(&durable.state().revoking(None, stamp.time_ms));
         }
         delta.incarnations.insert(
             durable.node(),

@@ -1,6 +1,7 @@
 //! The revocation of one user's temporary credentials. It is stored as an item, and sent to the
 //! other nodes.
 
+use super::clock_corrections::RevocationDate;
 use super::names::{Alias, KeyId};
 use super::snapshot::Bucket;
 use serde::{Deserialize, Serialize};
@@ -17,8 +18,8 @@ pub struct Revocation {
     /// The names that it had. Credentials with one of them stay revoked if the name goes to another
     /// bucket.
     pub aliases: BTreeSet<Alias>,
-    /// The latest time of issue that is refused, in milliseconds since 1970.
-    pub up_to_ms: u64,
+    /// Credentials that were issued until then are refused.
+    pub date: RevocationDate,
 }
 
 impl Revocation {
@@ -26,7 +27,7 @@ impl Revocation {
         key: KeyId,
         prefix: Option<PartitionKey>,
         bucket: &Bucket,
-        up_to_ms: u64,
+        date: RevocationDate,
     ) -> Revocation {
         let local = bucket
             .local_aliases
@@ -39,23 +40,29 @@ impl Revocation {
             prefix,
             bucket: bucket.id,
             aliases,
-            up_to_ms,
+            date,
         }
     }
 
-    /// Whether it ends credentials of its key and prefix. They call their bucket `name`, which now
-    /// means `bucket`.
-    pub fn covers(&self, name: &str, bucket: Option<BucketId>, issued_ms: u64) -> bool {
-        let is_named = || self.aliases.iter().any(|alias| alias.as_str() == name);
-        issued_ms <= self.up_to_ms && (Some(self.bucket) == bucket || is_named())
+    /// Whether it applies to credentials of its key and prefix that call their bucket `name`, which
+    /// now means `bucket`.
+    pub fn applies_to(&self, name: &str, bucket: Option<BucketId>) -> bool {
+        Some(self.bucket) == bucket || self.aliases.iter().any(|alias| alias.as_str() == name)
     }
 
-    /// Adds it to the others of its key and prefix, which have one for each bucket.
+    /// Adds it to the others of its key and prefix. They have one for each bucket, and one more
+    /// after a correction of the clocks has left that one in the future.
     pub fn add_to(mut self, others: &mut Vec<Revocation>) {
-        let Some(same) = others.iter_mut().find(|other| other.bucket == self.bucket) else {
+        let can_merge = |other: &&mut Revocation| {
+            let are_ordered = self.date.includes(other.date) || other.date.includes(self.date);
+            other.bucket == self.bucket && are_ordered
+        };
+        let Some(same) = others.iter_mut().find(can_merge) else {
             return others.push(self);
         };
-        same.up_to_ms = same.up_to_ms.max(self.up_to_ms);
+        if self.date.includes(same.date) {
+            same.date = self.date;
+        }
         same.aliases.append(&mut self.aliases);
     }
 }

@@ -111,10 +111,11 @@ kinds! {
     KEY_LIMITS = 0x17: key_limits,
     REVOKED_UP_TO = 0x18: revoked_up_to_ms,
     CLUSTER_FORMAT = 0x19: format,
+    CLOCK_CORRECTION = 0x1a: clock_corrections,
 }
 
 /// The last kind that this version knows.
-const KIND_MAX: u8 = CLUSTER_FORMAT;
+const KIND_MAX: u8 = CLOCK_CORRECTION;
 
 /// Row kinds from here on are local to this node.
 const LOCAL: u8 = 0x80;

@@ -3,6 +3,7 @@
 //! A request makes about ten lookups. The maps use a fast hash instead of SipHash, because only
 //! operators choose their keys.
 
+use super::clock_corrections::{ClockCorrections, RevocationDate};
 use super::cors::CorsRule;
 use super::entities::{BucketNames, ClusterFormat, Imported, Limits, Quotas};
 use super::merge::{Lifetime, Stamp};
@@ -13,6 +14,7 @@ use foldhash::{HashMap, HashMapExt};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, ClusterId, NodeId, PartitionKey};
 use troupe_causality::TokenKey;
 
@@ -105,8 +107,8 @@ pub struct AccessKey {
     pub may_create_buckets: bool,
     /// The limits of the key and its temporary credentials together.
     pub limits: Limits,
-    /// All of its temporary credentials that were issued up to this time are revoked.
-    pub revoked_up_to_ms: Option<u64>,
+    /// When all of its temporary credentials were revoked.
+    all_revoked: Vec<RevocationDate>,
     permissions: HashMap<BucketId, (Permissions, Prefixes)>,
     local_aliases: HashMap<String, BucketId>,
 }
@@ -182,6 +184,7 @@ impl AdminToken {
 /// The control plane at one moment.
 #[derive(Clone, Debug)]
 pub struct ControlSnapshot {
+    pub clock_corrections: ClockCorrections,
     /// The layout that requests are routed by.
     pub layout: Layout,
     /// Seals causality tokens and seen markers.
@@ -234,6 +237,12 @@ impl ControlSnapshot {
     /// The key with this id, as a request spells it.
     pub fn key(&self, id: &str) -> Option<&AccessKey> {
         self.keys.get(&id.parse().ok()?)
+    }
+
+    /// The time of issue up to which all temporary credentials of `key` are refused at `now`.
+    pub fn all_revoked_up_to_ms(&self, key: &AccessKey, now: WallMs) -> Option<u64> {
+        let reach = |date: &RevocationDate| self.clock_corrections.revoked_up_to_ms(*date, now);
+        key.all_revoked.iter().map(reach).max()
     }
 
     pub fn key_by_id(&self, id: KeyId) -> Option<&AccessKey> {
@@ -320,6 +329,7 @@ impl ControlSnapshot {
             .iter()
             .map(|(node, change)| (*node, change.get().clone()));
         let mut snapshot = ControlSnapshot {
+            clock_corrections: ClockCorrections(state.clock_corrections.clone()),
             layout: layout.clone(),
             token_key,
             staged_roles: staged
@@ -459,17 +469,25 @@ fn live_keys(state: &ControlState) -> HashMap<KeyId, AccessKey> {
             expires_ms: *key.expires_ms.get(),
             may_create_buckets: *key.may_create_buckets.get(),
             limits: state.limits_of(id),
-            revoked_up_to_ms: state
-                .revoked_up_to_ms
-                .get(&Some(id))
-                .max(state.revoked_up_to_ms.get(&None))
-                .copied(),
+            all_revoked: all_revoked(state, id),
             permissions: HashMap::new(),
             local_aliases: HashMap::new(),
         };
         (id, key)
     })
     .collect()
+}
+
+fn all_revoked(state: &ControlState, key: KeyId) -> Vec<RevocationDate> {
+    [Some(key), None]
+        .iter()
+        .filter_map(|scope| state.revoked_up_to_ms.get(scope))
+        .flatten()
+        .map(|(&corrections, &unix_ms)| RevocationDate {
+            unix_ms,
+            corrections,
+        })
+        .collect()
 }
 
 fn live_admin_tokens(state: &ControlState) -> BTreeMap<AdminTokenId, AdminToken> {

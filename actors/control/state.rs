@@ -32,8 +32,11 @@ pub struct ControlState {
     pub keys: BTreeMap<KeyId, Lifetime<KeyState>>,
     /// Limits, by access key.
     pub key_limits: BTreeMap<KeyId, Latest<Limits>>,
-    /// See [`Command::RevokeAll`](super::Command::RevokeAll).
-    pub revoked_up_to_ms: BTreeMap<Option<KeyId>, u64>,
+    /// See [`Command::RevokeAll`](super::Command::RevokeAll). Each key has the latest time for each
+    /// number of clock corrections that came before.
+    pub revoked_up_to_ms: BTreeMap<Option<KeyId>, BTreeMap<u64, u64>>,
+    /// See [`ClockCorrections`](super::ClockCorrections).
+    pub clock_corrections: BTreeMap<u64, u64>,
     /// Aliases that are valid for one key only.
     pub local_aliases: BTreeMap<(KeyId, Alias), Latest<Option<BucketId>>>,
     pub permissions: BTreeMap<(KeyId, BucketId), PermissionState>,
@@ -99,9 +102,20 @@ impl Merge for Skipped {
 }
 
 impl ControlState {
-    pub(super) fn revoking(key: Option<KeyId>, up_to_ms: u64) -> ControlState {
+    /// The delta that revokes all temporary credentials of `key`, or of every key.
+    pub(super) fn revoking(&self, key: Option<KeyId>, up_to_ms: u64) -> ControlState {
+        let corrections = self.clock_corrections.len() as u64;
         ControlState {
-            revoked_up_to_ms: [(key, up_to_ms)].into(),
+            revoked_up_to_ms: [(key, [(corrections, up_to_ms)].into())].into(),
+            ..ControlState::default()
+        }
+    }
+
+    /// The delta that adds a correction of the clocks.
+    pub(super) fn correcting_clock(&self, now_ms: u64) -> ControlState {
+        let number = self.clock_corrections.len() as u64;
+        ControlState {
+            clock_corrections: [(number, now_ms)].into(),
             ..ControlState::default()
         }
     }

@@ -125,18 +125,24 @@ impl DataLossStatus {
     }
 
     /// After the first start on a copy of the store: revokes the temporary credentials from before
-    /// this call, because the copy may lack revocations. Peers that know a later state of this node
-    /// make that needless.
+    /// this call, because the copy may lack revocations. That is needless if each of its shards has
+    /// other replicas: they confirm the copy, or make it recover.
     pub async fn revoke_after_restore(&self) {
         let started = monotonic_now();
         if !self.control.snapshot().layout.holds_any_alone(self.node) {
-            let mut statuses = self.incarnation.status_changes();
-            let data = || self.incarnation.status().data;
-            _ = statuses.wait_for(|()| data() != DataState::Verifying).await;
-            if data() != DataState::Intact {
-                return;
+            // Nobody verifies a node without shards.
+            if !self.other_replicas().is_empty() {
+                let mut statuses = self.incarnation.status_changes();
+                let data = || self.incarnation.status().data;
+                _ = statuses.wait_for(|()| data() != DataState::Verifying).await;
             }
+            return;
         }
+
+        log::warn!(
+            "the store was copied, moved or restored, and no other node can confirm that it has \
+             every revocation: all temporary credentials that were issued until now are revoked"
+        );
         loop {
             let now = self.shards.time().now().current();
             if let Some(now) = now

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! bucket   hash of the key's id[16] ‖ "revocation store"
-//! item     the prefix and "r", or "/" and "all" for all partitions  →  postcard: [Revocation], one for each bucket
+//! item     the prefix and "r", or "/" and "all" for all partitions  →  postcard: [Revocation]
 //! ```
 //!
 //! Promise: no node admits revoked credentials `CUT_OFF_AFTER_MS` after the revocation was

@@ -30,17 +30,20 @@ pub struct LeaderTime {
 impl LeaderTime {
     /// When a delay or a lease that begins now is over. `jobs` lags by the transit of the clocks,
     /// which the next leader's may not.
-    fn due_after(&self, delay_ms: u64) -> u64 {
+    pub(super) fn due_after(&self, delay_ms: u64) -> u64 {
         let latest = self
             .cluster
             .latest
             .ok()
             .filter(|_| delay_ms > 0)
             .unwrap_or_default();
-        let start_ms = latest
-            .min(self.wall)
-            .0
-            .saturating_sub(self.cluster.distrusted_ms);
+
+        // After a jump, `jobs` follows the old time until the doubt ends, and then the new one. A
+        // delay is dated by the time that counts when it is over.
+        let mut start_ms = latest.min(self.wall).0;
+        if delay_ms <= self.cluster.doubt_left_ms {
+            start_ms = start_ms.saturating_sub(self.cluster.distrusted_ms);
+        }
         start_ms.max(self.jobs.0).saturating_add(delay_ms)
     }
 }

@@ -4,7 +4,7 @@ use crate::core::{Decision, DecisionPlan, Effect, Event, LeaderTerm};
 use crate::{LeaderTime, QueuedTransaction};
 use std::collections::VecDeque;
 use troupe_base::clock::WallMs;
-use troupe_base::cluster_time::ClusterTime;
+use troupe_base::cluster_time::{ClockCore, ClockReading, ClusterTime};
 use troupe_base::ids::{BucketId, NodeId, Partition, PartitionKey, SortKey};
 use troupe_causality::{Context, Item, Value};
 use troupe_quorum::message::transaction::{
@@ -127,4 +127,34 @@ fn a_leader_that_stalls_in_a_pause_hands_over_what_it_has_proposed() {
         matches!(&effects[..], [Effect::HandOver(register)] if register.open.is_some()),
         "{effects:?}"
     );
+}
+
+#[test]
+fn a_delay_that_begins_after_a_sleep_of_eight_hours_lasts_as_long_as_it_was_asked_to() {
+    const MINUTE: u64 = 60_000;
+    let reading = |awake: u64, slept: u64| ClockReading {
+        wall: WallMs((awake + slept) * MINUTE),
+        monotonic_ms: awake * MINUTE,
+    };
+    let mut clock = ClockCore::new(reading(0, 0));
+    clock.tick(reading(0, 480));
+    let time = |minute| clock.estimate().at(reading(minute, 480));
+
+    for start in [0, 30, 59, 60] {
+        let cluster = time(start);
+        let now = LeaderTime {
+            wall: cluster.estimate,
+            cluster,
+            jobs: cluster.earliest,
+        };
+        for delay in [0, 1, 30, 31, 60, 120, 240] {
+            let due = WallMs(now.due_after(delay * MINUTE));
+            let end = (start..1000).find(|minute| due <= time(*minute).earliest);
+            assert_eq!(
+                end,
+                Some(start + delay),
+                "{delay} minutes from minute {start}"
+            );
+        }
+    }
 }

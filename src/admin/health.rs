@@ -3,6 +3,7 @@
 use super::model::GetClusterHealthResponse;
 use super::{Admin, ShardAvailability};
 use std::collections::BTreeSet;
+use troupe_base::cluster_time::cluster_time;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::SHARD_COUNT;
 use troupe_control::layout::{LayoutParameters, LayoutVersion};
@@ -106,8 +107,19 @@ fn not_open(admin: &Admin) -> Option<String> {
     (layout.version().number == 0).then(|| "no layout has been applied".to_owned())
 }
 
-/// The health that the replicas report, as a client of this node would experience it.
+/// The health as a client of this node would experience it.
 pub(super) async fn of(admin: &Admin) -> GetClusterHealthResponse {
+    let mut health = of_replicas(admin).await;
+    if health.not_ready.is_none() && cluster_time().latest.is_err() {
+        let reason = "the node does not know the time, and refuses what depends on it";
+        health.not_ready = Some(reason.to_owned());
+    }
+    health
+}
+
+/// The health apart from the clocks. Load balancers go by it: an unknown time usually affects all
+/// nodes, and they still serve what does not depend on it.
+pub(super) async fn of_replicas(admin: &Admin) -> GetClusterHealthResponse {
     let ShardAvailability {
         by_quorum, by_all, ..
     } = admin.node.served().await;

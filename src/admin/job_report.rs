@@ -155,6 +155,8 @@ finding_kinds! {
         DiskFull = "disk_full",
         DiskStuck = "disk_stuck",
         CertificateExpired = "certificate_expired",
+        TimeUnknown = "time_unknown",
+        RevokedAhead = "revoked_ahead",
     }
     // One more failure, or some time, makes it critical.
     "warning" {
@@ -165,7 +167,6 @@ finding_kinds! {
         DataLoss = "data_loss",
         OtherConfiguration = "other_configuration",
         ClockOff = "clock_off",
-        TimeUnknown = "time_unknown",
         DiskLow = "disk_low",
         QuotaLow = "quota_low",
         LogFailed = "log_failed",

@@ -8,8 +8,8 @@ use super::model::{
     ConnectionParameters, DiskReadsResp, FindingResp, FreeSpaceResp, LocalAnswer, LocalCall,
     LocalGetNodeInfoResponse, LocalGetNodeStatisticsResponse, LocalGetWorkerInfoRequest,
     LocalGetWorkerVariableRequest, LocalLaunchRepairOperationRequest, LocalListWorkersRequest,
-    PollersResp, RecentRequest, RecentRequestsResp, TopResp, TopRow, TopUser, TrafficMinute,
-    TrafficResp, WorkerInfoResp, WorkerStateResp, WorkerVariable,
+    PollersResp, RecentRequest, RecentRequestsResp, RepairType, TopResp, TopRow, TopUser,
+    TrafficMinute, TrafficResp, WorkerInfoResp, WorkerStateResp, WorkerVariable,
 };
 use super::{Admin, NodeIdentity, RunningNode, VariableError, findings, hostname};
 use jiff::SignedDuration;
@@ -87,6 +87,14 @@ pub async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
             };
             run_blocking(admin, set).await
         }
+        LocalCall::LaunchRepairOperation(LocalLaunchRepairOperationRequest {
+            repair_type: RepairType::TrustClock,
+        }) => match node.trust_clock().await {
+            Ok(()) => Ok(Value::Null),
+            Err(error) => Err(format!(
+                "the clock is trusted, but revocations may still be dated in the future: {error}"
+            )),
+        },
         LocalCall::LaunchRepairOperation(LocalLaunchRepairOperationRequest { repair_type }) => {
             run_blocking(admin, move |node| {
                 node.launch_repair(repair_type).map(|()| Value::Null)

@@ -54,6 +54,9 @@ pub trait RunningNode: Send + Sync + 'static {
     /// it was excluded.
     fn accept_data_loss(&self, now: WallMs) -> BoxFuture<'_, Result<Option<String>, ControlError>>;
 
+    /// Takes the node's clock as right, and has the cluster record that. Only the latter can fail.
+    fn trust_clock(&self) -> BoxFuture<'_, Result<(), ControlError>>;
+
     /// Blocks until the snapshot is durable, and returns its path.
     fn take_snapshot(&self) -> Result<String, String>;
 

@@ -51,13 +51,14 @@ enum Repair {
     /// all other replicas
     LostData,
     /// Confirm that the clock is right after a jump or a long stop, so that values expire by it at
-    /// once
+    /// once, and no revocation stays dated in the future
     TrustClock,
 }
 
 /// The warning that an operator must confirm for `trust-clock`.
 const CLOCK_WARNING: &str = "\
 Values that have expired by the new time are deleted for good, even if the clock is set back later.
+Leases and delays of jobs may end at once.
 Is the clock right?";
 
 /// The warning that an operator must confirm for `lost-data`.

@@ -11,13 +11,14 @@ use troupe_admin::{FindingKind, JobReport};
 use troupe_anti_entropy::{AntiEntropyProgress, FillProgress};
 use troupe_audit::{IS_LOG_FAILING, LOST_LOG_LINES};
 use troupe_backup::BackupStatus;
+use troupe_base::clock::wall_now;
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::NodeId;
 use troupe_base::job::Progress;
-use troupe_base::limits::SHARD_COUNT;
+use troupe_base::limits::{ISSUED_AHEAD_MS_MAX, SHARD_COUNT};
 use troupe_base::machine;
 use troupe_config::{Bytes, duration};
-use troupe_control::{Control, Readiness};
+use troupe_control::{Control, ControlSnapshot, Readiness};
 use troupe_engine::Engine;
 use troupe_garage::FollowerStatus;
 use troupe_garage::limits::AGE_ALARM;
@@ -82,6 +83,7 @@ pub(super) fn report(node: &NodeParts) -> JobReport {
         comparisons(&entropy, last_worker),
         expiry(engine.expirer.get()),
         clock(engine.shards.time(), engine.expirer.get().is_held_back),
+        revocations(&snapshot, engine.shards.time()),
         readers(engine.shards.readers().stats()),
         control(&engine.control),
         membership(&engine.membership),
@@ -659,7 +661,15 @@ fn clock(clock: &ClusterClock, is_deletion_held_back: bool) -> JobReport {
             "this node does not know the time, and refuses what expires, revocations and backups: {NEXT_STEP}"
         )));
     }
-    if let Some(jump_ms) = doubt.jump_ms {
+    if let Some(mark) = doubt.mark {
+        let text = format!(
+            "this node's clock is behind, and needs {} to reach the last time that the node trusted: {NEXT_STEP}",
+            duration(mark.0.saturating_sub(wall_now().0) / 1000)
+        );
+        report
+            .findings
+            .push(FindingKind::ClockJumped.found(text).about("back"));
+    } else if let Some(jump_ms) = doubt.jump_ms {
         let side = if jump_ms > 0 { "ahead" } else { "back" };
         let text = format!(
             "this node's clock has jumped {side} by {} s, and values may expire late: {NEXT_STEP}",
@@ -674,6 +684,27 @@ fn clock(clock: &ClusterClock, is_deletion_held_back: bool) -> JobReport {
             "by its clock, this node was stopped for {}: for an hour, expired values are hidden but keep their space, \
              and range polls learn of them late: {NEXT_STEP}",
             duration(gap_ms / 1000)
+        )));
+    }
+    report
+}
+
+fn revocations(control: &ControlSnapshot, clock: &ClusterClock) -> JobReport {
+    let mut report = JobReport::default();
+    let Ok(now) = clock.now().current() else {
+        return report;
+    };
+
+    let keys = control.keys().into_iter();
+    let up_to_ms = keys.filter_map(|key| control.all_revoked_up_to_ms(key, now));
+    let ahead_ms = up_to_ms.max().unwrap_or(0).saturating_sub(now.0);
+    if ahead_ms > ISSUED_AHEAD_MS_MAX {
+        report
+            .findings
+            .push(FindingKind::RevokedAhead.found(format!(
+            "new temporary credentials are refused for {}, because their revocation is dated in \
+             the future: if the clock is right, run `troupe repair trust-clock`",
+            duration(ahead_ms / 1000)
         )));
     }
     report

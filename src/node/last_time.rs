@@ -2,8 +2,7 @@
 //! clock, and remembers a jump that it distrusts.
 //!
 //! ```text
-//! 1798761600000 0 0     the time that had certainly come, how long it has run since it began to doubt its clock,
-//!                       and how far that clock has jumped ahead, all in milliseconds
+//! 1798761600000 0 0 1798761600000     the fields of `SavedTime` in their order, in milliseconds
 //! ```
 
 use std::io::ErrorKind;
@@ -78,10 +77,11 @@ async fn save(
         trusted,
         doubted_ms,
         jump_ms,
+        highest,
     }: SavedTime,
 ) {
     let file = file.clone();
-    let text = format!("{} {doubted_ms} {jump_ms}\n", trusted.0);
+    let text = format!("{} {doubted_ms} {jump_ms} {}\n", trusted.0, highest.0);
     if let Ok(Err(error)) = blocking::run(move || file.save(text.into_bytes())).await {
         log::debug!("cannot write the file `{FILE}`: {error}");
     }
@@ -112,5 +112,6 @@ fn parse(text: &str) -> Option<SavedTime> {
         trusted,
         doubted_ms,
         jump_ms: numbers.next().unwrap_or(Some(0))?,
+        highest: WallMs(numbers.next().unwrap_or(Some(0))?),
     })
 }

@@ -24,6 +24,7 @@ mod removed;
 mod rpc;
 mod running_node;
 mod servers;
+mod set_back;
 mod snapshots;
 mod stored_data;
 mod threads;
@@ -212,6 +213,7 @@ impl Node {
             calls: Arc::clone(&metrics),
             certificates: certificates.clone(),
         });
+        actix_rt::spawn(set_back::watch(engine.clone(), dir.clone()));
         actix_rt::spawn(finish_abandoned_deletions(control.clone(), data.clone()));
         actix_rt::spawn(Arc::clone(&metrics.activity).keep_closing_minutes());
         let parts = AdminParts {

@@ -2,7 +2,7 @@
 
 use super::parts::NodeParts;
 use super::removed::removed_by;
-use super::{jobs, metrics, operator};
+use super::{jobs, metrics, operator, set_back};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
@@ -107,6 +107,10 @@ impl RunningNode for NodeParts {
         })
     }
 
+    fn trust_clock(&self) -> BoxFuture<'_, Result<(), ControlError>> {
+        set_back::trust_clock(&self.engine, &self.dir).boxed()
+    }
+
     fn take_snapshot(&self) -> Result<String, String> {
         self.upkeep
             .snapshots
@@ -129,10 +133,6 @@ impl RunningNode for NodeParts {
             RepairType::Tables => self.engine.entropy.compare_now(CompareNow::All),
             RepairType::Rebalance => self.engine.entropy.compare_now(CompareNow::Incomplete),
             RepairType::ClearResyncQueue => self.engine.entropy.compare_now(CompareNow::Restart),
-            RepairType::TrustClock => {
-                log::info!("an operator has confirmed this node's clock");
-                self.engine.shards.time().trust();
-            }
             RepairType::Scrub(command) => order(RepairKind::Scrub, command)?,
             RepairType::Recount(command) => order(RepairKind::Recount, command)?,
             RepairType::Compact(command) => order(RepairKind::Compact, command)?,

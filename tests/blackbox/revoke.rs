@@ -157,4 +157,5 @@ fn a_node_that_starts_on_an_older_copy_of_its_store_refuses_the_credentials_from
         [status(&node, issued), status(&node, now_ms() + 1)],
         [403, 404]
     );
+    wait_for_text("no other node can confirm", || node.log());
 }

@@ -1,6 +1,6 @@
 //! Values expire by the cluster's time: a clock that jumps destroys none of them.
 
-use crate::users::read_as_user;
+use crate::users::{move_data, read_as_user};
 use serde_json::json;
 use std::path::PathBuf;
 use troupe_harness::{
@@ -354,6 +354,10 @@ fn a_node_that_starts_a_month_behind_refuses_what_needs_the_time_until_its_clock
         clocked.cluster.try_command(0, &["alarms"]).text()
     });
 
+    wait_for_text("does not know the time", || {
+        clocked.cluster.try_command(0, &["healthcheck"]).err
+    });
+
     let client = clocked.cluster.client(0);
     assert!(
         client
@@ -505,4 +509,87 @@ fn tombstones_are_collected_after_a_start_with_a_clock_far_ahead() {
     let client = clocked.cluster.client(0);
     client.delete("pk", "sk", Some(&token)).expect(204);
     wait_for_status("the tombstone is collected", 404, || client.get("pk", "sk"));
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
+fn a_clock_that_is_set_back_by_minutes_refuses_nothing_also_after_a_restart() {
+    let mut clocked = Clocked::start(1);
+    clocked.restart(0, "+3m");
+    clocked.cluster.wait_until_served(0);
+    put(&clocked.cluster.client(0), "live", "ttl", TTL_S);
+    let check = |cluster: &Cluster| {
+        let client = cluster.client(0);
+        put(&client, "new", "ttl", TTL_S);
+        assert!(Item::of_answer(&get(&client, "live")).holds(&[Some("v")]));
+        client.revoke(&json!({ "prefix": "u/bob/" })).expect(204);
+        read_as_user(cluster, 0, now_ms()).expect(404);
+    };
+
+    clocked.jump(0, "+0");
+    check(&clocked.cluster);
+    check_a_poll_receives_an_expiry(&clocked.cluster.client(0));
+
+    clocked.restart(0, "+0");
+    clocked.cluster.wait_until_served(0);
+    check(&clocked.cluster);
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
+fn a_move_and_a_sign_out_during_a_boot_a_year_ahead_lock_nobody_out() {
+    for was_trusted in [false, true] {
+        let mut clocked = Clocked::start(1);
+        let key = clocked.cluster.credentials.key_id.clone();
+        let sign_out = ["key", "revoke", &key, "--prefix", "u/ann/"];
+        let record = clocked
+            .cluster
+            .node(0)
+            .home
+            .path()
+            .join("meta/last-restore");
+        let restored_ms = || {
+            let text = std::fs::read_to_string(&record).unwrap();
+            text.split_whitespace()
+                .nth(1)
+                .unwrap()
+                .parse::<u64>()
+                .unwrap()
+        };
+        let old = now_ms();
+
+        clocked.cluster.stop(0);
+        move_data(&clocked.cluster, 0);
+        clocked.start_with(0, "+365d");
+        wait_until("the move is recorded", || {
+            (restored_ms() > now_ms())
+                .then_some(())
+                .ok_or(String::new())
+        });
+        clocked.cluster.command(0, &["healthcheck", "--wait", "1m"]);
+        clocked.cluster.command(0, &sign_out);
+        if was_trusted {
+            clocked.trust(0);
+        }
+
+        clocked.restart(0, "+0");
+        let cluster = &clocked.cluster;
+        if was_trusted {
+            wait_for_text("time_unknown", || {
+                cluster.try_command(0, &["alarms"]).text()
+            });
+            clocked.trust(0);
+        }
+        wait_for_status("new credentials work", 404, || {
+            read_as_user(cluster, 0, now_ms())
+        });
+        read_as_user(cluster, 0, old).expect(403);
+        assert!(restored_ms() <= now_ms());
+
+        // The sign-out from the future does not hide a later one.
+        let renewed = now_ms();
+        cluster.command(0, &sign_out);
+        read_as_user(cluster, 0, renewed).expect(403);
+        read_as_user(cluster, 0, now_ms() + 1).expect(404);
+    }
 }

@@ -3,22 +3,17 @@
 //! Every wall clock is kept as its *offset* from this node's monotonic clock. So what is known of a
 //! peer stays true when this node's wall clock jumps, and when the peer falls silent.
 
+use super::own::{
+    ClockDoubt, ClockReading, OwnClock, SavedTime, is_ahead, is_behind, offset, time,
+};
 use crate::clock::WallMs;
 use crate::ids::NodeId;
 use crate::limits::{
-    CLOCK_DISTRUST_MS, CLOCK_JUMP_MS_MIN, CLOCK_OFF_MS, CLOCK_START_GAP_MS_MAX,
+    CLOCK_CORRECTION_MS_MAX, CLOCK_DISTRUST_MS, CLOCK_JUMP_MS_MIN, CLOCK_OFF_MS,
     PEER_CLOCK_DELAY_MS_MAX, PEER_CLOCK_SETBACK_MS, WALL_MS_MAX,
 };
 use crate::mutation::{Mutation, is_on};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Both clocks of this node at one moment.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ClockReading {
-    pub wall: WallMs,
-    /// The monotonic clock, in milliseconds since any fixed moment.
-    pub monotonic_ms: u64,
-}
 
 /// What a node knows of the time: how late it is at the earliest, and at the latest. The times
 /// ascend, except `estimate`.
@@ -38,8 +33,10 @@ pub struct ClusterTime {
     /// The median of the known clocks, or the later of the two in the middle. A time to live begins
     /// at it.
     pub latest: Result<WallMs, TimeUnknown>,
-    /// How much earlier `latest` would be without the jumps that their nodes distrust.
+    /// How much of `latest` is in doubt, because clocks have jumped or nodes were stopped for long.
     pub distrusted_ms: u64,
+    /// How long this node's own doubt lasts. Then `earliest` may leap ahead by `distrusted_ms`.
+    pub doubt_left_ms: u64,
     /// The time for clients: this node's clock, unless it is behind or outvoted by more than
     /// [`CLOCK_OFF_MS`].
     pub estimate: WallMs,
@@ -65,9 +62,11 @@ impl ClusterTime {
         Ok(false)
     }
 
-    /// The `estimate`, if it is at most [`CLOCK_OFF_MS`] before the latest time.
+    /// The `estimate`, if it is at most [`CLOCK_OFF_MS`] before the latest time, not counting a
+    /// correction of the clock.
     pub fn current(&self) -> Result<WallMs, TimeUnknown> {
-        let is_near = self.latest?.0 <= self.estimate.0 + CLOCK_OFF_MS;
+        let corrected_ms = self.distrusted_ms.min(CLOCK_CORRECTION_MS_MAX);
+        let is_near = self.latest?.0 <= self.estimate.0 + corrected_ms + CLOCK_OFF_MS;
         is_near.then_some(self.estimate).ok_or(TimeUnknown)
     }
 }
@@ -82,6 +81,7 @@ impl From<WallMs> for ClusterTime {
             earliest: now,
             latest: Ok(now),
             distrusted_ms: 0,
+            doubt_left_ms: 0,
             estimate: now,
         }
     }
@@ -93,15 +93,6 @@ impl Default for ClusterTime {
     }
 }
 
-/// Why a node distrusts its own wall clock.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ClockDoubt {
-    /// How far the clock is ahead of the time that the node trusts (or behind it, if negative).
-    pub jump_ms: Option<i64>,
-    /// How long the node was stopped by that clock.
-    pub start_gap_ms: Option<u64>,
-}
-
 /// What a node tells its peers of its wall clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClockReport {
@@ -111,35 +102,12 @@ pub struct ClockReport {
     pub distrusted_ms: i64,
 }
 
-/// What a node remembers of the time across a stop.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct SavedTime {
-    /// The latest time that had certainly come.
-    pub trusted: WallMs,
-    /// How long the node has run since it began to doubt its clock; zero if it has no doubt.
-    pub doubted_ms: u64,
-    /// How far its clock had jumped ahead, if it distrusted that; otherwise zero.
-    pub jump_ms: u64,
-}
-
-impl SavedTime {
-    /// Whether the clock has jumped or the time has gone back since `before`, so that saving must
-    /// not wait.
-    pub fn has_jumped_since(&self, before: &SavedTime) -> bool {
-        self.jump_ms.abs_diff(before.jump_ms) > CLOCK_JUMP_MS_MIN
-            || before.trusted.0.saturating_sub(self.trusted.0) > CLOCK_OFF_MS
-    }
-}
-
 /// What a node knows of the clocks of its cluster.
 #[derive(Clone, Debug)]
 pub struct ClockCore {
-    /// The offset of this node's wall clock when it was last trusted.
-    trusted: i64,
-    /// The offset that it has jumped to, and the monotonic time from which that is trusted.
-    jump: Option<(i64, u64)>,
-    /// `None` unless the node doubts how long it was stopped.
-    resumed: Option<ResumedTime>,
+    own: OwnClock,
+    /// See [`SavedTime::highest`].
+    highest: WallMs,
     /// This node's offset when a peer last showed that the monotonic clock had not stood still.
     awake: i64,
     /// The offset ahead of `awake` that the wall clock has leapt to, and the monotonic time at
@@ -150,14 +118,6 @@ pub struct ClockCore {
     /// The reported clocks, also of members that do not count yet. So a majority is still known
     /// when they get a role.
     clocks: BTreeMap<NodeId, PeerClock>,
-}
-
-/// The time of the previous run, continued as if the node had never stopped.
-#[derive(Clone, Copy, Debug)]
-struct ResumedTime {
-    offset: i64,
-    /// The monotonic time until which it counts.
-    until_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -176,9 +136,7 @@ struct PeerClock {
 /// The state of a [`ClockCore`] in the form that tells the time in a few steps.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClockEstimate {
-    trusted: i64,
-    /// The latest offset at which this node's clock counts towards a majority.
-    resumed: Option<i64>,
+    own: OwnClock,
     awake: i64,
     /// The offsets of the peers that have reported, each list ascending: see [`PeerClock`].
     peers_earliest: Vec<i64>,
@@ -188,31 +146,16 @@ pub struct ClockEstimate {
     nodes: usize,
 }
 
-/// The offsets between which this node's own clocks put the time.
-struct OwnClock {
-    /// `earliest` without a doubted stop.
-    certain: i64,
-    earliest: i64,
-    /// [`NO_BOUND`] if the wall clock is behind the trusted time by more than [`CLOCK_OFF_MS`].
-    latest: i64,
-    doubt: ClockDoubt,
-}
-
 /// The latest offset of a clock that is behind. It is below all others, so a median ignores a
 /// minority of such clocks.
 const NO_BOUND: i64 = i64::MIN;
-
-/// The end of the distrust of a clock that was behind at the start. Nobody has set it, so waiting
-/// does not make it right.
-const NEVER: u64 = u64::MAX;
 
 impl ClockCore {
     /// A node by itself. It has nothing to compare its wall clock with, and so trusts it.
     pub fn new(now: ClockReading) -> ClockCore {
         ClockCore {
-            trusted: offset(now.wall, now),
-            jump: None,
-            resumed: None,
+            own: OwnClock::trusted(now),
+            highest: now.wall,
             awake: offset(now.wall, now),
             leap: None,
             peers: BTreeSet::new(),
@@ -222,66 +165,33 @@ impl ClockCore {
 
     /// The node has just started, and has read what [`ClockCore::to_save`] returned in its previous
     /// run.
-    ///
-    /// A jump that the node distrusted stays distrusted. After such a jump, or if the clock is far
-    /// ahead of the saved time, the node cannot tell a long stop from a wrong clock. Its clock then
-    /// counts for deletions as if the node had never stopped, until its peers confirm the time or
-    /// it has run for [`CLOCK_DISTRUST_MS`] in all. If the clock is behind the saved time, that
-    /// time counts on in its place.
     pub fn resume(&mut self, now: ClockReading, saved: SavedTime) {
-        let own = offset(now.wall, now);
-        let before = offset(saved.trusted, now);
-        if is_behind(own, before) && !is_on(Mutation::OldClockTrustedAtStart) {
-            self.trusted = before;
-            self.jump = Some((own, NEVER));
-            return;
-        }
-        let until_ms = now.monotonic_ms + CLOCK_DISTRUST_MS.saturating_sub(saved.doubted_ms);
-        let has_jumped = saved.jump_ms > 0 && !is_on(Mutation::ClockJumpForgottenAtRestart);
-        let without_jump = own.saturating_sub_unsigned(saved.jump_ms);
-        // Otherwise the clock was set back during the stop.
-        if has_jumped && !is_ahead(before, without_jump) {
-            self.trusted = without_jump;
-            self.jump = Some((own, until_ms));
-        }
-        let is_far_ahead = self.trusted > before.saturating_add_unsigned(CLOCK_START_GAP_MS_MAX)
-            && !is_on(Mutation::ClockTrustedAtStart);
-        if is_far_ahead || (has_jumped && is_ahead(self.trusted, before)) {
-            self.resumed = Some(ResumedTime {
-                offset: before,
-                until_ms,
-            });
-        }
+        self.own = OwnClock::resumed(now, saved);
+        self.highest = self.highest.max(saved.highest);
     }
 
     /// What the next run needs.
     pub fn to_save(&self, now: ClockReading) -> SavedTime {
-        let estimate = self.estimate();
-        let agreed = estimate.at(now).agreed;
-        let OwnClock { certain, doubt, .. } = estimate.own(now);
-        let jump_ms = doubt
-            .jump_ms
-            .map_or(0, |jump_ms| jump_ms.max(0).cast_unsigned());
-        let in_an_hour_ms = now.monotonic_ms + CLOCK_DISTRUST_MS;
-        let of_jump = self
-            .jump
-            .filter(|_| jump_ms > 0)
-            .map(|(_, until_ms)| until_ms);
-        let of_gap = doubt
-            .start_gap_ms
-            .and(self.resumed)
-            .map(|resumed| resumed.until_ms);
-        SavedTime {
-            trusted: if agreed > WallMs(0) {
-                agreed
-            } else {
-                time(certain, now)
-            },
-            doubted_ms: of_jump
-                .max(of_gap)
-                .map_or(0, |until_ms| in_an_hour_ms.saturating_sub(until_ms)),
-            jump_ms,
+        let ClusterTime {
+            agreed, estimate, ..
+        } = self.estimate().at(now);
+        let mut saved = self.own.at(now).to_save(now, self.highest.max(estimate));
+        if agreed > WallMs(0) {
+            saved.trusted = agreed;
         }
+        saved
+    }
+
+    /// The time, if it is known and more than [`CLOCK_CORRECTION_MS_MAX`] before one that this node
+    /// has gone by. Something may then be dated in the future.
+    pub fn set_back_to(&self, now: ClockReading) -> Option<WallMs> {
+        let current = self.estimate().at(now).current().ok()?;
+        (current.0 + CLOCK_CORRECTION_MS_MAX < self.highest.0).then_some(current)
+    }
+
+    /// The dates after `time` have been dealt with.
+    pub fn accept_set_back(&mut self, time: WallMs) {
+        self.highest = time;
     }
 
     /// Names the other nodes whose clocks count.
@@ -289,52 +199,37 @@ impl ClockCore {
         self.peers = peers.into_iter().collect();
     }
 
-    /// Follows this node's wall clock, unless it has jumped. A jump is trusted once it has lasted
-    /// for [`CLOCK_DISTRUST_MS`]. So is the jump ahead of a peer that has been silent for as long.
+    /// Notes a jump of this node's wall clock, and ends the doubts that time or the peers have
+    /// settled.
     pub fn tick(&mut self, now: ClockReading) {
-        let own = offset(now.wall, now);
-        if !is_behind(own, self.trusted)
-            && self
-                .jump
-                .take_if(|(_, until_ms)| *until_ms == NEVER)
-                .is_some()
-        {
-            // The time has come. The node goes on as if it had started with it.
-            let saved = SavedTime {
-                trusted: time(self.trusted, now),
-                doubted_ms: 0,
-                jump_ms: 0,
-            };
-            self.trusted = own;
-            self.resume(now, saved);
-        }
-        let agrees =
-            |peer: &PeerClock| peer.distrusted_ms == 0 && peer.offset.abs_diff(own) <= CLOCK_OFF_MS;
-        if is_behind(own, self.trusted) && self.is_confirmed(agrees) {
+        self.own = self.own.at(now);
+        self.note_leap(now);
+        self.highest = self.highest.max(self.estimate().at(now).estimate);
+
+        // The doubt of a silent peer ends too. A clock that was behind is forgotten.
+        self.clocks.retain(|node, clock| {
+            if now.monotonic_ms.saturating_sub(clock.reported_ms) < CLOCK_DISTRUST_MS {
+                return true;
+            }
+            let was_behind = clock.is_behind();
+            clock.distrusted_ms = 0;
+            !was_behind && self.peers.contains(node)
+        });
+
+        let wall = offset(now.wall, now);
+        let shows_the_same = |peer: &PeerClock| {
+            peer.distrusted_ms == 0 && peer.offset.abs_diff(wall) <= CLOCK_OFF_MS
+        };
+        if self.own.has_gone_back() && self.is_confirmed(shows_the_same) {
             self.trust(now);
         }
-        self.note_leap(now);
-        let same_jump = self.jump.filter(|(to, _)| !is_jump(*to, own));
-        let until_ms = same_jump.map_or(now.monotonic_ms + CLOCK_DISTRUST_MS, |(_, until_ms)| {
-            until_ms
-        });
-        if is_jump(self.trusted, own) && now.monotonic_ms < until_ms {
-            self.jump = Some((own, until_ms));
-        } else {
-            self.trusted = own;
-            self.jump = None;
+
+        let earliest = self.own.earliest();
+        let has_reached =
+            |peer: &PeerClock| !peer.is_behind() && !is_ahead(earliest, peer.trusted());
+        if !self.own.has_gone_back() && self.is_confirmed(has_reached) {
+            self.own.confirm_stop();
         }
-        self.clocks.retain(|node, clock| {
-            let is_silent = now.monotonic_ms.saturating_sub(clock.reported_ms) >= CLOCK_DISTRUST_MS;
-            if is_silent {
-                clock.distrusted_ms = clock.distrusted_ms.min(0);
-            }
-            !is_silent || self.peers.contains(node)
-        });
-        let is_confirmed =
-            self.is_confirmed(|peer| !is_ahead(own.min(self.trusted), peer.trusted()));
-        self.resumed
-            .take_if(|resumed| is_confirmed || resumed.until_ms <= now.monotonic_ms);
     }
 
     /// The known clocks that count.
@@ -367,10 +262,8 @@ impl ClockCore {
 
     /// Takes this node's wall clock as right, whether or not it has jumped.
     pub fn trust(&mut self, now: ClockReading) {
-        self.trusted = offset(now.wall, now);
-        self.awake = self.trusted;
-        self.jump = None;
-        self.resumed = None;
+        self.own = OwnClock::trusted(now);
+        self.awake = offset(now.wall, now);
     }
 
     /// A peer's message has arrived, with the peer's clock when it was sent, at most `transit_ms`
@@ -420,24 +313,27 @@ impl ClockCore {
 
     /// The estimate that holds until the next change.
     pub fn estimate(&self) -> ClockEstimate {
-        let ascending = |bound: fn(&PeerClock) -> i64| {
-            let mut offsets: Vec<i64> = self.peer_clocks().map(bound).collect();
+        let ascending = |bound: fn(&PeerClock) -> Option<i64>| {
+            let mut offsets: Vec<i64> = self.peer_clocks().filter_map(bound).collect();
             offsets.sort_unstable();
             offsets
         };
         ClockEstimate {
-            trusted: self.trusted,
-            resumed: self.resumed.map(|resumed| resumed.offset),
+            own: self.own,
             awake: self.awake,
-            peers_earliest: ascending(PeerClock::earliest),
-            peers_trusted: ascending(PeerClock::trusted),
-            peers_latest: ascending(PeerClock::latest),
+            peers_earliest: ascending(|peer| Some(peer.earliest())),
+            peers_trusted: ascending(|peer| (!peer.is_behind()).then(|| peer.trusted())),
+            peers_latest: ascending(|peer| Some(peer.latest())),
             nodes: self.peers.len() + 1,
         }
     }
 }
 
 impl PeerClock {
+    fn is_behind(&self) -> bool {
+        self.distrusted_ms < 0
+    }
+
     /// The offset that the peer is certain of.
     fn trusted(&self) -> i64 {
         self.offset
@@ -450,7 +346,7 @@ impl PeerClock {
     }
 
     fn latest(&self) -> i64 {
-        if self.distrusted_ms < 0 {
+        if self.is_behind() {
             NO_BOUND
         } else {
             self.offset.saturating_add_unsigned(self.transit_ms)
@@ -461,52 +357,45 @@ impl PeerClock {
 impl ClockEstimate {
     /// The cluster's time at `now`.
     pub fn at(&self, now: ClockReading) -> ClusterTime {
-        let own = self.own(now);
-        let known = self.peers_earliest.len() + 1;
-        let agreed = majority_time(self.nodes, &self.peers_trusted, Some(own.certain));
-        let earliest = ranked(&self.peers_earliest, (known - 1) / 2, own.earliest);
-        let median = ranked(
-            &self.peers_earliest,
-            known / 2,
-            own.earliest.max(own.latest),
-        );
+        let own = self.own.at(now);
+        let wall = offset(now.wall, now);
+        let earliest = lower_median(&self.peers_earliest, own.earliest());
+        let median = upper_median(&self.peers_earliest, own.latest().unwrap_or(own.earliest()));
+        let trusted_median = upper_median(&self.peers_trusted, own.certain());
+        let latest = self.latest(own.latest().unwrap_or(NO_BOUND), wall, median);
+
+        // A clock that is behind has no vote: it may be right, and the time before it wrong.
+        let vote = own.latest().map(|_| own.certain());
+        let agreed = majority_time(self.nodes, &self.peers_trusted, vote);
         debug_assert!(
             agreed <= Some(earliest),
             "a value is hidden before it is deleted"
         );
-        let latest = self.latest(&own, median);
-        // A jump back leaves the trusted time at the later of the two.
-        let has_jumped_back = own.doubt.jump_ms.is_some_and(|jump_ms| jump_ms < 0);
-        let is_later = has_jumped_back && own.doubt.start_gap_ms.is_none();
-        let own_trusted = if is_later {
-            own.earliest.max(own.latest)
-        } else {
-            own.certain
-        };
-        let trusted_median = ranked(&self.peers_trusted, known / 2, own_trusted);
-        let wall = offset(now.wall, now);
+
         let estimate = match wall.clamp(earliest, median) {
-            _ if own.latest == NO_BOUND => latest.unwrap_or(earliest),
+            _ if own.latest().is_none() => latest.unwrap_or(earliest),
             nearest if nearest.abs_diff(wall) > CLOCK_OFF_MS => nearest,
             _ => wall,
         };
+
         let time = |offset| time(offset, now);
         let unless = |mutation, right: WallMs| {
             if is_on(mutation) {
-                time(own.earliest)
+                time(own.earliest())
             } else {
                 right
             }
         };
-        let deletes_upto =
-            agreed.map_or(WallMs(0), |agreed| time(agreed.min(own.earliest).min(wall)));
+        let deletes_upto = agreed.map_or(WallMs(0), |agreed| {
+            time(agreed.min(own.earliest()).min(wall))
+        });
         ClusterTime {
             deletes_upto: unless(Mutation::DeletedByOwnClock, deletes_upto),
             agreed: agreed.map_or(WallMs(0), time),
             for_dots: time(if agreed.is_some() {
                 earliest
             } else {
-                earliest.min(own.certain)
+                earliest.min(own.certain())
             }),
             earliest: unless(Mutation::HiddenByOwnClock, time(earliest)),
             latest: latest.map(|latest| unless(Mutation::TtlFromOwnClock, time(latest))),
@@ -515,38 +404,35 @@ impl ClockEstimate {
             } else {
                 0
             },
+            doubt_left_ms: own.doubt_left_ms(now),
             estimate: time(estimate),
         }
     }
 
     /// Why this node distrusts its clock at `now`.
     pub fn doubt(&self, now: ClockReading) -> ClockDoubt {
-        self.own(now).doubt
+        self.own.at(now).doubt()
     }
 
     /// What this node tells its peers at `now`.
     pub fn own_report(&self, now: ClockReading) -> ClockReport {
         ClockReport {
             wall: now.wall,
-            distrusted_ms: offset(now.wall, now) - self.own(now).certain,
+            distrusted_ms: offset(now.wall, now) - self.own.at(now).certain(),
         }
     }
 
     /// The upper bound of the time, given the `median` of the clocks' lower bounds.
-    fn latest(&self, own: &OwnClock, median: i64) -> Result<i64, TimeUnknown> {
-        let bound = ranked(
-            &self.peers_latest,
-            self.peers_latest.len().div_ceil(2),
-            own.latest,
-        );
+    fn latest(&self, own_latest: i64, wall: i64, median: i64) -> Result<i64, TimeUnknown> {
+        let bound = upper_median(&self.peers_latest, own_latest);
+
         // A leap of the wall clock may be a suspension, by which all that is known of the peers
         // lags.
-        let may_have_slept =
-            is_ahead(own.latest, self.awake) && !is_on(Mutation::SuspensionIgnored);
+        let may_have_slept = is_ahead(wall, self.awake) && !is_on(Mutation::SuspensionIgnored);
         // A clock that agrees with the others is more exact than their reports.
-        let counts = may_have_slept || !is_ahead(own.latest, bound);
+        let counts = may_have_slept || !is_ahead(own_latest, bound);
         let reached = if counts {
-            median.max(own.latest)
+            median.max(own_latest)
         } else {
             median
         };
@@ -556,60 +442,6 @@ impl ClockEstimate {
             Ok(bound.max(reached))
         }
     }
-
-    fn own(&self, now: ClockReading) -> OwnClock {
-        let wall = offset(now.wall, now);
-        let jump_ms = is_jump(self.trusted, wall).then(|| wall - self.trusted);
-        // After a jump, the time may be either of the two.
-        let other = if jump_ms.is_some() {
-            self.trusted
-        } else {
-            wall
-        };
-        let proven = self.resumed.map_or(other, |resumed| resumed.min(other));
-        let is_behind = is_behind(wall, other);
-        let earliest = if is_behind {
-            wall.max(proven)
-        } else {
-            wall.min(other)
-        };
-        let latest = if is_behind { NO_BOUND } else { wall.max(other) };
-        let start_gap_ms = (proven < earliest).then(|| earliest.abs_diff(proven));
-        OwnClock {
-            certain: earliest.min(proven),
-            earliest,
-            latest,
-            doubt: ClockDoubt {
-                jump_ms,
-                start_gap_ms,
-            },
-        }
-    }
-}
-
-fn time(offset: i64, now: ClockReading) -> WallMs {
-    WallMs(now.monotonic_ms.saturating_add_signed(offset))
-}
-
-fn offset(wall: WallMs, now: ClockReading) -> i64 {
-    wall.0
-        .min(WALL_MS_MAX)
-        .cast_signed()
-        .saturating_sub_unsigned(now.monotonic_ms)
-}
-
-fn is_jump(from: i64, to: i64) -> bool {
-    from.abs_diff(to) > CLOCK_JUMP_MS_MIN && !is_on(Mutation::ClockJumpTrusted)
-}
-
-/// Whether `offset` is later than `other` by more than right clocks differ.
-fn is_ahead(offset: i64, other: i64) -> bool {
-    offset > other.saturating_add_unsigned(CLOCK_JUMP_MS_MIN)
-}
-
-/// Whether `offset` is so much earlier than `other` that one of them is wrong.
-fn is_behind(offset: i64, other: i64) -> bool {
-    offset.saturating_add_unsigned(CLOCK_OFF_MS) < other
 }
 
 /// The latest time that the clocks of a majority of `nodes` nodes have reached; `None` if too few
@@ -626,6 +458,16 @@ pub fn majority_time<T: Ord + Copy>(nodes: usize, peers: &[T], own: Option<T>) -
 
 fn majority_of(nodes: usize) -> usize {
     nodes / 2 + 1
+}
+
+/// The median of `own` and the ascending `peers`, or the earlier of the two in the middle.
+fn lower_median(peers: &[i64], own: i64) -> i64 {
+    ranked(peers, peers.len() / 2, own)
+}
+
+/// The median of `own` and the ascending `peers`, or the later of the two in the middle.
+fn upper_median(peers: &[i64], own: i64) -> i64 {
+    ranked(peers, peers.len().div_ceil(2), own)
 }
 
 /// The clock at `rank`, counted from the earliest, among `own` and the ascending `peers`.

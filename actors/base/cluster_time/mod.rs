@@ -4,18 +4,19 @@
 //! that reads this machine's clocks for it.
 
 mod core;
+mod own;
 #[cfg(test)]
 mod tests;
 
 pub use self::core::{
-    ClockCore, ClockDoubt, ClockEstimate, ClockReading, ClockReport, ClusterTime, SavedTime,
-    TimeUnknown, majority_time,
+    ClockCore, ClockEstimate, ClockReport, ClusterTime, TimeUnknown, majority_time,
 };
+pub use self::own::{ClockDoubt, ClockReading, SavedTime};
 
 use super::clock::{WallMs, monotonic_now, wall_now};
 use super::ids::NodeId;
 use arc_swap::ArcSwap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Instant;
 
 /// The clock of the node that this process runs. Like the wall clock that it corrects, it is one
@@ -91,11 +92,17 @@ impl ClusterClock {
 
     /// See [`ClockCore::to_save`].
     pub fn to_save(&self) -> SavedTime {
-        self.shared
-            .core
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .to_save(read(self.shared.started))
+        self.core().to_save(read(self.shared.started))
+    }
+
+    /// See [`ClockCore::set_back_to`].
+    pub fn set_back_to(&self) -> Option<WallMs> {
+        self.core().set_back_to(read(self.shared.started))
+    }
+
+    /// See [`ClockCore::accept_set_back`].
+    pub fn accept_set_back(&self, time: WallMs) {
+        self.core().accept_set_back(time);
     }
 
     /// See [`ClockCore::set_peers`].
@@ -118,12 +125,15 @@ impl ClusterClock {
         self.change(|core, now| core.report(now, peer, report, transit_ms));
     }
 
-    fn change(&self, change: impl FnOnce(&mut ClockCore, ClockReading)) {
-        let mut core = self
-            .shared
+    fn core(&self) -> MutexGuard<'_, ClockCore> {
+        self.shared
             .core
             .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn change(&self, change: impl FnOnce(&mut ClockCore, ClockReading)) {
+        let mut core = self.core();
         change(&mut core, read(self.shared.started));
         self.shared.estimate.store(Arc::new(core.estimate()));
     }

@@ -2,9 +2,10 @@ use super::*;
 use crate::clock::WallMs;
 use crate::ids::NodeId;
 use crate::limits::{
-    CLOCK_DISTRUST_MS, CLOCK_JUMP_MS_MIN, CLOCK_START_GAP_MS_MAX, PEER_CLOCK_DELAY_MS_MAX,
-    PEER_CLOCK_SETBACK_MS,
+    CLOCK_CORRECTION_MS_MAX, CLOCK_DISTRUST_MS, CLOCK_JUMP_MS_MIN, CLOCK_START_GAP_MS_MAX,
+    PEER_CLOCK_DELAY_MS_MAX, PEER_CLOCK_SETBACK_MS,
 };
+use crate::mutation::{Mutation, turn_on};
 use proptest::prelude::*;
 
 /// The true time when the monotonic clock shows zero.
@@ -55,6 +56,9 @@ fn node(own: i64, peers: &[Option<i64>]) -> ClockCore {
 
 const UNKNOWN: i64 = i64::MAX;
 
+/// In place of the time of deletion, if nothing is deleted.
+const NEVER: i64 = i64::MIN;
+
 /// How wrong the times are by which values are hidden, times to live begin, and values are deleted.
 fn errors(core: &ClockCore, now: ClockReading) -> [i64; 3] {
     let time = core.estimate().at(now);
@@ -62,7 +66,11 @@ fn errors(core: &ClockCore, now: ClockReading) -> [i64; 3] {
     [
         error(time.earliest),
         time.latest.map_or(UNKNOWN, error),
-        error(time.deletes_upto),
+        if time.deletes_upto == WallMs(0) {
+            NEVER
+        } else {
+            error(time.deletes_upto)
+        },
     ]
 }
 
@@ -75,8 +83,7 @@ fn a_single_node_that_starts_far_ahead_deletes_by_its_last_time_for_an_hour_or_u
             reading(0, ahead),
             SavedTime {
                 trusted: WallMs(START),
-                doubted_ms: 0,
-                jump_ms: 0,
+                ..SavedTime::default()
             },
         );
         core
@@ -97,8 +104,8 @@ fn a_single_node_that_starts_far_ahead_deletes_by_its_last_time_for_an_hour_or_u
     );
     assert_eq!(
         errors(&core, reading(500, -DAY)),
-        [0, UNKNOWN, -DAY],
-        "never later than its clock"
+        [0, UNKNOWN, NEVER],
+        "a clock that is behind deletes nothing"
     );
 
     let mut restarted = node(DAY, &[]);
@@ -310,7 +317,7 @@ fn a_node_that_starts_behind_its_saved_time_knows_no_latest_time_until_its_clock
     let later_ms = 2 * DAY.cast_unsigned();
     let old = reading(later_ms, -30 * DAY);
     core.tick(old);
-    assert_eq!(errors(&core, old), [-DAY, UNKNOWN, -30 * DAY]);
+    assert_eq!(errors(&core, old), [-DAY, UNKNOWN, NEVER]);
     let time = core.estimate().at(old);
     assert_eq!(
         [START, START + 9 * later_ms].map(|ms| time.has_passed(ms)),
@@ -319,7 +326,8 @@ fn a_node_that_starts_behind_its_saved_time_knows_no_latest_time_until_its_clock
     assert_eq!(time.current(), Err(TimeUnknown));
     assert_eq!(
         errors(&restarted(core.to_save(old), later_ms, -30 * DAY), old)[..2],
-        [-DAY, UNKNOWN]
+        [-2 * DAY, UNKNOWN],
+        "a restart begins at the same mark"
     );
 
     let right = reading(later_ms, 0);
@@ -432,7 +440,7 @@ fn another_jump_starts_the_hour_again_and_a_jump_back_ends_it() {
 #[test]
 fn a_clock_that_is_set_back_shortens_no_time_to_live() {
     assert_eq!(errors(&node(0, &[]), reading(5, -5000)), [-5000, 0, -5000]);
-    assert_eq!(errors(&node(0, &[]), reading(5, -DAY)), [0, UNKNOWN, -DAY]);
+    assert_eq!(errors(&node(0, &[]), reading(5, -DAY)), [0, UNKNOWN, NEVER]);
 }
 
 #[test]
@@ -532,8 +540,8 @@ fn clocks_jump_or_are_ahead_only_by_more_than_right_clocks_differ() {
     for (ms, is_far) in [(CLOCK_JUMP_MS_MIN, false), (CLOCK_JUMP_MS_MIN + 1, true)] {
         let saved = |jump_ms| SavedTime {
             trusted: WallMs(START),
-            doubted_ms: 0,
             jump_ms,
+            ..SavedTime::default()
         };
         assert_eq!(saved(ms).has_jumped_since(&saved(0)), is_far);
         assert_eq!(
@@ -593,8 +601,7 @@ fn the_doubt_after_a_long_stop_ends_when_a_majority_confirms_the_time_or_the_clo
             reading(0, DAY),
             SavedTime {
                 trusted: WallMs(START),
-                doubted_ms: 0,
-                jump_ms: 0,
+                ..SavedTime::default()
             },
         );
         core.tick(reading(0, DAY));
@@ -606,4 +613,180 @@ fn the_doubt_after_a_long_stop_ends_when_a_majority_confirms_the_time_or_the_clo
     assert!(doubts(&[Some(DAY), Some(DAY), None], DAY));
     assert!(!doubts(&[Some(DAY); 3], DAY));
     assert!(!doubts(&[], 0));
+}
+
+#[test]
+fn a_correction_of_minutes_refuses_nothing_in_whatever_order_the_nodes_make_it() {
+    for ahead in [90_000, CLOCK_CORRECTION_MS_MAX.cast_signed()] {
+        for (peers, own_turn) in [(0, 0), (2, 0), (2, 1), (2, 2), (4, 1), (4, 2), (4, 3)] {
+            let mut core = node(ahead, &vec![Some(ahead); usize::from(peers)]);
+            for second in 0..60 {
+                let clock = |turn: u8| {
+                    let is_corrected = second > 10 * u64::from(turn);
+                    reading(second * 1000, if is_corrected { 0 } else { ahead })
+                };
+                let now = clock(own_turn);
+                for (number, turn) in (0..).zip((0..=peers).filter(|turn| *turn != own_turn)) {
+                    let sent = node(ahead, &[]).estimate().own_report(clock(turn));
+                    report(&mut core, now, peer(number), sent);
+                }
+                core.tick(now);
+                let time = core.estimate().at(now);
+                assert!(
+                    time.current().is_ok(),
+                    "{peers} peers, {second} s: {time:?}"
+                );
+            }
+
+            let now = reading(60_000, 0);
+            for core in [restarted(core.to_save(now), 60_000, 0), core] {
+                assert_eq!(core.estimate().at(now).current(), Ok(now.wall));
+            }
+        }
+    }
+}
+
+#[test]
+fn a_peer_that_dies_while_its_clock_is_behind_is_forgotten_after_an_hour() {
+    let mut core = node(-DAY, &[None]);
+    report(&mut core, reading(0, -DAY), peer(0), jumped(0, -DAY));
+    for (at_ms, latest) in [(CLOCK_DISTRUST_MS - 1, UNKNOWN), (CLOCK_DISTRUST_MS, -DAY)] {
+        core.tick(reading(at_ms, -DAY));
+        assert_eq!(errors(&core, reading(at_ms, -DAY))[1], latest);
+    }
+}
+
+#[test]
+fn a_node_remembers_that_it_went_by_a_later_time_until_that_is_dealt_with() {
+    let right = reading(0, 0);
+    let ahead = restarted(node(0, &[]).to_save(right), 0, DAY);
+    assert_eq!(ahead.set_back_to(reading(0, DAY)), None);
+    assert_eq!(ahead.set_back_to(reading(0, -DAY)), None, "it is behind");
+
+    for mut core in [restarted(ahead.to_save(reading(0, DAY)), 0, 0), ahead] {
+        assert_eq!(core.set_back_to(right), Some(right.wall));
+        core.accept_set_back(right.wall);
+        assert_eq!(
+            restarted(core.to_save(right), 0, 0).set_back_to(right),
+            None
+        );
+    }
+}
+
+/// What can happen to a single node. The numbers are minutes.
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Step {
+    Run(u64),
+    Jump(i64),
+    /// A stop, during which the wall clock moves by this much.
+    Restart(i64),
+    BootIn1970,
+}
+
+const STEPS: [Step; 12] = [
+    Step::Run(25),
+    Step::Run(130),
+    Step::Jump(-120),
+    Step::Jump(-20),
+    Step::Jump(-6),
+    Step::Jump(6),
+    Step::Jump(120),
+    Step::Restart(-120),
+    Step::Restart(-2),
+    Step::Restart(0),
+    Step::Restart(120),
+    Step::BootIn1970,
+];
+
+const DOUBT_ENDS: &str = "a clock that has passed every trusted time refuses nothing";
+const NOTHING_REVIVED: &str = "a boot in 1970 revives nothing";
+const NOTHING_DELETED: &str = "a jump deletes nothing that an unchanged clock would not";
+
+/// A single node, with what the promises need of its past.
+#[derive(Clone)]
+struct Machine {
+    core: ClockCore,
+    now: ClockReading,
+    highest_trusted: WallMs,
+}
+
+impl Machine {
+    fn time(&self) -> ClusterTime {
+        self.core.estimate().at(self.now)
+    }
+
+    fn restart(&mut self, wall: WallMs) {
+        let saved = self.core.to_save(self.now);
+        self.now = ClockReading {
+            wall,
+            monotonic_ms: 0,
+        };
+        self.core = ClockCore::new(self.now);
+        self.core.resume(self.now, saved);
+    }
+
+    /// Returns the promise that the step breaks.
+    fn take(&mut self, step: Step) -> Result<(), &'static str> {
+        let before = self.time();
+        let wall = self.now.wall;
+        let moved = |minutes: i64| WallMs(wall.0.saturating_add_signed(minutes * 60_000));
+        match step {
+            Step::Run(minutes) => {
+                self.now.wall = moved(minutes.cast_signed());
+                self.now.monotonic_ms += minutes * 60_000;
+            }
+            Step::Jump(minutes) => self.now.wall = moved(minutes),
+            Step::Restart(minutes) => self.restart(moved(minutes)),
+            Step::BootIn1970 => self.restart(WallMs(0)),
+        }
+        self.core.tick(self.now);
+
+        let time = self.time();
+        if self.now.wall >= self.highest_trusted && time.current() != Ok(self.now.wall) {
+            return Err(DOUBT_ENDS);
+        }
+        if self.now.wall.0 < START / 2 && time.has_passed(START) == Ok(false) {
+            return Err(NOTHING_REVIVED);
+        }
+        if matches!(step, Step::Jump(_)) && before.latest.is_ok_and(|latest| latest < time.agreed) {
+            return Err(NOTHING_DELETED);
+        }
+        self.highest_trusted = self.highest_trusted.max(time.agreed);
+        Ok(())
+    }
+
+    /// Tries all sequences of `depth` steps. Returns the first that breaks a promise.
+    fn explore(&self, depth: usize) -> Result<(), (&'static str, Vec<Step>)> {
+        if depth == 0 {
+            return Ok(());
+        }
+        STEPS.into_iter().try_for_each(|step| {
+            let mut next = self.clone();
+            next.take(step).map_err(|promise| (promise, vec![step]))?;
+            next.explore(depth - 1)
+                .map_err(|(promise, later)| (promise, [vec![step], later].concat()))
+        })
+    }
+}
+
+#[test]
+fn no_four_jumps_stops_and_waits_break_a_promise_and_each_mutation_does() {
+    let machine = Machine {
+        core: node(0, &[]),
+        now: reading(0, 0),
+        highest_trusted: WallMs(START),
+    };
+    assert_eq!(machine.explore(4), Ok(()));
+
+    for (mutation, promise) in [
+        (Mutation::ClockMarkAdvances, DOUBT_ENDS),
+        (Mutation::WrongStartTimeKept, DOUBT_ENDS),
+        (Mutation::OldClockTrustedAtStart, NOTHING_REVIVED),
+        (Mutation::ClockJumpTrusted, NOTHING_DELETED),
+    ] {
+        turn_on(Some(mutation));
+        let broken = machine.explore(3).map_err(|(promise, _)| promise);
+        turn_on(None);
+        assert_eq!(broken, Err(promise), "{mutation:?}");
+    }
 }

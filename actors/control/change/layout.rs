@@ -193,9 +193,9 @@ pub(super) fn skip_dead_nodes(
     delta
         .skipped
         .extend(nodes.iter().map(|node| (*node, skipped)));
-    delta
-        .revoked_up_to_ms
-        .extend(may_miss_data.then_some((None, stamp.time_ms)));
+    if may_miss_data {
+        delta.revoked_up_to_ms = state.revoking(None, stamp.time_ms).revoked_up_to_ms;
+    }
     Ok(delta)
 }
 

@@ -108,7 +108,8 @@ pub(super) fn delta_of(
                 delta,
             ))
         }
-        Command::RevokeAll { key, up_to_ms } => Ok(ControlState::revoking(key, up_to_ms)),
+        Command::RevokeAll { key, up_to_ms } => Ok(state.revoking(key, up_to_ms)),
+        Command::RecordClockCorrection { now_ms } => Ok(state.correcting_clock(now_ms)),
         Command::DeleteKey { id } => access_key::delete(state, stamp, id),
         Command::CreateAdminToken {
             id,

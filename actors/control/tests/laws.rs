@@ -271,12 +271,14 @@ fn state() -> impl Strategy<Value = ControlState> {
         stored_bytes: bytes.try_into().ok(),
         ..Default::default()
     });
+    let times = || btree_map(0..3_u64, 0..3_u64, 0..3);
     let users = (
         btree_map(key_id(), latest(limits), 0..3),
-        btree_map(option::of(key_id()), 0..3_u64, 0..3),
+        btree_map(option::of(key_id()), times(), 0..3),
+        times(),
     );
     (names, layout, progress(), imports, users).prop_map(
-        |(names, layout, progress, imports, (key_limits, revoked_up_to_ms))| {
+        |(names, layout, progress, imports, (key_limits, revoked_up_to_ms, clock_corrections))| {
             let (secrets, buckets, global_aliases, keys, local_aliases, permissions, admin_tokens) =
                 names;
             let (layouts, staged_roles, staged_parameters, provisioned, electorate) = layout;
@@ -286,6 +288,7 @@ fn state() -> impl Strategy<Value = ControlState> {
                 quotas: progress.quotas,
                 key_limits,
                 revoked_up_to_ms,
+                clock_corrections,
                 buckets,
                 global_aliases,
                 keys,

@@ -1,6 +1,7 @@
 //! Revocations of temporary credentials, and the limits of keys.
 
 use super::*;
+use crate::ClockCorrections;
 use crate::layout::Incarnation;
 use std::num::NonZeroU64;
 
@@ -14,7 +15,10 @@ fn with_two_keys() -> Plane {
 }
 
 fn revoked(plane: &Plane) -> [Option<u64>; 2] {
-    [KEY, OTHER_KEY].map(|id| plane.snapshot.key_by_id(id).unwrap().revoked_up_to_ms)
+    [KEY, OTHER_KEY].map(|id| {
+        let key = plane.snapshot.key_by_id(id).unwrap();
+        plane.snapshot.all_revoked_up_to_ms(key, plane.now)
+    })
 }
 
 #[test]
@@ -25,7 +29,7 @@ fn a_revocation_covers_its_bucket_and_the_heir_to_its_name_also_after_a_later_on
         prefix: None,
         bucket,
         aliases: [alias(name)].into(),
-        up_to_ms,
+        date: ClockCorrections::default().date(up_to_ms),
     };
     let mut all = Vec::new();
     for revocation in [
@@ -35,9 +39,9 @@ fn a_revocation_covers_its_bucket_and_the_heir_to_its_name_also_after_a_later_on
     ] {
         revocation.add_to(&mut all);
     }
-    let covers = |name, bucket, issued_ms| {
+    let covers = |name, bucket, issued_ms: u64| {
         all.iter()
-            .any(|one| one.covers(name, Some(bucket), issued_ms))
+            .any(|one| one.applies_to(name, Some(bucket)) && issued_ms <= one.date.unix_ms)
     };
     assert!(covers("any", BUCKET, 7) && covers("old", heir, 7) && covers("any", heir, 2));
     assert!(!covers("old", BUCKET, 8) && !covers("any", heir, 3));
@@ -56,6 +60,25 @@ fn the_time_up_to_which_all_credentials_are_revoked_only_rises() {
         plane.run(Command::RevokeAll { key, up_to_ms }).unwrap();
         plane = plane.restarted();
         assert_eq!(revoked(&plane), expected);
+    }
+}
+
+#[test]
+fn a_revocation_of_all_from_the_future_ends_at_a_correction_and_hides_no_later_one() {
+    for key in [None, Some(KEY)] {
+        let mut plane = with_two_keys();
+        let now_ms = plane.now.0;
+        let tomorrow_ms = now_ms + 86_400_000;
+        let revoke = |up_to_ms| Command::RevokeAll { key, up_to_ms };
+        for (command, expected_ms) in [
+            (revoke(tomorrow_ms), tomorrow_ms),
+            (Command::RecordClockCorrection { now_ms }, now_ms),
+            (revoke(now_ms + 5), now_ms + 5),
+        ] {
+            plane.run(command).unwrap();
+            plane = plane.restarted();
+            assert_eq!(revoked(&plane)[0], Some(expected_ms));
+        }
     }
 }
 
@@ -99,7 +122,7 @@ fn a_new_cluster_of_one_survivor_revokes_all_credentials() {
     let state =
         ControlState::from_rows(&NewCluster::of(&rows, NODE, NODE, WallMs(77)).unwrap().rows)
             .unwrap();
-    assert_eq!(state.revoked_up_to_ms, [(None, 77)].into());
+    assert_eq!(state.revoked_up_to_ms, [(None, [(0, 77)].into())].into());
 }
 
 #[test]
@@ -140,7 +163,10 @@ fn an_import_keeps_the_limits_and_the_revocation_of_a_key() {
     let plane = plane.restarted();
     let key = plane.snapshot.key_by_id(KEY).unwrap();
     assert_eq!(
-        (key.limits.requests_per_second, key.revoked_up_to_ms),
+        (
+            key.limits.requests_per_second,
+            plane.snapshot.all_revoked_up_to_ms(key, plane.now)
+        ),
         (rate, Some(3))
     );
 }

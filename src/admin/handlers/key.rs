@@ -247,7 +247,7 @@ async fn revoke(admin: &Admin, call: &AdminCall) -> AdminResult {
         key,
         prefix,
         bucket::existing(&snapshot, &asked.bucket_id)?,
-        now.0,
+        snapshot.clock_corrections.date(now.0),
     );
     drop(snapshot);
     admin.data.revoke(revocation).await?;
@@ -317,7 +317,7 @@ fn info(snapshot: &ControlSnapshot, key: &AccessKey, now: WallMs) -> GetKeyInfoR
         limits: (key.limits != Limits::default()).then(|| key.limits.into()),
         stored_bytes: None,
         outcome_bytes: None,
-        all_revoked_up_to: key.revoked_up_to_ms.map(rfc3339),
+        all_revoked_up_to: snapshot.all_revoked_up_to_ms(key, now).map(rfc3339),
     }
 }
 

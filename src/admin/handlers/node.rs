@@ -70,7 +70,7 @@ async fn ready(admin: &Admin, call: &AdminCall) -> AdminResult {
     let not_ready = if call.flag("readOnly")? {
         health::not_readable(admin).await
     } else {
-        health::of(admin).await.not_ready
+        health::of_replicas(admin).await.not_ready
     };
     match not_ready.or_else(|| health::not_caught_up(admin)) {
         None => probed(true, "ready\n".to_owned()),

@@ -259,6 +259,10 @@ impl RunningNode for FixedNode {
         Box::pin(async move { Ok((!was_accepted).then(|| "this node lost data".to_owned())) })
     }
 
+    fn trust_clock(&self) -> BoxFuture<'_, Result<(), troupe_control::ControlError>> {
+        Box::pin(async { Ok(()) })
+    }
+
     fn take_snapshot(&self) -> Result<String, String> {
         Ok("snapshots/1".to_owned())
     }

@@ -10,7 +10,6 @@
 //! key. It names either a prefix or `"allPartitions":true`, so that a backend's unset variable does
 //! not open the whole bucket.
 
-use super::limits::ISSUED_AHEAD_MS_MAX;
 use super::sigv4::SESSION_TOKEN_BYTES_MAX;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -18,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use std::num::NonZeroU64;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::BucketId;
+use troupe_base::limits::ISSUED_AHEAD_MS_MAX;
 use troupe_base::limits::PARTITION_KEY_BYTES_MAX;
 use troupe_control::{AccessKey, ControlSnapshot, Limits};
 

@@ -167,7 +167,9 @@ impl Requester {
         match &self.policy {
             Some(policy) if policy.is_expired(now) => Err(ApiError::ExpiredToken),
             Some(policy) if policy.is_issued_ahead(now) => Err(PolicyError::IssuedAhead.into()),
-            Some(policy) if self.is_revoked(control, key, policy)? => Err(ApiError::RevokedToken),
+            Some(policy) if self.is_revoked(control, key, policy, now)? => {
+                Err(ApiError::RevokedToken)
+            }
             Some(_) | None => Ok(key),
         }
     }
@@ -177,12 +179,14 @@ impl Requester {
         control: &ControlSnapshot,
         key: &AccessKey,
         policy: &Policy,
+        now: WallMs,
     ) -> Result<bool, ApiError> {
         let issued_ms = policy.issued.unwrap_or(0);
         let covers = |one: &Revocation| {
-            one.covers(&policy.bucket, policy.bucket_id(control, key), issued_ms)
+            issued_ms <= control.clock_corrections.revoked_up_to_ms(one.date, now)
+                && one.applies_to(&policy.bucket, policy.bucket_id(control, key))
         };
-        Ok(Some(issued_ms) <= key.revoked_up_to_ms
+        Ok(Some(issued_ms) <= control.all_revoked_up_to_ms(key, now)
             || self
                 .revocations
                 .as_ref()

@@ -158,11 +158,6 @@ pub(crate) const LEAVE_ROUNDS_MAX: usize = 6;
 /// slow disks.
 pub(crate) const DRAIN_S: u64 = 10;
 
-/// How far `issued` in a policy and `now` in a revocation may be ahead of the node's clock.
-/// Credentials from the future would escape revocations, and a revocation from the future would
-/// lock its user out. Beyond it: 400.
-pub(crate) const ISSUED_AHEAD_MS_MAX: u64 = 15 * 60_000;
-
 /// The shortest time between two checks of a waiting request's permission, however often the
 /// control plane changes.
 pub(crate) const GRANT_CHECK_PAUSE: Duration = Duration::from_secs(1);

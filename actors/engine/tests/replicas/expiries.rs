@@ -100,8 +100,7 @@ fn an_expired_value_leaves_the_quota_only_when_it_may_leave_the_disk() {
         let shards = &cluster.nodes[0].shards;
         shards.time().resume(SavedTime {
             trusted: WallMs(1),
-            doubted_ms: 0,
-            jump_ms: 0,
+            ..SavedTime::default()
         });
         write(&cluster, vec![expired(&partition("pk"), 900_000)]).await;
         sleep(Duration::from_secs(3)).await;

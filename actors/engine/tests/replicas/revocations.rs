@@ -11,7 +11,7 @@ use troupe_base::clock::wall_now;
 use troupe_base::ids::PartitionKey;
 use troupe_base::limits::{CUT_OFF_AFTER_MS, REVOCATION_REFRESH_MS};
 use troupe_base::mutation::{Mutation, turn_on};
-use troupe_control::{Command, KeyId, Limits, Revocation, SecretKey};
+use troupe_control::{ClockCorrections, Command, KeyId, Limits, Revocation, SecretKey};
 use troupe_replication::UserRevocations;
 use troupe_test_engines::{BUCKET, Cluster, until, with_cluster, with_paused_time};
 
@@ -27,7 +27,7 @@ async fn revoke(cluster: &Cluster, at: usize, user: &str, up_to_ms: u64) -> bool
         prefix,
         bucket: BUCKET,
         aliases: [].into(),
-        up_to_ms,
+        date: ClockCorrections::default().date(up_to_ms),
     };
     cluster.nodes[at]
         .replicas
@@ -46,7 +46,7 @@ async fn begin_request(cluster: &Cluster, at: usize, user: &str) -> UserRevocati
 /// `None` if the node cannot tell.
 fn is_revoked(request: &UserRevocations, issued_ms: u64) -> Option<bool> {
     request
-        .any(|revocation| revocation.covers("app", Some(BUCKET), issued_ms))
+        .any(|revocation| issued_ms <= revocation.date.unix_ms)
         .ok()
 }
 
@@ -146,7 +146,7 @@ fn an_accepted_loss_of_data_revokes_all_credentials_also_without_a_majority() {
             let control = cluster.nodes[at].control.snapshot();
             control
                 .key_by_id(KEY)
-                .is_some_and(|key| key.revoked_up_to_ms >= Some(issued_ms))
+                .is_some_and(|key| control.all_revoked_up_to_ms(key, wall_now()) >= Some(issued_ms))
         };
         cluster.sever(0);
         assert!(!refuses(0));

@@ -4,7 +4,6 @@ use super::request::{null_is_false, parse};
 use super::service::{Admitted, Outcome, Service, despite_hang_up};
 use crate::edge;
 use crate::http::error::ApiError;
-use crate::http::limits::ISSUED_AHEAD_MS_MAX;
 use actix_web::HttpResponse;
 use serde::Deserialize;
 use serde_json::json;
@@ -14,7 +13,7 @@ use troupe_audit::Initiator;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::cluster_time;
 use troupe_base::ids::PartitionKey;
-use troupe_base::limits::{REVOCATION_BYTES_DEFAULT, REVOCATION_BYTES_MIN};
+use troupe_base::limits::{ISSUED_AHEAD_MS_MAX, REVOCATION_BYTES_DEFAULT, REVOCATION_BYTES_MIN};
 use troupe_control::Revocation;
 use troupe_shard::{UnknownCause, WriteError};
 
@@ -75,7 +74,8 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
         "prefix": prefix.as_ref().map(PartitionKey::as_str),
         "allPartitions": prefix.is_none(),
     }));
-    let revocation = Revocation::new(key, prefix, bucket, up_to_ms);
+    let date = request.control.clock_corrections.date(up_to_ms);
+    let revocation = Revocation::new(key, prefix, bucket, date);
     let bytes_max = allowance
         .key
         .stored_bytes
