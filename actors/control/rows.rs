@@ -111,6 +111,7 @@ kinds! {
     KEY_LIMITS = 0x17: key_limits,
     REVOKED_UP_TO = 0x18: revoked_up_to_ms,
     CLUSTER_FORMAT = 0x19: format,
+    CLOCK_CORRECTION = 0x1a: clock_corrections,
     BACKUP_NODES = 0x1b: backup_nodes,
 }
 

@@ -55,7 +55,7 @@ pub(crate) enum Event {
 }
 
 /// The ordinary days that break their promise. A run has them only if `--only` names them.
-pub(crate) const COSTLY_DAYS: &[Event] = &[Event::MovedFolder, Event::ClockBack];
+pub(crate) const COSTLY_DAYS: &[Event] = &[Event::MovedFolder];
 
 impl Scenario {
     pub(crate) const ALL: [Scenario; 3] = [Scenario::Faults, Scenario::Days, Scenario::Takeovers];

@@ -28,7 +28,7 @@ pub(super) async fn sign_out(client: &Client) -> Served {
         prefix: PartitionKey::new(user).ok(),
         bucket: BUCKET,
         aliases: [].into(),
-        up_to_ms,
+        date: engine.control.snapshot().clock_corrections.date(up_to_ms),
     };
     engine.replicas.revoke(revocation, None).await?;
 
@@ -45,12 +45,12 @@ pub(super) async fn sign_out(client: &Client) -> Served {
 pub(super) async fn authenticate(client: &Client) -> Served {
     let Client { run, engine, .. } = client;
     let user = run.pick(&USERS);
-    engine.replicas.time().now().current()?;
+    let now = engine.replicas.time().now().current()?;
     let known = engine
         .replicas
         .revocations(KEY, PartitionKey::new(user).ok())
         .await;
-    let is_revoked = |issued_ms| known.any(|it| it.covers("app", Some(BUCKET), issued_ms));
+    let is_revoked = |issued_ms: u64| known.any(|it| issued_ms <= it.date.unix_ms);
     is_revoked(u64::MAX)?;
 
     let users = run.oracles.users.borrow();
@@ -64,7 +64,7 @@ pub(super) async fn authenticate(client: &Client) -> Served {
 
     let snapshot = engine.control.snapshot();
     let key = snapshot.key_by_id(KEY).ok_or("the access key is unknown")?;
-    if key.revoked_up_to_ms.is_some() && !run.plan.loses_data() {
+    if snapshot.all_revoked_up_to_ms(key, now).is_some() && !run.plan.loses_data() {
         run.fail(Promise::NoLossIsInvented, "every user is signed out");
     }
     Ok(())
