@@ -31,7 +31,11 @@ use troupe_test_kit::random::Random;
 use world::World;
 
 /// Known bugs, each with the runs that find it soonest.
-const MUTATIONS: &[&str] = &[];
+const MUTATIONS: &[&str] = &[
+    "PageCursorOffByOne --nodes 1",
+    "OverlayIgnored --nodes 1",
+    "MergeReplaces --nodes 3 --only NodeDropout,SlowDisk",
+];
 
 /// A search for a known bug gives up after so many seeds. Nearly all end within a few.
 const SEARCH_SEEDS_MAX: u64 = 100;

@@ -64,6 +64,9 @@ impl World {
             self.pass(BACKUP_AGE_MS)?;
         }
         self.play_episodes()?;
+        if self.run.plan.scenario == Scenario::Takeovers {
+            return Some(());
+        }
 
         self.enter(Phase::Settling);
         self.machines.iter_mut().for_each(Machine::start);
