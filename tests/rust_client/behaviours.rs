@@ -70,6 +70,7 @@ async fn the_library_has_the_behaviours_of_every_client() {
         widest_action_must_be_spelt_out(&bucket, &endpoints[1]);
         update_keeps_the_expiry();
         poll_waits_for_a_change();
+        poll_outlasts_a_stopping_node(&cluster);
         write_repeated_by_a_proxy_is_applied_once(&cluster);
         etag_survives_a_compressing_proxy(&cluster);
         watch_of_many_partitions_resumes(&cluster, &bucket);
@@ -1733,6 +1734,19 @@ async fn poll_waits_for_a_change(partition: &Partition) {
         partition.delete("s").into_future()
     );
     assert!(polled.unwrap().unwrap().is_tombstone());
+}
+
+async fn poll_outlasts_a_stopping_node(partition: &Partition, cluster: &Cluster) {
+    let old = partition.set("s", "old").await.unwrap();
+    partition.set("s", "new").await.unwrap();
+
+    let (restarted, _proxy) = behind_proxy(partition, cluster, "all:early,early");
+    let polled = restarted.poll("s", &old.token, HOUR).await.unwrap();
+    assert_eq!(polled.unwrap().values, ["new".into()]);
+
+    let (stopped, _proxy) = behind_proxy(partition, cluster, "all:early,refuse+");
+    let error = stopped.poll("s", &old.token, HOUR).await.unwrap_err();
+    assert_eq!(error.class(), ErrorClass::Unavailable);
 }
 
 async fn write_repeated_by_a_proxy_is_applied_once(partition: &Partition, cluster: &Cluster) {

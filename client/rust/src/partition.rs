@@ -120,18 +120,28 @@ impl Partition {
     }
 
     /// Waits until the item differs from the read or write that returned `token`, and reads it.
-    /// `None` if nothing changed within the timeout (1 to 600 s).
+    /// `None` only if nothing changed within the timeout, which is rounded up to a second. If its
+    /// node stops, the poll goes on through another, and fails if none answers.
     pub async fn poll(
         &self,
         sk: impl AsRef<str>,
         token: &CausalityToken,
         timeout: Duration,
     ) -> Result<Option<Item>, Error> {
-        let polled = self
-            .bucket
-            .poll_item(&self.key, sk, token, Some(timeout))
-            .await;
-        polled.or_else(|error| never_written(error).map(Some))
+        let sk = sk.as_ref();
+        let started = Instant::now();
+        loop {
+            let left = timeout.saturating_sub(started.elapsed());
+            let part = Some(left.min(limits::POLL_TIMEOUT_DEFAULT));
+            let polled = self.bucket.poll_item(&self.key, sk, token, part).await;
+            let item = polled.or_else(|error| never_written(error).map(Some))?;
+            if item.is_some() || started.elapsed() >= timeout {
+                return Ok(item);
+            }
+
+            // A node that is stopping answers early.
+            tokio::time::sleep(limits::BACKOFF_BASE).await;
+        }
     }
 
     /// Waits until the item has a live value, and reads it. The item need not exist yet. To give
