@@ -172,6 +172,11 @@ impl K2vClient {
             body: &call.body,
         };
         inner.signer.sign(&to_sign, &mut headers, now)?;
+        if endpoint.is_tls {
+            // The server may choose HTTP/2, where nginx refuses `Host` beside `:authority`. For
+            // HTTP/1.1, hyper takes the header from the URI.
+            headers.remove(HOST);
+        }
         if let Some(trace) = &inner.trace {
             trace.add_to(&mut headers);
         }

@@ -16,6 +16,13 @@ const DENIED: Refusal = (403, "AccessDenied");
 const MALFORMED: Refusal = (400, "AuthorizationHeaderMalformed");
 
 pub(super) fn verify(head: &Parts, body: &[u8]) -> Result<(), Refusal> {
+    let mut head = head.clone();
+    if head.uri.scheme_str() == Some("https") {
+        let authority = head.uri.authority().unwrap().as_str().parse().unwrap();
+        let host = head.headers.insert("host", authority);
+        assert_eq!(host, None, "nginx refuses `Host` beside `:authority`");
+    }
+
     let text = |name: &str| Some(head.headers.get(name)?.to_str().unwrap());
     let authorization = text("authorization").ok_or(DENIED)?;
     let date = text("x-amz-date").ok_or(DENIED)?;
@@ -28,7 +35,7 @@ pub(super) fn verify(head: &Parts, body: &[u8]) -> Result<(), Refusal> {
         let is_signed = signed_names.split(';').any(|signed| signed == name);
         assert_eq!(must, is_signed, "{name} in {signed_names}");
     }
-    let expected = signed_again(head, body, signed_names, time(date));
+    let expected = signed_again(&head, body, signed_names, time(date));
     if authorization == expected {
         Ok(())
     } else {
