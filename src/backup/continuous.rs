@@ -37,18 +37,18 @@ pub struct ContinuousBackup {
     pub status: Progress<BackupStatus>,
 }
 
-/// What a node knows about the continuous backup. Times are by its own clock.
+/// What a node knows about the continuous backup. Times are by its monotonic clock.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BackupStatus {
     /// When this node started.
-    pub started: BackupTime,
+    pub started: Instant,
     /// The node that ships; `None` if none is known to.
     pub shipper: Option<NodeId>,
     /// The time of the newest backup. A node that does not ship looks every two minutes, and an
     /// idle cluster is backed up as often.
-    pub newest: Option<BackupTime>,
+    pub newest: Option<Instant>,
     /// If this node ships: every write that was acknowledged before this time is in the repository.
-    pub complete_until: Option<BackupTime>,
+    pub complete_until: Option<Instant>,
     /// Why this node's last attempt failed, until it completes a backup or finds that another node
     /// ships.
     pub failure: Option<String>,
@@ -57,7 +57,7 @@ pub struct BackupStatus {
 impl BackupStatus {
     pub fn starting() -> BackupStatus {
         BackupStatus {
-            started: BackupTime::now(),
+            started: Instant::now(),
             shipper: None,
             newest: None,
             complete_until: None,
@@ -67,13 +67,12 @@ impl BackupStatus {
 
     /// The age of the newest backup. If none is known, the time since this node started.
     pub fn age(&self) -> Duration {
-        BackupTime::now().since(self.newest.unwrap_or(self.started))
+        self.newest.unwrap_or(self.started).elapsed()
     }
 
     /// If this node ships: the age of the oldest write that the repository may lack.
     pub fn lag(&self) -> Option<Duration> {
-        self.complete_until
-            .map(|time| BackupTime::now().since(time))
+        self.complete_until.map(|time| time.elapsed())
     }
 
     /// Whether an operator should look. It goes by the clock, so it also holds if the backup hangs.
@@ -149,8 +148,8 @@ impl ContinuousBackup {
                 shipper,
             };
             let report = &mut |backup: CreatedBackup| {
-                let newest = Some(self.by_own_clock(backup.time));
-                let complete_until = Some(self.by_own_clock(backup.complete_until));
+                let newest = Some(Instant::now());
+                let complete_until = self.by_own_clock(backup.complete_until).or(newest);
                 let mut status = status.lock();
                 *status = BackupStatus {
                     newest,
@@ -185,7 +184,9 @@ impl ContinuousBackup {
         let mut pause = STANDBY_PAUSE;
         loop {
             let newest = history::check(Cluster(service), repository).await?;
-            newest.inspect(|newest| status.lock().newest = Some(self.by_own_clock(*newest)));
+            if let Some(time) = newest.and_then(|newest| self.by_own_clock(newest.complete_until)) {
+                status.lock().newest = Some(time);
+            }
             leases.observe().await?;
             let mut in_force = leases.active.take();
             if self.other_shipper(&in_force).is_none() {
@@ -225,8 +226,9 @@ impl ContinuousBackup {
             .min()
     }
 
-    fn by_own_clock(&self, time: BackupTime) -> BackupTime {
-        BackupTime::now().minus(self.service.now().since(time))
+    /// `None` for a time in the future: such a backup must not pass for a fresh one until then.
+    fn by_own_clock(&self, time: BackupTime) -> Option<Instant> {
+        Instant::now().checked_sub(time.age_at(self.service.now())?)
     }
 }
 
@@ -241,7 +243,7 @@ mod tests {
 
     #[test]
     fn a_backup_is_late_if_it_is_old_or_lags_or_never_came() {
-        let ago = |seconds| BackupTime::now().minus(Duration::from_secs(seconds));
+        let ago = |seconds| Instant::now() - Duration::from_secs(seconds);
         let status = BackupStatus::starting;
         assert!(
             !status().is_late()

@@ -1,15 +1,15 @@
 //! Tells a cluster's own backups from those of a copy of it, which has the same id and the same
 //! keys.
 //!
-//! Before a run writes a manifest, it has the cluster *note* the manifest's time in an item. A copy
-//! has only the notes from before it was made, and so has a cluster that was set back. A manifest
-//! whose note it lacks is therefore of another history.
+//! Before a run writes a manifest, it has the cluster *note* a rising number in an item. A copy has
+//! only the notes from before it was made, and so has a cluster that was set back. A manifest whose
+//! note it lacks is therefore of another history.
 
 use crate::cluster::Cluster;
 use crate::cluster::request::Request;
 use crate::error::BackupError;
-use crate::limits::{CLOCK_SKEW_MAX, HISTORY_BACKUPS_MAX, HISTORY_SPAN};
-use crate::record::{BackupTime, encode};
+use crate::limits::{HISTORY_BACKUPS_MAX, HISTORY_SPAN};
+use crate::record::encode;
 use crate::repository::Repository;
 use crate::repository::names::{Manifest, ManifestBody, Name, RunId};
 use futures_util::{StreamExt, TryStreamExt};
@@ -41,7 +41,7 @@ pub(crate) async fn claim(
             let _: bool = cluster
                 .ask(Request::Note {
                     run: note_of(user),
-                    time: 1,
+                    number: 1,
                 })
                 .await?;
         }
@@ -50,35 +50,25 @@ pub(crate) async fn claim(
 }
 
 /// Fails if the repository's last backups include one of another history, and then marks the
-/// repository for restores. Also fails while a clock that may be old would date new backups before
-/// those. Returns the time until which the newest backup is complete.
+/// repository for restores. Returns the newest backup.
 pub(crate) async fn check(
     cluster: Cluster<'_>,
     repository: &Repository,
-) -> Result<Option<BackupTime>, BackupError> {
-    let latest = BackupTime(cluster.ask(Request::Now).await?).plus(CLOCK_SKEW_MAX);
+) -> Result<Option<Manifest>, BackupError> {
     let mut newest = None;
     let is_recent = |manifest: &Manifest| {
-        // A backup from the future must not hide the others.
-        newest = newest.or((manifest.time <= latest).then_some(manifest.complete_until));
-        ready(Ok(newest.is_none_or(|newest| {
-            newest.since(manifest.time) <= HISTORY_SPAN
-        })))
+        let newest = newest.get_or_insert(*manifest);
+        ready(Ok(
+            newest.complete_until.since(manifest.time) <= HISTORY_SPAN
+        ))
     };
     let recent: Vec<Manifest> = repository
-        .manifests(None)
+        .manifests()
         .take(HISTORY_BACKUPS_MAX)
         .try_take_while(is_recent)
         .try_collect()
         .await?;
-    if let Some(later) = recent.first().filter(|manifest| manifest.time > latest)
-        && !cluster.ask::<bool>(Request::IsTimeTrusted).await?
-    {
-        return Err(BackupError::Refused(format!(
-            "the backup of {} is later than the nodes' clocks: set them, or run `troupe repair trust-clock` if they are right",
-            later.time
-        )));
-    }
+
     let mut known_runs = BTreeSet::new();
     for manifest in recent {
         if !known_runs.contains(&manifest.run)

@@ -100,7 +100,7 @@ pub(crate) const AUDIT_PAUSE: Duration = Duration::from_secs(1);
 /// [`HEARTBEAT`].
 pub(crate) const HISTORY_SPAN: Duration = HEARTBEAT.saturating_mul(2);
 
-/// Backups among which it looks, if many are dated in the future.
+/// Backups among which it looks at most. After a clock was set back, many seem recent.
 pub(crate) const HISTORY_BACKUPS_MAX: usize = 1000;
 
 /// How often a manifest without changes is noted. A note is a write to the disks of an idle
@@ -137,8 +137,7 @@ pub(crate) const LEASE_EXPIRY: Duration = Duration::from_secs(180);
 /// How far a node's clock may move the earlier of a backup's two times before the cluster's time.
 pub(crate) const OWN_CLOCK_MS_MAX: u64 = 2000;
 
-/// How far the clock that dated a backup may be ahead. A later backup is not taken for the newest
-/// one.
+/// How far a time may be ahead of a clock before it counts as lying in the future.
 pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(300);
 
 /// Ids that a restore tries for a new bucket. Each earlier restore under the same name has used
@@ -147,6 +146,10 @@ pub(crate) const BUCKET_IDS_MAX: u32 = 10_000;
 
 /// Items of each bucket that the plan of a restore names. It counts the others.
 pub const LISTED_ITEMS_MAX: usize = 1000;
+
+/// If there was no backup for so long before a prune's cutoff, a clock may have jumped ahead. The
+/// prune then counts from the last backup before that gap. Weekly backups leave no such gap.
+pub(crate) const PRUNE_GAP: Duration = Duration::from_secs(8 * 86_400);
 
 /// Objects that a prune deletes at the same time, between two checks of its lease.
 pub(crate) const DELETIONS_MAX: usize = 32;

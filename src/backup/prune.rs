@@ -2,11 +2,12 @@
 //! objects too many.
 
 use crate::error::BackupError;
-use crate::limits::{DELETIONS_MAX, RETRY_PAUSE};
+use crate::limits::{DELETIONS_MAX, PRUNE_GAP, RETRY_PAUSE};
 use crate::meter::Meter;
 use crate::record::BackupTime;
 use crate::repository::lease::{Leases, Purpose};
 use crate::repository::names::{Backup, Base, Contents, Manifest, Name, ObjectId, RunId};
+use crate::repository::order::PointInTime;
 use crate::repository::{Repository, intact};
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -72,7 +73,7 @@ pub fn prune<'a>(
             meter.begin("Finding what is needed", 0);
             // One clock that is ahead must not make all backups old.
             let now = now.min(BackupTime::now());
-            let cutoff = now.minus(retention.keep);
+            let cutoff = find_cutoff(repository, now, retention.keep).await?;
             let thin_day = retention.thin.map_or(0, |thin| now.minus(thin).day());
             let (mut pruned, old, needed) = mark(repository, cutoff, thin_day, running).await?;
             let mut receipts = Vec::new();
@@ -93,7 +94,7 @@ pub fn prune<'a>(
                 }
             }
             // Otherwise an older backup may be the last that can be restored.
-            if let Some(newest) = repository.manifests(None).try_next().await? {
+            if let Some(newest) = repository.manifests().try_next().await? {
                 repository.check_complete(newest).await?;
             }
             let steps = [receipts, old, unneeded];
@@ -144,11 +145,30 @@ async fn exclude_scans(
     }
 }
 
+/// The moment back to which a restore must reach. A backup that it does not cover is not old.
+async fn find_cutoff(
+    repository: &Repository,
+    now: BackupTime,
+    keep: Duration,
+) -> Result<PointInTime, BackupError> {
+    let mut time = now.minus(keep);
+    let mut matches = repository.matches(time).await?;
+
+    // A clock that has jumped a year ahead looks like a year without backups.
+    if let Some(last) = matches.first()
+        && time.since(last.time) > PRUNE_GAP
+    {
+        time = last.time.minus(keep);
+        matches = repository.matches(time).await?;
+    }
+    Ok(PointInTime::among(&matches, time))
+}
+
 /// Returns the manifests to delete, the oldest first, and what the others need. Days before
 /// `thin_day` are thinned.
 async fn mark(
     repository: &Repository,
-    cutoff: BackupTime,
+    cutoff: PointInTime,
     thin_day: u64,
     running: BTreeSet<RunId>,
 ) -> Result<(Pruned, Vec<Name>, Needed), BackupError> {
@@ -162,16 +182,11 @@ async fn mark(
     let mut has_whole = false;
     let mut buckets = BTreeSet::new();
     let mut kept_runs = BTreeSet::new();
-    let manifests: Vec<Manifest> = repository.manifests(None).try_collect().await?;
-    // The last day that has begun keeps the newest backup, whatever is dated later.
-    let today = BackupTime::now().day();
-    let last_day = manifests
-        .iter()
-        .map(|manifest| manifest.day())
-        .find(|day| *day <= today);
+    let manifests: Vec<Manifest> = repository.manifests().try_collect().await?;
     let mut next_day: &[Manifest] = &[];
-    for of_day in manifests.chunk_by(|a, b| a.day() == b.day()) {
-        let is_thinned = !has_whole && of_day[0].day() < thin_day.min(last_day.unwrap_or(0));
+    for of_day in manifests.chunk_by(|a, b| (a.generation, a.day()) == (b.generation, b.day())) {
+        let has_newest = next_day.is_empty();
+        let is_thinned = !has_whole && !has_newest && of_day[0].day() < thin_day;
         let daily = if is_thinned {
             daily_backups(repository, of_day, next_day).await?
         } else {
@@ -185,8 +200,8 @@ async fn mark(
                 .running
                 .get(&manifest.run)
                 .is_some_and(Option::is_none);
-            let mut is_kept = is_built_on || (is_wanted && manifest.time > cutoff);
-            if is_wanted && manifest.time <= cutoff && !has_whole {
+            let mut is_kept = is_built_on || (is_wanted && !cutoff.covers(manifest));
+            if is_wanted && cutoff.covers(manifest) && !has_whole {
                 let contents = repository.contents(manifest).await?;
                 let known = buckets.len();
                 buckets.extend(contents.buckets.into_keys());
@@ -196,7 +211,7 @@ async fn mark(
             if is_kept {
                 needed
                     .old_manifests
-                    .extend((manifest.time <= cutoff).then_some(manifest));
+                    .extend(cutoff.covers(manifest).then_some(manifest));
                 needed.add(repository, manifest).await?;
                 kept_runs.insert(manifest.run);
                 pruned.kept_backups += 1;
@@ -296,7 +311,7 @@ impl Needed {
         Ok(())
     }
 
-    fn includes(&self, name: Name, cutoff: BackupTime) -> bool {
+    fn includes(&self, name: Name, cutoff: PointInTime) -> bool {
         let is_ahead = |run, number, next: &dyn Fn(&Backup) -> u64| {
             self.running
                 .get(&run)
@@ -320,7 +335,7 @@ impl Needed {
                     || is_ahead(run, number, &next)
             }
             Name::Receipt(manifest) => {
-                manifest.time > cutoff || self.old_manifests.contains(&manifest)
+                !cutoff.covers(manifest) || self.old_manifests.contains(&manifest)
             }
             Name::Repository | Name::Fork | Name::Manifest(_) => true,
         }

@@ -5,7 +5,7 @@
 //! value   0 (a deletion beside other values) | 1 ‖ length ‖ bytes ‖ (0 | 1 ‖ Unix millisecond of expiry)
 //! ```
 
-use crate::limits::ITEM_BYTES_FIXED;
+use crate::limits::{CLOCK_SKEW_MAX, ITEM_BYTES_FIXED};
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize, Serializer};
@@ -75,6 +75,12 @@ impl BackupTime {
     /// Zero if `earlier` is later.
     pub fn since(self, earlier: BackupTime) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
+    }
+
+    /// How long before `now` it was. `None` if it is more than five minutes later: one of the two
+    /// clocks was wrong.
+    pub fn age_at(self, now: BackupTime) -> Option<Duration> {
+        (self.since(now) <= CLOCK_SKEW_MAX).then(|| now.since(self))
     }
 
     /// The time that is `duration` earlier, but not before 1970.

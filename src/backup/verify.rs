@@ -2,13 +2,14 @@
 //! It writes nothing.
 
 use crate::error::BackupError;
-use crate::limits::{CLOCK_SKEW_MAX, DOWNLOADS_MAX, FAULTS_MAX};
+use crate::limits::{DOWNLOADS_MAX, FAULTS_MAX};
 use crate::meter::Meter;
 use crate::record::BackupTime;
 use crate::repository::Repository;
 use crate::repository::names::{
     Backup, Base, Contents, Manifest, ManifestBody, Name, ObjectId, RunId,
 };
+use crate::repository::order::PointInTime;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
@@ -34,6 +35,12 @@ pub struct Verification {
     /// Encrypted objects that were checked but not decrypted, for lack of a private key.
     pub not_decrypted: u64,
     pub faults: Vec<ObjectFault>,
+    /// Whether a fault affects a backup from `since` on. Without that time, any fault counts.
+    #[serde(skip)]
+    pub has_fault_since: bool,
+    /// Whether a backup from `since` on is intact.
+    #[serde(skip)]
+    pub has_intact_since: bool,
 }
 
 /// An object that cannot be used, and the backups that need it.
@@ -55,6 +62,7 @@ const MISSING: &str = "missing";
 
 struct Verifier<'r> {
     repository: &'r Repository,
+    since: Option<PointInTime>,
     result: Verification,
     /// The hashes of the names that were read, which take less memory than those.
     read: BTreeSet<ObjectId>,
@@ -80,19 +88,25 @@ struct VisitedContents {
 }
 
 /// Checks a repository. If it was opened with private keys, it also authenticates and decrypts
-/// every object.
+/// every object. `since` is placed among the backups as the time of a restore is.
 ///
 /// # Errors
 /// [`BackupError::Store`]. Faults are no errors.
 pub fn verify<'a>(
     repository: &'a Repository,
+    since: Option<BackupTime>,
     meter: &'a Meter,
 ) -> LocalBoxFuture<'a, Result<Verification, BackupError>> {
     Box::pin(async move {
+        let since = match since {
+            Some(time) => Some(PointInTime::among(&repository.matches(time).await?, time)),
+            None => None,
+        };
         let (result, read, faults, bases, ranges, runs, has_omission) = Default::default();
         let current = Some(BTreeSet::new());
         let mut verifier = Verifier {
             repository,
+            since,
             result,
             read,
             faults,
@@ -108,7 +122,7 @@ pub fn verify<'a>(
         verifier.result.forked = repository.has(Name::Fork).await?;
         let read = async |manifest| Ok((manifest, repository.get(Name::Manifest(manifest)).await));
         let mut manifests = repository
-            .written_manifests(None)
+            .written_manifests(PointInTime::END)
             .map_ok(read)
             .try_buffered(DOWNLOADS_MAX);
         while let Some((manifest, body)) = manifests.try_next().await? {
@@ -124,6 +138,7 @@ pub fn verify<'a>(
             fault.fault != MISSING || fault.backups > 0 || *name == Name::Repository
         });
         result.faults.extend(faults.into_values());
+        result.has_fault_since |= since.is_none() && !result.faults.is_empty();
         Ok(result)
     })
 }
@@ -209,6 +224,10 @@ impl Verifier<'_> {
             return Ok(());
         }
         self.result.backups += 1;
+        if self.since.is_none_or(|since| manifest.point() >= since) {
+            self.result.has_intact_since |= faults.is_empty();
+            self.result.has_fault_since |= !faults.is_empty();
+        }
         for name in faults {
             self.faults.entry(name).and_modify(|fault| {
                 fault.backups += 1;
@@ -269,15 +288,14 @@ impl Verifier<'_> {
         Ok(faults)
     }
 
-    /// A restore passes over backups from the future, and takes the newest one that has its bucket.
+    /// A restore takes the newest backup that has its bucket.
     fn note_age(
         &mut self,
         Backup {
             manifest, contents, ..
         }: &Backup,
     ) {
-        let is_past = manifest.time <= BackupTime::now().plus(CLOCK_SKEW_MAX);
-        let Some(current) = self.current.as_mut().filter(|_| is_past) else {
+        let Some(current) = self.current.as_mut() else {
             return;
         };
         self.result.all_as_of.get_or_insert(manifest.time);

@@ -252,7 +252,6 @@ fn a_plain_and_an_encrypted_continuous_backup_are_restored_into_a_new_cluster() 
             fs::remove_dir_all(home.path().join("meta")).unwrap();
             let node = Node::server(home, &Config::new(1), &["--single-node"]);
             let verified = succeed(&node, &format!("backup verify {repository}"));
-            // Only its exact time selects a backup that is ahead of this machine's clock.
             let time = text(&verified["newestIntact"]);
             succeed(
                 &node,

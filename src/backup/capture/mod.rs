@@ -26,6 +26,7 @@ use super::repository::lease::{Leases, Purpose};
 use super::repository::names::{
     Backup, BucketBackup, Contents, Followed, Manifest, ManifestBody, Name, Scan,
 };
+use super::repository::order::PointInTime;
 use super::repository::{Repository, intact};
 use changes::{ChangeWriter, Follower};
 use futures_util::future::LocalBoxFuture;
@@ -127,6 +128,12 @@ struct RunState<'a> {
     buckets: BTreeMap<BucketId, BucketState>,
     /// The last manifest, and what it names.
     written: Option<(Backup, Catalog)>,
+    /// The newest backup that the run has written or seen. The next round follows it.
+    predecessor: Option<Manifest>,
+    /// How many notes the run has asked for.
+    notes: u64,
+    /// When the cluster last confirmed one.
+    noted: Option<Instant>,
     /// The [`BackupTime::day`] of the last round.
     day: u64,
     /// When the last round began that completed a backup.
@@ -175,6 +182,9 @@ impl<'a> Run<'a> {
             writer,
             buckets,
             written: None,
+            predecessor: None,
+            notes: 0,
+            noted: None,
             day: 0,
             settled: None,
             all_settled: Instant::now(),
@@ -227,9 +237,7 @@ impl<'a> Run<'a> {
     ) -> Result<BTreeMap<BucketId, BucketState>, BackupError> {
         let repository = self.leases.repository;
         self.exclude_prunes().await?;
-        let newest = repository
-            .newest_shipped(BackupTime(self.cluster.ask(Request::Now).await?))
-            .await?;
+        let newest = repository.newest_shipped().await?;
         let newest =
             newest.filter(|newest| newest.contents.is_encrypted == repository.recipient.is_some());
         let mut buckets = BTreeMap::new();
@@ -318,6 +326,20 @@ impl RunState<'_> {
             interval,
             ..
         } = self.run;
+        // A scan must have ended before the hold, or it may have read a part of a later batch.
+        self.buckets
+            .values_mut()
+            .for_each(BucketState::receive_scan);
+
+        // The first backup also follows those that other runs have made during its scans.
+        let is_scanning = self
+            .buckets
+            .values()
+            .any(|bucket| bucket.scanning.is_some());
+        if self.written.is_none() && !is_scanning {
+            self.predecessor = self.run.leases.repository.newest(PointInTime::END).await?;
+        }
+
         let began = Instant::now();
         let Description {
             cluster: id,
@@ -347,10 +369,6 @@ impl RunState<'_> {
             .into_keys()
             .for_each(|deleted| self.writer.forget(deleted));
         self.day = BackupTime(now_ms).day();
-        // A scan must have ended before the hold, or it may have read a part of a later batch.
-        self.buckets
-            .values_mut()
-            .for_each(BucketState::receive_scan);
         let is_ready =
             |bucket: &BucketState| bucket.scan.is_some() && began >= bucket.follower.next_hold;
         // One bucket that cannot be followed must not cost the others their backups.
@@ -449,8 +467,8 @@ impl RunState<'_> {
         // The clock was rounded down.
         let time = BackupTime(cluster.ask(Request::Now).await?).plus(Duration::from_millis(1));
         let last = self.written.as_ref().map(|(last, _)| last);
-        // The backups of a run ascend in time, which `list`, `verify` and `prune` rely on.
-        if time <= complete_until || last.is_some_and(|last| time <= last.manifest.time) {
+        // The two times would be of different clocks.
+        if time <= complete_until {
             return Err(BackupError::Refused(
                 "the cluster's time has gone back: try again".to_owned(),
             ));
@@ -482,21 +500,27 @@ impl RunState<'_> {
             .settled
             .replace(began)
             .is_some_and(|settled| settled.elapsed() < interval + SPAN_GAP);
-        let in_span = last.filter(|last| is_in_time && last.contents.is_whole == contents.is_whole);
         let is_known = self
             .written
             .as_ref()
             .is_some_and(|(last, known)| last.contents == contents && *known == catalog);
-        let manifest = Manifest {
-            complete_until: last.map_or(complete_until, |last| {
-                last.manifest.complete_until.max(complete_until)
-            }),
+        let mut manifest = Manifest {
+            generation: 0,
+            complete_until,
             time,
             run: leases.run,
-            position: in_span.map_or(0, |last| last.manifest.position + 1),
+            position: 0,
             contents: last.map_or(0, |last| last.manifest.contents + u64::from(!is_known)),
             changes: self.writer.objects.get(),
         };
+        if let Some(predecessor) = self.predecessor {
+            manifest.follow(predecessor)?;
+        }
+        let in_span = last
+            .filter(|last| is_in_time && last.contents.is_whole == contents.is_whole)
+            .filter(|last| last.manifest.generation == manifest.generation);
+        manifest.position = in_span.map_or(0, |last| last.manifest.position + 1);
+
         if !is_known {
             self.describe(manifest, &catalog, &contents).await?;
         }
@@ -564,13 +588,23 @@ impl RunState<'_> {
         if Instant::now() >= self.next_check {
             // The pauses grow, so that two copies that have begun together soon see each other.
             self.next_check = Instant::now() + self.started.elapsed().min(HEARTBEAT);
-            history::check(cluster, leases.repository).await?;
+            let newest = history::check(cluster, leases.repository).await?;
+            self.predecessor = self.predecessor.max(newest);
         }
-        let Manifest { run, time, .. } = manifest;
-        let needs_note = !is_idle || time.since(BackupTime(body.noted)) > IDLE_NOTE_PAUSE;
-        if needs_note && cluster.ask(Request::Note { run, time: time.0 }).await? {
-            body.noted = time.0;
+        self.predecessor = self.predecessor.max(Some(manifest));
+
+        if !is_idle || self.noted.is_none_or(|at| at.elapsed() > IDLE_NOTE_PAUSE) {
+            self.notes += 1;
+            let note = Request::Note {
+                run: manifest.run,
+                number: self.notes,
+            };
+            if cluster.ask(note).await? {
+                body.noted = self.notes;
+                self.noted = Some(Instant::now());
+            }
         }
+
         leases.check()?;
         let name = Name::Manifest(manifest);
         leases.repository.put(name, &*body).await?;

@@ -18,7 +18,7 @@ use std::num::NonZeroU64;
 use tokio::time::timeout;
 use troupe_base::clock::wall_now;
 use troupe_base::ids::{BucketId, ClusterId, NodeId, Partition, PartitionKey, SortKey};
-use troupe_base::limits::{CLOCK_OFF_MS, PAGE_BYTES_MAX, PAGE_ITEMS_MAX};
+use troupe_base::limits::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX};
 use troupe_causality::Item;
 use troupe_control::{
     Command, Control, ControlError, ImportChange, Imported, LimitChanges, NameError, Permissions,
@@ -150,22 +150,18 @@ impl BackupService {
             Request::RestrictKey(key) => encode(&restrict_key(control, key, latest()?.0).await?),
             Request::Configure(bucket) => encode(&configure(control, bucket).await?),
             Request::FormerGrants(bucket) => encode(&former_grants(control, bucket)),
-            Request::Note { run, time } => encode(&matches!(
-                timeout(NOTE_PATIENCE, self.note(*run, *time)).await,
+            Request::Note { run, number } => encode(&matches!(
+                timeout(NOTE_PATIENCE, self.note(*run, *number)).await,
                 Ok(Ok(()))
             )),
-            Request::IsTimeTrusted => {
-                let time = replicas.time().now();
-                encode(&(time.earliest.0 <= time.agreed.0 + CLOCK_OFF_MS))
-            }
             Request::Noted(run) => encode(&self.noted(*run).await?),
         })
     }
 
-    async fn note(&self, run: RunId, time: u64) -> Result<(), BackupError> {
+    async fn note(&self, run: RunId, number: u64) -> Result<(), BackupError> {
         let (partition, sort_key) = note_key(run).ok_or(BackupError::Protocol)?;
         let values = vec![Some(RecordValue {
-            bytes: encode(&time),
+            bytes: encode(&number),
             expires_ms: None,
         })];
         let records = [Record {
@@ -316,7 +312,7 @@ impl BackupService {
     }
 }
 
-/// The item that holds a run's latest noted time, in postcard.
+/// The item that holds a run's last noted number, in postcard.
 fn note_key(run: RunId) -> Option<(PartitionKey, SortKey)> {
     PartitionKey::new("runs")
         .ok()

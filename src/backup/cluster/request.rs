@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use troupe_base::ids::{BucketId, ClusterId, NodeId, PartitionKey, SortKey};
 use troupe_shard::LogPosition;
 
-const VERSION: u8 = 4;
+const VERSION: u8 = 5;
 
 /// A request of a backup or a restore. It is safe to repeat.
 pub struct BackupRequest(pub(crate) Request);
@@ -68,14 +68,12 @@ pub(crate) enum Request {
     /// The grants that a bucket, or its last successor, had when it was deleted:
     /// `Option<Vec<GrantEntry>>`.
     FormerGrants(BucketEntry),
-    /// Notes the time of a run's next manifest. Answered by whether a write quorum has it, a
+    /// Notes a number for a run's next manifest. Answered by whether a write quorum has it, a
     /// `bool`.
-    Note { run: RunId, time: u64 },
-    /// The latest time that was noted for a run, or zero: `Option<u64>`. `None` if too few replicas
-    /// can tell.
+    Note { run: RunId, number: u64 },
+    /// The highest number that was noted for a run, or zero: `Option<u64>`. `None` if too few
+    /// replicas can tell.
     Noted(RunId),
-    /// Whether a majority of the nodes trust their clocks: a `bool`.
-    IsTimeTrusted,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -183,7 +181,6 @@ impl BackupRequest {
             | Request::FormerGrants(_)
             | Request::Note { .. }
             | Request::Noted(_)
-            | Request::IsTimeTrusted
             | Request::Release { .. } => false,
             Request::Write { is_dry_run, .. } => !is_dry_run,
             Request::CreateBucket(_)
@@ -213,8 +210,7 @@ impl BackupRequest {
             | Request::Hold { .. }
             | Request::Release { .. }
             | Request::Note { .. }
-            | Request::Noted(_)
-            | Request::IsTimeTrusted => return None,
+            | Request::Noted(_) => return None,
             Request::Describe { with_secrets: true } => {
                 "read all buckets and keys, with secrets".to_owned()
             }

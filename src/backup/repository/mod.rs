@@ -4,12 +4,11 @@ pub(crate) mod encryption;
 pub(crate) mod lease;
 pub(crate) mod location;
 pub(crate) mod names;
+pub(crate) mod order;
 pub(crate) mod storage;
 
 use super::error::BackupError;
-use super::limits::{
-    CLOCK_SKEW_MAX, EXPANSION_MAX, LOOKUPS_MAX, OBJECT_BYTES_MAX, PREDECESSORS_MAX,
-};
+use super::limits::{EXPANSION_MAX, LOOKUPS_MAX, OBJECT_BYTES_MAX, PREDECESSORS_MAX};
 use super::record::{BackupTime, decode, encode};
 use encryption::{PrivateKeys, Recipient};
 use futures_util::future::try_join_all;
@@ -21,12 +20,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::{self, Read};
 use storage::{Child, Storage};
 use troupe_base::ids::ClusterId;
-
-type ManifestStream<'r> = LocalBoxStream<'r, Result<Manifest, BackupError>>;
 
 /// The backups of one cluster.
 pub struct Repository {
@@ -103,7 +100,7 @@ impl Repository {
     /// # Errors
     /// [`BackupError::Store`].
     pub async fn spans(&self) -> Result<Vec<BackupSpan>, BackupError> {
-        let mut manifests = self.manifests(None);
+        let mut manifests = self.manifests();
         let mut spans = Vec::<BackupSpan>::new();
         // For each run, its oldest span so far and the position at which that begins.
         let mut oldest: BTreeMap<RunId, (usize, u64)> = BTreeMap::new();
@@ -177,7 +174,7 @@ impl Repository {
             read => read?,
         }
         if self.recipient.is_none()
-            && let Some(newest) = self.manifests(None).try_next().await?
+            && let Some(newest) = self.manifests().try_next().await?
             && intact(self.contents(newest).await)?.is_some_and(|contents| contents.is_encrypted)
         {
             return Err(BackupError::WouldBePlain);
@@ -260,14 +257,9 @@ impl Repository {
         .ok_or_else(|| BackupError::Damaged(name.to_string()))
     }
 
-    /// The newest intact backup of a continuous run, by the cluster's time `now`.
-    pub(crate) async fn newest_shipped(
-        &self,
-        now: BackupTime,
-    ) -> Result<Option<Backup>, BackupError> {
-        let mut manifests = self
-            .manifests(Some(now.plus(CLOCK_SKEW_MAX)))
-            .take(PREDECESSORS_MAX);
+    /// The newest intact backup of a continuous run.
+    pub(crate) async fn newest_shipped(&self) -> Result<Option<Backup>, BackupError> {
+        let mut manifests = self.manifests().take(PREDECESSORS_MAX);
         while let Some(manifest) = manifests.try_next().await? {
             let backup = intact(self.backup(manifest).await)?;
             if backup
@@ -360,68 +352,6 @@ impl Repository {
             Ok::<_, BackupError>(Some((stream::iter(objects), folders)))
         });
         pages.try_flatten().boxed_local()
-    }
-
-    /// The backups whose time is not after `latest`, the newest first. A time that is exactly that
-    /// of a backup names it, so that one leads. It lists one hour at a time.
-    pub(crate) fn manifests(&self, latest: Option<BackupTime>) -> ManifestStream<'_> {
-        self.named_in(&["manifests"], latest)
-    }
-
-    /// Like [`Repository::manifests`], with those of which only the receipt is left. A restore must
-    /// not pass over them silently.
-    pub(crate) fn written_manifests(&self, latest: Option<BackupTime>) -> ManifestStream<'_> {
-        self.named_in(&["manifests", "receipts"], latest)
-    }
-
-    fn named_in(
-        &self,
-        folders: &'static [&'static str],
-        latest: Option<BackupTime>,
-    ) -> ManifestStream<'_> {
-        let latest = latest.unwrap_or(BackupTime(u64::MAX));
-        let hours = async move {
-            let mut hours = BTreeSet::new();
-            for folder in folders {
-                hours.extend(
-                    self.folders(folder)
-                        .await?
-                        .into_iter()
-                        .filter(|hour| *hour <= latest.hour()),
-                );
-            }
-            Ok::<_, BackupError>((hours, BTreeSet::new()))
-        };
-        let next = move |(mut hours, mut listed): (
-            BTreeSet<String>,
-            BTreeSet<(bool, Manifest)>,
-        )| async move {
-            // No hour before that of `complete_until` can have a newer one.
-            while hours.last()
-                >= listed
-                    .last()
-                    .map(|(_, newest)| newest.complete_until.hour())
-                    .as_ref()
-                && let Some(hour) = hours.pop_last()
-            {
-                let mut names = stream::iter(folders)
-                    .flat_map(|folder| self.objects(&format!("{folder}/{hour}")));
-                while let Some((name, _)) = names.try_next().await? {
-                    if let Name::Manifest(manifest) | Name::Receipt(manifest) = name
-                        && manifest.time <= latest
-                    {
-                        listed.insert((manifest.time == latest, manifest));
-                    }
-                }
-            }
-            Ok(listed
-                .pop_last()
-                .map(|(_, newest)| (newest, (hours, listed))))
-        };
-        stream::once(hours)
-            .map_ok(move |start| stream::try_unfold(start, next))
-            .try_flatten()
-            .boxed_local()
     }
 
     pub(crate) async fn folders(&self, folder: &str) -> Result<Vec<String>, BackupError> {

@@ -6,7 +6,7 @@
 //! items/3f/3f…                                          a chunk: [Record]; a list: [ObjectId]; or a Base
 //! runs/RUN/BUCKET/changes-N                             [Record], in the order in which they were read
 //! runs/RUN/catalog-N, runs/RUN/contents-N               a Catalog, and the Contents that belong to it
-//! manifests/HOUR/UNTIL-TIME-RUN-POSITION-…              a ManifestBody; the name has the fields of Manifest
+//! manifests/GENERATION-HOUR/UNTIL-TIME-RUN-POSITION-…   a ManifestBody; the name has the fields of Manifest
 //! receipts/…                                            nothing: the manifest of the same name was written
 //! ```
 //!
@@ -51,9 +51,12 @@ pub(crate) struct RunId(pub(crate) u64);
 
 /// The name of one backup. A listing tells which of half a million share their [`Contents`].
 ///
-/// Backups are ordered by what they hold. One that has stalled may end after newer ones.
+/// A backup is greater than those that it [follows](super::order). One that has stalled may end
+/// after newer ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Manifest {
+    /// How often the clock was found set back. Times are comparable only within one generation.
+    pub(crate) generation: u64,
     /// The backup holds every write that was acknowledged earlier.
     pub(crate) complete_until: BackupTime,
     /// It holds no write that began later.
@@ -70,7 +73,7 @@ pub(crate) struct Manifest {
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ManifestBody {
-    /// The latest time that the cluster has noted for the run; zero if its disks were always full.
+    /// The last number that the cluster has noted for the run; zero if its disks were always full.
     pub(crate) noted: u64,
     /// In the order of [`Contents::buckets`].
     pub(crate) buckets: Vec<Followed>,
@@ -225,9 +228,20 @@ impl Name {
             }
             ["runs", id, "catalog", number] => Name::Catalog(run(id)?, number.parse().ok()?),
             ["runs", id, "contents", number] => Name::Contents(run(id)?, number.parse().ok()?),
-            [folder, .., until, time, id, position, contents, changes] => {
+            [
+                folder,
+                generation,
+                ..,
+                until,
+                time,
+                id,
+                position,
+                contents,
+                changes,
+            ] => {
                 let time = BackupTime(time.parse().ok()?);
                 let manifest = Manifest {
+                    generation: generation.parse().ok()?,
                     complete_until: BackupTime(until.parse().ok()?).min(time),
                     time,
                     run: run(id)?,
@@ -267,6 +281,7 @@ impl fmt::Display for Name {
 impl fmt::Display for Manifest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Manifest {
+            generation,
             complete_until,
             time,
             run,
@@ -276,7 +291,7 @@ impl fmt::Display for Manifest {
         } = self;
         write!(
             f,
-            "{}/{}-{}-{run}-{position}-{contents}-{changes}",
+            "{generation}-{}/{}-{}-{run}-{position}-{contents}-{changes}",
             time.hour(),
             complete_until.0,
             time.0

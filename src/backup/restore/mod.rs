@@ -16,10 +16,11 @@ use super::cluster::request::{
 };
 use super::error::BackupError;
 use super::history;
-use super::limits::{CLOCK_SKEW_MAX, DOWNLOADS_MAX, LISTED_ITEMS_MAX, MESSAGE_BYTES, REQUESTS_MAX};
+use super::limits::{DOWNLOADS_MAX, LISTED_ITEMS_MAX, MESSAGE_BYTES, REQUESTS_MAX};
 use super::meter::Meter;
 use super::record::{BackupTime, Record, decode};
 use super::repository::names::{Backup, Manifest, Name, ObjectId};
+use super::repository::order::PointInTime;
 use super::repository::{Repository, intact};
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -39,8 +40,8 @@ use troupe_control::Alias;
 const NEWER_BUCKETS: &str =
     "Some buckets have newer backups. Restore each afterwards with `--bucket NAME --mode exact`.";
 
-const FROM_THE_FUTURE: &str = "Backups that are dated in the future were passed over, and may be newer. Check the nodes' \
-    clocks, or choose one of `troupe backup list` with --at.";
+const FROM_THE_FUTURE: &str = "The newest backup is dated in the future. If this cluster's clocks \
+    are behind, set them before the restore: otherwise revoked temporary credentials work again.";
 
 const FORKED: &str = "Two copies of the cluster have used this repository, and this backup may be of either. Check that \
                       it is the right one, with --dry-run or --into.";
@@ -138,20 +139,25 @@ impl<'a> Restore<'a> {
         Box::pin(async move {
             let Description {
                 cluster: id,
-                now_ms,
                 catalog: present,
+                ..
             } = cluster.describe(false).await?;
-            // The time that dates backups. It is later than `now_ms` while a node distrusts a step
-            // of its clock.
             let now = BackupTime(cluster.ask(Request::Now).await?);
             let at = options.at.map(|at| match at {
                 RestoreTime::At(time) => time,
                 RestoreTime::Ago(span) => now.minus(span),
             });
             let asked = at.unwrap_or(now);
+            let (until, warnings) = locate(repository, at, now).await?;
             let planned = async {
-                let (backup, catalog) =
-                    choose(repository, options.bucket.as_deref(), at, &present, now).await?;
+                let (backup, catalog) = choose(
+                    repository,
+                    options.bucket.as_deref(),
+                    until,
+                    &present,
+                    asked,
+                )
+                .await?;
                 let report = RestoreReport {
                     complete_until: backup.manifest.complete_until,
                     time: backup.manifest.time,
@@ -159,7 +165,7 @@ impl<'a> Restore<'a> {
                     buckets: Vec::new(),
                     keys: Vec::new(),
                     grants: Vec::new(),
-                    warnings: Vec::new(),
+                    warnings,
                 };
                 let (parts, keys, restricted_keys, sorter) = Default::default();
                 let mut restore = Restore {
@@ -175,22 +181,16 @@ impl<'a> Restore<'a> {
                     report,
                 };
                 let is_origin = repository.cluster.get() == Some(id);
-                restore
-                    .prepare(&backup, catalog, is_origin, BackupTime(now_ms))
-                    .await?;
-                let newest = repository.manifests(at).try_next().await?;
-                if at.is_none()
-                    && newest.is_some_and(|newest| newest.time > now.plus(CLOCK_SKEW_MAX))
-                {
-                    restore.report.warnings.push(FROM_THE_FUTURE.to_owned());
-                } else if options.bucket.is_none() && newest != Some(backup.manifest) {
+                restore.prepare(&backup, catalog, is_origin).await?;
+                let newest = repository.newest(until).await?;
+                if options.bucket.is_none() && newest != Some(backup.manifest) {
                     restore.report.warnings.push(NEWER_BUCKETS.to_owned());
                 }
                 restore.warn_of_source(&backup, is_origin).await?;
                 Ok(restore)
             };
             match planned.await {
-                Err(error) => Err(with_nearest_times(repository, asked, error).await),
+                Err(error) => Err(with_nearest_times(repository, until, error).await),
                 planned => planned,
             }
         })
@@ -263,7 +263,6 @@ impl<'a> Restore<'a> {
         backup: &Backup,
         mut catalog: Catalog,
         is_origin: bool,
-        now: BackupTime,
     ) -> Result<(), BackupError> {
         let Restore {
             repository,
@@ -311,8 +310,7 @@ impl<'a> Restore<'a> {
             options.into.is_none() && self.parts.iter().any(|part| part.target.is_new());
         if options.bucket.is_none() || is_recreated {
             if !options.revives_access {
-                self.keep_revoked(&mut catalog, backup.manifest, now)
-                    .await?;
+                self.keep_revoked(&mut catalog, backup.manifest).await?;
             }
             self.plan_keys(catalog.keys, is_origin);
             self.plan_grants();
@@ -343,12 +341,12 @@ impl<'a> Restore<'a> {
     }
 
     /// Items go back in time, but revocations do not. So this takes away what is lacking in the
-    /// newest backups, and what a bucket lacked when it was deleted in this cluster.
+    /// newest backups that follow the `chosen` one, whatever their times, and what a bucket lacked
+    /// when it was deleted in this cluster.
     async fn keep_revoked(
         &mut self,
         catalog: &mut Catalog,
         chosen: Manifest,
-        now: BackupTime,
     ) -> Result<(), BackupError> {
         let repository = self.repository;
         let keys = catalog.keys.clone();
@@ -360,7 +358,7 @@ impl<'a> Restore<'a> {
             .collect();
         let mut seen = BTreeSet::from([(chosen.run, chosen.contents)]);
         let mut unread = None;
-        let mut manifests = repository.written_manifests(Some(now.plus(CLOCK_SKEW_MAX)));
+        let mut manifests = repository.written_manifests(PointInTime::END);
         while !(has_whole && pending.is_empty())
             && let Some(manifest) = manifests
                 .try_next()
@@ -713,18 +711,18 @@ impl<'a> Restore<'a> {
 /// Those that need it are consecutive, except for the backups of other runs among them.
 async fn with_nearest_times(
     repository: &Repository,
-    asked: BackupTime,
+    asked: PointInTime,
     error: BackupError,
 ) -> BackupError {
     let Some(lost) = error.object().and_then(Name::parse) else {
         return error;
     };
-    let Ok(manifests) = repository.manifests(None).try_collect::<Vec<_>>().await else {
+    let Ok(manifests) = repository.manifests().try_collect::<Vec<_>>().await else {
         return error;
     };
     let (mut later, earlier): (Vec<_>, Vec<_>) = manifests
         .into_iter()
-        .partition(|manifest| manifest.time > asked);
+        .partition(|manifest| manifest.point() > asked);
     later.reverse();
     let mut times = Vec::new();
     for mut side in [&earlier[..], &later[..]] {
@@ -753,26 +751,50 @@ async fn with_nearest_times(
     }
 }
 
-/// The newest backup from `at` or before that has the `bucket`, or all buckets, and its catalog
+/// The place of `at` among the backups, and warnings about the clocks that have dated them.
+async fn locate(
+    repository: &Repository,
+    at: Option<BackupTime>,
+    now: BackupTime,
+) -> Result<(PointInTime, Vec<String>), BackupError> {
+    let newest = repository.newest(PointInTime::END).await?;
+    let newest = newest.map_or(now, |newest| newest.time);
+    let mut warnings = Vec::new();
+    if newest.age_at(now).is_none() {
+        warnings.push(FROM_THE_FUTURE.to_owned());
+    }
+    let Some(at) = at else {
+        return Ok((PointInTime::END, warnings));
+    };
+
+    let matches = repository.matches(at).await?;
+    let is_exact = matches.first().is_some_and(|best| best.time == at);
+    if !is_exact {
+        // No clock has shown this time yet, so it is probably in the wrong zone.
+        if at.age_at(now.max(newest)).is_none() {
+            return Err(BackupError::Future(at, now));
+        }
+        warnings.extend(matches.iter().skip(1).map(|other| {
+            format!(
+                "A clock was set back, so the time that you gave may also mean the backup of {}. \
+                 `troupe backup list` shows their order.",
+                other.time
+            )
+        }));
+    }
+    Ok((PointInTime::among(&matches, at), warnings))
+}
+
+/// The newest backup up to `until` that has the `bucket`, or all buckets, and its catalog
 /// narrowed to that. A damaged backup is an error, and is never passed over for an older one.
 async fn choose(
     repository: &Repository,
     bucket: Option<&str>,
-    at: Option<BackupTime>,
+    until: PointInTime,
     present: &Catalog,
-    now: BackupTime,
+    asked: BackupTime,
 ) -> Result<(Backup, Catalog), BackupError> {
-    let latest = now.plus(CLOCK_SKEW_MAX);
-    let mut manifests = repository.written_manifests(at.or(Some(latest)));
-    if let Some(at) = at.filter(|at| *at > latest)
-        && repository
-            .manifests(Some(at))
-            .try_next()
-            .await?
-            .is_none_or(|manifest| manifest.time != at)
-    {
-        return Err(BackupError::Future(at, now));
-    }
+    let mut manifests = repository.written_manifests(until);
     let mut passed = None;
     while let Some(manifest) = manifests.try_next().await? {
         if passed.replace((manifest.run, manifest.contents))
@@ -824,10 +846,7 @@ async fn choose(
     let what = bucket.map_or("of the whole cluster".to_owned(), |name| {
         format!("of the bucket `{name}`")
     });
-    Err(BackupError::NoBackup {
-        what,
-        at: at.unwrap_or(now),
-    })
+    Err(BackupError::NoBackup { what, at: asked })
 }
 
 fn stays_deleted(key: &KeyEntry) -> String {

@@ -214,7 +214,7 @@ async fn forged_leases_and_marks_change_no_restore() {
         "lease-x-scan",
         "lease-3-",
         "fork",
-        "manifests/9999-01-01T00/x",
+        "manifests/9-9999-01-01T00/x",
     ] {
         world
             .store

@@ -130,6 +130,7 @@ fn what_is_stored_has_fixed_bytes() {
     );
 
     let manifest = Manifest {
+        generation: 4,
         complete_until: BackupTime(9),
         time: BackupTime(3_600_001),
         run: RunId(10),
@@ -139,7 +140,7 @@ fn what_is_stored_has_fixed_bytes() {
     };
     assert_eq!(
         Name::Manifest(manifest).to_string(),
-        "manifests/1970-01-01T01/9-3600001-000000000000000a-1-2-3"
+        "manifests/4-1970-01-01T01/9-3600001-000000000000000a-1-2-3"
     );
 }
 
@@ -273,11 +274,11 @@ fn a_mistyped_url_is_not_taken_for_a_folder() {
 
 proptest! {
     #[test]
-    fn names_and_objects_are_read_as_they_were_written(numbers: [u64; 5], content: Vec<u8>) {
-        let [time, run, position, contents, changes] = numbers;
+    fn names_and_objects_are_read_as_they_were_written(numbers: [u64; 6], content: Vec<u8>) {
+        let [generation, time, run, position, contents, changes] = numbers;
         let time = BackupTime(time >> 20);
         let run = RunId(run);
-        let manifest = Manifest { complete_until: BackupTime(time.0 / 2), time, run, position, contents, changes };
+        let manifest = Manifest { generation, complete_until: BackupTime(time.0 / 2), time, run, position, contents, changes };
         let receipt = Name::Receipt(manifest);
         let manifest = Name::Manifest(manifest);
         let items = Name::Items(ObjectId::of(&content));

@@ -99,32 +99,7 @@ async fn a_backup_from_the_future_hides_no_other_history_and_a_deleted_mark_hide
     ));
     original.repository.delete(&[Name::Fork]).await.unwrap();
     let warnings = warnings(&original).await;
-    assert!(
-        warnings.contains("does not remember") && warnings.contains("dated in the future"),
-        "{warnings}"
-    );
-}
-
-/// The nodes had run too briefly to trust the later time, so they could not tell that the earlier
-/// one was wrong.
-#[tokio::test(start_paused = true)]
-async fn a_doubted_clock_dates_no_backup_before_an_existing_one() {
-    let world = filled(2);
-    world.cluster.doubts_time.set(true);
-    let now = WallMs(BackupTime::now().0);
-    simulate_clocks(WallMs(now.0 + 86_400_000));
-    world.create().await.unwrap();
-    simulate_clocks(now);
-    assert!(
-        world
-            .create()
-            .await
-            .unwrap_err()
-            .to_string()
-            .contains("trust-clock")
-    );
-    world.cluster.doubts_time.set(false);
-    world.create().await.unwrap();
+    assert!(warnings.contains("does not remember"), "{warnings}");
 }
 
 #[tokio::test(start_paused = true)]

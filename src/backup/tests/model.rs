@@ -1,7 +1,7 @@
 //! A cluster as backups see it. Batches take time, logs overflow, holds expire, pages are short and
 //! answers get lost.
 
-use crate::catalog::{BucketEntry, Catalog};
+use crate::catalog::{BucketEntry, Catalog, GrantEntry, KeyEntry};
 use crate::cluster::request::{Description, ItemsPage, Keys, ListedPartition, Request};
 use crate::record::{Record, RecordValue, encode};
 use crate::repository::names::RunId;
@@ -50,7 +50,7 @@ pub(super) struct Model {
     pub(super) notes: RefCell<BTreeMap<RunId, u64>>,
     /// Whether it refuses notes.
     pub(super) is_full: Cell<bool>,
-    pub(super) doubts_time: Cell<bool>,
+    pub(super) keys: RefCell<Vec<KeyEntry>>,
     /// By how much the answer to the next release of a hold is late.
     pub(super) stall: Cell<Duration>,
     rng: RefCell<StdRng>,
@@ -83,7 +83,7 @@ impl Model {
             history,
             notes,
             is_full,
-            doubts_time: Cell::default(),
+            keys: RefCell::default(),
             stall: Cell::default(),
             rng: rng.into(),
             rows,
@@ -164,7 +164,7 @@ impl Model {
             Request::Describe { .. } => {
                 let mut catalog = Catalog {
                     buckets: vec![BucketEntry::new(BUCKET, "mail".to_owned())],
-                    keys: Vec::new(),
+                    keys: self.keys.borrow().clone(),
                 };
                 catalog.buckets.extend(
                     self.has_flooded_bucket
@@ -238,17 +238,16 @@ impl Model {
                 encode(&(RestoreCounts::default(), Vec::<ChangedItem>::new()))
             }
             Request::Note { .. } if self.is_full.get() => encode(&false),
-            Request::Note { run, time } => {
-                self.notes.borrow_mut().insert(*run, *time);
+            Request::Note { run, number } => {
+                self.notes.borrow_mut().insert(*run, *number);
                 encode(&true)
             }
-            Request::IsTimeTrusted => encode(&!self.doubts_time.get()),
+            Request::FormerGrants(_) => encode(&None::<Vec<GrantEntry>>),
             Request::Noted(run) => {
                 encode(&Some(self.notes.borrow().get(run).copied().unwrap_or(0)))
             }
             Request::CreateBucket(_)
             | Request::CreateKey(_)
-            | Request::FormerGrants(_)
             | Request::RestrictKey(_)
             | Request::Configure(_) => {
                 panic!("the bucket exists")

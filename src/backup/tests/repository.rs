@@ -487,16 +487,12 @@ async fn a_bucket_that_cannot_be_followed_fails_a_single_backup_and_is_omitted_f
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_age_of_backups_is_that_of_the_stalest_bucket_and_the_future_does_not_count() {
+async fn the_age_of_backups_is_that_of_the_stalest_bucket() {
     let mut world = filled(1);
     world.cluster.has_twin.set(true);
     let whole = world.create().await.unwrap().time;
     world.options.buckets.push("mail".to_owned());
-    let partial = world.create().await.unwrap().time;
-    world.options.buckets.clear();
-    simulate_clocks(WallMs(partial.0 + 365 * 86_400_000));
     world.create().await.unwrap();
-    simulate_clocks(WallMs(partial.0));
     let found = world.verify().await;
     assert_eq!(
         (found.all_as_of, found.stalest_bucket),

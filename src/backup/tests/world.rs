@@ -140,7 +140,9 @@ impl World {
     }
 
     pub(super) async fn verify(&self) -> Verification {
-        crate::verify(&self.repository, &self.meter).await.unwrap()
+        crate::verify(&self.repository, None, &self.meter)
+            .await
+            .unwrap()
     }
 
     pub(super) async fn prune(&self, keep_s: u64) -> Result<crate::Pruned, BackupError> {
@@ -159,7 +161,7 @@ impl World {
     /// The newest first.
     pub(super) async fn times(&self) -> Vec<BackupTime> {
         self.repository
-            .manifests(None)
+            .manifests()
             .map_ok(|manifest| manifest.time)
             .try_collect()
             .await

@@ -90,9 +90,9 @@ pub(super) async fn run(
         } => {
             let repository = open(&repository, &identity).await?;
             let found = display
-                .during(troupe_backup::verify(&repository, &display.meter))
+                .during(troupe_backup::verify(&repository, since, &display.meter))
                 .await?;
-            let failure = judge(&found, max_age, since);
+            let failure = judge(&found, max_age);
             Ok(
                 Report::new(&found, text::verified(&found, identity.identity.is_some()))
                     .failing(failure.map(CliError::BadBackups)),
@@ -127,24 +127,21 @@ pub(super) fn holds_private_key(text: &str) -> bool {
 }
 
 /// Why a verification fails.
-fn judge(
-    found: &Verification,
-    max_age: Option<Duration>,
-    since: Option<BackupTime>,
-) -> Option<&'static str> {
-    let is_old = |age| {
-        found
-            .all_as_of
-            .is_none_or(|as_of| BackupTime::now().since(as_of) > age)
-    };
-    let reason = if found.faults.iter().any(|fault| fault.to >= since) {
+fn judge(found: &Verification, max_age: Option<Duration>) -> Option<&'static str> {
+    let now = BackupTime::now();
+    let as_of = found.all_as_of;
+    let is_old = |age| as_of.is_none_or(|as_of| now.since(as_of) > age);
+    let is_age_unknown = as_of.is_some_and(|as_of| as_of.age_at(now).is_none());
+    let reason = if found.has_fault_since {
         "some objects of the repository cannot be used"
     } else if found.forked {
         "two copies of the cluster have used the repository: when only the original does, delete its object `fork`"
-    } else if found.newest_intact.is_none() || found.newest_intact < since {
+    } else if !found.has_intact_since {
         "the repository has no complete backup"
     } else if max_age.is_some_and(is_old) {
         "some bucket has no backup within --max-age"
+    } else if max_age.is_some() && is_age_unknown {
+        "the newest backup of some bucket is dated in the future: check the clocks, and back up again"
     } else {
         return None;
     };
@@ -511,6 +508,19 @@ impl Display {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_backup_from_the_future_does_not_pass_for_a_fresh_one() {
+        let ahead = |ms| Verification {
+            all_as_of: Some(BackupTime(BackupTime::now().0 + ms)),
+            has_intact_since: true,
+            ..Verification::default()
+        };
+        let hour = Some(Duration::from_secs(3600));
+        assert_eq!(judge(&ahead(1000), hour), None);
+        assert_eq!(judge(&ahead(86_400_000), None), None);
+        assert!(judge(&ahead(86_400_000), hour).unwrap().contains("future"));
+    }
 
     #[test]
     fn a_time_that_could_be_misread_is_refused() {
