@@ -157,11 +157,20 @@ fn the_limits_and_a_revocation_of_a_key() {
         "01 S 00 01 e807 00",
     );
     check(
-        ControlState::revoking(Some(KEY), 300),
+        ControlState::default().revoking(Some(KEY), 300),
         &format!("18 01 {key}"),
+        "01 01 00 ac02",
+    );
+    check(
+        ControlState::default().revoking(None, 300),
+        "18 00",
+        "01 01 00 ac02",
+    );
+    check(
+        ControlState::default().correcting_clock(300),
+        "1a 00",
         "01 ac02",
     );
-    check(ControlState::revoking(None, 300), "18 00", "01 ac02");
 }
 
 #[test]
@@ -327,6 +336,13 @@ fn what_was_imported() {
     );
     check(with(|d| d.import_revision = 300), "16", "01 ac02");
     check(with(|d| d.format.target.0 = 12), "19", "01 0b 0c");
+}
+
+#[test]
+fn which_nodes_back_up() {
+    let nodes = Latest::new(AT, Some([AT.node].into()));
+    let value = format!("01 01 S 01 01 {}", "aa".repeat(32));
+    check(with(|d| d.backup_nodes = Some(nodes)), "1b", &value);
 }
 
 #[test]
