@@ -8,7 +8,7 @@ use crate::scheduler::Scheduler;
 use std::sync::LazyLock;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::{ClockReport, ClusterTime};
-use troupe_base::limits::CLOCK_START_GAP_MS_MAX;
+use troupe_base::limits::{CLOCK_CORRECTION_MS_MAX, CLOCK_START_GAP_MS_MAX};
 use troupe_causality::{Context, Dot, Expiry, Item, Value};
 use troupe_garbage_collection::expiries::ExpiryPass;
 use troupe_quorum::item_read::core::ReplicaItem;
@@ -264,7 +264,15 @@ impl World {
         let is_far_ahead =
             culprit.clocks.ahead_ms(elapsed_ms) > CLOCK_START_GAP_MS_MAX.cast_signed();
         match random.below(6) {
-            0 | 1 => culprit.clocks.jump(random),
+            0 | 1 => {
+                culprit.clocks.jump(random);
+                // After a wrong start, a node by itself cannot tell a slow clock from a right one.
+                let slow = -CLOCK_CORRECTION_MS_MAX.cast_signed()..0;
+                let is_slow = slow.contains(&culprit.clocks.ahead_ms(elapsed_ms));
+                if nodes == 1 && culprit.process.started_wrong && is_slow {
+                    culprit.clocks.correct(random);
+                }
+            }
             2 if nodes > 1 => culprit.clocks.drift(elapsed_ms, random),
             2 => {
                 culprit.clocks.set(2 * CLOCK_START_GAP_MS_MAX.cast_signed());
