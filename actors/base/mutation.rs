@@ -123,6 +123,8 @@ mutations! {
     MarkerFromBeforeRestoreAccepted,
     /// A follower of a quiet partition gets no new seen marker.
     QuietMarkerNotRenewed,
+    /// The key of a collected tombstone expires the marker of a pruning watch, again and again.
+    LastingMarkerExpires,
     /// A seen marker is as old as the last commit that it covers, however recently it was issued.
     MarkerAgedByItsPositions,
     /// A backup's hold does not wait for the transactions that a lost node has left behind.
@@ -381,6 +383,10 @@ mutations! {
     ClockJumpForgottenAtRestart,
     /// A node trusts a wall clock that starts behind the saved time.
     OldClockTrustedAtStart,
+    /// The time that a clock which is behind has to pass advances as fast as that clock.
+    ClockMarkAdvances,
+    /// A node that started with a clock far ahead still reckons with that time after a correction.
+    WrongStartTimeKept,
     /// A peer's clock counts as if its report had taken no time.
     ClockTransitIgnored,
     /// The peers' clocks count as if the monotonic clock never stood still.

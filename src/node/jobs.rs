@@ -10,14 +10,15 @@ use troupe_admin::model::{DiskReadsResp, WorkerInfoResp, WorkerLastError, Worker
 use troupe_admin::{FindingKind, JobReport};
 use troupe_anti_entropy::{AntiEntropyProgress, FillProgress};
 use troupe_audit::{IS_LOG_FAILING, LOST_LOG_LINES};
-use troupe_backup::BackupStatus;
+use troupe_backup::{BackupStatus, BackupStopped};
+use troupe_base::clock::wall_now;
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::NodeId;
 use troupe_base::job::Progress;
-use troupe_base::limits::SHARD_COUNT;
+use troupe_base::limits::{ISSUED_AHEAD_MS_MAX, SHARD_COUNT};
 use troupe_base::machine;
 use troupe_config::{Bytes, duration};
-use troupe_control::{Control, Readiness};
+use troupe_control::{Control, ControlSnapshot, Readiness};
 use troupe_engine::Engine;
 use troupe_garage::FollowerStatus;
 use troupe_garage::limits::AGE_ALARM;
@@ -76,6 +77,11 @@ pub(super) fn report(node: &NodeParts) -> JobReport {
         backups
             .map(|status| backup(&status, id, has_role))
             .unwrap_or_default(),
+        upkeep
+            .backup_monitor
+            .stopped()
+            .map(stopped_backup)
+            .unwrap_or_default(),
         journal(&node.store.journal_stats()),
         links(&node.peering),
         anti_entropy(&entropy),
@@ -84,6 +90,7 @@ pub(super) fn report(node: &NodeParts) -> JobReport {
         comparisons(&entropy, last_worker),
         expiry(engine.expirer.get()),
         clock(engine.shards.time(), engine.expirer.get().is_held_back),
+        revocations(&snapshot, engine.shards.time()),
         readers(engine.shards.readers().stats()),
         control(&engine.control),
         membership(&engine.membership),
@@ -348,6 +355,28 @@ fn backup(status: &BackupStatus, node: NodeId, has_role: bool) -> JobReport {
             format!("the continuous backup failed on this node, and is tried again: {failure}");
         report.findings.push(FindingKind::BackupFailed.found(text));
     }
+    report
+}
+
+fn stopped_backup(stopped: BackupStopped) -> JobReport {
+    let cause = match stopped {
+        BackupStopped::Unconfigured => "no node has a repository any more".to_owned(),
+        BackupStopped::NodesAway(nodes) => {
+            let nodes: Vec<String> = nodes.into_iter().map(short).collect();
+            format!(
+                "the nodes with a repository are away ({})",
+                nodes.join(", ")
+            )
+        }
+    };
+    let mut report = JobReport::default();
+    report
+        .findings
+        .push(FindingKind::BackupStopped.found(format!(
+            "the continuous backup has stopped, because {cause}: start a node with \
+         `backup.repository` or TROUPE_BACKUP__REPOSITORY. If the cluster is meant to run without \
+         that backup, run `troupe backup retire`"
+        )));
     report
 }
 
@@ -715,7 +744,15 @@ fn clock(clock: &ClusterClock, is_deletion_held_back: bool) -> JobReport {
             "this node does not know the time, and refuses what expires, revocations and backups: {NEXT_STEP}"
         )));
     }
-    if let Some(jump_ms) = doubt.jump_ms {
+    if let Some(mark) = doubt.mark {
+        let text = format!(
+            "this node's clock is behind, and needs {} to reach the last time that the node trusted: {NEXT_STEP}",
+            duration(mark.0.saturating_sub(wall_now().0) / 1000)
+        );
+        report
+            .findings
+            .push(FindingKind::ClockJumped.found(text).about("back"));
+    } else if let Some(jump_ms) = doubt.jump_ms {
         let side = if jump_ms > 0 { "ahead" } else { "back" };
         let text = format!(
             "this node's clock has jumped {side} by {} s, and values may expire late: {NEXT_STEP}",
@@ -730,6 +767,27 @@ fn clock(clock: &ClusterClock, is_deletion_held_back: bool) -> JobReport {
             "by its clock, this node was stopped for {}: for an hour, expired values are hidden but keep their space, \
              and range polls learn of them late: {NEXT_STEP}",
             duration(gap_ms / 1000)
+        )));
+    }
+    report
+}
+
+fn revocations(control: &ControlSnapshot, clock: &ClusterClock) -> JobReport {
+    let mut report = JobReport::default();
+    let Ok(now) = clock.now().current() else {
+        return report;
+    };
+
+    let keys = control.keys().into_iter();
+    let up_to_ms = keys.filter_map(|key| control.all_revoked_up_to_ms(key, now));
+    let ahead_ms = up_to_ms.max().unwrap_or(0).saturating_sub(now.0);
+    if ahead_ms > ISSUED_AHEAD_MS_MAX {
+        report
+            .findings
+            .push(FindingKind::RevokedAhead.found(format!(
+            "new temporary credentials are refused for {}, because their revocation is dated in \
+             the future: if the clock is right, run `troupe repair trust-clock`",
+            duration(ahead_ms / 1000)
         )));
     }
     report

@@ -11,11 +11,11 @@ mod admin;
 mod availability;
 mod disk;
 mod error;
+mod file_system;
 pub mod identity;
 mod jobs;
 mod known_peers;
 mod lane;
-mod last_time;
 mod metrics;
 mod new_cluster;
 mod operator;
@@ -24,6 +24,7 @@ mod removed;
 mod rpc;
 mod running_node;
 mod servers;
+mod set_back;
 mod snapshots;
 mod stored_data;
 mod threads;
@@ -36,13 +37,12 @@ use availability::Prober;
 use disk::Disk;
 use identity::Identity;
 use lane::Lane;
-use last_time::TimeSaver;
 use operator::OperatorService;
 use parts::{NodeParts, Sample};
 use rpc::Rpc;
 use servers::{Certificates, K2vPort, UnopenedPort};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -60,6 +60,7 @@ use troupe_base::machine::memory_limit_bytes;
 use troupe_base::wake::batch_wakes;
 use troupe_config::Config;
 use troupe_control::Control;
+use troupe_engine::last_time::{self, TimeSaver};
 use troupe_engine::{Engine, EngineSettings, EngineStores};
 use troupe_gateway::budget::memory_warning;
 use troupe_gateway::edge::ConnectionLimits;
@@ -174,7 +175,7 @@ impl Node {
         }
         let time_saver = TimeSaver::start(dir, clock);
         if last_restore_ms.is_none() {
-            finish_restore(&engine, dir.clone());
+            engine.finish_restore(dir.clone());
         }
 
         let stop = Stop::default();
@@ -212,6 +213,7 @@ impl Node {
             calls: Arc::clone(&metrics),
             certificates: certificates.clone(),
         });
+        actix_rt::spawn(set_back::watch(engine.clone(), dir.clone()));
         actix_rt::spawn(finish_abandoned_deletions(control.clone(), data.clone()));
         actix_rt::spawn(Arc::clone(&metrics.activity).keep_closing_minutes());
         let parts = AdminParts {
@@ -438,20 +440,6 @@ fn engine_stores(dir: &Path, lane: &Lane, rpc: &Rpc) -> Result<EngineStores, Nod
         positions,
         incarnation,
     })
-}
-
-/// The restore is recorded last, so a node that stops before that begins again.
-fn finish_restore(engine: &Engine, dir: PathBuf) {
-    let Engine {
-        data_loss,
-        shards,
-        replicas,
-        ..
-    } = engine.clone();
-    actix_rt::spawn(replicas.distrust_revocations_during(async move {
-        data_loss.revoke_after_restore().await;
-        data_loss::record_restore(&dir, shards.change_logs().restored_at_ms());
-    }));
 }
 
 fn engine_settings(

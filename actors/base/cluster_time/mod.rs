@@ -4,29 +4,26 @@
 //! that reads this machine's clocks for it.
 
 mod core;
+mod own;
 #[cfg(test)]
 mod tests;
 
 pub use self::core::{
-    ClockCore, ClockDoubt, ClockEstimate, ClockReading, ClockReport, ClusterTime, SavedTime,
-    TimeUnknown, majority_time,
+    ClockCore, ClockEstimate, ClockReport, ClusterTime, TimeUnknown, majority_time,
 };
+pub use self::own::{ClockDoubt, ClockReading, SavedTime};
 
 use super::clock::{WallMs, monotonic_now, wall_now};
 use super::ids::NodeId;
+use super::process;
 use arc_swap::ArcSwap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
-
-/// The clock of the node that this process runs. Like the wall clock that it corrects, it is one
-/// for the process.
-static OF_PROCESS: OnceLock<ClusterClock> = OnceLock::new();
 
 /// The cluster's time. In a process that runs no node, it is the wall clock.
 pub fn cluster_time() -> ClusterTime {
-    OF_PROCESS
-        .get()
-        .map_or_else(|| wall_now().into(), ClusterClock::now)
+    process::with(|it| it.cluster_clock.get().map(ClusterClock::now))
+        .unwrap_or_else(|| wall_now().into())
 }
 
 /// [`ClusterTime::estimate`]. It may be far too early: see [`ClusterTime::current`].
@@ -64,7 +61,7 @@ impl ClusterClock {
 
     /// Makes this the clock behind [`cluster_time`], unless the process has one.
     pub fn install(&self) {
-        OF_PROCESS.get_or_init(|| self.clone());
+        process::with(|it| _ = it.cluster_clock.set(self.clone()));
     }
 
     pub fn now(&self) -> ClusterTime {
@@ -91,11 +88,17 @@ impl ClusterClock {
 
     /// See [`ClockCore::to_save`].
     pub fn to_save(&self) -> SavedTime {
-        self.shared
-            .core
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .to_save(read(self.shared.started))
+        self.core().to_save(read(self.shared.started))
+    }
+
+    /// See [`ClockCore::set_back_to`].
+    pub fn set_back_to(&self) -> Option<WallMs> {
+        self.core().set_back_to(read(self.shared.started))
+    }
+
+    /// See [`ClockCore::accept_set_back`].
+    pub fn accept_set_back(&self, time: WallMs) {
+        self.core().accept_set_back(time);
     }
 
     /// See [`ClockCore::set_peers`].
@@ -118,12 +121,15 @@ impl ClusterClock {
         self.change(|core, now| core.report(now, peer, report, transit_ms));
     }
 
-    fn change(&self, change: impl FnOnce(&mut ClockCore, ClockReading)) {
-        let mut core = self
-            .shared
+    fn core(&self) -> MutexGuard<'_, ClockCore> {
+        self.shared
             .core
             .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn change(&self, change: impl FnOnce(&mut ClockCore, ClockReading)) {
+        let mut core = self.core();
         change(&mut core, read(self.shared.started));
         self.shared.estimate.store(Arc::new(core.estimate()));
     }

@@ -3,6 +3,7 @@
 
 mod access_key;
 mod admin_token;
+mod backup;
 mod bucket;
 pub(super) mod import;
 pub(super) mod layout;
@@ -108,7 +109,8 @@ pub(super) fn delta_of(
                 delta,
             ))
         }
-        Command::RevokeAll { key, up_to_ms } => Ok(ControlState::revoking(key, up_to_ms)),
+        Command::RevokeAll { key, up_to_ms } => Ok(state.revoking(key, up_to_ms)),
+        Command::RecordClockCorrection { now_ms } => Ok(state.correcting_clock(now_ms)),
         Command::DeleteKey { id } => access_key::delete(state, stamp, id),
         Command::CreateAdminToken {
             id,
@@ -148,6 +150,11 @@ pub(super) fn delta_of(
         Command::ActivateFormat { version, raised } => {
             Ok(upgrade::activate(state, version, &raised))
         }
+        Command::SetBackupNode {
+            node,
+            has_repository,
+        } => Ok(backup::set_node(state, stamp, node, has_repository)),
+        Command::RetireBackup => Ok(backup::retire(state, stamp)),
         Command::RevertLayout => Ok(layout::revert(state, stamp)),
         Command::MoveElectorate { version } => Ok(layout::move_electorate(state, version)),
     }

@@ -2,8 +2,7 @@
 //! clock, and remembers a jump that it distrusts.
 //!
 //! ```text
-//! 1798761600000 0 0     the time that had certainly come, how long it has run since it began to doubt its clock,
-//!                       and how far that clock has jumped ahead, all in milliseconds
+//! 1798761600000 0 0 1798761600000     the fields of `SavedTime` in their order, in milliseconds
 //! ```
 
 use std::io::ErrorKind;
@@ -18,13 +17,13 @@ use troupe_base::cluster_time::{ClusterClock, SavedTime};
 use troupe_base::limits::CLOCK_SAVE_INTERVAL_MS;
 use troupe_base::whole_file::WholeFile;
 
-pub(super) const FILE: &str = "last-time";
+pub const FILE: &str = "last-time";
 
 /// How often the saver looks for a jump of the clock.
 const CHECK_INTERVAL_MS: u64 = 1000;
 
 /// The node's clock, which knows when the node last ran.
-pub(super) fn resumed_clock(metadata_dir: &Path) -> ClusterClock {
+pub fn resumed_clock(metadata_dir: &Path) -> ClusterClock {
     let clock = ClusterClock::start();
     if let Some(saved) = read(metadata_dir) {
         clock.resume(saved);
@@ -34,13 +33,13 @@ pub(super) fn resumed_clock(metadata_dir: &Path) -> ClusterClock {
 }
 
 /// Saves the time now, every [`CLOCK_SAVE_INTERVAL_MS`], after a jump, and when it is stopped.
-pub(super) struct TimeSaver {
+pub struct TimeSaver {
     stop: oneshot::Sender<()>,
     task: JoinHandle<()>,
 }
 
 impl TimeSaver {
-    pub(super) fn start(metadata_dir: &Path, clock: ClusterClock) -> TimeSaver {
+    pub fn start(metadata_dir: &Path, clock: ClusterClock) -> TimeSaver {
         let file = WholeFile::new(metadata_dir, FILE);
         let (stop, mut stopped) = oneshot::channel();
         let task = actix_rt::spawn(async move {
@@ -64,7 +63,7 @@ impl TimeSaver {
         TimeSaver { stop, task }
     }
 
-    pub(super) async fn stop(self) {
+    pub async fn stop(self) {
         drop(self.stop);
         // An error means a panic, which was reported.
         let _ = self.task.await;
@@ -78,10 +77,11 @@ async fn save(
         trusted,
         doubted_ms,
         jump_ms,
+        highest,
     }: SavedTime,
 ) {
     let file = file.clone();
-    let text = format!("{} {doubted_ms} {jump_ms}\n", trusted.0);
+    let text = format!("{} {doubted_ms} {jump_ms} {}\n", trusted.0, highest.0);
     if let Ok(Err(error)) = blocking::run(move || file.save(text.into_bytes())).await {
         log::debug!("cannot write the file `{FILE}`: {error}");
     }
@@ -112,5 +112,6 @@ fn parse(text: &str) -> Option<SavedTime> {
         trusted,
         doubted_ms,
         jump_ms: numbers.next().unwrap_or(Some(0))?,
+        highest: WallMs(numbers.next().unwrap_or(Some(0))?),
     })
 }
