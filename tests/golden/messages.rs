@@ -73,7 +73,7 @@ fn formats_of(subsystem: Subsystem) -> Vec<Format> {
             binary_with_map::<replication::CollectedTotals>("bucket totals"),
             binary::<replication::RangeTotals>("range totals"),
             binary::<shard::LogPage>("log page"),
-            binary::<troupe_quorum::message::transaction::Settlement>("verdict"),
+            binary::<message::transaction::Settlement>("verdict"),
         ],
         Subsystem::AntiEntropy => vec![
             binary::<anti_entropy::AntiEntropyRequest>("anti-entropy"),

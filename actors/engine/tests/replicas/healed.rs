@@ -4,7 +4,6 @@
 use crate::conditional::Leading;
 use crate::half_broken::{leader, set};
 use crate::queues::{GAP_MAX, simulate};
-use crate::seeded::seeds;
 use futures_util::future::{join, join_all};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -14,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use troupe_base::limits::PROBATION_S;
 use troupe_base::mutation::Mutation;
 use troupe_test_engines::{Cluster, partition};
-use troupe_test_kit::effort::tried;
+use troupe_test_kit::effort::{seeds, tried};
 use troupe_transactions::Fitness;
 
 /// Three replicas and a gateway.
