@@ -35,6 +35,9 @@ const MUTATIONS: &[&str] = &[
     "PageCursorOffByOne --nodes 1",
     "OverlayIgnored --nodes 1",
     "MergeReplaces --nodes 3 --only NodeDropout,SlowDisk",
+    "MergeSentAsDelta --nodes 3 --only NodeDropout,SlowDisk",
+    "ItemFromOneReplica --nodes 3 --only NodeDropout,SlowDisk",
+    "AnsweredBeforeTheStore --nodes 3 --only NodeDropout,SlowDisk",
 ];
 
 /// A search for a known bug gives up after so many seeds. Nearly all end within a few.

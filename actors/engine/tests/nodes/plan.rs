@@ -188,7 +188,13 @@ impl Plan {
 
     /// Only the `unlucky` machine loses data, because nothing is promised after two have.
     fn next_episode(&self, event: Event, unlucky: usize, random: &mut Random) -> Episode {
-        let machine = if event.loses_data() || random.percent(30) {
+        let unlucky_percent = match event {
+            Event::LostDisk | Event::OlderDisk => 100,
+            // Peers remember a node that drops out again and again.
+            Event::NodeDropout | Event::LinkDropout => 75,
+            _ => 0,
+        };
+        let machine = if random.percent(unlucky_percent) {
             unlucky
         } else {
             random.below(self.nodes)
@@ -219,8 +225,8 @@ impl Plan {
                 random.between(50, 8000),
             ),
             Scenario::Takeovers => (
-                last.end + random.between(6000, 16_000),
-                random.between(6000, 14_000),
+                last.end + random.between(6000, 10_000),
+                random.between(7000, 12_000),
             ),
         };
         Episode {
