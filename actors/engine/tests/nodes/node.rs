@@ -3,6 +3,7 @@
 use crate::clients;
 use crate::disk::{Disk, DiskStore};
 use crate::network::addr_of;
+use crate::plan::Scenario;
 use crate::run::{Promise, Run};
 use actix::Arbiter;
 use ed25519_dalek::SigningKey;
@@ -163,12 +164,17 @@ impl Node {
 
     fn settings(&self, restored_at_ms: u64) -> EngineSettings {
         let plan = &self.run.plan;
+        let mut first_parameters = LayoutParameters::replicated(plan.copies() as u8);
+        if plan.scenario == Scenario::Takeovers {
+            first_parameters.leader_zones.insert("zone0".to_owned());
+        }
+
         EngineSettings {
             node_key: key_of(self.machine),
             seed: self.run.random().seed(),
             about: About::default(),
             has_peers: plan.nodes > 1,
-            first_parameters: LayoutParameters::replicated(plan.copies() as u8),
+            first_parameters,
             limits: ShardLimits {
                 tombstone_delay_ms: plan.tombstone_delay_ms,
                 restored_at_ms,

@@ -13,6 +13,7 @@ pub(crate) enum Scenario {
     /// Ordinary days, one event after the other. What loses nothing costs nothing.
     Days,
     /// One fault after the other, while clients send only transactions, and may not wait long.
+    /// The layout makes the first machine their leader.
     Takeovers,
 }
 
@@ -188,16 +189,12 @@ impl Plan {
 
     /// Only the `unlucky` machine loses data, because nothing is promised after two have.
     fn next_episode(&self, event: Event, unlucky: usize, random: &mut Random) -> Episode {
-        let unlucky_percent = match event {
-            Event::LostDisk | Event::OlderDisk => 100,
+        let machine = match event {
+            _ if event.loses_data() => unlucky,
             // Peers remember a node that drops out again and again.
-            Event::NodeDropout | Event::LinkDropout => 75,
-            _ => 0,
-        };
-        let machine = if random.percent(unlucky_percent) {
-            unlucky
-        } else {
-            random.below(self.nodes)
+            Event::NodeDropout | Event::LinkDropout if random.percent(75) => unlucky,
+            _ if self.scenario == Scenario::Takeovers && random.percent(60) => 0,
+            _ => random.below(self.nodes),
         };
         let hits_all = match event {
             Event::Night => true,
