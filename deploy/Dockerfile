@@ -39,6 +39,6 @@ WORKDIR /var/lib/troupe
 EXPOSE 3901 3903 3904
 # SIGTERM stops the node gracefully; it drains for ten seconds at most.
 STOPSIGNAL SIGTERM
-HEALTHCHECK --interval=10s --timeout=5s --start-period=60s --retries=3 CMD ["troupe", "healthcheck"]
+HEALTHCHECK --interval=10s --timeout=30s --start-period=60s --retries=3 CMD ["troupe", "healthcheck"]
 ENTRYPOINT ["troupe"]
 CMD ["server", "--single-node"]

@@ -39,12 +39,6 @@ services:
     stop_grace_period: 20s
     ports: ["127.0.0.1:3904:3904", "127.0.0.1:3903:3903"]
     volumes: ["k2v:/var/lib/troupe"]
-    healthcheck:
-      test: ["CMD", "troupe", "healthcheck"]
-      interval: 10s
-      timeout: 5s
-      retries: 3
-      start_period: 30s
     read_only: true
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]

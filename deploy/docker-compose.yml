@@ -25,7 +25,8 @@ x-node: &node
   healthcheck: &healthcheck
     test: [CMD, troupe, healthcheck]
     interval: 5s
-    timeout: 5s
+    # The command gives up by itself after 20 s. On a busy machine, starting it takes seconds.
+    timeout: 30s
     retries: 12
     start_period: 60s
 

@@ -289,6 +289,7 @@ quietly() { # COMMAND...
 
 fail() { # WHY
     docker compose logs --tail 20 >&2 || true
+    docker compose ps --quiet | xargs -r docker inspect --format '{{.Name}} {{json .State.Health}}' >&2 || true
     tail -n 40 "$scratch/output" >&2 || true
     echo "error: $1" >&2
     exit 1
