@@ -5,6 +5,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use std::time::Duration;
 use troupe_admin::local;
+use troupe_admin::model::{LocalLaunchRepairOperationRequest, RepairType};
 use troupe_admin::{Admin, LocalAnswer, LocalCall};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::REQUEST_DEADLINE_MS_MAX;
@@ -39,8 +40,9 @@ impl PeerService for OperatorService {
     }
 }
 
-/// The deadline for a snapshot. A lost link fails the call earlier.
-const SNAPSHOT_DEADLINE: Duration = Duration::from_millis(REQUEST_DEADLINE_MS_MAX);
+/// The deadline for a snapshot, and for a call that waits for a decree. A lost link fails the call
+/// earlier.
+const LONG_DEADLINE: Duration = Duration::from_millis(REQUEST_DEADLINE_MS_MAX);
 
 /// Sends a call to another node.
 pub(super) fn ask(
@@ -53,7 +55,10 @@ pub(super) fn ask(
             .boxed();
     };
     let deadline = match call {
-        LocalCall::CreateMetadataSnapshot => SNAPSHOT_DEADLINE,
+        LocalCall::CreateMetadataSnapshot
+        | LocalCall::LaunchRepairOperation(LocalLaunchRepairOperationRequest {
+            repair_type: RepairType::TrustClock,
+        }) => LONG_DEADLINE,
         LocalCall::GetTop { seconds } => DEADLINE + Duration::from_secs((*seconds).into()),
         _ => DEADLINE,
     };
