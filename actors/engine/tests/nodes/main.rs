@@ -87,6 +87,13 @@ fn assert_holds(options: &Options) -> Outcome {
     outcome
 }
 
+fn assert_all_hold(options: &str) {
+    let options = Options::parse(options);
+    for options in options.seeds(options.search.unwrap_or(1)) {
+        assert_holds(&options);
+    }
+}
+
 /// The promise that the first failing seed breaks.
 fn search(options: &str) -> Option<Promise> {
     Options::parse(options)
@@ -125,6 +132,7 @@ fn a_seed_gives_the_same_trace_of_real_nodes() {
     for scenario in Scenario::ALL {
         let options = Options {
             nodes: Some(3),
+            episodes: 4,
             ..Options::new(scenario, 0)
         };
         let [first, second] = [(); 2].map(|()| simulate(&options, false).trace);
@@ -138,17 +146,22 @@ fn a_seed_gives_the_same_trace_of_real_nodes() {
 #[test]
 #[ignore = "long: run `.ci/run simulator`"]
 fn real_nodes_keep_their_promises_under_faults() {
-    for seed in 0..8 {
-        assert_holds(&Options::new(Scenario::Faults, seed));
-    }
+    assert_all_hold("--nodes 1 --search 4");
+    assert_all_hold("--nodes 3 --episodes 5 --only OlderDisk,TornWrite,FullDisk");
+    assert_all_hold("--nodes 4 --episodes 4 --only LayoutChange,PowerCut");
+}
+
+#[test]
+#[ignore = "long: run `.ci/run simulator`"]
+fn real_nodes_take_over_quickly_after_each_fault() {
+    assert_all_hold("--scenario Takeovers --episodes 6");
 }
 
 #[test]
 #[ignore = "long: run `.ci/run simulator`"]
 fn a_day_that_loses_nothing_costs_nothing() {
-    for seed in 0..8 {
-        assert_holds(&Options::new(Scenario::Days, seed));
-    }
+    assert_all_hold("--scenario Days --nodes 1 --search 4");
+    assert_all_hold("--scenario Days --nodes 3 --episodes 5 --only ClockBack,Night,Sleep");
 }
 
 /// When this fails, take the event out of `COSTLY_DAYS` and out of the list in the design page.

@@ -290,6 +290,34 @@ fn a_device_that_prunes_gets_only_what_changed_and_another_one_an_expired_reset(
 }
 
 #[test]
+#[ignore = "long: run `.ci/run simulator`"]
+fn a_pruning_device_gets_past_the_key_of_a_collected_tombstone() {
+    let gets_ready = |mutation| {
+        simulate(3, mutation, async |mut store| {
+            let mut device = Device::<PartitionPositions>::default();
+            device.connect(&store, 0, true, usize::MAX).await;
+            store.write(0, None).await;
+            store.expire().await;
+
+            let mut feed = list_feed(
+                &store.cluster.nodes[1].replicas,
+                &["pk"],
+                &device.position,
+                true,
+            );
+            for _ in 0..10 {
+                if feed.next_page(usize::MAX, &mut |_| {}).await == Ok(true) {
+                    return true;
+                }
+            }
+            false
+        })
+    };
+    assert!(gets_ready(None));
+    assert!(!gets_ready(Some(Mutation::LastingMarkerExpires)));
+}
+
+#[test]
 fn lost_outranks_expired_at_every_point_of_a_listing_unless_one_replica_of_three_was_restored() {
     for (restored, is_lost) in [(1, false), (2, true)] {
         simulate(3, None, async move |store| {
