@@ -132,11 +132,20 @@ restart() {
     wait_for is_backed_up 2
 }
 
+# The second loss must not bring back the backups of the first.
 lost_site() {
-    quietly docker compose down --volumes
-    follow start back-up lost-site
-    expect_item plum blue
-    wait_for is_backed_up 2
+    local fruit count=2
+    for fruit in pear lime; do
+        k2v set fruit $fruit green
+        wait_for is_backed_up $((++count))
+        quietly docker compose down --volumes
+        follow start back-up lost-site
+        expect_item $fruit green
+    done
+
+    k2v rm fruit apple
+    follow lost-site
+    [ "$(k2v get fruit apple 2>&1)" != red ] || fail "a repeated restore has undone a deletion"
 }
 
 # From one node to three and back, with secrets of the operator's own.
