@@ -180,6 +180,24 @@ fn a_stream_follows_the_present_rate_of_its_key_and_loses_nothing() {
 }
 
 #[test]
+#[ignore = "slow: run `.ci/run`"]
+fn a_watch_does_not_fall_silent_during_a_debt() {
+    let node = Node::dev();
+    let tenants = Tenants::new(&node);
+    let ann = delegate(
+        &tenants.master,
+        &json!({ "prefix": ANN, "bytesPerSecond": 4000 }),
+    );
+    ann.put("u/ann/photos", "large", None, vec![1; 1_000_000])
+        .expect(204);
+
+    ann.watch(&[("partitions", r#"["u/ann/a"]"#)])
+        .until("ready");
+    // The debt has not ended meanwhile.
+    check_error(&ann.put(OWN, "refused", None, [0; 10_000]), 429, "SlowDown");
+}
+
+#[test]
 fn a_change_of_one_limit_keeps_the_others() {
     let node = Node::dev();
     let tenants = Tenants::new(&node);

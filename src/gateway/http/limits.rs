@@ -169,6 +169,13 @@ pub(crate) const THROTTLE_PAUSE_MIN: Duration = Duration::from_millis(100);
 /// A throttled stream looks at its rate and its permission at least so often.
 pub(crate) const THROTTLE_PAUSE_MAX: Duration = Duration::from_secs(1);
 
+/// After so long a wait, a stream sends a little in spite of its account's debt. Its client would
+/// otherwise take the connection for broken.
+pub(crate) const THROTTLED_SILENCE: Duration = Duration::from_secs(5);
+
+/// The most that it sends then. It must count as a small answer.
+pub(crate) const THROTTLED_TRICKLE_BYTES: u64 = 4 << 10;
+
 /// The most bytes that a stream with a rate sends at once.
 pub(crate) const THROTTLED_SLICE_BYTES_MAX: u64 = 16 << 10;
 

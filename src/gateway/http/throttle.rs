@@ -7,7 +7,8 @@ use super::body::UnreadBody;
 use super::error::ApiError;
 use super::grant::{Grant, Requester};
 use super::limits::{
-    THROTTLE_PAUSE_MAX, THROTTLE_PAUSE_MIN, THROTTLED_SLICE_BYTES_MAX, THROTTLED_SLICES_PER_S_MIN,
+    THROTTLE_PAUSE_MAX, THROTTLE_PAUSE_MIN, THROTTLED_SILENCE, THROTTLED_SLICE_BYTES_MAX,
+    THROTTLED_SLICES_PER_S_MIN, THROTTLED_TRICKLE_BYTES,
 };
 use crate::call::Call;
 use crate::rate::{Measure, RateExceeded, RateLimiter, Usage};
@@ -157,9 +158,17 @@ impl ThrottledStream {
             else {
                 return Ok(Some((std::mem::take(&mut self.unsent), self)));
             };
+
+            // A large debt lasts for minutes. The stream then trickles, as small answers do.
+            let is_overdue = waited >= THROTTLED_SILENCE;
+            let slice_bytes_max = if is_overdue {
+                THROTTLED_TRICKLE_BYTES
+            } else {
+                THROTTLED_SLICE_BYTES_MAX
+            };
             let bytes = rate
                 .div_ceil(THROTTLED_SLICES_PER_S_MIN)
-                .min(THROTTLED_SLICE_BYTES_MAX)
+                .min(slice_bytes_max)
                 .min(self.unsent.len() as u64);
             // The account's requests go first, but not for ever.
             let headroom = if waited < THROTTLE_PAUSE_MAX {
@@ -167,7 +176,7 @@ impl ThrottledStream {
             } else {
                 0
             };
-            let usage = if self.is_small {
+            let usage = if self.is_small || is_overdue {
                 Usage::Response(bytes)
             } else {
                 Usage::Slice { bytes, headroom }
