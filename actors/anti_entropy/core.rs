@@ -875,7 +875,7 @@ impl AntiEntropyCore {
         self.progress.bytes += bytes;
         match self.rounds.asks.remove(&ask) {
             Some(RequestPurpose::Compare(sent)) => {
-                self.compared_with(now_ms, sent, answer, replica, effects)
+                self.compared_with(now_ms, sent, answer, replica, effects);
             }
             Some(RequestPurpose::Round(pair)) => {
                 self.throttle.spend(now_ms, bytes);
@@ -927,7 +927,7 @@ impl AntiEntropyCore {
         match outcome {
             MergeOutcome::Stored if is_page => self.ask_after_pages(now_ms, pair, effects),
             MergeOutcome::Stored => {
-                self.step_round(now_ms, pair, RoundInput::Merged, replica, effects)
+                self.step_round(now_ms, pair, RoundInput::Merged, replica, effects);
             }
             MergeOutcome::DiskFull => {
                 self.rounds.running.remove(&pair);
@@ -974,7 +974,7 @@ impl AntiEntropyCore {
                 self.ask(now_ms, pair, question, effects);
             }
             RoundOutput::Ask(question) => {
-                running.waiting = RoundWait::Throttled(Box::new(question))
+                running.waiting = RoundWait::Throttled(Box::new(question));
             }
             RoundOutput::Pause => {
                 let until_ms = now_ms.saturating_add(self.limits.recheck_ms);

@@ -1,4 +1,4 @@
-//! The only place that reads clocks. Cores take the time as an argument.
+//! Reads this machine's clocks for the engine. Cores take the time as an argument.
 
 use crate::limits::{CLOCK_JUMP_MS_MIN, WALL_MS_MAX};
 use crate::process;

@@ -29,9 +29,9 @@ pub async fn repeat(mut pass: impl AsyncFnMut() -> Option<Duration>) {
     while let Some(pause) = pass().await {
         // The timer would round a pause of zero up to its next millisecond.
         if pause.is_zero() {
-            yield_now().await
+            yield_now().await;
         } else {
-            sleep(pause).await
+            sleep(pause).await;
         }
     }
 }

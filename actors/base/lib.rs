@@ -4,9 +4,9 @@
 //! |---|---|
 //! | [`ids`] | a type for every key and id |
 //! | [`account`] | who causes a piece of work |
-//! | [`limits`] | every bound of the engine, with its reason |
+//! | [`limits`] | most bounds of the engine, each with its reason |
 //! | [`mod@format`] | the version of all stored and sent formats |
-//! | [`clock`] | the only reader of this machine's clocks |
+//! | [`clock`] | this machine's clocks |
 //! | [`cluster_time`] | the time that the nodes agree on, by which values expire |
 //! | [`mutation`](mod@mutation), [`coverage`] | known bugs that tests switch on, and rare situations that they must reach |
 //! | [`request_context`] | the request that a task works for: its id, its account and its waits |

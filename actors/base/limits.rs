@@ -1,5 +1,4 @@
-//! Every limit of the system in one place, with its reason and with what a caller sees at the
-//! limit.
+//! Most limits of the engine, each with its reason and with what a caller sees at the limit.
 //!
 //! A time that waits for a peer or a disk follows a measurement, or says why it is a constant. A
 //! constant must hold on a *slow cluster*: round trips of 110 ms, uplinks of 2 Mbit/s, and flushes

@@ -182,7 +182,7 @@ impl ControlCore {
                 self.carry_out(action);
             }
             Event::Synced { version, shards } => {
-                self.queue_own(OwnUpdate::Synced { version, shards })
+                self.queue_own(OwnUpdate::Synced { version, shards });
             }
         }
     }
@@ -272,11 +272,11 @@ impl ControlCore {
             match action {
                 Action::Send(to, message) => self.send(to, message),
                 Action::Answer(request, result) => {
-                    self.effects.push(Effect::Answer { request, result })
+                    self.effects.push(Effect::Answer { request, result });
                 }
                 Action::Exchange(peer) => self.summarise_paced(peer),
                 Action::Submit(command) => {
-                    _ = self.proposals.submit(None, *command, self.uptime_ms)
+                    _ = self.proposals.submit(None, *command, self.uptime_ms);
                 }
                 Action::Queue(job) => self.queue.push(job),
                 Action::Run(job) => self.run(job),
@@ -346,7 +346,7 @@ impl ControlCore {
     fn run(&mut self, job: Job) {
         match job {
             Job::MergeRows { senders, state, .. } => {
-                self.merge(&state, AfterPersist::Compare(senders))
+                self.merge(&state, AfterPersist::Compare(senders));
             }
             Job::Stage { delta, request } => self.merge(&delta, AfterPersist::Answer { request }),
             Job::ApplyDecree { decree, sender } => self.apply_decree(decree, sender),
@@ -687,7 +687,7 @@ impl ControlCore {
             }
             ControlMessage::Buckets { .. } => {}
             ControlMessage::Wanted { buckets, asked_ms } => {
-                self.send_buckets(from, &buckets, asked_ms)
+                self.send_buckets(from, &buckets, asked_ms);
             }
             ControlMessage::Decree(request) if request.requested_number().is_some() => {
                 self.queue
@@ -697,7 +697,7 @@ impl ControlCore {
             ControlMessage::LayoutWanted { after } => self.send_layout(from, after),
             ControlMessage::StoreRaised { version } => self.upgrade.record_raised(from, version),
             ControlMessage::Absent { version, nodes } => {
-                self.absences.record_report(from, version, nodes)
+                self.absences.record_report(from, version, nodes);
             }
         }
     }

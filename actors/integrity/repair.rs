@@ -134,7 +134,7 @@ impl Repairs {
                 ));
             }
             RepairCommand::Start => {
-                *progress = RepairProgress::new(kind, RepairState::Running, progress.run)
+                *progress = RepairProgress::new(kind, RepairState::Running, progress.run);
             }
             _ if is_other => return Err(format!("no {kind} is under way")),
             RepairCommand::Pause => progress.state = RepairState::Paused,

@@ -599,7 +599,7 @@ async fn signal(router: &Router, to: NodeId, poll: u64, item: Option<&ItemKey>) 
             Message::Signal { poll, hash }.encode().into(),
         ) {
             Err(NotSent::QueueFull) => {
-                tokio::time::sleep(Duration::from_millis(SIGNAL_RETRY_MS)).await
+                tokio::time::sleep(Duration::from_millis(SIGNAL_RETRY_MS)).await;
             }
             Ok(()) | Err(NotSent::NoLink | NotSent::TooLong | NotSent::Stopping) => return,
         }

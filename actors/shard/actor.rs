@@ -443,7 +443,7 @@ impl ShardActor {
                 send(answer, changes);
             }
             ShardRequest::VerifyRows(_, answer) | ShardRequest::RepairRows(answer) => {
-                send(answer, ())
+                send(answer, ());
             }
         }
     }

@@ -102,7 +102,7 @@ impl Completeness {
                 self.lose(ShardState::Recovering);
             }
             Transition::CaughtUp(losses) if losses == self.status.losses => {
-                self.set(ShardState::Live)
+                self.set(ShardState::Live);
             }
             Transition::LossAccepted if self.status.is_recovering() => self.set(ShardState::Live),
             Transition::DataLost | Transition::CaughtUp(_) | Transition::LossAccepted => {}

@@ -174,7 +174,7 @@ impl RowChecker {
         let outcome = self.readers.run(work).await.and_then(|outcome| outcome);
         outcome
             .inspect_err(|error| {
-                log::error!("shard {shard} cannot be checked for missing rows: {error}")
+                log::error!("shard {shard} cannot be checked for missing rows: {error}");
             })
             .ok()
     }

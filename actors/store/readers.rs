@@ -121,7 +121,7 @@ impl Readers {
         let store = Arc::clone(store);
         // The real read reports the error.
         Fetch(Some(self.queue(owner, move || {
-            store.snapshot().iter().for_each(&read)
+            store.snapshot().iter().for_each(&read);
         })))
     }
 
@@ -351,7 +351,7 @@ mod tests {
         let queue = |key: u8| {
             let note = note.clone();
             readers.queue(Some(Account::of_key([key; 12])), move || {
-                note.send(key).unwrap()
+                note.send(key).unwrap();
             })
         };
         let jobs = [1, 1, 1, 1, 2].map(queue);

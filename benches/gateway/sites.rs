@@ -292,7 +292,7 @@ fn time_k2v(call: Call, clients: &[Client], site: usize) -> Duration {
             assert_eq!(
                 client.list(&json!({ "partitionKey": "range" })).len(),
                 RANGE_ITEMS
-            )
+            );
         }),
         Call::Index => timed(|| client.index(&[]).expect(200)),
         Call::ReadBatch => {
@@ -330,7 +330,7 @@ fn time_k2v(call: Call, clients: &[Client], site: usize) -> Duration {
                 assert!(
                     post("queue", "take", body).json()["items"][0].is_object(),
                     "no job is due"
-                )
+                );
             })
         }
     }
@@ -401,7 +401,7 @@ fn time_etcd(call: Call, member: SocketAddr, far: SocketAddr) -> Option<Duration
                     assert!(
                         lines.any(|line| line.contains("\"events\"")),
                         "the watch has ended"
-                    )
+                    );
                 },
             ));
         }

@@ -87,9 +87,9 @@ pub fn prune<'a>(
                 if is_of_old || !needed.includes(name, cutoff) {
                     pruned.deleted_bytes += bytes;
                     if let Name::Receipt(_) = name {
-                        receipts.push(name)
+                        receipts.push(name);
                     } else {
-                        unneeded.push(name)
+                        unneeded.push(name);
                     }
                 }
             }

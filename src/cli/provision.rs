@@ -207,7 +207,7 @@ fn warn_of_changes(control: &Control, defaults: &Defaults) {
     }
     match snapshot.key_by_id(id) {
         None => {
-            log::warn!("the default key {id} was deleted and is not made again: give another id")
+            log::warn!("the default key {id} was deleted and is not made again: give another id");
         }
         Some(key) if key.is_expired(troupe_base::cluster_time::cluster_now().0) => {
             log::warn!("the default key {id} has expired: `troupe key set {id} --never-expires`");

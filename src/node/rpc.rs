@@ -379,7 +379,7 @@ impl PeersFile {
         let saved = saved.unwrap_or_else(|error| Err(std::io::Error::other(error)));
         saved
             .inspect_err(|error| {
-                log::warn!("the addresses of other nodes cannot be saved: {error}")
+                log::warn!("the addresses of other nodes cannot be saved: {error}");
             })
             .is_ok()
     }

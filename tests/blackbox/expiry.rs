@@ -270,10 +270,10 @@ fn a_write_without_a_token_supersedes_what_has_expired() {
         assert_eq!(get(&client, &pk, sk).json(), json!([base64("new")]), "{sk}");
     };
     check("plain", &|sk| {
-        _ = client.put(&pk, sk, None, "new").expect(204)
+        _ = client.put(&pk, sk, None, "new").expect(204);
     });
     check("batch", &|sk| {
-        _ = client.insert_batch(&json!([entry(sk)])).expect(204)
+        _ = client.insert_batch(&json!([entry(sk)])).expect(204);
     });
     check("conditional", &|sk| {
         let request = client.request("PUT", Some(&pk), &[("sort_key", sk)]);

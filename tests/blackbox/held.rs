@@ -112,7 +112,7 @@ fn unread_responses_stay_within_their_budget_and_others_are_served() {
     std::thread::scope(|scope| {
         for mut reader in (0..6).map(|_| Connection::sending(client.addr, &get)) {
             scope.spawn(move || {
-                assert_eq!(reader.receive().unwrap().expect(200).body.len(), 32 * MIB)
+                assert_eq!(reader.receive().unwrap().expect(200).body.len(), 32 * MIB);
             });
         }
     });
@@ -257,7 +257,7 @@ fn a_value_that_wakes_hundreds_of_polls_is_held_for_a_few_at_a_time() {
         std::thread::scope(|scope| {
             for mut poll in polls {
                 scope.spawn(move || {
-                    assert_eq!(poll.receive().unwrap().expect(200).body.len(), VALUE_BYTES)
+                    assert_eq!(poll.receive().unwrap().expect(200).body.len(), VALUE_BYTES);
                 });
             }
         });

@@ -342,7 +342,7 @@ fn a_full_user_alone_is_refused_in_every_kind_of_write_and_can_still_delete() {
     (0..4).for_each(|_| {
         _ = lowered
             .delete("u/eve/x", "a", Some(&item.token))
-            .expect(204)
+            .expect(204);
     });
     eve.put("u/eve/y", "b", None, [0; 1000]).expect(204);
 

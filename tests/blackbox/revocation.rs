@@ -180,7 +180,7 @@ fn an_upload_into_a_bucket_that_was_deleted_meanwhile_is_refused() {
             node.admin()
                 .post("/v2/DeleteBucket", &[("id", &bucket)], &json!(null))
                 .expect(200),
-        )
+        );
     };
     check_error(&upload(node.addr, request, delete), 404, "NoSuchBucket");
 }
@@ -240,7 +240,7 @@ fn an_admin_call_whose_token_was_deleted_meanwhile_does_nothing() {
                 admin
                     .post("/v2/DeleteAdminToken", &[("id", id)], &json!(null))
                     .expect(200),
-            )
+            );
         };
         upload(node.admin_addr(), request.with_body("{}"), delete).expect(403);
     }

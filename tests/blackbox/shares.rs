@@ -48,7 +48,7 @@ fn newcomers_during<T>(
                 .call(request)
                 .unwrap()
                 .expect(200),
-        )
+        );
     };
     let held = bystander::calling_during(name, call, attack);
     call();

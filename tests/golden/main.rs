@@ -1,6 +1,6 @@
 //! This build reads what each release wrote, and has the names that each release had.
 //!
-//! Each version has a folder here. `CONTRIBUTING.md` has the command that writes it.
+//! Each version has a folder here. `tests/golden/README.md` has the command that writes it.
 //!
 //! | file | content | module |
 //! |---|---|---|
@@ -111,7 +111,7 @@ fn every_version_in_the_changelog_has_golden_files() {
     for (version, _) in listed {
         assert!(
             folders.iter().any(|folder| folder.ends_with(&version)),
-            "{version}: see CONTRIBUTING.md"
+            "{version}: see tests/golden/README.md"
         );
     }
 }

@@ -217,7 +217,7 @@ fn every_variant_of_every_message_is_recorded() {
     for sample in samples() {
         assert!(
             recorded.contains(&sample),
-            "{sample} is new, and older nodes cannot read it: see \"Golden files\" in CONTRIBUTING.md"
+            "{sample} is new, and older nodes cannot read it: see \"Golden files\" in tests/golden/README.md"
         );
     }
 }

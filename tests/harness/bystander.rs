@@ -23,7 +23,7 @@ pub fn during<T>(name: &str, tenant: &Client, attack: impl FnOnce() -> T) -> T {
             0 => {
                 _ = tenant
                     .put(&partition, &sort_key, None, &sort_key)
-                    .expect(204)
+                    .expect(204);
             }
             _ => assert!(tenant.read(&partition, &sort_key).holds(&[Some(&sort_key)])),
         }

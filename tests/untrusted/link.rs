@@ -18,7 +18,7 @@ pub(crate) fn feed_peer_bytes(mut bytes: &[u8]) {
     (0..3).for_each(|recipient| {
         _ = connection
             .pending()
-            .ask(now, now + Duration::from_secs(1), recipient)
+            .ask(now, now + Duration::from_secs(1), recipient);
     });
     while let Ok(read) = frame::read(bytes) {
         let taken_bytes = match read {

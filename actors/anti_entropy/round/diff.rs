@@ -45,10 +45,10 @@ pub(super) fn differing(
         };
         match part.rows {
             ListedRows::Items(rows) => {
-                compare_items(replica, shard, &covered, &rows, limits, &mut found)?
+                compare_items(replica, shard, &covered, &rows, limits, &mut found)?;
             }
             ListedRows::Runs(runs) => {
-                compare_runs(replica, shard, &covered, &runs, limits, &mut found)?
+                compare_runs(replica, shard, &covered, &runs, limits, &mut found)?;
             }
         }
         if let Some(through) = part.through {

@@ -411,7 +411,7 @@ mod tests {
         assert_eq!(queue.len_of(user(0)), 0, "{served:?}");
         let mut queue = FairQueue::<()>::default();
         (0..=u8::MAX).for_each(|key| {
-            (0..2).for_each(|n| queue.charge(Some(Account::of_key([key; 12])), 1 + n * 999))
+            (0..2).for_each(|n| queue.charge(Some(Account::of_key([key; 12])), 1 + n * 999));
         });
         assert!(queue.0.branches.len() <= IDLE_DEBTORS_MAX);
     }

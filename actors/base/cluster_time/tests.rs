@@ -393,7 +393,7 @@ fn the_transit_of_reports_shortens_no_time_to_live() {
     for (own, transit_ms, latest) in [(0, 0, 0), (0, 300, 150), (-DAY, 300, 150)] {
         let mut core = node(own, &[None, None]);
         (0..2).for_each(|number| {
-            core.report(reading(150, own), peer(number), trusted(0, 0), transit_ms)
+            core.report(reading(150, own), peer(number), trusted(0, 0), transit_ms);
         });
         assert_eq!(errors(&core, reading(150, own))[..2], [-150, latest]);
     }

@@ -536,7 +536,7 @@ impl Cluster {
                     peer: node,
                     is_up: false,
                 },
-            )
+            );
         });
         self.messages
             .retain(|(from, to, _)| *from != node && *to != node);

@@ -79,7 +79,7 @@ fn a_bucket_that_is_about_to_be_deleted() {
         with(|d| {
             _ = d
                 .closing
-                .insert(BUCKET, Latest::new(AT, crate::Closing::Closed))
+                .insert(BUCKET, Latest::new(AT, crate::Closing::Closed));
         }),
         "0f B",
         "01 S 01",
@@ -182,7 +182,7 @@ fn a_permission() {
         with(|d| {
             _ = d
                 .permissions
-                .insert((KEY, BUCKET), PermissionState { read, write, owner })
+                .insert((KEY, BUCKET), PermissionState { read, write, owner });
         })
     };
     let prefix = || troupe_base::ids::PartitionKey::new("u/").unwrap();
@@ -215,7 +215,7 @@ fn an_admin_token() {
         with(|d| {
             _ = d
                 .admin_tokens
-                .insert(AdminTokenId([5; 12]), Lifetime::Live(token))
+                .insert(AdminTokenId([5; 12]), Lifetime::Live(token));
         }),
         &format!("07 {}", "05".repeat(12)),
         &format!(

@@ -80,7 +80,7 @@ impl Cluster {
                     peer: node,
                     is_up: false,
                 },
-            )
+            );
         });
     }
 

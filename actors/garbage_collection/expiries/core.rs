@@ -80,7 +80,7 @@ impl ExpiryPass {
             Some([&partition.bucket.0, partition.key.as_str().as_bytes()].concat())
         };
         self.step(snapshot, |rows| {
-            keep_outliers(rows, |key| name(key).unwrap_or_default())
+            keep_outliers(rows, |key| name(key).unwrap_or_default());
         })
     }
 

@@ -61,7 +61,7 @@ pub fn start(
     };
     follow_clocks();
     arbiter.spawn(job::every(Duration::from_secs(1), async move || {
-        follow_clocks()
+        follow_clocks();
     }));
     let progress = Progress::default();
     arbiter.spawn(run(shards, progress.clone()));

@@ -55,7 +55,7 @@ pub fn start(parts: CollectorParts, arbiter: &ArbiterHandle) -> Progress<Collect
         .map(|_| TombstoneAges::default())
         .collect();
     arbiter.spawn(job::every(interval, async move || {
-        pass(&parts, &mut ages, &reported).await
+        pass(&parts, &mut ages, &reported).await;
     }));
     progress
 }

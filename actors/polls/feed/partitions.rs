@@ -452,7 +452,7 @@ impl Feed for PartitionsFeed {
             };
             match done {
                 Err(ReadError::Poll(PollError::MarkerLost)) => {
-                    self.reset(Some(at), ResetReason::Lost, emit)
+                    self.reset(Some(at), ResetReason::Lost, emit);
                 }
                 Err(ReadError::Poll(PollError::MarkerExpired)) if self.prunes => {
                     self.partitions[at].position.stage = Stage::Pruning(None);

@@ -639,6 +639,6 @@ fn add<'n>(
         repairs
             .entry(*node)
             .or_default()
-            .push((key.clone(), item.clone()))
+            .push((key.clone(), item.clone()));
     });
 }

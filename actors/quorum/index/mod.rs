@@ -140,7 +140,7 @@ impl IndexPages {
                     }
                     match read.proceed() {
                         IndexStep::Ask(asks) => {
-                            Box::pin(ask_all(router, *bucket, read, asks)).await
+                            Box::pin(ask_all(router, *bucket, read, asks)).await;
                         }
                         IndexStep::Count(key, nodes) => {
                             match Box::pin(recount(router, *bucket, &key, &nodes)).await {

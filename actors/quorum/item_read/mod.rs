@@ -116,7 +116,7 @@ async fn read_quorum(
                     pending.push(Box::pin(local_state(router, key, bytes_max)));
                 }
                 Effect::AskHash(node) if node == own => {
-                    pending.push(Box::pin(local_hash(router, key)))
+                    pending.push(Box::pin(local_hash(router, key)));
                 }
                 Effect::AskState(node) => {
                     let vote = remote_state(router, node, key, bytes_max);

@@ -169,7 +169,7 @@ pub async fn read_side_by_side<T: Send>(
             let mut items: Vec<Vec<T>> = numbers.iter().map(|_| Vec::new()).collect();
             let mut own = PageBudget::new(limits);
             let emit = &mut |at: usize, key: &str, item: &Item<'_>| {
-                items[at].push(render(numbers[at], key, item))
+                items[at].push(render(numbers[at], key, item));
             };
             let ends = read_once(
                 router,

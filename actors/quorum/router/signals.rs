@@ -135,7 +135,7 @@ impl RemoteSubscriptions {
         for effect in effects {
             match effect {
                 Effect::Subscribed(waiter) => {
-                    self.update(waiter, |flags| flags.is_subscribed = true)
+                    self.update(waiter, |flags| flags.is_subscribed = true);
                 }
                 Effect::Wake(waiter, hash) => {
                     self.update(waiter, |flags| {

@@ -397,7 +397,7 @@ fn run(
                     pending.push(Event::Failed(node));
                 }
                 Effect::AskState(node) => {
-                    pending.push(Event::State(node, replica(&node).state(key)))
+                    pending.push(Event::State(node, replica(&node).state(key)));
                 }
                 Effect::AskHash(node) => {
                     pending.push(Event::Hash(

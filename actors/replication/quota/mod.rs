@@ -101,7 +101,7 @@ impl QuotaScopes {
                 Recount::NotYet => {}
                 Recount::InBackground => scope.count_in_background(router),
                 Recount::BeforeTheWrite => {
-                    scope.count_after(router, usage[at].counts_begun()).await
+                    scope.count_after(router, usage[at].counts_begun()).await;
                 }
             }
         }

@@ -378,7 +378,7 @@ fn a_flooded_shard_yields_to_shards_that_another_thread_has_woken_and_they_share
         let send_others = || {
             others
                 .iter()
-                .for_each(|write| drop(enqueue(&shards, write.clone())))
+                .for_each(|write| drop(enqueue(&shards, write.clone())));
         };
         std::thread::scope(|scope| drop(scope.spawn(send_others)));
         while batches.recv().await.unwrap().owner == flooded {}

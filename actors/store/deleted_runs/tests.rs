@@ -63,15 +63,15 @@ impl RowView for Counted<MemorySnapshot> {
             work.update(|work| TreeWork {
                 searches: work.searches + 1,
                 ..work
-            })
+            });
         });
         let count = |_: &_| {
             TREE_WORK.with(|work| {
                 work.update(|work| TreeWork {
                     rows: work.rows + 1,
                     ..work
-                })
-            })
+                });
+            });
         };
         Ok(Box::new(
             self.0.range(keyspace, bounds, descending)?.inspect(count),

@@ -493,9 +493,9 @@ mod tests {
             let mut copied = Vec::new();
             for (number, write) in (1..).zip(items(8_000, each_partition)) {
                 if number % written_every == 0 {
-                    written.push(write)
+                    written.push(write);
                 } else {
-                    copied.push(write)
+                    copied.push(write);
                 }
             }
             let shards: Vec<_> = copied.chunks(500).collect();

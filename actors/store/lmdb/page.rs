@@ -93,9 +93,9 @@ impl Page {
         while high - low > 1 {
             let middle = low.midpoint(high);
             if self.key(middle) <= key {
-                low = middle
+                low = middle;
             } else {
-                high = middle
+                high = middle;
             }
         }
         low

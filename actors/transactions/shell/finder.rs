@@ -254,7 +254,7 @@ impl LeaderFinder {
                         node,
                         leader_health,
                         valid_until,
-                    })
+                    });
                 }
                 None => *found = found.filter(|relay| relay.node != node),
             }

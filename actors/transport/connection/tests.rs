@@ -503,7 +503,7 @@ fn a_bulk_link_pings_as_soon_as_it_sends_serves_or_receives() {
             _ = linked
                 .connection
                 .pending()
-                .ask(linked.now, linked.now, "asker")
+                .ask(linked.now, linked.now, "asker");
         },
         |linked| _ = linked.request(3, b""),
         |linked| _ = linked.receive(Head::Piece { is_last: false }, b"long"),

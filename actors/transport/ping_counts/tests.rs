@@ -48,7 +48,7 @@ fn simulate(seed: u64) -> Result<(), String> {
                 snapshot = Some(Process {
                     is_linked: [false; 2],
                     ..node.clone()
-                })
+                });
             }
             3 if snapshot.is_some() => {
                 node = snapshot.take().unwrap();

@@ -306,7 +306,7 @@ impl Call {
             Some(fields) => {
                 copy.body = [format!(r#"{{"id":"{id}","#).as_bytes(), fields]
                     .concat()
-                    .into()
+                    .into();
             }
             None => copy.query = format!("id={id}&{}", self.query),
         }

@@ -88,7 +88,7 @@ impl Reporter {
 impl Default for Reporter {
     fn default() -> Self {
         Self(Arc::new(|error| {
-            log::warn!("going on after an error: {error}")
+            log::warn!("going on after an error: {error}");
         }))
     }
 }

@@ -164,7 +164,7 @@ impl<'r> Visit<'r> {
             .sessions
             .tickets
             .with(self.secret, lease_now(), |_, session| {
-                session.notice = Some(notice)
+                session.notice = Some(notice);
             });
     }
 

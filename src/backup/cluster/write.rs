@@ -86,7 +86,7 @@ pub(super) async fn store(replicas: &Replicas, writes: Vec<ItemWrite>) -> Result
         by_shard
             .entry(write.partition.shard())
             .or_default()
-            .push(write)
+            .push(write);
     });
     let parts = by_shard.into_iter().map(|(shard, writes)| BatchPart {
         shard,

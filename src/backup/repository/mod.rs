@@ -344,7 +344,7 @@ impl Repository {
                 let path = format!("{folder}/{name}");
                 match object {
                     Some((bytes, _)) => {
-                        objects.extend(Name::parse(&path).map(|name| Ok((name, bytes))))
+                        objects.extend(Name::parse(&path).map(|name| Ok((name, bytes))));
                     }
                     None => folders.push(path),
                 }

@@ -68,7 +68,7 @@ async fn verify_names_each_damaged_or_missing_object_and_every_backup_that_canno
                     .store
                     .put(path, intact.slice(1..).into())
                     .await
-                    .unwrap()
+                    .unwrap();
             }
             false => world.store.delete(path).await.unwrap(),
         }

@@ -71,7 +71,7 @@ pub(crate) fn start() {
     .is_ok()
     {
         actix_rt::spawn(troupe_base::job::every(WINDOW, async || {
-            log::logger().flush()
+            log::logger().flush();
         }));
     }
     if !["", "text", "json"].contains(&format.as_str()) {

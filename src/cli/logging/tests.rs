@@ -143,7 +143,7 @@ fn an_output_that_hangs_holds_up_no_writer_and_later_gets_the_lines_that_were_no
     (0..LINES).for_each(|number| {
         writer
             .write_all(format!("{number:0999}\n").as_bytes())
-            .unwrap()
+            .unwrap();
     });
     drop(writer);
     let mut text = String::new();

@@ -176,7 +176,7 @@ impl<'a> GarageFollower<'a> {
             Subject::Bucket(id) => {
                 _ = part
                     .grants
-                    .insert(id.clone(), self.garage.grants(&id).await?)
+                    .insert(id.clone(), self.garage.grants(&id).await?);
             }
         }
         Ok(part)

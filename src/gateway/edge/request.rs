@@ -64,7 +64,7 @@ impl ProgressReporter {
 
     fn advance(&self, bytes: usize) {
         self.link.report(self.number, |progress| {
-            progress.advance(bytes, Instant::now())
+            progress.advance(bytes, Instant::now());
         });
     }
 }

@@ -96,7 +96,7 @@ impl Certificate {
     pub(super) fn accept(&self, io: TcpStream) -> Accept<TcpStream> {
         let acceptor = TlsAcceptor::from(self.config.load_full());
         let limit = |session: &mut rustls::ServerConnection| {
-            session.set_buffer_limit(Some(TLS_WRITE_BYTES_MAX))
+            session.set_buffer_limit(Some(TLS_WRITE_BYTES_MAX));
         };
         acceptor.accept_with(io, limit)
     }

@@ -236,7 +236,7 @@ mod tests {
                 BucketId([2; 32]),
                 None,
                 Access::Read,
-            )
+            );
         };
         read();
         let first = top.begin().unwrap();

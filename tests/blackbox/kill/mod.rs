@@ -91,7 +91,7 @@ fn check_promises(rounds: usize, end: impl Fn(Node) -> Home) {
                 let client = client.clone();
                 let acknowledged = acknowledged.clone();
                 scope.spawn(move || {
-                    ledger.write_until_the_node_dies(&client, || _ = acknowledged.send(()))
+                    ledger.write_until_the_node_dies(&client, || _ = acknowledged.send(()));
                 });
             }
             drop(acknowledged);

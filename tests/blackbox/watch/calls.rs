@@ -239,7 +239,7 @@ fn a_watch_in_a_body_lists_the_longest_keys_and_resumes() {
 fn a_watch_with_wrong_parameters_is_refused_before_it_begins() {
     let client = shared_node().client();
     let check = |query: &[(&str, &str)], code| {
-        _ = check_error(&client.call(client.watch_request(query)), 400, code)
+        _ = check_error(&client.call(client.watch_request(query)), 400, code);
     };
     let many = json!((0..65).map(|number| number.to_string()).collect::<Vec<_>>()).to_string();
     for list in ["", "a", "[]", "[1]", r#"[""]"#, &many] {

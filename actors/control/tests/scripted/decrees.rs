@@ -252,7 +252,7 @@ fn messages_beyond_the_inbox_and_digests_of_a_wrong_length_are_dropped() {
         _ = voter.step(Event::Received {
             from: node(1),
             envelope: envelope.clone(),
-        })
+        });
     });
     assert_eq!(voter.release_disk().told("Held").len(), CONTROL_INBOX_MAX);
 }

@@ -174,7 +174,7 @@ impl Voter {
             _ = voter.step(Event::Link {
                 peer: node(peer),
                 is_up: true,
-            })
+            });
         });
         voter
     }
@@ -197,7 +197,7 @@ impl Voter {
             for effect in self.core.step(NOW, event) {
                 match &effect {
                     Effect::Persist { rows, .. } => {
-                        assert_eq!(self.writing.replace(rows.clone()), None)
+                        assert_eq!(self.writing.replace(rows.clone()), None);
                     }
                     Effect::Report(status) => self.status = Some(status.clone()),
                     Effect::Publish(_) | Effect::Answer { .. } | Effect::Send { .. } => {}

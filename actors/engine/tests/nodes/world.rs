@@ -221,7 +221,7 @@ impl World {
                 });
             }
             Event::OneWayCut | Event::LinkDropout | Event::NodeDropout => {
-                self.set_routes(number, episode, Route::Cut)
+                self.set_routes(number, episode, Route::Cut);
             }
             Event::Congestion => self.set_routes(number, episode, Route::Congested),
             Event::WrongMtu => self.set_routes(number, episode, Route::Narrow),
@@ -240,7 +240,7 @@ impl World {
             let machine = &mut self.machines[number];
             match episode.event {
                 Crash | Restart | PowerCut | Night | LostDisk | OlderDisk | MovedFolder => {
-                    machine.start()
+                    machine.start();
                 }
                 TornWrite => {
                     machine.cut_power();
@@ -253,7 +253,7 @@ impl World {
                     machine.enter(async |node| node.slow_disk.set_flush(self.run.plan.flush));
                 }
                 OneWayCut | LinkDropout | NodeDropout | Congestion | WrongMtu => {
-                    self.set_routes(number, episode, Route::Sound)
+                    self.set_routes(number, episode, Route::Sound);
                 }
                 ClockForward | ClockBack | LayoutChange => {}
             }

@@ -250,7 +250,7 @@ fn a_replica_that_falls_silent_after_its_promise_is_not_waited_for() {
         peers.iter().for_each(|peer| {
             cluster
                 .network
-                .delay(peer.id, leader_id, Duration::from_millis(3))
+                .delay(peer.id, leader_id, Duration::from_millis(3));
         });
         let silence = async {
             loop {

@@ -279,7 +279,7 @@ async fn read_all(mut changes: RangeChanges) -> (Vec<(String, Vec<String>)>, See
     let mut marker = None;
     let mut emit = |change: RangeChange<'_>| match change {
         RangeChange::Marker(next) => {
-            assert_eq!(marker.replace(next.clone()), None, "a second marker")
+            assert_eq!(marker.replace(next.clone()), None, "a second marker");
         }
         RangeChange::Item(key, item) => items.push((key.to_owned(), texts(item))),
     };

@@ -488,7 +488,7 @@ impl World {
         for effect in core.step(store, event) {
             match effect {
                 Effect::Send { to, message } => {
-                    self.send(node, index(to), Envelope::CommitReport(message))
+                    self.send(node, index(to), Envelope::CommitReport(message));
                 }
                 Effect::Save(state) => self.send(node, node, Envelope::Saved(state)),
                 Effect::VoidAcks(peer) => {

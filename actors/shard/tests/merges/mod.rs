@@ -124,7 +124,7 @@ impl Replica {
                     }
                     Write::PutShardMeta { meta, .. } => self.meta = Some(meta),
                     Write::PutRegister { register, .. } => {
-                        self.register = Register::decode(&register)
+                        self.register = Register::decode(&register);
                     }
                     Write::Outcomes { .. }
                     | Write::PutControl { .. }

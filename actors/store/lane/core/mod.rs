@@ -333,9 +333,9 @@ impl<B> BatchQueue<B> {
         let mut rest = VecDeque::with_capacity(self.0.len() - chosen.len());
         for (at, batch) in std::mem::take(&mut self.0).into_iter().enumerate() {
             if chosen.contains(&at) {
-                group.push(batch)
+                group.push(batch);
             } else {
-                rest.push_back(batch)
+                rest.push_back(batch);
             }
         }
         self.0 = rest;

@@ -233,7 +233,7 @@ fn probes_of_a_cold_store_leave_most_reads_to_the_readers_and_still_find_a_hot_r
                 .row(Keyspace::Items, &key(row))
                 .unwrap()
                 .unwrap(),
-        )
+        );
     };
     // These bring the branches into memory.
     (0..ROWS).step_by(60).for_each(read);

@@ -166,7 +166,7 @@ impl Export {
                 .await?;
             if of_partition == 0 && last.as_ref().is_none_or(|line| line.pk != *pk) {
                 bar.suspend(|| {
-                    terminal.remark(&format!("the partition {} holds nothing", key(pk)))
+                    terminal.remark(&format!("the partition {} holds nothing", key(pk)));
                 });
             }
             exported += of_partition;

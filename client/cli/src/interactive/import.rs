@@ -130,7 +130,7 @@ impl Run<'_> {
                 match parse(&text, number) {
                     Ok(line) => self.take(Numbered { number, line }).await?,
                     Err(failure) if self.import.skip_errors => {
-                        self.skip(number, &failure.to_string())?
+                        self.skip(number, &failure.to_string())?;
                     }
                     Err(failure) => {
                         // Import the buffered lines first.

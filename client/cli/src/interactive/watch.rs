@@ -61,7 +61,7 @@ impl Watch {
         let bucket = session.bucket()?;
         let terminal = session.terminal;
         let remark = move |error: &Error| {
-            terminal.remark(&format!("interrupted ({}); trying again", Sentence(error)))
+            terminal.remark(&format!("interrupted ({}); trying again", Sentence(error)));
         };
         let mut events = self.events(&bucket, remark).await;
         let mut event = "change";

@@ -158,7 +158,7 @@ impl K2vClient {
             // Nothing was sent, so this says nothing about the endpoint.
             Some(Error::InvalidArgument(_)) => {}
             Some(error) if error.is_endpoint_failure() => {
-                self.inner.endpoints.failed(&chosen, error)
+                self.inner.endpoints.failed(&chosen, error);
             }
             Some(_) | None => self.inner.endpoints.answered(&chosen),
         }

@@ -584,6 +584,10 @@ async fn a_poll_of_an_item_ends_at_most_one_round_trip_after_the_write_began() {
     for (poller, writer) in (0..3).flat_map(|poller| (0..3).map(move |writer| (poller, writer))) {
         let partition = format!("p{poller}{writer}");
         sites[writer].fill(&partition, 1, 0).await;
+        #[allow(
+            clippy::async_yields_async,
+            reason = "the answer is awaited after the admission"
+        )]
         let get = async |uri: &str| {
             sites[poller]
                 .admit_as(Method::GET, OWNER, uri, &Value::Null)

@@ -219,7 +219,7 @@ impl Cluster {
                         from: *to,
                         to: *from,
                         body,
-                    })
+                    });
                 });
             }
             Step::Crash { at } => self.crash(at),

@@ -109,7 +109,7 @@ pub(super) async fn write(client: &Client) -> Served {
     match &outcome {
         Ok(_) => acknowledge(run, key, number),
         Err(error) if error.is_certainly_not_stored() => {
-            run.oracles.items.borrow_mut().refuse(run, key, number)
+            run.oracles.items.borrow_mut().refuse(run, key, number);
         }
         Err(_) => {}
     }

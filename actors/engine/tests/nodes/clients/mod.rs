@@ -117,7 +117,7 @@ impl Client {
             match self.make(call).await {
                 Ok(()) => {}
                 Err(error) if must_succeed => {
-                    run.fail(Promise::CallsAreServed, format_args!("{call:?}: {error}"))
+                    run.fail(Promise::CallsAreServed, format_args!("{call:?}: {error}"));
                 }
                 Err(error) => run.note(format_args!("{call:?}: {error}")),
             }

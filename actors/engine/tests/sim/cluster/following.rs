@@ -116,7 +116,7 @@ impl Cluster {
             for poll in process.polls.values() {
                 match &poll.wants {
                     PollTarget::Item { at, token } => {
-                        followed::check_asleep(self, *at, &token.seen)?
+                        followed::check_asleep(self, *at, &token.seen)?;
                     }
                     PollTarget::Range {
                         partition, range, ..

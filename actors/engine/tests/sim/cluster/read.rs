@@ -155,7 +155,7 @@ impl Cluster {
         };
         match &event {
             Event::Failed(replica) | Event::Repaired(replica, false) => {
-                _ = reading.out.insert(*replica)
+                _ = reading.out.insert(*replica);
             }
             Event::Repaired(replica, true) => _ = reading.out.remove(replica),
             Event::State(..) | Event::Hash(..) | Event::Late => {}
@@ -173,10 +173,10 @@ impl Cluster {
         for effect in effects {
             match effect {
                 Effect::AskState(replica) => {
-                    self.read_asks(node, request, replica, ReadKind::State)?
+                    self.read_asks(node, request, replica, ReadKind::State)?;
                 }
                 Effect::AskHash(replica) => {
-                    self.read_asks(node, request, replica, ReadKind::Hash)?
+                    self.read_asks(node, request, replica, ReadKind::Hash)?;
                 }
                 Effect::Hedge => {
                     let delay_us = self.random.between(200, 50_000);

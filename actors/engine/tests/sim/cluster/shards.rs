@@ -377,7 +377,7 @@ impl Cluster {
                     self.inside(node, 1000 * PEER_TICK_MS, Inside::Tick(shard));
                 }
                 Effect::Answer { request, outcome } => {
-                    self.shard_answers(node, shard, request, outcome)?
+                    self.shard_answers(node, shard, request, outcome)?;
                 }
                 Effect::Wake { poll } => self.wakes(node, poll),
             }

@@ -268,7 +268,7 @@ impl Disk {
             }
             Fate::MachineRestored => found = copy,
             Fate::RowsLost => {
-                found.environment.tree = without_some_items(&found.environment.tree, which)
+                found.environment.tree = without_some_items(&found.environment.tree, which);
             }
             Fate::Vanished => found = self.nothing(fresh),
         }

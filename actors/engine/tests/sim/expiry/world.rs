@@ -510,7 +510,7 @@ impl World {
         let mut read = Item::empty();
         let budget = &mut PageBudget::new(PageLimits::default());
         reader.step(SourcePage { items, upto: None }, budget, &mut |_, item| {
-            read = item.clone().into_owned()
+            read = item.clone().into_owned();
         });
         read
     }

@@ -64,7 +64,7 @@ fn listed(
         };
         let answer = source_page(keys, ask);
         match reader.step(answer, &mut budget, &mut |key, _| {
-            returned.push(key.to_owned())
+            returned.push(key.to_owned());
         }) {
             ReadProgress::More => {}
             ReadProgress::End => return (returned, None),

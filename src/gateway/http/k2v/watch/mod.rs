@@ -215,7 +215,7 @@ impl PartitionEvents {
             Stage::Following => fields.push("f~".to_owned()),
             Stage::Unknown | Stage::Listing => fields.push("l~".to_owned()),
             Stage::Pruning(after) => {
-                fields.extend(["p".to_owned(), encode_sort_key(after.as_ref())])
+                fields.extend(["p".to_owned(), encode_sort_key(after.as_ref())]);
             }
         }
         if let Some((first, upto)) = &position.unfinished {

@@ -908,7 +908,7 @@ impl Cluster {
                 self.leader_steps(from, racer, leader::Event::Stored(phase, outcome));
             }
             Body::Settle { racer, .. } => {
-                self.leader_steps(from, racer, leader::Event::Settled(None))
+                self.leader_steps(from, racer, leader::Event::Settled(None));
             }
             Body::Merge { batch, .. } => {
                 self.acknowledgement(
