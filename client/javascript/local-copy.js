@@ -7,9 +7,12 @@
 // - Pull. Merge each change of the store into `mine`, and make it the base. If the store has gone back, forget all bases.
 // - Push. One batch writes the items that differ from their bases, and its id into the receipt, each on condition of its ETag.
 
-import { Conflict, DELETE, Denied, InvalidRequest, K2VError, PreconditionFailed, Unavailable, internal } from './troupe-k2v.js'
-
-const { Content, Partition, checkKey, checked, encodeValue, isTransient, randomName, write } = internal
+import { DELETE, checkKey, checked } from './src/arguments.js'
+import { randomName } from './src/encoding.js'
+import { Conflict, Denied, InvalidRequest, K2VError, PreconditionFailed, Unavailable, isTransient } from './src/errors.js'
+import { write } from './src/operations.js'
+import { Partition } from './src/partition.js'
+import { Content, encodeValue } from './src/values.js'
 
 // --- Limits. Times are in milliseconds.
 

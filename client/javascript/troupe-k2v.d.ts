@@ -1,16 +1,20 @@
-// Every method throws `InvalidRequest` for an option that it does not know, and for an argument of the wrong type. An
-// option that narrows a call (`prefix`, `start`, `end`, `token`, `etag`, `condition`, `min`, `max`, an expiry) may be left
-// out, but must not be `undefined` or `null`.
+// Every method throws `InvalidRequest` for an option that it does not know, and for an argument of
+// the wrong type. An option that narrows a call (`prefix`, `start`, `end`, `token`, `etag`,
+// `condition`, `min`, `max`, an expiry) may be left out, but must not be `undefined` or `null`.
 //
-// `timeout` and `deadline` are in milliseconds. All other times are in seconds, and may have a fraction.
+// Every duration is in seconds, and may have a fraction.
 
 /**
- * Bytes are stored as they are, a string as UTF-8, and anything else as JSON. What JSON would lose is refused at any depth:
- * `NaN`, `undefined` in an array, a function, nested bytes, and a `Set`, a `Map` or any other instance without `toJSON`.
+ * Bytes are stored as they are, a string as UTF-8, and anything else as JSON. What JSON would lose
+ * is refused at any depth: `NaN`, `undefined` in an array, a function, nested bytes, and a `Set`, a
+ * `Map` or any other instance without `toJSON`.
  */
 export type Value = ArrayBuffer | ArrayBufferView | string | number | boolean | object
 
-/** Deletes the item: as the result of the function of `update` or `resolve`, and as the value of an entry of a batch. */
+/**
+ * Deletes the item: as the result of the function of `update` or `resolve`, and as the value of an
+ * entry of a batch.
+ */
 export const DELETE: unique symbol
 
 /** As `expiresIn` or `expiresAt` of a write: the value does not expire. */
@@ -24,32 +28,45 @@ export interface Credentials {
 }
 
 export interface BucketOptions {
-  /** `k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET`, or `k2vs://…` for TLS. It stands for the next four, unless they are given. */
+  /**
+   * `k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET`, or `k2vs://…` for TLS. It stands for the next
+   * four, unless they are given.
+   */
   url?: string
   /** The bucket's name or id. */
   bucket: string
-  /** Nodes of one cluster, such as `http://localhost:3904`. A string may list several, with commas between them. */
+  /**
+   * Nodes of one cluster, such as `http://localhost:3904`. A string may list several, with commas
+   * between them.
+   */
   endpoints: string | readonly string[]
   /**
-   * A function is called before the first request, and again when its credentials have expired or were revoked. After
-   * `timeout` its `signal` is aborted. It throws `Denied` if the user is to get none; any other failure is `Unavailable`.
+   * A function is called before the first request, and again when its credentials have expired or
+   * were revoked. After `timeoutSeconds` its `signal` is aborted. It throws `Denied` if the user is
+   * to get none; any other failure is `Unavailable`.
    */
-  credentials: Credentials | ((options: { signal: AbortSignal }) => Credentials | Promise<Credentials>)
+  credentials:
+    | Credentials
+    | ((options: { signal: AbortSignal }) => Credentials | Promise<Credentials>)
   /** `garage` unless given. */
   region?: string
-  /** How many milliseconds a node may be silent before an attempt fails: 30,000 unless given. */
-  timeout?: number
+  /** How long a node may be silent before an attempt fails: 30 unless given, at most a day. */
+  timeoutSeconds?: number
   /**
-   * For how many milliseconds a write with a request id is repeated, beyond any `wait`: 60,000 unless given, at most 600,000.
-   * The first node gets a quarter of it to answer. All writes have an id, except `insert`, `resolve`, `deleteRange`, `delete`
-   * with a token, and `write` without a condition. It also bounds how long any call waits beyond a rate limit.
+   * For how long a write with a request id is repeated, beyond any `wait`: 60 unless given, at most
+   * 600. The first node gets a quarter of it to answer. All writes have an id, except `insert`,
+   * `resolve`, `deleteRange`, `delete` with a token, and `write` without a condition. It also
+   * bounds how long any call waits beyond a rate limit.
    */
-  deadline?: number
+  deadlineSeconds?: number
   /** Returns the W3C trace context of a call, for the nodes' logs. */
   traceparent?: () => string | undefined
 }
 
-/** What temporary credentials may use, in positive whole numbers. Their calls wait beyond the two rates. */
+/**
+ * What temporary credentials may use, in positive whole numbers. Their calls wait beyond the two
+ * rates.
+ */
 export interface Limits {
   requestsPerSecond?: number
   bytesPerSecond?: number
@@ -62,17 +79,26 @@ export interface CallOptions {
   signal?: AbortSignal
 }
 
-/** When a value expires: at most one of the two. Without either, it stays, unless `update` or `resolve` keeps an expiry. */
+/**
+ * When a value expires: at most one of the two. Without either, it stays, unless `update` or
+ * `resolve` keeps an expiry.
+ */
 export interface Expiry {
   /** Seconds from now, to the millisecond. At most 30 years. */
   expiresIn?: number | typeof NEVER
-  /** A time by the nodes' clocks, to the millisecond. A number is in Unix seconds, like those of `Content.expires`. */
+  /**
+   * A time by the nodes' clocks, to the millisecond. A number is in Unix seconds, like those of
+   * `Content.expires`.
+   */
   expiresAt?: Date | number | typeof NEVER
 }
 
 export interface WriteOptions extends CallOptions, Expiry {}
 
-/** The keys that begin with `prefix`, from `start` up to, but not including, `end`, in the order of their UTF-8 bytes. */
+/**
+ * The keys that begin with `prefix`, from `start` up to, but not including, `end`, in the order of
+ * their UTF-8 bytes.
+ */
 export interface RangeOptions extends CallOptions {
   prefix?: string
   start?: string
@@ -89,14 +115,20 @@ export interface ListOptions extends RangeOptions {
 }
 
 /** The partitions whose keys begin with `prefix`, which must not be empty, or the whole bucket. */
-export type Scope = { prefix: string; allPartitions?: false } | { allPartitions: true; prefix?: never }
+export type Scope = { prefix: string; allPartitions?: false } | {
+  allPartitions: true
+  prefix?: never
+}
 
 export interface WatchOptions {
   /** Ends the loop, without an error. */
   signal?: AbortSignal
   /** The `cursor` of the last change that an earlier watch of the same partitions handled. */
   since?: string | null
-  /** For a list of partitions: an expired cursor brings only the changed items and changes of the kind `prune`, and no `reset`. */
+  /**
+   * For a list of partitions: an expired cursor brings only the changed items and changes of the
+   * kind `prune`, and no `reset`.
+   */
   prune?: boolean
   /** Called with each failure after which the watch reconnects. */
   onInterruption?: (error: K2VError) => void
@@ -106,7 +138,10 @@ export interface WatchOptions {
 export interface Content {
   readonly partitionKey: string
   readonly sortKey: string
-  /** The live values: none if the item is missing, deleted or expired, and several after concurrent writes. */
+  /**
+   * The live values: none if the item is missing, deleted or expired, and several after concurrent
+   * writes.
+   */
   readonly values: Uint8Array[]
   /** For each of `values`, when it expires, in Unix seconds. */
   readonly expires: (number | null)[]
@@ -125,7 +160,9 @@ export interface Content {
   json<T>(fallback: T): T
 }
 
-/** The state of an item that a read or a write has seen. The next write can use it without a read. */
+/**
+ * The state of an item that a read or a write has seen. The next write can use it without a read.
+ */
 export interface Version {
   /** A write with this causality token replaces exactly these values. */
   readonly token: string
@@ -136,7 +173,10 @@ export interface Version {
 /** An item as it was read. */
 export interface Item extends Content, Version {}
 
-/** One entry of a batch. It takes a token or a condition. With neither, its value is added beside those that are there. */
+/**
+ * One entry of a batch. It takes a token or a condition. With neither, its value is added beside
+ * those that are there.
+ */
 export interface Write extends Expiry {
   partitionKey: string
   sortKey: string
@@ -147,7 +187,10 @@ export interface Write extends Expiry {
   condition?: string
 }
 
-/** One step of `transact`, with at most one of `set`, `delete`, `add`, `touch`, `enqueue` and `requeue`. */
+/**
+ * One step of `transact`, with at most one of `set`, `delete`, `add`, `touch`, `enqueue` and
+ * `requeue`.
+ */
 export interface Operation extends Expiry {
   sortKey: string
   /** `'absent'`, `'exists'`, or an ETag. */
@@ -172,7 +215,10 @@ export interface Operation extends Expiry {
   lease?: number
 }
 
-/** The version and `expires` are those after the operation. Credentials that may not read get only `sortKey`. */
+/**
+ * The version and `expires` are those after the operation. Credentials that may not read get only
+ * `sortKey`.
+ */
 export interface OperationResult extends Version {
   /** After `enqueue` and `requeue`, the job's new key. */
   readonly sortKey: string
@@ -188,7 +234,9 @@ export interface OperationResult extends Version {
   readonly before?: Content
 }
 
-/** A partition and its counters: items, items with siblings, live values, and their total length. */
+/**
+ * A partition and its counters: items, items with siblings, live values, and their total length.
+ */
 export interface PartitionInfo {
   partitionKey: string
   entries: number
@@ -202,73 +250,119 @@ export type Change =
   /** The present state of an item. It was deleted or has expired unless `item.exists`. */
   | { kind: 'item'; item: Item; cursor: string | undefined }
   /**
-   * The present items of this partition follow, or of all if the key is null, and then `ready`. `new`: there was no cursor.
-   * `expired`: what the listing lacks was deleted. `lost`: the store may have lost writes, as by a restore, so your copy may
-   * be the last of what the listing lacks.
+   * The present items of this partition follow, or of all if the key is null, and then `ready`.
+   * `new`: there was no cursor. `expired`: what the listing lacks was deleted. `lost`: the store
+   * may have lost writes, as by a restore, so your copy may be the last of what the listing lacks.
    */
-  | { kind: 'reset'; partitionKey: string | null; reason: 'new' | 'expired' | 'lost'; cursor: string | undefined }
-  /** Tells which items of one range of sort keys were deleted. Ask for each item that you hold: outside the range it says no. */
-  | { kind: 'prune'; partitionKey: string; isDeleted(sortKey: string): boolean; cursor: string | undefined }
-  /** Only the cursor has changed. Store it like any other: an older one expires sooner, and repeats more. */
+  | {
+    kind: 'reset'
+    partitionKey: string | null
+    reason: 'new' | 'expired' | 'lost'
+    cursor: string | undefined
+  }
+  /**
+   * Tells which items of one range of sort keys were deleted. Ask for each item that you hold:
+   * outside the range it says no.
+   */
+  | {
+    kind: 'prune'
+    partitionKey: string
+    isDeleted(sortKey: string): boolean
+    cursor: string | undefined
+  }
+  /**
+   * Only the cursor has changed. Store it like any other: an older one expires sooner, and repeats
+   * more.
+   */
   | { kind: 'cursor'; cursor: string | undefined }
   /** The watch has caught up. */
   | { kind: 'ready'; cursor: string | undefined }
 
 /**
- * A bucket, reached through one or several nodes of a cluster. If a node refuses a call because this machine's clock is
- * wrong, the call is signed again with the node's time. Later calls, `presign` and `delegate` use that time too.
+ * A bucket, reached through one or several nodes of a cluster. If a node refuses a call because
+ * this machine's clock is wrong, the call is signed again with the node's time. Later calls,
+ * `presign` and `delegate` use that time too.
  */
 export class Bucket {
   constructor(options: BucketOptions | (Partial<BucketOptions> & { url: string }))
-  /** In Node.js and Deno: takes the options that are not given from `K2V_URL`, or else the other variables of `troupe dev`. */
+  /**
+   * In Node.js and Deno: takes the options that are not given from `K2V_URL`, or else the other
+   * variables of `troupe dev`.
+   */
   static fromEnv(options?: Partial<BucketOptions>): Bucket
   readonly name: string
   /** The items with this partition key. No request is made. */
   partition(key: string): Partition
   /**
-   * Makes many writes in one request, and returns their versions in order. The writes to one partition are stored
-   * together. If any has a condition, all must name the same partition, and `PreconditionFailed` means that none was stored.
+   * Makes many writes in one request, and returns their versions in order. The writes to one
+   * partition are stored together. If any has a condition, all must name the same partition, and
+   * `PreconditionFailed` means that none was stored.
    */
   write(writes: Iterable<Write>, options?: CallOptions): Promise<Version[]>
-  /** Reads the items with these partition and sort keys in one request. One without a live value is `undefined`. */
-  read(keys: Iterable<readonly [string, string]>, options?: CallOptions): Promise<(Item | undefined)[]>
+  /**
+   * Reads the items with these partition and sort keys in one request. One without a live value is
+   * `undefined`.
+   */
+  read(
+    keys: Iterable<readonly [string, string]>,
+    options?: CallOptions,
+  ): Promise<(Item | undefined)[]>
   /** Streams the partitions that have live items. */
   partitions(options?: ListOptions): AsyncGenerator<PartitionInfo, void>
   /**
-   * Streams the content of up to 64 partitions and then every change, on one connection: `reset`, an `item` for each item,
-   * `ready`, and more of `item`. After a lost connection it resumes through the next endpoint. It may repeat an item and
-   * skip states in between, but always delivers the latest. It throws only if an error is permanent, or if it never connected.
-   * In a browser, only a few watches and polls can be open at once: see the README.
+   * Streams the content of up to 64 partitions and then every change, on one connection: `reset`,
+   * an `item` for each item, `ready`, and more of `item`. After a lost connection it resumes
+   * through the next endpoint. It may repeat an item and skip states in between, but always
+   * delivers the latest. It throws only if an error is permanent, or if it never connected. In a
+   * browser, only a few watches and polls can be open at once: see the README.
    */
   watch(partitions: readonly string[], options?: WatchOptions): AsyncGenerator<Change, void>
   /** The same for the whole bucket, or for the partitions whose keys begin with `prefix`. */
   watch(options: WatchOptions & Scope): AsyncGenerator<Change, void>
   /**
-   * Derives temporary credentials for some partitions or all, for `expiresIn` seconds, at most a year. No request is made.
-   * They may only read unless `write` is set, and never allow more than the access key does at the time of their use.
+   * Derives temporary credentials for some partitions or all, for `expiresIn` seconds, at most a
+   * year. No request is made. They may only read unless `write` is set, and never allow more than
+   * the access key does at the time of their use.
    */
-  delegate(policy: Scope & Limits & { expiresIn: number; read?: boolean; write?: boolean }): Promise<Credentials>
-  /** Ends the temporary credentials that this key has issued so far for exactly this prefix. Later ones work. */
+  delegate(
+    policy: Scope & Limits & { expiresIn: number; read?: boolean; write?: boolean },
+  ): Promise<Credentials>
+  /**
+   * Ends the temporary credentials that this key has issued so far for exactly this prefix. Later
+   * ones work.
+   */
   revoke(prefix: string, options?: CallOptions): Promise<void>
 }
 
 /**
- * The items of a bucket that share a partition key. `fetch` cannot send the keys `.` and `..` in a path: for these two,
- * only `insert`, `create`, `replace`, `delete` with a token, `deleteRange`, listings and watches work.
+ * The items of a bucket that share a partition key. `fetch` cannot send the keys `.` and `..` in a
+ * path: for these two, only `insert`, `create`, `replace`, `delete` with a token, `deleteRange`,
+ * listings and watches work.
  */
 export interface Partition {
   readonly key: string
   /** Reads an item. A missing one has no values, but a token and an ETag like any other. */
   get(sortKey: string, options?: CallOptions): Promise<Item>
-  /** Reads items at one instant, and returns them in the order of the keys. The limits are those of `transact`. */
+  /**
+   * Reads items at one instant, and returns them in the order of the keys. The limits are those of
+   * `transact`.
+   */
   getMany(sortKeys: Iterable<string>, options?: CallOptions): Promise<Item[]>
   /**
-   * Waits until the item differs from the read or write that returned `token`, and reads it. The result is `undefined` if
-   * the node stops, or if nothing changes within `timeout` milliseconds: 300,000 unless given, at most 600,000, rounded
-   * up to a second.
+   * Waits until the item differs from the read or write that returned `token`, and reads it. The
+   * result is `undefined` only if nothing changes within `timeoutSeconds`: 300 unless given, at
+   * most a day, rounded up. If its node stops, the poll goes on through another, and throws
+   * `Unavailable` if none answers.
    */
-  poll(sortKey: string, token: string, options?: CallOptions & { timeout?: number }): Promise<Item | undefined>
-  /** Writes a value in place of all that the item has. Credentials that may not read get an empty version. */
+  poll(
+    sortKey: string,
+    token: string,
+    options?: CallOptions & { timeoutSeconds?: number },
+  ): Promise<Item | undefined>
+  /**
+   * Writes a value in place of all that the item has. Credentials that may not read get an empty
+   * version.
+   */
   set(sortKey: string, value: Value, options?: WriteOptions): Promise<Version>
   /** Sets all of these items or none, with one expiry. The limits are those of `transact`. */
   setMany(entries: Iterable<readonly [string, Value]>, options?: WriteOptions): Promise<Version[]>
@@ -276,58 +370,105 @@ export interface Partition {
   /** K2V's plain deletion: of the values that `token` covers. */
   delete(sortKey: string, options: CallOptions & { token: string }): Promise<Version>
   /**
-   * Deletes the item, and tells credentials that may read whether it existed. If `etag` is not the item's,
-   * `PreconditionFailed` is thrown.
+   * Deletes the item, and tells credentials that may read whether it existed. If `etag` is not the
+   * item's, `PreconditionFailed` is thrown.
    */
   delete(sortKey: string, options?: CallOptions & { etag?: string }): Promise<boolean>
   /** Deletes the item, and returns what it was. Of concurrent callers, one gets the value. */
   pop(sortKey: string, options?: CallOptions): Promise<Content>
   /**
-   * Adds `by` (1 unless given) to a decimal integer, and returns the sum. A missing item counts as 0, and only then does the
-   * expiry apply. Another value, or a sum beyond `min` or `max`, is `PreconditionFailed`. The bounds are those of safe
-   * integers unless given, so a sum is never rounded.
+   * Adds `by` (1 unless given) to a decimal integer, and returns the sum. A missing item counts as
+   * 0, and only then does the expiry apply. Another value, or a sum beyond `min` or `max`, is
+   * `PreconditionFailed`. The bounds are those of safe integers unless given, so a sum is never
+   * rounded.
    */
-  incr(sortKey: string, options?: WriteOptions & { by?: number; min?: number; max?: number }): Promise<number>
-  /** The same with all 64 bits. Read such an item as `BigInt(item.text())`, because `json()` rounds it. */
-  incr(sortKey: string, options: WriteOptions & { by: bigint; min?: number | bigint; max?: number | bigint }): Promise<bigint>
-  /** Changes only the expiry, and says whether the item existed. A missing one stays missing. The ETag changes. */
-  touch(sortKey: string, options: WriteOptions & (Required<Pick<Expiry, 'expiresIn'>> | Required<Pick<Expiry, 'expiresAt'>>)): Promise<boolean>
+  incr(
+    sortKey: string,
+    options?: WriteOptions & { by?: number; min?: number; max?: number },
+  ): Promise<number>
   /**
-   * Carries out all operations in one step, and returns their results in order, or none and throws `PreconditionFailed`.
-   * More than 1,000 operations or 16 MiB of items, or a sort key twice, is `InvalidRequest`. `deadline` replaces the bucket's.
+   * The same with all 64 bits. Read such an item as `BigInt(item.text())`, because `json()` rounds
+   * it.
    */
-  transact(operations: Iterable<Operation>, options?: CallOptions & { deadline?: number }): Promise<OperationResult[]>
-  /** K2V's plain write. It replaces the values that `token` covers, and any others become its siblings. */
-  insert(sortKey: string, value: Value, options?: WriteOptions & { token?: string }): Promise<Version>
+  incr(
+    sortKey: string,
+    options: WriteOptions & { by: bigint; min?: number | bigint; max?: number | bigint },
+  ): Promise<bigint>
+  /**
+   * Changes only the expiry, and says whether the item existed. A missing one stays missing. The
+   * ETag changes.
+   */
+  touch(
+    sortKey: string,
+    options:
+      & WriteOptions
+      & (Required<Pick<Expiry, 'expiresIn'>> | Required<Pick<Expiry, 'expiresAt'>>),
+  ): Promise<boolean>
+  /**
+   * Carries out all operations in one step, and returns their results in order, or none and throws
+   * `PreconditionFailed`. More than 1,000 operations or 16 MiB of items, or a sort key twice, is
+   * `InvalidRequest`. `deadlineSeconds` replaces the bucket's.
+   */
+  transact(
+    operations: Iterable<Operation>,
+    options?: CallOptions & { deadlineSeconds?: number },
+  ): Promise<OperationResult[]>
+  /**
+   * K2V's plain write. It replaces the values that `token` covers, and any others become its
+   * siblings.
+   */
+  insert(
+    sortKey: string,
+    value: Value,
+    options?: WriteOptions & { token?: string },
+  ): Promise<Version>
   /** Writes only if the item has no live value, and otherwise throws `PreconditionFailed`. */
   create(sortKey: string, value: Value, options?: WriteOptions): Promise<Version>
   /** Writes only if `etag` is still the item's ETag, and otherwise throws `PreconditionFailed`. */
   replace(sortKey: string, value: Value, options: WriteOptions & { etag: string }): Promise<Version>
   /**
-   * Replaces an item by what `change` makes of it, and returns that. Only `DELETE` deletes: `undefined` and `null` are
-   * refused. Unless an expiry is given, the new value expires with the last of the old ones. If another writer was faster,
-   * nothing is stored and `change` is called again with the new item. After 64 rounds `PreconditionFailed` is thrown. After
-   * `OutcomeUnknown` the last result may be stored, so there is no further round.
+   * Replaces an item by what `change` makes of it, and returns that. Only `DELETE` deletes:
+   * `undefined` and `null` are refused. Unless an expiry is given, the new value expires with the
+   * last of the old ones. If another writer was faster, nothing is stored and `change` is called
+   * again with the new item. After 64 rounds `PreconditionFailed` is thrown. After `OutcomeUnknown`
+   * the last result may be stored, so there is no further round.
    */
-  update<T extends Value | typeof DELETE>(sortKey: string, change: (item: Item) => T | Promise<T>, options?: WriteOptions): Promise<T>
+  update<T extends Value | typeof DELETE>(
+    sortKey: string,
+    change: (item: Item) => T | Promise<T>,
+    options?: WriteOptions,
+  ): Promise<T>
   /**
-   * Replaces an item's siblings, if it has any, by what `merge` makes of them, and returns the item without siblings.
-   * `DELETE` and the expiry are as in `update`. Other clients may merge at the same time, so `merge` must not depend on the
-   * order of the values, or on how often they are merged. After 64 rounds against other writers, `Conflict` is thrown.
+   * Replaces an item's siblings, if it has any, by what `merge` makes of them, and returns the item
+   * without siblings. `DELETE` and the expiry are as in `update`. Other clients may merge at the
+   * same time, so `merge` must not depend on the order of the values, or on how often they are
+   * merged. After 64 rounds against other writers, `Conflict` is thrown.
    */
-  resolve<T extends Value | typeof DELETE>(sortKey: string, merge: (item: Item) => T | Promise<T>, options?: WriteOptions): Promise<Item>
+  resolve<T extends Value | typeof DELETE>(
+    sortKey: string,
+    merge: (item: Item) => T | Promise<T>,
+    options?: WriteOptions,
+  ): Promise<Item>
   /**
-   * Reads and deletes the first items of a range in one step, so that each goes to at most one client. The result may be
-   * shorter than `limit` (1 unless given, at most 1,000), and is empty only if the range stays so for `wait` seconds (0 unless
-   * given). The items are lost if the caller crashes or aborts, and after `OutcomeUnknown`: a `Queue` loses none. `prefix`,
-   * `start` and `end` must not be empty.
+   * Reads and deletes the first items of a range in one step, so that each goes to at most one
+   * client. The result may be shorter than `limit` (1 unless given, at most 1,000), and is empty
+   * only if the range stays so for `wait` seconds (0 unless given). The items are lost if the
+   * caller crashes or aborts, and after `OutcomeUnknown`: a `Queue` loses none. `prefix`, `start`
+   * and `end` must not be empty.
    */
-  take(options?: RangeOptions & { reverse?: boolean; limit?: number; wait?: number }): Promise<Content[]>
+  take(
+    options?: RangeOptions & { reverse?: boolean; limit?: number; wait?: number },
+  ): Promise<Content[]>
   /**
-   * Deletes a range, which needs a `prefix`, `start` or `end` that is not empty, or with `all` the whole partition. Returns
-   * how many items it found, as may a concurrent call. An item that is written, touched or leased meanwhile may remain.
+   * Deletes a range, which needs a `prefix`, `start` or `end` that is not empty, or with `all` the
+   * whole partition. Returns how many items it found, as may a concurrent call. An item that is
+   * written, touched or leased meanwhile may remain.
    */
-  deleteRange(options: RangeOptions & ({ prefix: string } | { start: string } | { end: string } | { all: true })): Promise<number>
+  deleteRange(
+    options:
+      & RangeOptions
+      & ({ prefix: string } | { start: string } | { end: string } | { all: true }),
+  ): Promise<number>
   /** Streams the live items of a range. */
   items(options?: ListOptions & { conflictsOnly?: boolean }): AsyncGenerator<Item, void>
   /** The same, with one request for each array. */
@@ -336,40 +477,62 @@ export interface Partition {
   keys(options?: ListOptions): AsyncGenerator<string, void>
   /** Streams the partition's content, then every change. See `Bucket.watch`. */
   watch(options?: WatchOptions): AsyncGenerator<Change, void>
-  /** A URL that allows one method (`GET` unless given) on one item, for an hour unless given, and at most a week. */
-  presign(sortKey: string, options?: { method?: 'GET' | 'HEAD' | 'PUT' | 'DELETE'; expiresIn?: number }): Promise<string>
+  /**
+   * A URL that allows one method (`GET` unless given) on one item, for an hour unless given, and at
+   * most a week.
+   */
+  presign(
+    sortKey: string,
+    options?: { method?: 'GET' | 'HEAD' | 'PUT' | 'DELETE'; expiresIn?: number },
+  ): Promise<string>
 }
 
 export interface LeaseOptions {
   lease?: number
-  /** Called with each error that a wait or a job of `jobs` outlasts. By default it is `console.warn`. */
+  /**
+   * Called with each error that a wait or a job of `jobs` outlasts. By default it is
+   * `console.warn`.
+   */
   onInterruption?: (error: K2VError) => void
 }
 
 export interface AcquireOptions extends CallOptions {
-  /** Seconds to wait for another holder, rounded up. Then `LockTimeout` is thrown. Without it, the wait has no end. */
+  /**
+   * Seconds to wait for another holder, rounded up. Then `LockTimeout` is thrown. Without it, the
+   * wait has no end.
+   */
   wait?: number
 }
 
 /**
- * A lock that ends `lease` seconds (30 unless given, at most a day) after its last renewal. It is the item `name`.
- * It is not reentrant, and waiters are served in no order.
+ * A lock that ends `lease` seconds (30 unless given, at most a day) after its last renewal. It is
+ * the item `name`. It is not reentrant, and waiters are served in no order.
  */
 export class Lock {
   constructor(partition: Partition, name: string, options?: LeaseOptions)
   /**
-   * Acquires the lock, renews it while `work` runs, and releases it. If it was lost before `work` returned, `LockLost` is
-   * thrown in place of the result. `work` must leave the event loop time for renewals, and must not release the lock.
+   * Acquires the lock, renews it while `work` runs, and releases it. If it was lost before `work`
+   * returned, `LockLost` is thrown in place of the result. `work` must leave the event loop time
+   * for renewals, and must not release the lock.
    */
   hold<T>(work: (held: HeldLock) => T | Promise<T>, options?: AcquireOptions): Promise<T>
-  /** Acquires the lock, which the caller renews and releases. An aborted call may leave it taken for one lease. */
+  /**
+   * Acquires the lock, which the caller renews and releases. An aborted call may leave it taken for
+   * one lease.
+   */
   acquire(options?: AcquireOptions): Promise<HeldLock>
 }
 
 export interface HeldLock {
-  /** Greater than that of every earlier holder. A holder may stall beyond its lease, so have the resource refuse lower ones. */
+  /**
+   * Greater than that of every earlier holder. A holder may stall beyond its lease, so have the
+   * resource refuse lower ones.
+   */
   readonly fence: number
-  /** False for good after a release, a refused renewal, or the end of the lease by this machine's monotonic clock. */
+  /**
+   * False for good after a release, a refused renewal, or the end of the lease by this machine's
+   * monotonic clock.
+   */
   readonly isHeld: boolean
   /** Aborted with `LockLost` when `isHeld` becomes false. */
   readonly signal: AbortSignal
@@ -380,34 +543,48 @@ export interface HeldLock {
 }
 
 /**
- * Jobs in the order in which they become due. A job that is taken returns after `lease` seconds (30 unless given, at most a
- * day) unless it is acknowledged, so it may run more than once. After `maxAttempts` it moves to the queue in the partition
- * `deadLetter`, where a crash may leave it twice. Other items of the partition are not touched.
+ * Jobs in the order in which they become due. A job that is taken returns after `lease` seconds (30
+ * unless given, at most a day) unless it is acknowledged, so it may run more than once. After
+ * `maxAttempts` it moves to the queue in the partition `deadLetter`, where a crash may leave it
+ * twice. Other items of the partition are not touched.
  */
 export class Queue {
   constructor(
     partition: Partition,
-    options?: LeaseOptions & ({ maxAttempts: number; deadLetter: Partition } | { maxAttempts?: never; deadLetter?: never }),
+    options?:
+      & LeaseOptions
+      & ({ maxAttempts: number; deadLetter: Partition } | {
+        maxAttempts?: never
+        deadLetter?: never
+      }),
   )
   /** Adds a job that is due after `delay` seconds, or at once. Returns its random name. */
   put(value: Value, options?: CallOptions & { delay?: number }): Promise<string>
   /**
-   * Leases up to `limit` jobs (1 unless given, at most 1,000). Empty if none is due within `wait` seconds (0 unless given).
-   * Each job spends an attempt, so one that was taken before, or has only one attempt, comes alone.
+   * Leases up to `limit` jobs (1 unless given, at most 1,000). Empty if none is due within `wait`
+   * seconds (0 unless given). Each job spends an attempt, so one that was taken before, or has only
+   * one attempt, comes alone.
    */
   take(options?: CallOptions & { wait?: number; limit?: number }): Promise<Job[]>
   /**
-   * Leases one job after the other, renews it until the next is asked for, and acknowledges none. In an outage the loop waits,
-   * and `ack` and `retry` return false. `signal` ends the loop, and an unhandled SIGTERM the process, after the running job.
+   * Leases one job after the other, renews it until the next is asked for, and acknowledges none.
+   * In an outage the loop waits, and `ack` and `retry` return false. `signal` ends the loop, and an
+   * unhandled SIGTERM the process, after the running job.
    */
   jobs(options?: CallOptions): AsyncGenerator<Job, void>
-  /** Counts the jobs, with one request for each thousand. `oldestAge` is for how many seconds the oldest has been due, or 0. */
-  stats(options?: CallOptions): Promise<{ due: number; delayed: number; leased: number; dead: number; oldestAge: number }>
+  /**
+   * Counts the jobs, with one request for each thousand. `oldestAge` is for how many seconds the
+   * oldest has been due, or 0.
+   */
+  stats(
+    options?: CallOptions,
+  ): Promise<{ due: number; delayed: number; leased: number; dead: number; oldestAge: number }>
 }
 
 /**
- * A leased job. Its methods return false if it was acknowledged or retried, or if another worker has taken it since. To
- * acknowledge it together with other writes, give `transact` `{ sortKey: job.sortKey, delete: true, condition: 'exists' }`.
+ * A leased job. Its methods return false if it was acknowledged or retried, or if another worker
+ * has taken it since. To acknowledge it together with other writes, give `transact`
+ * `{ sortKey: job.sortKey, delete: true, condition: 'exists' }`.
  */
 export interface Job extends Content {
   /** The same in every attempt, unlike `sortKey`. */
@@ -416,23 +593,31 @@ export interface Job extends Content {
   readonly attempts: number
   /** Deletes the job. */
   ack(options?: CallOptions): Promise<boolean>
-  /** Gives the job back. It is due after `delay` seconds, or at once. After its last attempt it moves to `deadLetter` now. */
+  /**
+   * Gives the job back. It is due after `delay` seconds, or at once. After its last attempt it
+   * moves to `deadLetter` now.
+   */
   retry(options?: CallOptions & { delay?: number }): Promise<boolean>
   /** Keeps the job for `lease` seconds from now: the queue's unless given. */
   extend(options?: CallOptions & { lease?: number }): Promise<boolean>
 }
 
 /**
- * Allows each key a cost of `limit` within `window` seconds from its first hit. Around the end of a window, up to twice
- * the limit may pass in a short time. The counters are the items `KEY/LIMIT/WINDOW_MS`.
+ * Allows each key a cost of `limit` within `window` seconds from its first hit. Around the end of a
+ * window, up to twice the limit may pass in a short time. The counters are the items
+ * `KEY/LIMIT/WINDOW_MS`.
  */
 export class RateLimit {
   constructor(partition: Partition, options: { limit: number; window: number })
   /**
-   * Counts `cost` (1 unless given, at most the limit) if it fits. Otherwise nothing is counted, `remaining` is 0, and
-   * `retryAfter` has the seconds until the window ends. Test `allowed`: the result itself is always true.
+   * Counts `cost` (1 unless given, at most the limit) if it fits. Otherwise nothing is counted,
+   * `remaining` is 0, and `retryAfter` has the seconds until the window ends. Test `allowed`: the
+   * result itself is always true.
    */
-  hit(key: string, options?: CallOptions & { cost?: number }): Promise<{ allowed: boolean; remaining: number; retryAfter: number }>
+  hit(
+    key: string,
+    options?: CallOptions & { cost?: number },
+  ): Promise<{ allowed: boolean; remaining: number; retryAfter: number }>
   /** Forgets the hits of a key. Its next hit begins a new window. */
   reset(key: string, options?: CallOptions): Promise<void>
 }
@@ -462,7 +647,10 @@ export class Denied extends K2VError {
 export class PreconditionFailed extends K2VError {
   constructor(message: string, failed: PreconditionFailed['failed'])
   readonly name: 'PreconditionFailed'
-  /** The items that caused the refusal, with their present versions, and their expiry in Unix seconds. */
+  /**
+   * The items that caused the refusal, with their present versions, and their expiry in Unix
+   * seconds.
+   */
   readonly failed: (Version & {
     partitionKey: string
     sortKey: string
@@ -471,19 +659,28 @@ export class PreconditionFailed extends K2VError {
   })[]
 }
 
-/** The cluster could not serve the request. Certainly nothing was stored, so it may be repeated later. */
+/**
+ * The cluster could not serve the request. Certainly nothing was stored, so it may be repeated
+ * later.
+ */
 export class Unavailable extends K2VError {
   readonly name: 'Unavailable' | 'SlowDown'
 }
 
-/** The credentials are beyond their rate, and the deadline leaves no time to wait for `retryAfter` seconds. */
+/**
+ * The credentials are beyond their rate, and the deadline leaves no time to wait for `retryAfter`
+ * seconds.
+ */
 export class SlowDown extends Unavailable {
   constructor(message: string, retryAfter: number)
   readonly name: 'SlowDown'
   readonly retryAfter: number
 }
 
-/** The write may or may not be stored, now or later. For one with a request id, see `BucketOptions.deadline`. */
+/**
+ * The write may or may not be stored, now or later. For one with a request id, see
+ * `BucketOptions.deadlineSeconds`.
+ */
 export class OutcomeUnknown extends K2VError {
   readonly name: 'OutcomeUnknown'
 }
@@ -504,13 +701,27 @@ export class LockLost extends K2VError {
 }
 
 /**
- * AWS Signature Version 4 at one moment, for requests that you send yourself. `path` is given as it is sent, header names
- * are in lower case and include `host`, and `bodyHash` is the body's SHA-256 in hex, or `UNSIGNED-PAYLOAD`.
+ * AWS Signature Version 4 at one moment, for requests that you send yourself. `path` is given as it
+ * is sent, header names are in lower case and include `host`, and `bodyHash` is the body's SHA-256
+ * in hex, or `UNSIGNED-PAYLOAD`.
  */
 export class Signer {
   constructor(credentials: Credentials, region: string, date: Date, service?: string)
   /** `headers` with the date, the session token and the signature over all of them. */
-  headers(method: string, path: string, query: string[][], headers: Record<string, string>, bodyHash: string): Promise<Record<string, string>>
+  headers(
+    method: string,
+    path: string,
+    query: string[][],
+    headers: Record<string, string>,
+    bodyHash: string,
+  ): Promise<Record<string, string>>
   /** The query string of a presigned URL that is valid for `seconds`. */
-  query(method: string, path: string, query: string[][], headers: Record<string, string>, bodyHash: string, seconds: number): Promise<string>
+  query(
+    method: string,
+    path: string,
+    query: string[][],
+    headers: Record<string, string>,
+    bodyHash: string,
+    seconds: number,
+  ): Promise<string>
 }

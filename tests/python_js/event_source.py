@@ -7,11 +7,12 @@ import os
 import shutil
 import sys
 from pathlib import Path
+from urllib.parse import urlsplit
 
 from playwright.sync_api import sync_playwright
 
 RUN = """async ([example, { K2V_ENDPOINT, K2V_BUCKET: bucket, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY }]) => {
-  const { Bucket, Signer } = await import('/troupe-k2v.js')
+  const { Bucket, Signer } = await import('/node_modules/troupe-k2v/troupe-k2v.js')
   const credentials = { accessKeyId: AWS_ACCESS_KEY_ID, secretAccessKey: AWS_SECRET_ACCESS_KEY }
   const { origin, host } = new URL(K2V_ENDPOINT.split(',')[1])
   const items = new Bucket({ bucket, endpoints: origin, credentials }).partition(crypto.randomUUID())
@@ -38,6 +39,6 @@ with sync_playwright() as playwright:
     page = playwright.chromium.launch(executable_path=shutil.which("chromium")).new_page()
     # The page comes from the control server, only to have an origin on loopback.
     page.goto(os.environ["TROUPE_TEST_CONTROL"])
-    page.route("**/troupe-k2v.js", lambda route: route.fulfill(path="node_modules/troupe-k2v/troupe-k2v.js"))
+    page.route("**/node_modules/**", lambda route: route.fulfill(path=urlsplit(route.request.url).path[1:]))
     resets = page.evaluate(RUN, [Path(sys.argv[1]).read_text(), dict(os.environ)])
 assert resets == 0, "the example started over instead of resuming"

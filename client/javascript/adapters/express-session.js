@@ -1,13 +1,27 @@
 // @ts-self-types="./express-session.d.ts"
 
 import { Bucket, InvalidRequest, PreconditionFailed } from '../troupe-k2v.js'
-import { SESSION_TIMES, deleteAll, expiring } from './operations.js'
+import { deleteAll, expiring, SESSION_TIMES } from './operations.js'
 
-export default function troupeStore(host, { partition: partitionKey, ttl = 86_400, ...bucketOptions } = {}) {
-  if (typeof host?.Store !== 'function') throw new InvalidRequest('the first argument must be the module express-session')
-  if (!partitionKey) throw new InvalidRequest('the store needs the option `partition`: the key of a partition of its own')
-  if (!(Number.isFinite(ttl) && ttl > 0)) throw new InvalidRequest('`ttl` must be a positive number of seconds')
-  const sessions = new Sessions(Bucket.fromEnv({ ...SESSION_TIMES, ...bucketOptions }).partition(partitionKey), ttl)
+export default function troupeStore(
+  host,
+  { partition: partitionKey, ttl = 86_400, ...bucketOptions } = {},
+) {
+  if (typeof host?.Store !== 'function') {
+    throw new InvalidRequest('the first argument must be the module express-session')
+  }
+  if (!partitionKey) {
+    throw new InvalidRequest(
+      'the store needs the option `partition`: the key of a partition of its own',
+    )
+  }
+  if (!(Number.isFinite(ttl) && ttl > 0)) {
+    throw new InvalidRequest('`ttl` must be a positive number of seconds')
+  }
+  const sessions = new Sessions(
+    Bucket.fromEnv({ ...SESSION_TIMES, ...bucketOptions }).partition(partitionKey),
+    ttl,
+  )
   const store = new host.Store()
   const createSession = store.createSession.bind(store)
   return Object.assign(store, {
@@ -25,7 +39,10 @@ export default function troupeStore(host, { partition: partitionKey, ttl = 86_40
 class Sessions {
   #partition
   #ttl
-  /** The id under which each session object was read or written. Saving it again must not undo a logout. */
+  /**
+   * The id under which each session object was read or written. Saving it again must not undo a
+   * logout.
+   */
   #storedAs = new WeakMap()
 
   constructor(partition, ttl) {
@@ -64,7 +81,9 @@ class Sessions {
 
   async all() {
     const entries = []
-    for await (const item of this.#partition.items()) entries.push([item.sortKey, this.#parse(item)])
+    for await (const item of this.#partition.items()) {
+      entries.push([item.sortKey, this.#parse(item)])
+    }
     return Object.fromEntries(entries)
   }
 
@@ -85,14 +104,20 @@ class Sessions {
 
   #parse(item) {
     const [session, [expires]] = [item.json(), item.expires]
-    // `touch` leaves the stored cookie's time behind. Saving the session with that time would end it.
-    if (session.cookie?.expires && expires) session.cookie.expires = new Date(expires * 1000).toISOString()
+    // `touch` leaves the stored cookie's time behind. Saving the session with that time would end
+    // it.
+    if (session.cookie?.expires && expires) {
+      session.cookie.expires = new Date(expires * 1000).toISOString()
+    }
     this.#storedAs.set(session, item.sortKey)
     return session
   }
 }
 
-/** Applications call `destroy` without a callback. An unhandled rejection would then end their process. */
+/**
+ * Applications call `destroy` without a callback. An unhandled rejection would then end their
+ * process.
+ */
 function settle(promise, callback = (error) => error && console.error(error)) {
   promise.then((result) => callback(null, result), callback)
 }

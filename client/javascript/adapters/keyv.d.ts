@@ -1,8 +1,9 @@
 import type { BucketOptions } from '../troupe-k2v.js'
 
 /**
- * A store for one Keyv 6. Its namespace is the partition `prefix + namespace`. Any string is a key. Batches may have any
- * size, and are not atomic. Results whose types differ between the versions of Keyv are declared as `any`.
+ * A store for one Keyv 6. Its namespace is the partition `prefix + namespace`. Any string is a key.
+ * Batches may have any size, and are not atomic. Results whose types differ between the versions of
+ * Keyv are declared as `any`.
  */
 export default class KeyvTroupe {
   /** `prefix` is `keyv/` unless given. The other options go to `Bucket.fromEnv`. */
@@ -28,7 +29,10 @@ export default class KeyvTroupe {
   on(event: string, listener: (...values: any[]) => void): this
 }
 
-/** For Keyv 4 and 5: writes take a `ttl` in milliseconds, and `deleteMany` tells whether any entry existed. */
+/**
+ * For Keyv 4 and 5: writes take a `ttl` in milliseconds, and `deleteMany` tells whether any entry
+ * existed.
+ */
 export class Keyv5Troupe extends KeyvTroupe {
   opts: { url: string }
 }

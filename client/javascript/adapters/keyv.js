@@ -1,7 +1,7 @@
 // @ts-self-types="./keyv.d.ts"
 
 import { Bucket, InvalidRequest } from '../troupe-k2v.js'
-import { CACHE_TIMES, applyAll, deleteAll, expiring } from './operations.js'
+import { applyAll, CACHE_TIMES, deleteAll, expiring } from './operations.js'
 
 /** A longer key, such as a URL, is stored under its hash. */
 const SORT_KEY_BYTES_MAX = 1_024
@@ -25,11 +25,16 @@ export default class KeyvTroupe {
     return this.#namespace
   }
 
-  /** Keyv does not tell `clear` its namespace, so with a shared store one Keyv would delete the entries of another. */
+  /**
+   * Keyv does not tell `clear` its namespace, so with a shared store one Keyv would delete the
+   * entries of another.
+   */
   set namespace(namespace) {
     if (this.#namespace && namespace && namespace !== this.#namespace) {
       const rule = `this store belongs to the namespace ${JSON.stringify(this.#namespace)}`
-      throw new InvalidRequest(`${rule}: give each Keyv a store of its own, and name the namespace in its constructor`)
+      throw new InvalidRequest(
+        `${rule}: give each Keyv a store of its own, and name the namespace in its constructor`,
+      )
     }
     this.#namespace = namespace
   }
@@ -55,7 +60,9 @@ export default class KeyvTroupe {
   }
 
   async setMany(entries) {
-    return (await applyAll(this.#partition, await Promise.all(entries.map(writeOf)))).map(() => true)
+    return (await applyAll(this.#partition, await Promise.all(entries.map(writeOf)))).map(() =>
+      true
+    )
   }
 
   async delete(key) {
@@ -98,7 +105,13 @@ export class Keyv5Troupe extends KeyvTroupe {
   }
 
   async setMany(entries) {
-    return super.setMany(entries.map(({ key, value, ttl }) => ({ key, value, expires: ttl ? Date.now() + ttl : null })))
+    return super.setMany(
+      entries.map(({ key, value, ttl }) => ({
+        key,
+        value,
+        expires: ttl ? Date.now() + ttl : null,
+      })),
+    )
   }
 
   async deleteMany(keys) {
@@ -109,15 +122,22 @@ export class Keyv5Troupe extends KeyvTroupe {
 async function sortKeyOf(key) {
   if (typeof key !== 'string') throw new InvalidRequest('a key must be a string')
   const encoder = new TextEncoder()
-  if (key && key.isWellFormed() && !key.startsWith(HASHED) && encoder.encode(key).length <= SORT_KEY_BYTES_MAX) return key
+  if (
+    key && key.isWellFormed() && !key.startsWith(HASHED) &&
+    encoder.encode(key).length <= SORT_KEY_BYTES_MAX
+  ) return key
   // JSON keeps lone surrogates apart, and UTF-8 does not.
   const hash = await crypto.subtle.digest('SHA-256', encoder.encode(JSON.stringify(key)))
   return HASHED + btoa(String.fromCharCode(...new Uint8Array(hash)))
 }
 
 async function writeOf({ key, value, expires, ttl }) {
-  if (typeof value !== 'string') throw new InvalidRequest("this store keeps strings: leave Keyv's serialisation on")
-  if (ttl || (expires ?? Infinity) < EXPIRES_MIN) throw new InvalidRequest('Keyv 4 and 5 need the store `Keyv5Troupe`')
+  if (typeof value !== 'string') {
+    throw new InvalidRequest("this store keeps strings: leave Keyv's serialisation on")
+  }
+  if (ttl || (expires ?? Infinity) < EXPIRES_MIN) {
+    throw new InvalidRequest('Keyv 4 and 5 need the store `Keyv5Troupe`')
+  }
   const sortKey = await sortKeyOf(key)
   const write = { sortKey, set: sortKey.startsWith(HASHED) ? [key, value] : value }
   return expires == null ? write : expiring(write, (expires - Date.now()) / 1000)

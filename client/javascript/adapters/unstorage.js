@@ -1,17 +1,28 @@
 // @ts-self-types="./unstorage.d.ts"
 
 import { Bucket, InvalidRequest } from '../troupe-k2v.js'
-import { CACHE_TIMES, applyAll, deleteAll, expiring } from './operations.js'
+import { applyAll, CACHE_TIMES, deleteAll, expiring } from './operations.js'
 
 // Nitro passes a mount's whole configuration, with the name of its `driver`.
-export default function troupeDriver({ partition: partitionKey, ttl = 0, driver: _, ...bucketOptions } = {}) {
-  if (!partitionKey) throw new InvalidRequest('the driver needs the option `partition`: the key of a partition of its own')
+export default function troupeDriver(
+  { partition: partitionKey, ttl = 0, driver: _, ...bucketOptions } = {},
+) {
+  if (!partitionKey) {
+    throw new InvalidRequest(
+      'the driver needs the option `partition`: the key of a partition of its own',
+    )
+  }
   const partition = Bucket.fromEnv({ ...CACHE_TIMES, ...bucketOptions }).partition(partitionKey)
 
   async function setItems(items, common) {
     const writes = items.map(({ key, value, options }) => {
-      const isRaw = typeof value === 'string' || value instanceof ArrayBuffer || ArrayBuffer.isView(value)
-      if (!isRaw) throw new InvalidRequest('a raw value must be bytes or a string: use `setItem` for JSON data')
+      const isRaw = typeof value === 'string' || value instanceof ArrayBuffer ||
+        ArrayBuffer.isView(value)
+      if (!isRaw) {
+        throw new InvalidRequest(
+          'a raw value must be bytes or a string: use `setItem` for JSON data',
+        )
+      }
       const seconds = options?.ttl ?? common?.ttl ?? ttl
       return expiring({ sortKey: key, set: value }, seconds === 0 ? Infinity : seconds)
     })
@@ -28,7 +39,10 @@ export default function troupeDriver({ partition: partitionKey, ttl = 0, driver:
     getItem: async (key) => (await partition.get(key)).text() ?? null,
     getItemRaw: async (key) => (await partition.get(key)).value() ?? null,
     async getItems(items) {
-      const results = await applyAll(partition, items.map(({ key }) => ({ sortKey: key, get: true })))
+      const results = await applyAll(
+        partition,
+        items.map(({ key }) => ({ sortKey: key, get: true })),
+      )
       return results.map(({ sortKey, before }) => ({ key: sortKey, value: before.text() ?? null }))
     },
     setItem,

@@ -1,5 +1,5 @@
-// The adapters, in Node.js. tests/python_js/cluster.py provides the cluster. Keyv 4 is the real one, which NODE_PATH leads to.
-// The others are called as their hosts call them.
+// The adapters, in Node.js. tests/python_js/cluster.py provides the cluster. Keyv 4 is the real
+// one, which NODE_PATH leads to. The others are called as their hosts call them.
 
 import assert from 'node:assert/strict'
 import { readFileSync } from 'node:fs'
@@ -12,10 +12,12 @@ import KeyvTroupe, { Keyv5Troupe } from 'troupe-k2v/keyv'
 import troupeDriver from 'troupe-k2v/unstorage'
 
 const Keyv = createRequire(import.meta.url)('keyv')
-const NAUGHTY_KEYS = JSON.parse(readFileSync(new URL('../../../tests/python_js/naughty-keys.json', import.meta.url), 'utf8'))
+const NAUGHTY_KEYS = JSON.parse(
+  readFileSync(new URL('../../../tests/python_js/naughty-keys.json', import.meta.url), 'utf8'),
+)
 const HOUR = 3_600_000
 /** A busy machine does not keep the adapters' own deadlines. */
-const PATIENT = { deadline: 600_000, timeout: 150_000 }
+const PATIENT = { deadlineSeconds: 600, timeoutSeconds: 150 }
 
 const unique = () => crypto.randomUUID()
 const hoursUntil = (time) => Math.round((new Date(time) - Date.now()) / HOUR)
@@ -38,7 +40,11 @@ test('Keyv reads what it wrote, also after concurrent writes', async () => {
   }
   await Promise.all([1, 2, 3, 4].map((value) => keyv.set('a', value)))
   assert.equal(typeof (await keyv.get('a')), 'number')
-  assert.deepEqual([await keyv.delete('a'), await keyv.delete('a'), await keyv.get('a')], [true, false, undefined])
+  assert.deepEqual([await keyv.delete('a'), await keyv.delete('a'), await keyv.get('a')], [
+    true,
+    false,
+    undefined,
+  ])
 })
 
 test("Keyv's times to live are milliseconds", async () => {
@@ -61,37 +67,79 @@ test('Keyv clears only its own namespace', async () => {
 
 test('any string is a key of the Keyv store', async () => {
   const store = new KeyvTroupe({ prefix: unique(), ...PATIENT })
-  const keys = [...new Set([...NAUGHTY_KEYS, '', '#', '\ud800', '\ud801', ...['', 'a', 'b'].map((end) => 'é'.repeat(512) + end)])]
+  const keys = [
+    ...new Set([
+      ...NAUGHTY_KEYS,
+      '',
+      '#',
+      '\ud800',
+      '\ud801',
+      ...['', 'a', 'b'].map((end) => 'é'.repeat(512) + end),
+    ]),
+  ]
   await store.setMany(keys.map((key, index) => ({ key, value: `${index}` })))
   assert.deepEqual(await store.getMany(keys), Object.keys(keys))
   const listed = []
   for await (const [key, index] of store.iterator()) listed[index] = key
   assert.deepEqual(listed, keys)
-  assert.deepEqual([await store.has(''), await store.deleteMany(['', '']), await store.hasMany(['', '#'])], [true, [true, true], [false, true]])
+  assert.deepEqual([
+    await store.has(''),
+    await store.deleteMany(['', '']),
+    await store.hasMany(['', '#']),
+  ], [true, [true, true], [false, true]])
   await assert.rejects(store.set('a', Buffer.of(255)), InvalidRequest)
 })
 
 test('Keyv 6 gets a result for each key, and Keyv 5 one for all', async () => {
-  for (const [Store, some, none] of [[KeyvTroupe, [true, false], [false, false]], [Keyv5Troupe, true, false]]) {
+  for (
+    const [Store, some, none] of [[KeyvTroupe, [true, false], [false, false]], [
+      Keyv5Troupe,
+      true,
+      false,
+    ]]
+  ) {
     const store = new Store({ prefix: unique(), ...PATIENT })
-    assert.deepEqual(await store.setMany([...'ab'].map((key) => ({ key, value: key }))), [true, true])
-    assert.deepEqual([await store.getMany(['a', 'missing']), await store.hasMany(['a', 'missing'])], [['a', undefined], [true, false]])
-    assert.deepEqual([await store.deleteMany(['a', 'missing']), await store.deleteMany(['a', 'missing'])], [some, none])
+    assert.deepEqual(await store.setMany([...'ab'].map((key) => ({ key, value: key }))), [
+      true,
+      true,
+    ])
+    assert.deepEqual(
+      [await store.getMany(['a', 'missing']), await store.hasMany(['a', 'missing'])],
+      [['a', undefined], [true, false]],
+    )
+    assert.deepEqual([
+      await store.deleteMany(['a', 'missing']),
+      await store.deleteMany(['a', 'missing']),
+    ], [some, none])
     assert.deepEqual([await store.delete('b'), await store.delete('b')], [true, false])
   }
   const store = new KeyvTroupe(PATIENT)
-  for (const method of ['getMany', 'hasMany', 'setMany', 'deleteMany']) assert.deepEqual(await store[method]([]), [])
+  for (const method of ['getMany', 'hasMany', 'setMany', 'deleteMany']) {
+    assert.deepEqual(await store[method]([]), [])
+  }
 })
 
 test("Keyv 6's expiries are Unix milliseconds, and a past one deletes", async () => {
   const prefix = unique()
   const store = new KeyvTroupe({ prefix, ...PATIENT })
   // Keyv 6 passes a time to live to a store that does not declare this.
-  assert.deepEqual([store.capabilities.expires, new Keyv5Troupe().capabilities?.expires], [true, undefined])
-  for (const [expires, hours] of [[Date.now() + 2 * HOUR, 2], [undefined, null], [Date.now() - 1, undefined]]) {
+  assert.deepEqual([store.capabilities.expires, new Keyv5Troupe().capabilities?.expires], [
+    true,
+    undefined,
+  ])
+  for (
+    const [expires, hours] of [[Date.now() + 2 * HOUR, 2], [undefined, null], [
+      Date.now() - 1,
+      undefined,
+    ]]
+  ) {
     assert.equal(await store.set('a', 'x', expires), true)
     await store.setMany([{ key: 'b', value: 'x', expires }, { key: 'c', value: 'x' }])
-    assert.deepEqual(await Promise.all([...'abc'].map((key) => hoursLeft(prefix, key))), [hours, hours, null])
+    assert.deepEqual(await Promise.all([...'abc'].map((key) => hoursLeft(prefix, key))), [
+      hours,
+      hours,
+      null,
+    ])
   }
 })
 
@@ -115,12 +163,24 @@ test("Keyv 6 sets and unsets a store's namespace, and lists only that one", asyn
 // --- unstorage
 
 test('the driver keeps text and bytes, and has null for a missing item', async () => {
-  const { getItem, getItemRaw, hasItem, removeItem, setItem, setItemRaw } = troupeDriver({ partition: unique(), driver: 'troupe', ...PATIENT })
+  const { getItem, getItemRaw, hasItem, removeItem, setItem, setItemRaw } = troupeDriver({
+    partition: unique(),
+    driver: 'troupe',
+    ...PATIENT,
+  })
   await setItem('empty', '', {})
   await setItemRaw('raw', Buffer.from([1, 0, 255]).subarray(1), {})
-  assert.deepEqual([await getItem('empty', {}), await hasItem('empty', {}), await getItemRaw('raw', {})], ['', true, Uint8Array.of(0, 255)])
+  assert.deepEqual([
+    await getItem('empty', {}),
+    await hasItem('empty', {}),
+    await getItemRaw('raw', {}),
+  ], ['', true, Uint8Array.of(0, 255)])
   await removeItem('raw', { removeMeta: false })
-  assert.deepEqual([await getItem('raw', {}), await hasItem('raw', {}), await getItemRaw('raw', {})], [null, false, null])
+  assert.deepEqual([
+    await getItem('raw', {}),
+    await hasItem('raw', {}),
+    await getItemRaw('raw', {}),
+  ], [null, false, null])
   await assert.rejects(setItemRaw('raw', { not: 'bytes' }, {}), InvalidRequest)
   await assert.rejects(setItem('k'.repeat(1025), 'x', {}), InvalidRequest)
   assert.throws(() => troupeDriver({}), InvalidRequest)
@@ -130,8 +190,14 @@ test("the driver's times to live are seconds, and the nearest one counts", async
   const partition = unique()
   const { setItem, setItems } = troupeDriver({ partition, ttl: 3600, ...PATIENT })
   await setItem('a', 'x', {})
-  await setItems([{ key: 'b', value: 'x' }, { key: 'c', value: 'x', options: { ttl: 0 } }], { ttl: 7200 })
-  assert.deepEqual(await Promise.all([...'abc'].map((key) => hoursLeft(partition, key))), [1, 2, null])
+  await setItems([{ key: 'b', value: 'x' }, { key: 'c', value: 'x', options: { ttl: 0 } }], {
+    ttl: 7200,
+  })
+  assert.deepEqual(await Promise.all([...'abc'].map((key) => hoursLeft(partition, key))), [
+    1,
+    2,
+    null,
+  ])
 })
 
 test('the driver lists and clears only below a base', async () => {
@@ -147,7 +213,12 @@ test('a batch may exceed one request, and name a key twice', async () => {
     const { clear, getItems, getKeys, setItems } = troupeDriver({ partition: unique(), ...PATIENT })
     const items = Array.from({ length }, (_, index) => ({ key: `${index}`, value }))
     await setItems([{ key: '0', value: 'replaced' }, ...items])
-    assert.equal((await getItems([...items, items[0], { key: 'missing' }])).filter((item) => item.value === value).length, length + 1)
+    assert.equal(
+      (await getItems([...items, items[0], { key: 'missing' }])).filter((item) =>
+        item.value === value
+      ).length,
+      length + 1,
+    )
     await clear(undefined, {})
     assert.deepEqual(await getKeys('', {}), [])
   }
@@ -177,7 +248,10 @@ test('sessions are saved, listed and counted', async () => {
   await call('set', 'a', { cookie: {}, views: 1 })
   const session = Object.assign(await load('a'), { views: 2 })
   for (const id of 'ab') await call('set', id, session)
-  assert.deepEqual([await call('all'), await call('length')], [{ a: { ...session }, b: { ...session } }, 2])
+  assert.deepEqual([await call('all'), await call('length')], [{
+    a: { ...session },
+    b: { ...session },
+  }, 2])
 })
 
 test('a request that outlasts a logout does not bring the session back', async () => {
@@ -187,14 +261,21 @@ test('a request that outlasts a logout does not bring the session back', async (
     await call('set', 'a', created)
     const running = [created, await load('a')]
     await call(...logout)
-    for (const session of running) for (const method of ['touch', 'set']) await call(method, 'a', session)
+    for (const session of running) {
+      for (const method of ['touch', 'set']) await call(method, 'a', session)
+    }
     assert.equal(await call('get', 'a'), null)
   }
 })
 
 test('a session lasts as long as its cookie, or the default', async () => {
   const { partition, call } = openSessions()
-  for (const [cookie, hours] of [[cookieFor(2), 2], [{ expires: null }, 24], [cookieFor(1e6), null], [cookieFor(-1), undefined]]) {
+  for (
+    const [cookie, hours] of [[cookieFor(2), 2], [{ expires: null }, 24], [cookieFor(1e6), null], [
+      cookieFor(-1),
+      undefined,
+    ]]
+  ) {
     await call('set', 'a', { cookie })
     assert.equal(await hoursLeft(partition, 'a'), hours)
   }
@@ -209,7 +290,9 @@ test('touch keeps the changes of other requests, and a later save keeps its expi
 })
 
 test('a failure is not a missing session, and is logged if there is no callback', async ({ mock }) => {
-  const { store, call } = openSessions({ credentials: { accessKeyId: process.env.AWS_ACCESS_KEY_ID, secretAccessKey: 'wrong' } })
+  const { store, call } = openSessions({
+    credentials: { accessKeyId: process.env.AWS_ACCESS_KEY_ID, secretAccessKey: 'wrong' },
+  })
   await assert.rejects(call('get', 'a'), Denied)
   const logged = new Promise((resolve) => mock.method(console, 'error', resolve))
   store.destroy('a')
@@ -219,15 +302,24 @@ test('a failure is not a missing session, and is logged if there is no callback'
 // --- all three
 
 test("a write that no node answers fails long before a bucket's own would", async () => {
-  const endpoints = await (await fetch(`${process.env.TROUPE_TEST_CONTROL}/endpoint/silent`, { method: 'POST' })).text()
+  const endpoints =
+    await (await fetch(`${process.env.TROUPE_TEST_CONTROL}/endpoint/silent`, { method: 'POST' }))
+      .text()
   const options = { partition: 'silent', endpoints }
   const controller = new AbortController()
-  const usual = Bucket.fromEnv({ endpoints, deadline: 45_000 }).partition('silent').set('a', 'x', { signal: controller.signal })
+  const usual = Bucket.fromEnv({ endpoints, deadlineSeconds: 45 }).partition('silent').set(
+    'a',
+    'x',
+    { signal: controller.signal },
+  )
   const writes = [
     new KeyvTroupe({ endpoints }).set('a', 'x'),
     troupeDriver(options).setItem('a', 'x'),
     promisify(troupeStore({ Store }, options).set)('a', { cookie: {} }),
   ]
-  await Promise.race([usual, Promise.all(writes.map((write) => assert.rejects(write, OutcomeUnknown)))])
+  await Promise.race([
+    usual,
+    Promise.all(writes.map((write) => assert.rejects(write, OutcomeUnknown))),
+  ])
   controller.abort()
 })

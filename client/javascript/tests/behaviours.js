@@ -1,8 +1,18 @@
-// The behaviours of tests/vectors/behaviours.md, before and after a node is killed. The same file runs in Node.js, in Deno
-// and in a browser, so it uses nothing but the web platform. TypeScript checks it against the package's declarations.
+// The behaviours of tests/vectors/behaviours.md, before and after a node is killed. The same file
+// runs in Node.js, in Deno and in a browser, so it uses nothing but the web platform. TypeScript
+// checks it against the package's declarations.
 
 import { Bucket, DELETE, Lock, NEVER, Queue, RateLimit, SlowDown } from 'troupe-k2v'
-import { Conflict, Denied, InvalidRequest, LockLost, LockTimeout, OutcomeUnknown, PreconditionFailed, Unavailable } from 'troupe-k2v'
+import {
+  Conflict,
+  Denied,
+  InvalidRequest,
+  LockLost,
+  LockTimeout,
+  OutcomeUnknown,
+  PreconditionFailed,
+  Unavailable,
+} from 'troupe-k2v'
 
 /** @typedef {import('troupe-k2v').Item} Item */
 /** @typedef {AsyncGenerator<import('troupe-k2v').Change, void>} Watch */
@@ -20,7 +30,8 @@ class Fixture {
     this.kv = this.open()
     this.key = crypto.randomUUID()
     this.items = this.kv.partition(this.key)
-    // A browser sends a request again if a reused connection closes without an answer, and does not tell the page.
+    // A browser sends a request again if a reused connection closes without an answer, and does not
+    // tell the page.
     this.losses = cluster.isBrowser ? ['bad-gateway'] : ['lose', 'bad-gateway']
   }
 
@@ -46,7 +57,8 @@ class Fixture {
    */
   async behind(fault, options = {}) {
     const spare = fault === 'dead' ? [this.cluster.options.endpoints[2]] : []
-    return this.open({ endpoints: [...(await this.faulty([fault])), ...spare], ...options }).partition(this.key)
+    return this.open({ endpoints: [...(await this.faulty([fault])), ...spare], ...options })
+      .partition(this.key)
   }
 }
 
@@ -63,7 +75,11 @@ const behaviours = {
     equal((await items.get('empty')).text(), '')
     equal((await items.get('text')).text(), 'grün')
     equal((await items.get('json')).json(), document)
-    for (const lossy of [NaN, new Map(), () => {}, { a: new Set() }, { a: [NaN] }, [undefined], [new Date(NaN)]]) await fails(InvalidRequest, () => items.set('lossy', lossy))
+    for (
+      const lossy of [NaN, new Map(), () => {}, { a: new Set() }, { a: [NaN] }, [undefined], [
+        new Date(NaN),
+      ]]
+    ) await fails(InvalidRequest, () => items.set('lossy', lossy))
   },
 
   async missing_item_has_no_value({ items }) {
@@ -105,7 +121,9 @@ const behaviours = {
 
   async set_leaves_no_siblings({ items }) {
     await race((racer) => items.insert('a', racer))
-    const counts = await race((racer) => items.set('a', racer).then(async () => (await items.get('a')).values.length))
+    const counts = await race((racer) =>
+      items.set('a', racer).then(async () => (await items.get('a')).values.length)
+    )
     equal(counts, Array(RACERS).fill(1))
   },
 
@@ -116,14 +134,25 @@ const behaviours = {
       equal([typeof a, rest], ['string', [a, undefined, a]])
     })
     await items.replace('a', 'x', { etag: (await items.getMany(['a']))[0].etag })
-    await fails(InvalidRequest, () => items.setMany(new Map(range(1001).map((index) => [`${index}`, index]))))
-    equal([await collect(items.keys()), await items.setMany({}), await items.getMany([])], [['a', 'b'], [], []])
+    await fails(
+      InvalidRequest,
+      () => items.setMany(new Map(range(1001).map((index) => [`${index}`, index]))),
+    )
+    equal([await collect(items.keys()), await items.setMany({}), await items.getMany([])], [
+      ['a', 'b'],
+      [],
+      [],
+    ])
   },
 
   async pop_has_one_winner({ items }) {
     await items.setMany({ a: '1', b: '2' })
     equal((await race(() => items.pop('a'))).flatMap((item) => item.texts()), ['1'])
-    equal([await items.delete('a'), await items.delete('b'), await items.delete('b')], [false, true, false])
+    equal([await items.delete('a'), await items.delete('b'), await items.delete('b')], [
+      false,
+      true,
+      false,
+    ])
   },
 
   async incr_counts_within_its_bounds({ items }) {
@@ -146,9 +175,17 @@ const behaviours = {
 
   async touch_changes_only_the_expiry({ items }) {
     await items.set('a', '1', { expiresIn: 3600 })
-    equal([await items.touch('a', { expiresAt: 4e9 }), (await items.getMany(['a']))[0].expires], [true, [4e9]])
-    equal([await items.touch('a', { expiresIn: NEVER }), (await items.get('a')).expires], [true, [null]])
-    equal([await items.touch('b', { expiresIn: 60 }), await texts(items, 'ab')], [false, ['1', undefined]])
+    equal([await items.touch('a', { expiresAt: 4e9 }), (await items.getMany(['a']))[0].expires], [
+      true,
+      [4e9],
+    ])
+    equal([await items.touch('a', { expiresIn: NEVER }), (await items.get('a')).expires], [true, [
+      null,
+    ]])
+    equal([await items.touch('b', { expiresIn: 60 }), await texts(items, 'ab')], [false, [
+      '1',
+      undefined,
+    ]])
   },
 
   async transact_is_all_or_nothing({ items }) {
@@ -161,7 +198,14 @@ const behaviours = {
       { sortKey: 'd', delete: true },
     ]
     const [a, b, c, d] = await items.transact(operations)
-    equal([a.before?.text(), b.existed, b.expires, b.etag, c.sum, d.existed], ['old', false, 4e9, (await items.get('b')).etag, 2, true])
+    equal([a.before?.text(), b.existed, b.expires, b.etag, c.sum, d.existed], [
+      'old',
+      false,
+      4e9,
+      (await items.get('b')).etag,
+      2,
+      true,
+    ])
     equal(await refusals(() => items.transact(operations)), ['b condition'])
     equal(await texts(items, 'abcd'), ['old', 'new', '2', undefined])
   },
@@ -192,7 +236,9 @@ const behaviours = {
   },
 
   async create_has_one_winner({ items }) {
-    const outcomes = await race((racer) => items.create('name', racer).then(() => 'won', (error) => error.name))
+    const outcomes = await race((racer) =>
+      items.create('name', racer).then(() => 'won', (error) => error.name)
+    )
     equal([...outcomes].sort(), [...Array(RACERS - 1).fill('PreconditionFailed'), 'won'])
     equal((await items.get('name')).json(), outcomes.indexOf('won'))
   },
@@ -200,7 +246,10 @@ const behaviours = {
   async replace_needs_the_current_etag({ items }) {
     const stale = await items.create('a', '1')
     const current = await items.replace('a', '2', { etag: stale.etag })
-    const { failed } = await fails(PreconditionFailed, () => items.replace('a', '3', { etag: stale.etag }))
+    const { failed } = await fails(
+      PreconditionFailed,
+      () => items.replace('a', '3', { etag: stale.etag }),
+    )
     equal(failed.map(({ sortKey, etag }) => [sortKey, etag]), [['a', current.etag]])
     await fails(PreconditionFailed, () => items.delete('a', { etag: stale.etag }))
     equal((await items.get('a')).text(), '2')
@@ -218,15 +267,26 @@ const behaviours = {
   },
 
   async take_hands_out_each_item_once({ kv, key, items }) {
-    await kv.write(range(12).map((job) => ({ partitionKey: key, sortKey: `${job}`.padStart(2, '0'), value: job })))
+    await kv.write(
+      range(12).map((job) => ({
+        partitionKey: key,
+        sortKey: `${job}`.padStart(2, '0'),
+        value: job,
+      })),
+    )
     equal((await items.take({ reverse: true })).map((job) => job.json()), [11])
     const taken = await race(async () => {
       const jobs = []
-      for (let page; (page = await items.take({ limit: 2 })).length; ) jobs.push(...page.map((job) => job.json()))
+      for (let page; (page = await items.take({ limit: 2 })).length;) {
+        jobs.push(...page.map((job) => job.json()))
+      }
       return jobs
     })
     equal(ascending(taken.flat()), range(11))
-    const [[awaited]] = await Promise.all([items.take({ wait: 60 }), sleep(100).then(() => items.set('late', 12))])
+    const [[awaited]] = await Promise.all([
+      items.take({ wait: 60 }),
+      sleep(100).then(() => items.set('late', 12)),
+    ])
     equal(awaited.json(), 12)
   },
 
@@ -234,7 +294,11 @@ const behaviours = {
     const lock = new Lock(items, 'leader')
     /** @type {number[]} */
     const steps = []
-    await race(() => lock.hold(async ({ fence }) => [steps.push(fence), await items.get('leader'), steps.push(fence)]))
+    await race(() =>
+      lock.hold(async (
+        { fence },
+      ) => [steps.push(fence), await items.get('leader'), steps.push(fence)])
+    )
     equal(steps, ascending([...new Set(steps)]).flatMap((fence) => [fence, fence]))
     await fails(RangeError, () => lock.hold(() => Promise.reject(new RangeError())))
     const held = await lock.acquire({ wait: 0 })
@@ -252,7 +316,8 @@ const behaviours = {
       })
     // A busy machine may delay a renewal beyond the lease, so the lease grows until it is kept.
     /** @type {(lease: number) => (error: unknown) => Promise<boolean[]>} */
-    const again = (lease) => (error) => (error instanceof LockLost ? outlast(lease) : Promise.reject(error))
+    const again =
+      (lease) => (error) => (error instanceof LockLost ? outlast(lease) : Promise.reject(error))
     const renewed = outlast(2).catch(again(8)).catch(again(32))
     const old = await new Lock(items, 'left', { lease: 2 }).acquire()
     await new Lock(items, 'left').hold(async ({ fence }) => {
@@ -274,7 +339,10 @@ const behaviours = {
     const [third] = await hasty.take({ wait: 60 })
     equal([await third.extend({ lease: 60 }), await queue.take({ wait: 0.4 })], [true, []])
     equal(await Promise.all([third.extend(), third.ack()]), [true, true])
-    equal([first, second, third].map((job) => [job.name, job.attempts, job.json().to]), [1, 2, 3].map((count) => [name, count, 'ann']))
+    equal(
+      [first, second, third].map((job) => [job.name, job.attempts, job.json().to]),
+      [1, 2, 3].map((count) => [name, count, 'ann']),
+    )
     equal(await collect(items.keys()), ['state'])
   },
 
@@ -283,7 +351,10 @@ const behaviours = {
     await queue.put('in an hour', { delay: 3600 })
     for (const job of 'abc') await queue.put(job)
     await queue.put('d', { delay: 0.5 })
-    const [controller, seen] = [new AbortController(), (await queue.take({ limit: 2 })).map((job) => job.text())]
+    const [controller, seen] = [
+      new AbortController(),
+      (await queue.take({ limit: 2 })).map((job) => job.text()),
+    ]
     for await (const job of queue.jobs({ signal: controller.signal })) {
       if (seen.push(job.text()) === 4) controller.abort()
     }
@@ -297,12 +368,21 @@ const behaviours = {
     const next = async () => (await queue.take({ wait: 60 }))[0]
     await (await next()).retry()
     const last = await next()
-    equal([await last.retry({ delay: 3600 }), await last.retry(), await collect(items.keys())], [true, false, []])
+    equal([await last.retry({ delay: 3600 }), await last.retry(), await collect(items.keys())], [
+      true,
+      false,
+      [],
+    ])
     const other = await queue.put('left')
-    for (const _ of range(2)) await items.transact([{ sortKey: (await next()).sortKey, requeue: true }])
+    for (const _ of range(2)) {
+      await items.transact([{ sortKey: (await next()).sortKey, requeue: true }])
+    }
     await queue.put('sound')
     equal((await queue.take({ wait: 60 })).map((job) => job.text()), ['sound'])
-    equal((await new Queue(deadLetter).take({ limit: 9 })).map((job) => [job.name, job.text()]), [[name, 'poison'], [other, 'left']])
+    equal((await new Queue(deadLetter).take({ limit: 9 })).map((job) => [job.name, job.text()]), [[
+      name,
+      'poison',
+    ], [other, 'left']])
     equal((await collect(items.keys())).length, 1)
     await fails(InvalidRequest, () => new Queue(items, { maxAttempts: 2, deadLetter: items }))
     // @ts-expect-error
@@ -330,7 +410,9 @@ const behaviours = {
     const [expires] = (await items.get('long')).expires
     equal(before + 3600 <= Number(expires) && Number(expires) <= Date.now() / 1000 + 3601, true)
     while ((await items.get('short')).exists) await sleep(200)
-    equal((await collect(items.items())).map((item) => [item.sortKey, item.expires]), [['long', [expires]]])
+    equal((await collect(items.items())).map((item) => [item.sortKey, item.expires]), [['long', [
+      expires,
+    ]]])
     await items.set('exact', 'x', { expiresAt: new Date(4_102_444_800_123) })
     await items.update('exact', () => 'y')
     equal((await items.get('exact')).expires, [4_102_444_800.123])
@@ -345,13 +427,23 @@ const behaviours = {
     ])
     await kv.write([{ partitionKey: other, sortKey: 'c', value: DELETE, token: c.token }])
     const read = await kv.read([[other, 'b'], [other, 'c'], [other, 'd'], [key, 'a']])
-    equal(read.map((item) => item && [item.text(), item.etag]), [['2'.repeat(20_000), b.etag], undefined, undefined, ['1', a.etag]])
+    equal(read.map((item) => item && [item.text(), item.etag]), [
+      ['2'.repeat(20_000), b.etag],
+      undefined,
+      undefined,
+      ['1', a.etag],
+    ])
     equal(await kv.partition(other).deleteRange({ all: true }), 1)
   },
 
   async conditional_batch_is_all_or_nothing({ kv, key, items }) {
     const taken = await items.create('b', 'old')
-    const [a, b] = ['a', 'b'].map((sortKey) => ({ partitionKey: key, sortKey, value: 'new', condition: 'absent' }))
+    const [a, b] = ['a', 'b'].map((sortKey) => ({
+      partitionKey: key,
+      sortKey,
+      value: 'new',
+      condition: 'absent',
+    }))
     const { failed } = await fails(PreconditionFailed, () => kv.write([a, b]))
     equal(failed.map(({ sortKey, etag }) => [sortKey, etag]), [['b', taken.etag]])
     equal((await items.get('a')).exists, false)
@@ -361,12 +453,29 @@ const behaviours = {
 
   async listings_stream_across_pages({ kv, key, items }) {
     const writes = [...'abcde'].map((sortKey) => ({ partitionKey: key, sortKey, value: 'x' }))
-    await kv.write([...writes, ...writes.map((write) => ({ ...write, partitionKey: `${key}/${write.sortKey}` }))])
+    await kv.write([
+      ...writes,
+      ...writes.map((write) => ({ ...write, partitionKey: `${key}/${write.sortKey}` })),
+    ])
     equal((await collect(items.pages({ pageSize: 2 }))).map((page) => page.length), [2, 2, 1])
-    const ranges = [{}, { start: 'b', end: 'e' }, { prefix: 'c' }, { limit: 0 }, { reverse: true, limit: 3 }]
-    equal(await Promise.all(ranges.map((range) => sortKeys(items.items({ ...range, pageSize: 2 })))), ['abcde', 'bcd', 'c', '', 'edc'])
-    const partitions = await collect(kv.partitions({ prefix: `${key}/`, reverse: true, pageSize: 2 }))
-    equal(partitions.map(({ partitionKey, entries }) => partitionKey.slice(-1) + entries), ['e1', 'd1', 'c1', 'b1', 'a1'])
+    const ranges = [{}, { start: 'b', end: 'e' }, { prefix: 'c' }, { limit: 0 }, {
+      reverse: true,
+      limit: 3,
+    }]
+    equal(
+      await Promise.all(ranges.map((range) => sortKeys(items.items({ ...range, pageSize: 2 })))),
+      ['abcde', 'bcd', 'c', '', 'edc'],
+    )
+    const partitions = await collect(
+      kv.partitions({ prefix: `${key}/`, reverse: true, pageSize: 2 }),
+    )
+    equal(partitions.map(({ partitionKey, entries }) => partitionKey.slice(-1) + entries), [
+      'e1',
+      'd1',
+      'c1',
+      'b1',
+      'a1',
+    ])
   },
 
   async watch_yields_content_then_changes({ key, items }) {
@@ -396,25 +505,45 @@ const behaviours = {
 
   async watch_resumes_a_listing({ kv, key, items }) {
     const sortKeys = [...'abcdefghijkl']
-    await kv.write(sortKeys.map((sortKey) => ({ partitionKey: key, sortKey, value: 'x'.repeat(20_000) })))
+    await kv.write(
+      sortKeys.map((sortKey) => ({ partitionKey: key, sortKey, value: 'x'.repeat(20_000) })),
+    )
     for (const isPrefix of [false, true]) {
       /** @param {string | undefined} since */
       const open = (since) => (isPrefix ? kv.watch({ prefix: key, since }) : items.watch({ since }))
-      const first = await changesUntil(open(undefined), (change) => change.kind === 'item' && change.item.sortKey === 'h')
-      const rest = await changesUntil(open(first.at(-1)?.cursor), (change) => change.kind === 'ready')
+      const first = await changesUntil(
+        open(undefined),
+        (change) => change.kind === 'item' && change.item.sortKey === 'h',
+      )
+      const rest = await changesUntil(
+        open(first.at(-1)?.cursor),
+        (change) => change.kind === 'ready',
+      )
       equal(rest.some((change) => change.kind === 'reset'), false)
-      equal(rest.flatMap((change) => (change.kind === 'item' ? [change.item.sortKey] : [])).slice(0, 4), [...'ijkl'])
+      equal(
+        rest.flatMap((change) => (change.kind === 'item' ? [change.item.sortKey] : [])).slice(0, 4),
+        [...'ijkl'],
+      )
     }
   },
 
   async watch_prunes_deleted_items({ kv, key, items }) {
-    const [kept, deleted] = [['b', '\uff5e', '\uff5e\uff5e', '\u{1f600}'], ['a', 'bb', '\uff5f', '\u{1f601}']]
-    await kv.write(kept.map((sortKey) => ({ partitionKey: key, sortKey, value: 'x'.repeat(150_000) })))
+    const [kept, deleted] = [['b', '\uff5e', '\uff5e\uff5e', '\u{1f600}'], [
+      'a',
+      'bb',
+      '\uff5f',
+      '\u{1f601}',
+    ]]
+    await kv.write(
+      kept.map((sortKey) => ({ partitionKey: key, sortKey, value: 'x'.repeat(150_000) })),
+    )
     const listing = await changesUntil(items.watch(), (change) => change.kind === 'ready')
     // The suffix makes it the cursor of a watch that has found its marker expired.
     const watch = items.watch({ since: `${listing.at(-1)?.cursor}~p~`, prune: true })
     const changes = await changesUntil(watch, (change) => change.kind === 'ready')
-    const found = changes.flatMap((change) => (change.kind === 'prune' ? [[...kept, ...deleted].filter(change.isDeleted)] : []))
+    const found = changes.flatMap((
+      change,
+    ) => (change.kind === 'prune' ? [[...kept, ...deleted].filter(change.isDeleted)] : []))
     equal([found.length > 1, found.flat()], [true, deleted])
   },
 
@@ -432,8 +561,16 @@ const behaviours = {
   },
 
   async presigned_urls_need_no_credentials(fixture) {
-    const items = fixture.open({ endpoints: fixture.cluster.options.endpoints[1] }).partition(`${fixture.key}/é +`)
-    equal((await fetch(await items.presign('a&b', { method: 'PUT' }), { method: 'PUT', body: 'upload' })).status, 204)
+    const items = fixture.open({ endpoints: fixture.cluster.options.endpoints[1] }).partition(
+      `${fixture.key}/é +`,
+    )
+    equal(
+      (await fetch(await items.presign('a&b', { method: 'PUT' }), {
+        method: 'PUT',
+        body: 'upload',
+      })).status,
+      204,
+    )
     equal(await (await fetch(await items.presign('a&b', { expiresIn: 600 }))).text(), 'upload')
     await fails(InvalidRequest, () => items.presign('a', { expiresIn: 604_801 }))
   },
@@ -441,7 +578,9 @@ const behaviours = {
   async delegated_credentials_are_confined(fixture) {
     const { kv, key } = fixture
     const [ann, bob] = [`${key}/ann/notes`, `${key}/bob/notes`]
-    const writer = fixture.open({ credentials: await kv.delegate({ expiresIn: 600, prefix: `${key}/ann/`, write: true }) })
+    const writer = fixture.open({
+      credentials: await kv.delegate({ expiresIn: 600, prefix: `${key}/ann/`, write: true }),
+    })
     const reader = fixture.open({ credentials: () => kv.delegate({ expiresIn: 600, prefix: key }) })
     await writer.partition(ann).create('a', '1')
     await fails(Denied, () => writer.partition(bob).get('a'))
@@ -455,10 +594,17 @@ const behaviours = {
     const { kv, key, items } = fixture
     const prefix = `${key}/dead`
     const credentials = await kv.delegate({ expiresIn: 600, prefix, write: true, storedBytes: 1 })
-    const queue = new Queue(items, { lease: 3600, maxAttempts: 1, deadLetter: fixture.open({ credentials }).partition(prefix) })
+    const queue = new Queue(items, {
+      lease: 3600,
+      maxAttempts: 1,
+      deadLetter: fixture.open({ credentials }).partition(prefix),
+    })
     for (const limit of [1, 9, undefined]) {
       await queue.put('abandoned')
-      await items.transact([{ sortKey: (await queue.take({ wait: 60 }))[0].sortKey, requeue: true }])
+      await items.transact([{
+        sortKey: (await queue.take({ wait: 60 }))[0].sortKey,
+        requeue: true,
+      }])
       if (!limit) break
       await queue.put('sound')
       equal((await queue.take({ limit })).map((job) => job.text()), ['sound'])
@@ -470,7 +616,12 @@ const behaviours = {
   async delegated_limits_apply(fixture) {
     const limited = async (/** @type {import('troupe-k2v').Limits} */ limit) => {
       const prefix = `${fixture.key}/${Object.keys(limit)}`
-      const credentials = await fixture.kv.delegate({ expiresIn: 600, prefix, write: true, ...limit })
+      const credentials = await fixture.kv.delegate({
+        expiresIn: 600,
+        prefix,
+        write: true,
+        ...limit,
+      })
       return fixture.open({ credentials }).partition(prefix)
     }
     const fill = async (/** @type {import('troupe-k2v').Limits} */ limit) => {
@@ -481,10 +632,15 @@ const behaviours = {
       }
     }
     const slow = await limited({ requestsPerSecond: 2 })
-    equal(Math.max(...(await Promise.all(Array.from({ length: RACERS }, () => slow.incr('n'))))), RACERS)
+    equal(
+      Math.max(...(await Promise.all(Array.from({ length: RACERS }, () => slow.incr('n'))))),
+      RACERS,
+    )
     equal((await fails(SlowDown, () => fill({ bytesPerSecond: 10 }))).retryAfter > 1, true)
     equal((await fails(Denied, () => fill({ storedBytes: 1000 }))).code, 'QuotaExceeded')
-    for (const storedBytes of [undefined, 0, 1.5]) await fails(InvalidRequest, () => limited({ storedBytes }))
+    for (const storedBytes of [undefined, 0, 1.5]) {
+      await fails(InvalidRequest, () => limited({ storedBytes }))
+    }
   },
 
   async revoked_credentials_are_denied(fixture) {
@@ -493,7 +649,9 @@ const behaviours = {
     const endpoints = fixture.cluster.options.endpoints[1]
     const kv = fixture.open({ endpoints })
     const issue = () => kv.delegate({ expiresIn: 600, prefix: key })
-    const [user, renewing] = [await issue(), issue].map((credentials) => fixture.open({ endpoints, credentials }))
+    const [user, renewing] = [await issue(), issue].map((credentials) =>
+      fixture.open({ endpoints, credentials })
+    )
     await fails(Denied, () => renewing.revoke(key))
     await fails(InvalidRequest, () => kv.revoke(''))
     const watch = user.watch([key])
@@ -524,7 +682,9 @@ const behaviours = {
   },
 
   async request_can_be_followed(fixture) {
-    const traced = await fixture.behind('trace+', { traceparent: () => `00-${'a'.repeat(32)}-b7ad6b7169203331-01` })
+    const traced = await fixture.behind('trace+', {
+      traceparent: () => `00-${'a'.repeat(32)}-b7ad6b7169203331-01`,
+    })
     await traced.create('a', '1')
     const { message, requestId } = await fails(PreconditionFailed, () => traced.create('a', '2'))
     equal(message.endsWith(`[request ${requestId}]`), true)
@@ -534,7 +694,9 @@ const behaviours = {
     const { key, items, cluster } = fixture
     const { status, code } = await fails(InvalidRequest, () => items.get('k'.repeat(1025)))
     equal([status, code], [400, 'KeyTooLong'])
-    const stranger = fixture.open({ credentials: { ...cluster.options.credentials, secretAccessKey: 'wrong' } })
+    const stranger = fixture.open({
+      credentials: { ...cluster.options.credentials, secretAccessKey: 'wrong' },
+    })
     await fails(Denied, () => stranger.partition(key).get('a'))
     await fails(Denied, () => next(stranger.watch([key])))
     const nowhere = fixture.open({ endpoints: await fixture.faulty(Array(5).fill('dead')) })
@@ -565,7 +727,9 @@ const behaviours = {
       await fails(OutcomeUnknown, async () => (await fixture.behind(loss)).insert('b', '2'))
     }
     // The attempts after the first are certainly not applied, but the first is.
-    const lossy = fixture.open({ endpoints: await fixture.faulty(['bad-gateway', ...Array(4).fill('refuse')]) })
+    const lossy = fixture.open({
+      endpoints: await fixture.faulty(['bad-gateway', ...Array(4).fill('refuse')]),
+    })
     await fails(OutcomeUnknown, () => lossy.partition(key).insert('a', '3', { token }))
   },
 
@@ -579,10 +743,18 @@ const behaviours = {
   },
 
   async refusal_after_a_lost_answer_is_unknown(fixture) {
-    // A browser would hide a closed connection by sending the request again. There a 502 is the loss, and this endpoint only denies.
+    // A browser would hide a closed connection by sending the request again. There a 502 is the
+    // loss, and this endpoint only denies.
     const [endpoint] = await fixture.faulty(['lose,deny+'])
-    if (fixture.cluster.isBrowser) await fixture.open({ endpoints: endpoint }).partition(fixture.key).incr('other').catch(() => {})
-    const endpoints = [...(await fixture.faulty(fixture.cluster.isBrowser ? ['bad-gateway'] : [])), endpoint]
+    if (fixture.cluster.isBrowser) {
+      await fixture.open({ endpoints: endpoint }).partition(fixture.key).incr('other').catch(
+        () => {},
+      )
+    }
+    const endpoints = [
+      ...(await fixture.faulty(fixture.cluster.isBrowser ? ['bad-gateway'] : [])),
+      endpoint,
+    ]
     await fails(OutcomeUnknown, () => fixture.open({ endpoints }).partition(fixture.key).incr('n'))
     equal((await fixture.items.get('n')).json(), 1)
   },
@@ -590,7 +762,7 @@ const behaviours = {
   async update_stops_at_an_unknown_outcome(fixture) {
     let calls = 0
     const { token } = await fixture.items.get('n')
-    const lossy = await fixture.behind('lose+', { deadline: 1500 })
+    const lossy = await fixture.behind('lose+', { deadlineSeconds: 1.5 })
     await fails(OutcomeUnknown, () => lossy.update('n', (item) => (calls++, increment(item))))
     equal([calls, (await fixture.items.poll('n', token))?.json()], [1, 1])
   },
@@ -598,7 +770,11 @@ const behaviours = {
   async widest_action_must_be_spelt_out({ kv, key, items, cluster }) {
     const { etag } = await items.create('a', '1')
     const [anyKv, anyItems] = /** @type {any[]} */ ([kv, items])
-    for (const slip of ['b/', { prefix: undefined }, { prefix: '' }, { start: '' }, { startsWith: 'b' }]) {
+    for (
+      const slip of ['b/', { prefix: undefined }, { prefix: '' }, { start: '' }, {
+        startsWith: 'b',
+      }]
+    ) {
       await fails(InvalidRequest, () => anyItems.take(slip))
       await fails(InvalidRequest, () => anyItems.deleteRange(slip))
     }
@@ -607,18 +783,37 @@ const behaviours = {
       await fails(InvalidRequest, () => anyKv.watch(slip))
       await fails(InvalidRequest, () => anyKv.delegate({ expiresIn: 600, ...slip }))
     }
-    for (const slip of [60, { etag }, { ttl: 60 }, { token: undefined }, { expiresIn: undefined }, { expiresAt: 60 }]) {
+    for (
+      const slip of [60, { etag }, { ttl: 60 }, { token: undefined }, { expiresIn: undefined }, {
+        expiresAt: 60,
+      }]
+    ) {
       await fails(InvalidRequest, () => anyItems.set('a', '2', slip))
       await fails(InvalidRequest, () => anyItems.insert('a', '2', slip))
     }
-    for (const slip of [5, { max: undefined }, { by: 0.5 }, { by: 2 ** 53 }, { by: 2n ** 63n }, { max: 1n }]) {
+    for (
+      const slip of [5, { max: undefined }, { by: 0.5 }, { by: 2 ** 53 }, { by: 2n ** 63n }, {
+        max: 1n,
+      }]
+    ) {
       await fails(InvalidRequest, () => anyItems.incr('a', slip))
     }
-    for (const slip of [{ set: undefined }, { delete: false }, { delete: true, condition: undefined }, { touch: true }]) {
+    for (
+      const slip of [
+        { set: undefined },
+        { delete: false },
+        { delete: true, condition: undefined },
+        { touch: true },
+      ]
+    ) {
       await fails(InvalidRequest, () => anyItems.transact([{ sortKey: 'a', get: true, ...slip }]))
     }
-    for (const slip of [etag, { etag: undefined }]) await fails(InvalidRequest, () => anyItems.delete('a', slip))
-    for (const slip of [undefined, null]) await fails(InvalidRequest, () => anyItems.update('a', () => slip))
+    for (const slip of [etag, { etag: undefined }]) {
+      await fails(InvalidRequest, () => anyItems.delete('a', slip))
+    }
+    for (const slip of [undefined, null]) {
+      await fails(InvalidRequest, () => anyItems.update('a', () => slip))
+    }
     const credentials = await kv.delegate({ expiresIn: 600, allPartitions: true })
     const everywhere = new Bucket({ ...cluster.options, credentials })
     equal((await everywhere.partition(key).get('a')).etag, etag)
@@ -637,7 +832,7 @@ const behaviours = {
 
   async poll_waits_for_a_change({ items }) {
     const { token } = await items.set('a', '1')
-    equal(await items.poll('a', token, { timeout: 1000 }), undefined)
+    equal(await items.poll('a', token, { timeoutSeconds: 1 }), undefined)
     const [changed] = await Promise.all([items.poll('a', token), items.set('a', '2')])
     equal(changed?.text(), '2')
   },
@@ -675,12 +870,20 @@ const behaviours = {
     Date.now = () => now() - 1_200_000
     try {
       await kv.partition(key).create('a', '1')
-      equal(await (await fetch(await kv.partition(key).presign('a', { expiresIn: 600 }))).text(), '1')
+      equal(
+        await (await fetch(await kv.partition(key).presign('a', { expiresIn: 600 }))).text(),
+        '1',
+      )
       const credentials = await kv.delegate({ expiresIn: 600, prefix: key })
       equal((await fixture.open({ credentials }).partition(key).get('a')).text(), '1')
       // A signature may be ten minutes ahead, but an id may not.
       Date.now = () => now() + 600_000
-      equal(await fixture.open({ endpoints: fixture.cluster.options.endpoints[1] }).partition(key).incr('n'), 1)
+      equal(
+        await fixture.open({ endpoints: fixture.cluster.options.endpoints[1] }).partition(key).incr(
+          'n',
+        ),
+        1,
+      )
     } finally {
       Date.now = now
     }
@@ -718,16 +921,33 @@ const waitingBehaviours = {
     /** @type {(fault: Fault, call: 'get' | 'incr' | 'insert') => Promise<void>} */
     const check = async (fault, call) => {
       // A browser sends a request again if its connection closes.
-      if (!fault[call] || (isBrowser && call === 'insert' && ['reset', 'lose'].includes(fault.endpoints[0]))) return
+      if (
+        !fault[call] ||
+        (isBrowser && call === 'insert' && ['reset', 'lose'].includes(fault.endpoints[0]))
+      ) return
       const endpoints = await fixture.faulty(fault.endpoints)
-      const items = fixture.open({ endpoints, timeout: 3_600_000, deadline: 600_000 }).partition(fixture.key)
+      const items = fixture.open({ endpoints, timeoutSeconds: 3600, deadlineSeconds: 600 })
+        .partition(fixture.key)
       const name = `${call} ${fault.endpoints}`
-      const calls = { get: () => items.get('a'), incr: () => items.incr(name), insert: () => items.insert(name, 1) }
-      const outcome = await calls[call]().then(() => 'ok', (error) => (error instanceof OutcomeUnknown ? 'unknown' : `${error}`))
+      const calls = {
+        get: () => items.get('a'),
+        incr: () => items.incr(name),
+        insert: () => items.insert(name, 1),
+      }
+      const outcome = await calls[call]().then(
+        () => 'ok',
+        (error) => (error instanceof OutcomeUnknown ? 'unknown' : `${error}`),
+      )
       equal([name, outcome], [name, fault[call]])
-      if (outcome === 'ok' && call !== 'get') equal([name, (await fixture.items.get(name)).json()], [name, 1])
+      if (outcome === 'ok' && call !== 'get') {
+        equal([name, (await fixture.items.get(name)).json()], [name, 1])
+      }
     }
-    await Promise.all(faults.flatMap((fault) => [check(fault, 'get'), check(fault, 'incr'), check(fault, 'insert')]))
+    await Promise.all(
+      faults.flatMap((
+        fault,
+      ) => [check(fault, 'get'), check(fault, 'incr'), check(fault, 'insert')]),
+    )
   },
 
   async foreign_answer_is_an_outage(fixture) {
@@ -748,8 +968,12 @@ const waitingBehaviours = {
     // It takes longer than the 10 s that may follow a `wait`.
     const large = 'x'.repeat(270_000)
     await new Queue(fixture.items).put(large)
-    const thin = await fixture.behind('all:thin+', { timeout: 5_000, deadline: 5_000 })
-    const [read, [job]] = await Promise.all([thin.get('down'), new Queue(thin).take(), thin.set('up', value)])
+    const thin = await fixture.behind('all:thin+', { timeoutSeconds: 5, deadlineSeconds: 5 })
+    const [read, [job]] = await Promise.all([
+      thin.get('down'),
+      new Queue(thin).take(),
+      thin.set('up', value),
+    ])
     equal(job.text(), large)
     equal([read.text(), (await fixture.items.get('up')).text()], [value, value])
   },
@@ -766,14 +990,22 @@ const waitingBehaviours = {
   async endless_waits_outlast_an_outage(fixture) {
     /** @type {string[]} */
     const reports = []
-    const options = { lease: 600, onInterruption: (/** @type {Error} */ error) => reports.push(error.name) }
+    const options = {
+      lease: 600,
+      onInterruption: (/** @type {Error} */ error) => reports.push(error.name),
+    }
     await new Queue(fixture.items).put('v')
     const queue = new Queue(await fixture.behind('unavailable,full,full,pass,full,deny'), options)
     await fails(Denied, async () => {
       for await (const job of queue.jobs()) equal(await job.ack(), false)
     })
     equal(reports.splice(0), ['OutcomeUnknown', 'Unavailable', 'Unavailable'])
-    equal(await new Lock(await fixture.behind('unavailable,full,full'), 'lock', options).hold(() => reports.length), 2)
+    equal(
+      await new Lock(await fixture.behind('unavailable,full,full'), 'lock', options).hold(() =>
+        reports.length
+      ),
+      2,
+    )
   },
 
   async iterated_job_is_renewed({ items }) {
@@ -796,9 +1028,13 @@ const waitingBehaviours = {
       const deadLetter = kv.partition(`${key}/${maxAttempts}`)
       const queue = new Queue(items, { lease: 600, maxAttempts, deadLetter })
       await items.transact(['a', 'crash', 'b'].map((name) => ({ sortKey: name, enqueue: name })))
-      for (let jobs; (jobs = await queue.take({ limit: 9 })).length; ) {
+      for (let jobs; (jobs = await queue.take({ limit: 9 })).length;) {
         const crashes = jobs.some(({ name }) => name === 'crash')
-        await items.transact(jobs.map(({ sortKey }) => (crashes ? { sortKey, requeue: true } : { sortKey, delete: true })))
+        await items.transact(
+          jobs.map((
+            { sortKey },
+          ) => (crashes ? { sortKey, requeue: true } : { sortKey, delete: true })),
+        )
       }
       equal((await collect(deadLetter.items())).map((item) => item.text()), ['crash'])
     }
@@ -808,21 +1044,42 @@ const waitingBehaviours = {
     const deadLetter = kv.partition(`${key}/dead`)
     const queue = new Queue(items, { lease: 600, maxAttempts: 9, deadLetter })
     equal(await queue.stats(), { due: 0, delayed: 0, leased: 0, dead: 0, oldestAge: 0 })
-    const noJobs = ['none', '17/1/0/a', ...['é/0/a', '10000000000000000/0/a', '1/4294967296/a', '1/0LL/a', '1/0/', `1/0/${'é'.repeat(481)}`].map((rest) => `1700000000000/${rest}`)]
-    for (const partition of [items, deadLetter]) await partition.setMany({ state: '', ...Object.fromEntries(noJobs.map((rest) => [`~job/${rest}`, ''])) })
+    const noJobs = [
+      'none',
+      '17/1/0/a',
+      ...[
+        'é/0/a',
+        '10000000000000000/0/a',
+        '1/4294967296/a',
+        '1/0LL/a',
+        '1/0/',
+        `1/0/${'é'.repeat(481)}`,
+      ].map((rest) => `1700000000000/${rest}`),
+    ]
+    for (const partition of [items, deadLetter]) {
+      await partition.setMany({
+        state: '',
+        ...Object.fromEntries(noJobs.map((rest) => [`~job/${rest}`, ''])),
+      })
+    }
     await items.transact(range(7).map(() => ({ sortKey: 'j', enqueue: '' })))
     const [extended, retried] = await queue.take({ limit: 4 })
     equal([await extended.extend(), await retried.retry({ delay: 600 })], [true, true])
     await queue.put('', { delay: 600 })
     await new Queue(deadLetter).put('')
     const { oldestAge, ...counts } = await queue.stats()
-    equal([counts, 0 < oldestAge && oldestAge < 600], [{ due: 3, delayed: 2, leased: 3, dead: 1 }, true])
+    equal([counts, 0 < oldestAge && oldestAge < 600], [
+      { due: 3, delayed: 2, leased: 3, dead: 1 },
+      true,
+    ])
   },
 
   async url_opens_the_bucket_in_any_region({ key, cluster: { options } }) {
     const { accessKeyId, secretAccessKey } = options.credentials
     const hosts = options.endpoints.map((endpoint) => new URL(endpoint).host)
-    const kv = new Bucket({ url: `k2v://${accessKeyId}:${secretAccessKey}@${hosts}/${options.bucket}?region=eu-west-1` })
+    const kv = new Bucket({
+      url: `k2v://${accessKeyId}:${secretAccessKey}@${hosts}/${options.bucket}?region=eu-west-1`,
+    })
     equal(await kv.partition(key).incr('n'), 1)
   },
 }
@@ -833,11 +1090,13 @@ const waitingBehaviours = {
  */
 async function killNode(fixture) {
   let [isKilled, interruptions] = [false, 0]
-  const watch = fixture.open().partition(fixture.key).watch({ onInterruption: () => interruptions++ })
+  const watch = fixture.open().partition(fixture.key).watch({
+    onInterruption: () => interruptions++,
+  })
   await untilReady(watch)
   const killing = fixture.control('/kill').then(() => (isKilled = true))
   const acknowledged = []
-  for (let after = 0; after < 3; ) {
+  for (let after = 0; after < 3;) {
     const wasKilled = await Promise.race([killing, sleep(100).then(() => isKilled)])
     acknowledged.push(await fixture.items.incr('n'), await fixture.items.update('n', increment))
     after += Number(wasKilled)
@@ -855,7 +1114,10 @@ async function killNode(fixture) {
  */
 export function suite(cluster) {
   /** @type {(phase: string, tests: typeof behaviours) => [string, () => Promise<void>][]} */
-  const all = (phase, tests) => Object.entries(tests).map(([name, test]) => [`${name} (${phase})`, () => test(new Fixture(cluster))])
+  const all = (phase, tests) =>
+    Object.entries(tests).map((
+      [name, test],
+    ) => [`${name} (${phase})`, () => test(new Fixture(cluster))])
   /** @type {ReturnType<typeof killNode> | undefined} */
   let kill
   const killed = () => (kill ??= killNode(new Fixture(cluster)))
@@ -912,7 +1174,9 @@ async function texts(items, letters) {
 
 /** @param {() => unknown} action */
 async function refusals(action) {
-  return (await fails(PreconditionFailed, action)).failed.map(({ sortKey, reason }) => `${sortKey} ${reason}`)
+  return (await fails(PreconditionFailed, action)).failed.map(({ sortKey, reason }) =>
+    `${sortKey} ${reason}`
+  )
 }
 
 /** @template T @param {AsyncIterable<T>} stream */
@@ -945,8 +1209,10 @@ async function changesUntil(watch, isLast) {
 /** @param {Watch} watch */
 async function untilReady(watch) {
   const seen = new Set()
-  for (let change; (change = await next(watch)).kind !== 'ready'; ) {
-    if (change.kind === 'item') seen.add(`${change.item.partitionKey} ${change.item.sortKey} ${change.item.text()}`)
+  for (let change; (change = await next(watch)).kind !== 'ready';) {
+    if (change.kind === 'item') {
+      seen.add(`${change.item.partitionKey} ${change.item.sortKey} ${change.item.text()}`)
+    }
   }
   return [...seen].sort()
 }
@@ -955,6 +1221,8 @@ async function untilReady(watch) {
 async function untilItem(watch, sortKey, text) {
   for (;;) {
     const change = await next(watch)
-    if (change.kind === 'item' && change.item.sortKey === sortKey && change.item.text() === text) return change.item
+    if (change.kind === 'item' && change.item.sortKey === sortKey && change.item.text() === text) {
+      return change.item
+    }
   }
 }

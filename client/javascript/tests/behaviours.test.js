@@ -9,12 +9,19 @@ import { test } from 'node:test'
 import { Bucket, Queue } from 'troupe-k2v'
 import { suite } from './behaviours.js'
 
-const credentials = { accessKeyId: env.AWS_ACCESS_KEY_ID, secretAccessKey: env.AWS_SECRET_ACCESS_KEY }
+const credentials = {
+  accessKeyId: env.AWS_ACCESS_KEY_ID,
+  secretAccessKey: env.AWS_SECRET_ACCESS_KEY,
+}
 const tests = suite({
   options: { bucket: env.K2V_BUCKET, endpoints: env.K2V_ENDPOINT.split(','), credentials },
   control: env.TROUPE_TEST_CONTROL,
-  naughtyKeys: JSON.parse(readFileSync(new URL('../../../tests/python_js/naughty-keys.json', import.meta.url), 'utf8')),
-  faults: JSON.parse(readFileSync(new URL('../../../tests/vectors/faults.json', import.meta.url), 'utf8')),
+  naughtyKeys: JSON.parse(
+    readFileSync(new URL('../../../tests/python_js/naughty-keys.json', import.meta.url), 'utf8'),
+  ),
+  faults: JSON.parse(
+    readFileSync(new URL('../../../tests/vectors/faults.json', import.meta.url), 'utf8'),
+  ),
   isBrowser: false,
 })
 for (const [name, run] of tests) test(name, run)
@@ -32,7 +39,9 @@ test('SIGTERM lets the running job finish', { skip: Boolean(globalThis.Deno) }, 
   const items = Bucket.fromEnv().partition(crypto.randomUUID())
   const queue = new Queue(items, { lease: 600 })
   for (const job of ['first', 'second']) await queue.put(job)
-  const worker = spawn('node', ['--input-type=module', '-e', WORKER, items.key], { stdio: ['pipe', 'pipe', 'inherit'] })
+  const worker = spawn('node', ['--input-type=module', '-e', WORKER, items.key], {
+    stdio: ['pipe', 'pipe', 'inherit'],
+  })
   await once(worker.stdout, 'data')
   worker.kill('SIGTERM')
   worker.stdin.end('\n')

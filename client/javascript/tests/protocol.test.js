@@ -1,13 +1,24 @@
-// What needs no cluster: the signatures of AWS's test suite, and answers that a sound node does not give.
+// What needs no cluster: the signatures of AWS's test suite, and answers that a sound node does not
+// give.
 
 import assert from 'node:assert/strict'
 import { createHash } from 'node:crypto'
-import { readFileSync, readdirSync } from 'node:fs'
+import { readdirSync, readFileSync } from 'node:fs'
 import { createServer } from 'node:net'
 import { env } from 'node:process'
 import { test } from 'node:test'
 import { inspect } from 'node:util'
-import { Bucket, Denied, InvalidRequest, Lock, LockLost, OutcomeUnknown, Queue, Signer, Unavailable } from 'troupe-k2v'
+import {
+  Bucket,
+  Denied,
+  InvalidRequest,
+  Lock,
+  LockLost,
+  OutcomeUnknown,
+  Queue,
+  Signer,
+  Unavailable,
+} from 'troupe-k2v'
 
 const VECTORS = new URL('../../../tests/vectors/sigv4/', import.meta.url)
 const KEY = { accessKeyId: 'id', secretAccessKey: 'secret' }
@@ -16,9 +27,12 @@ const ITEM = { headers: { 'x-garage-causality-token': 't', 'x-troupe-etag': '"e"
 /** Runs `body` with a bucket whose requests `answer` gets. */
 async function answeredBy(answer, body, options = {}) {
   const real = globalThis.fetch
-  globalThis.fetch = async (url, request) => answer(new URL(url), { ...request, body: await new Response(request.body).text() })
+  globalThis.fetch = async (url, request) =>
+    answer(new URL(url), { ...request, body: await new Response(request.body).text() })
   try {
-    await body(new Bucket({ bucket: 'b', endpoints: 'http://one,http://two', credentials: KEY, ...options }))
+    await body(
+      new Bucket({ bucket: 'b', endpoints: 'http://one,http://two', credentials: KEY, ...options }),
+    )
   } finally {
     globalThis.fetch = real
   }
@@ -26,7 +40,9 @@ async function answeredBy(answer, body, options = {}) {
 
 test('signatures are those of the vectors', async () => {
   // K2V does not normalise paths, and always signs the session token.
-  const names = readdirSync(VECTORS).filter((name) => /^(get|post)-/.test(name) && !/-normalized$|sts-header-after/.test(name))
+  const names = readdirSync(VECTORS).filter((name) =>
+    /^(get|post)-/.test(name) && !/-normalized$|sts-header-after/.test(name)
+  )
   assert.equal(names.length, 30)
   for (const name of names) {
     const file = (file) => readFileSync(new URL(`${name}/${file}`, VECTORS), 'utf8')
@@ -34,7 +50,10 @@ test('signatures are those of the vectors', async () => {
     const [head, body = ''] = file('request.txt').split('\n\n')
     const [first, ...lines] = head.replaceAll('\n ', ' ').trimEnd().split('\n')
     const [, method, path, search] = /^(\S+) ([^?]*)\??(.*) HTTP/.exec(first)
-    const [query, bodyHash] = [[...new URLSearchParams(search)], createHash('sha256').update(body).digest('hex')]
+    const [query, bodyHash] = [
+      [...new URLSearchParams(search)],
+      createHash('sha256').update(body).digest('hex'),
+    ]
     const headers = {}
     for (const line of lines) {
       const [, header, value] = /^([^:]*):(.*)/.exec(line)
@@ -42,8 +61,20 @@ test('signatures are those of the vectors', async () => {
     }
     const [accessKeyId, secretAccessKey, sessionToken] = Object.values(context.credentials)
     const credentials = { accessKeyId, secretAccessKey, sessionToken }
-    const signer = new Signer(credentials, context.region, new Date(context.timestamp), context.service)
-    const presigned = await signer.query(method, path, query, headers, bodyHash, context.expiration_in_seconds)
+    const signer = new Signer(
+      credentials,
+      context.region,
+      new Date(context.timestamp),
+      context.service,
+    )
+    const presigned = await signer.query(
+      method,
+      path,
+      query,
+      headers,
+      bodyHash,
+      context.expiration_in_seconds,
+    )
     assert.equal(presigned.slice(-64), file('query-signature.txt'), name)
     if (context.sign_body) headers['x-amz-content-sha256'] = bodyHash
     const { authorization } = await signer.headers(method, path, query, headers, bodyHash)
@@ -63,24 +94,49 @@ test('connection URLs are those of the vectors', async () => {
   // What a client sends until it has failed at every endpoint.
   const requests = async (kv) => {
     const sent = new Set()
-    const answer = ({ href }, { headers }) => (sent.add(`${href} ${headers.authorization}`), new Response('', { status: 503 }))
+    const answer = (
+      { href },
+      { headers },
+    ) => (sent.add(`${href} ${headers.authorization}`), new Response('', { status: 503 }))
     await answeredBy(answer, () => assert.rejects(kv.partition('p').get('a'), Unavailable))
     return [...sent]
   }
   const random = Math.random
   Math.random = () => 0
   try {
-    for (const { url, endpoint, keyId, secret, bucket, region, sessionToken } of JSON.parse(readFileSync(new URL('../urls.json', VECTORS), 'utf8'))) {
+    for (
+      const { url, endpoint, keyId, secret, bucket, region, sessionToken } of JSON.parse(
+        readFileSync(new URL('../urls.json', VECTORS), 'utf8'),
+      )
+    ) {
       if (!endpoint) {
-        assert.throws(() => new Bucket({ url }), (error) => /must look like/.test(error.message) && !inspect(error).includes('hush'), url)
+        assert.throws(
+          () => new Bucket({ url }),
+          (error) => /must look like/.test(error.message) && !inspect(error).includes('hush'),
+          url,
+        )
         continue
       }
-      Object.assign(env, { K2V_URL: url, K2V_BUCKET: bucket ?? 'other', K2V_ENDPOINT: '', AWS_REGION: 'eu-west-1', AWS_SESSION_TOKEN: 'foreign' })
+      Object.assign(env, {
+        K2V_URL: url,
+        K2V_BUCKET: bucket ?? 'other',
+        K2V_ENDPOINT: '',
+        AWS_REGION: 'eu-west-1',
+        AWS_SESSION_TOKEN: 'foreign',
+      })
       const credentials = { accessKeyId: keyId, secretAccessKey: secret, sessionToken }
-      const expected = new Bucket({ endpoints: endpoint, bucket: bucket ?? 'other', region, credentials })
+      const expected = new Bucket({
+        endpoints: endpoint,
+        bucket: bucket ?? 'other',
+        region,
+        credentials,
+      })
       assert.deepEqual(await requests(Bucket.fromEnv()), await requests(expected), url)
       assert.ok(!inspect(Bucket.fromEnv()).includes('hush'))
-      assert.throws(() => Bucket.fromEnv({ bucket: url }), (error) => /is a URL/.test(error.message) && !inspect(error).includes('hush'))
+      assert.throws(
+        () => Bucket.fromEnv({ bucket: url }),
+        (error) => /is a URL/.test(error.message) && !inspect(error).includes('hush'),
+      )
       env.K2V_ENDPOINT = `${endpoint.split(',').at(-1)}/`
       Bucket.fromEnv()
       env.K2V_BUCKET = 'third'
@@ -97,17 +153,26 @@ test('connection URLs are those of the vectors', async () => {
 
 test('frozen nodes end a finite wait after the grace', () =>
   answeredBy(
-    (_, { signal }) => new Promise((_, reject) => signal.addEventListener('abort', () => reject(signal.reason))),
+    (_, { signal }) =>
+      new Promise((_, reject) => signal.addEventListener('abort', () => reject(signal.reason))),
     async (kv) => {
-      const waits = [new Lock(kv.partition('p'), 'l').acquire({ wait: 0.1 }), new Queue(kv.partition('p')).take({ wait: 0.1 })]
-      await Promise.all(waits.map((wait) => assert.rejects(wait, { name: 'OutcomeUnknown', message: /within its wait/ })))
+      const waits = [
+        new Lock(kv.partition('p'), 'l').acquire({ wait: 0.1 }),
+        new Queue(kv.partition('p')).take({ wait: 0.1 }),
+      ]
+      await Promise.all(waits.map((wait) =>
+        assert.rejects(wait, { name: 'OutcomeUnknown', message: /within its wait/ })
+      ))
     },
   ))
 
 test('a wait that ends among refusals names the last', () =>
   answeredBy(
     () => Response.json({ code: 'ServiceUnavailable', message: 'no clock' }, { status: 503 }),
-    (kv) => assert.rejects(new Queue(kv.partition('p')).take({ wait: 0 }), { message: /within its wait.*no clock/ }),
+    (kv) =>
+      assert.rejects(new Queue(kv.partition('p')).take({ wait: 0 }), {
+        message: /within its wait.*no clock/,
+      }),
   ))
 
 test('a malformed answer is an error of the right class', () =>
@@ -115,27 +180,40 @@ test('a malformed answer is an error of the right class', () =>
     await assert.rejects(kv.partition('p').get('a'), Unavailable)
     await assert.rejects(kv.partition('p').items().next(), Unavailable)
     await assert.rejects(kv.partition('p').take(), OutcomeUnknown)
-  }, { deadline: 500 }))
+  }, { deadlineSeconds: 0.5 }))
 
 const slowDown = (seconds) => new Response('', { status: 429, headers: { 'retry-after': seconds } })
 
 test('a useless Retry-After causes no busy loop, and overflows no timer', async () => {
-  for (const [header, retryAfter] of [['', 1], ['0', 1], ['-5', 1], ['soon', 1], ['7', 7], ['9'.repeat(400), 3600]]) {
-    const read = (kv) => assert.rejects(kv.partition('p').get('a'), { name: 'SlowDown', retryAfter })
-    await answeredBy(() => slowDown(header), read, { deadline: 500 })
+  for (
+    const [header, retryAfter] of [['', 1], ['0', 1], ['-5', 1], ['soon', 1], ['7', 7], [
+      '9'.repeat(400),
+      3600,
+    ]]
+  ) {
+    const read = (kv) =>
+      assert.rejects(kv.partition('p').get('a'), { name: 'SlowDown', retryAfter })
+    await answeredBy(() => slowDown(header), read, { deadlineSeconds: 0.5 })
   }
 })
 
 test('watches, takes and locks wait for longer than the deadline', async () => {
   const headers = { 'content-type': 'text/event-stream' }
-  for (const [body, call] of [
-    ['event: ready\ndata: {}\n\n', (items) => items.watch().next()],
-    ['{"items": [{"sk": "a", "v": [""]}]}', (items) => items.take({ wait: 600 })],
-    ['{"results": [{"etag": "e", "existed": true}]}', (items) => new Lock(items, 'a').hold(() => {})],
-  ]) {
+  for (
+    const [body, call] of [
+      ['event: ready\ndata: {}\n\n', (items) => items.watch().next()],
+      ['{"items": [{"sk": "a", "v": [""]}]}', (items) => items.take({ wait: 600 })],
+      [
+        '{"results": [{"etag": "e", "existed": true}]}',
+        (items) => new Lock(items, 'a').hold(() => {}),
+      ],
+    ]
+  ) {
     const hosts = []
-    const answer = ({ host }) => (hosts.push(host) === 1 ? slowDown('1') : new Response(body, { headers }))
-    await answeredBy(answer, (kv) => call(kv.partition('p')), { deadline: 500 })
+    const answer = (
+      { host },
+    ) => (hosts.push(host) === 1 ? slowDown('1') : new Response(body, { headers }))
+    await answeredBy(answer, (kv) => call(kv.partition('p')), { deadlineSeconds: 0.5 })
     assert.deepEqual(hosts.slice(0, 2), ['one', 'one'])
   }
 })
@@ -143,42 +221,58 @@ test('watches, takes and locks wait for longer than the deadline', async () => {
 test('a write to the only endpoint was certainly not applied if its connection is refused', async () => {
   const server = createServer()
   await new Promise((resolve) => server.listen(0, '127.0.0.1', resolve))
-  const kv = new Bucket({ bucket: 'b', endpoints: `http://127.0.0.1:${server.address().port}`, credentials: KEY })
+  const kv = new Bucket({
+    bucket: 'b',
+    endpoints: `http://127.0.0.1:${server.address().port}`,
+    credentials: KEY,
+  })
   await new Promise((resolve) => server.close(resolve))
   await assert.rejects(kv.partition('p').create('a', '1'), Unavailable)
 })
 
-/** Makes an addition whose attempts get these refusals and then succeed. Returns its outcome, and the id of each attempt. */
+/**
+ * Makes an addition whose attempts get these refusals and then succeed. Returns its outcome, and
+ * the id of each attempt.
+ */
 async function addAfter(...refusals) {
   let [ids, outcome] = [[], undefined]
   const answer = (_, { body }) => {
     const [status, code, headers] = refusals[ids.push(JSON.parse(body).id) - 1] ?? [200]
     return Response.json({ code, results: [{ sum: 1 }] }, { status, headers })
   }
-  await answeredBy(answer, async (kv) => (outcome = await kv.partition('p').incr('n').catch((error) => error.name)))
+  await answeredBy(
+    answer,
+    async (kv) => (outcome = await kv.partition('p').incr('n').catch((error) => error.name)),
+  )
   return { outcome, ids }
 }
 
 test('a request keeps its id, and is repeated more often than one without', async () => {
-  const { outcome, ids } = await addAfter([503, '', { 'x-troupe-applied': 'no' }], [500], [502], [503], [504])
+  const { outcome, ids } = await addAfter([503, '', { 'x-troupe-applied': 'no' }], [500], [502], [
+    503,
+  ], [504])
   assert.deepEqual([outcome, ids], [1, Array(6).fill(ids[0])])
 })
 
 test("an id of the wrong time is replaced by one of the node's time", async () => {
-  const { outcome, ids } = await addAfter([409, 'RequestIdExpired', { date: new Date(4e12).toUTCString() }])
+  const { outcome, ids } = await addAfter([409, 'RequestIdExpired', {
+    date: new Date(4e12).toUTCString(),
+  }])
   assert.deepEqual([outcome, Math.round(parseInt(ids[1]) / 1e7)], [1, 4e5])
 })
 
 test('only a recorded refusal settles a request that may have been applied', async () => {
-  for (const [status, code, expected] of [
-    [409, 'RequestIdExpired', 'OutcomeUnknown'],
-    [400, 'RequestIdTooNew', 'OutcomeUnknown'],
-    [507, 'InsufficientStorage', 'OutcomeUnknown'],
-    [413, undefined, 'OutcomeUnknown'],
-    [413, 'EntityTooLarge', 'InvalidRequest'],
-    [403, 'QuotaExceeded', 'Denied'],
-    [412, 'PreconditionFailed', 'PreconditionFailed'],
-  ]) {
+  for (
+    const [status, code, expected] of [
+      [409, 'RequestIdExpired', 'OutcomeUnknown'],
+      [400, 'RequestIdTooNew', 'OutcomeUnknown'],
+      [507, 'InsufficientStorage', 'OutcomeUnknown'],
+      [413, undefined, 'OutcomeUnknown'],
+      [413, 'EntityTooLarge', 'InvalidRequest'],
+      [403, 'QuotaExceeded', 'Denied'],
+      [412, 'PreconditionFailed', 'PreconditionFailed'],
+    ]
+  ) {
     assert.equal((await addAfter([502], [status, code])).outcome, expected, code)
   }
 })
@@ -186,45 +280,80 @@ test('only a recorded refusal settles a request that may have been applied', asy
 test('a holder that is cut off or stalls learns by its own clock that the lock is lost', async () => {
   const answer = (_, { body }) => {
     const isClaim = body.includes('absent')
-    return Response.json({ results: [{ etag: '"e"', revision: 1 }] }, { status: isClaim ? 200 : 507 })
+    return Response.json({ results: [{ etag: '"e"', revision: 1 }] }, {
+      status: isClaim ? 200 : 507,
+    })
   }
-  const cutOff = ({ signal }) => signal.aborted || new Promise((resolve) => signal.addEventListener('abort', resolve))
+  const cutOff = ({ signal }) =>
+    signal.aborted || new Promise((resolve) => signal.addEventListener('abort', resolve))
   const stall = () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 600)
   await answeredBy(answer, async (kv) => {
-    for (const work of [cutOff, stall]) await assert.rejects(new Lock(kv.partition('p'), 'a', { lease: 0.5 }).hold(work), LockLost)
+    for (const work of [cutOff, stall]) {
+      await assert.rejects(new Lock(kv.partition('p'), 'a', { lease: 0.5 }).hold(work), LockLost)
+    }
   })
 })
 
 test('a lost lock has the refusal of its renewal as its cause', async () => {
   const refusal = { status: 429, headers: { 'retry-after': '3600' } }
-  const answer = (_, { body }) => Response.json({ results: [{ etag: '"e"', revision: 1 }] }, body.includes('absent') ? {} : refusal)
-  const work = ({ signal }) => signal.aborted || new Promise((resolve) => signal.addEventListener('abort', resolve))
-  await answeredBy(answer, (kv) => assert.rejects(new Lock(kv.partition('p'), 'a', { lease: 5 }).hold(work), ({ cause }) => cause.status === 429))
+  const answer = (_, { body }) =>
+    Response.json(
+      { results: [{ etag: '"e"', revision: 1 }] },
+      body.includes('absent') ? {} : refusal,
+    )
+  const work = ({ signal }) =>
+    signal.aborted || new Promise((resolve) => signal.addEventListener('abort', resolve))
+  await answeredBy(
+    answer,
+    (kv) =>
+      assert.rejects(
+        new Lock(kv.partition('p'), 'a', { lease: 5 }).hold(work),
+        ({ cause }) => cause.status === 429,
+      ),
+  )
 })
 
 test('a waiting lock outlasts a restart of all nodes', async () => {
   let attempts = 0
   const answer = () => {
-    if (++attempts === 1) return Response.json({ code: 'PreconditionFailed', failed: [{ sk: 'a', ct: 't', reason: 'condition' }] }, { status: 412 })
+    if (++attempts === 1) {
+      return Response.json({
+        code: 'PreconditionFailed',
+        failed: [{ sk: 'a', ct: 't', reason: 'condition' }],
+      }, { status: 412 })
+    }
     if (attempts <= 11) throw new TypeError('fetch failed', { cause: { syscall: 'connect' } })
     return Response.json({ results: [{ etag: '"e"', existed: true, revision: 7 }] })
   }
-  await answeredBy(answer, async (kv) => assert.equal(await new Lock(kv.partition('p'), 'a').hold(({ fence }) => fence), 7))
+  await answeredBy(
+    answer,
+    async (kv) =>
+      assert.equal(await new Lock(kv.partition('p'), 'a').hold(({ fence }) => fence), 7),
+  )
 })
 
 test('a listing asks for less after an answer that is too large', () => {
-  const endless = () => new ReadableStream({ pull: (controller) => controller.enqueue(new Uint8Array(1 << 20)) })
+  const endless = () =>
+    new ReadableStream({ pull: (controller) => controller.enqueue(new Uint8Array(1 << 20)) })
   const page = JSON.stringify([{ items: [{ sk: 'a', v: [''] }], nextStart: null }])
   const answer = (_, { body }) => new Response(JSON.parse(body)[0].limit > 250 ? endless() : page)
-  return answeredBy(answer, async (kv) => assert.equal((await kv.partition('p').items().next()).value.sortKey, 'a'))
+  return answeredBy(
+    answer,
+    async (kv) => assert.equal((await kv.partition('p').items().next()).value.sortKey, 'a'),
+  )
 })
 
 test('a watch resumes from the last complete event', () => {
   const resumed = []
-  const events = ': alive\r\n\r\nevent: ready\r\ndata: {}\r\nid: 1\r\n\r\nid: 2\n\nid: 3\nevent: item\ndata: {"pk'
+  const events =
+    ': alive\r\n\r\nevent: ready\r\ndata: {}\r\nid: 1\r\n\r\nid: 2\n\nid: 3\nevent: item\ndata: {"pk'
   const answer = (url, { body }) => {
-    if (resumed.push([url.host, JSON.parse(body).lastEventId]) === 2) return Response.json({ code: 'AccessDenied' }, { status: 403 })
-    const singleBytes = ReadableStream.from([...events].map((character) => Uint8Array.of(character.charCodeAt(0))))
+    if (resumed.push([url.host, JSON.parse(body).lastEventId]) === 2) {
+      return Response.json({ code: 'AccessDenied' }, { status: 403 })
+    }
+    const singleBytes = ReadableStream.from(
+      [...events].map((character) => Uint8Array.of(character.charCodeAt(0))),
+    )
     return new Response(singleBytes, { headers: { 'content-type': 'text/event-stream' } })
   }
   return answeredBy(answer, async (kv) => {
@@ -239,9 +368,15 @@ test('a watch resumes from the last complete event', () => {
 test('expired credentials are renewed by their function', () => {
   let issued = 0
   const expired = () => new Response('{"code": "ExpiredToken"}', { status: 403 })
-  const answer = (_, { headers }) => (headers['x-amz-security-token'] === '1' ? expired() : new Response('["eA=="]', ITEM))
-  const read = async (kv) => assert.deepEqual([(await kv.partition('p').get('a')).text(), issued], ['x', 2])
-  return answeredBy(answer, (kv) => read(kv).then(() => read(kv)), { credentials: () => ({ ...KEY, sessionToken: `${++issued}` }) })
+  const answer = (
+    _,
+    { headers },
+  ) => (headers['x-amz-security-token'] === '1' ? expired() : new Response('["eA=="]', ITEM))
+  const read = async (kv) =>
+    assert.deepEqual([(await kv.partition('p').get('a')).text(), issued], ['x', 2])
+  return answeredBy(answer, (kv) => read(kv).then(() => read(kv)), {
+    credentials: () => ({ ...KEY, sessionToken: `${++issued}` }),
+  })
 })
 
 test('a function for credentials that hangs or fails is an outage', async () => {
@@ -249,33 +384,53 @@ test('a function for credentials that hangs or fails is an outage', async () => 
   const hang = ({ signal }) => new Promise(() => signals.push(signal))
   const answer = () => new Response('["eA=="]', ITEM)
   const read = (kv, options) => kv.partition('p').get('a', options)
-  const aborted = (kv) => assert.rejects(read(kv, { signal: AbortSignal.timeout(1) }), { name: 'TimeoutError' })
-  await answeredBy(answer, aborted, { credentials: hang, timeout: 2_000 })
+  const aborted = (kv) =>
+    assert.rejects(read(kv, { signal: AbortSignal.timeout(1) }), { name: 'TimeoutError' })
+  await answeredBy(answer, aborted, { credentials: hang, timeoutSeconds: 2 })
   const failures = [hang, () => ({ error: 503 }), () => Promise.reject(new OutcomeUnknown('busy'))]
   const credentials = (options) => failures.shift()?.(options) ?? KEY
-  await answeredBy(answer, async (kv) => assert.equal((await read(kv)).text(), 'x'), { credentials, timeout: 50 })
+  await answeredBy(answer, async (kv) => assert.equal((await read(kv)).text(), 'x'), {
+    credentials,
+    timeoutSeconds: 0.05,
+  })
   assert.ok(signals.at(-1).aborted)
-  await answeredBy(answer, (kv) => assert.rejects(read(kv), Denied), { credentials: () => Promise.reject(new Denied('signed out')) })
+  await answeredBy(answer, (kv) => assert.rejects(read(kv), Denied), {
+    credentials: () => Promise.reject(new Denied('signed out')),
+  })
 })
 
 /** Expects `call` to be refused by the client itself, with this message. A stream is started. */
 function refuses(call, message) {
   const run = async () => (await call())?.next?.()
-  return assert.rejects(run, (error) => error instanceof InvalidRequest && !error.status && message.test(error.message), `${call}`)
+  return assert.rejects(
+    run,
+    (error) => error instanceof InvalidRequest && !error.status && message.test(error.message),
+    `${call}`,
+  )
 }
 
 test('every method refuses a surplus argument', () =>
   answeredBy(() => new Response('["MQ=="]', ITEM), async (kv) => {
     const items = kv.partition('p')
     const item = await items.get('a')
-    await refuses(() => items.deleteRange({ start: 'a' }, { end: 'b' }), /deleteRange got 2 arguments, but takes at most 1/)
+    await refuses(
+      () => items.deleteRange({ start: 'a' }, { end: 'b' }),
+      /deleteRange got 2 arguments, but takes at most 1/,
+    )
     await refuses(() => items.delete('a', undefined, { etag: item.etag }), /delete got 3/)
     await refuses(() => new Bucket({}, {}), /Bucket got 2/)
     await refuses(() => Bucket.fromEnv({}, {}), /fromEnv got 2/)
     for (const [object, owner] of [[kv, kv], [items, items], [item, Object.getPrototypeOf(item)]]) {
-      for (const [name, { value }] of Object.entries(Object.getOwnPropertyDescriptors(Object.getPrototypeOf(owner)))) {
+      for (
+        const [name, { value }] of Object.entries(
+          Object.getOwnPropertyDescriptors(Object.getPrototypeOf(owner)),
+        )
+      ) {
         if (!value || name === 'constructor') continue
-        await refuses(() => object[name](...Array(value.length + 1).fill('a')), new RegExp(`^${name} got`))
+        await refuses(
+          () => object[name](...Array(value.length + 1).fill('a')),
+          new RegExp(`^${name} got`),
+        )
       }
     }
   }))
@@ -293,11 +448,19 @@ test('a Unix time is not a duration', () =>
     const [items, year, slip] = [kv.partition('p'), 365 * 86_400, Date.now() / 1000 + 60]
     await kv.delegate({ expiresIn: year, prefix: 'p' })
     await items.insert('a', '1', { expiresIn: 30 * year })
-    for (const expiresIn of [2 * year, slip]) await refuses(() => kv.delegate({ expiresIn, prefix: 'p' }), /a year.*present time/)
-    await refuses(() => items.transact([{ sortKey: 'a', enqueue: '1', delay: 11 * year }]), /3650 days/)
+    for (const expiresIn of [2 * year, slip]) {
+      await refuses(() => kv.delegate({ expiresIn, prefix: 'p' }), /a year.*present time/)
+    }
+    await refuses(
+      () => items.transact([{ sortKey: 'a', enqueue: '1', delay: 11 * year }]),
+      /3650 days/,
+    )
     for (const expiresIn of [31 * year, slip]) {
       await refuses(() => items.set('a', '1', { expiresIn }), /30 years.*present time/)
       await refuses(() => items.update('a', () => '1', { expiresIn }), /30 years/)
-      await refuses(() => kv.write([{ partitionKey: 'p', sortKey: 'a', value: '1', expiresIn }]), /30 years/)
+      await refuses(
+        () => kv.write([{ partitionKey: 'p', sortKey: 'a', value: '1', expiresIn }]),
+        /30 years/,
+      )
     }
   }))

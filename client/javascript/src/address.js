@@ -1,0 +1,65 @@
+// Connection URLs and endpoints.
+
+import { InvalidRequest } from './errors.js'
+
+const CONNECTION_URL =
+  /^k2v(s?):\/\/([^\s@/?#:]+):([^\s@/?#]+)@([\w.:[\],-]+)(?:\/([^\s@/?#]*))?(?:\?([^\s@/?#]*))?$/
+
+/**
+ * The options that a connection URL stands for. The error has no cause, which would show the
+ * secret.
+ */
+export function parseUrl(url) {
+  try {
+    const [, tls, id, secret, hosts, bucket, query = ''] = CONNECTION_URL.exec(url.trim())
+    const options = {}
+    for (const pair of query.split('&').filter(Boolean)) {
+      const [, name, value] = /^(region|session_token)=(.+)/.exec(pair)
+      options[name] = decodeURIComponent(value)
+    }
+    const endpoints = hosts.split(',').map((host) => parseEndpoint(`http${tls}://${host}`).origin)
+    const [accessKeyId, secretAccessKey] = [id, secret].map(decodeURIComponent)
+    const credentials = { accessKeyId, secretAccessKey, sessionToken: options.session_token }
+    return {
+      endpoints,
+      credentials,
+      region: options.region ?? 'garage',
+      bucket: bucket ? decodeURIComponent(bucket) : undefined,
+    }
+  } catch {
+    const form = 'k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET?region=REGION'
+    throw new InvalidRequest(
+      `K2V_URL must look like ${form}, with k2vs for TLS: percent-encode @ / ? # and % within a part`,
+    )
+  }
+}
+
+/**
+ * Throws if the older variables, as far as they are given, contradict the options that `K2V_URL`
+ * stands for.
+ */
+export function checkAgreement(named, endpoints, bucket) {
+  if (
+    endpoints &&
+    !endpoints.split(',').some((text) => named.endpoints.includes(parseEndpoint(text).origin))
+  ) {
+    throw new InvalidRequest('K2V_URL and K2V_ENDPOINT name different servers: unset one of them')
+  }
+  if (bucket && named.bucket && bucket !== named.bucket) {
+    throw new InvalidRequest('K2V_URL and K2V_BUCKET name different buckets: unset one of them')
+  }
+}
+
+export function parseEndpoint(text) {
+  try {
+    const { protocol, origin, host, href } = new URL(text)
+    if (/^https?:$/.test(protocol) && href === `${origin}/`) {
+      return { protocol, origin, host, answeredAt: -Infinity }
+    }
+  } catch {
+    // Refused below.
+  }
+  throw new InvalidRequest(
+    'an endpoint must look like http://localhost:3904, without a path or a user',
+  )
+}

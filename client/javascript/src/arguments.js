@@ -1,0 +1,300 @@
+// Checks what callers pass, so that a mistake is an error and never a wider action.
+
+import { wellFormed } from './encoding.js'
+import { InvalidRequest } from './errors.js'
+import {
+  DEADLINE_SECONDS,
+  DELAY_DAYS_MAX,
+  EXPIRES_AT_MIN,
+  EXPIRES_IN_MAX,
+  TIMEOUT_SECONDS_MAX,
+} from './limits.js'
+import { unixSeconds } from './time.js'
+
+export const DELETE = Symbol('DELETE')
+export const NEVER = Symbol('NEVER')
+
+export const RANGE = ['prefix', 'start', 'end']
+export const LISTING = [...RANGE, 'reverse', 'limit', 'pageSize', 'signal']
+export const WRITE = ['expiresIn', 'expiresAt', 'signal']
+export const ENTRY = [
+  'partitionKey',
+  'sortKey',
+  'value',
+  'token',
+  'condition',
+  'expiresIn',
+  'expiresAt',
+]
+export const ACTIONS = ['set', 'delete', 'add', 'touch', 'enqueue', 'requeue']
+export const OPERATION = [
+  'sortKey',
+  'condition',
+  'get',
+  ...ACTIONS,
+  'min',
+  'max',
+  'delay',
+  'lease',
+  'expiresIn',
+  'expiresAt',
+]
+export const WATCH = ['since', 'prune', 'onInterruption', 'signal']
+export const QUEUE = ['lease', 'maxAttempts', 'deadLetter', 'onInterruption']
+export const BUCKET = [
+  'url',
+  'bucket',
+  'endpoints',
+  'credentials',
+  'region',
+  'timeoutSeconds',
+  'deadlineSeconds',
+  'traceparent',
+]
+export const LIMITS = ['requestsPerSecond', 'bytesPerSecond', 'storedBytes']
+
+const BOOLEAN = { what: 'true or false', test: (value) => typeof value === 'boolean' }
+const STRING = { what: 'a string', test: (value) => typeof value === 'string' }
+const NAME = { what: 'a string that is not empty', test: isName }
+const COUNT = {
+  what: 'a positive whole number',
+  test: (value) => Number.isSafeInteger(value) && value > 0,
+}
+const FUNCTION = { what: 'a function', test: (value) => typeof value === 'function' }
+const ACTION = { what: 'true', test: (value) => value === true, narrows: true }
+// `encodeValue` checks it.
+const VALUE = { what: 'bytes, a string or JSON data', test: () => true, narrows: true }
+const INTEGER = {
+  what: 'a safe integer, or a bigint of 64 bits',
+  test: (value) =>
+    Number.isSafeInteger(value) ||
+    (typeof value === 'bigint' && BigInt.asIntN(64, value) === value),
+  narrows: true,
+}
+
+/**
+ * What each option must be. `undefined` and `null` count as absent, unless the option `narrows` a
+ * call: a missing variable would then make the call delete, overwrite, keep or reveal more than was
+ * meant.
+ */
+const OPTIONS = {
+  add: INTEGER,
+  all: BOOLEAN,
+  allPartitions: BOOLEAN,
+  bucket: { ...NAME, narrows: true },
+  by: INTEGER,
+  bytesPerSecond: { ...COUNT, narrows: true },
+  condition: { what: "'absent', 'exists' or an ETag", test: isName, narrows: true },
+  conflictsOnly: BOOLEAN,
+  cost: { ...COUNT, narrows: true },
+  credentials: {
+    what: 'a function, or an object with `accessKeyId` (not a URL) and `secretAccessKey`',
+    test: (value) => typeof value === 'function' || isCredentials(value),
+    narrows: true,
+  },
+  // `Queue` checks it.
+  deadLetter: { what: 'a partition', test: () => true },
+  deadlineSeconds: {
+    what: 'a positive number of seconds, at most ten minutes',
+    test: (value) => isPositive(value) && value <= DEADLINE_SECONDS.longest,
+  },
+  delay: {
+    what: `a number of seconds, at most ${DELAY_DAYS_MAX} days`,
+    test: (value) => value === 0 || (isPositive(value) && value <= DELAY_DAYS_MAX * 86_400),
+  },
+  delete: ACTION,
+  discardUnsent: BOOLEAN,
+  end: { ...STRING, narrows: true },
+  endpoints: {
+    what: 'a URL or an array of URLs',
+    test: (value) => isName(value) || (Array.isArray(value) && value.length > 0),
+    narrows: true,
+  },
+  enqueue: VALUE,
+  etag: {
+    what: "the `etag` of a read or a write ('absent', 'exists' and '*' are not ETags)",
+    test: (value) => isName(value) && !['absent', 'exists', '*'].includes(value),
+    narrows: true,
+  },
+  expiresAt: {
+    what: 'a Date or Unix seconds after 2001 (`expiresIn` takes a duration), or NEVER',
+    test: (value) =>
+      value === NEVER ||
+      (Number.isFinite(unixSeconds(value)) && unixSeconds(value) >= EXPIRES_AT_MIN),
+    narrows: true,
+  },
+  expiresIn: {
+    what: 'a positive number of seconds',
+    test: (value) => value === NEVER || isPositive(value),
+    narrows: true,
+  },
+  get: BOOLEAN,
+  lease: {
+    what: 'a positive number of seconds, at most a day',
+    test: (value) => isPositive(value) && value <= TIMEOUT_SECONDS_MAX,
+  },
+  limit: { what: 'a whole number', test: (value) => Number.isSafeInteger(value) && value >= 0 },
+  max: INTEGER,
+  maxAttempts: COUNT,
+  merge: FUNCTION,
+  method: {
+    what: 'GET, HEAD, PUT or DELETE',
+    test: (value) => ['GET', 'HEAD', 'PUT', 'DELETE'].includes(value),
+  },
+  min: INTEGER,
+  name: { ...NAME, narrows: true },
+  onInterruption: FUNCTION,
+  pageSize: COUNT,
+  partitionKey: NAME,
+  prefix: { ...STRING, narrows: true },
+  prune: BOOLEAN,
+  read: { ...BOOLEAN, narrows: true },
+  region: NAME,
+  requestsPerSecond: { ...COUNT, narrows: true },
+  requeue: ACTION,
+  reverse: BOOLEAN,
+  set: VALUE,
+  signal: { what: 'an AbortSignal', test: (value) => typeof value.throwIfAborted === 'function' },
+  since: STRING,
+  sortKey: NAME,
+  start: { ...STRING, narrows: true },
+  storedBytes: { ...COUNT, narrows: true },
+  timeoutSeconds: {
+    what: 'a positive number of seconds, at most a day',
+    test: (value) => isPositive(value) && value <= TIMEOUT_SECONDS_MAX,
+  },
+  token: { ...NAME, narrows: true },
+  touch: ACTION,
+  traceparent: FUNCTION,
+  url: { ...NAME, narrows: true },
+  value: VALUE,
+  wait: {
+    what: 'a number of seconds, or Infinity',
+    test: (value) => typeof value === 'number' && value >= 0,
+  },
+  window: { what: 'a positive number of seconds', test: isPositive },
+  write: BOOLEAN,
+}
+
+/**
+ * JavaScript drops surplus arguments, and with them a bound or a condition that the caller relies
+ * on.
+ */
+export function checkCount(method, { length }, most) {
+  if (length <= most) return
+  const rule = `${method} got ${length} argument${length === 1 ? '' : 's'}, but takes ${
+    most ? `at most ${most}` : 'none'
+  }`
+  throw new InvalidRequest(
+    `${rule}: options go into one object, and \`map\` needs an arrow function around a method`,
+  )
+}
+
+/**
+ * The options that are present. Throws unless all are among `names`, and are what `OPTIONS` says.
+ */
+export function checked(method, options = {}, names) {
+  const known = () => `{ ${names.join(', ')} }`
+  if (!isPlainObject(options)) {
+    throw new InvalidRequest(
+      `${method} takes its options as ${known()}, not as ${describe(options)}`,
+    )
+  }
+  const present = {}
+  for (const [name, value] of Object.entries(options)) {
+    if (!names.includes(name)) {
+      throw new InvalidRequest(`${method} has no option \`${name}\`, only ${known()}`)
+    }
+    const { what, test, narrows } = OPTIONS[name]
+    if (value == null && !narrows) continue
+    if (value == null || !test(value)) {
+      throw new InvalidRequest(`\`${name}\` of ${method} must be ${what}, not ${describe(value)}`)
+    }
+    present[name] = value
+  }
+  return present
+}
+
+/**
+ * Throws unless the options have either some of the `bounds`, or the flag that means everything.
+ */
+export function checkScope(method, options, bounds, everything) {
+  checkNotEmpty(method, options, bounds)
+  if (bounds.some((name) => name in options) !== Boolean(options[everything])) return
+  const names = bounds.map((name) => `\`${name}\``).join(' or ')
+  throw new InvalidRequest(`${method} needs either ${names}, or \`${everything}: true\``)
+}
+
+export function checkNotEmpty(method, options, bounds) {
+  const empty = bounds.find((name) => options[name] === '')
+  if (empty) throw new InvalidRequest(`\`${empty}\` of ${method} must not be empty`)
+}
+
+export function listOf(method, iterable) {
+  if (typeof iterable === 'object' && iterable?.[Symbol.iterator]) return Array.from(iterable)
+  throw new InvalidRequest(
+    `${method} takes an array or another iterable, not ${describe(iterable)}`,
+  )
+}
+
+export function checkKey(key) {
+  if (!isName(key)) {
+    throw new InvalidRequest(`a key must be a string that is not empty, not ${describe(key)}`)
+  }
+  return wellFormed(key)
+}
+
+export function duration(seconds) {
+  if (isPositive(seconds)) return seconds
+  throw new InvalidRequest(
+    `\`expiresIn\` must be a positive number of seconds, not ${describe(seconds)}`,
+  )
+}
+
+export function lifetime(expiresIn, kind) {
+  const seconds = duration(expiresIn)
+  const longest = EXPIRES_IN_MAX[kind]
+  if (seconds <= longest.seconds) return seconds
+  const rule = `\`expiresIn\` of a ${kind} must be at most ${longest.text}, not ${seconds} seconds`
+  throw new InvalidRequest(`${rule}: it counts from now, so do not add the present time`)
+}
+
+export function isName(value) {
+  return typeof value === 'string' && value !== ''
+}
+
+export function isPrintable(text) {
+  return /^[ -~]*$/.test(text)
+}
+
+export function isPair(value) {
+  return Array.isArray(value) && value.length === 2
+}
+
+function isPositive(value) {
+  return Number.isFinite(value) && value > 0
+}
+
+export function isCredentials(value) {
+  return isName(value?.accessKeyId) && !value.accessKeyId.includes('://') &&
+    isName(value.secretAccessKey)
+}
+
+/**
+ * Whether this is an object of no class. It may come from another frame, which has its own
+ * `Object`.
+ */
+export function isPlainObject(value) {
+  if (typeof value !== 'object' || value === null) return false
+  const prototype = Object.getPrototypeOf(value)
+  return prototype === null || Object.getPrototypeOf(prototype) === null
+}
+
+/** Names a wrong argument in an error. It shows no text, which might be a secret. */
+export function describe(value) {
+  if (typeof value === 'string') return value ? 'a string' : 'an empty string'
+  if (typeof value === 'function' || typeof value === 'bigint') return `a ${typeof value}`
+  return typeof value === 'object' && value !== null
+    ? `this ${value.constructor?.name || 'object'}`
+    : String(value)
+}

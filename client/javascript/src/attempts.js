@@ -1,0 +1,115 @@
+// When a failed call is tried again, and for how long.
+
+import {
+  FOREIGN,
+  IDENTIFIED_WRITE,
+  lost,
+  RECORDED_REFUSALS,
+  SINGLE_WRITE,
+  uploadMs,
+} from './call.js'
+import { isTransient, OutcomeUnknown, SlowDown } from './errors.js'
+import { ATTEMPT_TIME, ATTEMPTS_MAX, DEADLINE_SECONDS, THROTTLE_SPREAD_MS } from './limits.js'
+import { after, backoff, clamp, pause } from './time.js'
+
+/**
+ * The attempts of one call: how long the next may take, whether there is one, and what the caller
+ * is told if not.
+ */
+export class Attempts {
+  count = 0
+  /** The error of an attempt that may have been applied. */
+  unknown
+  #call
+  #timeoutMs
+  /** How long the call may take without any fault. */
+  #waitMs
+  #shareMs = Infinity
+  #end = Infinity
+  #corrections = 0
+  /**
+   * Whether a request with an id has left this machine. From then on only the deadline ends its
+   * attempts.
+   */
+  #isPending = false
+
+  constructor(call, timeoutMs, deadlineMs) {
+    this.#waitMs = (call.waitMs ?? 0) + uploadMs(call)
+    if (call.safety === IDENTIFIED_WRITE) {
+      this.#shareMs = Math.max(deadlineMs * ATTEMPT_TIME.share, ATTEMPT_TIME.shortestMs)
+      this.#end = performance.now() +
+        Math.min(deadlineMs + this.#waitMs, DEADLINE_SECONDS.longest * 1000)
+    }
+    // The last attempt needs its share too: a write that is cut short has an unknown outcome.
+    this.throttle = new Throttle(performance.now() + deadlineMs * (1 - ATTEMPT_TIME.share))
+    this.#call = call
+    this.#timeoutMs = timeoutMs
+  }
+
+  /** How long the node of the next attempt may be silent. */
+  timeoutMs() {
+    return this.allow(
+      Math.min(this.#timeoutMs, this.#shareMs * (this.count ? 2 : 1)) + this.#waitMs,
+    )
+  }
+
+  /** `ms`, or less if the deadline is nearer. */
+  allow(ms) {
+    return Math.ceil(clamp(this.#end - performance.now(), 0, ms))
+  }
+
+  /**
+   * Counts a failure, whose cause the client may have corrected. Throws the error of the call
+   * unless it goes on.
+   */
+  fail(error, isCorrected, knowsCluster) {
+    const { safety } = this.#call
+    this.count++
+    if (error instanceof OutcomeUnknown) this.unknown = error
+    if (safety === IDENTIFIED_WRITE) {
+      if (RECORDED_REFUSALS.includes(error.code)) throw error
+      const wasTurnedAway = error.code === FOREIGN && error.status < 500
+      if (isTransient(error) && (this.unknown || (error.status && !wasTurnedAway))) {
+        this.#isPending = true
+      }
+    }
+
+    const isCurable = isTransient(error) || (isCorrected && ++this.#corrections < ATTEMPTS_MAX)
+    const awaitsCluster = safety === IDENTIFIED_WRITE && knowsCluster &&
+      error.code !== 'TooManyWaits'
+    const isSpent = this.count >= ATTEMPTS_MAX && !this.#isPending && !awaitsCluster
+    // A later refusal does not undo an attempt that may have been applied.
+    if (!isCurable || isSpent || (this.unknown && safety === SINGLE_WRITE)) {
+      throw this.unknown ?? error
+    }
+  }
+
+  /** Throws the error of the call if its deadline has passed. `error` is the last failure. */
+  checkDeadline(error) {
+    if (performance.now() < this.#end) return
+    // "Not applied" speaks of one copy, and a proxy or a browser may have sent another.
+    if (this.unknown || !this.#isPending) throw this.unknown ?? error
+    throw Object.assign(lost(this.#call, error.message, { cause: error }), {
+      requestId: error.requestId,
+    })
+  }
+}
+
+/** The pauses after 429s. None ends after `until`, a time of `performance.now`. */
+export class Throttle {
+  #until
+  #refusals = 0
+
+  constructor(until) {
+    this.#until = until
+  }
+
+  /** False at once if `error` is no 429, or asks for more time than is left. */
+  async waitOut(error, signal) {
+    if (!(error instanceof SlowDown) || after(error.retryAfter) > this.#until) return false
+    await pause(error.retryAfter * 1000, signal)
+    const longest = Math.min(THROTTLE_SPREAD_MS.longest, this.#until - performance.now())
+    await backoff(++this.#refusals, { ...THROTTLE_SPREAD_MS, longest }, signal)
+    return true
+  }
+}

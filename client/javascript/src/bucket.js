@@ -1,0 +1,203 @@
+// A bucket, and the calls that span its partitions.
+
+import { checkAgreement, parseEndpoint, parseUrl } from './address.js'
+import {
+  BUCKET,
+  checkCount,
+  checked,
+  checkKey,
+  checkScope,
+  describe,
+  isName,
+  isPair,
+  lifetime,
+  LIMITS,
+  LISTING,
+  listOf,
+  WATCH,
+} from './arguments.js'
+import { READ, REPEATABLE_WRITE, search } from './call.js'
+import { Caller } from './caller.js'
+import { hex, jsonBytes, toBase64, utf8 } from './encoding.js'
+import { InvalidRequest } from './errors.js'
+import { batchEntry, paginate, write } from './operations.js'
+import { Partition } from './partition.js'
+import { hmac } from './signer.js'
+import { Item } from './values.js'
+import { follow } from './watch.js'
+
+export class Bucket {
+  #caller
+
+  constructor(options) {
+    checkCount('Bucket', arguments, 1)
+    const { url, ...given } = checked('Bucket', options, BUCKET)
+    const { bucket, endpoints, credentials, ...settings } = { ...(url && parseUrl(url)), ...given }
+    if (!bucket || !endpoints || !credentials) {
+      throw new InvalidRequest(
+        'a Bucket needs a whole `url`, or the options `bucket`, `endpoints` and `credentials`',
+      )
+    }
+    if (bucket.includes('://')) {
+      throw new InvalidRequest("the bucket's name is a URL: give that as the option `url`")
+    }
+    this.name = bucket
+    const list = typeof endpoints === 'string' ? endpoints.split(',') : endpoints
+    this.#caller = new Caller(bucket, list.map(parseEndpoint), credentials, settings)
+  }
+
+  static fromEnv(options) {
+    checkCount('fromEnv', arguments, 1)
+    const optional = (name) =>
+      (globalThis.Deno ? Deno.env.get(name) : globalThis.process?.env[name])?.trim() || undefined
+    const { url, ...given } = checked('fromEnv', options, BUCKET)
+    const named = (url ?? optional('K2V_URL')) && parseUrl(url ?? optional('K2V_URL'))
+    if (named && !url) {
+      checkAgreement(
+        named,
+        !given.endpoints && optional('K2V_ENDPOINT'),
+        !given.bucket && optional('K2V_BUCKET'),
+      )
+    }
+    options = { ...named, ...given }
+
+    const required = (name) => {
+      if (optional(name)) return optional(name)
+      throw new InvalidRequest(
+        `${name} is not set: \`troupe dev\` prints the variables that a client needs`,
+      )
+    }
+    return new Bucket({
+      ...options,
+      endpoints: options.endpoints ?? required('K2V_ENDPOINT'),
+      bucket: options.bucket ?? required('K2V_BUCKET'),
+      region: options.region ?? optional('AWS_REGION'),
+      credentials: options.credentials ?? {
+        accessKeyId: required('AWS_ACCESS_KEY_ID'),
+        secretAccessKey: required('AWS_SECRET_ACCESS_KEY'),
+        sessionToken: optional('AWS_SESSION_TOKEN'),
+      },
+    })
+  }
+
+  partition(key) {
+    checkCount('partition', arguments, 1)
+    return new Partition(this.#caller, checkKey(key))
+  }
+
+  async write(writes, options) {
+    checkCount('write', arguments, 2)
+    const { signal } = checked('write', options, ['signal'])
+    return write(this.#caller, listOf('write', writes).map(batchEntry), signal)
+  }
+
+  async read(keys, options) {
+    checkCount('read', arguments, 2)
+    const { signal } = checked('read', options, ['signal'])
+    const queries = listOf('read', keys).map((pair) => {
+      if (!isPair(pair)) {
+        throw new InvalidRequest('read takes pairs of a partition key and a sort key')
+      }
+      return {
+        partitionKey: checkKey(pair[0]),
+        start: checkKey(pair[1]),
+        singleItem: true,
+        etags: true,
+      }
+    })
+    const first = (
+      { partitionKey, items },
+    ) => (items.length ? new Item(partitionKey, items[0]) : undefined)
+    return this.#caller.call(search(queries, signal), ({ text }) => JSON.parse(text).map(first))
+  }
+
+  async *partitions(options) {
+    checkCount('partitions', arguments, 1)
+    const { prefix, end, reverse, signal, ...paging } = checked('partitions', options, LISTING)
+    const parse = ({ text }) => {
+      const { partitionKeys, nextStart } = JSON.parse(text)
+      return [
+        partitionKeys.map(({ pk, ...counters }) => ({ partitionKey: pk, ...counters })),
+        nextStart,
+      ]
+    }
+    const fetchPage = (start, limit) =>
+      this.#caller.call({
+        method: 'GET',
+        safety: READ,
+        query: { prefix, start, end, reverse, limit },
+        signal,
+      }, parse)
+    for await (const page of paginate(fetchPage, paging)) yield* page
+  }
+
+  watch(scope, options) {
+    checkCount('watch', arguments, 2)
+    if (Array.isArray(scope)) {
+      if (!scope.length) throw new InvalidRequest('watch needs at least one partition key')
+      return follow(
+        this.#caller,
+        { partitions: Array.from(scope, checkKey) },
+        checked('watch', options, WATCH),
+      )
+    }
+    if (options !== undefined) {
+      throw new InvalidRequest(
+        'watch takes an array of partition keys and options, or only options',
+      )
+    }
+    options = checked('watch', scope, ['prefix', 'allPartitions', ...WATCH])
+    checkScope('watch', options, ['prefix'], 'allPartitions')
+    return follow(this.#caller, { prefix: options.prefix }, options)
+  }
+
+  async delegate(options) {
+    checkCount('delegate', arguments, 1)
+    options = checked('delegate', options, [
+      'expiresIn',
+      'prefix',
+      'allPartitions',
+      'read',
+      'write',
+      ...LIMITS,
+    ])
+    checkScope('delegate', options, ['prefix'], 'allPartitions')
+    const { expiresIn, prefix, allPartitions, read = true, write = false } = options
+    const { accessKeyId, secretAccessKey, sessionToken: parentToken } = await this.#caller
+      .credentials()
+    if (parentToken) {
+      throw new InvalidRequest('temporary credentials cannot delegate: use the access key itself')
+    }
+
+    const issued = this.#caller.now().getTime()
+    const expires = Math.floor(issued / 1000) + Math.ceil(lifetime(expiresIn, 'delegation'))
+    const scope = { bucket: this.name, prefix, allPartitions: allPartitions || undefined }
+    const limits = Object.fromEntries(LIMITS.map((name) => [name, options[name]]))
+    const policy = jsonBytes({ expires, ...scope, read, write, issued, ...limits })
+
+    const sessionToken = toBase64(policy).replaceAll('+', '-').replaceAll('/', '_').replaceAll(
+      '=',
+      '',
+    )
+    const secret = await hmac(utf8(secretAccessKey), `troupe-delegation-v1\n${sessionToken}`)
+    return { accessKeyId, secretAccessKey: hex(secret), sessionToken }
+  }
+
+  async revoke(prefix, options) {
+    checkCount('revoke', arguments, 2)
+    const { signal } = checked('revoke', options, ['signal'])
+    if (!isName(prefix)) {
+      throw new InvalidRequest(`revoke takes a prefix that is not empty, not ${describe(prefix)}`)
+    }
+    const body = jsonBytes({ prefix, now: this.#caller.now().getTime() })
+    await this.#caller.call({
+      method: 'POST',
+      safety: REPEATABLE_WRITE,
+      query: { revoke: '' },
+      body,
+      signal,
+    }, ({ status }) => {
+      if (status !== 204) throw new TypeError(`its status is ${status}`)
+    })
+  }
+}

@@ -1,0 +1,368 @@
+// Credentials, the choice of an endpoint, and the loop that repeats a call.
+
+import { isCredentials, isName, isPrintable } from './arguments.js'
+import { Attempts } from './attempts.js'
+import {
+  ENDED_CREDENTIALS,
+  FOREIGN,
+  inAnswer,
+  isMovable,
+  parsing,
+  READ,
+  refusal,
+  search,
+  TOKEN,
+  uploadMs,
+} from './call.js'
+import { percentEncode, randomName } from './encoding.js'
+import { Denied, InvalidRequest, isTransient, K2VError, Unavailable } from './errors.js'
+import { Exchange } from './exchange.js'
+import {
+  BACKOFF_MS,
+  CLOCK_SKEW_MAX_MS,
+  DEADLINE_SECONDS,
+  HEAD_START_MS,
+  POLL_SILENCE_MAX_MS,
+  PROBE_TIMEOUT_MS,
+  SILENCE_MAX_MS,
+  SURVEY_PAUSE_MAX_MS,
+  TIMEOUT_SECONDS,
+  WATCH_SILENCE_MAX_MS,
+} from './limits.js'
+import { lastErrors, prolongers } from './outage.js'
+import { canonicalQuery, sha256, Signer } from './signer.js'
+import { backoff, pause, within } from './time.js'
+
+/**
+ * Makes the calls to one bucket. They go to the nearest endpoint, and move to another if it fails
+ * or is silent. A poll, a watch or a take has a `waitMs`: how long the node may keep it open.
+ */
+export class Caller {
+  #bucket
+  #endpoints
+  #current
+  #source
+  #credentials
+  #region
+  #timeoutMs
+  #deadlineSeconds
+  #traceparent
+  /** How far the nodes' clocks are ahead of this machine's. */
+  #clockOffsetMs = 0
+  /** Once a node has answered, a refused connection is an outage, and not a wrong address. */
+  #knowsCluster = false
+  #surveyedAt
+  #surveyPauseMs = SILENCE_MAX_MS
+
+  constructor(
+    bucket,
+    endpoints,
+    credentials,
+    { region, timeoutSeconds, deadlineSeconds, traceparent },
+  ) {
+    this.#bucket = bucket
+    this.#endpoints = endpoints
+    this.#current = endpoints[0]
+    this.#source = credentials
+    this.#region = region ?? 'garage'
+    this.#timeoutMs = Math.ceil((timeoutSeconds ?? TIMEOUT_SECONDS) * 1000)
+    this.#deadlineSeconds = deadlineSeconds ?? DEADLINE_SECONDS.usual
+    this.#traceparent = traceparent
+  }
+
+  /** Makes a call, and parses its successful answer. */
+  call(call, parse) {
+    return this.#repeat(
+      call,
+      (endpoint, request, timeoutMs) => this.#attempt(endpoint, request, timeoutMs, parse),
+    )
+  }
+
+  /** Makes a call, and returns its `Exchange` with the body unread. */
+  openStream(call) {
+    return this.#repeat(call, async (endpoint, request) => {
+      const exchange = await this.#send(endpoint, request, WATCH_SILENCE_MAX_MS)
+      const { ok, headers } = exchange.response
+      if (!ok) throw inAnswer(exchange.response, this.#refusal(call, await exchange.answer()))
+      if (!headers.get('content-type')?.startsWith('text/event-stream')) {
+        exchange.close()
+        throw new Unavailable(`${endpoint.origin} does not serve event streams`, { code: FOREIGN })
+      }
+      this.#noteNode(headers)
+      return exchange
+    })
+  }
+
+  /** Moves on from an endpoint that failed, unless another call has done so. */
+  avoid(endpoint) {
+    endpoint.answeredAt = -Infinity
+    this.#surveyPauseMs = SILENCE_MAX_MS
+    if (this.#current !== endpoint) return
+    this.#current =
+      this.#endpoints[(this.#endpoints.indexOf(endpoint) + 1) % this.#endpoints.length]
+  }
+
+  get bucket() {
+    return this.#bucket
+  }
+
+  /** The present time, or the nodes' if this machine's clock was found wrong. */
+  now() {
+    return new Date(Date.now() + this.#clockOffsetMs)
+  }
+
+  /**
+   * The credentials. Concurrent calls share one call of their function, and wait for it for at most
+   * `timeoutMs`.
+   */
+  async credentials(timeoutMs = this.#timeoutMs, signal = undefined) {
+    if (typeof this.#source !== 'function') return this.#source
+    const provide = async (signal) => {
+      const credentials = await this.#source({ signal })
+      if (isCredentials(credentials)) return credentials
+      throw new TypeError(
+        'their function must return `accessKeyId` (not a URL) and `secretAccessKey`',
+      )
+    }
+    this.#credentials ??= within(this.#timeoutMs, undefined, provide).catch((cause) => {
+      this.#credentials = undefined
+      throw cause
+    })
+    const shared = this.#credentials
+    return within(timeoutMs, signal, () => shared).catch((cause) => {
+      signal?.throwIfAborted()
+      throw cause instanceof Denied
+        ? cause
+        : new Unavailable(`there are no credentials: ${cause}`, { code: 'NoCredentials', cause })
+    })
+  }
+
+  async presign(method, partitionKey, sortKey, seconds) {
+    const { origin, host } = this.#current
+    const path = this.#path(partitionKey)
+    const signer = new Signer(await this.credentials(), this.#region, this.now())
+    return `${origin}${path}?${await signer.query(
+      method,
+      path,
+      [['sort_key', sortKey]],
+      { host },
+      'UNSIGNED-PAYLOAD',
+      seconds,
+    )}`
+  }
+
+  async #repeat(call, attempt) {
+    // Before the first `await`, after which a browser has lost the caller's context.
+    const traceparent = this.#traceparent?.()
+    const newRequest = () => ({
+      ...call,
+      traceparent,
+      ...call.withId?.(`${this.now().getTime()}-${randomName()}`),
+    })
+    let request = newRequest()
+    const deadlineMs = (call.deadlineSeconds ?? this.#deadlineSeconds) * 1000
+    const attempts = new Attempts(request, this.#timeoutMs, deadlineMs)
+    prolongers.get(call.signal)?.(uploadMs(request))
+    await this.#survey(call.signal)
+
+    for (;;) {
+      let endpoint = this.#current
+      // An upload on a slow link can look like a frozen node, so after a failure it gets its time.
+      if (attempts.count) request.staysUntil = performance.now() + uploadMs(request)
+      try {
+        await this.credentials(attempts.allow(this.#timeoutMs), call.signal)
+        if (!isMovable(call) && this.#isSilent(endpoint, SILENCE_MAX_MS)) {
+          endpoint = await this.#findAnswering(endpoint, call.signal)
+        }
+        return await attempt(endpoint, request, attempts.timeoutMs())
+      } catch (error) {
+        if (!(error instanceof K2VError) || error === call.signal?.reason) throw error
+        if (call.signal) lastErrors.set(call.signal, error)
+        if (await attempts.throttle.waitOut(error, call.signal)) continue
+        if (isTransient(error)) this.avoid(endpoint)
+
+        const isRenewable = ENDED_CREDENTIALS.includes(error.code) &&
+          typeof this.#source === 'function'
+        if (isRenewable) this.#credentials = undefined
+        const isSkewed = error.serverTime !== undefined
+        if (isSkewed) this.#clockOffsetMs = error.serverTime * 1000 - Date.now()
+        const isAbroad = error.region !== undefined
+        if (isAbroad) this.#region = error.region
+        // Under a new id, a request that may have been applied would be applied again.
+        const needsNewId = !attempts.unknown &&
+          (isSkewed || ['RequestIdTooNew', 'RequestIdExpired'].includes(error.code))
+        if (needsNewId) request = newRequest()
+
+        attempts.fail(error, isRenewable || isSkewed || isAbroad || needsNewId, this.#knowsCluster)
+        const pauses = { ...BACKOFF_MS, longest: attempts.allow(BACKOFF_MS.longest) }
+        if (attempts.count % this.#endpoints.length === 0) {
+          await backoff(attempts.count, pauses, call.signal)
+        }
+        attempts.checkDeadline(error)
+      }
+    }
+  }
+
+  async #attempt(endpoint, call, timeoutMs, parse) {
+    const exchange = await this.#send(endpoint, call, timeoutMs)
+    try {
+      const answer = await exchange.answer()
+      const isMissingItem = call.safety === READ && answer.status === 404 &&
+        answer.headers.has(TOKEN)
+      if (!answer.ok && !isMissingItem && !(call.waitMs && answer.status === 304)) {
+        throw this.#refusal(call, answer)
+      }
+      const result = parsing(call, () => parse(answer))
+      this.#noteNode(answer.headers)
+      return result
+    } catch (error) {
+      throw error === call.signal?.reason ? error : inAnswer(exchange.response, error)
+    }
+  }
+
+  #refusal(call, answer) {
+    const error = refusal(call, answer)
+    if (error.code !== FOREIGN) this.#noteNode(answer.headers)
+    return error
+  }
+
+  /** Learns from an answer that is known to be a node's. */
+  #noteNode(headers) {
+    this.#knowsCluster = true
+    const skew = Date.parse(headers.get('date')) - this.now()
+    if (Math.abs(skew) > CLOCK_SKEW_MAX_MS) this.#clockOffsetMs += skew
+  }
+
+  #isSilent(endpoint, ms) {
+    return this.#endpoints.length > 1 && performance.now() - endpoint.answeredAt > ms
+  }
+
+  /**
+   * Whether the endpoint misses a probe that another one answers. A busy cluster or a slow link is
+   * no reason.
+   */
+  async #isFrozen(endpoint, { waitMs, signal, staysUntil = 0 }) {
+    if (performance.now() < staysUntil) return false
+    if (
+      !this.#isSilent(endpoint, Math.min((waitMs ?? 0) + SILENCE_MAX_MS / 2, POLL_SILENCE_MAX_MS))
+    ) return false
+    return endpoint !== (await this.#findAnswering(endpoint, signal).catch(() => endpoint))
+  }
+
+  async #findAnswering(first, signal) {
+    const winner = await this.#race(
+      [...new Set([first, this.#current, ...this.#endpoints])],
+      HEAD_START_MS.silent,
+      signal,
+    )
+    if (winner === first) return first
+    this.avoid(first)
+    return (this.#current = winner)
+  }
+
+  /** Now and then, moves to the nearest endpoint. */
+  async #survey(signal) {
+    this.#surveyedAt ??= performance.now()
+    if (
+      this.#endpoints.length === 1 || performance.now() < this.#surveyedAt + this.#surveyPauseMs
+    ) return
+    this.#surveyedAt = performance.now()
+    this.#surveyPauseMs = Math.min(this.#surveyPauseMs * 2, SURVEY_PAUSE_MAX_MS)
+    this.#current = await this.#race(this.#endpoints, HEAD_START_MS.nearest, signal).catch(() =>
+      this.#current
+    )
+  }
+
+  /**
+   * Probes endpoints with staggered starts, and returns the first that answers. Otherwise it throws
+   * the first one's error.
+   */
+  async #race(endpoints, headStartMs, callerSignal) {
+    const over = new AbortController()
+    const probe = { ...search([], over.signal), isProbe: true }
+    const ask = async (endpoint) => {
+      await this.#attempt(
+        endpoint,
+        probe,
+        Math.min(this.#timeoutMs, PROBE_TIMEOUT_MS),
+        ({ text }) => [...JSON.parse(text)],
+      ).catch((error) => {
+        // A refusal also proves that the endpoint is up.
+        if (error?.status && !isTransient(error)) return
+        // Bytes have arrived, but a plain write must not take them for a sign of health.
+        if (error?.status || error?.code === FOREIGN) endpoint.answeredAt = -Infinity
+        throw error
+      })
+      return endpoint
+    }
+
+    callerSignal?.throwIfAborted()
+    callerSignal?.addEventListener('abort', () => over.abort(callerSignal.reason), {
+      signal: over.signal,
+    })
+    const asked = []
+    try {
+      for (const endpoint of endpoints) {
+        asked.push(ask(endpoint))
+        const winner = await Promise.race([Promise.any(asked), pause(headStartMs, over.signal)])
+          .catch(() => {})
+        if (winner) return winner
+      }
+      return await Promise.any(asked).catch(({ errors }) => Promise.reject(errors[0]))
+    } finally {
+      over.abort()
+    }
+  }
+
+  async #send(endpoint, call, timeoutMs) {
+    const path = this.#path(call.partitionKey)
+    const query = Object.entries(call.query).filter(([, value]) => value != null)
+    const bodyHash = await sha256(call.body ?? new Uint8Array())
+    const signer = new Signer(
+      await this.credentials(Math.min(timeoutMs, this.#timeoutMs), call.signal),
+      this.#region,
+      this.now(),
+    )
+    const unsigned = { ...call.headers, host: endpoint.host, 'x-amz-content-sha256': bodyHash }
+    // `fetch` sets the host itself.
+    const { host: _, ...headers } = await signer.headers(
+      call.method,
+      path,
+      query,
+      unsigned,
+      bodyHash,
+    )
+    if (!Object.values(headers).every(isPrintable)) {
+      throw new InvalidRequest(
+        'the region, the access key id and the session token must be printable ASCII',
+      )
+    }
+    // Not signed, because proxies that take part in a trace rewrite it.
+    if (isName(call.traceparent) && isPrintable(call.traceparent)) {
+      headers.traceparent = call.traceparent
+    }
+
+    const exchange = new Exchange(
+      endpoint,
+      call,
+      timeoutMs,
+      isMovable(call) && !call.isProbe && (() => this.#isFrozen(endpoint, call)),
+    )
+    await exchange.send(
+      `${endpoint.origin}${path}${query.length ? '?' : ''}${canonicalQuery(query)}`,
+      headers,
+    )
+    return exchange
+  }
+
+  #path(partitionKey) {
+    if (partitionKey === '.' || partitionKey === '..') {
+      const why =
+        `fetch removes "${partitionKey}" from a URL, so it cannot be the partition key of this call`
+      throw new InvalidRequest(`${why}: use the bucket's \`read\` and \`write\``)
+    }
+    return `/${percentEncode(this.#bucket)}${
+      partitionKey === undefined ? '' : `/${percentEncode(partitionKey)}`
+    }`
+  }
+}

@@ -1,0 +1,76 @@
+// The classes of errors. Each says what may have happened to the request.
+
+export class K2VError extends Error {
+  constructor(message, { code = '', status, ...options } = {}) {
+    super(message, options)
+    this.code = code
+    this.status = status
+  }
+}
+
+export class InvalidRequest extends K2VError {
+  name = 'InvalidRequest'
+}
+
+export class Denied extends K2VError {
+  name = 'Denied'
+}
+
+export class PreconditionFailed extends K2VError {
+  name = 'PreconditionFailed'
+
+  constructor(message, failed) {
+    super(message, { code: 'PreconditionFailed', status: 412 })
+    this.failed = failed
+  }
+}
+
+export class Unavailable extends K2VError {
+  name = 'Unavailable'
+}
+
+export class SlowDown extends Unavailable {
+  name = 'SlowDown'
+
+  constructor(message, retryAfter) {
+    super(message, { code: 'SlowDown', status: 429 })
+    this.retryAfter = retryAfter
+  }
+}
+
+export class OutcomeUnknown extends K2VError {
+  name = 'OutcomeUnknown'
+}
+
+export class Conflict extends K2VError {
+  name = 'Conflict'
+}
+
+export class LockTimeout extends K2VError {
+  name = 'LockTimeout'
+}
+
+export class LockLost extends K2VError {
+  name = 'LockLost'
+}
+
+/**
+ * Whether another node may succeed. A rate limit, a full store and a response that is too large are
+ * no outage.
+ */
+export function isTransient(error) {
+  const isFailure = error instanceof Unavailable || error instanceof OutcomeUnknown
+  return isFailure && ![429, 507].includes(error.status) && error.code !== 'ResponseTooLarge'
+}
+
+/**
+ * The one item that a request was refused for, if that was for this reason. Otherwise `error` is
+ * thrown.
+ */
+export function refusedFor(reason, error) {
+  if (
+    error instanceof PreconditionFailed && error.failed.length === 1 &&
+    error.failed[0].reason === reason
+  ) return error.failed[0]
+  throw error
+}

@@ -1,0 +1,149 @@
+// The only module that calls `fetch`.
+
+import { lost, READ } from './call.js'
+import { Unavailable } from './errors.js'
+import { BROWSER_WAITS_MAX, RESPONSE_BYTES_MAX, SILENCE_MAX_MS } from './limits.js'
+import { prolongers } from './outage.js'
+
+/**
+ * One request and its response. It is aborted by the caller's signal, or if the node is silent for
+ * `timeoutMs`, or `isFrozen`.
+ */
+export class Exchange {
+  #call
+  #timeoutMs
+  #controller = new AbortController()
+  #abort = () => this.close()
+  #releaseSlot
+  #isFrozen
+
+  constructor(endpoint, call, timeoutMs, isFrozen) {
+    this.#isFrozen = isFrozen
+    this.endpoint = endpoint
+    this.#call = call
+    this.#timeoutMs = timeoutMs
+  }
+
+  async send(url, headers) {
+    const { method, body, safety, waitMs, signal } = this.#call
+    if (waitMs) this.#releaseSlot = await reserveSlot(this.endpoint)
+    if (signal?.aborted) this.close()
+    signal?.throwIfAborted()
+    signal?.addEventListener('abort', this.#abort)
+    const request = {
+      method,
+      headers,
+      body,
+      cache: 'no-store',
+      redirect: 'manual',
+      signal: this.#controller.signal,
+    }
+    // Deno sends a request again if its connection breaks, unless the body is a stream.
+    if (globalThis.Deno && safety !== READ) request.body = ReadableStream.from([body])
+    this.response = await this.#await(fetch(url, request))
+  }
+
+  /** The body, piece by piece. */
+  async *text() {
+    const reader = this.response.body?.getReader()
+    const decoder = new TextDecoder()
+    while (reader) {
+      const { done, value } = await this.#await(reader.read())
+      if (done) return
+      yield decoder.decode(value, { stream: true })
+    }
+  }
+
+  /** The status, the headers and the whole body. */
+  async answer() {
+    const { ok, status, headers } = this.response
+    // Refusals and a portal's pages may go on for as long as an outage does.
+    const isOutcome = ok && headers.get('content-type')?.startsWith('application/json')
+    let text = ''
+    for await (const chunk of this.text()) {
+      if (isOutcome) prolongers.get(this.#call.signal)?.(0)
+      text += chunk
+      if (text.length <= RESPONSE_BYTES_MAX) continue
+      this.close()
+      throw lost(this.#call, `the answer exceeds ${RESPONSE_BYTES_MAX} bytes`, {
+        code: 'ResponseTooLarge',
+      })
+    }
+    this.#finish()
+    return { ok, status, headers, text }
+  }
+
+  close() {
+    this.#controller.abort()
+    this.#finish()
+  }
+
+  #finish() {
+    this.#call.signal?.removeEventListener('abort', this.#abort)
+    this.#releaseSlot?.()
+  }
+
+  async #await(promise) {
+    const timer = setTimeout(
+      () => this.#controller.abort(new Error(`silent for ${this.#timeoutMs} ms`)),
+      this.#timeoutMs,
+    )
+    const check = async () => {
+      if ((await this.#isFrozen()) && watchdog) {
+        this.#controller.abort(new Error('silent while another endpoint answers'))
+      }
+    }
+    let watchdog = this.#isFrozen && setInterval(check, SILENCE_MAX_MS)
+    try {
+      const result = await promise
+      this.endpoint.answeredAt = performance.now()
+      return result
+    } catch (cause) {
+      this.close()
+      this.#call.signal?.throwIfAborted()
+      const message = `${this.endpoint.origin} did not answer: ${
+        cause.cause?.message || cause.message
+      }`
+      throw !this.response && wasNotSent(cause)
+        ? new Unavailable(message, { cause })
+        : lost(this.#call, message, { cause })
+    } finally {
+      clearTimeout(timer)
+      watchdog = clearInterval(watchdog)
+    }
+  }
+}
+
+/**
+ * In a browser, takes one of the endpoint's slots for watches and polls, and returns the function
+ * that releases it. The slots are Web Locks, because all tabs of a site share its connections.
+ */
+async function reserveSlot({ protocol, origin }) {
+  const { locks, userAgent } = globalThis.navigator ?? {}
+  if (!locks || !userAgent?.startsWith('Mozilla/')) return undefined
+  for (let slot = 0; slot < BROWSER_WAITS_MAX[protocol]; slot++) {
+    const release = await new Promise((resolve) => {
+      const hold = (lock) => (lock ? new Promise(resolve) : resolve(null))
+      // A sandboxed frame may not use locks, and goes without a slot.
+      locks.request(`troupe-k2v ${origin} ${slot}`, { ifAvailable: true }, hold).catch(() =>
+        resolve(undefined)
+      )
+    })
+    if (release !== null) return release
+  }
+  const why = `this site has ${
+    BROWSER_WAITS_MAX[protocol]
+  } watches, polls and waiting takes open at ${origin}`
+  const message =
+    `${why}, and the browser's other connections are kept for calls: follow several partitions with one watch`
+  throw new Unavailable(message, { code: 'TooManyWaits' })
+}
+
+/** Whether `fetch` failed while it connected. Node.js and Deno reveal that, and browsers do not. */
+function wasNotSent(error) {
+  const causes = error.cause?.errors ?? [error.cause]
+  const isConnecting = (cause) =>
+    ['connect', 'getaddrinfo'].includes(cause?.syscall) || cause?.code === 'UND_ERR_CONNECT_TIMEOUT'
+  return causes.every(isConnecting) ||
+    `${error.message} ${error.cause?.message}`.includes('client error (Connect)')
+}

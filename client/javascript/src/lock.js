@@ -1,0 +1,223 @@
+// A lock with a lease. The clients of all languages send the same operations.
+
+import { checkCount, checked, checkKey, describe } from './arguments.js'
+import { randomName } from './encoding.js'
+import { InvalidRequest, isTransient, LockLost, LockTimeout, refusedFor } from './errors.js'
+import {
+  ATTEMPT_TIME,
+  ATTEMPTS_MAX,
+  BACKOFF_MS,
+  DEADLINE_SECONDS,
+  LEASE_SECONDS,
+  REQUEST_WAIT_MAX_MS,
+} from './limits.js'
+import { outlast, warn } from './outage.js'
+import { Partition } from './partition.js'
+import { after, backoff, clamp, pause, roundSeconds, serialiser } from './time.js'
+
+export class Lock {
+  #report
+  #partition
+  #name
+  #lease
+
+  constructor(partition, name, options) {
+    checkCount('Lock', arguments, 3)
+    Partition.callerOf(partition, 'Lock')
+    this.#partition = partition
+    this.#name = checkKey(name)
+    const { lease = LEASE_SECONDS, onInterruption = warn } = checked('Lock', options, [
+      'lease',
+      'onInterruption',
+    ])
+    this.#lease = roundSeconds(lease)
+    this.#report = onInterruption
+  }
+
+  async acquire(options) {
+    checkCount('acquire', arguments, 1)
+    const { wait = Infinity, signal } = checked('acquire', options, ['wait', 'signal'])
+    const until = after(wait)
+    return outlast(
+      { until, signal, report: this.#report },
+      (signal) => this.#claim(wait, until, signal),
+    )
+  }
+
+  async #claim(wait, until, signal) {
+    for (let lateAnswers = 0; lateAnswers < ATTEMPTS_MAX;) {
+      const claim = {
+        sortKey: this.#name,
+        set: randomName(),
+        condition: 'absent',
+        expiresIn: this.#lease,
+      }
+      const end = leaseEnd(this.#lease)
+      try {
+        const [{ etag, revision }] = await this.#partition.transact([claim], { signal })
+        if (msLeft(end) > 0) {
+          return new HeldLock(this.#partition, claim, { etag, fence: revision, end })
+        }
+        lateAnswers++
+      } catch (error) {
+        const holder = refusedFor('condition', error)
+        if (!(await this.#awaitRelease(holder.token, until, signal))) {
+          throw new LockTimeout(
+            `the lock ${JSON.stringify(this.#name)} still has another holder after ${wait} s`,
+          )
+        }
+      }
+    }
+    throw new LockLost(
+      `acquiring ${JSON.stringify(this.#name)} takes longer than its lease: choose a longer one`,
+    )
+  }
+
+  async hold(work, options) {
+    checkCount('hold', arguments, 2)
+    if (typeof work !== 'function') {
+      throw new InvalidRequest(`hold takes a function, not ${describe(work)}`)
+    }
+    return HeldLock.during(await this.acquire(options), work)
+  }
+
+  /** True when another claim is due, and false if the lock is still held at the time `until`. */
+  async #awaitRelease(token, until, signal) {
+    for (let left; (left = until - performance.now()) > 0;) {
+      try {
+        const timeoutSeconds = Math.min(left, REQUEST_WAIT_MAX_MS) / 1000
+        const item = await this.#partition.poll(this.#name, token, { timeoutSeconds, signal })
+        if (item && !item.exists) return true
+        token = item?.token ?? token
+      } catch (error) {
+        if (!isTransient(error) || error.code === 'TooManyWaits') throw error
+        // The next claim waits for the cluster until its deadline.
+        await backoff(1, BACKOFF_MS, signal)
+        return true
+      }
+    }
+    return false
+  }
+}
+
+/** The end of a lease by both clocks: only the wall clock counts a suspension. */
+function leaseEnd(seconds) {
+  return { monotonic: after(seconds), wall: Date.now() + seconds * 1000 }
+}
+
+function msLeft({ monotonic, wall }) {
+  return Math.min(monotonic - performance.now(), wall - Date.now())
+}
+
+class HeldLock {
+  #partition
+  #name
+  #lease
+  #etag
+  /** When the lease ends at the earliest. */
+  #end
+  #timer
+  /** The last error since the lease was renewed. */
+  #cause
+  #controller = new AbortController()
+  /** A renewal changes the ETag that the next request needs. */
+  #inTurn = serialiser()
+
+  constructor(partition, claim, { etag, fence, end }) {
+    this.#partition = partition
+    this.#name = claim.sortKey
+    this.#lease = claim.expiresIn
+    this.#etag = etag
+    this.fence = fence
+    this.signal = this.#controller.signal
+    this.#endAt(end)
+  }
+
+  /** Renews the lock while `work` runs, and then releases it. */
+  static async during(held, work) {
+    held.#keepRenewing()
+    let result, wasHeld, wasReleased
+    try {
+      result = await work(held)
+      wasHeld = held.isHeld
+    } finally {
+      // A lock that cannot be released expires. That must hide neither the result of the work nor
+      // its error.
+      wasReleased = await held.release().catch(() => true)
+    }
+    if (wasHeld && wasReleased) return result
+    throw held.signal.reason
+  }
+
+  get isHeld() {
+    // The timer is late if the event loop was blocked.
+    if (msLeft(this.#end) <= 0) this.#lose()
+    return !this.signal.aborted
+  }
+
+  async renew() {
+    checkCount('renew', arguments, 0)
+    return this.#inTurn(async () => {
+      const end = leaseEnd(this.#lease)
+      const isRenewed = this.isHeld &&
+        (await this.#ifHolder({ touch: true, expiresIn: this.#lease }))
+      if (isRenewed && this.isHeld) this.#endAt(end)
+      else this.#lose()
+      return this.isHeld
+    })
+  }
+
+  async release() {
+    checkCount('release', arguments, 0)
+    this.#lose()
+    return this.#inTurn(() => this.#ifHolder({ delete: true }))
+  }
+
+  async #ifHolder(action) {
+    const operation = { sortKey: this.#name, condition: this.#etag, ...action }
+    const deadlineSeconds = clamp(
+      this.#lease,
+      ATTEMPT_TIME.shortestMs / 1000,
+      DEADLINE_SECONDS.usual,
+    )
+    try {
+      const [{ etag, existed }] = await this.#partition.transact([operation], { deadlineSeconds })
+      this.#etag = etag
+      return existed
+    } catch (error) {
+      refusedFor('condition', error)
+      return false
+    }
+  }
+
+  /**
+   * Renews whenever a third of the lease has passed. Failures reach the holder only as the cause of
+   * `LockLost`.
+   */
+  async #keepRenewing() {
+    while (this.isHeld) {
+      try {
+        await pause(msLeft(this.#end) - (this.#lease * 2000) / 3, this.signal)
+        await this.renew()
+      } catch (error) {
+        this.#cause = error
+        await pause((this.#lease * 1000) / 10, this.signal).catch(() => {})
+      }
+    }
+  }
+
+  #endAt(end) {
+    clearTimeout(this.#timer)
+    this.#end = end
+    this.#cause = undefined
+    this.#timer = setTimeout(() => this.#lose(), Math.max(0, msLeft(end)))
+  }
+
+  #lose() {
+    clearTimeout(this.#timer)
+    const message = `the lock ${
+      JSON.stringify(this.#name)
+    } is no longer held, and may have another holder`
+    this.#controller.abort(new LockLost(message, { cause: this.#cause }))
+  }
+}

@@ -1,0 +1,161 @@
+// The requests behind the methods of buckets, partitions and queues.
+
+import { ACTIONS, checked, checkKey, DELETE, ENTRY, OPERATION } from './arguments.js'
+import { Throttle } from './attempts.js'
+import { identified, READ, REPEATABLE_WRITE, SINGLE_WRITE } from './call.js'
+import { jsonBytes, utf8 } from './encoding.js'
+import { InvalidRequest } from './errors.js'
+import { BACKOFF_MS, PAGE_SIZE, REQUEST_WAIT_MAX_MS } from './limits.js'
+import { backoff, clamp, roundSeconds } from './time.js'
+import { Content, encodeExpiry, encodeValue } from './values.js'
+
+/**
+ * An InsertBatch, also for one entry: proxies send a PUT or DELETE again if its answer is lost, but
+ * not a POST.
+ */
+export function write(caller, entries, signal) {
+  const safety = entries.every((entry) => entry.ct) ? REPEATABLE_WRITE : SINGLE_WRITE
+  const call = { method: 'POST', safety, query: { tokens: '' }, body: jsonBytes(entries), signal }
+  if (entries.some((entry) => entry.if)) {
+    Object.assign(call, identified((id) => ({ query: { tokens: '', id } })))
+  }
+  return caller.call(call, ({ text }) => {
+    const versions = JSON.parse(text)
+    if (versions.length !== entries.length) {
+      throw new TypeError('it does not have one version for each write')
+    }
+    return versions.map(({ ct, etag }) => ({ token: ct, etag }))
+  })
+}
+
+/**
+ * JSON's numbers have 53 bits in JavaScript, so the integers of additions pass `stringify` and
+ * `parse` in quotes.
+ */
+export function transact(caller, partitionKey, operations, { deadlineSeconds, signal }) {
+  if (!operations.length) return []
+  const ops = operations.map(encodeOperation)
+  const sumTypes = operations.map(({ add }) => (typeof add === 'bigint' ? BigInt : Number))
+  // Neither pattern matches within a key, because there its quotes would be escaped.
+  const encode = (id) => ({
+    body: utf8(JSON.stringify({ id, ops }).replace(/"(add|min|max)":"(-?\d+)"/g, '"$1":$2')),
+  })
+  const writes = operations.some((operation) => ACTIONS.some((action) => action in operation))
+  const content = writes ? identified(encode) : { safety: READ, ...encode() }
+  const query = { transact: '' }
+  const call = { method: 'POST', partitionKey, query, ...content, deadlineSeconds, signal }
+
+  return caller.call(call, ({ text }) => {
+    const { results } = JSON.parse(text.replace(/"sum":\s*(-?\d+)/g, '"sum":"$1"'))
+    if (results.length !== ops.length) {
+      throw new TypeError('it does not have one result for each operation')
+    }
+    return results.map(({ sk, existed, ct, etag, expires, revision, sum, v, vExpires }, index) => {
+      const before = ops[index].get
+        ? new Content(partitionKey, { sk, v, expires: vExpires })
+        : undefined
+      return {
+        sortKey: sk,
+        existed,
+        token: ct,
+        etag,
+        expires,
+        revision,
+        sum: sum && sumTypes[index](sum),
+        before,
+      }
+    })
+  })
+}
+
+/**
+ * Takes what `selection` names. If there is nothing, it waits for it `until` a time of
+ * `performance.now`.
+ */
+export async function take(caller, partitionKey, selection, { until, signal }, parseEntry) {
+  for (;;) {
+    const waitMs = Math.ceil(clamp(until - performance.now(), 0, REQUEST_WAIT_MAX_MS))
+    const content = identified((id) => ({
+      body: jsonBytes({ id, ...selection, wait: waitMs / 1000 || undefined }),
+    }))
+    const call = { method: 'POST', partitionKey, query: { take: '' }, ...content, waitMs, signal }
+    try {
+      const taken = await caller.call(call, ({ text }) => JSON.parse(text).items.map(parseEntry))
+      if (taken.length || performance.now() >= until) return taken
+    } catch (error) {
+      if (!(await new Throttle(until).waitOut(error, signal))) throw error
+    }
+    // A node that is stopping answers without waiting.
+    await backoff(1, BACKOFF_MS, signal)
+  }
+}
+
+/**
+ * `fetchPage` takes the first key and the size of a page, and returns its entries and the key of
+ * the next page.
+ */
+export async function* paginate(fetchPage, { start, limit = Infinity, pageSize = PAGE_SIZE }) {
+  while (limit > 0) {
+    const size = Math.min(pageSize, limit)
+    let page
+    try {
+      ;[page, start] = await fetchPage(start, size)
+    } catch (error) {
+      if (error?.code !== 'ResponseTooLarge' || size === 1) throw error
+      pageSize = Math.ceil(size / 4)
+      continue
+    }
+    limit = start == null ? 0 : limit - page.length
+    if (page.length) yield page
+  }
+}
+
+export function batchEntry(write) {
+  const { partitionKey, sortKey, value, token, condition, ...expiry } = checked(
+    'an entry of write',
+    write,
+    ENTRY,
+  )
+  const entry = { pk: checkKey(partitionKey), sk: checkKey(sortKey), ct: token, if: condition }
+  const what = `the entry for ${JSON.stringify(sortKey)}`
+  if (token && condition) {
+    throw new InvalidRequest(`${what} takes \`token\` or \`condition\`, not both`)
+  }
+  if (value === undefined) {
+    throw new InvalidRequest(`${what} needs a \`value\`: bytes, a string, JSON data or DELETE`)
+  }
+  if (value !== DELETE) return { ...entry, v: encodeValue(value), ...encodeExpiry(expiry) }
+  if (!token && !condition) {
+    throw new InvalidRequest(`${what} deletes, and needs a \`token\` or a \`condition\``)
+  }
+  if (encodeExpiry(expiry)) throw new InvalidRequest(`${what} deletes, and cannot expire`)
+  return { ...entry, v: null }
+}
+
+/** An operation of a Transact. The server refuses fields that do not go together. */
+function encodeOperation(operation) {
+  const { sortKey, condition, expiresIn, expiresAt, ...fields } = checked(
+    'an operation',
+    operation,
+    OPERATION,
+  )
+  const expiry = encodeExpiry({ expiresIn, expiresAt })
+  if (fields.touch && !expiry) {
+    throw new InvalidRequest('touch needs `expiresIn` or `expiresAt`, which may be NEVER')
+  }
+  const op = { sk: checkKey(sortKey), if: condition, ...fields, ...expiry }
+  if (op.touch && !op.ttl) op.expires ??= 'never'
+  for (const name of ['delay', 'lease']) if (op[name]) op[name] = roundSeconds(op[name])
+
+  if (typeof op.add === 'number') {
+    // The cluster then refuses a sum that a number would round.
+    if ([op.min, op.max].some((bound) => typeof bound === 'bigint')) {
+      throw new InvalidRequest('add a bigint if a bound is one')
+    }
+    op.min ??= Number.MIN_SAFE_INTEGER
+    op.max ??= Number.MAX_SAFE_INTEGER
+  }
+  for (const name of ['add', 'min', 'max']) if (name in op) op[name] = String(op[name])
+  for (const name of ['set', 'enqueue']) if (name in op) op[name] = encodeValue(op[name])
+  return op
+}

@@ -1,0 +1,368 @@
+// The items that share a partition key.
+
+import {
+  checkCount,
+  checked,
+  checkKey,
+  checkNotEmpty,
+  checkScope,
+  DELETE,
+  describe,
+  duration,
+  isName,
+  isPair,
+  isPlainObject,
+  LISTING,
+  listOf,
+  RANGE,
+  WATCH,
+  WRITE,
+} from './arguments.js'
+import { ETAG, READ, search, SINGLE_WRITE, TOKEN } from './call.js'
+import { jsonBytes } from './encoding.js'
+import { Conflict, InvalidRequest, PreconditionFailed } from './errors.js'
+import {
+  BACKOFF_MS,
+  POLL_SECONDS,
+  PRESIGNED_SECONDS_MAX,
+  UPDATE_BACKOFF_MS,
+  UPDATE_ROUNDS_MAX,
+} from './limits.js'
+import { paginate, take, transact, write } from './operations.js'
+import { after, backoff, clamp } from './time.js'
+import { Content, encodeExpiry, encodeValue, Item } from './values.js'
+import { follow } from './watch.js'
+
+export class Partition {
+  #caller
+
+  constructor(caller, key) {
+    this.#caller = caller
+    this.key = key
+  }
+
+  /** For the classes that are built on a partition. Throws if `owner` was given something else. */
+  static callerOf(partition, owner) {
+    if (partition instanceof Partition) return partition.#caller
+    throw new InvalidRequest(
+      `${owner} takes the result of \`bucket.partition(key)\`, not ${describe(partition)}`,
+    )
+  }
+
+  async get(sortKey, options) {
+    checkCount('get', arguments, 2)
+    return this.#read(sortKey, checked('get', options, ['signal']))
+  }
+
+  async getMany(sortKeys, options) {
+    checkCount('getMany', arguments, 2)
+    const keys = listOf('getMany', sortKeys)
+    const reads = [...new Set(keys)].map((sortKey) => ({ sortKey, get: true }))
+    const results = await this.transact(reads, checked('getMany', options, ['signal']))
+    const items = new Map(
+      results.map((
+        { sortKey, before, token, etag },
+      ) => [sortKey, Object.assign(before, { token, etag })]),
+    )
+    return keys.map((key) => items.get(key))
+  }
+
+  async poll(sortKey, token, options) {
+    checkCount('poll', arguments, 3)
+    options = checked('poll', options, ['timeoutSeconds', 'signal'])
+    const { timeoutSeconds = POLL_SECONDS.usual, signal } = options
+    if (!isName(token)) {
+      throw new InvalidRequest(`poll needs the token of a read or a write, not ${describe(token)}`)
+    }
+
+    const until = after(timeoutSeconds)
+    for (;;) {
+      const secondsLeft = Math.ceil((until - performance.now()) / 1000)
+      const timeout = clamp(secondsLeft, 1, POLL_SECONDS.longest)
+      const query = { causality_token: token, timeout }
+      const item = await this.#read(sortKey, { signal, waitMs: timeout * 1000 }, query)
+      if (item || performance.now() >= until) return item
+
+      // A node that is stopping answers early.
+      await backoff(1, BACKOFF_MS, signal)
+    }
+  }
+
+  async set(sortKey, value, options) {
+    checkCount('set', arguments, 3)
+    return versionOf(await this.#apply({ sortKey, set: value, ...checked('set', options, WRITE) }))
+  }
+
+  async setMany(entries, options) {
+    checkCount('setMany', arguments, 2)
+    const { signal, ...expiry } = checked('setMany', options, WRITE)
+    const pairs = isPlainObject(entries) && !entries[Symbol.iterator]
+      ? Object.entries(entries)
+      : listOf('setMany', entries)
+    if (!pairs.every(isPair)) {
+      throw new InvalidRequest('setMany takes an object, a Map, or pairs of a sort key and a value')
+    }
+    const writes = pairs.map(([sortKey, set]) => ({ sortKey, set, ...expiry }))
+    return (await this.transact(writes, { signal })).map(versionOf)
+  }
+
+  async delete(sortKey, options) {
+    checkCount('delete', arguments, 2)
+    const { token, etag, signal } = checked('delete', options, ['token', 'etag', 'signal'])
+    if (token && etag) throw new InvalidRequest('delete takes `token` or `etag`, not both')
+    if (token) return this.#write(sortKey, { v: null, ct: token }, signal)
+    return (await this.#apply({ sortKey, delete: true, ...(etag && { condition: etag }), signal }))
+      .existed
+  }
+
+  async pop(sortKey, options) {
+    checkCount('pop', arguments, 2)
+    return (await this.#apply({
+      sortKey,
+      get: true,
+      delete: true,
+      ...checked('pop', options, ['signal']),
+    })).before
+  }
+
+  async incr(sortKey, options) {
+    checkCount('incr', arguments, 2)
+    const { by = 1, ...rest } = checked('incr', options, ['by', 'min', 'max', ...WRITE])
+    return (await this.#apply({ sortKey, add: by, ...rest })).sum
+  }
+
+  async touch(sortKey, options) {
+    checkCount('touch', arguments, 2)
+    return (await this.#apply({ sortKey, touch: true, ...checked('touch', options, WRITE) }))
+      .existed
+  }
+
+  async transact(operations, options) {
+    checkCount('transact', arguments, 2)
+    return transact(
+      this.#caller,
+      this.key,
+      listOf('transact', operations),
+      checked('transact', options, ['deadlineSeconds', 'signal']),
+    )
+  }
+
+  async insert(sortKey, value, options) {
+    checkCount('insert', arguments, 3)
+    const { token, signal, ...expiry } = checked('insert', options, ['token', ...WRITE])
+    return this.#write(
+      sortKey,
+      { v: encodeValue(value), ...encodeExpiry(expiry), ct: token },
+      signal,
+    )
+  }
+
+  async create(sortKey, value, options) {
+    checkCount('create', arguments, 3)
+    const { signal, ...expiry } = checked('create', options, WRITE)
+    return this.#write(
+      sortKey,
+      { v: encodeValue(value), ...encodeExpiry(expiry), if: 'absent' },
+      signal,
+    )
+  }
+
+  async replace(sortKey, value, options) {
+    checkCount('replace', arguments, 3)
+    const { etag, signal, ...expiry } = checked('replace', options, ['etag', ...WRITE])
+    if (!etag) throw new InvalidRequest('replace needs the option `etag`')
+    return this.#write(
+      sortKey,
+      { v: encodeValue(value), ...encodeExpiry(expiry), if: etag },
+      signal,
+    )
+  }
+
+  async update(sortKey, change, options) {
+    checkCount('update', arguments, 3)
+    const { signal, ...expiry } = checked('update', options, WRITE)
+    const successor = successorBy('update', change, encodeExpiry(expiry))
+    for (let rounds = 1;; rounds++) {
+      const item = await this.get(sortKey, { signal })
+      const { value, entry } = await successor(item)
+      try {
+        await this.#write(sortKey, { ...entry, if: item.etag }, signal)
+        return value
+      } catch (error) {
+        if (!(error instanceof PreconditionFailed) || rounds === UPDATE_ROUNDS_MAX) throw error
+      }
+      await backoff(rounds, UPDATE_BACKOFF_MS, signal)
+    }
+  }
+
+  async resolve(sortKey, merge, options) {
+    checkCount('resolve', arguments, 3)
+    const { signal, ...expiry } = checked('resolve', options, WRITE)
+    const successor = successorBy('resolve', merge, encodeExpiry(expiry))
+    for (let rounds = 0; rounds < UPDATE_ROUNDS_MAX; rounds++) {
+      const item = await this.get(sortKey, { signal })
+      if (item.values.length + Number(item.hasTombstone) <= 1) return item
+      const { entry } = await successor(item)
+      await this.#write(sortKey, { ...entry, ct: item.token }, signal)
+      if (rounds) await backoff(rounds, UPDATE_BACKOFF_MS, signal)
+    }
+    throw new Conflict(`other writers keep adding values to ${JSON.stringify(sortKey)}`)
+  }
+
+  async take(options) {
+    checkCount('take', arguments, 1)
+    const { wait = 0, signal, ...range } = checked('take', options, [
+      ...RANGE,
+      'reverse',
+      'limit',
+      'wait',
+      'signal',
+    ])
+    checkNotEmpty('take', range, RANGE)
+    return take(
+      this.#caller,
+      this.key,
+      range,
+      { until: after(wait), signal },
+      (entry) => new Content(this.key, entry),
+    )
+  }
+
+  async deleteRange(options) {
+    checkCount('deleteRange', arguments, 1)
+    options = checked('deleteRange', options, [...RANGE, 'all', 'signal'])
+    checkScope('deleteRange', options, RANGE, 'all')
+    const { prefix, start, end, signal } = options
+    const body = jsonBytes([{ partitionKey: this.key, prefix, start, end }])
+    const call = { method: 'POST', safety: SINGLE_WRITE, query: { delete: '' }, body, signal }
+    return this.#caller.call(call, ({ text }) => JSON.parse(text)[0].deletedItems)
+  }
+
+  async *pages(options) {
+    checkCount('pages', arguments, 1)
+    const { conflictsOnly, ...listing } = checked('a listing', options, [
+      ...LISTING,
+      'conflictsOnly',
+    ])
+    yield* this.#list(listing, { conflictsOnly, etags: true }, (entry) => new Item(this.key, entry))
+  }
+
+  async *keys(options) {
+    checkCount('keys', arguments, 1)
+    for await (
+      const page of this.#list(
+        checked('keys', options, LISTING),
+        { keysOnly: true },
+        ({ sk }) => sk,
+      )
+    ) yield* page
+  }
+
+  async *items(options) {
+    checkCount('items', arguments, 1)
+    for await (const page of this.pages(options)) yield* page
+  }
+
+  watch(options) {
+    checkCount('watch', arguments, 1)
+    return follow(this.#caller, { partitions: [this.key] }, checked('watch', options, WATCH))
+  }
+
+  async presign(sortKey, options) {
+    checkCount('presign', arguments, 2)
+    const { method = 'GET', expiresIn = 3600 } = checked('presign', options, [
+      'method',
+      'expiresIn',
+    ])
+    const seconds = Math.ceil(duration(expiresIn))
+    if (seconds > PRESIGNED_SECONDS_MAX) {
+      throw new InvalidRequest(
+        `a presigned URL is valid for at most ${PRESIGNED_SECONDS_MAX} seconds`,
+      )
+    }
+    return this.#caller.presign(method, this.key, checkKey(sortKey), seconds)
+  }
+
+  /**
+   * Reads an item. With the parameters of a poll, the result is undefined if the item has not
+   * changed.
+   */
+  #read(sortKey, { signal, waitMs }, poll = {}) {
+    const query = { sort_key: checkKey(sortKey), ...poll }
+    const headers = { accept: 'application/json' }
+    const call = {
+      method: 'GET',
+      safety: READ,
+      partitionKey: this.key,
+      query,
+      headers,
+      waitMs,
+      signal,
+    }
+    return this.#caller.call(call, (answer) => {
+      if (answer.status === 304) return undefined
+      const ct = answer.headers.get(TOKEN)
+      const etag = answer.headers.get(ETAG)
+      if (!ct || !etag) throw new TypeError(`the header ${TOKEN} or ${ETAG} is missing`)
+      const v = answer.status === 404 ? [] : JSON.parse(answer.text)
+      const times = answer.headers.get('x-troupe-expires')?.split(',')
+      const expires = times?.map((time) => (time.trim() === 'never' ? null : Number(time)))
+      return new Item(this.key, { sk: sortKey, v, expires, ct, etag })
+    })
+  }
+
+  #list({ prefix, end, reverse, signal, ...paging }, flags, parseEntry) {
+    const parse = ({ text }) => {
+      const [{ items, nextStart }] = JSON.parse(text)
+      return [items.map(parseEntry), nextStart]
+    }
+    const query = { partitionKey: this.key, prefix, end, reverse, ...flags }
+    return paginate(
+      (start, limit) => this.#caller.call(search([{ ...query, start, limit }], signal), parse),
+      paging,
+    )
+  }
+
+  async #apply({ signal, ...operation }) {
+    const [result] = await this.transact([operation], { signal })
+    return result
+  }
+
+  async #write(sortKey, entry, signal) {
+    const [version] = await write(
+      this.#caller,
+      [{ pk: this.key, sk: checkKey(sortKey), ...entry }],
+      signal,
+    )
+    return version
+  }
+}
+
+function versionOf({ token, etag }) {
+  return { token, etag }
+}
+
+/**
+ * Wraps the function of `update` or `resolve`. The result has its value for an item, and the entry
+ * that stores it.
+ */
+function successorBy(method, change, expiry) {
+  if (typeof change !== 'function') {
+    throw new InvalidRequest(`${method} takes a function, not ${describe(change)}`)
+  }
+  return async (item) => {
+    const kept = item.exists && !item.expires.includes(null)
+      ? { expires: Math.max(...item.expires) }
+      : {}
+    const value = await change(item)
+    if (value == null) {
+      throw new InvalidRequest(
+        `the function of ${method} returned ${value}: return the new value, or DELETE`,
+      )
+    }
+    return {
+      value,
+      entry: value === DELETE ? { v: null } : { v: encodeValue(value), ...(expiry ?? kept) },
+    }
+  }
+}

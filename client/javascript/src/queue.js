@@ -1,0 +1,259 @@
+// A queue of leased jobs. The clients of all languages send the same operations.
+
+import { checkCount, checked, QUEUE } from './arguments.js'
+import { randomName, utf8 } from './encoding.js'
+import { InvalidRequest, refusedFor } from './errors.js'
+import { LEASE_SECONDS } from './limits.js'
+import { take } from './operations.js'
+import { mayPass, outlast, warn } from './outage.js'
+import { Partition } from './partition.js'
+import { after, pause, roundSeconds, serialiser } from './time.js'
+import { Content } from './values.js'
+
+export class Queue {
+  #report
+  #caller
+  #partition
+  #lease
+  #maxAttempts
+  #deadLetter
+
+  constructor(partition, options) {
+    checkCount('Queue', arguments, 2)
+    this.#caller = Partition.callerOf(partition, 'Queue')
+    const { lease = LEASE_SECONDS, maxAttempts, deadLetter, onInterruption = warn } = checked(
+      'Queue',
+      options,
+      QUEUE,
+    )
+    if (deadLetter !== undefined) Partition.callerOf(deadLetter, '`deadLetter`')
+    if (!maxAttempts !== !deadLetter) {
+      throw new InvalidRequest('a Queue takes both `maxAttempts` and `deadLetter`, or neither')
+    }
+    if (deadLetter?.key === partition.key) {
+      throw new InvalidRequest("`deadLetter` must have another key than the queue's partition")
+    }
+    this.#partition = partition
+    this.#lease = roundSeconds(lease)
+    this.#maxAttempts = maxAttempts ?? Infinity
+    this.#deadLetter = deadLetter
+    this.#report = onInterruption
+  }
+
+  async put(value, options) {
+    checkCount('put', arguments, 2)
+    const { delay, signal } = checked('put', options, ['delay', 'signal'])
+    const name = randomName()
+    await this.#partition.transact([{ sortKey: name, enqueue: value, delay }], { signal })
+    return name
+  }
+
+  async take(options) {
+    checkCount('take', arguments, 1)
+    const { wait = 0, limit, signal } = checked('take', options, ['wait', 'limit', 'signal'])
+    const until = after(wait)
+    const query = { lease: this.#lease, limit: this.#maxAttempts === 1 ? 1 : limit }
+    return outlast(
+      { until, signal, report: this.#report },
+      (signal) => this.#takeLive(query, until, signal),
+    )
+  }
+
+  async *jobs(options) {
+    checkCount('jobs', arguments, 1)
+    const { signal } = checked('jobs', options, ['signal'])
+    termination.count('workers', 1)
+    try {
+      while (!termination.isPending) {
+        const [job] = await this.take({ wait: Infinity, signal })
+        const done = new AbortController()
+        Job.keep(job, this.#report, done.signal)
+        termination.count('jobs', 1)
+        try {
+          yield job
+        } finally {
+          done.abort()
+          termination.count('jobs', -1)
+        }
+      }
+    } catch (error) {
+      if (!signal?.aborted) throw error
+    } finally {
+      termination.count('workers', -1)
+    }
+  }
+
+  async stats(options) {
+    checkCount('stats', arguments, 1)
+    const listing = { prefix: '~job/', ...checked('stats', options, ['signal']) }
+    const stats = { due: 0, delayed: 0, leased: 0, dead: 0, oldestAge: 0 }
+    for await (const key of this.#partition.keys(listing)) {
+      const { due, isLeased } = parseJobKey(key)
+      if (!due) continue
+      const age = (this.#caller.now() - due) / 1000
+      stats[age >= 0 ? 'due' : isLeased ? 'leased' : 'delayed']++
+      stats.oldestAge = Math.max(stats.oldestAge, age)
+    }
+    for await (const key of this.#deadLetter?.keys(listing) ?? []) {
+      if (parseJobKey(key).due) stats.dead++
+    }
+    return stats
+  }
+
+  async #takeLive(query, until, signal) {
+    const partition = this.#partition
+    const parse = (entry) =>
+      new Job(
+        partition,
+        entry,
+        this.#lease,
+        entry.attempts >= this.#maxAttempts ? this.#deadLetter : undefined,
+      )
+    // The first dead letter that could not be moved. It stays leased, and must not hide the jobs
+    // behind it.
+    let stuck
+    for (;;) {
+      const jobs = await take(this.#caller, partition.key, query, {
+        until: stuck ? after(0) : until,
+        signal,
+      }, parse)
+      const [job] = jobs
+      if (stuck && (!job || job.name === stuck.name)) throw stuck.error
+      if (!job || job.attempts <= this.#maxAttempts) return jobs
+      await moveJob(job, partition, this.#deadLetter, signal).catch((
+        error,
+      ) => (stuck ??= { name: job.name, error }))
+    }
+  }
+}
+
+const JOB_KEY = /^~job\/([+\d]\d{12})\/\+?0*[\da-fA-F]{1,16}\/\+?(\d+)(L?)\/(.+)/s
+const JOB_NAME_BYTES_MAX = 960
+
+/** Empty for a key that a node does not take for a job. */
+function parseJobKey(key) {
+  const [, due, attempts, isLeased, name] = JOB_KEY.exec(key) ?? []
+  return due && attempts < 2 ** 32 && utf8(name).length <= JOB_NAME_BYTES_MAX
+    ? { due, isLeased }
+    : {}
+}
+
+class Job extends Content {
+  #partition
+  #lease
+  /** Only in the last attempt. */
+  #deadLetter
+  /** Only for a job that is kept. */
+  #report
+  #renewAt
+  /** An extension changes the key that the next request needs. */
+  #inTurn = serialiser()
+
+  constructor(partition, entry, lease, deadLetter) {
+    super(partition.key, entry)
+    this.#partition = partition
+    this.#lease = lease
+    this.#deadLetter = deadLetter
+    this.#renewAt = after(lease / 3)
+    this.name = entry.name
+    this.attempts = entry.attempts
+  }
+
+  /** Renews the job whenever a third of its lease has passed, until `done` is aborted. */
+  static async keep(job, report, done) {
+    job.#report = report
+    while (!done.aborted) {
+      try {
+        await pause(Math.min(job.#renewAt, after(job.#lease / 3)) - after(0), done)
+        if (job.#renewAt <= after(0) && !(await job.extend())) return
+      } catch (error) {
+        if (!done.aborted) report(error)
+        job.#renewAt = after(job.#lease / 10)
+      }
+    }
+  }
+
+  async ack(options) {
+    checkCount('ack', arguments, 1)
+    const { signal } = checked('ack', options, ['signal'])
+    return this.#settle(() => this.#partition.delete(this.sortKey, { signal }))
+  }
+
+  async retry(options) {
+    checkCount('retry', arguments, 1)
+    const { delay, signal } = checked('retry', options, ['delay', 'signal'])
+    if (this.#deadLetter) return this.#settle(() => this.#giveUp(signal))
+    // The new key is dropped, so that an `ack` in a `finally` does not delete the job.
+    return this.#settle(async () => (await this.#requeue({ delay }, signal)) !== undefined)
+  }
+
+  async extend(options) {
+    checkCount('extend', arguments, 1)
+    const { lease = this.#lease, signal } = checked('extend', options, ['lease', 'signal'])
+    return this.#inTurn(async () => {
+      this.#renewAt = after(lease / 3)
+      const sortKey = await this.#requeue({ lease }, signal)
+      this.sortKey = sortKey ?? this.sortKey
+      return sortKey !== undefined
+    })
+  }
+
+  #settle(task) {
+    return this.#inTurn(task).catch((error) => {
+      if (!this.#report || !mayPass(error)) throw error
+      this.#report(error)
+      return false
+    })
+  }
+
+  /** The new lease shows that no other worker has moved the job, and keeps them from it. */
+  async #giveUp(signal) {
+    const sortKey = await this.#requeue({ lease: this.#lease }, signal)
+    if (sortKey) await moveJob({ ...this, sortKey }, this.#partition, this.#deadLetter, signal)
+    return sortKey !== undefined
+  }
+
+  /** The job's new key, unless the job is gone. */
+  async #requeue(time, signal) {
+    try {
+      const [{ sortKey }] = await this.#partition.transact([{
+        sortKey: this.sortKey,
+        requeue: true,
+        ...time,
+      }], { signal })
+      return sortKey
+    } catch (error) {
+      refusedFor('condition', error)
+      return undefined
+    }
+  }
+}
+
+/** In this order, a crash doubles a job instead of losing it. */
+async function moveJob({ name, values, sortKey }, source, target, signal) {
+  await target.transact([{ sortKey: name, enqueue: values[0] }], { signal })
+  await source.delete(sortKey, { signal })
+}
+
+/**
+ * Defers the first SIGTERM until the running jobs have ended, unless the program handles that
+ * signal itself.
+ */
+const termination = {
+  workers: 0,
+  jobs: 0,
+  isPending: false,
+  listener() {
+    termination.isPending = process.listenerCount('SIGTERM') === 0
+    termination.count('jobs', 0)
+  },
+  count(what, change) {
+    this[what] += change
+    if (!globalThis.process?.listenerCount) return
+    if (!this.workers) process.off('SIGTERM', this.listener)
+    if (this.isPending && !this.jobs) process.kill(process.pid, 'SIGTERM')
+    else if (change > 0 && !this.isPending && !process.listenerCount('SIGTERM')) {
+      process.once('SIGTERM', this.listener)
+    }
+  },
+}

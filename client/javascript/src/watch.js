@@ -1,0 +1,144 @@
+// Turns a node's event stream into changes.
+
+import { Throttle } from './attempts.js'
+import { inAnswer, parsing, READ } from './call.js'
+import { fromBase64, jsonBytes, utf8 } from './encoding.js'
+import { isTransient, SlowDown, Unavailable } from './errors.js'
+import { BACKOFF_MS, RESPONSE_BYTES_MAX } from './limits.js'
+import { backoff } from './time.js'
+import { Item } from './values.js'
+
+/** Follows the server's event stream, across lost connections and nodes. */
+export async function* follow(caller, scope, { since, prune, signal, onInterruption }) {
+  let cursor = since
+  let isEstablished = false
+  let failures = 0
+
+  while (!signal?.aborted) {
+    // The cursor of many partitions is longer than proxies allow a URL or a header to be.
+    const body = jsonBytes({
+      ...scope,
+      lastEventId: cursor || undefined,
+      prune: prune || undefined,
+    })
+    const headers = { accept: 'text/event-stream' }
+    const call = {
+      method: 'POST',
+      safety: READ,
+      query: { watch: '' },
+      headers,
+      body,
+      waitMs: Infinity,
+      signal,
+    }
+    let exchange
+    try {
+      exchange = await caller.openStream(call)
+      isEstablished = true
+      for await (const event of serverSentEvents(exchange.text(), cursor)) {
+        if (signal?.aborted) return
+        const change = parsing(call, () => parseChange(event))
+        const hasMoved = event.cursor !== cursor
+        cursor = event.cursor
+        if (change?.kind === 'ready' || (hasMoved && ['item', 'prune'].includes(change?.kind))) {
+          failures = 0
+        }
+        if (change || hasMoved) yield change ?? { kind: 'cursor', cursor }
+      }
+      throw new Unavailable('the node ended the stream')
+    } catch (error) {
+      if (signal?.aborted) return
+      if (error instanceof SlowDown) {
+        onInterruption?.(error)
+        await new Throttle(Infinity).waitOut(error, signal).catch(() => {})
+        continue
+      }
+      if (exchange) inAnswer(exchange.response, error)
+      // Before the first connection, a failure may mean a wrong address. Skipping an event would
+      // lose a change.
+      if (!isEstablished || !isTransient(error) || (exchange && error.code === 'InvalidResponse')) {
+        throw error
+      }
+      if (exchange) caller.avoid(exchange.endpoint)
+      onInterruption?.(error)
+    } finally {
+      exchange?.close()
+    }
+    // The pause fails only if the signal is aborted, which ends the loop.
+    await backoff(++failures, BACKOFF_MS, signal).catch(() => {})
+  }
+}
+
+async function* serverSentEvents(chunks, cursor) {
+  let line = ''
+  let name = ''
+  let data = ''
+
+  for await (const chunk of chunks) {
+    const ends = chunk.split('\n')
+    const rest = ends.pop()
+    for (const end of ends) {
+      const [, field, value] = /^([^:\r]*):? ?([^\r]*)/.exec(line + end)
+      if (field === 'event') name = value
+      else if (field === 'data') data += `${value}\n`
+      else if (field === 'id') cursor = value || undefined
+      else if (line + end === '' || line + end === '\r') {
+        yield { name, data, cursor }
+        name = data = ''
+      }
+      line = ''
+    }
+    line += rest
+    if (line.length + data.length > RESPONSE_BYTES_MAX) {
+      throw new Unavailable(`an event exceeds ${RESPONSE_BYTES_MAX} bytes`, {
+        code: 'ResponseTooLarge',
+      })
+    }
+  }
+}
+
+function parseChange({ name, data, cursor }) {
+  if (!['item', 'reset', 'prune', 'ready', 'error'].includes(name)) return undefined
+  const body = JSON.parse(data)
+  if (name === 'item') return { kind: name, item: new Item(body.pk, body), cursor }
+  if (name === 'reset') {
+    return {
+      kind: name,
+      partitionKey: body.pk,
+      reason: ['new', 'expired'].includes(body.reason) ? body.reason : 'lost',
+      cursor,
+    }
+  }
+  if (name === 'prune') {
+    return { kind: name, partitionKey: body.pk, isDeleted: deletedBy(body), cursor }
+  }
+  if (name === 'ready') return { kind: name, cursor }
+  // If the cause lasts, the next connection is refused with a status, which gives the error its
+  // class.
+  throw new Unavailable(`the node ended the stream: ${body.message}`, { code: body.code })
+}
+
+/**
+ * The test of a `prune` event. Keys are ordered by their UTF-8, which is not the order of
+ * JavaScript's strings.
+ */
+function deletedBy({ after, upto, keep }) {
+  const [low, high] = [after, upto].map((key) => key && utf8(key))
+  const hashes = new DataView(fromBase64(keep).buffer)
+  const kept = new Set(
+    Array.from({ length: hashes.byteLength / 8 }, (_, at) => hashes.getBigUint64(8 * at)),
+  )
+  const isAbove = (key, bound) => {
+    const at = key.findIndex((byte, index) => byte !== bound[index])
+    return at >= 0 && key[at] > (bound[at] ?? -1)
+  }
+  return (sortKey) => {
+    const key = utf8(sortKey)
+    if ((low && !isAbove(key, low)) || (high && isAbove(key, high))) return false
+    const fnv1a = key.reduce(
+      (hash, byte) => BigInt.asUintN(64, (hash ^ BigInt(byte)) * 0x100000001b3n),
+      0xcbf29ce484222325n,
+    )
+    return !kept.has(fnv1a)
+  }
+}
