@@ -11,6 +11,7 @@ writes pass. After `all:`, reads meet the faults too. The script `dead` refuses 
     pass          none
     freeze        holds this request and all later ones, like a stopped process; a client that stays gets 403 in the end
     reset         resets the connection
+    early         answers 304 at once, as a stopping node answers a poll
     timeout       answers 408
     slow, stop    answer 429, for a second and for an hour
     refuse        answers 503 with `x-troupe-applied: no`
@@ -55,6 +56,7 @@ PAGE = [("content-type", "text/html"), ("date", "Thu, 01 Jan 1970 00:00:00 GMT")
 THIN_BYTES_PER_SECOND = 32_000
 REFUSALS = {
     "freeze": (403, [], b'{"code": "AccessDenied", "message": ""}'),
+    "early": (304, []),
     "timeout": (408, []),
     "slow": (429, [("retry-after", "1")]),
     "stop": (429, [("retry-after", "3600")]),

@@ -837,6 +837,16 @@ const behaviours = {
     equal(changed?.text(), '2')
   },
 
+  async poll_outlasts_a_stopping_node(fixture) {
+    const { token } = await fixture.items.set('a', 'old')
+    await fixture.items.set('a', 'new')
+
+    const restarted = await fixture.behind('all:early,early')
+    equal((await restarted.poll('a', token))?.text(), 'new')
+    const stopped = await fixture.behind('all:early,refuse+')
+    await fails(Unavailable, () => stopped.poll('a', token))
+  },
+
   async write_repeated_by_a_proxy_is_applied_once(fixture) {
     const items = await fixture.behind('repeat+')
     await items.create('n', 0)

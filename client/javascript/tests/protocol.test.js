@@ -443,6 +443,15 @@ test('a condition is not an ETag', () =>
     }
   }))
 
+test('a timeout or a deadline without its unit is refused', async () => {
+  const url = 'k2v://key:secret@127.0.0.1:1/bucket'
+  const items = new Bucket({ url }).partition('p')
+  assert.throws(() => new Bucket({ url, timeout: 500 }), /no option `timeout`.*timeoutSeconds/)
+  assert.throws(() => new Bucket({ url, deadline: 500 }), /no option `deadline`.*deadlineSeconds/)
+  await assert.rejects(items.poll('a', 'token', { timeout: 500 }), /timeoutSeconds/)
+  await assert.rejects(items.transact([], { deadline: 500 }), /deadlineSeconds/)
+})
+
 test('a Unix time is not a duration', () =>
   answeredBy(() => new Response('[{}]'), async (kv) => {
     const [items, year, slip] = [kv.partition('p'), 365 * 86_400, Date.now() / 1000 + 60]

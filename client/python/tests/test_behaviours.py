@@ -704,6 +704,15 @@ class Behaviours(ClusterTest):
         deleted = self.items.poll("a", item.token)
         self.assertTrue(deleted is not None and not deleted.exists)
 
+    def test_poll_outlasts_a_stopping_node(self) -> None:
+        old = self.items.set("a", "old")
+        self.items.set("a", "new")
+        item = self.behind("all:early,early").poll("a", old.token)
+        assert item
+        self.assertEqual(item.text(), "new")
+        with self.assertRaises(Unavailable):
+            self.behind("all:early,refuse+").poll("a", old.token)
+
     def test_write_repeated_by_a_proxy_is_applied_once(self) -> None:
         items = self.behind("repeat+")
         items.create("n", 0)
