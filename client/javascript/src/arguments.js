@@ -182,9 +182,8 @@ const OPTIONS = {
  */
 export function checkCount(method, { length }, most) {
   if (length <= most) return
-  const rule = `${method} got ${length} argument${length === 1 ? '' : 's'}, but takes ${
-    most ? `at most ${most}` : 'none'
-  }`
+  const allowed = most ? `at most ${most}` : 'none'
+  const rule = `${method} got ${length} argument${length === 1 ? '' : 's'}, but takes ${allowed}`
   throw new InvalidRequest(
     `${rule}: options go into one object, and \`map\` needs an arrow function around a method`,
   )

@@ -141,14 +141,9 @@ export class Caller {
     const { origin, host } = this.#current
     const path = this.#path(partitionKey)
     const signer = new Signer(await this.credentials(), this.#region, this.now())
-    return `${origin}${path}?${await signer.query(
-      method,
-      path,
-      [['sort_key', sortKey]],
-      { host },
-      'UNSIGNED-PAYLOAD',
-      seconds,
-    )}`
+    const query = [['sort_key', sortKey]]
+    const signed = await signer.query(method, path, query, { host }, 'UNSIGNED-PAYLOAD', seconds)
+    return `${origin}${path}?${signed}`
   }
 
   async #repeat(call, attempt) {
@@ -243,9 +238,8 @@ export class Caller {
    */
   async #isFrozen(endpoint, { waitMs, signal, staysUntil = 0 }) {
     if (performance.now() < staysUntil) return false
-    if (
-      !this.#isSilent(endpoint, Math.min((waitMs ?? 0) + SILENCE_MAX_MS / 2, POLL_SILENCE_MAX_MS))
-    ) return false
+    const patienceMs = Math.min((waitMs ?? 0) + SILENCE_MAX_MS / 2, POLL_SILENCE_MAX_MS)
+    if (!this.#isSilent(endpoint, patienceMs)) return false
     return endpoint !== (await this.#findAnswering(endpoint, signal).catch(() => endpoint))
   }
 
@@ -263,9 +257,9 @@ export class Caller {
   /** Now and then, moves to the nearest endpoint. */
   async #survey(signal) {
     this.#surveyedAt ??= performance.now()
-    if (
-      this.#endpoints.length === 1 || performance.now() < this.#surveyedAt + this.#surveyPauseMs
-    ) return
+    const isDue = performance.now() >= this.#surveyedAt + this.#surveyPauseMs
+    if (this.#endpoints.length === 1 || !isDue) return
+
     this.#surveyedAt = performance.now()
     this.#surveyPauseMs = Math.min(this.#surveyPauseMs * 2, SURVEY_PAUSE_MAX_MS)
     this.#current = await this.#race(this.#endpoints, HEAD_START_MS.nearest, signal).catch(() =>
@@ -361,8 +355,7 @@ export class Caller {
         `fetch removes "${partitionKey}" from a URL, so it cannot be the partition key of this call`
       throw new InvalidRequest(`${why}: use the bucket's \`read\` and \`write\``)
     }
-    return `/${percentEncode(this.#bucket)}${
-      partitionKey === undefined ? '' : `/${percentEncode(partitionKey)}`
-    }`
+    const bucket = `/${percentEncode(this.#bucket)}`
+    return partitionKey === undefined ? bucket : `${bucket}/${percentEncode(partitionKey)}`
   }
 }

@@ -101,9 +101,8 @@ export class Exchange {
     } catch (cause) {
       this.close()
       this.#call.signal?.throwIfAborted()
-      const message = `${this.endpoint.origin} did not answer: ${
-        cause.cause?.message || cause.message
-      }`
+      const why = cause.cause?.message || cause.message
+      const message = `${this.endpoint.origin} did not answer: ${why}`
       throw !this.response && wasNotSent(cause)
         ? new Unavailable(message, { cause })
         : lost(this.#call, message, { cause })
@@ -131,9 +130,8 @@ async function reserveSlot({ protocol, origin }) {
     })
     if (release !== null) return release
   }
-  const why = `this site has ${
-    BROWSER_WAITS_MAX[protocol]
-  } watches, polls and waiting takes open at ${origin}`
+  const count = BROWSER_WAITS_MAX[protocol]
+  const why = `this site has ${count} watches, polls and waiting takes open at ${origin}`
   const message =
     `${why}, and the browser's other connections are kept for calls: follow several partitions with one watch`
   throw new Unavailable(message, { code: 'TooManyWaits' })

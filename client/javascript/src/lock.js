@@ -215,9 +215,8 @@ class HeldLock {
 
   #lose() {
     clearTimeout(this.#timer)
-    const message = `the lock ${
-      JSON.stringify(this.#name)
-    } is no longer held, and may have another holder`
+    const name = JSON.stringify(this.#name)
+    const message = `the lock ${name} is no longer held, and may have another holder`
     this.#controller.abort(new LockLost(message, { cause: this.#cause }))
   }
 }

@@ -39,13 +39,8 @@ export class Signer {
       ['X-Amz-SignedHeaders', Object.keys(headers).sort().join(';')],
     ]
     if (sessionToken) signed.push(['X-Amz-Security-Token', sessionToken])
-    return `${canonicalQuery(signed)}&X-Amz-Signature=${await this.#signature(
-      method,
-      path,
-      signed,
-      headers,
-      bodyHash,
-    )}`
+    const signature = await this.#signature(method, path, signed, headers, bodyHash)
+    return `${canonicalQuery(signed)}&X-Amz-Signature=${signature}`
   }
 
   async #signature(method, path, query, headers, bodyHash) {

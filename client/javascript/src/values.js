@@ -81,10 +81,9 @@ function refuseLoss(key, json) {
   if ((isScalar || Array.isArray(json) || isPlainObject(json)) && !ArrayBuffer.isView(original)) {
     return json
   }
+  const where = key && ` at ${JSON.stringify(key)}`
   throw new TypeError(
-    `JSON cannot hold ${describe(original)}${
-      key && ` at ${JSON.stringify(key)}`
-    }, so convert it first`,
+    `JSON cannot hold ${describe(original)}${where}, so convert it first`,
   )
 }
 

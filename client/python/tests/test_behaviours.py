@@ -710,7 +710,7 @@ class Behaviours(ClusterTest):
         item = self.behind("all:early,early").poll("a", old.token)
         assert item
         self.assertEqual(item.text(), "new")
-        with self.assertRaises(Unavailable):
+        with self.assertRaises(k2v.Unavailable):
             self.behind("all:early,refuse+").poll("a", old.token)
 
     def test_write_repeated_by_a_proxy_is_applied_once(self) -> None:
