@@ -31,7 +31,7 @@ await() { # COMMAND...
 recipe() { # LANGUAGE
     sed -n "/^\`\`\`$1\$/,/^\`\`\`\$/p" "$page" \
         | sed -E "/^\`\`\`/d; s/10\.0\.0\./127.0.0./g; s/\b3904\b/$k2v_port/g; s/\b3903\b/$admin_port/
-                  s/^:8080 \{/:$port {\nbind 127.0.0.1/; s/:?\b8080\b/127.0.0.1:$port/"
+                  s,/etc/ssl/private,$scratch,g; s/^:8443 \{/:$port {\nbind 127.0.0.1/; s/:?\b8443\b/127.0.0.1:$port/"
 }
 
 run_nginx() { # PROGRAM [SED-SCRIPT]
@@ -45,12 +45,12 @@ run_nginx() { # PROGRAM [SED-SCRIPT]
 }
 
 run_caddy() { # PROGRAM
-    { printf '{\nadmin off\n}\n' && recipe caddyfile; } >Caddyfile
+    { printf '{\nadmin off\nauto_https off\n}\n' && recipe caddyfile; } >Caddyfile
     exec "$1" run
 }
 
 run_haproxy() { # PROGRAM
-    recipe haproxy >haproxy.cfg
+    recipe haproxy | sed "s/abns@troupe/&-$port/" >haproxy.cfg
     exec "$1" -db -n 100 -f haproxy.cfg
 }
 
@@ -66,7 +66,7 @@ reaches_node() {
 
 start_proxy() { # PROGRAM [ARGUMENT]
     port=$(python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])')
-    K2V_ENDPOINT=http://127.0.0.1:$port
+    K2V_ENDPOINT=https://127.0.0.1:$port
     "run_${1##*/}" "$@" >proxy.log 2>&1 &
     proxy=$!
     await reaches_node
@@ -79,6 +79,7 @@ stop_proxy() {
 
 check_calls() { # NAME
     local key="$1//b/../c d;é?#%2F+" watch
+    [ "$(curl --silent --output /dev/null --write-out '%{http_version}' "$K2V_ENDPOINT")" = 2 ] || fail "$1: no HTTP/2"
     "$cli" doctor >doctor.log || fail "$1: doctor"
     "$cli" put "$key" "$key" --file value
     "$cli" get "$key" "$key" | cmp - value
@@ -100,9 +101,9 @@ check_calls() { # NAME
     kill "$watch"
 }
 
-# Each write meets a new proxy with open connections to two nodes, which both lose their answers.
+# Each method meets a new proxy with open connections to two nodes, which both lose their answers.
 check_lost_answers() { # PROGRAM
-    local k2v_port admin_port nodes method body
+    local k2v_port admin_port nodes method body version
     : >writes.log
     python3 "$lossy_nodes" >>writes.log &
     nodes=$!
@@ -112,9 +113,11 @@ check_lost_answers() { # PROGRAM
         body=(--data-binary value)
         [ "$method" != DELETE ] || body=()
         start_proxy "$1"
-        curl --silent --output /dev/null --request "$method" --header 'If-Match: "1"' "${body[@]}" "$K2V_ENDPOINT/b/p" || true
+        for version in --http2 --http1.1; do
+            curl --silent --output /dev/null "$version" --request "$method" --header 'If-Match: "1"' "${body[@]}" "$K2V_ENDPOINT/b/p" || true
+        done
         stop_proxy
-        [ "$(grep -cx "$method" writes.log)" -eq 1 ] || fail "$1 did not send a $method exactly once"
+        [ "$(grep -cx "$method" writes.log)" -eq 2 ] || fail "$1 did not send each $method exactly once"
     done
     kill "$nodes"
 }
@@ -130,6 +133,10 @@ unset K2V_URL
 k2v_port=${K2V_ENDPOINT##*:}
 admin_port=$(sed -nE 's,^# Admin API: http://[^:]+:([0-9]+).*,\1,p' exports)
 head -c 1048576 /dev/urandom >value
+openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1 -subj /CN=proxy -keyout key.pem -out certificate.pem \
+    -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=critical,CA:FALSE 2>openssl.log
+cat certificate.pem key.pem >k2v.pem
+export SSL_CERT_FILE=$scratch/certificate.pem CURL_CA_BUNDLE=$scratch/certificate.pem
 
 for program in "${programs[@]:2}"; do
     name=${program##*/}

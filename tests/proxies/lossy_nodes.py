@@ -1,11 +1,17 @@
 """Two nodes that lose the answer to every write. They print their port, and then the method of each write."""
 
 import threading
+from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 
 class Node(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
+
+    def handle(self) -> None:
+        # HAProxy resets the connections that it no longer needs.
+        with suppress(ConnectionError):
+            super().handle()
 
     def read(self) -> None:
         body = b"AccessDenied"
