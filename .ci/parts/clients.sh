@@ -67,14 +67,14 @@ javascript_client() {
     fi
     if provide_conda deno; then
         export DENO_DIR=$scratch/deno DENO_NO_UPDATE_CHECK=1 NO_COLOR=1
+        find "$root"/{client/javascript,examples/notes,tests/python_js} -name node_modules -prune -o -name '*.[jt]s' \
+            -exec deno fmt --check --config "$root/client/javascript/deno.json" {} +
         suites+=("deno test --no-check --allow-env --allow-net --allow-read --reporter=dot $tests/*.test.js")
     else
-        skip "the JavaScript client in Deno" "micromamba is missing or cannot install it"
+        skip "the JavaScript client in Deno, and its formatting" "micromamba is missing or cannot install it"
     fi
     if provide chromium && provide_python console; then
-        cp -r "$root/examples/notes" notes
-        (cd notes && rm -rf node_modules package-lock.json && npm install --silent --offline "$tarball")
-        "$python" tests/python_js/notes.py notes
+        notes_in_processes
         try_local_copies node_modules/troupe-k2v 1 sample 1:30
         try_local_copies node_modules/troupe-k2v 3 2:30
         blocks docs/reference/k2v-api.md js >event_source.js
@@ -82,6 +82,26 @@ javascript_client() {
     else
         skip "the JavaScript client in a browser, LocalCopy, and examples/notes" "Chromium or Playwright cannot be installed here"
     fi
+}
+
+# Part of `clients`. The copy of the example finds the package that is installed in the folder above it.
+notes_in_processes() {
+    if ! provide caddy; then
+        skip "examples/notes" "apt cannot install Caddy"
+        return
+    fi
+    cp -r "$root/examples/notes" example
+    rm -rf example/node_modules
+    PYTHONPATH=tests/python_js "$python" -m notes processes example
+}
+
+# Part of `containers`, which has loaded the image.
+notes_in_containers() {
+    if ! provide chromium caddy nodejs iproute2 || ! provide_python console; then
+        skip "the compose file of examples/notes" "Chromium, Playwright, Caddy or Node.js cannot be installed here"
+        return
+    fi
+    PYTHONPATH=$root/tests/python_js "$python" -B -m notes compose "$root/examples/notes"
 }
 
 # In the long tier: the stories of tests/python_js/local_copy, and its game from five new seeds, on one node and again on three.

@@ -17,26 +17,36 @@ function edited(base, side) {
 
 test('a merge has, once, each line that a side added or that both kept, and no other', () => {
   for (let round = 0; round < 5_000; round++) {
-    const base = ['title', ...Array.from({ length: below(7) }, (_, line) => (below(4) ? `old${line}` : ''))]
+    const base = [
+      'title',
+      ...Array.from({ length: below(7) }, (_, line) => (below(4) ? `old${line}` : '')),
+    ]
     const [mine, theirs] = [edited(base, 'mine'), edited(base, 'theirs')]
     const merged = merge(...[base, mine, theirs].map((lines) => lines.join('\n'))).split('\n')
-    const stays = (line) => line && (!base.includes(line) || (mine.includes(line) && theirs.includes(line)))
+    const stays = (line) =>
+      line && (!base.includes(line) || (mine.includes(line) && theirs.includes(line)))
     const story = JSON.stringify({ base, mine, theirs, merged })
-    assert.deepEqual(merged.filter(Boolean).sort(), [...new Set([...mine, ...theirs])].filter(stays).sort(), story)
+    assert.deepEqual(
+      merged.filter(Boolean).sort(),
+      [...new Set([...mine, ...theirs])].filter(stays).sort(),
+      story,
+    )
     assert.equal(merged[0], 'title', story)
   }
 })
 
 test('lines keep their places', () => {
   const lines = (text) => text?.replaceAll(' ', '\n')
-  for (const [base, mine, theirs, merged] of [
-    ['a b c', 'A b c', 'a b C', 'A b C'],
-    ['a b c d', 'b c d a', 'a B c d', 'B c d a'],
-    ['a b', 'a mine', 'a theirs', 'a theirs mine'],
-    ['a', 'a x', 'a y x', 'a y x'],
-    ['a', undefined, 'b', 'b'],
-    [undefined, 'a', 'b', 'b a'],
-  ]) {
+  for (
+    const [base, mine, theirs, merged] of [
+      ['a b c', 'A b c', 'a b C', 'A b C'],
+      ['a b c d', 'b c d a', 'a B c d', 'B c d a'],
+      ['a b', 'a mine', 'a theirs', 'a theirs mine'],
+      ['a', 'a x', 'a y x', 'a y x'],
+      ['a', undefined, 'b', 'b'],
+      [undefined, 'a', 'b', 'b a'],
+    ]
+  ) {
     assert.equal(merge(lines(base), lines(mine), lines(theirs)), lines(merged))
   }
 })

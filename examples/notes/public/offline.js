@@ -1,17 +1,29 @@
-// A service worker that keeps the page's files, so that it opens without a connection.
-const FILES = ['/', '/style.css', '/page.js', '/session.js', '/merge.js', '/troupe-k2v.js', '/local-copy.js']
+// A service worker that keeps the page's files. It answers without asking the network, which may be
+// silent for minutes. A new release is fetched in the background, and used once all tabs of the old
+// one are closed, so a page never mixes the two. files.js defines `RELEASE`.
 
-addEventListener('install', (event) => event.waitUntil(caches.open('notes').then((cache) => cache.addAll(FILES))))
+addEventListener('install', (event) => event.waitUntil(keepRelease()))
+addEventListener('activate', (event) => event.waitUntil(dropOlderReleases()))
 
 addEventListener('fetch', (event) => {
   const { origin, pathname } = new URL(event.request.url)
-  if (origin === location.origin && FILES.includes(pathname)) event.respondWith(newest(pathname))
+  const isKept = origin === location.origin && RELEASE.paths.includes(pathname)
+  if (isKept) event.respondWith(kept(pathname))
 })
 
-async function newest(path) {
-  const cache = await caches.open('notes')
-  const response = await fetch(path).catch(() => undefined)
-  if (!response?.ok) return cache.match(path)
-  await cache.put(path, response.clone())
-  return response
+async function keepRelease() {
+  const cache = await caches.open(RELEASE.version)
+  await cache.addAll(RELEASE.paths)
+}
+
+async function dropOlderReleases() {
+  // They are listed in the order of their creation, and a newer one may be on its way.
+  for (const version of await caches.keys()) {
+    if (version === RELEASE.version) return
+    await caches.delete(version)
+  }
+}
+
+async function kept(path) {
+  return await caches.match(path, { cacheName: RELEASE.version }) ?? fetch(path)
 }

@@ -1,117 +1,196 @@
-// Shows a user's notes as cards. The first line of a note is its title.
+// The page around the notes: the list of notebooks, their guests, and the status. It starts from
+// what this browser knew last, so only the first visit waits for the network.
 
-import { LocalCopy } from './local-copy.js'
-import { merge } from './merge.js'
-import { partitionOf, successorOf } from './session.js'
+import { call, isSignedOut } from './backend.js'
+import { Notebook } from './notebook.js'
 
-const HUES = [90, 150, 240, 20, 300]
-const [list, status, template, signOut] = ['notes', 'status', 'note', 'sign-out'].map((id) => document.getElementById(id))
-const cards = new Map()
-let [notes, edits, storedEdits, isSignedOut] = [undefined, 0, 0, false]
+/** How soon a page that stays in front shows a notebook that was shared with its user. */
+const REFRESH_MS = 60_000
+/** A first visit has nothing to show without an answer, so it asks again sooner. */
+const RETRY_MS = 3_000
 
-const link = location.hash.slice(1) || (localStorage.link ??= crypto.randomUUID())
-history.replaceState(null, '', `#${link}`)
-addEventListener('hashchange', () => location.reload())
-addEventListener('beforeunload', (event) => storedEdits < edits && event.preventDefault())
-navigator.serviceWorker?.register('offline.js')
-open().catch(complain)
+const element = (id) => document.getElementById(id)
+let user = localStorage.getItem('user')
+/** By `OWNER/TITLE`, each notebook's `guests`, and whether it `isWithdrawn`. */
+let known = remembered()
+/** By the same names. All notebooks sync, whichever is shown. */
+const opened = new Map()
+let refreshes = 0
 
-async function open() {
-  const partition = await partitionOf(link, leave)
-  notes = await LocalCopy.open(partition, { merge: (...sides) => merge(...sides.map((side) => side.text())) })
-  notes.addEventListener('change', render)
-  await render()
+function remembered() {
+  return JSON.parse(localStorage.getItem(`notebooks of ${user}`)) ?? {}
 }
 
-function leave() {
-  isSignedOut = true
-  notes?.close()
-  document.body.classList.add('signed-out')
-  status.textContent = `Signed out: open the new link${notes?.status.unsent ? ' to send your edits' : ''}`
+function remember() {
+  localStorage.setItem('user', user)
+  localStorage.setItem(`notebooks of ${user}`, JSON.stringify(known))
 }
 
-function complain(error) {
-  if (!isSignedOut) status.textContent = `Not saved: ${error.message}`
+function selected() {
+  const name = new URLSearchParams(location.hash.slice(1)).get('notebook')
+  return Object.hasOwn(known, name) ? name : `${user}/Notes`
 }
 
-document.getElementById('new').onclick = () => {
-  // Ids sort by the time of their creation.
-  const id = `${Date.now()}-${crypto.randomUUID().slice(0, 8)}`
-  list.prepend(newCard(id))
-  cards.get(id).querySelector('input').focus()
-  cards.get(id).oninput()
+function select(notebook) {
+  location.hash = new URLSearchParams({ notebook })
 }
 
-signOut.onclick = () => {
-  const successor = successorOf(link)
-  if (localStorage.link === link) localStorage.link = successor
-  location.replace(`#${successor}`)
+/** Asks the backend who is signed in, and which notebooks they have. */
+async function refresh() {
+  const number = ++refreshes
+  const account = await call('account').catch(() => undefined)
+  if (!account && !user && !isSignedOut) setTimeout(refresh, RETRY_MS)
+  if (!account || number !== refreshes) return showStatus()
+  if (user && user !== account.user) {
+    localStorage.setItem('user', account.user)
+    return location.reload()
+  }
+
+  // A notebook that is gone from the list may hold unsent edits, so only the user removes it.
+  user = account.user
+  const before = JSON.stringify(known)
+  known = remembered()
+  for (const name in known) known[name] = { guests: [], isWithdrawn: true }
+  Object.assign(known, account.notebooks)
+  if (JSON.stringify(known) !== before) openAll()
+  remember()
 }
 
-/** An edit takes a moment to reach the disk. Until then, the browser asks before it leaves the page. */
-function edit(storing) {
-  const number = ++edits
-  showStatus()
-  storing.then(() => (storedEdits = number)).then(render, complain)
+function openAll() {
+  for (const name in known) if (!opened.has(name)) open(name).catch(complain)
+  showNotebooks()
 }
 
-async function render() {
-  // A card must not go back to before a keystroke. The last edit renders when it is stored.
-  if (isSignedOut || storedEdits < edits) return
-  const before = edits
-  const items = new Map((await notes.entries()).reverse())
-  if (isSignedOut || edits !== before) return
-  for (const [id, card] of cards) if (!items.has(id) && cards.delete(id)) card.remove()
-  ;[...items].forEach(([id, item], index) => {
-    const card = cards.get(id) ?? list.insertBefore(newCard(id), list.children[index] ?? null)
-    const [title, ...lines] = (card.shown = item.text()).split('\n')
-    show(card.querySelector('input'), title)
-    show(card.querySelector('textarea'), lines.join('\n'))
-    card.querySelector('small').textContent = item.isUnsent && notes.status.error ? 'Only on this device' : ''
+async function open(name) {
+  // The name is taken at once, so that a refresh does not open a second copy.
+  opened.set(name, undefined)
+  const notebook = await Notebook.open(user, name, showStatus)
+  opened.set(name, notebook)
+  showNotebooks()
+
+  // A denial may mean that the share was withdrawn.
+  let wasDenied = false
+  notebook.copy.addEventListener('change', () => {
+    const isDenied = notebook.copy.status.error?.name === 'Denied'
+    if (isDenied !== wasDenied) refresh()
+    wasDenied = isDenied
   })
+}
+
+function showNotebooks() {
+  const name = selected()
+  const notebook = opened.get(name)
+  const { guests = [], isWithdrawn = false } = known[name] ?? {}
+
+  element('user').textContent = user ?? ''
+  element('notebooks').replaceChildren(...Object.keys(known).sort().map(option))
+  element('notebooks').value = name
+  element('guests').replaceChildren(...guests.map(guestButton))
+  element('share').hidden = !name.startsWith(`${user}/`) || isWithdrawn
+  element('new').hidden = !notebook || isWithdrawn
+  element('remove').hidden = !notebook || !isWithdrawn
+  // Attaching the cards again would take the focus from them.
+  if (!notebook?.element.isConnected) element('notes').replaceChildren(notebook?.element ?? '')
   showStatus()
+}
+
+function option(name) {
+  const [owner, title] = name.split('/')
+  return new Option(owner === user ? title : `${title} (${owner})`, name)
+}
+
+function guestButton(guest) {
+  const button = document.createElement('button')
+  button.textContent = `Stop sharing with ${guest}`
+  button.onclick = action(() => changeShare('withdraw', guest))
+  return button
 }
 
 function showStatus() {
-  const text = statusText(notes.status)
+  const notebook = opened.get(selected())
+  const text = statusText(notebook)
+  const status = element('status')
   if (status.textContent !== text) status.textContent = text
   // The message has the request id, by which an operator finds the request.
-  status.title = notes.status.error?.message ?? ''
+  status.title = notebook?.copy.status.error?.message ?? ''
   status.classList.toggle('saved', text === 'Saved')
-  signOut.disabled = text !== 'Saved'
+  element('notes').classList.toggle('failing', Boolean(notebook?.copy.status.error))
+  element('sign-in').hidden = !isSignedOut
 }
 
-function statusText({ live, offline, unsent, error }) {
+function statusText(notebook) {
+  if (notebook?.error) return `Not saved: ${notebook.error.message}`
+  if (isSignedOut) return 'Not signed in'
+  if (!notebook) return 'Connecting'
+  if (known[selected()].isWithdrawn) return 'No longer shared with you: edits stay on this device'
+
+  const { live, offline, unsent, error } = notebook.copy.status
   if (error?.code === 'SlowDown') return 'Slowed down: your edits will be sent shortly'
-  if (error?.code === 'QuotaExceeded') return 'Your notebook is full: shorten or delete a note'
-  if (offline) return unsent ? `Offline, ${unsent} ${unsent === 1 ? 'note' : 'notes'} to send` : 'Offline'
-  if (error) return `Not saved: ${error.message}`
+  if (error?.code === 'QuotaExceeded') return 'This notebook is full: shorten or delete a note'
+  if (offline && unsent) return `Offline, ${unsent} ${unsent === 1 ? 'note' : 'notes'} to send`
+  if (offline) return 'Offline'
+  if (error) return `Not sent: ${error.message}`
   if (!live) return 'Connecting'
-  return unsent || storedEdits < edits ? 'Saving' : 'Saved'
+  return unsent || notebook.isSaving ? 'Saving' : 'Saved'
 }
 
-function newCard(id) {
-  const card = template.content.firstElementChild.cloneNode(true)
-  const [title, body] = card.querySelectorAll('input, textarea')
-  card.style.setProperty('--hue', HUES[[...id].reduce((sum, c) => sum + c.charCodeAt(0), 0) % HUES.length])
-  card.oninput = () => {
-    const [before, typed] = [card.shown, `${title.value}\n${body.value}`]
-    card.shown = typed
-    // The copy may hold another device's edit that the card does not show yet.
-    edit(notes.update(id, (item) => merge(before, typed, item.text())))
+function complain(error) {
+  element('problem').textContent = error.message
+}
+
+/** The handler of a button or a form, which shows why its `work` has failed. */
+function action(work) {
+  return (event) => {
+    event.preventDefault()
+    element('problem').textContent = ''
+    work(event.target).catch(complain)
   }
-  card.querySelector('button').onclick = () => edit(notes.delete(id))
-  cards.set(id, card)
-  return card
 }
 
-/** Replaces only the part of a field that differs, so that the caret stays where the user is typing. */
-function show(field, text) {
-  const old = field.value
-  if (old === text) return
-  const shorter = Math.min(old.length, text.length)
-  let [head, tail] = [0, 0]
-  while (head < shorter && old[head] === text[head]) head++
-  while (head + tail < shorter && old.at(-1 - tail) === text.at(-1 - tail)) tail++
-  field.setRangeText(text.slice(head, text.length - tail), head, old.length - tail)
+async function changeShare(change, guest) {
+  const [, title] = selected().split('/')
+  await call(change, { title, guest })
+  await refresh()
 }
+
+element('new').onclick = () => opened.get(selected()).addNote()
+element('notebooks').onchange = ({ target }) => select(target.value)
+
+element('create').onsubmit = action(async (form) => {
+  const title = form.elements.notebook.value.trim()
+  await call('create', { title })
+  form.reset()
+  await refresh()
+  select(`${user}/${title}`)
+})
+
+element('share').onsubmit = action(async (form) => {
+  await changeShare('share', form.elements.guest.value.trim())
+  form.reset()
+})
+
+element('remove').onclick = action(async () => {
+  const name = selected()
+  const { copy } = opened.get(name)
+  const discardUnsent = copy.status.unsent > 0
+  if (discardUnsent && !confirm('Some edits exist only on this device. Discard them?')) return
+
+  await copy.erase({ discardUnsent })
+  opened.delete(name)
+  delete known[name]
+  remember()
+  showNotebooks()
+})
+
+addEventListener('beforeunload', (event) => {
+  if ([...opened.values()].some((notebook) => notebook?.isSaving)) event.preventDefault()
+})
+addEventListener('hashchange', showNotebooks)
+addEventListener('focus', refresh)
+addEventListener('online', refresh)
+setInterval(refresh, REFRESH_MS)
+
+// A browser refuses the worker if it does not trust the certificate. The rest works without it.
+navigator.serviceWorker?.register('offline.js').catch(console.warn)
+openAll()
+refresh()

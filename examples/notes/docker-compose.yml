@@ -1,0 +1,81 @@
+# The whole application. In this folder:
+#
+#   docker compose up --wait
+#   docker compose exec proxy account set ann
+#
+# Your settings go into `.env` beside this file: docs/how-to/own-application.md.
+
+name: notes
+
+x-confined: &confined
+  read_only: true
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+
+x-troupe: &troupe
+  <<: *confined
+  image: ${NOTES_TROUPE_IMAGE:-troupe}
+  pull_policy: never
+
+services:
+  # Makes the backend's access key at the first start.
+  setup:
+    <<: *troupe
+    build: { context: ../.., dockerfile: deploy/Dockerfile }
+    entrypoint: [make-secrets]
+    network_mode: none
+    healthcheck: { disable: true }
+    volumes: ["secrets:/var/lib/troupe"]
+
+  troupe:
+    <<: *troupe
+    depends_on:
+      setup: { condition: service_completed_successfully }
+    env_file: [{ path: .env, required: false }]
+    environment:
+      TROUPE_DEFAULT_BUCKET: notes
+      TROUPE_DEFAULT_KEY_FILE: /secrets/default_key
+    volumes: ["troupe:/var/lib/troupe", "secrets:/secrets:ro"]
+    restart: unless-stopped
+    stop_grace_period: 20s
+
+  backend:
+    <<: *confined
+    build:
+      context: ../..
+      dockerfile: examples/notes/Dockerfile
+      args: { NODE_IMAGE: "${NOTES_NODE_IMAGE:-node:22-slim}" }
+    depends_on:
+      troupe: { condition: service_healthy }
+    command:
+      - sh
+      - -c
+      - |
+        export K2V_URL="k2v://$$(cat /secrets/default_key)@troupe:3904/notes"
+        exec node server.js /run/notes/backend.sock
+    healthcheck: { test: [CMD, test, -S, /run/notes/backend.sock], interval: 5s, start_period: 60s }
+    volumes: ["socket:/run/notes", "secrets:/secrets:ro"]
+    restart: unless-stopped
+    # As the first process of a container, Node.js would ignore SIGTERM.
+    init: true
+
+  # The only service with published ports. Its volume holds the accounts and the certificate.
+  proxy:
+    image: ${NOTES_CADDY_IMAGE:-caddy:2}
+    depends_on:
+      backend: { condition: service_healthy }
+    environment:
+      NOTES_DOMAIN: ${NOTES_DOMAIN:-localhost}
+    ports: ["${NOTES_HTTP_PORT:-80}:80", "${NOTES_HTTPS_PORT:-443}:443"]
+    volumes:
+      - proxy:/data
+      - socket:/run/notes
+      - ./Caddyfile:/etc/caddy/Caddyfile:ro
+      - ./account:/usr/local/bin/account:ro
+    restart: unless-stopped
+
+volumes:
+  secrets:
+  troupe:
+  socket:
+  proxy:

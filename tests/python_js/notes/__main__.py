@@ -1,0 +1,50 @@
+"""Uses examples/notes in Chromium, behind Caddy.
+
+    python -m notes processes FOLDER [SCREENSHOTS]    the example with its package installed; the environment is that of
+                                                      `troupe dev`, and `troupe`, `node` and `caddy` are on the path
+    python -m notes compose FOLDER [SCREENSHOTS]      the example within the repository; needs the image `troupe`
+"""
+
+import shutil
+import signal
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+from playwright.sync_api import sync_playwright
+
+from . import attacks, stories
+from .sites import Compose, Processes
+
+
+def main(kind: str, folder: str, screenshots: str | None = None) -> None:
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    with ExitStack() as cleanup, sync_playwright() as playwright:
+        site = {"processes": Processes, "compose": Compose}[kind](Path(folder).resolve(), cleanup)
+        # The certificate is from Caddy's own authority.
+        browser = playwright.chromium.launch(
+            executable_path=shutil.which("chromium"), args=["--ignore-certificate-errors"]
+        )
+        devices = stories.Devices(browser, site)
+        ann = devices.open("ann", viewport={"width": 1200, "height": 620})
+        bob = devices.open("bob", viewport={"width": 360, "height": 720}, color_scheme="dark")
+
+        stories.a_notebook_is_shared(ann, bob)
+        stories.offline_edits_are_merged(ann, bob)
+        if screenshots:
+            ann.screenshot(path=f"{screenshots}/laptop.png")
+            bob.screenshot(path=f"{screenshots}/phone.png")
+        stories.a_tab_opens_on_a_silent_network(site, ann, bob)
+        attacks.an_identity_cannot_be_forged(site)
+        attacks.another_site_cannot_call(site)
+        attacks.a_share_opens_nothing_else(site, bob)
+        stories.a_share_is_withdrawn(site, ann, bob)
+        stories.limits_are_shown(bob)
+        if kind == "compose":
+            stories.notes_and_accounts_outlast_their_containers(site, devices)
+            stories.a_removed_account_is_signed_out(site, bob)
+        assert not devices.errors, devices.errors
+    print("the notes example works")
+
+
+main(*sys.argv[1:])

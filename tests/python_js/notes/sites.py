@@ -1,0 +1,157 @@
+"""The two ways to run the example. Both use its Caddyfile, and have the accounts of `USERS`."""
+
+import base64
+import http.client
+import json
+import os
+import re
+import shutil
+import signal
+import socket
+import ssl
+import subprocess
+import tempfile
+import time
+from contextlib import ExitStack, closing, contextmanager, suppress
+from pathlib import Path
+
+# The last name is a prefix of the first.
+USERS = ["ann", "bob", "an"]
+PASSWORD = "secret"
+# Of bcrypt's lowest cost. Caddy's own hashes take a second to make, and another to check.
+CHEAP_HASH = "$2b$04$8/XYBnaa9ZhI.ZjskZ/TJeZ/h6rmLcmdMuQ1HWWJbDkj0ec2TJR16"
+START_SECONDS_MAX = 120
+
+
+def run(*command, **options) -> str:
+    done = subprocess.run(command, capture_output=True, text=True, **options)
+    assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
+    return done.stdout
+
+
+class Site:
+    def __init__(self, cleanup: ExitStack) -> None:
+        self.scratch = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            self.port = free.getsockname()[1]
+        self.url = f"https://localhost:{self.port}"
+
+    def send(self, user: str | None, path: str, body=None, headers=None, method="POST", password=PASSWORD):
+        """The status and the text of the answer. The path is sent as it is, and a header that is `None` is left out."""
+        login = user and "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
+        headers = {"origin": self.url, "authorization": login, **(headers or {})}
+        trusting = ssl._create_unverified_context()
+        with closing(http.client.HTTPSConnection("localhost", self.port, context=trusting, timeout=60)) as proxy:
+            proxy.request(method, path, json.dumps(body or {}), {k: v for k, v in headers.items() if v is not None})
+            response = proxy.getresponse()
+            return response.status, response.read().decode()
+
+    def status(self, *request, **options) -> int:
+        return self.send(*request, **options)[0]
+
+    def await_page(self) -> None:
+        deadline = time.monotonic() + START_SECONDS_MAX
+        while time.monotonic() < deadline:
+            with suppress(OSError):
+                if self.status(None, "/", method="GET") == 200:
+                    return
+            time.sleep(0.1)
+        raise TimeoutError(f"the site did not start:\n{self.logs()}")
+
+
+class Processes(Site):
+    def __init__(self, folder: Path, cleanup: ExitStack) -> None:
+        super().__init__(cleanup)
+        run("troupe", "bucket", "create", "notes")
+        run("troupe", "bucket", "allow", "notes", "--key", os.environ["AWS_ACCESS_KEY_ID"], "--read", "--write")
+        (self.scratch / "accounts").mkdir()
+        for user in USERS:
+            (self.scratch / "accounts" / user).write_text(f"{user} {CHEAP_HASH}\n")
+
+        caddyfile = (folder / "Caddyfile").read_text()
+        caddyfile = caddyfile.replace("{\n", "{\nadmin off\nauto_https disable_redirects\ndefault_bind 127.0.0.1\n", 1)
+        caddyfile = caddyfile.replace("troupe:3904", os.environ["K2V_ENDPOINT"])
+        (self.scratch / "Caddyfile").write_text(re.sub("/data|/run/notes", str(self.scratch), caddyfile))
+
+        def start(*command, **variables) -> subprocess.Popen:
+            with open(self.scratch / "log", "a") as log:
+                process = subprocess.Popen(command, cwd=self.scratch, env={**os.environ, **variables}, stderr=log)
+            cleanup.callback(process.wait)
+            cleanup.callback(process.kill)
+            return process
+
+        start("node", folder / "server.js", "backend.sock", K2V_URL="", K2V_BUCKET="notes")
+        self.proxy = start(
+            "caddy", "run", NOTES_DOMAIN=self.url, XDG_CONFIG_HOME=self.scratch, XDG_DATA_HOME=self.scratch
+        )
+        self.await_page()
+
+    def logs(self) -> str:
+        return (self.scratch / "log").read_text()
+
+    @contextmanager
+    def silence(self):
+        self.proxy.send_signal(signal.SIGSTOP)
+        yield
+        self.proxy.send_signal(signal.SIGCONT)
+
+
+class Compose(Site):
+    def __init__(self, folder: Path, cleanup: ExitStack) -> None:
+        super().__init__(cleanup)
+        name = f"notes-test-{os.getpid()}"
+        self.folder = folder
+        self.environment = {
+            **os.environ,
+            "COMPOSE_PROJECT_NAME": name,
+            "NOTES_DOMAIN": "localhost",
+            "NOTES_HTTP_PORT": "127.0.0.1:0",
+            "NOTES_HTTPS_PORT": f"127.0.0.1:{self.port}",
+            "NOTES_NODE_IMAGE": name,
+            "NOTES_CADDY_IMAGE": name,
+        }
+        self.make_image(name)
+        cleanup.callback(run, "docker", "rmi", "--force", name, f"{name}-backend")
+        cleanup.callback(self.compose, "down", "--volumes")
+
+        self.up()
+        assert self.status("ann", "/api/account") == 401, "a site without accounts is open"
+        for user in USERS:
+            self.account("set", user)
+
+    def make_image(self, name: str) -> None:
+        """Tests reach no registry, so this machine's programs stand in for the images of Node.js and Caddy."""
+        for program in map(shutil.which, ["node", "caddy", "sh", "cat", "test", "install", "mkdir", "mv", "rm"]):
+            run("install", "-D", "-t", self.scratch / "bin", program)
+            libraries = subprocess.run(["ldd", program], capture_output=True, text=True).stdout
+            for library in re.findall(r"/\S+", libraries):
+                run("install", "-D", library, f"{self.scratch}{library}")
+        (self.scratch / "Dockerfile").write_text(
+            'FROM scratch\nCOPY . /\nENV XDG_DATA_HOME=/data\nCMD ["caddy", "run", "--config", "/etc/caddy/Caddyfile"]\n'
+        )
+        run("docker", "build", "--tag", name, self.scratch)
+
+    def compose(self, *arguments: str, **options) -> str:
+        return run("docker", "compose", *arguments, cwd=self.folder, env=self.environment, **options)
+
+    def up(self) -> None:
+        self.compose("up", "--wait")
+        self.await_page()
+        # Chromium aborts its requests when this machine gains an address, as the containers' links do after a moment.
+        deadline = time.monotonic() + START_SECONDS_MAX
+        while "veth" in run("ip", "-6", "address", "show", "tentative") and time.monotonic() < deadline:
+            time.sleep(0.2)
+
+    def account(self, action: str, user: str, password: str = PASSWORD) -> None:
+        self.compose("exec", "-T", "proxy", "account", action, user, input=f"{password}\n")
+
+    def logs(self) -> str:
+        return self.compose("logs", "--tail", "30")
+
+    @contextmanager
+    def silence(self):
+        self.compose("pause", "proxy")
+        try:
+            yield
+        finally:
+            self.compose("unpause", "proxy")

@@ -1,0 +1,172 @@
+"""What Ann and Bob do with the page. Each story continues the one before it."""
+
+import re
+
+from playwright.sync_api import Browser, Locator, Page, expect
+
+from .sites import PASSWORD, Compose, Site
+
+expect.set_options(timeout=60_000)
+
+HOME = {"owner": "ann", "title": "Home"}
+KEEP_CREDENTIALS = """async (notebook) => {
+  const { Bucket } = await import('/client/troupe-k2v.js')
+  const credentials = await (await import('/backend.js')).call('credentials', notebook)
+  window.kept = new Bucket({ bucket: 'notes', endpoints: location.origin, credentials })
+}"""
+READ = "(key) => kept.partition(key).get('any').then(() => 'allowed', (error) => error.code)"
+
+
+class Devices:
+    def __init__(self, browser: Browser, site: Site) -> None:
+        self.browser = browser
+        self.site = site
+        self.errors = []
+
+    def open(self, user: str, **options) -> Page:
+        context = self.browser.new_context(http_credentials={"username": user, "password": PASSWORD}, **options)
+        context.set_default_timeout(60_000)
+        context.on("weberror", lambda event: self.errors.append(event.error))
+        page = context.new_page()
+        page.goto(self.site.url)
+        expect(status(page)).to_have_text("Saved")
+        assert page.evaluate("performance.getEntriesByType('navigation')[0].nextHopProtocol") == "h2"
+        return page
+
+
+def status(page: Page) -> Locator:
+    return page.get_by_role("status")
+
+
+def notebooks(page: Page) -> Locator:
+    return page.get_by_role("combobox")
+
+
+def card(page: Page, index: int) -> Locator:
+    return page.locator("article").nth(index)
+
+
+def text(page: Page, index: int) -> Locator:
+    return card(page, index).get_by_label("Text")
+
+
+def write(page: Page, title: str, body: str) -> None:
+    page.get_by_role("button", name="New note").click()
+    page.keyboard.type(title)
+    text(page, 0).fill(body)
+
+
+def submit(page: Page, label: str, value: str) -> None:
+    page.get_by_label(label).fill(value)
+    page.keyboard.press("Enter")
+
+
+def a_notebook_is_shared(ann: Page, bob: Page) -> None:
+    write(ann, "Diary", "Not for Bob")
+    submit(ann, "New notebook", "Home")
+    expect(notebooks(ann)).to_have_value("ann/Home")
+    write(ann, "Old idea", "Delete me")
+    write(ann, "Lisbon", "Train on the 12th, 9:40\nAsk Rui about the flat")
+    write(ann, "Groceries", "Milk\nBread\nApples")
+
+    submit(ann, "Share with", "bbo")
+    expect(ann.get_by_role("alert")).to_have_text("bbo has never signed in.")
+    submit(ann, "Share with", "bob")
+    expect(ann.get_by_text("Stop sharing with bob")).to_be_visible()
+
+    expect(bob.get_by_text("No notes yet")).to_be_visible()
+    bob.evaluate("dispatchEvent(new Event('focus'))")
+    notebooks(bob).select_option("Home (ann)")
+    expect(text(bob, 0)).to_have_value("Milk\nBread\nApples")
+    expect(bob.locator("article")).to_have_count(3)
+
+
+def offline_edits_are_merged(ann: Page, bob: Page) -> None:
+    bob.evaluate("navigator.serviceWorker.ready")
+    bob.context.set_offline(True)
+    text(bob, 0).fill("Milk\nBread\nApples\nCoffee")
+    expect(status(bob)).to_have_text("Offline, 1 note to send")
+    bob.reload()
+    expect(status(bob)).to_have_text("Offline, 1 note to send")
+
+    text(ann, 0).fill("Oat milk\nBread\nApples")
+    card(ann, 2).get_by_role("button", name="Delete").click()
+    expect(status(ann)).to_have_text("Saved")
+    expect(text(bob, 0)).to_have_value("Milk\nBread\nApples\nCoffee")
+
+    bob.context.set_offline(False)
+    for page in (bob, ann):
+        expect(text(page, 0)).to_have_value("Oat milk\nBread\nApples\nCoffee")
+        expect(page.locator("article")).to_have_count(2)
+        expect(status(page)).to_have_text("Saved")
+
+
+def a_tab_opens_on_a_silent_network(site: Site, ann: Page, bob: Page) -> None:
+    ann.evaluate("navigator.serviceWorker.ready")
+    tab = ann.context.new_page()
+    given_up = []
+    ann.context.on("requestfailed", lambda request: given_up.append(request.url))
+    with site.silence():
+        tab.goto(ann.url)
+        text(tab, 1).fill("Tiles museum")
+        expect(text(ann, 1)).to_have_value("Tiles museum")
+        # The copies end requests of their own, which the page does not wait for.
+        assert all(url.startswith(f"{site.url}/notes") for url in given_up), given_up
+    expect(text(bob, 1)).to_have_value("Tiles museum")
+    tab.close()
+
+
+def a_share_is_withdrawn(site: Site, ann: Page, bob: Page) -> None:
+    bob.evaluate(KEEP_CREDENTIALS, HOME)
+    ann.get_by_text("Stop sharing with bob").click()
+    expect(ann.get_by_text("Stop sharing with bob")).to_be_hidden()
+    assert bob.evaluate(READ, "notebooks/ann/Home/notes") == "RevokedToken"
+    assert site.status("bob", "/api/credentials", HOME) == 403
+    expect(status(bob)).to_contain_text("No longer shared")
+
+    text(bob, 0).fill("Only Bob's")
+    text(ann, 1).fill("Only Ann's")
+    expect(status(ann)).to_have_text("Saved")
+    expect(card(bob, 0).get_by_text("Only on this device")).to_be_visible()
+    expect(text(bob, 1)).to_have_value("Tiles museum")
+
+    questions = []
+    bob.once("dialog", lambda dialog: (questions.append(dialog.message), dialog.accept()))
+    bob.get_by_text("Remove from this device").click()
+    expect(notebooks(bob).locator("option")).to_have_text(["Notes"])
+    assert questions, "an unsent edit was discarded without a question"
+
+
+def limits_are_shown(bob: Page) -> None:
+    write(bob, "Novel", "word " * 42_000)
+    expect(status(bob)).to_contain_text("This notebook is full")
+    expect(status(bob)).to_have_attribute("title", re.compile(r"QuotaExceeded.*\[request \S+\]"))
+    text(bob, 0).fill("A short story")
+    expect(status(bob)).to_have_text("Saved")
+
+    # One request uses up the bytes of more than a minute. Only small requests pass that debt.
+    bob.evaluate(KEEP_CREDENTIALS, {"owner": "bob", "title": "Notes"})
+    bob.evaluate("kept.partition('notebooks/bob/Notes/flood').set('a', 'v'.repeat(6e6)).catch(() => {})")
+    text(bob, 0).fill("A poem " * 1000)
+    expect(status(bob)).to_contain_text("Slowed down")
+
+
+def notes_and_accounts_outlast_their_containers(site: Compose, devices: Devices) -> None:
+    site.compose("down")
+    site.up()
+    ann = devices.open("ann")
+    expect(text(ann, 0)).to_have_value("Not for Bob")
+    notebooks(ann).select_option("Home")
+    expect(text(ann, 0)).to_have_value("Oat milk\nBread\nApples\nCoffee")
+    expect(text(ann, 1)).to_have_value("Only Ann's")
+
+
+def a_removed_account_is_signed_out(site: Compose, bob: Page) -> None:
+    site.account("set", "ann", "another")
+    assert site.status("ann", "/api/account") == 401
+    assert site.status("ann", "/api/account", password="another") == 200
+
+    site.account("remove", "bob")
+    bob.reload()
+    expect(status(bob)).to_have_text("Not signed in")
+    expect(bob.get_by_role("link", name="Sign in")).to_be_visible()
