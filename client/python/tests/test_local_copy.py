@@ -1,8 +1,10 @@
 """What `LocalCopy` does without a node. tests/python_js/local_copy tries the rest."""
 
+import itertools
 import math
 import os
 import queue
+import resource
 import socket
 import sqlite3
 import tempfile
@@ -39,6 +41,48 @@ class WithoutANode(unittest.TestCase):
         before = self.file.read_bytes()
         self.assertRaisesRegex(k2v.InvalidRequest, "another database", self.open, self.file)
         self.assertEqual(self.file.read_bytes(), before)
+
+    def test_the_files_are_private(self) -> None:
+        self.addCleanup(os.umask, os.umask(0))
+        self.open(self.file).set("milk", "2 litres")
+        self.assertEqual({file.stat().st_mode & 0o777 for file in self.folder.iterdir()}, {0o600})
+
+    def test_a_full_disk_allows_opening_and_reading(self) -> None:
+        with self.open(self.file) as copy:
+            copy.set("milk", "2 litres")
+        self.sql("UPDATE state SET json = json_set(json, '$.health.live', json('true'))")
+
+        usual = resource.getrlimit(resource.RLIMIT_FSIZE)
+        resource.setrlimit(resource.RLIMIT_FSIZE, (0, usual[1]))
+        try:
+            copy = self.open(self.file)
+            with self.assertRaises(k2v.K2VError) as caught:
+                copy.set("milk", "none")
+            self.assertEqual(caught.exception.code, "DeviceFull")
+            self.assertEqual(copy.get("milk").text(), "2 litres")
+            self.assertFalse(copy.status.live)
+        finally:
+            resource.setrlimit(resource.RLIMIT_FSIZE, usual)
+        copy.set("milk", "none")
+
+    def test_ranges_follow_the_order_of_bytes(self) -> None:
+        keys = ["a", "a\0", "a/1", "a\uffff", "a\U0010ffff", "b", "é"]
+        copy = self.open(self.file)
+        copy.set_many(dict.fromkeys(keys, "x"))
+        for prefix, start, end in itertools.product(["", "a", "a/"], keys, keys):
+            matching = [key for key in keys if key.startswith(prefix)]
+            upwards = copy.entries(prefix=prefix, start=start, end=end)
+            downwards = copy.entries(prefix=prefix, start=start, end=end, reverse=True)
+            self.assertEqual([*dict(upwards)], [key for key in matching if start <= key < end])
+            self.assertEqual([*dict(downwards)], [key for key in matching[::-1] if start >= key > end])
+
+    def test_long_lists_are_whole_and_a_bad_value_sets_nothing(self) -> None:
+        keys = [f"{number:03}" for number in range(500)]
+        copy = self.open(self.file)
+        copy.set_many(dict.fromkeys(keys, "x"))
+        self.assertRaises(k2v.InvalidRequest, copy.set_many, {"000": k2v.DELETE, "001": None})
+        self.assertEqual([*dict(copy.entries(limit=450))], keys[:450])
+        self.assertEqual([item.exists for item in copy.get_many([*keys, "none"])], [True] * 500 + [False])
 
     def test_erase_spares_tables_that_were_added(self) -> None:
         copy = self.open(self.file)

@@ -3,6 +3,8 @@
 from ._arguments import DELETE, NEVER, Delete
 from ._asyncio import AsyncBucket, AsyncJob, AsyncLease, AsyncLock, AsyncPartition, AsyncQueue, AsyncRateLimit
 from ._blocking import Bucket, Job, Lease, Lock, Partition, Queue, RateLimit
+from ._copy.local_copy import LocalCopy, LocalItem
+from ._copy.status import SyncError, SyncProgress, SyncStatus
 from ._errors import (
     Conflict,
     Denied,
@@ -30,7 +32,6 @@ from ._items import (
     Version,
     Write,
 )
-from ._local_copy import LocalCopy, LocalItem, SyncError, SyncStatus
 from ._queue import QueueStats
 from ._rate_limit import Verdict
 from ._signing import Credentials
@@ -80,6 +81,7 @@ __all__ = [
     "Result",
     "SlowDown",
     "SyncError",
+    "SyncProgress",
     "SyncStatus",
     "Unavailable",
     "Value",

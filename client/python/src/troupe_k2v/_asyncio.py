@@ -97,8 +97,9 @@ async def _perform(caller: Caller, effect: Effect) -> object:
         return await _connect(loop, effect)
     elif isinstance(effect, Ask):
         answer = loop.create_task(_ask(effect.function))
-        # Cancelling the wait cancels the task too.
-        await asyncio.wait_for(asyncio.gather(answer, return_exceptions=True), effect.timeout)
+        # Cancelling the wait cancels the task too. `wait_for` can swallow a cancellation before Python 3.12.
+        async with asyncio.timeout(effect.timeout):
+            await asyncio.gather(answer, return_exceptions=True)
         return answer
     elif isinstance(effect, Pause):
         await asyncio.sleep(effect.seconds)

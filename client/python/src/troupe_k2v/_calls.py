@@ -69,6 +69,8 @@ class Call:
     """How long a poll, a take or a watch may wait for a change. Such a call does not count against `CALLS_MAX`."""
     deadline: float | None = None
     """For how many seconds an identified write is repeated, in place of the bucket's setting."""
+    is_repeated: bool = True
+    """If not, the first failure is final."""
 
     @property
     def upload_time(self) -> int:
@@ -204,7 +206,7 @@ class Attempts:
             self._unknown = error
         was_turned_away = error.code == FOREIGN and (error.status or 0) < 500
         self.was_received |= bool(self._unknown or (error.status and not was_turned_away))
-        if is_transient(error) and self._may_repeat(knows_cluster):
+        if is_transient(error) and self._call.is_repeated and self._may_repeat(knows_cluster):
             return
         # A later refusal does not undo a copy that may have been applied, unless it is that copy's own outcome.
         if self._unknown and self._unknown is not error and not (self._has_id and _is_recorded(error)):

@@ -55,6 +55,10 @@ class CredentialSource:
             self._held = None
         return bool(self._function)
 
+    def forget(self) -> bool:
+        """Has the function asked again, because it may grant more by now. False if there is no function."""
+        return self.renew(self._held)
+
     def _keep(self, result: object) -> Credentials:
         if inspect.iscoroutine(result):
             result.close()

@@ -87,6 +87,9 @@ SURVEY_PAUSE_MAX = 30.0
 WATCH_SILENCE_MAX = 45.0
 """A watch reconnects if it receives nothing for this long, not even the comments that keep it alive."""
 
+WATCH_PARTITIONS_MAX = 64
+"""The partitions that one watch may list."""
+
 POLL_TIMEOUT = 300.0
 """How long `poll` waits for a change."""
 
@@ -130,7 +133,13 @@ COPY_BATCH_ITEMS_MAX = 500
 """The items that a `LocalCopy` sends in one batch."""
 
 COPY_BATCH_BYTES_MAX = 256 << 10
-"""The length of their values in base64. A larger item is sent alone."""
+"""The length of their values in base64."""
+
+COPY_LARGE_ITEM_BYTES = 64 << 10
+"""A larger item is sent alone, because a proxy may refuse it."""
+
+COPY_BROKEN_UPLOADS_MAX = 2
+"""If its request breaks off so often in a row while the next small one passes, it is refused as `Undeliverable`."""
 
 COPY_BATCH_PAUSE = 0.2
 """The pause after a batch, in which keystrokes gather for the next."""
@@ -145,13 +154,73 @@ COPY_BACKOFF_MAX = 15.0
 """None of these pauses is longer."""
 
 COPY_REFUSAL_PAUSE = 600.0
-"""How often refused items are sent again, in case a limit was raised."""
+"""How often items that are too large are sent again, in case a limit was raised."""
+
+COPY_PASSING_PAUSE_MIN = 5.0
+"""The first pause before items are sent again that lack a permission or room. It doubles each time."""
+
+COPY_PASSING_PAUSE_MAX = 60.0
+"""The longest such pause, and so the longest that newly granted access stays unused."""
+
+COPY_LOSSES_TO_ASK = 2
+"""A device that is overtaken on an item so often in a row asks the others for a turn."""
+
+COPY_LOSSES_TO_REPORT = 4
+"""From here on, `status` shows the error `Contended`."""
+
+COPY_TURN_ROUNDS = 4
+"""How long a turn may last, in the times that the device's last batch took. It needs two."""
+
+COPY_TURN_MIN = 2.0
+"""It may always last this long, in case the last batch was unusually fast."""
+
+COPY_TURN_MAX = 30.0
+"""The longest that a device which asks for a turn and then dies holds up an item."""
+
+COPY_RECEIPT_WANTS_MAX = 16
+"""The items for which a receipt asks. Others follow later."""
+
+COPY_RECEIPT_LEFT_MAX = 5
+"""The unsent items that a receipt names. If there are as many, a restored device takes all later ones for unsent."""
+
+COPY_RECEIPT_BLOCK_BYTES = 128
+"""A receipt is padded to a multiple of this, so that it seldom needs more room in a full account."""
+
+COPY_RECEIPT_UNUSED_MIN = 86_400
+"""No younger receipt is removed. It is far more than `COPY_BATCH_LIFE`, so no late batch can apply afterwards."""
+
+COPY_RUNS_MAX = 32
+"""The runs that a receipt lists. An edit in an older backup counts as sent only if the store has its very value."""
+
+COPY_ITEM_EDITS_MAX = 8
+"""For how many runs an unsent item remembers its value: the first ones, and the last."""
+
+COPY_SLICE_ITEMS = 200
+"""The items that one transaction of a long task handles. A local call waits for one such slice."""
+
+COPY_SLICE_BYTES = 1 << 20
+"""A slice that is read from the file ends after this many bytes."""
+
+COPY_SLICE_PAUSE = 0.005
+"""The pause between slices that follow at once, in which another process can take the file."""
+
+COPY_LISTING_SHORT = 500
+"""A listing of at most so many items is not worth the request for its total."""
+
+COPY_QUIET_BEFORE_REST = 5.0
+"""After this long without a change, a copy closes its own watch and joins that of its bucket."""
+
+COPY_REST_MAX = 3600.0
+"""How often a resting copy renews its cursor, so that it does not expire."""
 
 COPY_POLL_PAUSE = 0.25
 """How often a `LocalCopy` looks for what other processes have written to its file."""
 
 COPY_BUSY_MAX = 60.0
 """How long it waits for their transactions. Then the caller sees `sqlite3.OperationalError`."""
+
+COPY_BUSY_PAUSE = 0.002
+"""How often it tries meanwhile."""
 
 COPY_FAREWELL_TIMEOUT = 3.0
 """How long `erase` tries to delete the device's receipt. Otherwise that small item stays."""

@@ -1,0 +1,116 @@
+"""The life of a batch in the file: prepared, then confirmed, abandoned, or doubtful for a while."""
+
+import os
+import time
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+
+from .. import _limits as limits
+from .._items import Item
+from .receipt import Receipt, new_receipt_key
+from .record import ABSENT, ItemWrite, Record, etag_of
+from .state import Batch
+from .step import Step
+
+
+def prepare(step: Step, records: list[Record]) -> tuple[Batch, list[ItemWrite]]:
+    """A batch is on the disk before it is sent."""
+    state = step.state
+    assert not state.batch
+
+    writes = []
+    for record in records:
+        planned, write = record.next_write()
+        step.store(record, replace(planned, is_sent=True, maybe_sent=[]))
+        writes.append(write)
+
+    state.batches += 1
+    state.batch = Batch(os.urandom(8).hex(), time.time(), state.receipt_etag, state.cursor)
+    step.save_writes(state.batch, writes)
+    return state.batch, writes
+
+
+def receipt_for(step: Step, batch_id: str, keys: Collection[str], now: float) -> Receipt:
+    """The receipt of a batch that writes these items."""
+    oldest = step.oldest_unsent(len(keys) + limits.COPY_RECEIPT_LEFT_MAX)
+    left = [since for key, since in oldest if key not in keys][: limits.COPY_RECEIPT_LEFT_MAX]
+    return Receipt(batch_id, step.state.batches, int(now), step.state.runs, left)
+
+
+def confirm(step: Step, batch: Batch, tokens: Sequence[str] = ()) -> list[ItemWrite]:
+    """The batch was applied. `tokens` are those of its answer, if that was seen."""
+    is_unsettled = batch == step.state.batch
+    writes = _remove(step, batch)
+    for index, write in enumerate(writes):
+        record = step.record(write.key)
+        confirmed = record.confirmed(write, tokens[index] if tokens else None)
+        step.store(record, replace(confirmed, is_sent=False) if is_unsettled else confirmed)
+        step.forget_refusal(write.key)
+
+    step.state.awaited += [step.state.receipt, *(write.key for write in writes)]
+    return writes
+
+
+def abandon(step: Step, batch: Batch, *, may_be_applied: bool = False) -> list[ItemWrite]:
+    """Makes the items of the unsettled batch ordinary unsent ones again."""
+    writes = _remove(step, batch)
+    for write in writes:
+        record = step.record(write.key)
+        step.store(record, replace(record, is_sent=False, maybe_sent=write.values if may_be_applied else []))
+    return writes
+
+
+def settle(step: Step, batch: Batch, receipt: Item) -> list[ItemWrite]:
+    """Ends the unsettled batch by the receipt, as read after the fence. Returns the writes that were not applied."""
+    if Receipt.of(receipt).batch == batch.id:
+        confirm(step, batch)
+        return []
+
+    was_removed = not receipt and batch.receipt_etag != ABSENT
+    writes = abandon(step, batch, may_be_applied=was_removed)
+    if etag_of(receipt) == batch.receipt_etag:
+        step.state.doubtful.append(batch)
+        step.save_writes(batch, writes)
+    else:
+        step.state.awaited.append(step.state.receipt)
+    return writes
+
+
+def review_doubtful(step: Step, receipt: Item) -> bool:
+    """Ends the doubts that the receipt decides. Returns whether one of these batches has been applied."""
+    applied = Receipt.of(receipt).batch
+    doubtful = list(step.state.doubtful)
+    for batch in doubtful:
+        if batch.id == applied:
+            confirm(step, batch)
+        elif etag_of(receipt) != batch.receipt_etag or time.time() > batch.time + limits.COPY_BATCH_LIFE:
+            _remove(step, batch)
+    return any(batch.id == applied for batch in doubtful)
+
+
+def notice_restore(step: Step, receipt: Item | None) -> bool:
+    """A receipt that counts more batches than the file does shows that the file is from a backup."""
+    state = step.state
+    if Receipt.of(receipt).number <= state.batches:
+        return False
+
+    if state.batch:
+        state.cursor = state.batch.cursor
+        abandon(step, state.batch)
+    for batch in list(state.doubtful):
+        _remove(step, batch)
+
+    # The device that made the backup may still be in use, so it keeps its receipt.
+    state.predecessor = Receipt.of(receipt)
+    state.receipt = new_receipt_key()
+    state.receipt_etag = ABSENT
+    state.awaited = []
+    return True
+
+
+def _remove(step: Step, batch: Batch) -> list[ItemWrite]:
+    if batch == step.state.batch:
+        step.state.batch = None
+    else:
+        step.state.doubtful.remove(batch)
+    return step.take_writes(batch)

@@ -1,0 +1,257 @@
+"""The file of one copy. Processes share nothing else, except the lock of the one that syncs."""
+
+import os
+import sqlite3
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+from .. import _limits as limits
+from .._errors import InvalidRequest, K2VError
+from .state import Health, State
+from .status import SyncError, SyncStatus, summary_of
+from .step import SCHEMA, Step
+
+APPLICATION_ID = int.from_bytes(b"K2Vl")
+"""Marks an SQLite file as a copy in this format."""
+
+NO_ROOM = (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_WRITE)
+"""SQLite reports a user's quota and a limit on the size of files as the second."""
+
+
+class Disk:
+    """Opening and reading write nothing, so they work on a full disk. With a write-ahead log they would not."""
+
+    def __init__(self, path: Path, partition_key: str) -> None:
+        self.path = path
+        self.lock_path = path.with_name(f"{path.name}-lock")
+        self.is_closed = False
+        self.is_erased = False
+        """By this process."""
+        self.waiters = 0
+        """This process's calls of `sync`."""
+        self.on_step: Callable[[set[str] | None], object] = lambda _: None
+        self._condition = threading.Condition()
+        self._turnstile = threading.Lock()
+        self._stepping_thread: int | None = None
+        self._unsaved_health: Health | None = None
+        self._unsaved_failure: tuple[int, SyncError] | None = None
+        self._refused: dict[str, SyncError] = {}
+        self._refused_as_of = 0
+
+        self._database = connect_privately(path)
+        try:
+            self.state = self._open(partition_key)
+            """As of this process's last transaction."""
+        except BaseException:
+            self._database.close()
+            raise
+        self.last_edit_at_open = self.state.last_edit
+
+    @contextmanager
+    def step(self, *, writes: bool = True) -> Iterator[Step]:
+        with self._turn():
+            with self._transaction(writes):
+                saved = self._saved_state()
+                state = State.decode(saved) if saved else None
+                if state and state.identity == self.state.identity:
+                    is_foreign = state.item_changes != self.state.item_changes
+                    step = Step(self._database, state)
+                    yield step
+                    state.item_changes += bool(step.changed)
+                    if writes and (text := state.encode()) != saved:
+                        self._database.execute("UPDATE state SET json = ?", [text])
+
+            if not state or state.identity != self.state.identity:
+                self._close()
+                raise _closed_error()
+            self.is_erased = step.is_erased
+            if state != self.state:
+                self.state = state
+                self._announce(None if is_foreign else step.changed)
+
+    def status(self) -> SyncStatus:
+        with self._condition:
+            state = self.state
+            if not self.is_closed and self._refused_as_of != state.refusal_changes:
+                rows = self._patiently("SELECT key, name, code, message FROM refusals ORDER BY rowid")
+                self._refused = {key: SyncError(*error) for key, *error in rows}
+                self._refused_as_of = state.refusal_changes
+
+            health = self._unsaved_health or state.health
+            error = health.error or next(reversed(self._refused.values()), None)
+            return SyncStatus(health.live, health.offline, state.unsent, dict(self._refused), error, state.progress)
+
+    def report(self, health: Health) -> None:
+        """Tells all processes, or only this one if the file takes no write."""
+        if self.is_closed or (health == self.state.health and not self._unsaved_health):
+            return
+        with suppress(K2VError, sqlite3.Error), self.step() as step:
+            step.state.health = health
+
+        with self._condition:
+            if not self.is_closed:
+                self._unsaved_health = None if health == self.state.health else health
+                self._announce(set())
+
+    def fail_syncs(self, upto: int, error: SyncError) -> None:
+        """Makes the calls of `sync` up to this number raise: in all processes, or as `report` does."""
+        with suppress(K2VError, sqlite3.Error), self.step() as step:
+            step.state.failed = max(upto, step.state.failed)
+            step.state.failure = error
+
+        with self._condition:
+            self._unsaved_failure = (upto, error) if self.state.failed < upto else None
+            self._condition.notify_all()
+
+    def await_sync(self, ticket: int, timeout: float | None) -> bool | SyncError:
+        """Whether the call of `sync` with this number is answered in time, or why it fails."""
+
+        def outcome() -> bool | SyncError:
+            if self.is_closed:
+                raise _closed_error()
+            if self.state.answered >= ticket:
+                return True
+            failed, failure = self._unsaved_failure or (self.state.failed, self.state.failure)
+            return failure if failure and failed >= ticket else False
+
+        with self._condition:
+            try:
+                self._add_waiters(1)
+                return self._condition.wait_for(outcome, timeout and min(timeout, threading.TIMEOUT_MAX))
+            finally:
+                self._add_waiters(-1)
+
+    def close(self) -> None:
+        self._refuse_reentry()
+        with self._condition:
+            if not self.is_closed:
+                self._close()
+
+    def _close(self) -> None:
+        # `status` still lists the refused items afterwards.
+        with suppress(sqlite3.Error):
+            self.status()
+        self.is_closed = True
+        self._database.close()
+        self._unsaved_health = Health(error=summary_of(_closed_error()))
+        self._announce(set())
+
+    def _open(self, partition_key: str) -> State:
+        marks = "SELECT application_id, (SELECT count(*) FROM sqlite_master) FROM pragma_application_id"
+        [(owner, tables)] = self._patiently(marks)
+        if owner != APPLICATION_ID and (owner or tables):
+            raise InvalidRequest(f"{self.path} is another database: give the copy a file of its own")
+        self._patiently("PRAGMA synchronous = EXTRA")
+        self._patiently("PRAGMA secure_delete = FAST")
+
+        if not (tables and self._saved_state()):
+            # The application may have made the empty file.
+            with suppress(OSError):
+                self.path.chmod(0o600)
+            with self._transaction(writes=True):
+                for statement in (f"PRAGMA application_id = {APPLICATION_ID}", *SCHEMA):
+                    self._database.execute(statement)
+                self._database.execute("INSERT OR IGNORE INTO state VALUES (0, ?)", [State(partition_key).encode()])
+
+        if not (saved := self._saved_state()):
+            raise _closed_error()
+        state = State.decode(saved)
+        if state.partition_key != partition_key:
+            raise InvalidRequest(f"{self.path} is the copy of another partition")
+        return state
+
+    @contextmanager
+    def _turn(self) -> Iterator[None]:
+        """A lock is not fair. The turnstile keeps a thread with many steps from overtaking one that waits."""
+        self._refuse_reentry()
+        with ExitStack() as held:
+            with self._turnstile:
+                held.enter_context(self._condition)
+            if self.is_closed:
+                raise _closed_error()
+            try:
+                self._stepping_thread = threading.get_ident()
+                yield
+            finally:
+                self._stepping_thread = None
+
+    @contextmanager
+    def _transaction(self, writes: bool) -> Iterator[None]:
+        try:
+            self._patiently("BEGIN IMMEDIATE" if writes else "BEGIN")
+            yield
+            self._patiently("COMMIT")
+        except sqlite3.OperationalError as error:
+            if getattr(error, "sqlite_errorcode", None) not in NO_ROOM:
+                raise
+            message = f"{self.path} cannot be written ({error}): free some room on this device"
+            raise K2VError(message, code="DeviceFull") from error
+        finally:
+            self._database.rollback()
+
+    def _patiently(self, statement: str) -> list[Any]:
+        """Waits for other processes. SQLite's own pauses grow to 0.1 s, and miss the gaps of a first sync."""
+        deadline = time.monotonic() + limits.COPY_BUSY_MAX
+        while True:
+            try:
+                return self._database.execute(statement).fetchall()
+            except sqlite3.OperationalError as error:
+                if error.sqlite_errorcode != sqlite3.SQLITE_BUSY or time.monotonic() > deadline:
+                    raise
+            time.sleep(limits.COPY_BUSY_PAUSE)
+
+    def _saved_state(self) -> str | None:
+        rows = self._patiently("SELECT json FROM state")
+        return rows[0][0] if rows else None
+
+    def _add_waiters(self, count: int) -> None:
+        self.waiters += count
+        if not self.is_closed:
+            self.on_step(set())
+
+    def _announce(self, keys: set[str] | None) -> None:
+        self._condition.notify_all()
+        self.on_step(keys)
+
+    def _refuse_reentry(self) -> None:
+        if self._stepping_thread == threading.get_ident():
+            raise InvalidRequest("the function of `update` must not use the copy")
+
+
+class Leadership:
+    """The lock of the one process that syncs a file. The system releases it when that process dies."""
+
+    def __init__(self, path: Path) -> None:
+        self._database = connect_privately(path)
+
+    def take(self) -> bool:
+        with suppress(sqlite3.OperationalError):
+            # A journal on the disk would need room.
+            self._database.execute("PRAGMA journal_mode = MEMORY")
+            self._database.execute("BEGIN IMMEDIATE")
+        return self._database.in_transaction
+
+    def release(self) -> None:
+        self._database.rollback()
+
+    def close(self) -> None:
+        self._database.close()
+
+
+_CREATING = threading.Lock()
+
+
+def connect_privately(path: Path) -> sqlite3.Connection:
+    """Only its owner may read a new file. SQLite gives the journal the same mode."""
+    # Closing a descriptor drops all of this process's locks on the file, so none is opened once the file is in use.
+    with _CREATING, suppress(FileExistsError):
+        os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
+    return sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False)
+
+
+def _closed_error() -> InvalidRequest:
+    return InvalidRequest("the local copy was closed or erased: open it again", code="Closed")

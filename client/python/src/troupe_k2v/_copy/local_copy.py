@@ -1,0 +1,255 @@
+"""The calls of an application. None of them waits for the network, except `sync` and `remove_receipts`."""
+
+import os
+import sqlite3
+import sys
+import threading
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Self
+
+from .. import _arguments as arguments
+from .. import _limits as limits
+from .. import _wire as wire
+from .._arguments import DELETE, OMITTED, Delete, Duration, Omitted
+from .._asyncio import AsyncPartition
+from .._blocking import Partition
+from .._errors import Conflict, InvalidRequest
+from .._items import Content, Value, encode_text
+from .._partition import BasePartition
+from . import remote
+from .disk import Disk
+from .receipt import RECEIPTS
+from .receiver import Merge
+from .record import Edit, Record, values_of
+from .sender import PASSING_REFUSALS, UNDELIVERABLE
+from .status import SyncError, SyncStatus, error_of
+from .step import KeyRange, Step
+from .syncer import OnChange, Syncer
+
+
+@dataclass(frozen=True)
+class LocalItem(Content):
+    """An item as this device sees it. A conflict that no `merge` decided leaves several values until it is set."""
+
+    is_unsent: bool
+    """Whether it has an edit that the store has not confirmed."""
+
+
+class LocalCopy:
+    """A partition's copy in an SQLite file. It works without a network, and syncs in a thread.
+
+    Each edit takes effect once, and all devices end equal. If the store loses writes, the copy gives back what it
+    holds. Threads may share the object, and processes the file. The idle copies of a bucket share one connection. The
+    partition gets one more item for each device that writes: its receipt, with a key that begins with `~copy/`.
+
+    An edit is on the disk when its call ends. If the disk is full, it raises `K2VError` with the code `DeviceFull` and
+    changes nothing. The copy can still be opened and read then.
+    """
+
+    def __init__(self, disk: Disk, syncer: Syncer) -> None:
+        self._disk = disk
+        self._syncer = syncer
+        self._run = os.urandom(4).hex()
+
+    @classmethod
+    def open(
+        cls,
+        partition: BasePartition,
+        path: str | os.PathLike[str],
+        *,
+        merge: Merge | None = None,
+        on_change: OnChange | None = None,
+        background: bool = True,
+    ) -> Self:
+        """Opens a file of its own, or creates it with the mode 0600. Without `background`, it syncs only during `sync`.
+
+        `merge(base, mine, theirs)` decides an item that both sides have changed, even to the same value. A side that is
+        deleted does not exist. Nor does `base` for a new item, for siblings, and after the store has lost writes. If it
+        raises, that is logged and both values stay, as they do without a `merge`. Then a value wins over a deletion.
+        If the item is edited while `merge` runs, it is called again.
+
+        `on_change` follows each change of items or of `status`. It gets the items' keys, or `None` if another process
+        has changed items. Both run in the copy's thread: neither may call `sync`, and `merge` must not edit the copy.
+        """
+        arguments.check("partition", partition, BasePartition)
+        for name, function in (("merge", merge), ("on_change", on_change)):
+            if function is not None:
+                arguments.function(name, function)
+
+        file = Path(path).expanduser().resolve()
+        try:
+            with ExitStack() as unless_opened:
+                disk = Disk(file, partition.key)
+                unless_opened.callback(disk.close)
+                syncer = Syncer(AsyncPartition(partition._caller, partition.key), disk, merge, on_change, background)
+                unless_opened.pop_all()
+        except (sqlite3.Error, OSError) as error:
+            raise InvalidRequest(f"{file} cannot be opened: {error}") from error
+        return cls(disk, syncer)
+
+    @staticmethod
+    def remove_receipts(partition: Partition, *, unused_for: Duration) -> int:
+        """Deletes the receipts of devices that have written nothing for this long, at least a day. Returns how many.
+
+        A device that returns after all keeps its edits, and writes a new receipt. It can repeat an edit only if it
+        returns from a backup, or had missed the answer to its very last batch. So choose months.
+        """
+        arguments.check("partition", partition, Partition)
+        seconds = arguments.seconds("unused_for", unused_for)
+        if seconds < limits.COPY_RECEIPT_UNUSED_MIN:
+            raise InvalidRequest("unused_for must be at least a day: a device that is in use needs its receipt")
+        return remote.remove_receipts(partition, seconds)
+
+    @property
+    def status(self) -> SyncStatus:
+        return self._disk.status()
+
+    def get(self, sort_key: str) -> LocalItem:
+        return self.get_many([sort_key])[0]
+
+    def get_many(self, sort_keys: Iterable[str]) -> list[LocalItem]:
+        """The items in this order, also those that do not exist. Other calls may go between the reads of many."""
+        keys = [_key(key) for key in arguments.elements("sort_keys", sort_keys)]
+        records: list[Record] = []
+        for first in range(0, len(keys), limits.COPY_SLICE_ITEMS):
+            with self._disk.step(writes=False) as step:
+                records += map(step.record, keys[first : first + limits.COPY_SLICE_ITEMS])
+        return [self._item(record) for record in records]
+
+    def entries(
+        self,
+        *,
+        prefix: str | Omitted = OMITTED,
+        start: str | Omitted = OMITTED,
+        end: str | Omitted = OMITTED,
+        reverse: bool = False,
+        limit: int | None = None,
+    ) -> list[tuple[str, LocalItem]]:
+        """The items that exist from `start` up to, but not including, `end`, in the order of their keys' bytes.
+
+        With `reverse`, `start` is the highest key. A long list is read in pages, and other calls may go between them.
+        """
+        keys = _range(arguments.bounds(prefix, start, end), arguments.check("reverse", reverse, bool))
+        wanted = sys.maxsize if limit is None else arguments.count("limit", limit, least=0)
+
+        entries: list[tuple[str, LocalItem]] = []
+        while True:
+            with self._disk.step(writes=False) as step:
+                page = step.page(keys, reverse=reverse, limit=wanted - len(entries))
+            if not page:
+                return entries
+            entries += [(record.key, self._item(record)) for record in page if record.mine]
+            keys = keys.below(page[-1].key) if reverse else keys.above(page[-1].key)
+
+    def set(self, sort_key: str, value: Value) -> None:
+        """Replaces all values that the copy has now by one without an expiry."""
+        self.set_many({_key(sort_key): value})
+
+    def delete(self, sort_key: str) -> None:
+        self.set_many({_key(sort_key): DELETE})
+
+    def set_many(self, values: Mapping[str, Value | Delete]) -> None:
+        """Sets or deletes all of these items or none, with one write to the disk. The store may get them in parts."""
+        if not isinstance(values, Mapping):
+            raise InvalidRequest(f"values must map sort keys to values, and not be a {type(values).__name__}")
+        edits = {_editable(key): values_of(value) for key, value in values.items()}
+
+        with self._disk.step() as step:
+            for key, mine in edits.items():
+                record = step.record(key)
+                step.store(record, record.edited(mine, self._next_edit(step), keeps_expiry=False))
+
+    def update(self, sort_key: str, change: Callable[[LocalItem], Value | Delete]) -> None:
+        """Reads and sets an item in one step, and keeps its expiry. `change` must not use the copy."""
+        arguments.function("change", change)
+        with self._disk.step() as step:
+            record = step.record(_editable(sort_key))
+            mine = values_of(change(self._item(record)))
+            step.store(record, record.edited(mine, self._next_edit(step), keeps_expiry=True))
+
+    def revert(self, sort_key: str) -> None:
+        """Discards an item's unsent edits. If they turn out to have reached the store, they are undone there."""
+        with self._disk.step() as step:
+            record = step.record(_key(sort_key))
+            step.store(record, record.reverted(self._next_edit(step)))
+
+    def sync(self, timeout: float | None = None) -> bool:
+        """Waits until the copy has all that the store had at the call, and every edit is confirmed or refused.
+
+        It outlasts outages and rate limits, and raises other errors, such as `Denied`. The result is false if `timeout`
+        seconds pass first. After either, only a copy with `background` goes on trying.
+        """
+        if threading.current_thread() is self._syncer.thread:
+            raise InvalidRequest("`on_change` and `merge` must not call `sync`, which would wait for them")
+        with self._disk.step() as step:
+            step.retry(*PASSING_REFUSALS, UNDELIVERABLE.code)
+            step.state.asked += 1
+
+        outcome = self._disk.await_sync(step.state.asked, timeout)
+        if isinstance(outcome, SyncError):
+            raise error_of(outcome)
+        return outcome
+
+    def close(self) -> None:
+        """Calls then raise `InvalidRequest` with the code `Closed`. Unsent edits stay in the file."""
+        self._disk.close()
+        if threading.current_thread() is not self._syncer.thread:
+            self._syncer.thread.join()
+
+    def erase(self, *, discard_unsent: bool = False) -> None:
+        """Removes the file, and closes the copy in all processes. The store keeps its items.
+
+        A file to which the application has added tables stays, with only those filled.
+        If edits are unsent, it raises `Conflict` with the code `Unsent`, unless it is told to discard them.
+        """
+        with self._disk.step() as step:
+            if (unsent := step.state.unsent) and not discard_unsent:
+                message = f"only this device has the edits of {unsent} items: sync, or pass discard_unsent=True"
+                raise Conflict(message, code="Unsent")
+            is_shared = step.erase()
+
+        self.close()
+        self._disk.lock_path.unlink(missing_ok=True)
+        if not is_shared:
+            self._disk.path.unlink(missing_ok=True)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _next_edit(self, step: Step) -> Edit:
+        runs = step.state.runs
+        runs.pop(self._run, None)
+        runs[self._run] = step.next_edit_number()
+        if len(runs) > limits.COPY_RUNS_MAX:
+            del runs[next(iter(runs))]
+        return Edit(self._run, runs[self._run])
+
+    def _item(self, record: Record) -> LocalItem:
+        entry = {"sk": record.key, "v": record.mine, "expires": [record.expiry_of(value) for value in record.mine]}
+        return LocalItem(**vars(wire.content(self._disk.state.partition_key, entry)), is_unsent=record.is_unsent)
+
+
+def _key(sort_key: str) -> str:
+    encode_text(arguments.key("the sort key", sort_key))
+    return sort_key
+
+
+def _editable(sort_key: str) -> str:
+    if _key(sort_key).startswith(RECEIPTS):
+        raise InvalidRequest(f"keys that begin with {RECEIPTS} are LocalCopy's own")
+    return sort_key
+
+
+def _range(bounds: dict[str, str], reverse: bool) -> KeyRange:
+    keys = KeyRange().with_prefix(bounds.get("prefix", ""))
+    if (start := bounds.get("start")) is not None:
+        keys = keys.at_most(start) if reverse else keys.at_least(start)
+    if (end := bounds.get("end")) is not None:
+        keys = keys.above(end) if reverse else keys.below(end)
+    return keys

@@ -1,0 +1,122 @@
+"""Chooses the items of each batch, so that one that cannot pass holds up no other. Its memory need not last."""
+
+import time
+from collections import Counter, deque
+from collections.abc import Collection
+from contextlib import closing
+from typing import NamedTuple
+
+from .. import _limits as limits
+from .receipt import Receipt
+from .record import Record, size_of
+from .step import Step
+
+
+class Claim(NamedTuple):
+    receipt: Receipt
+    until: float
+
+
+class Turns:
+    """Lets a slow device write an item that a fast one keeps changing: it asks for a turn in its receipt."""
+
+    def __init__(self) -> None:
+        self.must_ask = False
+        """Whether the next batch leaves out the wanted items, so that its receipt gets through."""
+        self._losses: Counter[str] = Counter()
+        self._claims: dict[str, Claim] = {}
+
+    def lose(self, keys: list[str]) -> None:
+        """Another writer has changed these items first."""
+        self._losses.update(keys)
+        self.must_ask = any(self._losses[key] >= limits.COPY_LOSSES_TO_ASK for key in keys)
+
+    def forget(self, keys: Collection[str]) -> None:
+        for key in keys:
+            del self._losses[key]
+
+    def lost(self, times: int) -> list[str]:
+        """The items for which this device was overtaken at least so often in a row."""
+        return [key for key, losses in self._losses.items() if losses >= times]
+
+    def hear(self, receipt_key: str, receipt: Receipt) -> None:
+        known = self._claims.get(receipt_key)
+        if not receipt.wants:
+            self._claims.pop(receipt_key, None)
+        elif not known or known.receipt != receipt:
+            wait = min(max(receipt.wait_ms, 0), limits.COPY_TURN_MAX * 1000) / 1000
+            self._claims[receipt_key] = Claim(receipt, time.monotonic() + wait)
+
+    def held(self) -> set[str]:
+        """The items that the next batch must leave out."""
+        now = time.monotonic()
+        claimed = {key for claim in self._claims.values() if now < claim.until for key in claim.receipt.wants}
+        wanted = set(self.lost(limits.COPY_LOSSES_TO_ASK))
+        return claimed | wanted if self.must_ask else claimed - wanted
+
+
+class Planner:
+    """Ordinary items go oldest first. They alternate with suspects: parts of failed batches, and large items."""
+
+    def __init__(self) -> None:
+        self._suspects: deque[list[str]] = deque()
+        self._is_turn_of_suspects = False
+
+    def choose(self, step: Step, held: set[str]) -> list[Record]:
+        ordinary, large = self._oldest(step, held.union(*self._suspects))
+        if self._is_turn_of_suspects or not ordinary:
+            self._is_turn_of_suspects = False
+            if records := self._next_suspects(step, held) or [step.record(key) for key in large]:
+                return records
+
+        self._is_turn_of_suspects = True
+        return [step.record(key) for key in ordinary]
+
+    def split(self, records: list[Record]) -> None:
+        """Has the items of a failed batch sent in two parts, first those that need least room."""
+        keys = [record.key for record in sorted(records, key=lambda record: record.growth)]
+        shrinking = sum(record.growth <= 0 for record in records)
+        middle = shrinking if 0 < shrinking < len(keys) else len(keys) // 2
+        self._suspects.extendleft([keys[middle:], keys[:middle]])
+
+    def take_larger(self, step: Step, refused: Record) -> list[str]:
+        """Gives up the suspects that cannot fit into a quota which has no room for `refused`."""
+
+        def cannot_fit(record: Record) -> bool:
+            # A new item may have met a limit on the number of items, which says nothing about an existing one.
+            is_comparable = bool(refused.base) or not record.base
+            return record.differs and is_comparable and record.growth >= refused.growth
+
+        larger = {key for group in self._suspects for key in group if cannot_fit(step.record(key))}
+        self._suspects = deque([key for key in group if key not in larger] for group in self._suspects)
+        return sorted(larger)
+
+    def _oldest(self, step: Step, excluded: set[str]) -> tuple[list[str], list[str]]:
+        """As many ordinary items as fill a batch, and the first large one that lies among them."""
+        ordinary: list[str] = []
+        large: list[str] = []
+        total = 0
+        with closing(step.sendable()) as sendable:
+            for key, size in sendable:
+                if key in excluded:
+                    continue
+                if size > limits.COPY_LARGE_ITEM_BYTES:
+                    large = large or [key]
+                    continue
+
+                total += size
+                if total > limits.COPY_BATCH_BYTES_MAX or len(ordinary) == limits.COPY_BATCH_ITEMS_MAX:
+                    break
+                ordinary.append(key)
+        return ordinary, large
+
+    def _next_suspects(self, step: Step, held: set[str]) -> list[Record]:
+        while self._suspects:
+            group = [step.record(key) for key in self._suspects.popleft() if key not in held]
+            if records := [record for record in group if record.differs and not is_large(record)]:
+                return records
+        return []
+
+
+def is_large(record: Record) -> bool:
+    return size_of(record.mine) > limits.COPY_LARGE_ITEM_BYTES

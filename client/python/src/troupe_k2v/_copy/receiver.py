@@ -1,0 +1,279 @@
+"""Applies the store's changes to the copy, in slices, whatever the sender is doing."""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import aclosing, suppress
+from dataclasses import replace
+from functools import partial
+from itertools import groupby
+from typing import TypeAlias
+
+from .. import _limits as limits
+from .. import _wire as wire
+from .._arguments import Delete
+from .._errors import Denied, K2VError
+from .._items import Change, Content, CursorMoved, Item, ItemChanged, Prune, Ready, Reset, Value
+from . import batches, remote, shared_stream
+from .receipt import RECEIPTS, Receipt
+from .record import ABSENT, Record, Values, etag_of, values_of
+from .session import Session
+from .status import SyncProgress
+from .step import KeyRange, Step
+
+Merge: TypeAlias = Callable[[Content, Content, Content], Value | Delete]
+
+Inbox: TypeAlias = asyncio.Queue[Change | Exception]
+
+
+class Receiver:
+    """An event does not tell whether it is from before or after the unsettled batch. So the receiver skips that batch's
+    items. Once it is settled, the sender sets the cursor back and calls `restart`.
+    """
+
+    def __init__(self, session: Session, merge: Merge | None) -> None:
+        self.has_checked_receipt = False
+        """Whether it is known if the file is from a backup. Until then, nothing is merged or sent."""
+        self.is_ready = False
+        """Whether the copy has all that the store had when the last watch began."""
+        self.asked = 0
+        """The calls of `sync` from before that watch."""
+        self.has_skipped = False
+        self._session = session
+        self._disk = session.disk
+        self._partition = session.partition
+        self._merge = merge
+        self._attempt: asyncio.Task[None] | None = None
+        self._has_asked_total = False
+
+    async def run(self) -> None:
+        while True:
+            async with asyncio.TaskGroup() as tasks:
+                self._attempt = tasks.create_task(self._try_to_follow())
+
+    def restart(self) -> None:
+        """Drops the watch with all that it has yet to deliver, and begins another at the saved cursor."""
+        self.is_ready = False
+        if self._attempt:
+            self._attempt.cancel()
+
+    async def _try_to_follow(self) -> None:
+        self.asked = self._disk.state.asked
+        try:
+            await self._check_receipt()
+            await self._forget_bases()
+            await self._follow()
+            await self._rest()
+            self.is_ready = False
+        except Exception as error:
+            self.is_ready = self._session.is_following = False
+            if isinstance(error, Denied):
+                self._partition._caller.credentials.forget()
+            await self._session.back_off(self._session.receiving, error, self.asked)
+
+    async def _check_receipt(self) -> None:
+        state = self._disk.state
+        if not self.has_checked_receipt and (state.unsent or state.batch):
+            receipt = await remote.read_receipt(self._partition, state.receipt)
+            with self._disk.step() as step:
+                batches.notice_restore(step, receipt)
+        self.has_checked_receipt = True
+        self._session.signal.notify()
+
+    async def _follow(self) -> None:
+        """Returns when the copy has caught up and the partition is quiet, or if another watch is needed."""
+        inbox: Inbox = asyncio.Queue(limits.COPY_SLICE_ITEMS)
+        listening = asyncio.create_task(self._listen(inbox))
+        try:
+            while changes := await self._next_slice(inbox):
+                if await self._is_doubtful_batch_applied() or not await self._apply(changes):
+                    self.is_ready = False
+                    return
+                self._session.receiving.clear()
+                self._session.report()
+                await self._ask_total()
+        finally:
+            listening.cancel()
+
+    async def _listen(self, inbox: Inbox) -> None:
+        try:
+            async with aclosing(remote.watch(self._partition, [self._partition.key], self._disk.state.cursor)) as watch:
+                async for change in watch:
+                    await inbox.put(change)
+        except Exception as error:
+            await inbox.put(error)
+
+    async def _next_slice(self, inbox: Inbox) -> list[Change]:
+        try:
+            async with asyncio.timeout(limits.COPY_QUIET_BEFORE_REST if self.is_ready else None):
+                first = await inbox.get()
+        except TimeoutError:
+            return []
+        if isinstance(first, Exception):
+            raise first
+
+        changes = [first]
+        while not inbox.empty():
+            change = inbox.get_nowait()
+            if isinstance(change, Exception):
+                # What came before the error is applied first.
+                inbox.put_nowait(change)
+                break
+            changes.append(change)
+        return changes
+
+    async def _rest(self) -> None:
+        if self.is_ready and (cursor := self._disk.state.cursor):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(limits.COPY_REST_MAX):
+                    await shared_stream.await_change(self._partition, cursor)
+
+    async def _is_doubtful_batch_applied(self) -> bool:
+        """If not, the events that have arrived so far show nothing of it."""
+        if not self._disk.state.doubtful:
+            return False
+        receipt = await remote.read_receipt(self._partition, self._disk.state.receipt)
+        with self._disk.step() as step:
+            return batches.review_doubtful(step, receipt)
+
+    async def _ask_total(self) -> None:
+        progress = self._disk.state.progress
+        if self._has_asked_total or not progress or progress.received <= limits.COPY_LISTING_SHORT:
+            return
+        self._has_asked_total = True
+        with suppress(K2VError):
+            total = await remote.count_items(self._partition)
+            with self._disk.step() as step:
+                step.state.progress = replace(progress, total=max(total, progress.received))
+
+    async def _apply(self, changes: list[Change]) -> bool:
+        """False if the watch is of no further use."""
+        for are_items, group in groupby(changes, lambda change: isinstance(change, ItemChanged | CursorMoved)):
+            run = list(group)
+            if are_items:
+                items = {change.item.sort_key: change.item for change in run if isinstance(change, ItemChanged)}
+                await self._receive({**items}, run[-1])
+                continue
+
+            for change in run:
+                if isinstance(change, Reset):
+                    await self._reset(change)
+                elif isinstance(change, Prune):
+                    await self._prune(change)
+                elif isinstance(change, Ready) and not await self._become_ready(change):
+                    return False
+        return True
+
+    async def _reset(self, reset: Reset) -> None:
+        self.is_ready = self._session.is_following = self._has_asked_total = False
+        self.has_skipped = True
+        with self._disk.step() as step:
+            state = step.state
+            state.cursor = reset.cursor
+            state.progress = SyncProgress(0, None)
+            state.forgetting_after = ""
+            state.receipt_etag = ABSENT
+            state.awaited = []
+        await self._forget_bases()
+
+    async def _forget_bases(self) -> None:
+        while (after := self._disk.state.forgetting_after) is not None:
+            with self._disk.step() as step:
+                records = step.page(KeyRange().above(after))
+                for record in records:
+                    if record.base:
+                        step.store(record, record.without_base())
+                step.state.forgetting_after = records[-1].key if records else None
+            await asyncio.sleep(limits.COPY_SLICE_PAUSE)
+
+    async def _prune(self, prune: Prune) -> None:
+        self.is_ready = False
+        keys = KeyRange().above(prune._after or "")
+        if prune._upto is not None:
+            keys = keys.at_most(prune._upto)
+
+        while True:
+            with self._disk.step(writes=False) as step:
+                page = [record.key for record in step.page(keys)]
+            if not page:
+                break
+            await self._receive(dict.fromkeys(filter(prune.is_deleted, page)))
+            await asyncio.sleep(limits.COPY_SLICE_PAUSE)
+            keys = keys.above(page[-1])
+
+        without_record = [*step.state.awaited, step.state.receipt]
+        await self._receive(dict.fromkeys(filter(prune.is_deleted, without_record)), prune)
+
+    async def _become_ready(self, ready: Ready) -> bool:
+        # An expiry may be reported late.
+        soon = self._partition._caller.node_time() + limits.CLOCK_ERROR_MAX
+        with self._disk.step(writes=False) as step:
+            awaited = [step.record(key) for key in step.state.awaited]
+        if expired := [record.key for record in awaited if any(at and at < soon for at in record.base_expires)]:
+            await self._receive(dict.fromkeys(expired))
+
+        with self._disk.step() as step:
+            state = step.state
+            # If any other known change is missing, the store has gone back unnoticed.
+            if state.awaited and not state.batch:
+                state.cursor = None
+                return False
+            state.cursor = ready.cursor
+            state.progress = state.predecessor = None
+        self.is_ready = self._session.is_following = True
+        return True
+
+    async def _receive(self, items: dict[str, Item | None], last: Change | None = None) -> None:
+        """Takes in the store's state of these items, and then the cursor of `last`. `None` is a deleted item."""
+        receipts = {key: items.pop(key) for key in list(items) if key.startswith(RECEIPTS)}
+        while True:
+            # `merge` may be slow, so it runs between two steps, and again for an item that was edited meanwhile.
+            with self._disk.step(writes=False) as step:
+                records = [step.record(key) for key in items]
+            self.has_skipped |= any(record.is_sent for record in records)
+            merged = [(old, self._merged(old, items[old.key])) for old in records if not old.is_sent]
+
+            with self._disk.step() as step:
+                items = {key: items[key] for key in self._store(step, merged)}
+                if not items:
+                    self._hear(step, receipts)
+                    step.state.cursor = last.cursor if last else step.state.cursor
+                    return
+            await asyncio.sleep(0)
+
+    def _merged(self, record: Record, item: Item | None) -> Record:
+        if predecessor := self._disk.state.predecessor:
+            sent = predecessor.sent_values(record, item, self._disk.last_edit_at_open)
+            record = record if sent is None else record.rebased(sent)
+        return record.received(item, partial(self._call_merge, record.key) if self._merge else None)
+
+    def _call_merge(self, key: str, *sides: Values) -> Values:
+        assert self._merge
+        return values_of(self._merge(*(wire.content(self._partition.key, {"sk": key, "v": side}) for side in sides)))
+
+    def _store(self, step: Step, merged: list[tuple[Record, Record]]) -> list[str]:
+        """Returns the keys whose records have changed since they were merged."""
+        stored = set()
+        arrivals = 0
+        for old, new in merged:
+            if step.record(old.key) == old:
+                step.store(old, new)
+                stored.add(old.key)
+                arrivals += bool(new.base) and not old.base
+
+        state = step.state
+        state.awaited = [key for key in state.awaited if key not in stored]
+        if progress := state.progress:
+            received = progress.received + arrivals
+            state.progress = SyncProgress(received, progress.total and max(progress.total, received))
+        return [old.key for old, _ in merged if old.key not in stored]
+
+    def _hear(self, step: Step, receipts: dict[str, Item | None]) -> None:
+        state = step.state
+        for key, item in receipts.items():
+            if key != state.receipt:
+                self._session.turns.hear(key, Receipt.of(item))
+            elif state.batch:
+                self.has_skipped = True
+            elif not batches.notice_restore(step, item):
+                state.receipt_etag = etag_of(item)
+                state.awaited = [awaited for awaited in state.awaited if awaited != key]

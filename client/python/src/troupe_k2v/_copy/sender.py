@@ -1,0 +1,233 @@
+"""Sends the copy's edits, one batch at a time, and answers the calls of `sync`."""
+
+import asyncio
+import random
+import time
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+
+from .. import _limits as limits
+from .._errors import K2VError, PreconditionFailed
+from . import batches, remote
+from .planner import Planner, is_large
+from .receipt import Receipt
+from .receiver import Receiver
+from .record import ItemWrite, encoded
+from .session import Session
+from .state import Batch
+from .status import SyncError, summary_of
+from .step import Step
+
+REFUSALS_OF_CREDENTIALS = ("AccessDenied", "QuotaExceeded")
+"""Newer credentials may allow more."""
+
+REFUSALS_OF_ANY_ITEM = ("AccessDenied", "InsufficientStorage")
+"""A part of the batch would fare no better."""
+
+PASSING_REFUSALS = ("AccessDenied", "QuotaExceeded", "InsufficientStorage", "TooManyConcurrentValues")
+LASTING_REFUSALS = ("EntityTooLarge", "KeyTooLong", "Undeliverable")
+
+UNDELIVERABLE = SyncError(
+    "Unavailable",
+    "Undeliverable",
+    "requests with this item break off while small ones pass: check the proxy's limit on the size of a body",
+)
+
+
+class Sender:
+    def __init__(self, session: Session, receiver: Receiver) -> None:
+        self._session = session
+        self._disk = session.disk
+        self._partition = session.partition
+        self._turns = session.turns
+        self._receiver = receiver
+        self._planner = Planner()
+        self._has_new_credentials = False
+        self._has_just_broken_off = False
+        self._broken_uploads: Counter[str] = Counter()
+        self._last_sent_at = 0.0
+
+    async def run(self) -> None:
+        await self._session.signal.until(lambda: self._receiver.has_checked_receipt)
+        while True:
+            await self._session.signal.until(self._has_work)
+            asked = self._disk.state.asked
+            try:
+                await self._work()
+                self._session.report()
+            except Exception as error:
+                await self._session.back_off(self._session.sending, error, asked)
+            await asyncio.sleep(0)
+
+    def _has_work(self) -> bool:
+        state = self._disk.state
+        has_stale_error = bool(self._session.sending.last or self._turns.lost(1))
+        is_needed = state.unsent > state.blocked or state.asked > state.answered or has_stale_error
+        return bool(state.batch) or (self._receiver.is_ready and is_needed)
+
+    async def _work(self) -> None:
+        state = self._disk.state
+        if state.batch:
+            await self._settle(state.batch)
+        elif state.unsent > state.blocked:
+            await self._send()
+        else:
+            self._finish()
+
+    def _finish(self) -> None:
+        """Every edit is confirmed or refused."""
+        self._has_new_credentials = False
+        self._turns.forget(self._turns.lost(1))
+        self._session.sending.clear()
+        self._session.report()
+
+        with self._disk.step() as step:
+            step.state.answered = max(step.state.answered, self._receiver.asked)
+        if step.state.asked > step.state.answered:
+            self._receiver.restart()
+
+    async def _send(self) -> None:
+        with self._disk.step() as step:
+            prepared = self._prepare(step)
+        if not prepared:
+            # It is another device's turn.
+            await asyncio.sleep(limits.COPY_BATCH_PAUSE)
+            return
+
+        batch, writes = prepared
+        self._receiver.has_skipped = False
+        try:
+            versions = await remote.write_batch(self._partition, writes)
+        except PreconditionFailed as error:
+            self._overtaken(batch, [failed.sort_key for failed in error.failed])
+        except K2VError as error:
+            if not (refusal := _refusal_in(error)):
+                self._has_just_broken_off = error.status is None
+                raise
+            self._refused(batch, refusal)
+        else:
+            self._confirmed(batch, [version.token for version in versions])
+            if len(writes) < limits.COPY_BATCH_ITEMS_MAX:
+                await self._let_keystrokes_gather()
+        self._session.sending.clear()
+
+    def _prepare(self, step: Step) -> tuple[Batch, list[ItemWrite]] | None:
+        turns = self._turns
+        turns.forget([key for key in turns.lost(1) if not step.record(key).differs])
+        records = self._planner.choose(step, turns.held())
+        if not records and not turns.must_ask:
+            return None
+        turns.must_ask = False
+
+        batch, writes = batches.prepare(step, records)
+        keys = {write.key for write in writes}
+        receipt = batches.receipt_for(step, batch.id, keys, self._partition._caller.node_time())
+
+        last_round = time.monotonic() - self._last_sent_at
+        self._last_sent_at = time.monotonic()
+        if wants := [key for key in turns.lost(limits.COPY_LOSSES_TO_ASK) if key not in keys]:
+            wait = min(max(last_round * limits.COPY_TURN_ROUNDS, limits.COPY_TURN_MIN), limits.COPY_TURN_MAX)
+            receipt = replace(receipt, wants=wants[: limits.COPY_RECEIPT_WANTS_MAX], wait_ms=int(wait * 1000))
+        return batch, [*writes, _receipt_write(step, batch, receipt)]
+
+    async def _let_keystrokes_gather(self) -> None:
+        def is_sync_waiting() -> bool:
+            return self._disk.state.asked > self._disk.state.answered
+
+        await self._session.signal.until(is_sync_waiting, limits.COPY_BATCH_PAUSE * (0.5 + random.random()))
+
+    def _confirmed(self, batch: Batch, tokens: list[str]) -> None:
+        with self._ending(batch) as step:
+            keys = [write.key for write in batches.confirm(step, batch, tokens)]
+        self._turns.forget(keys)
+        for key in keys:
+            del self._broken_uploads[key]
+
+    def _overtaken(self, batch: Batch, changed: list[str]) -> None:
+        with self._ending(batch) as step:
+            batches.abandon(step, batch)
+            step.state.awaited += changed
+        self._turns.lose([key for key in changed if key != step.state.receipt])
+
+    def _refused(self, batch: Batch, refusal: SyncError) -> None:
+        with self._ending(batch) if self._receiver.has_skipped else self._disk.step() as step:
+            writes = batches.abandon(step, batch)
+            if refusal.code in REFUSALS_OF_CREDENTIALS and self._renew_credentials():
+                return
+            if len(writes) > 1 and refusal.code not in REFUSALS_OF_ANY_ITEM:
+                self._planner.split([step.record(write.key) for write in writes])
+                return
+            for write in writes:
+                self._mark_refused(step, write, refusal)
+
+    def _renew_credentials(self) -> bool:
+        """Once until all edits are confirmed or refused. Returns whether the next batch has other credentials."""
+        if self._has_new_credentials:
+            return False
+        self._has_new_credentials = True
+        return self._partition._caller.credentials.forget()
+
+    def _mark_refused(self, step: Step, write: ItemWrite, refusal: SyncError) -> None:
+        record = step.record(write.key)
+        is_still_wanted = record.differs and record.next_write()[1].values == write.values
+        if not is_still_wanted:
+            return
+
+        larger = self._planner.take_larger(step, record) if refusal.code == "QuotaExceeded" else []
+        for key in (record.key, *larger):
+            step.refuse(key, refusal)
+        self._turns.forget([record.key, *larger])
+
+    async def _settle(self, batch: Batch) -> None:
+        """Learns the outcome of a batch whose answer was not seen."""
+        has_broken_off_alone = self._has_just_broken_off
+        self._has_just_broken_off = False
+        await self._fence(batch)
+        receipt = await remote.read_receipt(self._partition, self._disk.state.receipt)
+
+        with self._ending(batch) as step:
+            if batches.notice_restore(step, receipt):
+                return
+            lost = batches.settle(step, batch, receipt)
+            records = [step.record(write.key) for write in lost]
+            if has_broken_off_alone and len(lost) == 1 and is_large(records[0]):
+                self._count_broken_upload(step, lost[0])
+            elif len(lost) > 1:
+                self._planner.split(records)
+
+    async def _fence(self, batch: Batch) -> None:
+        """Overwrites the receipt, so that no late copy of the batch applies. If that is refused, it stays doubtful."""
+        with self._disk.step(writes=False) as step:
+            fence = batches.receipt_for(step, "", (), self._partition._caller.node_time())
+        try:
+            await remote.write_batch(self._partition, [_receipt_write(step, batch, fence)])
+        except K2VError as error:
+            if not isinstance(error, PreconditionFailed) and not _refusal_in(error):
+                raise
+
+    def _count_broken_upload(self, step: Step, write: ItemWrite) -> None:
+        # The network is sound, so other items need not wait for longer and longer.
+        self._session.sending.clear()
+        self._broken_uploads[write.key] += 1
+        if self._broken_uploads[write.key] >= limits.COPY_BROKEN_UPLOADS_MAX:
+            self._mark_refused(step, write, UNDELIVERABLE)
+
+    @contextmanager
+    def _ending(self, batch: Batch) -> Iterator[Step]:
+        """The step that ends a batch. The receiver then fetches what it has skipped."""
+        with self._disk.step() as step:
+            step.state.cursor = batch.cursor
+            yield step
+        self._receiver.restart()
+
+
+def _receipt_write(step: Step, batch: Batch, receipt: Receipt) -> ItemWrite:
+    return ItemWrite(step.state.receipt, [encoded(receipt.encode())], None, batch.receipt_etag)
+
+
+def _refusal_in(error: K2VError) -> SyncError | None:
+    # A proxy's 413 has no code.
+    code = "EntityTooLarge" if error.status == 413 else error.code
+    return replace(summary_of(error), code=code) if code in PASSING_REFUSALS + LASTING_REFUSALS else None

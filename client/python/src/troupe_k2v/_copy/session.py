@@ -1,0 +1,91 @@
+"""What the receiver and the sender share while their process is the one that syncs."""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+
+from .. import _limits as limits
+from .._asyncio import AsyncPartition
+from .._calls import backoff, is_transient
+from .._errors import Conflict, K2VError, SlowDown
+from .disk import Disk
+from .planner import Turns
+from .state import Health
+from .status import summary_of
+
+
+class Signal:
+    """Lets tasks wait for a condition. Whatever may change one calls `notify`."""
+
+    def __init__(self) -> None:
+        self._event = asyncio.Event()
+
+    def notify(self) -> None:
+        self._event.set()
+
+    async def until(self, test: Callable[[], object], seconds: float | None = None) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                while not test():
+                    self._event.clear()
+                    await self._event.wait()
+
+
+@dataclass
+class Failures:
+    """The attempts in a row that have failed in one direction."""
+
+    count: int = 0
+    last: Exception | None = None
+
+    def clear(self) -> None:
+        self.count = 0
+        self.last = None
+
+
+class Session:
+    def __init__(self, partition: AsyncPartition, disk: Disk, signal: Signal, background: bool) -> None:
+        self.partition = partition
+        self.disk = disk
+        self.signal = signal
+        self.turns = Turns()
+        self.receiving = Failures()
+        self.sending = Failures()
+        self.is_following = False
+        """Whether the copy has caught up, and no watch has failed or begun a listing since."""
+        self._background = background
+
+    def report(self) -> None:
+        """Brings `status` up to date."""
+        error = self.receiving.last or self.sending.last
+        if not error and (keys := self.turns.lost(limits.COPY_LOSSES_TO_REPORT)):
+            message = f"the edit of {keys[0]!r} waits, because another writer keeps changing that item first"
+            error = Conflict(message, code="Contended")
+
+        if error:
+            self.disk.report(Health(offline=_is_outage(error), error=summary_of(error)))
+        else:
+            self.disk.report(Health(live=self.is_following and self._background))
+        self.signal.notify()
+
+    async def back_off(self, failures: Failures, error: Exception, asked: int) -> None:
+        """`asked` counts the calls of `sync` from before the attempt. Later ones get an attempt of their own."""
+        failures.count += 1
+        failures.last = error
+        self.report()
+        if not _is_outage(error) and not isinstance(error, SlowDown):
+            self.disk.fail_syncs(asked, summary_of(error))
+
+        was_following = self.is_following
+
+        def has_new_chance() -> bool:
+            return self.disk.state.asked > asked or (self.is_following and not was_following)
+
+        await asyncio.sleep(error.retry_after if isinstance(error, SlowDown) else 0)
+        pause = backoff(failures.count, limits.COPY_BACKOFF_BASE, limits.COPY_BACKOFF_MAX)
+        await self.signal.until(has_new_chance, pause.seconds)
+
+
+def _is_outage(error: Exception) -> bool:
+    return isinstance(error, K2VError) and is_transient(error)

@@ -1,0 +1,168 @@
+"""The tables of a copy's file, and one transaction on them."""
+
+import json
+import sqlite3
+from collections.abc import Generator
+from contextlib import closing
+from dataclasses import astuple, dataclass, replace
+from typing import Self
+
+from .. import _limits as limits
+from .._items import encode_text
+from .record import Edit, ItemWrite, Record, size_of
+from .state import Batch, State
+from .status import SyncError
+
+TABLES = {
+    "state": "id INTEGER PRIMARY KEY, json TEXT NOT NULL",
+    # `since` is NULL unless the item is unsent.
+    "items": "key TEXT PRIMARY KEY, since INTEGER, size INTEGER NOT NULL, json TEXT NOT NULL",
+    "refusals": "key TEXT PRIMARY KEY, is_due INTEGER NOT NULL, name TEXT, code TEXT, message TEXT",
+    "batches": "id TEXT PRIMARY KEY, json TEXT NOT NULL",
+}
+
+SCHEMA = [
+    *(f"CREATE TABLE IF NOT EXISTS {name} ({columns})" for name, columns in TABLES.items()),
+    "CREATE INDEX IF NOT EXISTS unsent ON items (since, key, size) WHERE since IS NOT NULL",
+    "CREATE INDEX IF NOT EXISTS blocked ON refusals (code) WHERE NOT is_due",
+]
+
+
+@dataclass(frozen=True)
+class KeyRange:
+    """The keys from `low` up to, but not including, `high`, in UTF-8. No key has the byte 0xff."""
+
+    low: bytes = b""
+    high: bytes = b"\xff"
+
+    def with_prefix(self, prefix: str) -> Self:
+        return replace(self.at_least(prefix), high=min(self.high, encode_text(prefix) + b"\xff"))
+
+    def at_least(self, key: str) -> Self:
+        return replace(self, low=max(self.low, encode_text(key)))
+
+    def below(self, key: str) -> Self:
+        return replace(self, high=min(self.high, encode_text(key)))
+
+    def above(self, key: str) -> Self:
+        return self.at_least(key + "\0")
+
+    def at_most(self, key: str) -> Self:
+        return self.below(key + "\0")
+
+
+class Step:
+    """One local transaction. It keeps the counters of `state` true."""
+
+    def __init__(self, database: sqlite3.Connection, state: State) -> None:
+        self.state = state
+        self.changed: set[str] = set()
+        """The items that now look different to the user."""
+        self.is_erased = False
+        self._execute = database.execute
+
+    def record(self, key: str) -> Record:
+        row = self._execute("SELECT json FROM items WHERE key = ?", [key]).fetchone()
+        return _decode(row[0]) if row else Record(key)
+
+    def page(self, keys: KeyRange, *, reverse: bool = False, limit: int = limits.COPY_SLICE_ITEMS) -> list[Record]:
+        """The first records of a range: no more than one transaction should handle."""
+        query = f"""
+            SELECT json FROM items WHERE key >= CAST(? AS TEXT) AND key < CAST(? AS TEXT)
+            ORDER BY key {"DESC" if reverse else "ASC"} LIMIT ?
+        """
+        records = []
+        size = 0
+        with closing(self._execute(query, [keys.low, keys.high, min(limit, limits.COPY_SLICE_ITEMS)])) as rows:
+            for (text,) in rows:
+                records.append(_decode(text))
+                size += len(text)
+                if size > limits.COPY_SLICE_BYTES:
+                    break
+        return records
+
+    def store(self, old: Record, new: Record) -> None:
+        was_unsent = old.is_unsent
+        is_unsent = new.is_unsent
+        if is_unsent:
+            new = replace(new, since=old.since or self.next_edit_number())
+        elif was_unsent or new.edits:
+            new = replace(new, since=0, own=[], seen=[], rewrite=[], edits=[])
+        self.state.unsent += is_unsent - was_unsent
+
+        if (new.mine, new.expires, is_unsent) != (old.mine, old.expires, was_unsent):
+            self.changed.add(new.key)
+        if was_unsent and (new.mine != old.mine or not is_unsent):
+            self.forget_refusal(new.key)
+        if size_of(new.base) < size_of(old.base):
+            self.retry("QuotaExceeded")
+
+        if is_unsent or new.mine or new.forgotten:
+            row = [new.key, new.since or None, size_of(new.mine), _encode(new)]
+            self._execute("REPLACE INTO items VALUES (?, ?, ?, ?)", row)
+        else:
+            self._execute("DELETE FROM items WHERE key = ?", [new.key])
+
+    def next_edit_number(self) -> int:
+        self.state.last_edit += 1
+        return self.state.last_edit
+
+    def oldest_unsent(self, count: int) -> list[tuple[str, int]]:
+        """Their keys, each with its `since`."""
+        query = "SELECT key, since FROM items WHERE since IS NOT NULL ORDER BY since LIMIT ?"
+        return self._execute(query, [count]).fetchall()
+
+    def sendable(self) -> Generator[tuple[str, int], None, None]:
+        """The key and the size of each unsent item that is not blocked, oldest first."""
+        yield from self._execute("""
+            SELECT key, size FROM items LEFT JOIN refusals USING (key)
+            WHERE since IS NOT NULL AND is_due IS NOT 0 ORDER BY since
+        """)
+
+    def refuse(self, key: str, error: SyncError) -> None:
+        self.forget_refusal(key)
+        self._execute("INSERT INTO refusals VALUES (?, 0, ?, ?, ?)", [key, *astuple(error)])
+        self.state.blocked += 1
+        self.state.refusal_changes += 1
+
+    def retry(self, *codes: str) -> None:
+        """Makes the items that were refused with these codes due. They count as refused until they get through."""
+        for code in codes if self.state.blocked else ():
+            update = self._execute("UPDATE refusals SET is_due = 1 WHERE code = ? AND NOT is_due", [code])
+            self.state.blocked -= update.rowcount
+
+    def forget_refusal(self, key: str) -> None:
+        if row := self._execute("SELECT is_due FROM refusals WHERE key = ?", [key]).fetchone():
+            self._execute("DELETE FROM refusals WHERE key = ?", [key])
+            self.state.blocked -= not row[0]
+            self.state.refusal_changes += 1
+
+    def save_writes(self, batch: Batch, writes: list[ItemWrite]) -> None:
+        self._execute("INSERT INTO batches VALUES (?, ?)", [batch.id, json.dumps(writes)])
+
+    def take_writes(self, batch: Batch) -> list[ItemWrite]:
+        [text] = self._execute("SELECT json FROM batches WHERE id = ?", [batch.id]).fetchone()
+        self._execute("DELETE FROM batches WHERE id = ?", [batch.id])
+        return [ItemWrite(*write) for write in json.loads(text)]
+
+    def erase(self) -> bool:
+        """Empties the copy's tables, and returns whether the file has others."""
+        for table in TABLES:
+            self._execute(f"DELETE FROM {table}")
+        self.is_erased = True
+        return any(table not in TABLES for (table,) in self._execute("SELECT tbl_name FROM sqlite_master").fetchall())
+
+
+def _encode(record: Record) -> str:
+    """Leaves out empty fields, and `mine` if it equals `base`."""
+    fields = {name: value for name, value in vars(record).items() if value and name != "mine"}
+    if record.mine != record.base:
+        fields["mine"] = record.mine
+    return json.dumps(fields)
+
+
+def _decode(text: str) -> Record:
+    fields = json.loads(text)
+    fields.setdefault("mine", fields.get("base", []))
+    fields["edits"] = [Edit(*edit) for edit in fields.get("edits", [])]
+    return Record(**fields)

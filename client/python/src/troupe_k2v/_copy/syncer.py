@@ -1,0 +1,127 @@
+"""A copy's thread. It calls `on_change`, and syncs while that is wanted and no other process does."""
+
+import asyncio
+import sqlite3
+import threading
+from collections.abc import Callable
+from contextlib import closing, suppress
+from typing import TypeAlias
+
+from .. import _limits as limits
+from .._asyncio import AsyncPartition
+from .._errors import K2VError
+from .disk import Disk, Leadership
+from .receiver import Merge, Receiver
+from .record import LOG
+from .sender import LASTING_REFUSALS, PASSING_REFUSALS, Sender
+from .session import Session, Signal
+from .state import Health
+
+OnChange: TypeAlias = Callable[[set[str] | None], object]
+
+
+class Syncer:
+    def __init__(
+        self, partition: AsyncPartition, disk: Disk, merge: Merge | None, on_change: OnChange | None, background: bool
+    ) -> None:
+        self._partition = partition
+        self._disk = disk
+        self._merge = merge
+        self._on_change = on_change
+        self._background = background
+        self._signal = Signal()
+        self._is_closed = False
+
+        # If no process syncs, what the last one has reported is no longer true.
+        self._leadership = Leadership(disk.lock_path)
+        if self._leadership.take():
+            disk.report(Health())
+            self._leadership.release()
+        self._status = disk.status()
+
+        loop = asyncio.new_event_loop()
+        # `is_closed` is read here, so that only the disk's last call ends the loop.
+        disk.on_step = lambda keys: loop.call_soon_threadsafe(self._announce, keys, disk.is_closed)
+        self.thread = threading.Thread(target=self._main, args=[loop], name=f"copy of {partition.key}", daemon=True)
+        self.thread.start()
+
+    def _main(self, loop: asyncio.AbstractEventLoop) -> None:
+        with closing(self._leadership), asyncio.Runner(loop_factory=lambda: loop) as runner:
+            runner.run(self._serve())
+
+    async def _serve(self) -> None:
+        work = [
+            self._retry(PASSING_REFUSALS, limits.COPY_PASSING_PAUSE_MIN, limits.COPY_PASSING_PAUSE_MAX),
+            self._retry(LASTING_REFUSALS, limits.COPY_REFUSAL_PAUSE, limits.COPY_REFUSAL_PAUSE),
+            self._lead(),
+        ]
+        tasks = [asyncio.create_task(each) for each in work]
+        while not self._is_closed:
+            self._notice_other_processes()
+            await self._signal.until(lambda: self._is_closed, limits.COPY_POLL_PAUSE)
+        for task in tasks:
+            task.cancel()
+
+        if self._disk.is_erased and self._disk.state.batches:
+            with suppress(K2VError, TimeoutError):
+                await asyncio.wait_for(self._partition.delete(self._disk.state.receipt), limits.COPY_FAREWELL_TIMEOUT)
+
+    def _notice_other_processes(self) -> None:
+        with suppress(K2VError, sqlite3.Error), self._disk.step(writes=False):
+            pass
+
+    def _announce(self, keys: set[str] | None, is_last: bool) -> None:
+        self._is_closed |= is_last
+        self._signal.notify()
+        if not self._on_change:
+            return
+
+        before = self._status
+        self._status = self._disk.status()
+        if keys != set() or self._status != before:
+            try:
+                self._on_change(keys)
+            except Exception:
+                LOG.exception("`on_change` has failed")
+
+    async def _retry(self, codes: tuple[str, ...], first_pause: float, longest_pause: float) -> None:
+        """Makes the items with these refusals due at once, and then after pauses that double while any is refused."""
+        pause = first_pause
+        while True:
+            await self._signal.until(self._is_wanted)
+            with suppress(K2VError, sqlite3.Error), self._disk.step() as step:
+                step.retry(*codes)
+
+            await self._signal.until(lambda: self._disk.state.blocked or not self._disk.state.unsent)
+            if not self._disk.state.blocked:
+                pause = first_pause
+            # The pause begins after a whole pass, or the oldest of many refused items would take every batch.
+            await self._signal.until(lambda: 0 < self._disk.state.blocked == self._disk.state.unsent)
+            await asyncio.sleep(pause)
+            pause = min(pause * 2, longest_pause)
+
+    def _is_wanted(self) -> bool:
+        return self._background or self._disk.waiters > 0
+
+    async def _lead(self) -> None:
+        while True:
+            await self._signal.until(self._is_wanted)
+            if self._leadership.take():
+                self._notice_other_processes()
+                await self._sync_while_wanted()
+                self._leadership.release()
+            else:
+                await asyncio.sleep(limits.COPY_POLL_PAUSE)
+
+    async def _sync_while_wanted(self) -> None:
+        """Then it breaks off, as a crash would."""
+        session = Session(self._partition, self._disk, self._signal, self._background)
+        receiver = Receiver(session, self._merge)
+        sender = Sender(session, receiver)
+        session.report()
+
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(receiver.run()), group.create_task(sender.run())]
+            await self._signal.until(lambda: not self._is_wanted())
+            for task in tasks:
+                task.cancel()
