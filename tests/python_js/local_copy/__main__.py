@@ -3,8 +3,8 @@
     python -m local_copy TROUPE PACKAGE NODES TRIAL...
 
 PACKAGE is the folder of the JavaScript client. A trial is SEED or SEED:STEPS for game.py, the name of a story in
-stories.py, `stories` for all, or `sample` for the gate's. A seed fixes the steps. Which request meets a fault also
-depends on the timing.
+*stories.py, `stories` for all, or `sample` for the gate's. A seed fixes the steps. Which request meets a fault also
+depends on the timing. The trial `benchmark` or `benchmark:ITEMS` runs benchmark.py.
 """
 
 import shutil
@@ -13,13 +13,16 @@ import sys
 import tempfile
 import time
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 from playwright.sync_api import sync_playwright
 
-from . import game, stories
+from . import benchmark, browser_stories, game, python_stories, sending_stories, stories
 from .devices import BrowserDevice, PythonDevice, serve_page
 from .store import Store, User
+
+STORY_MODULES = [stories, sending_stories, python_stories, browser_stories]
 
 
 def main(troupe: str, package: str, nodes: str, *trials: str) -> None:
@@ -48,9 +51,14 @@ def main(troupe: str, package: str, nodes: str, *trials: str) -> None:
             if trial[0].isdigit():
                 run("game", game.play, "python", "javascript", *map(int, trial.split(":")))
                 continue
+            if trial.startswith("benchmark"):
+                measure = partial(benchmark.measure, playwright.chromium, page_url)
+                run("benchmark", measure, *map(int, trial.split(":")[1:]))
+                continue
             for name in {"stories": stories.ALL, "sample": stories.SAMPLE}.get(trial, [trial]):
+                [story] = [getattr(module, name) for module in STORY_MODULES if hasattr(module, name)]
                 for kinds in stories.ALL[name]:
-                    run(name, getattr(stories, name), *kinds)
+                    run(name, story, *kinds)
 
 
 main(*sys.argv[1:])

@@ -20,8 +20,8 @@ class Application:
                 return Credentials(*json.load(answer).values())
 
         self.merges, self.changed = [], set()
-        partition = Bucket(bucket["bucket"], bucket["endpoints"], credentials)[partition_key]
-        self.copy = LocalCopy.open(partition, name, merge=merge and self.merge, on_change=self.note)
+        self.partition = Bucket(bucket["bucket"], bucket["endpoints"], credentials)[partition_key]
+        self.copy = LocalCopy.open(self.partition, name, merge=merge and self.merge, on_change=self.note)
 
     def note(self, keys):
         self.changed |= {key for key, _ in self.copy.entries()} if keys is None else keys
@@ -47,12 +47,28 @@ class Application:
         self.copy.update(key, change)
         return removed
 
-    def count(self):
-        self.copy.update("count", lambda item: item.json(0) + 1)
+    def replace(self, key, value):
+        """Sets or deletes an item, and returns the values that this has replaced."""
+
+        def change(item):
+            seen.extend(old.decode() for old in item.values)
+            return DELETE if value is None else value
+
+        seen = []
+        self.copy.update(key, change)
+        return seen
+
+    def count(self, by=1):
+        self.copy.update("count", lambda item: item.json(0) + by)
 
     def set(self, values):
-        for key, value in values.items():
-            self.copy.delete(key) if value is None else self.copy.set(key, value)
+        self.copy.set_many({key: DELETE if value is None else value for key, value in values.items()})
+
+    def expires(self, key):
+        return self.copy.get(key).expires
+
+    def removeReceipts(self, seconds):
+        return LocalCopy.remove_receipts(self.partition, unused_for=seconds)
 
     def revert(self, key):
         self.copy.revert(key)
@@ -63,7 +79,14 @@ class Application:
     def status(self):
         status = self.copy.status
         refused = {key: error.code for key, error in status.refused.items()}
-        return {**vars(status), "refused": refused, "error": status.error and status.error.code}
+        error = status.error and status.error.code
+        return {
+            "live": status.live,
+            "offline": status.offline,
+            "unsent": status.unsent,
+            "refused": refused,
+            "error": error,
+        }
 
     def observed(self):
         return {"merges": self.merges, "changed": sorted(self.changed)}

@@ -2,9 +2,10 @@
 
 import json
 import secrets
+import sqlite3
 import subprocess
 import sys
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import proxy
@@ -48,11 +49,13 @@ class Device:
         assert self.call("sync", WAIT_SECONDS_MAX) is True, f"{self.name} does not sync: {self.call('status')}"
         return self.call("entries")
 
-    def restart(self) -> None:
-        """Kills all tabs, and opens one."""
+    def restart(self, backup=None) -> None:
+        """Kills all tabs, and opens one. In between, the disk may go back to a result of `back_up`."""
         self.user.log.append(f"{self.name} is killed")
         while self.tabs:
             self.kill(self.tabs.pop())
+        if backup:
+            self.restore(backup)
         self.open()
 
 
@@ -74,6 +77,14 @@ class PythonDevice(Device):
         with tab:
             tab.kill()
 
+    def back_up(self) -> bytes:
+        with closing(sqlite3.connect(self.folder / self.name)) as database:
+            return database.serialize()
+
+    def restore(self, backup: bytes) -> None:
+        (self.folder / f"{self.name}-journal").unlink(missing_ok=True)
+        (self.folder / self.name).write_bytes(backup)
+
     def end(self) -> None:
         for tab in self.tabs:
             self.kill(tab)
@@ -90,7 +101,7 @@ class BrowserDevice(Device):
     def new_tab(self):
         page = self.context.new_page()
         page.on("pageerror", lambda error: self.errors.append(error))
-        page.goto(self.url)
+        load(page, self.url, "device.js")
         return page
 
     def run(self, tab, name: str, arguments: tuple):
@@ -106,9 +117,30 @@ class BrowserDevice(Device):
                 tab.goto("chrome://crash")
         tab.close()
 
+    def back_up(self):
+        return self.call("backUp")
+
+    def restore(self, backup) -> None:
+        with closing(self.new_tab()) as tab:
+            self.run(tab, "restore", (backup,))
+
     def end(self) -> None:
         self.context.close()
         assert not self.errors, self.errors
+
+
+def load(page, url: str, module: str) -> None:
+    """Chromium drops all its requests when a network interface appears, such as that of another test's container."""
+    failures = []
+    page.on("requestfailed", lambda request: failures.append(request.failure))
+    while True:
+        failures.clear()
+        try:
+            page.goto(url)
+            return page.evaluate(f"import('/{module}').then(() => null)")
+        except Error as error:
+            if "ERR_NETWORK_CHANGED" not in f"{error} {failures}":
+                raise
 
 
 class Page(proxy.Handler):
@@ -117,7 +149,7 @@ class Page(proxy.Handler):
         if name in CREDENTIALS:
             self.answer(200, [], json.dumps(CREDENTIALS[name]()).encode())
         elif name.endswith(".js"):
-            folder = HERE if name == "device.js" else self.server.package
+            folder = HERE if (HERE / name).exists() else self.server.package
             self.answer(200, [("content-type", "text/javascript")], (folder / name).read_bytes())
         else:
             self.answer(200, [("content-type", "text/html")], b"<!doctype html>")

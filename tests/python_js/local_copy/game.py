@@ -1,8 +1,11 @@
 """A seeded game: four devices and a back end edit a few items, under all faults at once.
 
-A value is a set of words, and no word is added twice. One item counts edits. In the end the devices and the store
-must be equal, and hold every word that no device removed. Unless the store went back, they hold no removed word, and
-the count is exact. Odd seeds restore snapshots. Every fifth has no `merge`, so a removed word may stay in a sibling.
+In three items a value is a set of words, and no word is added twice. One item counts edits. In one that cannot be
+merged, each value is a single new word, and an edit removes all that it sees. Every third seed has no `merge`, and
+treats all items so. Odd seeds restore snapshots.
+
+In the end the devices and the store must be equal, and hold every word that no device removed. Unless the store went
+back, they hold no removed word, and the count is exact.
 """
 
 import random
@@ -20,6 +23,8 @@ WEIGHTS = {
     "add": 20,
     "remove": 8,
     "delete": 5,
+    "replace": 8,
+    "cross": 4,
     "count": 10,
     "interrupt": 6,
     "hurry": 12,
@@ -38,20 +43,45 @@ WEIGHTS = {
 class Game:
     """The methods that `WEIGHTS` names are its steps."""
 
-    def __init__(self, user: User, rng: random.Random, merges: bool) -> None:
+    def __init__(self, user: User, devices: list[Device], rng: random.Random, merges: bool) -> None:
         self.user = user
+        self.devices = devices
         self.rng = rng
         self.merges = merges
         self.added, self.removed, self.inserted = set(), set(), set()
         self.counted = 0
 
+    def new_word(self) -> str:
+        word = f"w{len(self.added):03}"
+        self.added.add(word)
+        return word
+
     def edit(self, device: Device, added: list[str], share: float) -> None:
         tab = self.rng.randrange(len(device.tabs))
-        self.removed.update(device.call("edit", self.rng.choice(KEYS), added, share, tab=tab))
-        self.added.update(added)
+        # Without a merge, a word that an edit carries over could rightly stay in a sibling, and hide one that returns.
+        self.removed.update(device.call("edit", self.rng.choice(KEYS), added, share if self.merges else 1, tab=tab))
+
+    def replace(self, device: Device) -> None:
+        value = self.new_word() if self.rng.random() < 0.8 else None
+        self.removed.update(device.call("replace", "unmergeable", value))
+
+    def cross(self, device: Device) -> None:
+        """Another device's value joins this one's in the store, while the user replaces it without a network."""
+        other = self.rng.choice([other for other in self.devices if other is not device])
+        other.link.set_up(False)
+        self.replace(other)
+        self.replace(device)
+        device.link.set_up(True)
+        device.call("sync", 1)
+
+        device.link.set_up(False)
+        self.replace(device)
+        other.link.set_up(True)
+        other.call("sync", 1)
+        self.come_up(device)
 
     def add(self, device: Device) -> None:
-        self.edit(device, [f"w{len(self.added):03}"], 0)
+        self.edit(device, [self.new_word()], 0)
 
     def remove(self, device: Device) -> None:
         self.edit(device, [], 0.4)
@@ -118,8 +148,9 @@ class Game:
 
 def play(user: User, python, javascript, seed: int, steps: int = 90) -> None:
     rng, restores = random.Random(seed), seed % 2 == 1
-    game = Game(user, rng, merges=seed % 5 != 0)
-    devices = [kind(merge="words" if game.merges else None) for kind in (python, javascript) * 2]
+    merges = seed % 3 != 0
+    devices = [kind(merge="words" if merges else None) for kind in (python, javascript) * 2]
+    game = Game(user, devices, rng, merges)
     for device in devices:
         device.link.random.seed(rng.random())
         device.link.odds = FAULT_ODDS
@@ -141,8 +172,8 @@ def play(user: User, python, javascript, seed: int, steps: int = 90) -> None:
     lost = (game.added if restores else game.added | game.inserted) - game.removed - words
     assert not lost, f"words were lost: {lost}"
     if game.merges:
-        assert all(len(values) == 1 for values in items.values()), f"siblings are left: {items}"
-    if game.merges and not restores:
+        assert all(len(items.get(key, [])) <= 1 for key in KEYS), f"siblings are left: {items}"
+    if not restores:
         assert not words & game.removed, f"removed words are back: {words & game.removed}"
         assert count == [str(game.counted)], f"{game.counted} edits were counted as {count}"
     events = b"".join(device.link.events for device in devices)

@@ -99,6 +99,7 @@ class Link:
     late       resets the connection, and keeps the request for `release`
     tardy      holds the answer back for half a second
     swallow    confirms a batch that no node gets, like a store that goes back unnoticed
+    too-large  answers 413 without the headers of CORS, as nginx does
     """
 
     RANDOM_FAULTS = "late late lose lose tardy reset repeat bad-gateway unavailable far".split()
@@ -110,10 +111,17 @@ class Link:
         self.random = random.Random(0)
         self.trap = None
         """The fault of the next write. The link then goes down, unless that is `swallow`."""
-        self.releases_at_watch = False
+        self.releases_after_settling = False
+        """Whether the late requests arrive just before the next batch that has items."""
         self.late: list[tuple] = []
         self.events = b""
         self.bytes_sent = 0
+        self.requests = 0
+        self.last_watched: list[str] = []
+        self.delay = 0.0
+        """Seconds that each request is held."""
+        self.write_fault = lambda body: None
+        """Chooses a fault for each write. The link stays up."""
         self.lock = threading.Lock()
         nodes = [f"127.0.0.1:{port}" for port in user.store.k2v_ports]
         self.servers = [proxy.serve(LinkProxy, node=node, link=self, **LinkProxy.state()) for node in nodes]
@@ -154,12 +162,24 @@ class LinkProxy(proxy.FaultyProxy):
         link, self.chosen = self.server.link, "pass"
         if not link.is_up:
             return "reset"
-        if link.trap and self.command == "POST" and ("tokens" in self.path or "transact" in self.path):
+        if self.command != "OPTIONS":
+            link.requests += 1
+            time.sleep(link.delay)
+        if "watch" in self.path and self.content:
+            link.last_watched = json.loads(self.content)["partitions"]
+
+        is_transaction = "transact" in self.path and b'"set"' in self.content
+        is_write = self.command == "POST" and ("tokens" in self.path or is_transaction)
+        if is_write and (fault := link.write_fault(self.content)):
+            self.chosen = fault
+        elif is_write and link.trap:
             self.chosen, link.trap = link.trap, None
             link.set_up(self.chosen == "swallow")
         elif self.command != "OPTIONS" and link.random.random() < link.odds:
             self.chosen = link.random.choice(Link.RANDOM_FAULTS)
-        if link.random.random() < link.odds or (link.releases_at_watch and "watch" in self.path):
+
+        has_items = is_write and self.content.count(b'"sk"') > 1
+        if link.random.random() < link.odds or (link.releases_after_settling and has_items):
             link.release()
         if self.chosen == "late" and "watch" not in self.path:
             with link.lock:
@@ -169,7 +189,12 @@ class LinkProxy(proxy.FaultyProxy):
     def refusal(self, fault: str) -> tuple | None:
         if self.chosen == "swallow":
             return 200, [], json.dumps([{"ct": "none", "etag": '"0"'} for _ in json.loads(self.content)]).encode()
+        if self.chosen == "too-large":
+            return 413, [], b"<h1>Request Entity Too Large</h1>"
         return super().refusal(fault)
+
+    def answer(self, status: int, headers: list, body: bytes = b"") -> None:
+        super().answer(status, [] if self.chosen == "too-large" else headers, body)
 
     def forward(self, node: http.client.HTTPConnection, body: bytes) -> http.client.HTTPResponse:
         response = super().forward(node, body)

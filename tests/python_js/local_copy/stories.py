@@ -9,6 +9,7 @@ SAMPLE = [
     "without_a_merge_both_values_stay_until_a_device_chooses",
     "a_refused_item_is_reported_and_kept_and_holds_up_no_other",
     "sync_raises_what_is_no_outage",
+    "a_replaced_or_deleted_value_stays_gone_beside_that_of_another",
 ]
 
 
@@ -47,7 +48,8 @@ def edits_without_a_network_outlast_a_kill_and_become_ordinary_items(user: User,
     user.partition.set("bread", "rye")
     wait_until("the change is announced", lambda: "bread" in device.call("observed")["changed"])
     assert device.sync() == {"bread": ["rye"], "milk": ["2 litres"]}
-    assert device.call("status") == {"live": True, "offline": False, "unsent": 0, "refused": {}, "error": None}
+    healthy = {"live": True, "offline": False, "unsent": 0, "refused": {}, "error": None}
+    assert healthy.items() <= device.call("status").items()
     assert device.call("observed")["merges"] == []
 
 
@@ -58,10 +60,9 @@ def a_lost_answer_or_a_late_request_and_a_reload_double_nothing(user: User, kind
         interrupt(device, fault, "set", {fault: "tea and mi"})
         if fault == "lose":
             wait_until("the batch is applied", lambda: "lose" in user.items())
-        assert device.call("revert", fault) == "Sent"
         device.call("set", {fault: "tea and milk"})
         device.restart()
-        device.link.releases_at_watch = True
+        device.link.releases_after_settling = True
         device.link.set_up(True)
         assert device.sync()[fault] == user.items()[fault] == ["tea and milk"]
         assert device.call("observed")["merges"] == []
