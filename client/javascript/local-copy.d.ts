@@ -1,6 +1,9 @@
 import type { CallOptions, Content, DELETE, Partition, Value } from './troupe-k2v.js'
 
-/** An item as this device sees it. After a conflict that no `merge` decided it has several `values`, until it is set. */
+/**
+ * An item as this device sees it. After a conflict that no `merge` decided it has several `values`,
+ * until it is set.
+ */
 export interface LocalItem extends Content {
   /** Whether it has an edit that the store has not confirmed. */
   readonly isUnsent: boolean
@@ -14,68 +17,138 @@ export interface SyncError {
 }
 
 export interface SyncStatus {
-  /** Whether the copy has caught up with the store, and follows its changes. */
+  /**
+   * Whether the copy has caught up with the store, follows its changes, and is not failing to send.
+   */
   readonly live: boolean
   /** Whether the last attempt reached no node that could serve it. */
   readonly offline: boolean
   /** The number of items with edits that the store has not confirmed. */
   readonly unsent: number
   /**
-   * Those that the store refuses. They are sent again after an edit, when room is freed, and every ten minutes. `sync` sends
-   * them too, unless they are too large. `revert` gives one up.
+   * Those that the store refuses. They are sent again after an edit, and within a minute: with new
+   * credentials, if these come from a function. One that is too large waits ten minutes. `sync`
+   * sends all but `EntityTooLarge` and `KeyTooLong` at once. `revert` gives one up.
    */
   readonly refused: readonly { readonly sortKey: string; readonly error: SyncError }[]
-  /** Why the last attempt failed, or else the last refusal. */
+  /**
+   * Why the last attempt failed, or else the last refusal. Beside the server's codes there are
+   * `Contended`, `CorsBlocked`, `DeviceFull`, `Undeliverable` and `Closed`.
+   */
   readonly error: SyncError | undefined
+  /**
+   * The number of items of the first sync, or of the one after the store has lost writes. Undefined
+   * once that is complete. `total` is an estimate, which is fetched after 500 items.
+   */
+  readonly progress: { readonly received: number; readonly total: number | undefined } | undefined
 }
+
+/** As in `Partition.items`. */
+export interface LocalRange {
+  prefix?: string
+  /** The first key, which with `reverse` is the highest. */
+  start?: string
+  /** The first key that is left out. */
+  end?: string
+  reverse?: boolean
+  limit?: number
+}
+
+export type Edit = Value | typeof DELETE
 
 export interface LocalCopyOptions {
   /**
-   * Decides an item that both this device and the store have changed since `base`, even to the same value. A side that is
-   * deleted does not exist. Nor does `base` for a new item, for siblings, and after the store has lost writes.
+   * Decides an item that both this device and the store have changed since `base`, even to the same
+   * value. A side that is deleted does not exist. Nor does `base` for a new item, for siblings, and
+   * after the store has lost writes.
    *
-   * It must not be async. If it throws, the error is logged and both values stay, as they do without a `merge`. Then a value
-   * wins over a deletion.
+   * It may be async. Local calls go on meanwhile, but this copy receives nothing. If the user edits
+   * the item meanwhile, it is called again.
+   *
+   * If it throws, the error is logged and both values stay, as they do without a `merge`. Then a
+   * value wins over a deletion.
    */
-  merge?: (base: Content, mine: Content, theirs: Content) => Value | typeof DELETE
+  merge?: (base: Content, mine: Content, theirs: Content) => Edit | Promise<Edit>
   /** Names the copy in the browser's storage: `BUCKET/PARTITION` unless given. */
   name?: string
 }
 
 /**
- * A partition's copy in IndexedDB, which all tabs of a site share. It works without a network, and syncs in the background.
- * Each edit takes effect once, and all devices end equal. If the store loses writes, the copy gives back what it holds.
+ * A partition's copy in IndexedDB, which all tabs of a site share. It works without a network, and
+ * syncs in the background. Each edit takes effect once, and all devices end equal. If the store
+ * loses writes, the copy gives back what it holds.
  *
- * The partition gets one more item for each device that writes, with a key that begins with `~copy/`.
+ * The partition gets one more item for each device that writes, with a key that begins with
+ * `~copy/`.
  */
 export class LocalCopy extends EventTarget {
   private constructor()
-  /** Makes no request. */
+  /** Waits for no request. A copy that exists opens, and can be read, on a full device too. */
   static open(partition: Partition, options?: LocalCopyOptions): Promise<LocalCopy>
+  /**
+   * Deletes the receipts of devices that have written nothing for `unusedFor` seconds, at least a
+   * day, and returns how many. It needs no browser.
+   *
+   * A device that returns after all keeps its edits. It can repeat one only if it returns from a
+   * backup, or had missed the answer to its very last batch. So choose months.
+   */
+  static removeReceipts(
+    partition: Partition,
+    options: { unusedFor: number } & CallOptions,
+  ): Promise<number>
   readonly status: SyncStatus
   get(sortKey: string): Promise<LocalItem>
-  /** The items that exist, ordered by their keys. */
-  entries(): Promise<[string, LocalItem][]>
-  /** Replaces all values that the copy has now, without an expiry. The edit is on the disk when the call ends. */
+  /** The items in this order, also those that do not exist. */
+  getMany(sortKeys: Iterable<string>): Promise<LocalItem[]>
+  /**
+   * The items that exist, ordered by the UTF-8 of their keys. One that is created during the call
+   * may be missing.
+   */
+  entries(range?: LocalRange): Promise<[string, LocalItem][]>
+  /**
+   * Replaces all values that the copy has now, without an expiry. The edit is on the disk when the
+   * call ends. Without room for it, any edit throws a `K2VError` with the code `DeviceFull`, and
+   * changes nothing.
+   */
   set(sortKey: string, value: Value): Promise<void>
+  /**
+   * Sets or deletes all these items or none, with one `change` event. They may reach the store
+   * apart. Other calls wait for it, so import a few hundred at a time.
+   */
+  setMany(entries: Record<string, Edit> | Iterable<readonly [string, Edit]>): Promise<void>
   delete(sortKey: string): Promise<void>
-  /** Reads and sets an item in one step, so that no change of another tab or device falls between. `change` must not be async. */
-  update(sortKey: string, change: (item: LocalItem) => Value | typeof DELETE): Promise<void>
-  /** Discards an item's unsent edits. While they are on their way, it throws `Conflict` with the code `Sent`. */
+  /**
+   * Reads and sets an item in one step, so that no change of another tab or device falls between.
+   * The item keeps its expiry. `change` must not be async. It is called again if this tab was
+   * frozen while another wrote.
+   */
+  update(sortKey: string, change: (item: LocalItem) => Edit): Promise<void>
+  /**
+   * Discards an item's unsent edits. If they turn out to have reached the store, they are undone
+   * there.
+   */
   revert(sortKey: string): Promise<void>
   /**
-   * Waits until the copy has all that the store had at the call, and every edit is confirmed or refused. It outlasts outages
-   * and rate limits, and throws other errors, such as `Denied`.
+   * Waits until the copy has all that the store had at the call, and every edit is confirmed or
+   * refused. It outlasts outages and rate limits, and throws other errors, such as `Denied`.
+   * `CorsBlocked` counts as an outage once the copy has reached the store.
    */
   sync(options?: CallOptions): Promise<void>
-  /** Ends this tab's use. Calls then throw `InvalidRequest` with the code `Closed`. Unsent edits stay on the disk. */
+  /**
+   * Ends this tab's use. Calls then throw `InvalidRequest` with the code `Closed`. Unsent edits
+   * stay on the disk.
+   */
   close(): void
   /**
-   * Removes the copy from this device, and closes it in all tabs. The store keeps its items. If edits are unsent, it throws
-   * `Conflict` with the code `Unsent` and removes nothing, unless it is told to discard them.
+   * Removes the copy from this device, and closes it in all tabs. The store keeps its items. If
+   * edits are unsent, it throws `Conflict` with the code `Unsent` and removes nothing, unless it is
+   * told to discard them.
    */
   erase(options?: { discardUnsent?: boolean }): Promise<void>
-  /** `change` follows each change of items or of `status`, by any tab or device. `keys` names the items. */
+  /**
+   * `change` follows each change of items or of `status`, by any tab or device. `keys` names the
+   * items whose values, expiry or `isUnsent` have changed.
+   */
   addEventListener(
     type: 'change',
     listener: (event: Event & { readonly keys: readonly string[] }) => void,

@@ -267,6 +267,9 @@ export type Change =
   | {
     kind: 'prune'
     partitionKey: string
+    /** The range: the keys after `after` and up to `upto`. Null is open. */
+    after: string | null
+    upto: string | null
     isDeleted(sortKey: string): boolean
     cursor: string | undefined
   }

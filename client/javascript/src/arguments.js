@@ -166,6 +166,7 @@ const OPTIONS = {
   token: { ...NAME, narrows: true },
   touch: ACTION,
   traceparent: FUNCTION,
+  unusedFor: { what: 'a positive number of seconds', test: isPositive },
   url: { ...NAME, narrows: true },
   value: VALUE,
   wait: {
@@ -234,6 +235,13 @@ export function listOf(method, iterable) {
   throw new InvalidRequest(
     `${method} takes an array or another iterable, not ${describe(iterable)}`,
   )
+}
+
+export function pairsOf(method, entries) {
+  const isObject = isPlainObject(entries) && !entries[Symbol.iterator]
+  const pairs = isObject ? Object.entries(entries) : listOf(method, entries)
+  if (pairs.every(isPair)) return pairs
+  throw new InvalidRequest(`${method} takes an object, a Map, or pairs of a sort key and a value`)
 }
 
 export function checkKey(key) {

@@ -63,7 +63,7 @@ export class Attempts {
    * unless it goes on.
    */
   fail(error, isCorrected, knowsCluster) {
-    const { safety } = this.#call
+    const { safety, isSentOnce } = this.#call
     this.count++
     if (error instanceof OutcomeUnknown) this.unknown = error
     if (safety === IDENTIFIED_WRITE) {
@@ -74,7 +74,8 @@ export class Attempts {
       }
     }
 
-    const isCurable = isTransient(error) || (isCorrected && ++this.#corrections < ATTEMPTS_MAX)
+    const isCurable = (isTransient(error) && !isSentOnce) ||
+      (isCorrected && ++this.#corrections < ATTEMPTS_MAX)
     const awaitsCluster = safety === IDENTIFIED_WRITE && knowsCluster &&
       error.code !== 'TooManyWaits'
     const isSpent = this.count >= ATTEMPTS_MAX && !this.#isPending && !awaitsCluster

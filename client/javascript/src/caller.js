@@ -106,6 +106,17 @@ export class Caller {
     return this.#bucket
   }
 
+  /** Where the next call goes. */
+  get endpoint() {
+    return this.#current
+  }
+
+  /** Makes the next call ask the function for credentials again. False if there is none. */
+  dropCredentials() {
+    this.#credentials = undefined
+    return typeof this.#source === 'function'
+  }
+
   /** The present time, or the nodes' if this machine's clock was found wrong. */
   now() {
     return new Date(Date.now() + this.#clockOffsetMs)
@@ -163,7 +174,9 @@ export class Caller {
     for (;;) {
       let endpoint = this.#current
       // An upload on a slow link can look like a frozen node, so after a failure it gets its time.
-      if (attempts.count) request.staysUntil = performance.now() + uploadMs(request)
+      if (attempts.count || call.isSentOnce) {
+        request.staysUntil = performance.now() + uploadMs(request)
+      }
       try {
         await this.credentials(attempts.allow(this.#timeoutMs), call.signal)
         if (!isMovable(call) && this.#isSilent(endpoint, SILENCE_MAX_MS)) {
@@ -176,9 +189,7 @@ export class Caller {
         if (await attempts.throttle.waitOut(error, call.signal)) continue
         if (isTransient(error)) this.avoid(endpoint)
 
-        const isRenewable = ENDED_CREDENTIALS.includes(error.code) &&
-          typeof this.#source === 'function'
-        if (isRenewable) this.#credentials = undefined
+        const isRenewable = ENDED_CREDENTIALS.includes(error.code) && this.dropCredentials()
         const isSkewed = error.serverTime !== undefined
         if (isSkewed) this.#clockOffsetMs = error.serverTime * 1000 - Date.now()
         const isAbroad = error.region !== undefined

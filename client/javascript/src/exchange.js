@@ -25,8 +25,8 @@ export class Exchange {
   }
 
   async send(url, headers) {
-    const { method, body, safety, waitMs, signal } = this.#call
-    if (waitMs) this.#releaseSlot = await reserveSlot(this.endpoint)
+    const { method, body, safety, waitMs, needsNoSlot, signal } = this.#call
+    if (waitMs && !needsNoSlot) this.#releaseSlot = await reserveSlot(this.endpoint)
     if (signal?.aborted) this.close()
     signal?.throwIfAborted()
     signal?.addEventListener('abort', this.#abort)
@@ -114,26 +114,35 @@ export class Exchange {
 }
 
 /**
- * In a browser, takes one of the endpoint's slots for watches and polls, and returns the function
- * that releases it. The slots are Web Locks, because all tabs of a site share its connections.
+ * In a browser, takes one of the first `count` of the endpoint's slots for watches and polls.
+ * Returns the function that releases it, or undefined if none is free. The slots are Web Locks,
+ * because all tabs of a site share its connections.
  */
-async function reserveSlot({ protocol, origin }) {
+export async function tryReserveSlot({ origin }, count) {
   const { locks, userAgent } = globalThis.navigator ?? {}
-  if (!locks || !userAgent?.startsWith('Mozilla/')) return undefined
-  for (let slot = 0; slot < BROWSER_WAITS_MAX[protocol]; slot++) {
+  const releaseNothing = () => {}
+  if (!locks || !userAgent?.startsWith('Mozilla/')) return releaseNothing
+
+  // From the highest down, to leave the first ones to callers with a smaller `count`.
+  for (let slot = count - 1; slot >= 0; slot--) {
     const release = await new Promise((resolve) => {
-      const hold = (lock) => (lock ? new Promise(resolve) : resolve(null))
+      const hold = (lock) => (lock ? new Promise(resolve) : resolve(undefined))
       // A sandboxed frame may not use locks, and goes without a slot.
-      locks.request(`troupe-k2v ${origin} ${slot}`, { ifAvailable: true }, hold).catch(() =>
-        resolve(undefined)
-      )
+      locks.request(`troupe-k2v ${origin} ${slot}`, { ifAvailable: true }, hold)
+        .catch(() => resolve(releaseNothing))
     })
-    if (release !== null) return release
+    if (release) return release
   }
-  const count = BROWSER_WAITS_MAX[protocol]
-  const why = `this site has ${count} watches, polls and waiting takes open at ${origin}`
-  const message =
-    `${why}, and the browser's other connections are kept for calls: follow several partitions with one watch`
+}
+
+async function reserveSlot(endpoint) {
+  const count = BROWSER_WAITS_MAX[endpoint.protocol]
+  const release = await tryReserveSlot(endpoint, count)
+  if (release) return release
+
+  const message = `this site has ${count} watches, polls and waiting takes open at ` +
+    `${endpoint.origin}, and the browser's other connections are kept for calls: ` +
+    'follow several partitions with one watch'
   throw new Unavailable(message, { code: 'TooManyWaits' })
 }
 

@@ -11,13 +11,13 @@ import { Content, encodeExpiry, encodeValue } from './values.js'
 
 /**
  * An InsertBatch, also for one entry: proxies send a PUT or DELETE again if its answer is lost, but
- * not a POST.
+ * not a POST. A conditional one that `isSentOnce` is not repeated after an outage.
  */
-export function write(caller, entries, signal) {
+export function write(caller, entries, signal, { isSentOnce } = {}) {
   const safety = entries.every((entry) => entry.ct) ? REPEATABLE_WRITE : SINGLE_WRITE
   const call = { method: 'POST', safety, query: { tokens: '' }, body: jsonBytes(entries), signal }
   if (entries.some((entry) => entry.if)) {
-    Object.assign(call, identified((id) => ({ query: { tokens: '', id } })))
+    Object.assign(call, identified((id) => ({ query: { tokens: '', id } })), { isSentOnce })
   }
   return caller.call(call, ({ text }) => {
     const versions = JSON.parse(text)

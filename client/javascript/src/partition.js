@@ -10,10 +10,9 @@ import {
   describe,
   duration,
   isName,
-  isPair,
-  isPlainObject,
   LISTING,
   listOf,
+  pairsOf,
   RANGE,
   WATCH,
   WRITE,
@@ -96,12 +95,7 @@ export class Partition {
   async setMany(entries, options) {
     checkCount('setMany', arguments, 2)
     const { signal, ...expiry } = checked('setMany', options, WRITE)
-    const pairs = isPlainObject(entries) && !entries[Symbol.iterator]
-      ? Object.entries(entries)
-      : listOf('setMany', entries)
-    if (!pairs.every(isPair)) {
-      throw new InvalidRequest('setMany takes an object, a Map, or pairs of a sort key and a value')
-    }
+    const pairs = pairsOf('setMany', entries)
     const writes = pairs.map(([sortKey, set]) => ({ sortKey, set, ...expiry }))
     return (await this.transact(writes, { signal })).map(versionOf)
   }

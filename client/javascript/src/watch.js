@@ -15,37 +15,17 @@ export async function* follow(caller, scope, { since, prune, signal, onInterrupt
   let failures = 0
 
   while (!signal?.aborted) {
-    // The cursor of many partitions is longer than proxies allow a URL or a header to be.
-    const body = jsonBytes({
-      ...scope,
-      lastEventId: cursor || undefined,
-      prune: prune || undefined,
-    })
-    const headers = { accept: 'text/event-stream' }
-    const call = {
-      method: 'POST',
-      safety: READ,
-      query: { watch: '' },
-      headers,
-      body,
-      waitMs: Infinity,
-      signal,
-    }
+    const call = watchCall(scope, cursor, prune, signal)
     let exchange
     try {
       exchange = await caller.openStream(call)
       isEstablished = true
-      for await (const event of serverSentEvents(exchange.text(), cursor)) {
-        if (signal?.aborted) return
-        const change = parsing(call, () => parseChange(event))
-        const hasMoved = event.cursor !== cursor
-        cursor = event.cursor
-        if (change?.kind === 'ready' || (hasMoved && ['item', 'prune'].includes(change?.kind))) {
-          failures = 0
-        }
-        if (change || hasMoved) yield change ?? { kind: 'cursor', cursor }
+      for await (const change of changesOf(call, exchange, cursor)) {
+        const hasAdvanced = change.cursor !== cursor && ['item', 'prune'].includes(change.kind)
+        if (change.kind === 'ready' || hasAdvanced) failures = 0
+        cursor = change.cursor
+        yield change
       }
-      throw new Unavailable('the node ended the stream')
     } catch (error) {
       if (signal?.aborted) return
       if (error instanceof SlowDown) {
@@ -67,6 +47,31 @@ export async function* follow(caller, scope, { since, prune, signal, onInterrupt
     // The pause fails only if the signal is aborted, which ends the loop.
     await backoff(++failures, BACKOFF_MS, signal).catch(() => {})
   }
+}
+
+/** A POST, because the cursor of many partitions is longer than proxies allow a URL to be. */
+export function watchCall(scope, cursor, prune, signal) {
+  return {
+    method: 'POST',
+    safety: READ,
+    query: { watch: '' },
+    headers: { accept: 'text/event-stream' },
+    body: jsonBytes({ ...scope, lastEventId: cursor || undefined, prune: prune || undefined }),
+    waitMs: Infinity,
+    signal,
+  }
+}
+
+/** The changes of one connection, which was opened at `cursor`. It always ends with an error. */
+export async function* changesOf(call, exchange, cursor) {
+  for await (const event of serverSentEvents(exchange.text(), cursor)) {
+    call.signal?.throwIfAborted()
+    const change = parsing(call, () => parseChange(event))
+    const hasMoved = event.cursor !== cursor
+    cursor = event.cursor
+    if (change || hasMoved) yield change ?? { kind: 'cursor', cursor }
+  }
+  throw new Unavailable('the node ended the stream')
 }
 
 async function* serverSentEvents(chunks, cursor) {
@@ -110,7 +115,8 @@ function parseChange({ name, data, cursor }) {
     }
   }
   if (name === 'prune') {
-    return { kind: name, partitionKey: body.pk, isDeleted: deletedBy(body), cursor }
+    const { pk, after, upto } = body
+    return { kind: name, partitionKey: pk, after, upto, isDeleted: deletedBy(body), cursor }
   }
   if (name === 'ready') return { kind: name, cursor }
   // If the cause lasts, the next connection is refused with a status, which gives the error its

@@ -1,15 +1,21 @@
 // An application on JavaScript's `LocalCopy`. device.py is its twin.
 
+import { backUp, restore } from './backup.js'
 import { LocalCopy } from './local-copy.js'
 import { Bucket, DELETE, K2VError } from './troupe-k2v.js'
 
-const [merges, changed] = [[], new Set()]
-let copy
+const merges = []
+const changed = new Set()
+let partition
+export let copy
 
 const wordsOf = (item) => [...new Set(item.texts().flatMap((text) => text.split(' ')))].sort()
 
-function merge(base, mine, theirs) {
+async function merge(base, mine, theirs) {
   merges.push([base, mine, theirs].map((side) => side.text() ?? null))
+  // Long enough for an IndexedDB transaction to end, or as long as a story wants.
+  await (globalThis.mergeGate ?? new Promise((resolve) => setTimeout(resolve)))
+
   if (mine.sortKey === 'unmergeable') throw new Error('this merge fails')
   if (mine.sortKey === 'count') return mine.json(0) + theirs.json(0) - base.json(0)
   const [old, ours, others] = [base, mine, theirs].map(wordsOf)
@@ -17,10 +23,14 @@ function merge(base, mine, theirs) {
   return [...new Set([...ours, ...others])].filter(stays).sort().join(' ') || DELETE
 }
 
+export function connect(name, options) {
+  return new Bucket({ ...options, credentials: async () => (await fetch(`/${name}`)).json() })
+}
+
 const application = {
   async open(name, bucket, partitionKey, merging) {
-    const credentials = async () => (await fetch(`/${name}`)).json()
-    copy = await LocalCopy.open(new Bucket({ ...bucket, credentials }).partition(partitionKey), { merge: merging && merge })
+    partition = connect(name, bucket).partition(partitionKey)
+    copy = await LocalCopy.open(partition, { merge: merging && merge })
     copy.addEventListener('change', ({ keys }) => keys.forEach((key) => changed.add(key)))
   },
 
@@ -34,18 +44,39 @@ const application = {
     return removed
   },
 
-  count: () => copy.update('count', (item) => item.json(0) + 1),
-
-  async set(values) {
-    await Promise.all(Object.entries(values).map(([key, value]) => (value === null ? copy.delete(key) : copy.set(key, value))))
+  async replace(key, value) {
+    let seen
+    await copy.update(key, (item) => {
+      seen = item.texts().sort()
+      return value ?? DELETE
+    })
+    return seen
   },
+
+  count: (by = 1) => copy.update('count', (item) => item.json(0) + by),
+
+  set: (values) =>
+    copy.setMany(Object.entries(values).map(([key, value]) => [key, value ?? DELETE])),
+
+  expires: async (key) => (await copy.get(key)).expires,
+
+  removeReceipts: (unusedFor) => LocalCopy.removeReceipts(partition, { unusedFor }),
+
+  backUp,
+
+  restore,
+
+  close: () => copy.close(),
 
   revert: (key) => copy.revert(key),
 
-  entries: async () => Object.fromEntries((await copy.entries()).map(([key, item]) => [key, item.texts().sort()])),
+  entries: async () =>
+    Object.fromEntries((await copy.entries()).map(([key, item]) => [key, item.texts().sort()])),
 
   status() {
-    const refused = Object.fromEntries(copy.status.refused.map(({ sortKey, error }) => [sortKey, error.code]))
+    const refused = Object.fromEntries(
+      copy.status.refused.map(({ sortKey, error }) => [sortKey, error.code]),
+    )
     return { ...copy.status, refused, error: copy.status.error?.code }
   },
 
@@ -53,7 +84,10 @@ const application = {
 
   async sync(seconds) {
     const signal = AbortSignal.timeout(seconds * 1000)
-    return copy.sync({ signal }).then(() => true, (error) => (error === signal.reason ? false : Promise.reject(error)))
+    return copy.sync({ signal }).then(
+      () => true,
+      (error) => (error === signal.reason ? false : Promise.reject(error)),
+    )
   },
 
   erase: (discardUnsent) => copy.erase({ discardUnsent }),

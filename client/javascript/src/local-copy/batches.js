@@ -1,0 +1,122 @@
+// The life of a batch on the disk: prepared, then confirmed, abandoned, or doubtful for a while.
+
+import { randomName } from '../encoding.js'
+import { BATCH_LIFE_MS, RECEIPT_MAX } from './limits.js'
+import { newReceiptKey, receiptOf } from './receipt.js'
+import { ABSENT, etagOf, without } from './record.js'
+
+/** Makes the unsettled batch, and returns its writes. It is on the disk before it is sent. */
+export function prepare(step, records) {
+  const writes = records.map((old) => {
+    const { record, write } = old.nextWrite()
+    step.store(old, record.with({ isSent: true, maybeSent: [] }))
+    return write
+  })
+
+  const { state } = step
+  const { receiptEtag, cursor } = state
+  state.batches++
+  state.batch = { id: randomName().slice(0, 16), time: Date.now(), receiptEtag, cursor }
+  step.saveWrites(state.batch, writes)
+  return writes
+}
+
+/** The receipt of a batch that writes these items. */
+export async function receiptFor(step, batchId, keys, now) {
+  const oldest = await step.database.oldestUnsent(keys.length + RECEIPT_MAX.left)
+  const left = await step.records(without(oldest, keys).slice(0, RECEIPT_MAX.left))
+  return {
+    batch: batchId,
+    number: step.state.batches,
+    time: Math.floor(now / 1000),
+    runs: [...step.state.runs],
+    left: left.map((record) => record.since),
+  }
+}
+
+/** The batch was applied. `tokens` are those of its answer, if that was seen. */
+export async function confirm(step, batch, tokens = []) {
+  const { state } = step
+  const isUnsettled = batch.id === state.batch?.id
+  const writes = await remove(step, batch)
+
+  for (const [at, record] of (await step.records(keysOf(writes))).entries()) {
+    const confirmed = record.confirmed(writes[at], tokens[at])
+    step.store(record, isUnsettled ? confirmed.with({ isSent: false }) : confirmed)
+    step.forgetRefusal(record.key)
+    state.awaited.add(record.key)
+  }
+  state.awaited.add(state.receipt)
+}
+
+/** Makes the items of the unsettled batch ordinary unsent ones again, and returns its writes. */
+export async function abandon(step, batch, { mayBeApplied = false } = {}) {
+  const writes = await remove(step, batch)
+  for (const [at, record] of (await step.records(keysOf(writes))).entries()) {
+    const maybeSent = mayBeApplied ? writes[at].values : []
+    step.store(record, record.with({ isSent: false, maybeSent }))
+  }
+  return writes
+}
+
+/**
+ * Ends the unsettled batch by the receipt, as read after the fence. Returns the unapplied writes.
+ */
+export async function settle(step, batch, receipt) {
+  if (receiptOf(receipt).batch === batch.id) {
+    await confirm(step, batch)
+    return []
+  }
+
+  const wasRemoved = !receipt.exists && batch.receiptEtag !== ABSENT
+  const writes = await abandon(step, batch, { mayBeApplied: wasRemoved })
+  if (etagOf(receipt) === batch.receiptEtag) {
+    step.state.doubtful.push(batch)
+    step.saveWrites(batch, writes)
+  } else {
+    step.state.awaited.add(step.state.receipt)
+  }
+  return writes
+}
+
+/** Ends the doubts that the receipt decides. Returns whether one of these batches was applied. */
+export async function reviewDoubtful(step, receipt) {
+  const applied = receiptOf(receipt).batch
+  const { doubtful } = step.state
+  for (const batch of doubtful) {
+    const isVoid = etagOf(receipt) !== batch.receiptEtag || Date.now() > batch.time + BATCH_LIFE_MS
+    if (batch.id === applied) await confirm(step, batch)
+    else if (isVoid) await remove(step, batch)
+  }
+  return doubtful.some((batch) => batch.id === applied)
+}
+
+/** A receipt that counts more batches than the copy does shows that the copy is from a backup. */
+export async function noticeRestore(step, receipt) {
+  const { state } = step
+  if (receiptOf(receipt).number <= state.batches) return false
+
+  if (state.batch) {
+    state.cursor = state.batch.cursor
+    await abandon(step, state.batch)
+  }
+  for (const batch of state.doubtful) await remove(step, batch)
+
+  // The device that made the backup may still be in use, so it keeps its receipt.
+  state.predecessor = receiptOf(receipt)
+  state.receipt = newReceiptKey()
+  state.receiptEtag = ABSENT
+  state.awaited.clear()
+  return true
+}
+
+export function keysOf(writesOrRecords) {
+  return writesOrRecords.map(({ key }) => key)
+}
+
+function remove(step, batch) {
+  const { state } = step
+  if (batch.id === state.batch?.id) state.batch = undefined
+  state.doubtful = state.doubtful.filter(({ id }) => id !== batch.id)
+  return step.takeWrites(batch)
+}

@@ -1,0 +1,169 @@
+// The only module that uses IndexedDB.
+//
+//   store     key                     value
+//   items     the sort key in UTF-8   a record (record.js); three indexes order the unsent ones
+//   batches   a batch's id            its writes, until its outcome is known
+//   state     its revision            the one state (state.js)
+//
+// A browser may freeze a tab at any moment, and a transaction that waits for that tab's script
+// blocks all other tabs. So a transaction here makes all its requests at once, and commits.
+
+import { decodeText, utf8 } from '../encoding.js'
+import { K2VError } from '../errors.js'
+import { Record, same } from './record.js'
+
+const STORES = ['items', 'batches', 'state']
+
+export class Database {
+  #connection
+
+  static async open(name) {
+    const request = indexedDB.open(name, 1)
+    request.onupgradeneeded = () => {
+      const items = request.result.createObjectStore('items')
+      for (const index of ['since', 'small', 'large']) items.createIndex(index, index)
+      request.result.createObjectStore('batches')
+      request.result.createObjectStore('state', { keyPath: 'revision' })
+        .createIndex('single', 'single', { unique: true })
+    }
+    return new Database(await resultOf(request))
+  }
+
+  constructor(connection) {
+    this.#connection = connection
+  }
+
+  /** `listener` is called if another tab deletes the database, or the browser evicts it. */
+  onTakenAway(listener) {
+    this.#connection.onversionchange = this.#connection.onclose = listener
+  }
+
+  /** Undefined in a new database. */
+  async state() {
+    const [states] = await this.#read('state', (store) => [store.getAll()])
+    return states[0]
+  }
+
+  /** An item that the copy lacks has an empty record. */
+  async records(keys) {
+    if (!keys.length) return []
+    const rows = await this.#read('items', (store) => keys.map((key) => store.get(utf8(key))))
+    return rows.map((row, at) => recordOf(row ?? { key: keys[at] }))
+  }
+
+  /** The keys of the items that have been unsent longest: all, or the 'small' or 'large' ones. */
+  async oldestUnsent(limit, size) {
+    const list = (store) => [store.index(size ?? 'since').getAllKeys(null, limit)]
+    const [keys] = await this.#read('items', list)
+    return keys.map(decodeText)
+  }
+
+  /** None if another tab has ended the batch, in which case the step cannot be stored. */
+  async writes(batchId) {
+    const [writes = []] = await this.#read('batches', (store) => [store.get(batchId)])
+    return writes
+  }
+
+  /** The first records of a `KeyRange`, in its direction. */
+  async page({ low, high, reverse }, limit) {
+    if (indexedDB.cmp(low, high) >= 0) return []
+    const range = IDBKeyRange.bound(low, high, false, true)
+    if (!reverse) {
+      const [rows] = await this.#read('items', (store) => [store.getAll(range, limit)])
+      return rows.map(recordOf)
+    }
+
+    // Only a cursor goes backwards in all browsers, so this one transaction does wait for script.
+    const items = this.#connection.transaction('items').objectStore('items')
+    const request = items.openCursor(range, 'prev')
+    const records = []
+    for (let cursor; (cursor = await resultOf(request)); cursor.continue()) {
+      if (records.push(recordOf(cursor.value)) === limit) break
+    }
+    return records
+  }
+
+  /**
+   * Stores `state` and what a step has `pending`, if the stored state is the
+   * revision before. Otherwise it stores nothing and returns false.
+   */
+  async commit(state, pending, durability) {
+    const transaction = this.#connection.transaction(STORES, 'readwrite', { durability })
+    const [items, batches, states] = STORES.map((name) => transaction.objectStore(name))
+    const ended = new Promise((resolve) => (transaction.oncomplete = transaction.onabort = resolve))
+
+    try {
+      // Compare and swap: the unique index refuses a second state beside one of another revision.
+      states.delete(state.revision - 1)
+      states.add({ ...state, single: 0 })
+
+      for (const store of state.isErased ? [items, batches] : []) store.clear()
+      for (const [key, record] of pending.items ?? []) {
+        if (record) items.put(rowOf(record), utf8(key))
+        else items.delete(utf8(key))
+      }
+      for (const [id, writes] of pending.batches ?? []) {
+        if (writes) batches.put(writes, id)
+        else batches.delete(id)
+      }
+      transaction.commit()
+    } catch (error) {
+      transaction.abort()
+      throw explained(error)
+    }
+
+    if ((await ended).type === 'complete') return true
+    // Browsers differ in the error that they give for a refused request after `commit`.
+    if ((await this.state())?.revision >= state.revision) return false
+    throw explained(transaction.error)
+  }
+
+  close() {
+    this.#connection.close()
+  }
+
+  /** Does not wait for a frozen tab that still has the database open. */
+  delete() {
+    this.close()
+    const request = indexedDB.deleteDatabase(this.#connection.name)
+    return new Promise((
+      resolve,
+    ) => (request.onsuccess = request.onerror = request.onblocked = resolve))
+  }
+
+  #read(storeName, makeRequests) {
+    const transaction = this.#connection.transaction(storeName)
+    const requests = makeRequests(transaction.objectStore(storeName))
+    transaction.commit()
+    return Promise.all(requests.map(resultOf))
+  }
+}
+
+/**
+ * Leaves out empty fields, and `mine` if it equals `base`. An index skips a row without its field.
+ */
+function rowOf(record) {
+  const { mine, ...fields } = record
+  const isFilled = ([, value]) => value && value.length !== 0
+  const row = Object.fromEntries(Object.entries(fields).filter(isFilled))
+  if (!same(mine, record.base)) row.mine = mine
+  if (record.since) row[record.isLarge ? 'large' : 'small'] = record.since
+  return row
+}
+
+function recordOf({ small: _small, large: _large, ...fields }) {
+  return new Record({ mine: fields.base ?? [], ...fields })
+}
+
+function resultOf(request) {
+  return new Promise((resolve, reject) => {
+    request.onsuccess = () => resolve(request.result)
+    request.onerror = () => reject(explained(request.error))
+  })
+}
+
+function explained(cause) {
+  if (cause?.name !== 'QuotaExceededError') return cause
+  const message = 'this device has no room for the local copy: free some of its storage'
+  return new K2VError(message, { code: 'DeviceFull', cause })
+}

@@ -1,0 +1,66 @@
+// The application's `merge` may be slow, so it never runs within a step. A step asks for results,
+// and leaves out the items whose results are missing. They are computed before the next step.
+
+import { Content } from '../values.js'
+import { same, valuesOf } from './record.js'
+
+export class Merges {
+  /** By sort key, the sides that `run` has to merge. */
+  missing = new Map()
+  #results = new Map()
+  #partitionKey
+  #merge
+
+  constructor(partitionKey, merge) {
+    this.#partitionKey = partitionKey
+    this.#merge = merge
+  }
+
+  /**
+   * The merged values. Undefined if there is no `merge`, if it has failed, or if they are missing.
+   */
+  resultFor(key, sides) {
+    if (!this.#merge) return undefined
+    const hasSiblings = sides.some((side) => side.length > 1)
+    const plain = !hasSiblings && withoutConflict(...sides)
+    if (plain) return plain
+
+    // The user may have edited the item while `merge` ran.
+    const known = this.#results.get(key)
+    if (known?.sides.every((side, at) => same(side, sides[at]))) return known.values
+    this.missing.set(key, sides)
+    return undefined
+  }
+
+  async run() {
+    for (const [key, sides] of this.missing) {
+      const values = await this.#merged(key, sides).catch((error) => {
+        console.error('troupe-k2v: `merge` has failed, so both values stay:', error)
+      })
+      this.#results.set(key, { sides, values })
+    }
+    this.missing.clear()
+  }
+
+  async #merged(key, sides) {
+    const folded = []
+    for (const siblings of sides) {
+      let values = siblings.slice(0, 1)
+      for (const value of siblings.slice(1)) values = await this.#call(key, [[], values, [value]])
+      folded.push(values)
+    }
+    return withoutConflict(...folded) ?? this.#call(key, folded)
+  }
+
+  async #call(key, sides) {
+    const contents = sides.map((v) => new Content(this.#partitionKey, { sk: key, v }))
+    return valuesOf(await this.#merge(...contents))
+  }
+}
+
+/** Equal edits are a conflict too: two devices that each add 1 have made two edits. */
+function withoutConflict(base, mine, theirs) {
+  if (same(mine, base)) return theirs
+  const isDeletedByBoth = !mine.length && !theirs.length
+  return same(theirs, base) || isDeletedByBoth ? mine : undefined
+}

@@ -1,0 +1,51 @@
+// Reads of many records. They go slice by slice, so that no edit waits for all of one.
+//
+// A short read can thus overtake a long one. An application that draws each result would end with
+// the older value, so a read ends by fetching again what has changed since its slice.
+
+import { SLICE_MAX } from './limits.js'
+
+export function readKeys(disk, keys) {
+  return disk.notingChanges(async (changed) => {
+    const records = []
+    for (let at = 0; at < keys.length; at += SLICE_MAX.items) {
+      const slice = await disk.database.records(keys.slice(at, at + SLICE_MAX.items))
+      for (const { key } of slice) changed.delete(key)
+      records.push(...slice)
+    }
+    return renewed(disk, records, changed)
+  })
+}
+
+/** The first `limit` records of a `KeyRange` that have a value. An unsent deletion has none. */
+export function readRange(disk, range, limit) {
+  const exists = (record) => record.mine.length > 0
+
+  return disk.notingChanges(async (changed) => {
+    let records = []
+    for (
+      let size = Math.min(limit, SLICE_MAX.items);
+      records.length < limit;
+      size = SLICE_MAX.items
+    ) {
+      const page = await disk.database.page(range, size)
+      for (const { key } of page) changed.delete(key)
+      records.push(...page.filter(exists))
+
+      const isLast = page.length < size
+      if (isLast || records.length >= limit) {
+        records = (await renewed(disk, records, changed)).filter(exists)
+      }
+      if (isLast) break
+      range = range.after(page.at(-1).key)
+    }
+    return records.slice(0, limit)
+  })
+}
+
+async function renewed(disk, records, changed) {
+  const keys = records.map(({ key }) => key).filter((key) => changed.has(key))
+  if (!keys.length) return records
+  const latest = new Map((await disk.database.records(keys)).map((record) => [record.key, record]))
+  return records.map((record) => latest.get(record.key) ?? record)
+}

@@ -1,0 +1,63 @@
+// A device's own item in the partition. Each batch writes it, on the condition of the one before.
+// It is JSON, padded with spaces:
+//
+//   batch    the id of the batch that wrote it, or '' for a fence
+//   number   how many batches the device had prepared
+//   time     when it was written, in Unix seconds
+//   runs     the device's latest runs, each as a pair with the number of its last edit
+//   left     the lowest `since` of the items that stayed unsent; if it is full, later ones may have too
+//   wants    optional: the keys that other devices are asked to hold back, for at most `waitMs`
+
+import { isPair } from '../arguments.js'
+import { jsonBytes, randomName, toBase64 } from '../encoding.js'
+import { RECEIPT_BLOCK_BYTES, RECEIPT_MAX } from './limits.js'
+import { same } from './record.js'
+
+/** Begins the sort keys of receipts. */
+export const RECEIPTS = '~copy/'
+
+const EMPTY = { batch: '', number: 0, time: 0, runs: [], left: [], wants: [], waitMs: 0 }
+
+export function newReceiptKey() {
+  return RECEIPTS + randomName()
+}
+
+/** Empty if the item is missing or malformed: anyone who may write the partition can change it. */
+export function receiptOf(item) {
+  try {
+    const { batch, number, time, runs, left, wants = [], waitMs = 0 } = JSON.parse(item.texts()[0])
+    const hasLists = [runs, left, wants].every(Array.isArray) && runs.every(isPair)
+    const hasNumbers = [number, time, waitMs].every(Number.isFinite)
+    return hasLists && hasNumbers ? { batch, number, time, runs, left, wants, waitMs } : EMPTY
+  } catch {
+    return EMPTY
+  }
+}
+
+/** In base64. */
+export function encodeReceipt(receipt) {
+  const json = jsonBytes(receipt)
+  const padded = new Uint8Array(Math.ceil(json.length / RECEIPT_BLOCK_BYTES) * RECEIPT_BLOCK_BYTES)
+  padded.fill(' '.charCodeAt(0)).set(json)
+  return toBase64(padded)
+}
+
+/**
+ * What the receipt's writer has sent of a record from its backup, if anything. `item` is what the
+ * store has now. No edit after the number `lastEdit` can be from the backup.
+ */
+export function sentValues({ runs, left }, record, item, lastEdit) {
+  const isUnchanged = item?.exists && item.etag === record.etag
+  const isBeyondList = left.length >= RECEIPT_MAX.left && record.since > left.at(-1)
+  const mayBeLeft = left.includes(record.since) || isBeyondList
+  if (isUnchanged || mayBeLeft || record.forgotten.length) return undefined
+
+  const theirs = item?.values.map(toBase64).sort() ?? []
+  const lastEdits = new Map(runs)
+  const hasDroppedRuns = runs.length >= RECEIPT_MAX.runs
+  for (const { run, number, values = record.mine } of [...record.edits].reverse()) {
+    const isKnown = number <= lastEdits.get(run) || (hasDroppedRuns && same(values, theirs))
+    if (isKnown && number <= lastEdit) return values
+  }
+  return undefined
+}

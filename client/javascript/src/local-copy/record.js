@@ -1,0 +1,254 @@
+// One item of a copy: what an edit, a change in the store and a confirmed write make of it.
+//
+// An item's values are a sorted list in base64: none if it is deleted, and several in a conflict.
+// An expiry is in Unix seconds, or null for never.
+
+import { DELETE } from '../arguments.js'
+import { toBase64, utf8 } from '../encoding.js'
+import { encodeValue } from '../values.js'
+import { ITEM_EDITS_MAX, LARGE_ITEM_BYTES } from './limits.js'
+
+/** Stands for the ETag of an item without a value. */
+export const ABSENT = 'absent'
+
+/** It never changes: its methods return a new one. */
+export class Record {
+  key
+  /** What the user sees. */
+  mine = []
+  /** The one of these that the user has set, until the store confirms it. */
+  own = []
+  /** When a value that this device writes expires. */
+  expires = null
+
+  /** What the store had at `etag`, and when each of these values expires. */
+  base = []
+  baseExpires = []
+  etag = ABSENT
+  /** The causality tokens that cover `base`. */
+  tokens = []
+  /** The base from a history that the store has lost. */
+  forgotten = []
+
+  /** The tokens that cover what the user has replaced. */
+  seen = []
+  /**
+   * Values that `seen` covers too, and that must stay. They are written again before it is used.
+   */
+  rewrite = []
+  /** Whether the item is in the unsettled batch. */
+  isSent = false
+  /** Its value in a batch whose outcome nobody knows, because the receipt was removed. */
+  maybeSent = []
+
+  /** The edit number at which the item became unsent. */
+  since = 0
+  /**
+   * The last edit of each run, as `{ run, number, values }`. The newest one's values are `mine`.
+   */
+  edits = []
+
+  constructor(fields) {
+    Object.assign(this, fields)
+  }
+
+  /** Whether there is something to write. */
+  get differs() {
+    const endsExpiry = this.#isSetToLast && this.#baseExpiry(this.own[0]) !== null
+    return !same(this.mine, this.base) || endsExpiry
+  }
+
+  get isUnsent() {
+    return this.isSent || this.differs
+  }
+
+  get isLarge() {
+    return sizeOf(this.mine) > LARGE_ITEM_BYTES
+  }
+
+  /** About how much more room the item will take in the store, in characters of base64. */
+  get growth() {
+    const keySize = Math.floor((utf8(this.key).length * 4) / 3)
+    const room = (values) => (values.length ? keySize + sizeOf(values) : 0)
+    return room(this.mine) - room(this.base)
+  }
+
+  with(fields) {
+    return new Record({ ...this, ...fields })
+  }
+
+  expiryOf(value) {
+    const isFromStore = this.base.includes(value) && !this.own.includes(value)
+    return isFromStore ? this.#baseExpiry(value) : this.expires
+  }
+
+  /** The user has replaced all values that the copy shows. */
+  edited(values, edit, { keepsExpiry }) {
+    return this.with({
+      mine: values,
+      own: values,
+      expires: keepsExpiry ? latest(this.mine.map((value) => this.expiryOf(value))) : null,
+      seen: this.tokens,
+      rewrite: [],
+      edits: this.#editsWith(edit),
+    })
+  }
+
+  reverted(edit) {
+    const stored = this.forgotten.length
+      ? { mine: this.forgotten }
+      : { mine: this.base, expires: latest(this.baseExpires) }
+    return this.with({ ...stored, own: [], seen: [], rewrite: [], edits: this.#editsWith(edit) })
+  }
+
+  /** The store has lost writes. The item meets it as if for the first time. */
+  withoutBase() {
+    const { key, mine, own, expires, isSent } = this
+    return new Record({ key, mine, own, expires, isSent, forgotten: this.base })
+  }
+
+  /** The store has had these values from this device, though the record did not know. */
+  rebased(sent) {
+    const baseExpires = sent.map(() => this.expires)
+    return this.with({ base: sent, baseExpires, own: without(this.own, sent) })
+  }
+
+  /**
+   * The store now has this item, or none. `merge` gets the base, mine and theirs. It returns the
+   * values to show, or undefined to keep both sides.
+   */
+  received(item, merge) {
+    const expiries = new Map(item?.values.map((value, at) => [toBase64(value), item.expires[at]]))
+    const theirs = [...expiries.keys()].sort()
+    const wasSent = theirs.includes(this.maybeSent[0])
+    const record = (wasSent ? this.rebased(this.maybeSent) : this).#reconciled(theirs, merge)
+
+    const baseExpires = theirs.map((value) => expiries.get(value))
+    const tokens = theirs.length ? [item.token] : []
+    const hasReplacedAll = !theirs.some((value) => record.mine.includes(value))
+    return new Record({
+      key: this.key,
+      mine: record.mine,
+      own: record.own,
+      expires: record.#isSetToLast || !theirs.length ? record.expires : latest(baseExpires),
+      base: theirs,
+      baseExpires,
+      etag: etagOf(item),
+      tokens,
+      seen: hasReplacedAll ? tokens : record.seen,
+      rewrite: record.rewrite.filter((value) => record.mine.includes(value)),
+      edits: this.edits.slice(-1),
+    })
+  }
+
+  /**
+   * The next step from `base` towards `mine`, as `{ record, write }`. No step removes a value that
+   * the user has not seen. A write has one of the `values` or none. It replaces all values on an
+   * `etag`, those that a `token` covers, or none.
+   */
+  nextWrite() {
+    const dropped = without(this.base, this.mine)
+    const added = [...this.own, ...without(this.mine, [...this.base, ...this.own])]
+    const kept = without(this.mine, added)
+
+    if (this.rewrite.length) return this.#write(this.rewrite)
+    if (!kept.length && added.length <= 1) return this.#write(added, { etag: this.etag })
+    if (!dropped.length) return this.#write(added)
+    if (this.seen.length) return this.#write(added, { token: this.seen[0] })
+
+    // The token of the dropped value was in an answer that got lost.
+    if (kept.length <= 1) return this.#write([...kept, ...added], { etag: this.etag })
+    return this.with({ rewrite: kept, seen: this.tokens }).#write(kept)
+  }
+
+  /** The store has applied the write. `token` is from its answer, if that was seen. */
+  confirmed(write, token) {
+    // What a token has removed shows only in the item's next event.
+    const left = write.etag ? new Record() : this
+    const base = union(left.base, write.values)
+    const expiryOf = (
+      value,
+    ) => (value === write.values[0] ? write.expires : left.#baseExpiry(value))
+
+    const tokens = token && write.values.length ? [token] : []
+    const wasReplacedMeanwhile = without(write.values, this.mine).length > 0
+    const isOwn = same(write.values, this.own) && write.expires === this.expires
+    return this.with({
+      own: isOwn ? [] : this.own,
+      base,
+      baseExpires: base.map(expiryOf),
+      tokens: [...left.tokens, ...tokens],
+      forgotten: [],
+      seen: [...without(left.seen, [write.token]), ...(wasReplacedMeanwhile ? tokens : [])],
+      rewrite: without(this.rewrite, write.values),
+      edits: this.edits.slice(-1),
+    })
+  }
+
+  get #isSetToLast() {
+    return this.own.length > 0 && this.expires === null
+  }
+
+  /** Decides what the user sees after the store has gone from `base` to `theirs`. */
+  #reconciled(theirs, merge) {
+    const { base, mine, own, forgotten } = this
+    const hasOutlastedLoss = forgotten.length && (same(theirs, forgotten) || same(theirs, mine))
+    if (same(theirs, base) || hasOutlastedLoss) return this
+
+    const merged = merge(base, mine, theirs)
+    if (merged) {
+      return this.with({ mine: merged, own: own.length ? merged : [], seen: [], rewrite: [] })
+    }
+
+    const dropped = without(base, mine)
+    const added = without(mine, base)
+    return this.with({ mine: union(without(theirs, dropped), added, own) })
+  }
+
+  #write(values, replaces) {
+    const expires = values.length ? this.expiryOf(values[0]) : null
+    return {
+      record: this,
+      write: { key: this.key, values: values.slice(0, 1), expires, ...replaces },
+    }
+  }
+
+  #baseExpiry(value) {
+    return this.baseExpires[this.base.indexOf(value)] ?? null
+  }
+
+  #editsWith(edit) {
+    const earlier = this.edits.slice(0, -1)
+    const last = this.edits.at(-1)
+    if (last && last.run !== edit.run) earlier.push({ ...last, values: this.mine })
+    return [...earlier.slice(0, ITEM_EDITS_MAX - 1), edit]
+  }
+}
+
+export function valuesOf(value) {
+  return value === DELETE ? [] : [encodeValue(value)]
+}
+
+export function etagOf(item) {
+  return item?.exists ? item.etag : ABSENT
+}
+
+export function same(values, others) {
+  return values.length === others.length && values.every((value, at) => value === others[at])
+}
+
+export function sizeOf(values) {
+  return values.reduce((size, value) => size + value.length, 0)
+}
+
+export function without(values, others) {
+  return values.filter((value) => !others.includes(value))
+}
+
+function union(...lists) {
+  return [...new Set(lists.flat())].sort()
+}
+
+function latest(expiries) {
+  return expiries.length && !expiries.includes(null) ? Math.max(...expiries) : null
+}

@@ -1,0 +1,250 @@
+// Sends the copy's edits, one batch at a time, and answers the calls of `sync`.
+
+import { PreconditionFailed } from '../errors.js'
+import { pause } from '../time.js'
+import * as batches from './batches.js'
+import { keysOf } from './batches.js'
+import { BATCH_MAX, BATCH_PAUSE_MS, BROKEN_UPLOADS_MAX } from './limits.js'
+import { Planner } from './planner.js'
+import { encodeReceipt } from './receipt.js'
+import { same, without } from './record.js'
+import * as remote from './remote.js'
+import { summaryOf } from './session.js'
+
+export const PASSING_REFUSALS = [
+  'AccessDenied',
+  'QuotaExceeded',
+  'InsufficientStorage',
+  'TooManyConcurrentValues',
+]
+export const LASTING_REFUSALS = ['EntityTooLarge', 'KeyTooLong', 'Undeliverable']
+/** Newer credentials may allow more. */
+const REFUSALS_OF_CREDENTIALS = ['AccessDenied', 'QuotaExceeded']
+/** A part of the batch would fare no better. */
+const REFUSALS_OF_ANY_ITEM = ['AccessDenied', 'InsufficientStorage']
+
+const UNDELIVERABLE = {
+  name: 'Unavailable',
+  code: 'Undeliverable',
+  message: 'requests with this item break off while small ones pass: ' +
+    "check the proxy's limit on the size of a body",
+}
+
+export class Sender {
+  #session
+  #receiver
+  #turns
+  #planner = new Planner()
+  #hasNewCredentials = false
+  #hasJustBrokenOff = false
+  /** By sort key, how often a large item's request has broken off. */
+  #brokenUploads = new Map()
+
+  constructor(session, receiver) {
+    this.#session = session
+    this.#receiver = receiver
+    this.#turns = session.turns
+  }
+
+  async run() {
+    const session = this.#session
+    await session.until(() => this.#receiver.hasCheckedReceipt)
+
+    for (;;) {
+      await session.until((state) => this.#hasWork(state))
+      const { state } = session.disk
+      try {
+        if (state.batch) await this.#settle(state.batch)
+        else if (hasSendable(state)) await this.#send()
+        else await this.#finish()
+        session.report()
+      } catch (error) {
+        await session.backOff(session.sending, error, state.asked)
+      }
+    }
+  }
+
+  #hasWork(state) {
+    const hasStaleError = this.#session.sending.last || this.#turns.lost().length
+    const isNeeded = hasSendable(state) || isSyncWaiting(state) || hasStaleError
+    return state.batch || (this.#receiver.isReady && isNeeded)
+  }
+
+  /** Every edit is confirmed or refused. */
+  async #finish() {
+    this.#hasNewCredentials = false
+    this.#turns.forget(this.#turns.lost())
+    this.#session.sending.clear()
+    this.#session.report()
+
+    await this.#session.write(({ state }) => {
+      if (!this.#receiver.isReady || hasSendable(state)) return
+      state.answered = Math.max(state.answered, this.#receiver.asked)
+      if (isSyncWaiting(state)) this.#receiver.restart()
+    })
+  }
+
+  async #send() {
+    const session = this.#session
+    const prepared = await session.write((step) => this.#prepare(step), 'strict')
+    // It may be another device's turn.
+    if (!prepared) return pause(BATCH_PAUSE_MS, session.signal)
+
+    const { batch, writes } = prepared
+    await remote.writeBatch(session.partition, writes, session.signal).then(
+      (tokens) => this.#confirmed(batch, keysOf(writes), tokens),
+      (error) => this.#failed(batch, error),
+    )
+    session.sending.clear()
+  }
+
+  async #prepare(step) {
+    if (!this.#receiver.isReady) return undefined
+    const turns = this.#turns
+    turns.forget(keysOf((await step.records(turns.lost())).filter((record) => !record.differs)))
+    const records = await this.#planner.choose(step, turns.held())
+    if (!records.length && !turns.mustAsk) return undefined
+
+    const writes = batches.prepare(step, records)
+    const { batch } = step.state
+    const keys = keysOf(writes)
+    const receipt = await this.#receiptWrite(step, batch.id, keys, turns.askBeside(keys))
+    return { batch, writes: [...writes, receipt] }
+  }
+
+  async #receiptWrite(step, batchId, keys, request) {
+    const receipt = await batches.receiptFor(step, batchId, keys, this.#session.caller.now())
+    const values = [encodeReceipt({ ...receipt, ...request })]
+    return { key: step.state.receipt, values, etag: step.state.batch.receiptEtag }
+  }
+
+  async #confirmed(batch, keys, tokens) {
+    await this.#session.write((step) => {
+      this.#rewind(step)
+      return batches.confirm(step, batch, tokens)
+    })
+    this.#turns.forget(keys)
+    for (const key of keys) this.#brokenUploads.delete(key)
+
+    // Keystrokes gather for the next batch.
+    const pauseMs = BATCH_PAUSE_MS * (0.5 + Math.random())
+    if (keys.length < BATCH_MAX.items) await this.#session.until(isSyncWaiting, pauseMs)
+  }
+
+  #failed(batch, error) {
+    if (error instanceof PreconditionFailed) {
+      return this.#overtaken(batch, error.failed.map(({ sortKey }) => sortKey))
+    }
+    const refusal = refusalIn(error)
+    if (refusal) return this.#refused(batch, refusal)
+
+    this.#hasJustBrokenOff = error.status === undefined
+    throw error
+  }
+
+  async #overtaken(batch, changed) {
+    await this.#session.write((step) => {
+      this.#rewind(step)
+      for (const key of changed) step.state.awaited.add(key)
+      return batches.abandon(step, batch)
+    })
+    this.#turns.lose(without(changed, [this.#session.disk.state.receipt]))
+  }
+
+  async #refused(batch, refusal) {
+    const isRetried = REFUSALS_OF_CREDENTIALS.includes(refusal.code) && this.#renewCredentials()
+    await this.#session.write(async (step) => {
+      if (step.state.batch.hasSkipped) this.#rewind(step)
+      const writes = await batches.abandon(step, batch)
+      if (isRetried) return
+
+      if (writes.length > 1 && !REFUSALS_OF_ANY_ITEM.includes(refusal.code)) {
+        this.#planner.split(await step.records(keysOf(writes)))
+      } else {
+        for (const write of writes) await this.#markRefused(step, write, refusal)
+      }
+    })
+  }
+
+  /**
+   * Once until all edits are confirmed or refused. True if the next batch has other credentials.
+   */
+  #renewCredentials() {
+    if (this.#hasNewCredentials) return false
+    this.#hasNewCredentials = true
+    return this.#session.caller.dropCredentials()
+  }
+
+  async #markRefused(step, write, refusal) {
+    const [record] = await step.records([write.key])
+    const isStillWanted = record.differs && same(record.nextWrite().write.values, write.values)
+    if (!isStillWanted) return
+
+    const keys = [record.key]
+    if (refusal.code === 'QuotaExceeded') {
+      keys.push(...(await this.#planner.takeLarger(step, record)))
+    }
+    for (const key of keys) step.refuse(key, refusal)
+    this.#turns.forget(keys)
+  }
+
+  /** Learns the outcome of a batch whose answer was not seen. */
+  async #settle(batch) {
+    const { partition, disk, signal } = this.#session
+    const hasBrokenOffAlone = this.#hasJustBrokenOff
+    this.#hasJustBrokenOff = false
+    await this.#fence()
+    const receipt = await remote.readReceipt(partition, disk.state.receipt, signal)
+
+    await this.#session.write(async (step) => {
+      this.#rewind(step)
+      if (await batches.noticeRestore(step, receipt)) return
+      const lost = await batches.settle(step, batch, receipt)
+      const records = await step.records(keysOf(lost))
+      if (lost.length > 1) this.#planner.split(records)
+      else if (hasBrokenOffAlone && records[0]?.isLarge) {
+        await this.#countBrokenUpload(step, lost[0])
+      }
+    })
+  }
+
+  /** Overwrites the receipt, so that no late copy of the batch applies, unless that is refused. */
+  async #fence() {
+    const { partition, signal } = this.#session
+    const fence = await this.#session.write((step) => this.#receiptWrite(step, '', []))
+    try {
+      await remote.writeBatch(partition, [fence], signal)
+    } catch (error) {
+      if (!(error instanceof PreconditionFailed) && !refusalIn(error)) throw error
+    }
+  }
+
+  async #countBrokenUpload(step, write) {
+    // The network is sound, so other items need not wait for longer and longer.
+    this.#session.sending.clear()
+    const count = (this.#brokenUploads.get(write.key) ?? 0) + 1
+    this.#brokenUploads.set(write.key, count)
+    if (count >= BROKEN_UPLOADS_MAX) await this.#markRefused(step, write, UNDELIVERABLE)
+  }
+
+  /** Part of the step that ends a batch: the receiver then fetches what it has skipped. */
+  #rewind({ state }) {
+    state.cursor = state.batch.cursor
+    this.#receiver.restart()
+  }
+}
+
+function hasSendable({ unsent, blocked }) {
+  return unsent > blocked.size
+}
+
+function isSyncWaiting({ asked, answered }) {
+  return asked > answered
+}
+
+function refusalIn(error) {
+  // A proxy's 413 has no code.
+  const code = error.status === 413 ? 'EntityTooLarge' : error.code
+  const isRefusal = PASSING_REFUSALS.includes(code) || LASTING_REFUSALS.includes(code)
+  return isRefusal ? { ...summaryOf(error), code } : undefined
+}

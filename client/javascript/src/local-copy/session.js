@@ -1,0 +1,115 @@
+// What the receiver and the sender share while their tab is the one that syncs.
+
+import { randomName } from '../encoding.js'
+import { Conflict, isTransient, SlowDown } from '../errors.js'
+import { Partition } from '../partition.js'
+import { pause } from '../time.js'
+import { BACKOFF_MS, LOSSES } from './limits.js'
+import { Turns } from './turns.js'
+
+export class Session {
+  turns = new Turns()
+  receiving = new Failures()
+  sending = new Failures()
+  /** Whether the copy has caught up, and no watch has failed or begun a listing since. */
+  isFollowing = false
+  #id = randomName()
+  #over = new AbortController()
+  #publish
+
+  /** `term` ends it, and `publish` tells all tabs how it goes. */
+  constructor(partition, disk, term, publish) {
+    this.partition = partition
+    this.caller = Partition.callerOf(partition)
+    this.disk = disk
+    this.signal = this.#over.signal
+    this.#publish = publish
+    term.addEventListener('abort', () => this.end(), { signal: this.signal })
+  }
+
+  /** Shuts out the session before, whose tab may thaw in the middle of anything. */
+  async begin() {
+    const claim = ({ state }) => {
+      this.signal.throwIfAborted()
+      state.leader = this.#id
+    }
+    for (;;) {
+      try {
+        return await this.disk.write(claim, 'relaxed')
+      } catch (error) {
+        await this.backOff(this.receiving, error, this.disk.state.asked)
+      }
+    }
+  }
+
+  end() {
+    this.#over.abort()
+  }
+
+  /** A step that fails once another session has begun. */
+  write(work, durability = 'relaxed') {
+    return this.disk.write((step) => {
+      if (step.state.leader !== this.#id) this.end()
+      this.signal.throwIfAborted()
+      return work(step)
+    }, durability)
+  }
+
+  /** Waits until `test` holds for the state, or for at most `timeoutMs`. */
+  until(test, timeoutMs) {
+    return this.disk.condition.until(() => test(this.disk.state), this.signal, timeoutMs)
+  }
+
+  /** Brings `status` up to date. */
+  report() {
+    const error = this.receiving.last ?? this.sending.last ?? this.#contention()
+    const offline = isTransient(error) && error.code !== 'CorsBlocked'
+    this.#publish({ live: this.isFollowing && !error, offline, error: error && summaryOf(error) })
+    this.disk.condition.notify()
+  }
+
+  /**
+   * `asked` counts the calls of `sync` from before the attempt. Later ones get their own attempt.
+   */
+  async backOff(failures, error, asked) {
+    this.signal.throwIfAborted()
+    failures.last = error
+    this.report()
+    if (!this.#mayPass(error)) this.#publish({ failedSyncs: { asked, error: summaryOf(error) } })
+
+    const wasFollowing = this.isFollowing
+    const hasNewChance = (state) => state.asked > asked || (this.isFollowing && !wasFollowing)
+    const boundMs = Math.min(BACKOFF_MS.longest, BACKOFF_MS.base * 2 ** failures.count++)
+    if (error instanceof SlowDown) await pause(error.retryAfter * 1000, this.signal)
+    await this.until(hasNewChance, Math.random() * boundMs)
+  }
+
+  #mayPass(error) {
+    // Where syncing has worked before, it is more likely a proxy's error page than a missing rule.
+    if (error.code === 'CorsBlocked') return this.disk.state.cursor !== undefined
+    return isTransient(error) || error instanceof SlowDown
+  }
+
+  #contention() {
+    const [key] = this.turns.lost(LOSSES.toReport)
+    if (!key) return undefined
+    const why = 'another writer keeps changing that item first'
+    return new Conflict(`the edit of ${JSON.stringify(key)} waits: ${why}`, { code: 'Contended' })
+  }
+}
+
+/** What tabs can share of an error. */
+export function summaryOf({ name, code, message }) {
+  return { name, code: typeof code === 'string' ? code : '', message }
+}
+
+/** The attempts in a row that have failed in one direction. */
+class Failures {
+  count = 0
+  last
+
+  clear() {
+    this.count = 0
+    this.last = undefined
+  }
+}

@@ -1,0 +1,54 @@
+// What a copy stores beside its items. Every step reads and writes it, so it holds no values.
+
+import { randomName } from '../encoding.js'
+import { newReceiptKey } from './receipt.js'
+import { ABSENT } from './record.js'
+
+export function newState(partitionKey, revision) {
+  return {
+    partitionKey,
+    /** Counts the steps. */
+    revision,
+    /** Tells this copy from one that was made under the same name after `erase`. */
+    identity: randomName(),
+    /** The session that may sync. */
+    leader: undefined,
+
+    cursor: undefined,
+    progress: { received: 0, total: undefined },
+    /**
+     * The keys that are known to have changed in the store, and that the next watch must report.
+     */
+    awaited: new Set(),
+    /** After a reset: the items beyond this key have yet to forget their bases. */
+    forgettingAfter: undefined,
+
+    receipt: newReceiptKey(),
+    receiptEtag: ABSENT,
+    batches: 0,
+    /**
+     * The unsettled batch: its `id` and `time`, and the `receiptEtag` and `cursor` of that time. It
+     * `hasSkipped` once the receiver has left out an event for its sake.
+     */
+    batch: undefined,
+    /** Batches that have not been applied, but still can be: the store has refused their fence. */
+    doubtful: [],
+
+    lastEdit: 0,
+    /** The latest runs, each with the number of its last edit. A run is the edits of one `open`. */
+    runs: new Map(),
+    /** While a copy from a backup catches up: the last receipt of the device that it replaces. */
+    predecessor: undefined,
+
+    unsent: 0,
+    /** By sort key, why the store has refused an item, and a count of this map's changes. */
+    refused: new Map(),
+    refusalChanges: 0,
+    /** The refused items that are not due for another attempt. */
+    blocked: new Set(),
+
+    /** The calls of `sync` that have begun, and those that may end. */
+    asked: 0,
+    answered: 0,
+  }
+}

@@ -1,0 +1,82 @@
+// One atomic change of a copy. It gathers its writes in memory, and keeps the state's counters
+// true.
+
+import { RECEIPT_MAX } from './limits.js'
+import { same, sizeOf } from './record.js'
+
+export class Step {
+  /** The items that now look different to the user. */
+  changed = new Set()
+  /** What to store: records by sort key, and the writes of batches by id. Undefined deletes. */
+  pending = { items: new Map(), batches: new Map() }
+  /** The records that it has read or stored. */
+  #records = new Map()
+
+  constructor(database, state) {
+    /** It shows nothing of this step yet. */
+    this.database = database
+    this.state = state
+  }
+
+  async records(keys) {
+    const unread = keys.filter((key) => !this.#records.has(key))
+    for (const record of await this.database.records(unread)) this.#records.set(record.key, record)
+    return keys.map((key) => this.#records.get(key))
+  }
+
+  store(old, record) {
+    const { key, isUnsent } = record
+    record = isUnsent
+      ? record.with({ since: old.since || ++this.state.lastEdit })
+      : record.with({ since: 0, own: [], seen: [], rewrite: [], edits: [] })
+    this.state.unsent += isUnsent - old.isUnsent
+
+    const hasNewValues = !same(record.mine, old.mine)
+    const hasNewDetails = record.expires !== old.expires || isUnsent !== old.isUnsent
+    if (hasNewValues || hasNewDetails) this.changed.add(key)
+    if (hasNewValues || !isUnsent) this.forgetRefusal(key)
+    if (sizeOf(record.base) < sizeOf(old.base)) this.retry(['QuotaExceeded'])
+
+    const isNeeded = isUnsent || record.mine.length || record.forgotten.length
+    this.pending.items.set(key, isNeeded ? record : undefined)
+    this.#records.set(key, record)
+  }
+
+  /** Numbers an edit of this run, which becomes the latest. */
+  nextEdit(run) {
+    const { runs } = this.state
+    const number = ++this.state.lastEdit
+    runs.delete(run)
+    runs.set(run, number)
+    if (runs.size > RECEIPT_MAX.runs) runs.delete(runs.keys().next().value)
+    return { run, number }
+  }
+
+  refuse(key, error) {
+    this.state.refused.set(key, error)
+    this.state.blocked.add(key)
+    this.state.refusalChanges++
+  }
+
+  /** Makes the items with these refusals due. They count as refused until they get through. */
+  retry(codes) {
+    const { blocked, refused } = this.state
+    for (const key of blocked) {
+      if (codes.includes(refused.get(key).code)) blocked.delete(key)
+    }
+  }
+
+  forgetRefusal(key) {
+    this.state.blocked.delete(key)
+    if (this.state.refused.delete(key)) this.state.refusalChanges++
+  }
+
+  saveWrites(batch, writes) {
+    this.pending.batches.set(batch.id, writes)
+  }
+
+  takeWrites(batch) {
+    this.pending.batches.set(batch.id, undefined)
+    return this.database.writes(batch.id)
+  }
+}

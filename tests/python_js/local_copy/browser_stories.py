@@ -1,0 +1,263 @@
+"""What only a browser meets: six connections for all tabs, frozen tabs, CORS, and a storage quota."""
+
+import json
+from contextlib import contextmanager
+
+from cluster import BUCKET, CORS
+
+from .devices import BrowserDevice
+from .store import WAIT_SECONDS_MAX, User, wait_until
+from .stories import ALL, SAMPLE
+
+SAMPLE += ["a_slow_merge_holds_up_no_local_call_and_sees_later_edits", "ranges_are_those_of_the_store"]
+
+
+def in_a_browser(story):
+    ALL[story.__name__] = [["javascript"]]
+    return story
+
+
+def open_lists(device: BrowserDevice, tab, keys: list[str]) -> None:
+    """Adds copies of these partitions to the tab's `lists`. They share a new `Bucket`."""
+    script = """async ([name, options, keys]) => {
+      const { LocalCopy } = await import('/local-copy.js')
+      const bucket = (await import('/device.js')).connect(name, options)
+      globalThis.lists ??= {}
+      for (const key of keys) lists[key] = await LocalCopy.open(bucket.partition(key))
+    }"""
+    tab.evaluate(script, [device.name, {"bucket": BUCKET, "endpoints": device.link.endpoints}, keys])
+
+
+def exchange(user: User, tabs: list, word: str) -> None:
+    """Each list of these tabs receives an item, and then sends one, without a call of `sync`."""
+    has_all = """async (word) => {
+      const items = await Promise.all(Object.values(lists).map((list) => list.get(word)))
+      return items.every((item) => item.exists)
+    }"""
+    partitions = [user.store.bucket[key] for tab in tabs for key in tab.evaluate("Object.keys(lists)")]
+    for partition in partitions:
+        partition.set(word, "theirs")
+    for tab in tabs:
+        wait_until("each list receives", lambda tab=tab: tab.evaluate(has_all, word))
+        tab.evaluate("(word) => Promise.all(Object.values(lists).map((list) => list.set(word, 'mine')))", word)
+    for partition in partitions:
+        wait_until("each list sends", lambda partition=partition: partition.get(word).values[0] == b"mine")
+
+
+def await_live(tab) -> None:
+    wait_until("all are live", lambda: tab.evaluate("Object.values(lists).every((list) => list.status.live)"))
+
+
+@contextmanager
+def frozen(tab, script: str = "debugger"):
+    """Stops the tab without warning, where the script reaches a `debugger` statement."""
+    session = tab.context.new_cdp_session(tab)
+    pauses = []
+    session.on("Debugger.paused", lambda event: pauses.append(event))
+    session.send("Debugger.enable")
+    session.send("Runtime.evaluate", {"expression": f"setTimeout(async () => {{ {script} }})"})
+    # Playwright delivers events only during a call.
+    wait_until("the tab is frozen", lambda: tab.context.cookies() or pauses)
+    yield
+    session.detach()
+
+
+@in_a_browser
+def fifty_copies_share_one_stream_also_as_they_come_and_go(user: User, kind) -> None:
+    device = kind()
+    device.call("close")
+    [tab] = device.tabs
+    watches = set()
+    tab.on("request", lambda request: watches.add(request) if "watch" in request.url else None)
+    for end in ("requestfailed", "requestfinished"):
+        tab.on(end, lambda request: watches.discard(request))
+
+    def is_one_stream(keys: list[str]) -> bool:
+        await_live(tab)
+        return [sorted(json.loads(watch.post_data)["partitions"]) for watch in watches] == [keys]
+
+    keys = [f"{user.prefix}{n:02}" for n in range(50)]
+    open_lists(device, tab, keys)
+    wait_until("one stream is left", lambda: is_one_stream(keys))
+    exchange(user, [tab], "first")
+
+    for key in keys[5:]:
+        tab.evaluate("(key) => { lists[key].close(); delete lists[key] }", key)
+    wait_until("the stream has shrunk", lambda: is_one_stream(keys[:5]))
+    device.link.set_up(False)
+    wait_until("all are offline", lambda: tab.evaluate("Object.values(lists).every((list) => list.status.offline)"))
+    device.link.set_up(True)
+    exchange(user, [tab], "second")
+
+
+@in_a_browser
+def more_buckets_and_tabs_than_connections_all_sync(user: User, kind) -> None:
+    device = kind()
+    tabs = [device.new_tab() for _ in range(4)]
+    for index, tab in enumerate(tabs):
+        open_lists(device, tab, [f"{user.prefix}{index}/own", f"{user.prefix}common"])
+        open_lists(device, tab, [f"{user.prefix}{index}/shared"])
+    for tab in tabs:
+        await_live(tab)
+    exchange(user, tabs, "first")
+
+    tabs.pop().close()
+    exchange(user, tabs, "second")
+
+
+@in_a_browser
+def a_withdrawn_share_stops_no_other_copy(user: User, kind) -> None:
+    device = kind()
+    [tab] = device.tabs
+    withdrawn = f"{user.prefix}withdrawn"
+    open_lists(device, tab, [f"{user.prefix}kept/1", f"{user.prefix}kept/2", withdrawn])
+    await_live(tab)
+
+    device.limits = {"prefix": f"{user.prefix}kept/"}
+    user.store.bucket.revoke(user.prefix)
+    code = "(key) => lists[key].status.error?.code"
+    wait_until("it is denied", lambda: tab.evaluate(code, withdrawn) == "AccessDenied")
+    tab.evaluate("(key) => delete lists[key]", withdrawn)
+    exchange(user, [tab], "later")
+
+
+@in_a_browser
+def a_tab_that_freezes_within_an_edit_stalls_no_other_and_loses_nothing(user: User, kind) -> None:
+    device = kind()
+    device.open()
+    device.sync()
+
+    # The second tab syncs. It stops after it has read the count, and thaws with that stale value.
+    script = """
+      const { copy } = await import('/device.js')
+      globalThis.editing = copy.update('count', (item) => { debugger; return item.json(0) + 10 })
+    """
+    with frozen(device.tabs[1], script):
+        device.call("count", tab=0)
+        user.partition.set("theirs", "x")
+        wait_until("the first tab sends", lambda: user.items().get("count") == ["1"])
+        wait_until("it receives", lambda: "theirs" in device.call("entries", tab=0))
+
+    device.tabs[1].evaluate("editing")
+    assert device.sync() == user.items() == {"count": ["11"], "theirs": ["x"]}
+
+
+@in_a_browser
+def a_missing_cors_rule_is_named(user: User, kind) -> None:
+    def set_rules(rules: list) -> None:
+        file = user.store.folder / "cors.json"
+        file.write_text(json.dumps(rules))
+        assert user.store.command(0, "bucket", "cors", BUCKET, "--set", str(file))
+        nodes = range(len(user.store.nodes))
+        wait_until("all nodes have them", lambda: all(user.store.has_cors(node) == (rules == CORS) for node in nodes))
+
+    user.cleanup.callback(set_rules, CORS)
+    set_rules([CORS[0] | {"AllowedOrigin": ["https://another.example"]}])
+    device = kind()
+    device.call("set", {"milk": "kept"})
+    assert device.call("sync", WAIT_SECONDS_MAX) == "CorsBlocked"
+    assert not device.call("status")["offline"]
+
+    device.link.set_up(False)
+    wait_until("an outage is still one", lambda: device.call("status")["offline"])
+    set_rules(CORS)
+    device.link.set_up(True)
+    assert device.sync() == user.items() == {"milk": ["kept"]}
+
+
+@in_a_browser
+def a_browser_without_room_reads_its_copy_and_goes_on_later(user: User, kind) -> None:
+    device = kind()
+    device.call("set", {"milk": "kept"})
+    device.sync()
+    settings = device.context.new_cdp_session(device.new_tab())
+    origin = {"origin": device.url.rstrip("/")}
+
+    def fill() -> None:
+        settings.send("Storage.overrideQuotaForOrigin", origin | {"quotaSize": 1})
+        # Chromium remembers for half a minute that there was room.
+        wait_until("there is no room", lambda: device.call("revert", "milk") == "DeviceFull")
+
+    fill()
+    device.restart()
+    user.partition.set("tea", "green")
+    assert device.call("set", {"milk": "refused"}) == "DeviceFull"
+    assert device.call("entries") == {"milk": ["kept"]}
+    wait_until("the status tells", lambda: device.call("status")["error"] == "DeviceFull")
+
+    settings.send("Storage.overrideQuotaForOrigin", origin)
+    wait_until("it goes on", lambda: "tea" in device.call("entries"))
+    fill()
+    assert device.call("erase", False) is None
+    assert not device.call("stored")
+
+
+@in_a_browser
+def a_slow_merge_holds_up_no_local_call_and_sees_later_edits(user: User, kind) -> None:
+    device = kind()
+    [tab] = device.tabs
+    device.sync()
+    device.link.set_up(False)
+    device.call("count")
+    user.partition.set("count", "100")
+    tab.evaluate("() => { globalThis.mergeGate = new Promise((open) => (globalThis.openGate = open)) }")
+    device.link.set_up(True)
+    wait_until("merge has begun", lambda: device.call("observed")["merges"])
+
+    device.call("count")
+    assert device.call("entries") == {"count": ["2"]}
+    tab.evaluate("openGate()")
+    assert device.sync() == user.items() == {"count": ["102"]}
+
+
+@in_a_browser
+def ranges_are_those_of_the_store(user: User, kind) -> None:
+    device = kind()
+    # JavaScript's own order has the last two the other way round.
+    keys = [*(f"a/{n:03}" for n in range(130)), "a", "b", "b\0", "b\uffff", "b\U0001f600"]
+    device.call("set", dict.fromkeys(keys, "x"))
+    device.sync()
+    device.link.set_up(False)
+    device.call("set", {"a/000": None})
+    user.partition.delete("a/000")
+
+    script = "async (range) => (await (await import('/device.js')).copy.entries(range)).map(([key]) => key)"
+    for bounds in (
+        {},
+        {"prefix": "b"},
+        {"prefix": "a/", "limit": 2},
+        {"prefix": "a", "start": "a/010", "limit": 110},
+        {"start": "a/128", "end": "b\0"},
+        {"start": "b", "end": "a/128"},
+        {"limit": 0},
+    ):
+        for options in (bounds, bounds | {"reverse": True}):
+            expected = [key for key in user.partition.keys(**options) if not key.startswith("~copy/")]
+            assert device.tabs[0].evaluate(script, options) == expected, options
+
+
+@in_a_browser
+def a_first_sync_shows_its_progress_and_answers_meanwhile(user: User, kind) -> None:
+    device = kind()
+    [tab] = device.tabs
+    key = f"{user.prefix}large"
+    for first in range(0, 3000, 500):
+        user.store.bucket[key].set_many({f"{n:04}": "x" for n in range(first, first + 500)})
+
+    device.link.set_up(False)
+    open_lists(device, tab, [key])
+    listen = """(key) => {
+      globalThis.shown = []
+      lists[key].addEventListener('change', async ({ keys }) => {
+        shown.push([(await lists[key].getMany(keys)).length, lists[key].status.progress])
+      })
+    }"""
+    tab.evaluate(listen, key)
+    device.link.set_up(True)
+    await_live(tab)
+
+    wait_until("each item is announced once", lambda: sum(count for count, _ in tab.evaluate("shown")) == 3000)
+    steps = [progress for _, progress in tab.evaluate("shown") if progress]
+    assert len({step["received"] for step in steps}) >= 10, steps
+    assert steps[-1]["total"] == 3000
+    assert tab.evaluate("(key) => lists[key].status.progress", key) is None
