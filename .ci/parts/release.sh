@@ -59,6 +59,7 @@ containers() {
     tests/containers/compose.sh "$scratch"/troupe-*/share/troupe
     TROUPE_TEST_CARGO_BENCH="test --workspace" tests/containers/compose.sh --bench \
         --no-disk-probe --seconds 0.05 --rounds 1 --partitions 10 --only read,insert
+    notes_in_containers
 }
 
 # The Helm chart on a real API server.

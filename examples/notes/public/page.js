@@ -57,6 +57,8 @@ async function refresh() {
 }
 
 function openAll() {
+  // Another tab has removed these, which has closed their copies.
+  for (const name of opened.keys()) if (!known[name]) opened.delete(name)
   for (const name in known) if (!opened.has(name)) open(name).catch(complain)
   showNotebooks()
 }

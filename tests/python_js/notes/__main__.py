@@ -41,6 +41,8 @@ def main(kind: str, folder: str, screenshots: str | None = None) -> None:
         stories.a_share_is_withdrawn(site, ann, bob)
         stories.limits_are_shown(bob)
         if kind == "compose":
+            stories.edits_arrive_once_a_share_returns(site, ann, bob)
+            stories.the_page_follows_a_change_of_user(bob)
             stories.notes_and_accounts_outlast_their_containers(site, devices)
             stories.a_removed_account_is_signed_out(site, bob)
         assert not devices.errors, devices.errors

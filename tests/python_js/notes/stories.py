@@ -15,6 +15,11 @@ KEEP_CREDENTIALS = """async (notebook) => {
   window.kept = new Bucket({ bucket: 'notes', endpoints: location.origin, credentials })
 }"""
 READ = "(key) => kept.partition(key).get('any').then(() => 'allowed', (error) => error.code)"
+THROTTLE_WRITES = """() => {
+  const send = fetch
+  const refusal = () => Response.json({ code: 'SlowDown' }, { status: 429, headers: { 'retry-after': '3600' } })
+  window.fetch = async (url, request) => (url.includes('tokens=') ? refusal() : send(url, request))
+}"""
 
 
 class Devices:
@@ -144,11 +149,31 @@ def limits_are_shown(bob: Page) -> None:
     text(bob, 0).fill("A short story")
     expect(status(bob)).to_have_text("Saved")
 
-    # One request uses up the bytes of more than a minute. Only small requests pass that debt.
-    bob.evaluate(KEEP_CREDENTIALS, {"owner": "bob", "title": "Notes"})
-    bob.evaluate("kept.partition('notebooks/bob/Notes/flood').set('a', 'v'.repeat(6e6)).catch(() => {})")
-    text(bob, 0).fill("A poem " * 1000)
+    bob.evaluate(THROTTLE_WRITES)
+    text(bob, 0).fill("A poem")
     expect(status(bob)).to_contain_text("Slowed down")
+
+
+def edits_arrive_once_a_share_returns(site: Site, ann: Page, bob: Page) -> None:
+    share = {"title": "Home", "guest": "bob"}
+    assert site.status("ann", "/api/share", share) == 200
+    bob.reload()
+    expect(text(bob, 1)).to_have_value("Only Ann's")
+
+    assert site.status("ann", "/api/withdraw", share) == 200
+    expect(status(bob)).to_contain_text("No longer shared")
+    card(bob, 0).get_by_label("Title").fill("Shopping")
+
+    assert site.status("ann", "/api/share", share) == 200
+    expect(card(ann, 0).get_by_label("Title")).to_have_value("Shopping")
+    expect(status(bob)).to_have_text("Saved")
+
+
+def the_page_follows_a_change_of_user(bob: Page) -> None:
+    bob.evaluate("localStorage.setItem('user', 'an')")
+    bob.reload(wait_until="commit")
+    expect(bob.locator("#user")).to_have_text("bob")
+    expect(status(bob)).to_have_text("Saved")
 
 
 def notes_and_accounts_outlast_their_containers(site: Compose, devices: Devices) -> None:
