@@ -22,7 +22,7 @@ import { valuesOf } from './src/local-copy/record.js'
 import { removeReceipts } from './src/local-copy/remote.js'
 import { PASSING_REFUSALS } from './src/local-copy/sender.js'
 import { summaryOf } from './src/local-copy/session.js'
-import { syncDuring } from './src/local-copy/syncer.js'
+import { Syncer } from './src/local-copy/syncer.js'
 import { Partition } from './src/partition.js'
 import { Content } from './src/values.js'
 
@@ -73,8 +73,9 @@ export class LocalCopy extends EventTarget {
     })
     this.#renewStatus()
 
+    const syncer = new Syncer(partition, disk, merge)
     this.#leadership
-      .run((term, publish) => syncDuring(term, publish, { partition, disk, merge }))
+      .run((term, publish) => syncer.run(term, publish))
       .catch((error) => disk.close(error))
   }
 

@@ -10,6 +10,7 @@
 
 import { decodeText, utf8 } from '../encoding.js'
 import { K2VError } from '../errors.js'
+import { RANGE_READ_KEYS_MIN } from './limits.js'
 import { Record, same } from './record.js'
 
 const STORES = ['items', 'batches', 'state']
@@ -47,8 +48,12 @@ export class Database {
   /** An item that the copy lacks has an empty record. */
   async records(keys) {
     if (!keys.length) return []
-    const rows = await this.#read('items', (store) => keys.map((key) => store.get(utf8(key))))
-    return rows.map((row, at) => recordOf(row ?? { key: keys[at] }))
+    const encoded = keys.map(utf8)
+    const rows = (await this.#neighbours(encoded)) ??
+      (await this.#read('items', (store) => encoded.map((key) => store.get(key))))
+
+    const byKey = new Map(rows.map((row) => [row?.key, row]))
+    return keys.map((key) => recordOf(byKey.get(key) ?? { key }))
   }
 
   /** The keys of the items that have been unsent longest: all, or the 'small' or 'large' ones. */
@@ -129,6 +134,19 @@ export class Database {
     return new Promise((
       resolve,
     ) => (request.onsuccess = request.onerror = request.onblocked = resolve))
+  }
+
+  /**
+   * All rows from the first of these keys to the last, if the keys ascend and few others lie
+   * between. That is so in a listing, where it saves a request for each item.
+   */
+  async #neighbours(keys) {
+    const ascends = (key, at) => at === 0 || indexedDB.cmp(keys[at - 1], key) < 0
+    if (keys.length < RANGE_READ_KEYS_MIN || !keys.every(ascends)) return undefined
+
+    const range = IDBKeyRange.bound(keys[0], keys.at(-1))
+    const [rows] = await this.#read('items', (store) => [store.getAll(range, keys.length + 1)])
+    return rows.length <= keys.length ? rows : undefined
   }
 
   #read(storeName, makeRequests) {

@@ -4,6 +4,8 @@
 
 /** What one step of a long task handles. A local call waits for one such slice. */
 export const SLICE_MAX = { items: 100, bytes: 1 << 20 }
+/** Fewer keys are read one by one: trying their range first would cost more than it can save. */
+export const RANGE_READ_KEYS_MIN = 16
 /**
  * How long a tab waits for another's step. Then it goes ahead, and one of the two steps is
  * repeated.

@@ -7,25 +7,49 @@ import { Receiver } from './receiver.js'
 import { LASTING_REFUSALS, PASSING_REFUSALS, Sender } from './sender.js'
 import { Session } from './session.js'
 
-/** Syncs until `term` is aborted. Then it breaks off, as a crash would. */
-export async function syncDuring(term, publish, { partition, disk, merge }) {
-  while (!term.aborted) {
-    const session = new Session(partition, disk, term, publish)
-    const receiver = new Receiver(session, merge)
-    try {
-      await session.begin()
-      await Promise.all([
-        receiver.run(),
-        new Sender(session, receiver).run(),
-        retryRefused(session, PASSING_REFUSALS, REFUSAL_PAUSE_MS.passing),
-        retryRefused(session, LASTING_REFUSALS, REFUSAL_PAUSE_MS.lasting),
-      ])
-    } catch (error) {
-      if (!session.signal.aborted) throw error
-    }
+export class Syncer {
+  #partition
+  #disk
+  #merge
+  #isFirstSession = true
 
-    // Another tab has begun a session. One of the two is about to learn that it has lost the lead.
-    await pause(BACKOFF_MS.base, term).catch(() => {})
+  constructor(partition, disk, merge) {
+    this.#partition = partition
+    this.#disk = disk
+    this.#merge = merge
+  }
+
+  /** Syncs until `term` is aborted. Then it breaks off, as a crash would. */
+  async run(term, publish) {
+    while (!term.aborted) {
+      const session = new Session(this.#partition, this.#disk, term, publish)
+      try {
+        await this.#serve(session)
+      } catch (error) {
+        if (!session.signal.aborted) throw error
+      }
+
+      // Another tab has begun a session. One of the two is about to learn that it has lost the
+      // lead.
+      await pause(BACKOFF_MS.base, term).catch(() => {})
+    }
+  }
+
+  async #serve(session) {
+    await session.begin()
+
+    // A page may never stay open for as long as the pauses between retries.
+    const hasOldRefusals = this.#isFirstSession && this.#disk.state.blocked.size > 0
+    if (hasOldRefusals) await retry(session, [...PASSING_REFUSALS, ...LASTING_REFUSALS])
+    this.#isFirstSession = false
+
+    const receiver = new Receiver(session, this.#merge)
+    await Promise.all([
+      receiver.run(),
+      new Sender(session, receiver).run(),
+      retryRefused(session, PASSING_REFUSALS, REFUSAL_PAUSE_MS.passing),
+      retryRefused(session, LASTING_REFUSALS, REFUSAL_PAUSE_MS.lasting),
+    ])
   }
 }
 
@@ -38,7 +62,11 @@ async function retryRefused(session, codes, { first, longest }) {
     // The pause begins after a whole pass, or the oldest refused items would take every batch.
     await session.until(({ blocked, unsent }) => unsent && blocked.size === unsent)
     await pause(pauseMs, session.signal)
-    // On a full device, the next round tries again.
-    await session.write((step) => step.retry(codes)).catch(() => {})
+    await retry(session, codes)
   }
+}
+
+/** It fails on a full device. The items then wait for the next time. */
+function retry(session, codes) {
+  return session.write((step) => step.retry(codes)).catch(() => {})
 }
