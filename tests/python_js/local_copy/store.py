@@ -117,7 +117,8 @@ class Link:
         self.events = b""
         self.bytes_sent = 0
         self.requests = 0
-        self.last_watched: list[str] = []
+        self.watched: list[set[str]] = []
+        """The partitions of each watch so far."""
         self.delay = 0.0
         """Seconds that each request is held."""
         self.write_fault = lambda body: None
@@ -166,7 +167,7 @@ class LinkProxy(proxy.FaultyProxy):
             link.requests += 1
             time.sleep(link.delay)
         if "watch" in self.path and self.content:
-            link.last_watched = json.loads(self.content)["partitions"]
+            link.watched.append(set(json.loads(self.content)["partitions"]))
 
         is_transaction = "transact" in self.path and b'"set"' in self.content
         is_write = self.command == "POST" and ("tokens" in self.path or is_transaction)

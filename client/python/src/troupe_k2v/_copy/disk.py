@@ -41,6 +41,7 @@ class Disk:
         self._unsaved_failure: tuple[int, SyncError] | None = None
         self._refused: dict[str, SyncError] = {}
         self._refused_as_of = 0
+        self._data_version = 0
 
         self._database = connect_privately(path)
         try:
@@ -72,6 +73,15 @@ class Disk:
             if state != self.state:
                 self.state = state
                 self._announce(None if is_foreign else step.changed)
+
+    def notice_other_processes(self) -> None:
+        """Announces what they have written. Every idle copy asks several times a second, so it is cheap."""
+        with suppress(K2VError, sqlite3.Error):
+            with self._turn():
+                [(version,)] = self._patiently("PRAGMA data_version")
+            if version != self._data_version:
+                with self.step(writes=False):
+                    self._data_version = version
 
     def status(self) -> SyncStatus:
         with self._condition:

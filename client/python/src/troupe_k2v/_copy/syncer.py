@@ -57,7 +57,7 @@ class Syncer:
         ]
         tasks = [asyncio.create_task(each) for each in work]
         while not self._is_closed:
-            self._notice_other_processes()
+            self._disk.notice_other_processes()
             await self._signal.until(lambda: self._is_closed, limits.COPY_POLL_PAUSE)
         for task in tasks:
             task.cancel()
@@ -65,10 +65,6 @@ class Syncer:
         if self._disk.is_erased and self._disk.state.batches:
             with suppress(K2VError, TimeoutError):
                 await asyncio.wait_for(self._partition.delete(self._disk.state.receipt), limits.COPY_FAREWELL_TIMEOUT)
-
-    def _notice_other_processes(self) -> None:
-        with suppress(K2VError, sqlite3.Error), self._disk.step(writes=False):
-            pass
 
     def _announce(self, keys: set[str] | None, is_last: bool) -> None:
         self._is_closed |= is_last
@@ -107,7 +103,7 @@ class Syncer:
         while True:
             await self._signal.until(self._is_wanted)
             if self._leadership.take():
-                self._notice_other_processes()
+                self._disk.notice_other_processes()
                 await self._sync_while_wanted()
                 self._leadership.release()
             else:
