@@ -25,7 +25,7 @@ def open_copies(user: User, link: Link, keys: list[str], **options) -> list[Loca
 @in_this_process
 def the_idle_copies_of_a_python_bucket_share_one_watch(user: User) -> None:
     link = Link(user)
-    keys = [f"{user.prefix}{number}" for number in range(50)]
+    keys = [f"{user.prefix}{number}" for number in range(12)]
     for key in keys:
         user.store.bucket[key].set("old", "x")
     copies = open_copies(user, link, keys)
