@@ -70,6 +70,7 @@ class PythonDevice(Device):
         return subprocess.Popen(command, cwd=self.folder, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
     def run(self, tab: subprocess.Popen, name: str, arguments: tuple):
+        assert tab.poll() is None, f"{self.name} has ended with the status {tab.returncode}"
         print(json.dumps([name, arguments]), file=tab.stdin, flush=True)
         return json.loads(tab.stdout.readline())
 
