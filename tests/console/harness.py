@@ -21,6 +21,8 @@ TIMEOUT_S = 90
 # Keys and values that try to become markup, to reorder the page, or to change on their way through a form.
 HOSTILE_KEYS = ["<img src=x onerror=alert(1)>", "مرحبا بالعالم", "invoice\u202efdp.exe", "a\r\nb\0\x1b[31m", " padded ", "..", "'\"$(x)&=#%41+"]
 HOSTILE_VALUE = b"</pre></textarea><script>alert(1)</script>"
+# Neither the systemd unit nor the image gives a node root's capabilities.
+UNPRIVILEGED = ["setpriv", "--bounding-set=-all", "--inh-caps=-all"] if os.geteuid() == 0 else []
 
 
 def until(condition, what):
@@ -76,7 +78,7 @@ class Node:
             )
             arguments = ["-c", self.config, "server"]
         with self.log.open("w") as log:
-            self.process = subprocess.Popen([PROGRAM, *arguments], stdout=log, stderr=log, env=os.environ | variables)
+            self.process = subprocess.Popen([*UNPRIVILEGED, PROGRAM, *arguments], stdout=log, stderr=log, env=os.environ | variables)
         cleanup(self.kill)
         self.k2v_origin, self.rpc_addr = self.logged(r"K2V API on (\S+), RPC on (\S+)").groups()
         self.origin = self.admin("CreateConsoleLink", {})["origin"]

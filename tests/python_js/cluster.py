@@ -28,6 +28,8 @@ BUCKET = "clients"
 START_SECONDS_MAX = 180
 SUITE_SECONDS_MAX = 600
 CORS = [{"AllowedOrigin": ["*"], "AllowedMethod": ["GET", "PUT", "DELETE", "POST"], "AllowedHeader": ["*"]}]
+# Neither the systemd unit nor the image gives a node root's capabilities.
+UNPRIVILEGED = ["setpriv", "--bounding-set=-all", "--inh-caps=-all"] if os.geteuid() == 0 else []
 
 
 class Cluster:
@@ -64,7 +66,7 @@ class Cluster:
         """)
         environment = {"TROUPE_DEFAULT_BUCKET": BUCKET, "TROUPE_DEFAULT_KEY": ":".join(self.key), **self.variables}
         with open(self.folder / f"{index}.log", "ab") as log:
-            node = subprocess.Popen([self.troupe, "-c", configuration, "server"], env=environment, stderr=log)
+            node = subprocess.Popen([*UNPRIVILEGED, self.troupe, "-c", configuration, "server"], env=environment, stderr=log)
         self.cleanup.callback(node.wait)
         self.cleanup.callback(node.kill)
         return node
