@@ -50,3 +50,8 @@ test('lines keep their places', () => {
     assert.equal(merge(lines(base), lines(mine), lines(theirs)), lines(merged))
   }
 })
+
+test('a new line that both add stays once in each place', () => {
+  assert.equal(merge('Mon\nTue', 'Mon\ngym\nTue', 'Mon\nTue\ngym'), 'Mon\ngym\nTue\ngym')
+  assert.equal(merge('Mon\nTue', 'Mon\ngym\nTue', 'Mon\ngym'), 'Mon\ngym')
+})

@@ -7,7 +7,7 @@
 //   guest/OWNER/TITLE/USER    the same share, for the owner's list
 //   count/USER                how many notebooks the user owns
 
-import { Bucket, PreconditionFailed } from 'troupe-k2v'
+import { Bucket, NEVER, PreconditionFailed } from 'troupe-k2v'
 
 /** A removed account or an old password is of use for at most this long. */
 const CREDENTIALS_SECONDS = 600
@@ -87,12 +87,24 @@ async function withdraw(user, request) {
   await access.delete(membership)
   // This ends the credentials of all members. Those who remain get new ones.
   await kv.revoke(`notebooks/${notebook}/`)
+  await removeHiddenWrites(`notebooks/${notebook}/`)
 
-  // The owner sees the guest until both steps have succeeded, or if there is a new share by now.
+  // The owner sees the guest until these steps have succeeded, or if there is a new share by now.
   await access.transact([
     { sortKey: membership, condition: 'absent' },
     { sortKey: `guest/${notebook}/${guest}`, delete: true },
   ])
+}
+
+/** Credentials also allow what the page does not show: further partitions, and expiries. */
+async function removeHiddenWrites(prefix) {
+  const notes = kv.partition(`${prefix}notes`)
+  for await (const { sortKey, expires } of notes.items()) {
+    if (expires.some((time) => time !== null)) await notes.touch(sortKey, { expiresIn: NEVER })
+  }
+  for await (const { partitionKey } of kv.partitions({ prefix })) {
+    if (partitionKey !== notes.key) await kv.partition(partitionKey).deleteRange({ all: true })
+  }
 }
 
 /** The request names only a title, so a user can share no notebook of another owner. */

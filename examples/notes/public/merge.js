@@ -11,8 +11,7 @@ export function merge(base, mine, theirs) {
   if (mine === undefined || theirs === undefined) return mine ?? theirs
 
   const old = base?.split('\n') ?? []
-  const a = mine.split('\n')
-  const b = theirs.split('\n')
+  const [a, b] = markNewLines(old, [mine.split('\n'), theirs.split('\n')])
   const [oldInA, oldInB] = [a, b].map((side) =>
     align(old, side).filter(([, j]) => j >= 0).map(([i]) => i >= 0)
   )
@@ -31,7 +30,22 @@ export function merge(base, mine, theirs) {
     line.stays = wanted.get(line.text) > 0
     wanted.set(line.text, wanted.get(line.text) - 1)
   }
-  return lines.flatMap(({ text, stays }) => (stays ? [text] : [])).join('\n')
+  return lines.flatMap(({ text, stays }) => (stays ? [text.split('\n')[0]] : [])).join('\n')
+}
+
+/**
+ * Appends to each new line a line break and the nearest line above it that both sides kept. Equal
+ * lines that were added in different places then differ.
+ */
+function markNewLines(old, sides) {
+  return sides.map((side) => {
+    let above = ''
+    return side.map((line) => {
+      if (!old.includes(line)) return `${line}\n${above}`
+      if (sides.every((lines) => lines.includes(line))) above = line
+      return line
+    })
+  })
 }
 
 function count(lines, text) {

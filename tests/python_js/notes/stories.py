@@ -15,6 +15,15 @@ KEEP_CREDENTIALS = """async (notebook) => {
   window.kept = new Bucket({ bucket: 'notes', endpoints: location.origin, credentials })
 }"""
 READ = "(key) => kept.partition(key).get('any').then(() => 'allowed', (error) => error.code)"
+HIDE_WRITES = """async () => {
+  await kept.partition('notebooks/ann/Home/junk').set('a', 'x')
+  const notes = kept.partition('notebooks/ann/Home/notes')
+  await notes.touch((await notes.keys().next()).value, { expiresIn: 3600 })
+}"""
+COUNT_HIDDEN_WRITES = """async () => {
+  const items = (name) => Array.fromAsync(kept.partition(`notebooks/ann/Home/${name}`).items())
+  return (await items('junk')).length + (await items('notes')).filter((item) => item.expires[0]).length
+}"""
 THROTTLE_WRITES = """() => {
   const send = fetch
   const refusal = () => Response.json({ code: 'SlowDown' }, { status: 429, headers: { 'retry-after': '3600' } })
@@ -33,7 +42,13 @@ class Devices:
         context.set_default_timeout(60_000)
         context.on("weberror", lambda event: self.errors.append(event.error))
         page = context.new_page()
+        failures = []
+        page.on("requestfailed", lambda request: failures.append(request.failure))
         page.goto(self.site.url)
+        # Any container that starts on this machine makes Chromium abort its requests.
+        while "net::ERR_NETWORK_CHANGED" in failures:
+            failures.clear()
+            page.reload()
         expect(status(page)).to_have_text("Saved")
         assert page.evaluate("performance.getEntriesByType('navigation')[0].nextHopProtocol") == "h2"
         return page
@@ -123,11 +138,14 @@ def a_tab_opens_on_a_silent_network(site: Site, ann: Page, bob: Page) -> None:
 
 def a_share_is_withdrawn(site: Site, ann: Page, bob: Page) -> None:
     bob.evaluate(KEEP_CREDENTIALS, HOME)
+    bob.evaluate(HIDE_WRITES)
     ann.get_by_text("Stop sharing with bob").click()
     expect(ann.get_by_text("Stop sharing with bob")).to_be_hidden()
     assert bob.evaluate(READ, "notebooks/ann/Home/notes") == "RevokedToken"
     assert site.status("bob", "/api/credentials", HOME) == 403
     expect(status(bob)).to_contain_text("No longer shared")
+    ann.evaluate(KEEP_CREDENTIALS, HOME)
+    assert ann.evaluate(COUNT_HIDDEN_WRITES) == 0
 
     text(bob, 0).fill("Only Bob's")
     text(ann, 1).fill("Only Ann's")
