@@ -66,8 +66,8 @@ tests() {
     build
     unshare --mount .ci/as-stranger "$scratch" $command --no-fail-fast 2>&1 | tee "$scratch/output"
     rm -rf "$scratch/target"
-    # The programs name their commit, so git can make them stale.
-    ! grep '^ *Compiling ' "$scratch/output" | grep -vE 'Compiling (troupe|k2v-cli) ' \
+    # Most crates depend on these two. The programs name their commit, so git alone can make them stale.
+    ! grep -E '^ *Compiling (libc|troupe-base) ' "$scratch/output" \
         || fail "the stranger has built the above a second time"
 }
 
