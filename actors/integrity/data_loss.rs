@@ -125,18 +125,17 @@ impl DataLossStatus {
     }
 
     /// After the first start on a copy of the store: revokes the temporary credentials from before
-    /// this call, because the copy may lack revocations. That is needless if each of its shards has
-    /// other replicas: they confirm the copy, or make it recover.
+    /// this call, because the copy may lack revocations. Peers that know a later state of this node
+    /// make that needless. Peers that know none prove nothing: they may have been restored too.
     pub async fn revoke_after_restore(&self) {
         let started = monotonic_now();
         if !self.control.snapshot().layout.holds_any_alone(self.node) {
-            // Nobody verifies a node without shards.
-            if !self.other_replicas().is_empty() {
-                let mut statuses = self.incarnation.status_changes();
-                let data = || self.incarnation.status().data;
-                statuses.wait_for(|| data() != DataState::Verifying).await;
+            let mut statuses = self.incarnation.status_changes();
+            let data = || self.incarnation.status().data;
+            statuses.wait_for(|| data() != DataState::Verifying).await;
+            if data() != DataState::Intact {
+                return;
             }
-            return;
         }
 
         log::warn!(

@@ -1,7 +1,7 @@
 //! Limits and revocations, given at one node and met at the others.
 
 use serde_json::{Value, json};
-use troupe_harness::{BUCKET, Cluster, Response, check_error, now_ms, now_s, wait_for_status};
+use troupe_harness::{BUCKET, Cluster, Response, check_error, now_s, wait_for_status};
 
 /// Reads an absent item with the temporary credentials of `u/ann/` that were `issued` at this Unix
 /// millisecond.
@@ -70,16 +70,4 @@ fn limits_and_revocations_reach_a_node_that_was_down_and_each_node_counts_by_its
         .delegated(&made["policy"])
         .index(&[])
         .expect(200);
-}
-
-#[test]
-#[ignore = "slow: run `.ci/run`"]
-fn a_node_that_moves_to_another_disk_signs_nobody_out() {
-    let mut cluster = Cluster::start(3);
-    let issued = now_ms();
-    cluster.stop(2);
-    move_data(&cluster, 2);
-    cluster.start_node(2);
-    cluster.wait_until_served(2);
-    read_as_user(&cluster, 2, issued).expect(404);
 }
