@@ -6,14 +6,14 @@ packages() {
     provide_conda garage || true
     provide libfaketime tmux nginx caddy haproxy prometheus systemd nodejs node-aws4 || true
     provide mergerfs exfat-fuse exfatprogs ntfs-3g || true
-    for name in blackbox kubernetes grafana signers openapi; do
+    for name in blackbox deploy/kubernetes deploy/grafana clients/signers clients/openapi; do
         provide_python "$name" || true
     done
     provide_conda helm kubernetes-helm || true
     provide_conda traefik || true
     provide chromium node-typescript node-keyv || true
     provide_python console || true
-    provide_python python_js || true
+    provide_python clients/python_js || true
     provide_conda deno || true
 }
 
@@ -96,16 +96,17 @@ unpack_kernel() (
         && find . -name '*.ko.xz' -exec busybox unxz {} + && touch complete
 )
 
-# Sets $python to an interpreter with the packages of tests/NAME/requirements.txt.
-provide_python() { # NAME
-    python=$shared/venv-$1/bin/python
-    locked "venv-$1" install_python "$1"
+# Sets $python to an interpreter with the packages of tests/FOLDER/requirements.txt.
+provide_python() { # FOLDER
+    local name=${1##*/}
+    python=$shared/venv-$name/bin/python
+    locked "venv-$name" install_python "$name" "$1"
 }
 
-install_python() { # NAME
+install_python() { # NAME FOLDER
     [ -e "$shared/venv-$1/complete" ] || {
         python3 -m venv "$shared/venv-$1" \
-            && "$python" -m pip install --quiet --no-compile --requirement "$root/tests/$1/requirements.txt" \
+            && "$python" -m pip install --quiet --no-compile --requirement "$root/tests/$2/requirements.txt" \
             && touch "$shared/venv-$1/complete"
     }
 }

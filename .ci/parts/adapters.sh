@@ -1,10 +1,10 @@
 # The Python client's adapters, in the suites of their libraries.
 
-# Against three nodes: tests/adapters, and examples/everyday beside Redis. pytest lists what it skips, and why.
+# Against three nodes: tests/clients/adapters, and examples/everyday beside Redis. pytest lists what it skips, and why.
 adapters() {
     local source=$root/client/python suites
-    cp -r tests/adapters "$scratch"
-    if ! provide_python adapters || ! fetch_suites; then
+    cp -r tests/clients/adapters "$scratch"
+    if ! provide_python clients/adapters || ! fetch_suites; then
         skip "the Python adapters" "pip cannot get their libraries here"
         return
     fi
@@ -17,7 +17,7 @@ adapters() {
     try_examples docs/how-to/adapters.md py "$python"
     stop_node
     # The suites of Django and `limits` look at the clock, so they run apart from the heavy tests.
-    "$python" "$root/tests/python_js/cluster.py" "$programs/troupe" \
+    "$python" "$root/tests/clients/python_js/cluster.py" "$programs/troupe" \
         "PYTHONPATH=django-suite $python -m pytest test_django.py" \
         "PYTHONPATH=limits-suite $python -m pytest test_limits.py"
     suites=("$python -m pytest --capture=no test_langgraph.py test_key_value.py test_urls.py")
@@ -26,7 +26,7 @@ adapters() {
     else
         skip "examples/everyday" "apt cannot install Redis"
     fi
-    "$python" "$root/tests/python_js/cluster.py" "$programs/troupe" "${suites[@]}"
+    "$python" "$root/tests/clients/python_js/cluster.py" "$programs/troupe" "${suites[@]}"
 }
 
 # Part of `adapters`: unpacks the tests, and nothing else, of the source distributions.

@@ -9,20 +9,20 @@ clients() {
     PATH=$programs:$PATH
     export PYTHONDONTWRITEBYTECODE=1
     # In a copy, so that the tests can import only what is installed.
-    cp -r --parents client/{python,javascript}/tests tests/{python_js,vectors} "$scratch"
+    cp -r --parents client/{python,javascript}/tests tests/{clients/python_js,vectors} "$scratch"
     cd "$scratch"
     start_node "$scratch/dev" troupe dev
     eval "$(grep '^export ' "$node_output")"
     python_client
     javascript_client
     stop_node
-    [ ${#suites[@]} -eq 0 ] || python3 tests/python_js/cluster.py "$programs/troupe" "${suites[@]}"
+    [ ${#suites[@]} -eq 0 ] || python3 tests/clients/python_js/cluster.py "$programs/troupe" "${suites[@]}"
 }
 
 # Part of `clients`: adds to its $suites.
 python_client() {
     local page source=$root/client/python
-    if ! provide_python python_js; then
+    if ! provide_python clients/python_js; then
         skip "the Python client" "pip cannot install httptools, hatchling, mypy, pycrdt and ruff here"
         return
     fi
@@ -67,7 +67,7 @@ javascript_client() {
     fi
     if provide_conda deno; then
         export DENO_DIR=$scratch/deno DENO_NO_UPDATE_CHECK=1 NO_COLOR=1
-        find "$root"/{client/javascript,examples/notes,tests/python_js} -name node_modules -prune -o -name '*.[jt]s' \
+        find "$root"/{client/javascript,examples/notes,tests/clients/python_js} -name node_modules -prune -o -name '*.[jt]s' \
             -exec deno fmt --check --config "$root/client/javascript/deno.json" {} +
         suites+=("deno test --no-check --allow-env --allow-net --allow-read --reporter=dot $tests/*.test.js")
     else
@@ -78,7 +78,7 @@ javascript_client() {
         try_local_copies node_modules/troupe-k2v 1 sample 1:30 6:30
         try_local_copies node_modules/troupe-k2v 3 2:30
         blocks docs/reference/k2v-api.md js >event_source.js
-        suites+=("$python $tests/in_browser.py" "$python tests/python_js/event_source.py event_source.js")
+        suites+=("$python $tests/in_browser.py" "$python tests/clients/python_js/event_source.py event_source.js")
     else
         skip "the JavaScript client in a browser, LocalCopy, and examples/notes" "Chromium or Playwright cannot be installed here"
     fi
@@ -92,7 +92,7 @@ notes_in_processes() {
     fi
     cp -r "$root/examples/notes" example
     rm -rf example/node_modules
-    PYTHONPATH=tests/python_js "$python" -m notes processes example
+    PYTHONPATH=tests/clients/python_js "$python" -m notes processes example
 }
 
 # Part of `containers`, which has loaded the image.
@@ -101,10 +101,10 @@ notes_in_containers() {
         skip "the compose file of examples/notes" "Chromium, Playwright, Caddy or Node.js cannot be installed here"
         return
     fi
-    PYTHONPATH=$root/tests/python_js "$python" -B -m notes compose "$root/examples/notes"
+    PYTHONPATH=$root/tests/clients/python_js "$python" -B -m notes compose "$root/examples/notes"
 }
 
-# In the long tier: the stories of tests/python_js/local_copy, and its game from five new seeds, on one node and again on three.
+# In the long tier: the stories of tests/clients/python_js/local_copy, and its game from five new seeds, on one node and again on three.
 local_copies() {
     if ! provide chromium || ! provide_python console; then
         skip "LocalCopy under random faults" "Chromium or Playwright cannot be installed here"
@@ -117,7 +117,7 @@ local_copies() {
 }
 
 try_local_copies() { # JAVASCRIPT-PACKAGE NODES TRIAL...
-    PYTHONPATH=$root/tests/python_js:$root/client/python/src "$python" -B -m local_copy "$programs/troupe" "$@"
+    PYTHONPATH=$root/tests/clients/python_js:$root/client/python/src "$python" -B -m local_copy "$programs/troupe" "$@"
 }
 
 # The web console, over plain HTTP and in Chromium.
@@ -137,7 +137,7 @@ console() {
 # The description of the K2V API that a node serves, tried with a generated client and with generated requests.
 openapi() {
     local folder=$scratch/openapi admin
-    if ! provide_python openapi; then
+    if ! provide_python clients/openapi; then
         skip "openapi-python-client and schemathesis" "pip cannot install them here"
         return
     fi
@@ -151,7 +151,7 @@ openapi() {
     echo 'post_hooks: []' >generator.yml
     "$python" -m openapi_python_client generate --path k2v.json --config generator.yml --meta none \
         --output-path generated_k2v --fail-on-warning
-    PYTHONPATH=$folder "$python" -B "$root/tests/openapi/generated_client.py"
-    "$python" -B "$root/tests/openapi/fuzz.py" k2v.json
+    PYTHONPATH=$folder "$python" -B "$root/tests/clients/openapi/generated_client.py"
+    "$python" -B "$root/tests/clients/openapi/fuzz.py" k2v.json
     stop_node
 }

@@ -11,8 +11,8 @@ deployment() {
     else
         skip "the systemd unit" "apt cannot install systemd-analyze"
     fi
-    if provide_python kubernetes && provide_conda helm kubernetes-helm; then
-        "$python" -B tests/kubernetes/check.py
+    if provide_python deploy/kubernetes && provide_conda helm kubernetes-helm; then
+        "$python" -B tests/deploy/kubernetes/check.py
     else
         skip "the Helm chart" "kubernetes-validate or helm cannot be installed here"
     fi
@@ -21,8 +21,8 @@ deployment() {
 # The metrics of a running node, the alerts and the dashboard, checked with the tools of Prometheus and Grafana.
 metrics() {
     local folder=$scratch/metrics
-    if provide_python grafana; then
-        "$python" -B tests/grafana/check.py deploy/grafana/*.json
+    if provide_python deploy/grafana; then
+        "$python" -B tests/deploy/grafana/check.py deploy/grafana/*.json
     else
         skip "the Grafana dashboard" "pip cannot install grafana-foundation-sdk here"
     fi
@@ -31,7 +31,7 @@ metrics() {
         return
     fi
     promtool check rules deploy/prometheus/alerts.yml
-    promtool test rules tests/prometheus/alerts.yml
+    promtool test rules tests/deploy/prometheus/alerts.yml
     program
     start_node "$folder" "$programs/troupe" dev
     curl --silent --show-error --fail --unix-socket "$folder/troupe-dev/admin.sock" http://node/metrics >"$scratch/scraped"
@@ -69,7 +69,7 @@ try_dashboard() { # FOLDER
         kill -0 "$prometheus" || fail "Prometheus has ended: $(cat "$1/prometheus.log")"
         sleep 0.2
     done
-    python3 -B tests/grafana/data.py "http://127.0.0.1:$port" deploy/grafana/troupe.json docs/how-to/monitor.md
+    python3 -B tests/deploy/grafana/data.py "http://127.0.0.1:$port" deploy/grafana/troupe.json docs/how-to/monitor.md
     kill "${running[-1]}" "$prometheus"
 }
 
@@ -89,5 +89,5 @@ proxies() {
         skip "the recipe for traefik" "Debian has no package, and micromamba is missing or cannot install it"
     fi
     program
-    tests/proxies/check.sh "$programs/troupe" "$programs/k2v-cli" "${proxies[@]}"
+    tests/deploy/proxies/check.sh "$programs/troupe" "$programs/k2v-cli" "${proxies[@]}"
 }

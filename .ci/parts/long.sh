@@ -13,14 +13,14 @@ timed() {
 tower_sessions() {
     local crate
     program
-    cp Cargo.lock tests/tower_sessions/suite.rs "$scratch"
-    sed "s|\.\./\.\.|$root|" tests/tower_sessions/Cargo.toml >"$scratch/Cargo.toml"
+    cp Cargo.lock tests/clients/tower_sessions/suite.rs "$scratch"
+    sed "s|\.\./\.\./\.\.|$root|" tests/clients/tower_sessions/Cargo.toml >"$scratch/Cargo.toml"
     cd "$scratch"
     crate=$(cargo metadata --format-version 1 | grep -o '[^"]*/tower-sessions-[0-9.]*/Cargo.toml')
     cp "$(dirname "$crate")/tests/common/mod.rs" upstream.rs
     export CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0
     cargo test --no-run
-    python3 -B "$root/tests/python_js/cluster.py" "$programs/troupe" "cargo test"
+    python3 -B "$root/tests/clients/python_js/cluster.py" "$programs/troupe" "cargo test"
 }
 
 # All of what `cargo test` tries a sample of: every fixed seed, every mutation, every interleaving, and crashes.

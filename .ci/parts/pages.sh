@@ -45,14 +45,14 @@ first_command() {
 
 # Stock signers of other languages, and the page that shows how to use them.
 signers() {
-    local folder=$scratch/signers scripts=$root/tests/signers
+    local folder=$scratch/signers scripts=$root/tests/clients/signers
     program
     start_node "$folder" "$programs/troupe" dev
     eval "$(grep '^export ' "$node_output")"
     cd "$folder"
     try_examples docs/how-to/clients.md
     try_examples docs/how-to/clients.md rust run_rust docs/how-to/clients.md
-    if provide_python signers; then
+    if provide_python clients/signers; then
         "$python" -B "$scripts/with_botocore.py"
         "$python" -B "$scripts/with_requests_aws4auth.py"
         try_examples docs/how-to/clients.md python "$python"

@@ -5,8 +5,8 @@ release() {
     provide_release "the files of a release" || return 0
     check_documents
     check_lints
-    tests/containers/package.sh "$artefacts"
-    tests/containers/archive.sh "$artefacts" "$release_folder/staging/tools"
+    tests/deploy/containers/package.sh "$artefacts"
+    tests/deploy/containers/archive.sh "$artefacts" "$release_folder/staging/tools"
 }
 
 # Part of `release`: the notices, the SBOM and the book.
@@ -48,16 +48,16 @@ check_lints() {
 # The release's image, alone and with its compose files, and its package's unit under a real systemd.
 containers() {
     provide_release "the compose files and the unit" || return 0
-    tests/containers/systemd.sh "$artefacts"
+    tests/deploy/containers/systemd.sh "$artefacts"
     if ! provide_compose || ! provide age; then
         skip "the compose files" "micromamba cannot install docker compose, or apt age for a key"
         return
     fi
     load_image
-    tests/containers/image.sh
+    tests/deploy/containers/image.sh
     tar --directory "$scratch" -xf "$artefacts"/*-linux-"$(dpkg --print-architecture)".tar.gz
-    tests/containers/compose.sh "$scratch"/troupe-*/share/troupe
-    TROUPE_TEST_CARGO_BENCH="test --workspace" tests/containers/compose.sh --bench \
+    tests/deploy/containers/compose.sh "$scratch"/troupe-*/share/troupe
+    TROUPE_TEST_CARGO_BENCH="test --workspace" tests/deploy/containers/compose.sh --bench \
         --no-disk-probe --seconds 0.05 --rounds 1 --partitions 10 --only read,insert
     notes_in_containers
 }
@@ -71,11 +71,11 @@ chart() {
         return
     fi
     load_image
-    tests/kubernetes/chart.sh "$artefacts"
+    tests/deploy/kubernetes/chart.sh "$artefacts"
 }
 
 load_image() {
-    tests/containers/documented.sh image | (cd "$artefacts" && bash -e)
+    tests/deploy/containers/documented.sh image | (cd "$artefacts" && bash -e)
 }
 
 # Sets $artefacts to the folder of the release's files. Returns 1 if this machine cannot make them.

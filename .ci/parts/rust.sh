@@ -12,7 +12,7 @@ formatting() {
 }
 
 licences() {
-    cargo metadata --format-version 1 --all-features --locked | python3 tests/licences/check.py deny.toml
+    cargo metadata --format-version 1 --all-features --locked | python3 tests/tidy/licences.py deny.toml
 }
 
 # Known vulnerabilities of dependencies, where RustSec's database can be fetched.
@@ -101,7 +101,7 @@ one_build() {
         features_of --package "$package"
     done >>"$scratch/others"
     ! sort -u "$scratch/others" | grep -vxFf "$scratch/workspace" \
-        || fail "the above are built twice: in tests/features/Cargo.toml, ask for the features that \`cargo tree --workspace\` shows"
+        || fail "the above are built twice: in tests/support/features/Cargo.toml, ask for the features that \`cargo tree --workspace\` shows"
     cargo tree --locked --edges no-dev --no-default-features --features jemalloc --format '{f}' >"$scratch/packaged"
     ! grep -E 'next-version|test-util' "$scratch/packaged" || fail "the packaged programs have features of the tests"
 }

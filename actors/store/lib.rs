@@ -5,7 +5,7 @@
 //!
 //! There is one implementation, [`journalled`]: a [`journal`] and memtables in front of a [`tree`].
 //! A node uses a file and [`lmdb`] for them; tests and the simulator substitute their own, from
-//! `tests/kit`.
+//! `tests/support/kit`.
 
 mod deleted_runs;
 pub mod epoch;

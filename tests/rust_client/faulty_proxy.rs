@@ -1,5 +1,5 @@
-//! The endpoints of `tests/python_js/proxy.py`, which describes their scripts, and the faults that
-//! every client meets there.
+//! The endpoints of `tests/clients/python_js/proxy.py`, which describes their scripts, and the
+//! faults that every client meets there.
 
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
@@ -13,7 +13,7 @@ static CONTROL: LazyLock<(Process, SocketAddr)> = LazyLock::new(|| {
     let mut command = Command::new("python3");
     command.arg(concat!(
         env!("CARGO_MANIFEST_DIR"),
-        "/tests/python_js/proxy.py"
+        "/tests/clients/python_js/proxy.py"
     ));
     let mut process = Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
     let port = BufReader::new(process.child.stdout.take().unwrap())

@@ -1,5 +1,5 @@
-// The adapters, in Node.js. tests/python_js/cluster.py provides the cluster. Keyv 4 is the real
-// one, which NODE_PATH leads to. The others are called as their hosts call them.
+// The adapters, in Node.js. tests/clients/python_js/cluster.py provides the cluster. Keyv 4 is
+// the real one, which NODE_PATH leads to. The others are called as their hosts call them.
 
 import assert from 'node:assert/strict'
 import { readFileSync } from 'node:fs'
@@ -13,7 +13,10 @@ import troupeDriver from 'troupe-k2v/unstorage'
 
 const Keyv = createRequire(import.meta.url)('keyv')
 const NAUGHTY_KEYS = JSON.parse(
-  readFileSync(new URL('../../../tests/python_js/naughty-keys.json', import.meta.url), 'utf8'),
+  readFileSync(
+    new URL('../../../tests/clients/python_js/naughty-keys.json', import.meta.url),
+    'utf8',
+  ),
 )
 const HOUR = 3_600_000
 /** A busy machine does not keep the adapters' own deadlines. */

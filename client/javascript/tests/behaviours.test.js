@@ -1,4 +1,4 @@
-// Runs the behaviours in Node.js or Deno. tests/python_js/cluster.py provides the cluster.
+// Runs the behaviours in Node.js or Deno. tests/clients/python_js/cluster.py provides the cluster.
 
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
@@ -17,7 +17,10 @@ const tests = suite({
   options: { bucket: env.K2V_BUCKET, endpoints: env.K2V_ENDPOINT.split(','), credentials },
   control: env.TROUPE_TEST_CONTROL,
   naughtyKeys: JSON.parse(
-    readFileSync(new URL('../../../tests/python_js/naughty-keys.json', import.meta.url), 'utf8'),
+    readFileSync(
+      new URL('../../../tests/clients/python_js/naughty-keys.json', import.meta.url),
+      'utf8',
+    ),
   ),
   faults: JSON.parse(
     readFileSync(new URL('../../../tests/vectors/faults.json', import.meta.url), 'utf8'),

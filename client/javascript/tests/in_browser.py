@@ -1,4 +1,4 @@
-"""Runs behaviours.js in Chromium, on the installed package. tests/python_js/cluster.py provides the cluster."""
+"""Runs behaviours.js in Chromium, on the installed package. tests/clients/python_js/cluster.py provides the cluster."""
 
 import functools
 import json
@@ -30,7 +30,7 @@ server = ThreadingHTTPServer(("127.0.0.1", 0), functools.partial(Files, director
 threading.Thread(target=server.serve_forever, daemon=True).start()
 key = {"accessKeyId": os.environ["AWS_ACCESS_KEY_ID"], "secretAccessKey": os.environ["AWS_SECRET_ACCESS_KEY"]}
 options = {"bucket": os.environ["K2V_BUCKET"], "endpoints": os.environ["K2V_ENDPOINT"].split(","), "credentials": key}
-naughty_keys = json.loads((ROOT / "tests/python_js/naughty-keys.json").read_bytes())
+naughty_keys = json.loads((ROOT / "tests/clients/python_js/naughty-keys.json").read_bytes())
 cluster = {
     "options": options,
     "control": os.environ["TROUPE_TEST_CONTROL"],

@@ -1,6 +1,6 @@
 """The behaviours of tests/vectors/behaviours.md, for both clients, before and after a node is killed.
 
-tests/python_js/cluster.py provides the cluster. `unittest` runs the classes in the order of their names.
+tests/clients/python_js/cluster.py provides the cluster. `unittest` runs the classes in the order of their names.
 """
 
 import asyncio
@@ -35,7 +35,9 @@ T = TypeVar("T")
 
 ENDPOINTS = os.environ["K2V_ENDPOINT"].split(",")
 KEY = Credentials(os.environ["AWS_ACCESS_KEY_ID"], os.environ["AWS_SECRET_ACCESS_KEY"])
-NAUGHTY_KEYS: list[str] = json.loads((Path(__file__).parents[3] / "tests/python_js/naughty-keys.json").read_bytes())
+NAUGHTY_KEYS: list[str] = json.loads(
+    (Path(__file__).parents[3] / "tests/clients/python_js/naughty-keys.json").read_bytes()
+)
 FAULTS: list[dict[str, Any]] = json.loads((Path(__file__).parents[3] / "tests/vectors/faults.json").read_bytes())
 NO_JOBS: list[str] = json.loads((Path(__file__).parents[3] / "tests/vectors/no-jobs.json").read_bytes())
 RACERS = 4

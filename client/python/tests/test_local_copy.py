@@ -1,4 +1,4 @@
-"""What `LocalCopy` does without a node. tests/python_js/local_copy tries the rest."""
+"""What `LocalCopy` does without a node. tests/clients/python_js/local_copy tries the rest."""
 
 import itertools
 import math

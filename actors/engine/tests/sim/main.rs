@@ -6,7 +6,7 @@
 //! that replays it (`replay.rs`).
 //!
 //! `TROUPE_SIM_SECONDS` is the time budget for fresh seeds. A short test run tries a sample of the
-//! fixed seeds and mutations: see `tests/kit/effort.rs`.
+//! fixed seeds and mutations: see `tests/support/kit/effort.rs`.
 
 mod bank;
 mod cluster;

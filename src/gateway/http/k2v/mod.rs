@@ -100,8 +100,8 @@ pub(super) fn delete(service: &Service, request: &Admitted<'_>) -> Result<Outcom
 }
 
 // The OpenAPI description of the K2V API. It is written by hand. The tests of this module compare
-// it with the routes, parsers, errors and limits, and `tests/openapi` compares it with a node's
-// responses.
+// it with the routes, parsers, errors and limits, and `tests/clients/openapi` compares it with a
+// node's responses.
 
 /// The description as JSON. Nodes serve it on the admin port.
 pub const OPENAPI_DOCUMENT: &str = include_str!("../../../../docs/k2v-openapi.json");

@@ -3,7 +3,7 @@
 
 # Programs that deploy/release.sh has not compiled need a later release.
 debian=${TROUPE_TEST_DEBIAN:-bullseye}
-root=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../..")
+root=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../../..")
 machine=troupe-test-machine-$$
 scratch=$(mktemp -d)
 cleanup() {
@@ -52,7 +52,7 @@ start_machine() { # RELEASE DOCKER-OPTION...
 # Runs the block of docs/how-to/install.md behind `<!-- tried in containers: NAME -->`.
 follow() { # NAME
     local commands
-    commands=$("$root/tests/containers/documented.sh" "$1")
+    commands=$("$root/tests/deploy/containers/documented.sh" "$1")
     inside bash -euc "$commands" >"$scratch/output" 2>&1 || fail "$commands: $(cat "$scratch/output")"
 }
 

@@ -1,5 +1,5 @@
-# promtool test rules tests/prometheus/alerts.yml
-rule_files: [../../deploy/prometheus/alerts.yml]
+# promtool test rules tests/deploy/prometheus/alerts.yml
+rule_files: [../../../deploy/prometheus/alerts.yml]
 tests:
   - name: all nodes with a role are down, and a spare node is up
     interval: 1m

@@ -1,6 +1,6 @@
 """Holds the manifests of deploy/kubernetes against Kubernetes' own schemas, and against each other.
 
-    python tests/kubernetes/check.py      needs helm
+    python tests/deploy/kubernetes/check.py      needs helm
 """
 
 import copy
@@ -11,7 +11,7 @@ import kubernetes_validate
 import yaml
 
 VERSION = "1.29"
-CHART = Path(__file__).parents[2] / "deploy/kubernetes"
+CHART = Path(__file__).parents[3] / "deploy/kubernetes"
 
 
 def render(**values):

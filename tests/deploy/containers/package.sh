@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the .deb as docs/how-to/install.md says, then upgrades, removes and purges it. No step may lose data or a secret.
 #
-#   tests/containers/package.sh FOLDER      the files of a release
+#   tests/deploy/containers/package.sh FOLDER      the files of a release
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/machine.sh"
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Prints the commands of the guides behind `<!-- tried in containers: NAME -->`, for this machine's architecture. Fails if there are none.
 #
-#   tests/containers/documented.sh NAME
+#   tests/deploy/containers/documented.sh NAME
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/../../docs/how-to"
+cd "$(dirname "${BASH_SOURCE[0]}")/../../../docs/how-to"
 sed -n "/^<!-- tried in containers: $1 -->\$/,/^\`\`\`\$/p" ./*.md | sed "1,2d;\$d;s/amd64/$(dpkg --print-architecture)/" | grep ''

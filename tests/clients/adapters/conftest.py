@@ -41,7 +41,7 @@ def requests(monkeypatch):
 
 @pytest.fixture
 def faulty():
-    """Gives the URL of an endpoint with a fault of tests/python_js/cluster.py."""
+    """Gives the URL of an endpoint with a fault of tests/clients/python_js/cluster.py."""
     return lambda fault: (
         urllib.request.urlopen(f"{os.environ['TROUPE_TEST_CONTROL']}/endpoint/{fault}", b"").read().decode()
     )

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Installs, upgrades, rolls back and removes the Helm chart, with a real API server and its controllers. kubelet.py runs the pods.
 #
-#   tests/kubernetes/chart.sh FOLDER      the files of a release, whose image is loaded; as root
+#   tests/deploy/kubernetes/chart.sh FOLDER      the files of a release, whose image is loaded; as root
 set -euo pipefail
-tests=$(realpath "$(dirname "${BASH_SOURCE[0]}")/..")
+checks=$(realpath "$(dirname "${BASH_SOURCE[0]}")/..")
 cd "$1"
 
 chart=$(echo ./troupe-[0-9]*.tgz) network=troupe-test-chart-$$ scratch=$(mktemp -d)
@@ -59,7 +59,7 @@ print(*[s.getsockname()[1] for s in [socket.create_server(("127.0.0.1", 0)) for 
     start kubectl proxy --port "$proxy"
     wait_for kubectl --server "http://127.0.0.1:$proxy" get serviceaccount default
     docker network create "$network"
-    start python3 -B "$tests/kubernetes/kubelet.py" "http://127.0.0.1:$proxy" "$network" "$scratch"
+    start python3 -B "$checks/kubernetes/kubelet.py" "http://127.0.0.1:$proxy" "$network" "$scratch"
 }
 
 # Runs a script in a container beside the pods, with the key from the secret.
@@ -87,7 +87,7 @@ is_refused() { # REASON OPTION...
 }
 
 start_kubernetes >/dev/null
-"$tests/containers/documented.sh" chart | bash -e
+"$checks/containers/documented.sh" chart | bash -e
 await_status poddisruptionbudget/troupe disruptionsAllowed 1
 wait_for client 'k2v-cli ls'
 writer=$(client 'until [ -e /tmp/stop ]; do k2v-cli incr stock apples; sleep 0.2; done' --detach)
@@ -138,7 +138,7 @@ wait_for client 'k2v-cli ls' --env K2V_ENDPOINT=http://single-0.single-nodes:390
 
 # It grows to three pods. No kubelet serves `kubectl exec`.
 helm uninstall troupe
-"$tests/containers/documented.sh" more-pods \
+"$checks/containers/documented.sh" more-pods \
     | sed -E "s,(upgrade |statefulset/)troupe,\1single,; s/troupe-([012][ ;])/single-\1/g; s/kubectl exec (\S+) --/docker exec $network-\1/g" \
     | timeout 5m bash -e >/dev/null
 docker kill "$network-single-0" >/dev/null

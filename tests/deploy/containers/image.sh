@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the image without compose: as docs/how-to/containers.md says, and with the command `dev`.
 #
-#   tests/containers/image.sh      needs the image `troupe`, see docs/how-to/install.md
+#   tests/deploy/containers/image.sh      needs the image `troupe`, see docs/how-to/install.md
 set -euo pipefail
 name=troupe-test-image-$$
 trap '{ docker rm --force --volumes "$name" "$name-dev"; docker volume rm "$name"; } >/dev/null 2>&1 || true' EXIT

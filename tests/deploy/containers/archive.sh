@@ -2,7 +2,7 @@
 # Installs the archive as docs/how-to/install.md says, and runs its programs with the oldest C library that the page promises.
 # Then installs the three clients, which count together on that node. The machine borrows interpreters and compilers.
 #
-#   tests/containers/archive.sh FOLDER TOOLS      the files of a release, and the tools that deploy/release.sh has installed
+#   tests/deploy/containers/archive.sh FOLDER TOOLS      the files of a release, and the tools that deploy/release.sh has installed
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/machine.sh"
 tools=$(realpath "$2") platform=$(uname -m)-conda-linux-gnu

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 /// fuzz targets.
 macro_rules! seed {
     ($path:literal) => {
-        include_bytes!(concat!("../../fuzz/seeds/", $path))
+        include_bytes!(concat!("../../../fuzz/seeds/", $path))
     };
 }
 

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Runs the recipes of docs/how-to/proxy.md on loopback. Of their two nodes, the second is down.
 #
-#   tests/proxies/check.sh TROUPE K2V-CLI PROXY...    the programs' paths; a proxy is nginx, caddy, haproxy or traefik
+#   tests/deploy/proxies/check.sh TROUPE K2V-CLI PROXY...    the programs' paths; a proxy is nginx, caddy, haproxy or traefik
 set -euo pipefail
-page=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../../docs/how-to/proxy.md")
+page=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../../../docs/how-to/proxy.md")
 lossy_nodes=$(realpath "$(dirname "${BASH_SOURCE[0]}")/lossy_nodes.py")
 mapfile -t programs < <(realpath --no-symlinks "$@")
 troupe=${programs[0]} cli=${programs[1]}

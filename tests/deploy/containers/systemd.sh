@@ -2,7 +2,7 @@
 # Has a real systemd run deploy/troupe.service: ready, reloaded, hung, killed and stopped, with secrets in files of
 # root, snapshots outside its folder, and `meta new-cluster`.
 #
-#   tests/containers/systemd.sh FOLDER      the files of a release
+#   tests/deploy/containers/systemd.sh FOLDER      the files of a release
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/machine.sh"
 

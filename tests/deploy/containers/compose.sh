@@ -2,14 +2,14 @@
 # Follows docs/how-to/compose.md in a copy of deploy/, and takes everything away again. It runs each
 # block twice, each time in a new shell. It needs the image `troupe`: see docs/how-to/install.md.
 #
-#   tests/containers/compose.sh             all stories
-#   tests/containers/compose.sh FOLDER      the same with a release's files, in its share/troupe
-#   tests/containers/compose.sh . growth    only these stories
-#   tests/containers/compose.sh --bench --only read,insert
+#   tests/deploy/containers/compose.sh             all stories
+#   tests/deploy/containers/compose.sh FOLDER      the same with a release's files, in its share/troupe
+#   tests/deploy/containers/compose.sh . growth    only these stories
+#   tests/deploy/containers/compose.sh --bench --only read,insert
 #                                           measures the first of three nodes, with arguments of the gateway's benchmark
 set -euo pipefail
 exec </dev/null
-root=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../..")
+root=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../../..")
 files=$root
 [ ! -d "${1:-}" ] || { files=$(realpath "$1") && shift; }
 
@@ -239,7 +239,7 @@ follow() { # BLOCK...
 
 # A block of the guides, with this test's names, places and times.
 documented() { # BLOCK
-    "$root/tests/containers/documented.sh" "$1" | sed "
+    "$root/tests/deploy/containers/documented.sh" "$1" | sed "
         s|/srv/troupe-backups|$scratch/backups|g
         s/troupe-second/$name-second/g
         s/troupe:0.2.0/$name:next/

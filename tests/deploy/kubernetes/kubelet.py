@@ -1,6 +1,6 @@
 """Stands in for the scheduler, the kubelets and the DNS of a cluster: runs the chart's pods in docker, and reports their readiness.
 
-    python3 tests/kubernetes/kubelet.py API-URL DOCKER-NETWORK FOLDER
+    python3 tests/deploy/kubernetes/kubelet.py API-URL DOCKER-NETWORK FOLDER
 
 It takes image, arguments, variables, user, volumes and the readiness probe from each pod. It enforces no network policy, and
 restarts no container. The volumes are in FOLDER.

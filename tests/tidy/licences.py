@@ -1,6 +1,6 @@
 """Holds every crate that the workspace is made of against deny.toml: licences, forbidden crates, sources.
 
-    cargo metadata --format-version 1 --all-features --locked | python3 tests/licences/check.py deny.toml
+    cargo metadata --format-version 1 --all-features --locked | python3 tests/tidy/licences.py deny.toml
 
 It says what `cargo deny check licenses bans sources` says, whose build takes longer than that of the program.
 """
