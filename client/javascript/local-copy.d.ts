@@ -28,7 +28,9 @@ export interface SyncStatus {
   /**
    * Those that the store refuses. They are sent again after an edit, and within a minute: with new
    * credentials, if these come from a function. One that is too large waits ten minutes. `sync`
-   * sends all but `EntityTooLarge` and `KeyTooLong` at once. `revert` gives one up.
+   * sends all but `EntityTooLarge` and `KeyTooLong` at once. `revert` gives one up. With
+   * `MaybeSent`, the copy holds back an item that may have an edit twice, until `set`, `delete` or
+   * `revert`.
    */
   readonly refused: readonly { readonly sortKey: string; readonly error: SyncError }[]
   /**

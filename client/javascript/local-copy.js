@@ -104,8 +104,9 @@ export class LocalCopy extends EventTarget {
       'limit',
     ])
     await this.#lastEdit
-    const records = await readRange(this.#disk, KeyRange.of(bounds), limit)
-    return records.map((record) => [record.key, this.#itemOf(record)])
+    const now = this.#expiryTime()
+    const records = await readRange(this.#disk, KeyRange.of(bounds), limit, now)
+    return records.map((record) => [record.key, this.#itemOf(record, now)])
   }
 
   async set(sortKey, value) {
@@ -124,18 +125,19 @@ export class LocalCopy extends EventTarget {
       pairsOf('setMany', entries).map(([key, value]) => [key, valuesOf(value)]),
     )
     await this.#edit([...values.keys()], (record, edit) => {
-      return record.edited(values.get(record.key), edit, { keepsExpiry: false })
+      return record.edited(values.get(record.key), edit, this.#expiryTime(), { isUpdate: false })
     })
   }
 
   async update(sortKey, change) {
     checkCount('update', arguments, 2)
     await this.#edit([sortKey], (record, edit) => {
-      const value = change(this.#itemOf(record))
+      const now = this.#expiryTime()
+      const value = change(this.#itemOf(record, now))
       if (value instanceof Promise) {
         throw new InvalidRequest('the function of update must not be async')
       }
-      return record.edited(valuesOf(value), edit, { keepsExpiry: true })
+      return record.edited(valuesOf(value), edit, now, { isUpdate: true })
     })
   }
 
@@ -194,9 +196,15 @@ export class LocalCopy extends EventTarget {
     return editing
   }
 
-  #itemOf(record) {
-    const { key, mine, isUnsent } = record
-    const entry = { sk: key, v: mine, expires: mine.map((value) => record.expiryOf(value)) }
+  /** Values that expire by this time are hidden. A live copy leaves that to the store. */
+  #expiryTime() {
+    return this.#status.live ? 0 : (Date.now() + this.#disk.state.clockOffsetMs) / 1000
+  }
+
+  #itemOf(record, now = this.#expiryTime()) {
+    const { key, isUnsent } = record
+    const shown = record.shown(now)
+    const entry = { sk: key, v: shown, expires: shown.map((value) => record.expiryOf(value)) }
     return Object.assign(new Content(this.#partition.key, entry), { isUnsent })
   }
 

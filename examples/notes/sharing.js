@@ -96,9 +96,11 @@ async function withdraw(user, request) {
   ])
 }
 
-/** Credentials also allow what the page does not show: further partitions, and expiries. */
+/** Credentials also allow what the page does not show: receipts, expiries and other partitions. */
 async function removeHiddenWrites(prefix) {
   const notes = kv.partition(`${prefix}notes`)
+  // Forged receipts look like real ones. The remaining devices write theirs anew.
+  await notes.deleteRange({ prefix: '~copy/' })
   for await (const { sortKey, expires } of notes.items()) {
     if (expires.some((time) => time !== null)) await notes.touch(sortKey, { expiresIn: NEVER })
   }

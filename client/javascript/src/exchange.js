@@ -50,6 +50,7 @@ export class Exchange {
     while (reader) {
       const { done, value } = await this.#await(reader.read())
       if (done) return
+      this.#call.onBytes?.()
       yield decoder.decode(value, { stream: true })
     }
   }

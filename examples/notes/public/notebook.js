@@ -60,12 +60,21 @@ export class Notebook {
       const typed = card.text
       // The copy may hold another device's edit that the card does not show yet.
       await this.copy.update(card.id, (item) => merge(card.base, typed, textOf(item)) ?? typed)
+      await this.#endDoubt(card.id)
       card.base = typed
       this.error = undefined
 
       if (card.text === typed) this.#unsaved.delete(card)
       await this.#redraw([card.id])
     })
+  }
+
+  /** The copy holds back a note that may have an edit twice. A user who types in it has seen it. */
+  async #endDoubt(id) {
+    const refusal = this.copy.status.refused.find(({ sortKey }) => sortKey === id)
+    if (refusal?.error.code === 'MaybeSent') {
+      await this.copy.set(id, textOf(await this.copy.get(id)))
+    }
   }
 
   async #delete(card) {

@@ -129,6 +129,7 @@ function statusText(notebook) {
   const { live, offline, unsent, error } = notebook.copy.status
   if (error?.code === 'SlowDown') return 'Slowed down: your edits will be sent shortly'
   if (error?.code === 'QuotaExceeded') return 'This notebook is full: shorten or delete a note'
+  if (error?.code === 'MaybeSent') return 'A note may have an edit twice: edit it to send it'
   if (offline && unsent) return `Offline, ${unsent} ${unsent === 1 ? 'note' : 'notes'} to send`
   if (offline) return 'Offline'
   if (error) return `Not sent: ${error.message}`

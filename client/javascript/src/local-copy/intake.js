@@ -8,7 +8,7 @@ import { keysOf, noticeRestore } from './batches.js'
 import { KeyRange } from './key-range.js'
 import { SLICE_MAX } from './limits.js'
 import { Merges } from './merges.js'
-import { receiptOf, RECEIPTS, sentValues } from './receipt.js'
+import { accountFor, receiptOf, RECEIPTS } from './receipt.js'
 import { ABSENT, etagOf } from './record.js'
 
 export class Intake {
@@ -53,7 +53,9 @@ export class Intake {
         const rest = KeyRange.of().after(step.state.forgettingAfter)
         const records = await step.database.page(rest, SLICE_MAX.items)
         for (const record of records) {
-          if (record.base.length) step.store(record, record.withoutBase())
+          if (record.base.length || record.maybeSent.length) {
+            step.store(record, record.withoutBase())
+          }
         }
         step.state.forgettingAfter = records.at(-1)?.key
       })
@@ -104,6 +106,7 @@ export class Intake {
         return false
       }
       state.cursor = cursor
+      state.clockOffsetMs = this.#session.caller.now() - Date.now()
       state.progress = state.predecessor = undefined
       return true
     })
@@ -138,9 +141,9 @@ export class Intake {
       return
     }
 
-    const sent = predecessor && sentValues(predecessor, old, item, this.#disk.lastEditAtOpen)
+    const known = predecessor ? accountFor(predecessor, old, item, this.#disk.lastEditAtOpen) : old
     const merge = (...sides) => merges.resultFor(old.key, sides)
-    const record = (sent ? old.rebased(sent) : old).received(item, merge)
+    const record = known.received(item, merge)
     if (merges.missing.has(old.key)) return
 
     step.store(old, record)

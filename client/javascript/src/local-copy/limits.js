@@ -41,6 +41,13 @@ export const POLL_PAUSE_MS = 2_000
  * If a watch has had no answer for this long, `status` says `offline`. The watch goes on waiting.
  */
 export const SILENCE_UNTIL_OFFLINE_MS = 10_000
+/** The same for the watch of resting copies, on which a node sends a comment every 15 s. */
+export const REST_SILENCE_MAX_MS = 20_000
+/**
+ * A copy is not `live` once it has been catching up, merging or overtaken for this long. A user
+ * would notice by then.
+ */
+export const LAG_MAX_MS = 3_000
 /** A listing of at most so many items is not worth the request for its total. */
 export const SHORT_LISTING_ITEMS = 500
 /** The bound of the random pause after a failure doubles from `base` up to `longest`. */

@@ -31,8 +31,8 @@ export class Network {
   }
 
   /** The changes of one connection. It always ends with an error. */
-  async *watch(partitions, cursor, signal) {
-    const call = { ...watchCall({ partitions }, cursor, true, signal), needsNoSlot: true }
+  async *watch(partitions, cursor, signal, onBytes) {
+    const call = { ...watchCall({ partitions }, cursor, true, signal), needsNoSlot: true, onBytes }
     const exchange = await this.diagnosed(this.#caller.openStream(call))
     try {
       yield* changesOf(call, exchange, cursor)

@@ -45,7 +45,7 @@ export class Planner {
     const cannotFit = (record) => {
       // A new item may have met a limit on the number of items, which an existing one does not.
       const isComparable = refused.base.length || !record.base.length
-      return record.differs && isComparable && record.growth >= refused.growth
+      return record.isSendable && isComparable && record.growth >= refused.growth
     }
 
     const larger = keysOf((await step.records(this.#suspects.flat())).filter(cannotFit))
@@ -56,7 +56,7 @@ export class Planner {
   async #nextSuspects(step, held) {
     while (this.#suspects.length) {
       const group = await step.records(without(this.#suspects.shift(), held))
-      const records = group.filter((record) => record.differs && !record.isLarge)
+      const records = group.filter((record) => record.isSendable && !record.isLarge)
       if (records.length) return records
     }
     return undefined

@@ -17,9 +17,9 @@ export function readKeys(disk, keys) {
   })
 }
 
-/** The first `limit` records of a `KeyRange` that have a value. An unsent deletion has none. */
-export function readRange(disk, range, limit) {
-  const exists = (record) => record.mine.length > 0
+/** The first `limit` records of a `KeyRange` that show a value `now`. */
+export function readRange(disk, range, limit, now) {
+  const exists = (record) => record.shown(now).length > 0
 
   return disk.notingChanges(async (changed) => {
     let records = []

@@ -43,21 +43,28 @@ export function encodeReceipt(receipt) {
 }
 
 /**
- * What the receipt's writer has sent of a record from its backup, if anything. `item` is what the
- * store has now. No edit after the number `lastEdit` can be from the backup.
+ * Bases a record from a backup on what the receipt's writer has sent of it, or marks it in doubt.
+ * `item` is what the store has now. No edit after the number `lastEdit` can be from the backup.
  */
-export function sentValues({ runs, left }, record, item, lastEdit) {
+export function accountFor(receipt, record, item, lastEdit) {
+  const { left } = receipt
   const isUnchanged = item?.exists && item.etag === record.etag
-  const isBeyondList = left.length >= RECEIPT_MAX.left && record.since > left.at(-1)
-  const mayBeLeft = left.includes(record.since) || isBeyondList
-  if (isUnchanged || mayBeLeft || record.forgotten.length) return undefined
+  if (isUnchanged || left.includes(record.since) || record.forgotten.length) return record
 
+  const runs = new Map(receipt.runs)
   const theirs = item?.values.map(toBase64).sort() ?? []
-  const lastEdits = new Map(runs)
-  const hasDroppedRuns = runs.length >= RECEIPT_MAX.runs
-  for (const { run, number, values = record.mine } of [...record.edits].reverse()) {
-    const isKnown = number <= lastEdits.get(run) || (hasDroppedRuns && same(values, theirs))
-    if (isKnown && number <= lastEdit) return values
+  const mayBeLeft = left.length >= RECEIPT_MAX.left && record.since > left.at(-1)
+  const edits = record.edits.filter((edit) => edit.number <= lastEdit && mayCover(runs, edit))
+  for (const edit of edits.reverse()) {
+    const values = edit.values ?? record.mine
+    const isCertain = runs.has(edit.run) && !mayBeLeft && !record.mayLackEditsAfter(edit)
+    if (isCertain || same(values, theirs)) return record.rebased(values)
+    if (runs.has(edit.run)) break
   }
-  return undefined
+  return edits.length ? record.with({ isInDoubt: true }) : record
+}
+
+function mayCover(runs, { run, number }) {
+  if (runs.has(run)) return number <= runs.get(run)
+  return runs.size >= RECEIPT_MAX.runs && number < Math.min(...runs.values())
 }

@@ -62,6 +62,7 @@ export class Receiver {
 
   async #follow(signal) {
     const session = this.#session
+    this.#report({ isReceiving: true })
     // The step that has ended the last round may still be under way.
     this.asked = (await session.disk.refresh()).asked
     await this.#intake.forgetBases()
@@ -71,10 +72,11 @@ export class Receiver {
     await this.#checkReceipt(signal)
 
     for await (const changes of watch.slices(session.partition.key, session.disk.state.cursor)) {
+      this.#report({ isReceiving: true })
       await this.#reviewDoubtful(signal)
       if (!(await this.#intake.apply(changes))) return
       session.receiving.clear()
-      session.report()
+      this.#report({ isReceiving: !this.isReady })
       this.#askTotal()
     }
   }
@@ -83,6 +85,11 @@ export class Receiver {
     const { partition, disk } = this.#session
     schedule(REST_MAX_MS, signal, () => this.restart())
     await this.#network.sharedStream.changed(partition.key, disk.state.cursor, signal)
+  }
+
+  #report({ isReceiving }) {
+    this.#session.isReceiving = isReceiving
+    this.#session.report()
   }
 
   /** Requests into a silent network take minutes to fail. */

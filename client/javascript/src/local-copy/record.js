@@ -40,6 +40,8 @@ export class Record {
   isSent = false
   /** Its value in a batch whose outcome nobody knows, because the receipt was removed. */
   maybeSent = []
+  /** Whether `mine` may hold an edit twice. It is not sent until it is set or reverted. */
+  isInDoubt = false
 
   /** The edit number at which the item became unsent. */
   since = 0
@@ -62,6 +64,10 @@ export class Record {
     return this.isSent || this.differs
   }
 
+  get isSendable() {
+    return this.differs && !this.isInDoubt
+  }
+
   get isLarge() {
     return sizeOf(this.mine) > LARGE_ITEM_BYTES
   }
@@ -82,12 +88,26 @@ export class Record {
     return isFromStore ? this.#baseExpiry(value) : this.expires
   }
 
-  /** The user has replaced all values that the copy shows. */
-  edited(values, edit, { keepsExpiry }) {
+  /** `mine` without the values that have expired. */
+  shown(now) {
+    return this.mine.filter((value) => !hasPassed(this.expiryOf(value), now))
+  }
+
+  mayLackEditsAfter(edit) {
+    return this.edits.length >= ITEM_EDITS_MAX && edit === this.edits.at(-2)
+  }
+
+  /** The user has replaced all shown values. An update keeps their expiry, and any doubt. */
+  edited(values, edit, now, { isUpdate }) {
+    // The device's clock may be wrong, so only the store removes the values that it hides.
+    const shown = this.shown(now)
+    const expired = this.base.filter((value) => hasPassed(this.#baseExpiry(value), now))
+    const hidden = same(shown, this.mine) ? [] : expired
     return this.with({
-      mine: values,
+      mine: union(values, hidden),
       own: values,
-      expires: keepsExpiry ? latest(this.mine.map((value) => this.expiryOf(value))) : null,
+      expires: isUpdate ? latest(shown.map((value) => this.expiryOf(value))) : null,
+      isInDoubt: this.isInDoubt && isUpdate,
       seen: this.tokens,
       rewrite: [],
       edits: this.#editsWith(edit),
@@ -98,13 +118,21 @@ export class Record {
     const stored = this.forgotten.length
       ? { mine: this.forgotten }
       : { mine: this.base, expires: latest(this.baseExpires) }
-    return this.with({ ...stored, own: [], seen: [], rewrite: [], edits: this.#editsWith(edit) })
+    return this.with({
+      ...stored,
+      own: [],
+      isInDoubt: false,
+      seen: [],
+      rewrite: [],
+      edits: this.#editsWith(edit),
+    })
   }
 
   /** The store has lost writes. The item meets it as if for the first time. */
   withoutBase() {
-    const { key, mine, own, expires, isSent } = this
-    return new Record({ key, mine, own, expires, isSent, forgotten: this.base })
+    const { key, mine, own, expires, isSent, isInDoubt } = this
+    const forgotten = this.base.length ? this.base : this.forgotten
+    return new Record({ key, mine, own, expires, isSent, isInDoubt, forgotten })
   }
 
   /** The store has had these values from this device, though the record did not know. */
@@ -120,8 +148,7 @@ export class Record {
   received(item, merge) {
     const expiries = new Map(item?.values.map((value, at) => [toBase64(value), item.expires[at]]))
     const theirs = [...expiries.keys()].sort()
-    const wasSent = theirs.includes(this.maybeSent[0])
-    const record = (wasSent ? this.rebased(this.maybeSent) : this).#reconciled(theirs, merge)
+    const record = this.#afterMaybeSent(theirs).#withoutOutlived(theirs).#reconciled(theirs, merge)
 
     const baseExpires = theirs.map((value) => expiries.get(value))
     const tokens = theirs.length ? [item.token] : []
@@ -134,6 +161,7 @@ export class Record {
       base: theirs,
       baseExpires,
       etag: etagOf(item),
+      isInDoubt: record.isInDoubt,
       tokens,
       seen: hasReplacedAll ? tokens : record.seen,
       rewrite: record.rewrite.filter((value) => record.mine.includes(value)),
@@ -187,6 +215,22 @@ export class Record {
 
   get #isSetToLast() {
     return this.own.length > 0 && this.expires === null
+  }
+
+  #afterMaybeSent(theirs) {
+    const { maybeSent } = this
+    if (!maybeSent.length || same(theirs, this.base)) return this
+    return theirs.includes(maybeSent[0]) ? this.rebased(maybeSent) : this.with({ isInDoubt: true })
+  }
+
+  /** A value that was set beside an expiring one is no edit of it, so `merge` gets no base. */
+  #withoutOutlived(theirs) {
+    if (!this.#isSetToLast) return this
+    const beside = theirs.length ? without(this.mine, this.own) : this.mine
+    const gone = without(beside, theirs).filter((value) => this.#baseExpiry(value))
+    const base = without(this.base, gone)
+    const mine = without(this.mine, without(gone, this.own))
+    return this.with({ mine, base, baseExpires: base.map((value) => this.#baseExpiry(value)) })
   }
 
   /** Decides what the user sees after the store has gone from `base` to `theirs`. */
@@ -243,6 +287,10 @@ export function sizeOf(values) {
 
 export function without(values, others) {
   return values.filter((value) => !others.includes(value))
+}
+
+function hasPassed(expiry, now) {
+  return expiry !== null && expiry <= now
 }
 
 function union(...lists) {

@@ -4,7 +4,7 @@ import { randomName } from '../encoding.js'
 import { Conflict, isTransient, SlowDown } from '../errors.js'
 import { Partition } from '../partition.js'
 import { pause } from '../time.js'
-import { BACKOFF_MS, LOSSES } from './limits.js'
+import { BACKOFF_MS, LAG_MAX_MS, LOSSES } from './limits.js'
 import { Turns } from './turns.js'
 
 export class Session {
@@ -13,6 +13,10 @@ export class Session {
   sending = new Failures()
   /** Whether the copy has caught up, and no watch has failed or begun a listing since. */
   isFollowing = false
+  /** Whether the receiver is catching up, or has changes to apply. */
+  isReceiving = false
+  #lagTimer
+  #isLagging = false
   #id = randomName()
   #over = new AbortController()
   #publish
@@ -64,7 +68,9 @@ export class Session {
   report() {
     const error = this.receiving.last ?? this.sending.last ?? this.#contention()
     const offline = isTransient(error) && error.code !== 'CorsBlocked'
-    this.#publish({ live: this.isFollowing && !error, offline, error: error && summaryOf(error) })
+    this.#timeLag()
+    const live = this.isFollowing && !this.#isLagging && !error
+    this.#publish({ live, offline, error: error && summaryOf(error) })
     this.disk.condition.notify()
   }
 
@@ -82,6 +88,19 @@ export class Session {
     const boundMs = Math.min(BACKOFF_MS.longest, BACKOFF_MS.base * 2 ** failures.count++)
     if (error instanceof SlowDown) await pause(error.retryAfter * 1000, this.signal)
     await this.until(hasNewChance, Math.random() * boundMs)
+  }
+
+  #timeLag() {
+    if (this.isReceiving || this.turns.lost().length) {
+      this.#lagTimer ??= setTimeout(() => {
+        this.#isLagging = true
+        if (!this.signal.aborted) this.report()
+      }, LAG_MAX_MS)
+    } else {
+      clearTimeout(this.#lagTimer)
+      this.#lagTimer = undefined
+      this.#isLagging = false
+    }
   }
 
   #mayPass(error) {

@@ -1,10 +1,16 @@
 // One watch for all resting copies of a bucket. It only wakes them: a copy then fetches its changes
 // from its own cursor, so that it never takes in a state from before its own last write.
 
-import { isTransient } from '../errors.js'
+import { isTransient, Unavailable } from '../errors.js'
 import { backoff, pause } from '../time.js'
 import { Condition } from './condition.js'
-import { BACKOFF_MS, POLL_PAUSE_MS, REGROUP_PAUSE_MS, WATCH_PARTITIONS_MAX } from './limits.js'
+import {
+  BACKOFF_MS,
+  POLL_PAUSE_MS,
+  REGROUP_PAUSE_MS,
+  REST_SILENCE_MAX_MS,
+  WATCH_PARTITIONS_MAX,
+} from './limits.js'
 
 export class SharedStream {
   #network
@@ -82,7 +88,12 @@ class Group {
   /** One connection, which lasts until the group changes. */
   async #watch() {
     const over = new AbortController()
-    const watch = { hasServed: false, hasSlot: true, failure: undefined }
+    const watch = {
+      hasServed: false,
+      hasSlot: true,
+      failure: undefined,
+      heardAt: performance.now(),
+    }
     this.#isOutdated = false
     this.#listen(new Map(this.#waits), watch, over.signal).catch((error) => {
       watch.failure = error
@@ -91,8 +102,13 @@ class Group {
 
     // If each change ended the watch at once, one on a slow link might never get its answer.
     const isReplaced = () => this.#isOutdated && (watch.hasServed || !this.#waits.size)
-    await this.#condition.until(() => isReplaced() || watch.failure || !watch.hasSlot)
+    const isOver = () => isReplaced() || watch.failure || !watch.hasSlot
+    const patienceMs = () => watch.heardAt + REST_SILENCE_MAX_MS - performance.now()
+    while (!isOver() && patienceMs() > 0) {
+      await this.#condition.until(isOver, undefined, patienceMs())
+    }
     over.abort()
+    if (!isOver()) throw new Unavailable('the watch has fallen silent')
 
     // A watch that has worked ends with its credentials or its node. The next one tells more.
     if (watch.failure && !watch.hasServed) throw watch.failure
@@ -101,9 +117,10 @@ class Group {
 
   async #listen(waits, watch, signal) {
     const cursor = Array.from(waits.values(), (wait) => wait.cursor).join('.')
+    const onBytes = () => (watch.heardAt = performance.now())
     let events = 0
 
-    for await (const change of this.#network.watch([...waits.keys()], cursor, signal)) {
+    for await (const change of this.#network.watch([...waits.keys()], cursor, signal, onBytes)) {
       if (change.kind === 'ready') {
         if (!watch.hasServed) watch.hasSlot = await this.#network.reserveSlot('shared', signal)
         watch.hasServed = true

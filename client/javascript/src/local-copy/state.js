@@ -22,6 +22,8 @@ export function newState(partitionKey, revision) {
     awaited: new Set(),
     /** After a reset: the items beyond this key have yet to forget their bases. */
     forgettingAfter: undefined,
+    /** How far the store's clock was last ahead of this device's. */
+    clockOffsetMs: 0,
 
     receipt: newReceiptKey(),
     receiptEtag: ABSENT,

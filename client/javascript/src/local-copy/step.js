@@ -4,6 +4,12 @@
 import { RECEIPT_MAX } from './limits.js'
 import { same, sizeOf } from './record.js'
 
+const MAYBE_SENT = {
+  name: 'Conflict',
+  code: 'MaybeSent',
+  message: 'the store may already have an edit of this item: check it, and then set or revert it',
+}
+
 export class Step {
   /** The items that now look different to the user. */
   changed = new Set()
@@ -28,13 +34,14 @@ export class Step {
     const { key, isUnsent } = record
     record = isUnsent
       ? record.with({ since: old.since || ++this.state.lastEdit })
-      : record.with({ since: 0, own: [], seen: [], rewrite: [], edits: [] })
+      : record.with({ since: 0, own: [], seen: [], rewrite: [], isInDoubt: false, edits: [] })
     this.state.unsent += isUnsent - old.isUnsent
 
     const hasNewValues = !same(record.mine, old.mine)
     const hasNewDetails = record.expires !== old.expires || isUnsent !== old.isUnsent
     if (hasNewValues || hasNewDetails) this.changed.add(key)
-    if (hasNewValues || !isUnsent) this.forgetRefusal(key)
+    if (hasNewValues || old.isInDoubt || !isUnsent) this.forgetRefusal(key)
+    if (record.isInDoubt) this.refuse(key, MAYBE_SENT)
     if (sizeOf(record.base) < sizeOf(old.base)) this.retry(['QuotaExceeded'])
 
     const isNeeded = isUnsent || record.mine.length || record.forgotten.length

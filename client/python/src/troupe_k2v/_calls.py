@@ -279,6 +279,10 @@ class Caller:
         """Unix seconds for request ids and expiries: those of this machine, unless the last `Date` was far off."""
         return time.time() + self._date_offset
 
+    def has_answer_since(self, moment: float) -> bool:
+        """Whether an endpoint has answered since this time of the monotonic clock."""
+        return any(endpoint.answered_at > moment for endpoint in self._endpoints)
+
     def call(self, call: Call, parse: Callable[[Answer], T]) -> Steps[T]:
         """Makes a call, and parses its successful answer."""
 

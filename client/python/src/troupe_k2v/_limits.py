@@ -181,7 +181,7 @@ COPY_RECEIPT_WANTS_MAX = 16
 """The items for which a receipt asks. Others follow later."""
 
 COPY_RECEIPT_LEFT_MAX = 5
-"""The unsent items that a receipt names. If there are as many, a restored device takes all later ones for unsent."""
+"""The unsent items that a receipt names. If there are as many, a restored device is in doubt about later ones."""
 
 COPY_RECEIPT_BLOCK_BYTES = 128
 """A receipt is padded to a multiple of this, so that it seldom needs more room in a full account."""
@@ -190,7 +190,7 @@ COPY_RECEIPT_UNUSED_MIN = 86_400
 """No younger receipt is removed. It is far more than `COPY_BATCH_LIFE`, so no late batch can apply afterwards."""
 
 COPY_RUNS_MAX = 32
-"""The runs that a receipt lists. An edit in an older backup counts as sent only if the store has its very value."""
+"""The runs that a receipt lists. An edit in an older backup is in doubt, unless the store has its very value."""
 
 COPY_ITEM_EDITS_MAX = 8
 """For how many runs an unsent item remembers its value: the first ones, and the last."""
@@ -209,6 +209,15 @@ COPY_LISTING_SHORT = 500
 
 COPY_QUIET_BEFORE_REST = 5.0
 """After this long without a change, a copy closes its own watch and joins that of its bucket."""
+
+COPY_LAG_MAX = 3.0
+"""A copy is not `live` once it has been catching up, merging or overtaken for this long. A user would notice."""
+
+COPY_SILENCE_UNTIL_OFFLINE = 10.0
+"""If a watch has had no answer for this long, `status` says `offline`. The watch goes on waiting."""
+
+COPY_REST_SILENCE_MAX = 20.0
+"""Resting copies are `offline` if their watch is silent for this long. A node sends a comment every 15 s."""
 
 COPY_REST_MAX = 3600.0
 """How often a resting copy renews its cursor, so that it does not expire."""

@@ -55,6 +55,7 @@ def follow(
     cursor: str | None,
     prune: bool,
     on_interruption: Callable[[K2VError], object] | None,
+    on_bytes: Callable[[], object] = lambda: None,
 ) -> Stream[Change]:
     if cursor is not None:
         arguments.check("since", cursor, str)
@@ -80,6 +81,7 @@ def follow(
             is_established, headers = True, connection.response.headers
             with connection:
                 while chunk := (yield from connection.read()):
+                    on_bytes()
                     for name, data in parser.feed(chunk):
                         with parsing(call, headers):
                             change = _change(name, data, parser.cursor)

@@ -195,18 +195,17 @@ def a_browser_without_room_reads_its_copy_and_goes_on_later(user: User, kind) ->
 @in_a_browser
 def a_slow_merge_holds_up_no_local_call_and_sees_later_edits(user: User, kind) -> None:
     device = kind()
-    [tab] = device.tabs
     device.sync()
     device.link.set_up(False)
     device.call("count")
     user.partition.set("count", "100")
-    tab.evaluate("() => { globalThis.mergeGate = new Promise((open) => (globalThis.openGate = open)) }")
+    device.call("holdMerges")
     device.link.set_up(True)
     wait_until("merge has begun", lambda: device.call("observed")["merges"])
 
     device.call("count")
     assert device.call("entries") == {"count": ["2"]}
-    tab.evaluate("openGate()")
+    device.call("releaseMerges")
     assert device.sync() == user.items() == {"count": ["102"]}
 
 

@@ -6,6 +6,9 @@ import { Bucket, DELETE, K2VError } from './troupe-k2v.js'
 
 const merges = []
 const changed = new Set()
+let mergeGate
+let openMergeGate
+let mergeSeconds = 0
 let partition
 export let copy
 
@@ -14,7 +17,8 @@ const wordsOf = (item) => [...new Set(item.texts().flatMap((text) => text.split(
 async function merge(base, mine, theirs) {
   merges.push([base, mine, theirs].map((side) => side.text() ?? null))
   // Long enough for an IndexedDB transaction to end, or as long as a story wants.
-  await (globalThis.mergeGate ?? new Promise((resolve) => setTimeout(resolve)))
+  await mergeGate
+  await new Promise((resolve) => setTimeout(resolve, mergeSeconds * 1000))
 
   if (mine.sortKey === 'unmergeable') throw new Error('this merge fails')
   if (mine.sortKey === 'count') return mine.json(0) + theirs.json(0) - base.json(0)
@@ -32,6 +36,15 @@ const application = {
     partition = connect(name, bucket).partition(partitionKey)
     copy = await LocalCopy.open(partition, { merge: merging && merge })
     copy.addEventListener('change', ({ keys }) => keys.forEach((key) => changed.add(key)))
+  },
+
+  holdMerges() {
+    mergeGate = new Promise((open) => (openMergeGate = open))
+  },
+
+  releaseMerges(secondsEach = 0) {
+    mergeSeconds = secondsEach
+    openMergeGate()
   },
 
   async edit(key, added, share) {
@@ -77,7 +90,8 @@ const application = {
     const refused = Object.fromEntries(
       copy.status.refused.map(({ sortKey, error }) => [sortKey, error.code]),
     )
-    return { ...copy.status, refused, error: copy.status.error?.code }
+    const { code, message } = copy.status.error ?? {}
+    return { ...copy.status, refused, error: code, message }
   },
 
   observed: () => ({ merges, changed: [...changed].sort() }),

@@ -4,6 +4,8 @@ import json
 import logging
 import os
 import sys
+import threading
+import time
 from urllib.request import ProxyHandler, build_opener
 
 from troupe_k2v import DELETE, Bucket, Credentials, K2VError, LocalCopy
@@ -20,6 +22,9 @@ class Application:
                 return Credentials(*json.load(answer).values())
 
         self.merges, self.changed = [], set()
+        self.merge_gate = threading.Event()
+        self.merge_gate.set()
+        self.merge_seconds = 0
         self.partition = Bucket(bucket["bucket"], bucket["endpoints"], credentials)[partition_key]
         self.copy = LocalCopy.open(self.partition, name, merge=merge and self.merge, on_change=self.note)
 
@@ -28,12 +33,25 @@ class Application:
 
     def merge(self, base, mine, theirs):
         self.merges.append([side.text() for side in (base, mine, theirs)])
+        self.merge_gate.wait()
+        time.sleep(self.merge_seconds)
+
         if mine.sort_key == "unmergeable":
             raise ValueError("this merge fails")
         if mine.sort_key == "count":
             return mine.json(0) + theirs.json(0) - base.json(0)
         old, ours, others = map(words_of, (base, mine, theirs))
         return " ".join(sorted((ours & others) | (ours | others) - old)) or DELETE
+
+    def holdMerges(self):
+        self.merge_gate.clear()
+
+    def releaseMerges(self, seconds_each=0):
+        self.merge_seconds = seconds_each
+        self.merge_gate.set()
+
+    def close(self):
+        self.copy.close()
 
     def edit(self, key, added, share):
         """Adds words, and removes and returns this share of those that the item has."""
@@ -86,6 +104,7 @@ class Application:
             "unsent": status.unsent,
             "refused": refused,
             "error": error,
+            "message": status.error and status.error.message,
         }
 
     def observed(self):

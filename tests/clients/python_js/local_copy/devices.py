@@ -36,6 +36,9 @@ class Device:
     def open(self) -> None:
         """Adds a tab."""
         self.tabs.append(self.new_tab())
+        self.open_copy()
+
+    def open_copy(self) -> None:
         bucket = {"bucket": BUCKET, "endpoints": self.link.endpoints}
         self.call("open", self.name, bucket, self.user.partition.key, self.merge)
 

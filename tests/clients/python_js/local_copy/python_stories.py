@@ -25,16 +25,14 @@ def open_copies(user: User, link: Link, keys: list[str], **options) -> list[Loca
 @in_this_process
 def the_idle_copies_of_a_python_bucket_share_one_watch(user: User) -> None:
     link = Link(user)
-    keys = [f"{user.prefix}{number}" for number in range(12)]
+    keys = [f"{user.prefix}{number}" for number in range(50)]
     for key in keys:
         user.store.bucket[key].set("old", "x")
     copies = open_copies(user, link, keys)
-    # These nodes let cursors expire within seconds, so some copy may always be awake.
-    wait_until(
-        "each has shared a watch", lambda: {key for each in link.watched if len(each) > 1 for key in each} == {*keys}
-    )
+    wait_until("one watch lists them all", lambda: link.watched[-1:] == [{*keys}])
 
     copies.pop().close()
+    wait_until("the closed one has left", lambda: link.watched[-1] == {*keys[:-1]})
     copies[0].set("mine", "x")
     wait_until("an idle copy sends", lambda: user.store.bucket[keys[0]].get("mine"))
     for key in keys[:10]:

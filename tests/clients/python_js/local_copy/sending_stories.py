@@ -69,6 +69,69 @@ def update_keeps_an_expiry_and_set_ends_it(user: User, kind) -> None:
 
 
 @for_each_kind
+def an_offline_copy_hides_what_has_expired_and_leaves_its_removal_to_the_store(user: User, kind) -> None:
+    device = kind()
+    device.sync()
+    end = int(time.time()) + 15
+    user.partition.set_many({"count": "5", "ended": "old", "extended": "old", "alike": "old"}, expires_at=end)
+    assert len(device.sync()) == 4
+    device.link.set_up(False)
+    user.partition.touch("extended", expires_at=end + DAY)
+    wait_until("all are hidden", lambda: device.call("entries") == {})
+
+    device.call("count")
+    device.call("set", {"extended": None, "alike": "old"})
+    assert device.call("entries") == {"count": ["1"], "alike": ["old"]}
+    device.link.set_up(True)
+    await_entry(device, "extended", "old")
+    expected = {"count": ["1"], "extended": ["old"], "alike": ["old"]}
+    wait_until("both agree", lambda: device.sync() == user.items() == expected)
+
+
+@with_both_kinds
+def a_silent_link_is_noticed_by_its_first_missing_comment(user: User, *kinds) -> None:
+    devices = [kind() for kind in kinds]
+    for device in devices:
+        device.sync()
+        device.link.is_silent = True
+    for device in devices:
+        wait_until("it is offline", lambda device=device: device.call("status")["offline"])
+        assert device.call("status")["message"] == "the watch has fallen silent"
+        device.restart()
+
+    for device in devices:
+        wait_until("a new tab is offline", lambda device=device: device.call("status")["offline"])
+        device.link.is_silent = False
+        wait_until("it is live", lambda device=device: device.call("status")["live"])
+
+
+@for_each_kind
+def a_merge_that_is_slower_than_the_typing_of_another_shows_and_gets_its_turn(user: User, kind) -> None:
+    def types_on() -> bool:
+        fast.call("count")
+        return user.partition.get("count").json() > 1_000_000
+
+    def overtake_once(_: bytes) -> None:
+        slow.link.write_fault = lambda _: None
+        user.partition.incr("count")
+
+    slow = kind()
+    fast = kind()
+    slow.sync()
+    slow.call("holdMerges")
+    slow.link.write_fault = overtake_once
+    slow.call("count", 1_000_000)
+    wait_until("merge has begun", lambda: slow.call("observed")["merges"])
+    wait_until("the status tells", lambda: not slow.call("status")["live"])
+
+    slow.call("releaseMerges", 2)
+    wait_until("the slow edit is stored", types_on)
+    assert fast.sync() == slow.sync() == user.items()
+    assert user.partition.get("count").json() < 2_000_000
+    wait_until("it is live", lambda: slow.call("status")["live"])
+
+
+@for_each_kind
 def a_device_that_cannot_settle_its_batch_receives_and_reverts(user: User, kind) -> None:
     user.partition.set("filler", "v" * 6000)
     for limits in ({"write": False}, {"stored_bytes": 5000}):
@@ -226,6 +289,52 @@ def a_device_from_its_own_backup_repeats_no_edit_and_loses_none(user: User, kind
     assert entries.pop("never sent") == [f"theirs {photo}"]
     assert entries == {"count": ["55"]}, entries
     assert user.items()["count"] == ["55"]
+
+
+@for_each_kind
+def a_device_from_a_backup_that_its_receipt_has_forgotten_holds_back_what_it_may_have_sent(user: User, kind) -> None:
+    device = kind()
+    device.call("count", 100)
+    device.sync()
+    device.link.set_up(False)
+    device.call("count", -30)
+    device.call("set", {"as sent": "x", "changed": "x"})
+    backup = device.back_up()
+
+    for _ in range(40):
+        device.call("close")
+        device.open_copy()
+        device.call("count", -1)
+    device.call("set", {"changed": "y"})
+    device.link.set_up(True)
+    stored = device.sync()
+
+    device.restart(backup)
+    device.sync()
+    device.call("count", -5)
+    device.restart()
+    device.sync()
+    assert device.call("status")["refused"] == {"count": "MaybeSent", "changed": "MaybeSent"}
+    assert user.items() == stored
+
+    device.call("revert", "count")
+    device.call("set", {"changed": "x y"})
+    assert device.sync() == user.items() == {"count": ["30"], "as sent": ["x"], "changed": ["x y"]}
+
+
+@for_each_kind
+def an_unanswered_edit_is_held_back_if_its_receipt_is_gone_and_its_item_has_changed(user: User, kind) -> None:
+    device = kind()
+    device.call("count")
+    interrupt(device, "lose", "count")
+    wait_until("the batch is applied", lambda: user.items() == {"count": ["2"]})
+    user.partition.delete_range(prefix="~copy/")
+    user.partition.incr("count")
+
+    device.link.set_up(True)
+    device.sync()
+    assert device.call("status")["refused"] == {"count": "MaybeSent"}
+    assert user.items() == {"count": ["3"]}
 
 
 @for_each_kind

@@ -106,6 +106,8 @@ class Link:
 
     def __init__(self, user: User) -> None:
         self.is_up = True
+        self.is_silent = False
+        """Whether it holds all requests and events, and breaks no connection."""
         self.odds = 0.0
         """That a request meets a random fault, and that it is overtaken by the late ones."""
         self.random = random.Random(0)
@@ -135,6 +137,10 @@ class Link:
                 with suppress(OSError):
                     server.streams.pop().shutdown(socket.SHUT_RDWR)
 
+    def await_sound(self) -> None:
+        while self.is_silent:
+            time.sleep(0.1)
+
     def release(self) -> None:
         with self.lock:
             late, self.late = self.late, []
@@ -161,6 +167,7 @@ class LinkProxy(proxy.FaultyProxy):
 
     def fault(self) -> str:
         link, self.chosen = self.server.link, "pass"
+        link.await_sound()
         if not link.is_up:
             return "reset"
         if self.command != "OPTIONS":
@@ -205,6 +212,7 @@ class LinkProxy(proxy.FaultyProxy):
     def stream(self, response: http.client.HTTPResponse) -> None:
         def read() -> bytes:
             chunk = read_chunk()
+            self.server.link.await_sound()
             self.server.link.events += chunk
             return chunk if self.server.link.is_up else b""
 

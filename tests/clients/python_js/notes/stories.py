@@ -19,15 +19,12 @@ HIDE_WRITES = """async () => {
   await kept.partition('notebooks/ann/Home/junk').set('a', 'x')
   const notes = kept.partition('notebooks/ann/Home/notes')
   await notes.touch((await notes.keys().next()).value, { expiresIn: 3600 })
+  await notes.set('~copy/junk', 'x')
 }"""
 COUNT_HIDDEN_WRITES = """async () => {
   const items = (name) => Array.fromAsync(kept.partition(`notebooks/ann/Home/${name}`).items())
-  return (await items('junk')).length + (await items('notes')).filter((item) => item.expires[0]).length
-}"""
-THROTTLE_WRITES = """() => {
-  const send = fetch
-  const refusal = () => Response.json({ code: 'SlowDown' }, { status: 429, headers: { 'retry-after': '3600' } })
-  window.fetch = async (url, request) => (url.includes('tokens=') ? refusal() : send(url, request))
+  const isHidden = (item) => item.expires[0] || item.sortKey === '~copy/junk'
+  return (await items('junk')).length + (await items('notes')).filter(isHidden).length
 }"""
 
 
@@ -167,8 +164,10 @@ def limits_are_shown(bob: Page) -> None:
     text(bob, 0).fill("A short story")
     expect(status(bob)).to_have_text("Saved")
 
-    bob.evaluate(THROTTLE_WRITES)
-    text(bob, 0).fill("A poem")
+    # One request uses up the bytes of more than a minute. Only small requests pass that debt.
+    bob.evaluate(KEEP_CREDENTIALS, {"owner": "bob", "title": "Notes"})
+    bob.evaluate("kept.partition('notebooks/bob/Notes/flood').set('a', 'v'.repeat(6e6)).catch(() => {})")
+    text(bob, 0).fill("A poem " * 1000)
     expect(status(bob)).to_contain_text("Slowed down")
 
 

@@ -4,6 +4,7 @@ import os
 import sqlite3
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -117,7 +118,8 @@ class LocalCopy:
         for first in range(0, len(keys), limits.COPY_SLICE_ITEMS):
             with self._disk.step(writes=False) as step:
                 records += map(step.record, keys[first : first + limits.COPY_SLICE_ITEMS])
-        return [self._item(record) for record in records]
+        now = self._expiry_time()
+        return [self._item(record, now) for record in records]
 
     def entries(
         self,
@@ -135,13 +137,14 @@ class LocalCopy:
         keys = _range(arguments.bounds(prefix, start, end), arguments.check("reverse", reverse, bool))
         wanted = sys.maxsize if limit is None else arguments.count("limit", limit, least=0)
 
+        now = self._expiry_time()
         entries: list[tuple[str, LocalItem]] = []
         while True:
             with self._disk.step(writes=False) as step:
                 page = step.page(keys, reverse=reverse, limit=wanted - len(entries))
             if not page:
                 return entries
-            entries += [(record.key, self._item(record)) for record in page if record.mine]
+            entries += [(record.key, self._item(record, now)) for record in page if record.shown(now)]
             keys = keys.below(page[-1].key) if reverse else keys.above(page[-1].key)
 
     def set(self, sort_key: str, value: Value) -> None:
@@ -160,15 +163,16 @@ class LocalCopy:
         with self._disk.step() as step:
             for key, mine in edits.items():
                 record = step.record(key)
-                step.store(record, record.edited(mine, self._next_edit(step), keeps_expiry=False))
+                step.store(record, record.edited(mine, self._next_edit(step), self._expiry_time(), is_update=False))
 
     def update(self, sort_key: str, change: Callable[[LocalItem], Value | Delete]) -> None:
         """Reads and sets an item in one step, and keeps its expiry. `change` must not use the copy."""
         arguments.function("change", change)
         with self._disk.step() as step:
             record = step.record(_editable(sort_key))
-            mine = values_of(change(self._item(record)))
-            step.store(record, record.edited(mine, self._next_edit(step), keeps_expiry=True))
+            now = self._expiry_time()
+            mine = values_of(change(self._item(record, now)))
+            step.store(record, record.edited(mine, self._next_edit(step), now, is_update=True))
 
     def revert(self, sort_key: str) -> None:
         """Discards an item's unsent edits. If they turn out to have reached the store, they are undone there."""
@@ -230,8 +234,14 @@ class LocalCopy:
             del runs[next(iter(runs))]
         return Edit(self._run, runs[self._run])
 
-    def _item(self, record: Record) -> LocalItem:
-        entry = {"sk": record.key, "v": record.mine, "expires": [record.expiry_of(value) for value in record.mine]}
+    def _expiry_time(self) -> float:
+        """Values that expire by this time are hidden. A live copy leaves that to the store."""
+        state = self._disk.state
+        return 0 if state.health.live else time.time() + state.clock_offset
+
+    def _item(self, record: Record, now: float) -> LocalItem:
+        shown = record.shown(now)
+        entry = {"sk": record.key, "v": shown, "expires": [record.expiry_of(value) for value in shown]}
         return LocalItem(**vars(wire.content(self._disk.state.partition_key, entry)), is_unsent=record.is_unsent)
 
 

@@ -85,7 +85,7 @@ class Planner:
         def cannot_fit(record: Record) -> bool:
             # A new item may have met a limit on the number of items, which says nothing about an existing one.
             is_comparable = bool(refused.base) or not record.base
-            return record.differs and is_comparable and record.growth >= refused.growth
+            return record.is_sendable and is_comparable and record.growth >= refused.growth
 
         larger = {key for group in self._suspects for key in group if cannot_fit(step.record(key))}
         self._suspects = deque([key for key in group if key not in larger] for group in self._suspects)
@@ -113,7 +113,7 @@ class Planner:
     def _next_suspects(self, step: Step, held: set[str]) -> list[Record]:
         while self._suspects:
             group = [step.record(key) for key in self._suspects.popleft() if key not in held]
-            if records := [record for record in group if record.differs and not is_large(record)]:
+            if records := [record for record in group if record.is_sendable and not is_large(record)]:
                 return records
         return []
 

@@ -3,13 +3,13 @@
 import json
 import math
 import os
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Self
 
 from .. import _limits as limits
 from .. import _wire as wire
 from .._items import Item
-from .record import Record, Values, encoded
+from .record import Edit, Record, encoded
 
 RECEIPTS = "~copy/"
 """Begins the sort keys of receipts."""
@@ -57,25 +57,31 @@ class Receipt:
         body = wire.body(fields)
         return body.ljust(math.ceil(len(body) / limits.COPY_RECEIPT_BLOCK_BYTES) * limits.COPY_RECEIPT_BLOCK_BYTES)
 
-    def sent_values(self, record: Record, item: Item | None, last_edit: int) -> Values | None:
-        """What the receipt's writer has sent of a record from its backup, if anything.
+    def account_for(self, record: Record, item: Item | None, last_edit: int) -> Record:
+        """Bases a record from a backup on what the receipt's writer has sent of it, or marks it as in doubt.
 
         `item` is what the store has now. No edit after the number `last_edit` can be from the backup.
         """
         is_unchanged = item and item.etag == record.etag
-        is_beyond_list = len(self.left) >= limits.COPY_RECEIPT_LEFT_MAX and record.since > self.left[-1]
-        may_be_left = record.since in self.left or is_beyond_list
-        if is_unchanged or may_be_left or record.forgotten:
-            return None
+        if is_unchanged or record.since in self.left or record.forgotten:
+            return record
 
         theirs = sorted(map(encoded, item.values)) if item else []
-        has_dropped_runs = len(self.runs) >= limits.COPY_RUNS_MAX
-        for edit in reversed(record.edits):
+        may_be_left = len(self.left) >= limits.COPY_RECEIPT_LEFT_MAX and record.since > self.left[-1]
+        edits = [edit for edit in record.edits if edit.number <= last_edit and self._may_cover(edit)]
+        for edit in reversed(edits):
             values = record.mine if edit.values is None else edit.values
-            is_known = edit.number <= self.runs.get(edit.run, 0) or (has_dropped_runs and values == theirs)
-            if is_known and edit.number <= last_edit:
-                return values
-        return None
+            is_certain = edit.run in self.runs and not may_be_left and not record.may_lack_edits_after(edit)
+            if is_certain or values == theirs:
+                return record.rebased(values)
+            if edit.run in self.runs:
+                break
+        return replace(record, is_in_doubt=True) if edits else record
+
+    def _may_cover(self, edit: Edit) -> bool:
+        if edit.run in self.runs:
+            return edit.number <= self.runs[edit.run]
+        return len(self.runs) >= limits.COPY_RUNS_MAX and edit.number < min(self.runs.values())
 
 
 def new_receipt_key() -> str:

@@ -1,6 +1,7 @@
 """Applies the store's changes to the copy, in slices, whatever the sender is doing."""
 
 import asyncio
+import time
 from collections.abc import Callable
 from contextlib import aclosing, suppress
 from dataclasses import replace
@@ -11,7 +12,7 @@ from typing import TypeAlias
 from .. import _limits as limits
 from .. import _wire as wire
 from .._arguments import Delete
-from .._errors import Denied, K2VError
+from .._errors import Denied, K2VError, Unavailable
 from .._items import Change, Content, CursorMoved, Item, ItemChanged, Prune, Ready, Reset, Value
 from . import batches, remote, shared_stream
 from .receipt import RECEIPTS, Receipt
@@ -58,6 +59,10 @@ class Receiver:
 
     async def _try_to_follow(self) -> None:
         self.asked = self._disk.state.asked
+        self._report(is_receiving=True)
+        loop = asyncio.get_running_loop()
+        silence = loop.call_later(limits.COPY_SILENCE_UNTIL_OFFLINE, self._report_silence, time.monotonic())
+
         try:
             await self._check_receipt()
             await self._forget_bases()
@@ -69,6 +74,19 @@ class Receiver:
             if isinstance(error, Denied):
                 self._partition._caller.credentials.forget()
             await self._session.back_off(self._session.receiving, error, self.asked)
+        finally:
+            silence.cancel()
+
+    def _report(self, *, is_receiving: bool) -> None:
+        self._session.is_receiving = is_receiving
+        self._session.report()
+
+    def _report_silence(self, began: float) -> None:
+        """Requests into a silent network take minutes to fail."""
+        failures = self._session.receiving
+        if not (self.is_ready or failures.last or self._partition._caller.has_answer_since(began)):
+            failures.last = Unavailable("no endpoint answers")
+            self._session.report()
 
     async def _check_receipt(self) -> None:
         state = self._disk.state
@@ -85,11 +103,12 @@ class Receiver:
         listening = asyncio.create_task(self._listen(inbox))
         try:
             while changes := await self._next_slice(inbox):
+                self._report(is_receiving=True)
                 if await self._is_doubtful_batch_applied() or not await self._apply(changes):
                     self.is_ready = False
                     return
                 self._session.receiving.clear()
-                self._session.report()
+                self._report(is_receiving=not self.is_ready)
                 await self._ask_total()
         finally:
             listening.cancel()
@@ -180,7 +199,7 @@ class Receiver:
             with self._disk.step() as step:
                 records = step.page(KeyRange().above(after))
                 for record in records:
-                    if record.base:
+                    if record.base or record.maybe_sent:
                         step.store(record, record.without_base())
                 step.state.forgetting_after = records[-1].key if records else None
             await asyncio.sleep(limits.COPY_SLICE_PAUSE)
@@ -218,6 +237,7 @@ class Receiver:
                 state.cursor = None
                 return False
             state.cursor = ready.cursor
+            state.clock_offset = round(self._partition._caller.node_time() - time.time())
             state.progress = state.predecessor = None
         self.is_ready = self._session.is_following = True
         return True
@@ -242,8 +262,7 @@ class Receiver:
 
     def _merged(self, record: Record, item: Item | None) -> Record:
         if predecessor := self._disk.state.predecessor:
-            sent = predecessor.sent_values(record, item, self._disk.last_edit_at_open)
-            record = record if sent is None else record.rebased(sent)
+            record = predecessor.account_for(record, item, self._disk.last_edit_at_open)
         return record.received(item, partial(self._call_merge, record.key) if self._merge else None)
 
     def _call_merge(self, key: str, *sides: Values) -> Values:

@@ -69,6 +69,8 @@ class Record:
     """Whether the item is in the unsettled batch."""
     maybe_sent: Values = field(default_factory=list)
     """Its value in a batch whose outcome nobody knows, because the receipt was removed."""
+    is_in_doubt: bool = False
+    """Whether `mine` may hold an edit twice. It is not sent until the application sets or reverts it."""
 
     since: int = 0
     """The edit number at which the item became unsent."""
@@ -85,6 +87,10 @@ class Record:
         return self.is_sent or self.differs
 
     @property
+    def is_sendable(self) -> bool:
+        return self.differs and not self.is_in_doubt
+
+    @property
     def growth(self) -> int:
         """About how much more room the item will take in the store, in characters of base64."""
         key_size = len(self.key.encode()) * 4 // 3
@@ -93,20 +99,48 @@ class Record:
     def expiry_of(self, value: str) -> float | None:
         return self._base_expiry(value) if value in self.base and value not in self.own else self.expires
 
-    def edited(self, values: Values, edit: Edit, *, keeps_expiry: bool) -> Self:
-        """The user has replaced all values that the copy shows."""
-        expires = latest(map(self.expiry_of, self.mine)) if keeps_expiry else None
-        edits = self._edits_with(edit)
-        return replace(self, mine=values, own=values, expires=expires, seen=self.tokens, rewrite=[], edits=edits)
+    def shown(self, now: float) -> Values:
+        """`mine` without the values that have expired."""
+        return [value for value in self.mine if not has_passed(self.expiry_of(value), now)]
+
+    def may_lack_edits_after(self, edit: Edit) -> bool:
+        return len(self.edits) >= limits.COPY_ITEM_EDITS_MAX and edit == self.edits[-2]
+
+    def edited(self, values: Values, edit: Edit, now: float, *, is_update: bool) -> Self:
+        """The user has replaced all values that the copy shows. An update keeps their expiry, and any doubt."""
+        # The device's clock may be wrong, so only the store removes the values that it hides.
+        shown = self.shown(now)
+        expired = [value for value in self.base if has_passed(self._base_expiry(value), now)]
+        hidden = expired if shown != self.mine else []
+        return replace(
+            self,
+            mine=sorted({*values, *hidden}),
+            own=values,
+            expires=latest(map(self.expiry_of, shown)) if is_update else None,
+            seen=self.tokens,
+            rewrite=[],
+            is_in_doubt=self.is_in_doubt and is_update,
+            edits=self._edits_with(edit),
+        )
 
     def reverted(self, edit: Edit) -> Self:
         mine = self.forgotten or self.base
         expires = self.expires if self.forgotten else latest(self.base_expires)
-        return replace(self, mine=mine, own=[], expires=expires, seen=[], rewrite=[], edits=self._edits_with(edit))
+        return replace(
+            self,
+            mine=mine,
+            own=[],
+            expires=expires,
+            seen=[],
+            rewrite=[],
+            is_in_doubt=False,
+            edits=self._edits_with(edit),
+        )
 
     def without_base(self) -> "Record":
         """The store has lost writes. The item meets it as if for the first time."""
-        return Record(self.key, self.mine, self.own, self.expires, forgotten=self.base, is_sent=self.is_sent)
+        record = Record(self.key, self.mine, self.own, self.expires, forgotten=self.base or self.forgotten)
+        return replace(record, is_sent=self.is_sent, is_in_doubt=self.is_in_doubt)
 
     def rebased(self, sent: Values) -> Self:
         """The store has had these values from this device, though the record did not know."""
@@ -116,8 +150,7 @@ class Record:
         """The store now has this item, or none."""
         expiries = dict(zip(map(encoded, item.values), item.expires, strict=True)) if item else {}
         theirs = sorted(expiries)
-        was_sent = bool(self.maybe_sent) and self.maybe_sent[0] in theirs
-        record = (self.rebased(self.maybe_sent) if was_sent else self)._reconciled(theirs, merge)
+        record = self._after_maybe_sent(theirs)._without_outlived(theirs)._reconciled(theirs, merge)
 
         tokens = [item.token] if item else []
         has_replaced_all = not set(theirs) & set(record.mine)
@@ -133,6 +166,7 @@ class Record:
             tokens=tokens,
             seen=tokens if has_replaced_all else record.seen,
             rewrite=[value for value in record.rewrite if value in record.mine],
+            is_in_doubt=record.is_in_doubt,
             edits=self.edits[-1:],
         )
 
@@ -177,6 +211,21 @@ class Record:
             rewrite=without(self.rewrite, write.values),
             edits=self.edits[-1:],
         )
+
+    def _after_maybe_sent(self, theirs: Values) -> Self:
+        if not self.maybe_sent or theirs == self.base:
+            return self
+        return self.rebased(self.maybe_sent) if self.maybe_sent[0] in theirs else replace(self, is_in_doubt=True)
+
+    def _without_outlived(self, theirs: Values) -> Self:
+        """A value that was set beside an expiring one is no edit of it, so `merge` must not get that as its base."""
+        if not self.own or self.expires is not None:
+            return self
+        beside = without(self.mine, self.own) if theirs else self.mine
+        gone = [value for value in without(beside, theirs) if self._base_expiry(value)]
+        base = without(self.base, gone)
+        mine = without(self.mine, without(gone, self.own))
+        return replace(self, mine=mine, base=base, base_expires=[*map(self._base_expiry, base)])
 
     def _reconciled(self, theirs: Values, merge: MergeValues | None) -> Self:
         """Decides what the user sees after the store has gone from `base` to `theirs`."""
@@ -228,6 +277,10 @@ def folded(siblings: Values, merge: MergeValues) -> Values:
 def latest(expiries: Iterable[float | None]) -> float | None:
     times = list(expiries)
     return None if None in times else max(filter(None, times), default=None)
+
+
+def has_passed(expiry: float | None, now: float) -> bool:
+    return expiry is not None and expiry <= now
 
 
 def without(values: Values, others: Values) -> Values:

@@ -2,6 +2,7 @@
 
 import base64
 import json
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from typing import NoReturn
@@ -23,13 +24,15 @@ from .record import ItemWrite
 
 
 @as_stream
-def watch(partition: BasePartition, keys: list[str], cursor: str | None) -> Stream[Change]:
+def watch(
+    partition: BasePartition, keys: list[str], cursor: str | None, on_bytes: Callable[[], object] = lambda: None
+) -> Stream[Change]:
     """One connection for these partitions of the same bucket. It ends with an error."""
 
     def fail(error: K2VError) -> NoReturn:
         raise error
 
-    return follow(partition._caller, {"partitions": keys}, cursor, True, fail)
+    return follow(partition._caller, {"partitions": keys}, cursor, True, fail, on_bytes)
 
 
 @as_method

@@ -1,6 +1,7 @@
 """What the receiver and the sender share while their process is the one that syncs."""
 
 import asyncio
+import threading
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -44,6 +45,28 @@ class Failures:
         self.last = None
 
 
+class HealthReporter:
+    """Withdraws `live` from a copy that stays behind. Its timer is a thread, because `merge` blocks the event loop."""
+
+    def __init__(self, disk: Disk) -> None:
+        self._disk = disk
+        self._timer: threading.Timer | None = None
+
+    def report(self, health: Health, is_behind: bool) -> None:
+        if health.live and is_behind and self._timer:
+            return
+        if self._timer:
+            self._timer.cancel()
+            self._timer.join()
+            self._timer = None
+
+        self._disk.report(health)
+        if health.live and is_behind:
+            self._timer = threading.Timer(limits.COPY_LAG_MAX, self._disk.report, [Health()])
+            self._timer.daemon = True
+            self._timer.start()
+
+
 class Session:
     def __init__(self, partition: AsyncPartition, disk: Disk, signal: Signal, background: bool) -> None:
         self.partition = partition
@@ -54,7 +77,10 @@ class Session:
         self.sending = Failures()
         self.is_following = False
         """Whether the copy has caught up, and no watch has failed or begun a listing since."""
+        self.is_receiving = False
+        """Whether the receiver is catching up, or has changes to apply."""
         self._background = background
+        self._reporter = HealthReporter(disk)
 
     def report(self) -> None:
         """Brings `status` up to date."""
@@ -64,9 +90,10 @@ class Session:
             error = Conflict(message, code="Contended")
 
         if error:
-            self.disk.report(Health(offline=_is_outage(error), error=summary_of(error)))
+            health = Health(offline=_is_outage(error), error=summary_of(error))
         else:
-            self.disk.report(Health(live=self.is_following and self._background))
+            health = Health(live=self.is_following and self._background)
+        self._reporter.report(health, is_behind=self.is_receiving or bool(self.turns.lost(1)))
         self.signal.notify()
 
     async def back_off(self, failures: Failures, error: Exception, asked: int) -> None:

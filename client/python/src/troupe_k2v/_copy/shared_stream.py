@@ -9,7 +9,7 @@ from typing import NamedTuple, TypeAlias
 
 from .. import _limits as limits
 from .._calls import Caller, is_transient
-from .._errors import K2VError
+from .._errors import K2VError, Unavailable
 from .._partition import BasePartition
 from . import remote
 
@@ -96,9 +96,14 @@ def _grouped(waiters: list[Waiter]) -> list[Group]:
 async def _watch(group: Group, caught_up: list[Group]) -> None:
     waiters = list(group.values())
     cursor = ".".join(waiter.cursor for waiter in waiters)
-    outage = None
+    outage: K2VError | None = None
+    silence = asyncio.timeout(limits.COPY_REST_SILENCE_MAX)
+
+    def on_bytes() -> None:
+        silence.reschedule(asyncio.get_running_loop().time() + limits.COPY_REST_SILENCE_MAX)
+
     try:
-        async with aclosing(remote.watch(waiters[0].partition, list(group), cursor)) as changes:
+        async with silence, aclosing(remote.watch(waiters[0].partition, list(group), cursor, on_bytes)) as changes:
             async for change in changes:
                 if change.kind == "ready":
                     caught_up.append(group)
@@ -106,6 +111,8 @@ async def _watch(group: Group, caught_up: list[Group]) -> None:
                     key = change.item.partition_key if change.kind == "item" else change.partition_key
                     for waiter in [group[key]] if key else waiters:
                         waiter.wake()
+    except TimeoutError:
+        outage = Unavailable("the watch has fallen silent")
     except Exception as error:
         # Any other error may concern one partition only. Each copy finds out with a watch of its own.
         if isinstance(error, K2VError) and is_transient(error):

@@ -43,6 +43,8 @@ class State:
     """The keys that are known to have changed in the store, and that the next watch must report."""
     forgetting_after: str | None = None
     """After a reset: the items beyond this key have yet to forget their bases."""
+    clock_offset: int = 0
+    """By how many seconds the store's clock was last ahead of this device's."""
 
     receipt: str = field(default_factory=new_receipt_key)
     receipt_etag: str = ABSENT

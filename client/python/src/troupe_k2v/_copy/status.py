@@ -34,7 +34,8 @@ class SyncStatus:
     """Those that the store refuses. They are sent again after an edit, when room is freed, and at times.
 
     `sync` sends them too, unless they are too large. `revert` gives one up. The code `Undeliverable` marks a large
-    item whose requests break off while others pass, as at a proxy's limit.
+    item whose requests break off while others pass, as at a proxy's limit. With `MaybeSent`, the copy itself holds back
+    an item that may have an edit twice, until `set`, `delete` or `revert`.
     """
     error: SyncError | None
     """Why the last attempt failed, or else the last refusal.

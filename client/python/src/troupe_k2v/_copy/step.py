@@ -27,6 +27,10 @@ SCHEMA = [
     "CREATE INDEX IF NOT EXISTS blocked ON refusals (code) WHERE NOT is_due",
 ]
 
+MAYBE_SENT = SyncError(
+    "Conflict", "MaybeSent", "the store may already have an edit of this item: check it, and then set or revert it"
+)
+
 
 @dataclass(frozen=True)
 class KeyRange:
@@ -87,13 +91,15 @@ class Step:
         if is_unsent:
             new = replace(new, since=old.since or self.next_edit_number())
         elif was_unsent or new.edits:
-            new = replace(new, since=0, own=[], seen=[], rewrite=[], edits=[])
+            new = replace(new, since=0, own=[], seen=[], rewrite=[], is_in_doubt=False, edits=[])
         self.state.unsent += is_unsent - was_unsent
 
         if (new.mine, new.expires, is_unsent) != (old.mine, old.expires, was_unsent):
             self.changed.add(new.key)
-        if was_unsent and (new.mine != old.mine or not is_unsent):
+        if was_unsent and (new.mine != old.mine or old.is_in_doubt or not is_unsent):
             self.forget_refusal(new.key)
+        if new.is_in_doubt:
+            self.refuse(new.key, MAYBE_SENT)
         if size_of(new.base) < size_of(old.base):
             self.retry("QuotaExceeded")
 
