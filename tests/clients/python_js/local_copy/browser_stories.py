@@ -64,6 +64,7 @@ def frozen(tab, script: str = "debugger"):
 
 @in_a_browser
 def fifty_copies_share_one_stream_also_as_they_come_and_go(user: User, kind) -> None:
+    user.cleanup.enter_context(user.store.lasting_cursors())
     device = kind()
     device.call("close")
     [tab] = device.tabs

@@ -24,6 +24,7 @@ def open_copies(user: User, link: Link, keys: list[str], **options) -> list[Loca
 
 @in_this_process
 def the_idle_copies_of_a_python_bucket_share_one_watch(user: User) -> None:
+    user.cleanup.enter_context(user.store.lasting_cursors())
     link = Link(user)
     keys = [f"{user.prefix}{number}" for number in range(50)]
     for key in keys:

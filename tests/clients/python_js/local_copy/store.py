@@ -8,7 +8,7 @@ import shutil
 import socket
 import threading
 import time
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 import proxy
@@ -54,6 +54,20 @@ class Store(Cluster):
         self.nodes[index].wait()
         self.nodes[index] = self.start_node(index)
         self.await_success(lambda: self.command(index, "healthcheck"))
+
+    @contextmanager
+    def lasting_cursors(self):
+        """Otherwise a cursor expires before its copy rests, and each new shared watch can wake that copy again."""
+
+        def restart_with(variables: dict) -> None:
+            self.variables = variables
+            for index in range(len(self.nodes)):
+                self.restart(index)
+
+        usual = self.variables
+        restart_with({})
+        yield
+        restart_with(usual)
 
     def serves(self) -> bool:
         return all(self.command(index, "healthcheck") for index in range(len(self.nodes)))

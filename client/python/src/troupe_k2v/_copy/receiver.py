@@ -45,6 +45,7 @@ class Receiver:
         self._merge = merge
         self._attempt: asyncio.Task[None] | None = None
         self._has_asked_total = False
+        self._rests_at = 0.0
 
     async def run(self) -> None:
         while True:
@@ -107,6 +108,9 @@ class Receiver:
                 if await self._is_doubtful_batch_applied() or not await self._apply(changes):
                     self.is_ready = False
                     return
+                if not all(isinstance(change, CursorMoved) for change in changes):
+                    self._rests_at = asyncio.get_running_loop().time() + limits.COPY_QUIET_BEFORE_REST
+
                 self._session.receiving.clear()
                 self._report(is_receiving=not self.is_ready)
                 await self._ask_total()
@@ -123,7 +127,7 @@ class Receiver:
 
     async def _next_slice(self, inbox: Inbox) -> list[Change]:
         try:
-            async with asyncio.timeout(limits.COPY_QUIET_BEFORE_REST if self.is_ready else None):
+            async with asyncio.timeout_at(self._rests_at if self.is_ready else None):
                 first = await inbox.get()
         except TimeoutError:
             return []
