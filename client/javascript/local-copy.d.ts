@@ -133,7 +133,6 @@ export class LocalCopy extends EventTarget {
   /**
    * Waits until the copy has all that the store had at the call, and every edit is confirmed or
    * refused. It outlasts outages and rate limits, and throws other errors, such as `Denied`.
-   * `CorsBlocked` counts as an outage once the copy has reached the store.
    */
   sync(options?: CallOptions): Promise<void>
   /**

@@ -42,10 +42,18 @@ export class Content {
 }
 
 export class Item extends Content {
+  #valueTokens
+
+  /** For each of several `values` in a watch, the token that replaces only that one. */
+  static valueTokensOf(item) {
+    return item.#valueTokens
+  }
+
   constructor(partitionKey, entry) {
     super(partitionKey, entry)
     this.token = entry.ct
     this.etag = entry.etag
+    this.#valueTokens = entry.cts?.filter((_, index) => entry.v[index] !== null) ?? []
   }
 }
 

@@ -160,7 +160,7 @@ class FaultyProxy(Handler):
         else:
             self.answer(response.status, headers, content)
 
-    do_GET = do_PUT = do_DELETE = do_POST = do_SEARCH = do_OPTIONS = relay
+    do_GET = do_HEAD = do_PUT = do_DELETE = do_POST = do_SEARCH = do_OPTIONS = relay
 
     def fault(self) -> str:
         """The fault that this request meets. A browser's preflight meets only `limit`."""

@@ -7,11 +7,8 @@ import { ABSENT, etagOf, without } from './record.js'
 
 /** Makes the unsettled batch, and returns its writes. It is on the disk before it is sent. */
 export function prepare(step, records) {
-  const writes = records.map((old) => {
-    const { record, write } = old.nextWrite()
-    step.store(old, record.with({ isSent: true, maybeSent: [] }))
-    return write
-  })
+  const writes = records.map((record) => record.nextWrite())
+  for (const record of records) step.store(record, record.with({ isSent: true, maybeSent: [] }))
 
   const { state } = step
   const { receiptEtag, cursor } = state
@@ -34,14 +31,14 @@ export async function receiptFor(step, batchId, keys, now) {
   }
 }
 
-/** The batch was applied. `tokens` are those of its answer, if that was seen. */
-export async function confirm(step, batch, tokens = []) {
+/** The batch was applied. */
+export async function confirm(step, batch) {
   const { state } = step
   const isUnsettled = batch.id === state.batch?.id
   const writes = await remove(step, batch)
 
   for (const [at, record] of (await step.records(keysOf(writes))).entries()) {
-    const confirmed = record.confirmed(writes[at], tokens[at])
+    const confirmed = record.confirmed(writes[at])
     step.store(record, isUnsettled ? confirmed.with({ isSent: false }) : confirmed)
     step.forgetRefusal(record.key)
     state.awaited.add(record.key)

@@ -100,8 +100,8 @@ export class Network {
   }
 
   /**
-   * A script sees the same error without a network and without a CORS rule. A probe whose answer it
-   * may not read needs no rule. One success proves nothing: the network may just have returned.
+   * A script sees the same error without a network, from a proxy's error page, and without a CORS
+   * rule. A node answers `HEAD /` to any site. Once proves nothing: it may just have returned.
    */
   async #corsError(cause) {
     const { origin } = this.#caller.endpoint
@@ -110,7 +110,7 @@ export class Network {
     const wasSuspected = this.#suspected.has(origin)
     try {
       const signal = AbortSignal.timeout(PROBE_TIMEOUT_MS)
-      await fetch(origin, { mode: 'no-cors', cache: 'no-store', signal })
+      await fetch(origin, { method: 'HEAD', cache: 'no-store', signal })
       this.#suspected.add(origin)
     } catch {
       this.#suspected.delete(origin)
@@ -120,8 +120,7 @@ export class Network {
 
     const message =
       `${origin} answers, but without the CORS headers that ${location.origin} needs: ` +
-      `set a rule with \`troupe bucket cors ${this.#caller.bucket}\`, ` +
-      'or check whether a proxy answers in place of the nodes'
+      `set a rule with \`troupe bucket cors ${this.#caller.bucket}\``
     return new Unavailable(message, { code: 'CorsBlocked', cause })
   }
 

@@ -5,7 +5,7 @@
 
 import { DELETE } from '../arguments.js'
 import { toBase64, utf8 } from '../encoding.js'
-import { encodeValue } from '../values.js'
+import { encodeValue, Item } from '../values.js'
 import { ITEM_EDITS_MAX, LARGE_ITEM_BYTES } from './limits.js'
 
 /** Stands for the ETag of an item without a value. */
@@ -25,17 +25,11 @@ export class Record {
   base = []
   baseExpires = []
   etag = ABSENT
-  /** The causality tokens that cover `base`. */
+  /** If `base` has several values: for each, the causality token that covers only that one. */
   tokens = []
   /** The base from a history that the store has lost. */
   forgotten = []
 
-  /** The tokens that cover what the user has replaced. */
-  seen = []
-  /**
-   * Values that `seen` covers too, and that must stay. They are written again before it is used.
-   */
-  rewrite = []
   /** Whether the item is in the unsettled batch. */
   isSent = false
   /** Its value in a batch whose outcome nobody knows, because the receipt was removed. */
@@ -108,8 +102,6 @@ export class Record {
       own: values,
       expires: isUpdate ? latest(shown.map((value) => this.expiryOf(value))) : null,
       isInDoubt: this.isInDoubt && isUpdate,
-      seen: this.tokens,
-      rewrite: [],
       edits: this.#editsWith(edit),
     })
   }
@@ -118,14 +110,7 @@ export class Record {
     const stored = this.forgotten.length
       ? { mine: this.forgotten }
       : { mine: this.base, expires: latest(this.baseExpires) }
-    return this.with({
-      ...stored,
-      own: [],
-      isInDoubt: false,
-      seen: [],
-      rewrite: [],
-      edits: this.#editsWith(edit),
-    })
+    return this.with({ ...stored, own: [], isInDoubt: false, edits: this.#editsWith(edit) })
   }
 
   /** The store has lost writes. The item meets it as if for the first time. */
@@ -151,8 +136,7 @@ export class Record {
     const record = this.#afterMaybeSent(theirs).#withoutOutlived(theirs).#reconciled(theirs, merge)
 
     const baseExpires = theirs.map((value) => expiries.get(value))
-    const tokens = theirs.length ? [item.token] : []
-    const hasReplacedAll = !theirs.some((value) => record.mine.includes(value))
+    const tokenOf = (value) => Item.valueTokensOf(item)[[...expiries.keys()].indexOf(value)]
     return new Record({
       key: this.key,
       mine: record.mine,
@@ -162,35 +146,33 @@ export class Record {
       baseExpires,
       etag: etagOf(item),
       isInDoubt: record.isInDoubt,
-      tokens,
-      seen: hasReplacedAll ? tokens : record.seen,
-      rewrite: record.rewrite.filter((value) => record.mine.includes(value)),
+      tokens: theirs.length > 1 ? theirs.map(tokenOf) : [],
       edits: this.edits.slice(-1),
     })
   }
 
-  /**
-   * The next step from `base` towards `mine`, as `{ record, write }`. No step removes a value that
-   * the user has not seen. A write has one of the `values` or none. It replaces all values on an
-   * `etag`, those that a `token` covers, or none.
-   */
-  nextWrite() {
-    const dropped = without(this.base, this.mine)
-    const added = [...this.own, ...without(this.mine, [...this.base, ...this.own])]
-    const kept = without(this.mine, added)
-
-    if (this.rewrite.length) return this.#write(this.rewrite)
-    if (!kept.length && added.length <= 1) return this.#write(added, { etag: this.etag })
-    if (!dropped.length) return this.#write(added)
-    if (this.seen.length) return this.#write(added, { token: this.seen[0] })
-
-    // The token of the dropped value was in an answer that got lost.
-    if (kept.length <= 1) return this.#write([...kept, ...added], { etag: this.etag })
-    return this.with({ rewrite: kept, seen: this.tokens }).#write(kept)
+  /** The value that the next write adds, if any. */
+  nextValues() {
+    return [...this.own, ...without(this.mine, this.base)].slice(0, 1)
   }
 
-  /** The store has applied the write. `token` is from its answer, if that was seen. */
-  confirmed(write, token) {
+  /**
+   * The next step from `base` towards `mine`. No step touches a value of the store that is to stay.
+   * A write replaces all values on an `etag`, the one that a `token` covers, or none.
+   */
+  nextWrite() {
+    const values = this.nextValues()
+    const expires = values.length ? this.expiryOf(values[0]) : null
+    const write = { key: this.key, values, expires }
+
+    const dropped = without(this.base, this.mine)
+    const kept = without(this.base, [...dropped, ...values])
+    if (!kept.length) return { ...write, etag: this.etag }
+    return dropped.length ? { ...write, token: this.tokens[this.base.indexOf(dropped[0])] } : write
+  }
+
+  /** The store has applied the write. */
+  confirmed(write) {
     // What a token has removed shows only in the item's next event.
     const left = write.etag ? new Record() : this
     const base = union(left.base, write.values)
@@ -198,17 +180,13 @@ export class Record {
       value,
     ) => (value === write.values[0] ? write.expires : left.#baseExpiry(value))
 
-    const tokens = token && write.values.length ? [token] : []
-    const wasReplacedMeanwhile = without(write.values, this.mine).length > 0
     const isOwn = same(write.values, this.own) && write.expires === this.expires
     return this.with({
       own: isOwn ? [] : this.own,
       base,
       baseExpires: base.map(expiryOf),
-      tokens: [...left.tokens, ...tokens],
+      tokens: [],
       forgotten: [],
-      seen: [...without(left.seen, [write.token]), ...(wasReplacedMeanwhile ? tokens : [])],
-      rewrite: without(this.rewrite, write.values),
       edits: this.edits.slice(-1),
     })
   }
@@ -240,21 +218,11 @@ export class Record {
     if (same(theirs, base) || hasOutlastedLoss) return this
 
     const merged = merge(base, mine, theirs)
-    if (merged) {
-      return this.with({ mine: merged, own: own.length ? merged : [], seen: [], rewrite: [] })
-    }
+    if (merged) return this.with({ mine: merged, own: own.length ? merged : [] })
 
     const dropped = without(base, mine)
     const added = without(mine, base)
     return this.with({ mine: union(without(theirs, dropped), added, own) })
-  }
-
-  #write(values, replaces) {
-    const expires = values.length ? this.expiryOf(values[0]) : null
-    return {
-      record: this,
-      write: { key: this.key, values: values.slice(0, 1), expires, ...replaces },
-    }
   }
 
   #baseExpiry(value) {

@@ -92,7 +92,7 @@ export class Sender {
 
     const { batch, writes } = prepared
     await remote.writeBatch(session.partition, writes, session.signal).then(
-      (tokens) => this.#confirmed(batch, keysOf(writes), tokens),
+      () => this.#confirmed(batch, keysOf(writes)),
       (error) => this.#failed(batch, error),
     )
     session.sending.clear()
@@ -118,10 +118,10 @@ export class Sender {
     return { key: step.state.receipt, values, etag: step.state.batch.receiptEtag }
   }
 
-  async #confirmed(batch, keys, tokens) {
+  async #confirmed(batch, keys) {
     await this.#session.write((step) => {
       this.#rewind(step)
-      return batches.confirm(step, batch, tokens)
+      return batches.confirm(step, batch)
     })
     this.#turns.forget(keys)
     for (const key of keys) this.#brokenUploads.delete(key)
@@ -177,7 +177,7 @@ export class Sender {
 
   async #markRefused(step, write, refusal) {
     const [record] = await step.records([write.key])
-    const isStillWanted = record.differs && same(record.nextWrite().write.values, write.values)
+    const isStillWanted = record.differs && same(record.nextValues(), write.values)
     if (!isStillWanted) return
 
     const keys = [record.key]

@@ -67,7 +67,7 @@ export class Session {
   /** Brings `status` up to date. */
   report() {
     const error = this.receiving.last ?? this.sending.last ?? this.#contention()
-    const offline = isTransient(error) && error.code !== 'CorsBlocked'
+    const offline = isOutage(error)
     this.#timeLag()
     const live = this.isFollowing && !this.#isLagging && !error
     this.#publish({ live, offline, error: error && summaryOf(error) })
@@ -81,7 +81,8 @@ export class Session {
     this.signal.throwIfAborted()
     failures.last = error
     this.report()
-    if (!this.#mayPass(error)) this.#publish({ failedSyncs: { asked, error: summaryOf(error) } })
+    const mayPass = isOutage(error) || error instanceof SlowDown
+    if (!mayPass) this.#publish({ failedSyncs: { asked, error: summaryOf(error) } })
 
     const wasFollowing = this.isFollowing
     const hasNewChance = (state) => state.asked > asked || (this.isFollowing && !wasFollowing)
@@ -103,12 +104,6 @@ export class Session {
     }
   }
 
-  #mayPass(error) {
-    // Where syncing has worked before, it is more likely a proxy's error page than a missing rule.
-    if (error.code === 'CorsBlocked') return this.disk.state.cursor !== undefined
-    return isTransient(error) || error instanceof SlowDown
-  }
-
   #contention() {
     const [key] = this.turns.lost(LOSSES.toReport)
     if (!key) return undefined
@@ -120,6 +115,10 @@ export class Session {
 /** What tabs can share of an error. */
 export function summaryOf({ name, code, message }) {
   return { name, code: typeof code === 'string' ? code : '', message }
+}
+
+function isOutage(error) {
+  return isTransient(error) && error.code !== 'CorsBlocked'
 }
 
 /** The attempts in a row that have failed in one direction. */

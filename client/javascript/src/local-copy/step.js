@@ -34,7 +34,7 @@ export class Step {
     const { key, isUnsent } = record
     record = isUnsent
       ? record.with({ since: old.since || ++this.state.lastEdit })
-      : record.with({ since: 0, own: [], seen: [], rewrite: [], isInDoubt: false, edits: [] })
+      : record.with({ since: 0, own: [], isInDoubt: false, edits: [] })
     this.state.unsent += isUnsent - old.isUnsent
 
     const hasNewValues = !same(record.mine, old.mine)

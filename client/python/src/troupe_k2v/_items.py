@@ -62,6 +62,8 @@ class Item(Content):
     """A write with this causality token replaces exactly these values."""
     etag: str
     """A write with this ETag succeeds only if the item is unchanged."""
+    _value_tokens: tuple[str, ...] = field(default=(), kw_only=True, repr=False, compare=False)
+    """For each of several `values` in a watch, the token that replaces only that one."""
 
 
 @dataclass(frozen=True)

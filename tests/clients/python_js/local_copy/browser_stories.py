@@ -162,7 +162,17 @@ def a_missing_cors_rule_is_named(user: User, kind) -> None:
     device.link.set_up(False)
     wait_until("an outage is still one", lambda: device.call("status")["offline"])
     set_rules(CORS)
+
+    def is_probed_often() -> bool:
+        assert device.call("sync", 0.5) is False
+        return device.link.probes > 2 * len(user.store.nodes)
+
+    device.link.has_nodes = False
     device.link.set_up(True)
+    wait_until("a proxy's error page is an outage too", is_probed_often)
+    assert device.call("status")["offline"]
+
+    device.link.has_nodes = True
     assert device.sync() == user.items() == {"milk": ["kept"]}
 
 

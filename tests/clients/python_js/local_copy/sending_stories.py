@@ -51,6 +51,27 @@ def a_value_whose_answer_was_lost_is_replaced_among_siblings(user: User, kind) -
 
 
 @for_each_kind
+def a_sibling_that_is_replaced_while_a_device_makes_up_for_a_lost_answer_stays_gone(user: User, kind) -> None:
+    def replace_cocoa(body: bytes) -> None:
+        if b'"drink"' in body and "cocoa" in versions:
+            user.partition.insert("drink", "juice", token=versions.pop("cocoa").token)
+
+    device = kind(merge=None)
+    interrupt(device, "lose", "set", {"drink": "tea and mi"})
+    wait_until("the batch is applied", lambda: "drink" in user.items())
+    device.call("set", {"drink": "tea and milk"})
+    versions = {value: user.partition.insert("drink", value) for value in ("cocoa", "coffee")}
+    # Equal values are shown once, and have one token at a time.
+    user.partition.insert("drink", "tea and mi")
+
+    device.link.write_fault = replace_cocoa
+    device.link.set_up(True)
+    assert device.sync() == user.items() == {"drink": ["coffee", "juice", "tea and milk"]}
+    user.partition.insert("drink", "mocha", token=versions["coffee"].token)
+    assert device.sync() == {"drink": ["juice", "mocha", "tea and milk"]}
+
+
+@for_each_kind
 def update_keeps_an_expiry_and_set_ends_it(user: User, kind) -> None:
     device = kind()
     end = int(time.time()) + DAY

@@ -122,6 +122,8 @@ class Link:
         self.is_up = True
         self.is_silent = False
         """Whether it holds all requests and events, and breaks no connection."""
+        self.has_nodes = True
+        """If not, it answers 502 without the headers of CORS."""
         self.odds = 0.0
         """That a request meets a random fault, and that it is overtaken by the late ones."""
         self.random = random.Random(0)
@@ -133,6 +135,7 @@ class Link:
         self.events = b""
         self.bytes_sent = 0
         self.requests = 0
+        self.probes = 0
         self.watched: list[set[str]] = []
         """The partitions of each watch so far."""
         self.delay = 0.0
@@ -184,6 +187,10 @@ class LinkProxy(proxy.FaultyProxy):
         link.await_sound()
         if not link.is_up:
             return "reset"
+        if not link.has_nodes:
+            self.chosen = "no-nodes"
+            link.probes += self.path == "/"
+            return self.chosen
         if self.command != "OPTIONS":
             link.requests += 1
             time.sleep(link.delay)
@@ -213,10 +220,12 @@ class LinkProxy(proxy.FaultyProxy):
             return 200, [], json.dumps([{"ct": "none", "etag": '"0"'} for _ in json.loads(self.content)]).encode()
         if self.chosen == "too-large":
             return 413, [], b"<h1>Request Entity Too Large</h1>"
+        if self.chosen == "no-nodes":
+            return 502, []
         return super().refusal(fault)
 
     def answer(self, status: int, headers: list, body: bytes = b"") -> None:
-        super().answer(status, [] if self.chosen == "too-large" else headers, body)
+        super().answer(status, [] if self.chosen in ("too-large", "no-nodes") else headers, body)
 
     def forward(self, node: http.client.HTTPConnection, body: bytes) -> http.client.HTTPResponse:
         response = super().forward(node, body)

@@ -2,7 +2,7 @@
 
 import os
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from dataclasses import replace
 
 from .. import _limits as limits
@@ -18,11 +18,9 @@ def prepare(step: Step, records: list[Record]) -> tuple[Batch, list[ItemWrite]]:
     state = step.state
     assert not state.batch
 
-    writes = []
+    writes = [record.next_write() for record in records]
     for record in records:
-        planned, write = record.next_write()
-        step.store(record, replace(planned, is_sent=True, maybe_sent=[]))
-        writes.append(write)
+        step.store(record, replace(record, is_sent=True, maybe_sent=[]))
 
     state.batches += 1
     state.batch = Batch(os.urandom(8).hex(), time.time(), state.receipt_etag, state.cursor)
@@ -37,13 +35,13 @@ def receipt_for(step: Step, batch_id: str, keys: Collection[str], now: float) ->
     return Receipt(batch_id, step.state.batches, int(now), step.state.runs, left)
 
 
-def confirm(step: Step, batch: Batch, tokens: Sequence[str] = ()) -> list[ItemWrite]:
-    """The batch was applied. `tokens` are those of its answer, if that was seen."""
+def confirm(step: Step, batch: Batch) -> list[ItemWrite]:
+    """The batch was applied."""
     is_unsettled = batch == step.state.batch
     writes = _remove(step, batch)
-    for index, write in enumerate(writes):
+    for write in writes:
         record = step.record(write.key)
-        confirmed = record.confirmed(write, tokens[index] if tokens else None)
+        confirmed = record.confirmed(write)
         step.store(record, replace(confirmed, is_sent=False) if is_unsettled else confirmed)
         step.forget_refusal(write.key)
 

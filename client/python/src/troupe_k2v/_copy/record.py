@@ -31,7 +31,7 @@ class Edit(NamedTuple):
 
 
 class ItemWrite(NamedTuple):
-    """One entry of a batch. It replaces all values on an `etag`, those that a `token` covers, or none."""
+    """One entry of a batch. It replaces all values on an `etag`, the one that a `token` covers, or none."""
 
     key: str
     values: Values
@@ -57,14 +57,10 @@ class Record:
     """For each of these, when it expires."""
     etag: str = ABSENT
     tokens: list[str] = field(default_factory=list)
-    """The causality tokens that cover `base`."""
+    """If `base` has several values: for each, the causality token that covers only that one."""
     forgotten: Values = field(default_factory=list)
     """The base from a history that the store has lost."""
 
-    seen: list[str] = field(default_factory=list)
-    """The tokens that cover what the user has replaced."""
-    rewrite: Values = field(default_factory=list)
-    """Values that `seen` covers too, and that must stay. They are written again before it is used."""
     is_sent: bool = False
     """Whether the item is in the unsettled batch."""
     maybe_sent: Values = field(default_factory=list)
@@ -117,8 +113,6 @@ class Record:
             mine=sorted({*values, *hidden}),
             own=values,
             expires=latest(map(self.expiry_of, shown)) if is_update else None,
-            seen=self.tokens,
-            rewrite=[],
             is_in_doubt=self.is_in_doubt and is_update,
             edits=self._edits_with(edit),
         )
@@ -126,16 +120,7 @@ class Record:
     def reverted(self, edit: Edit) -> Self:
         mine = self.forgotten or self.base
         expires = self.expires if self.forgotten else latest(self.base_expires)
-        return replace(
-            self,
-            mine=mine,
-            own=[],
-            expires=expires,
-            seen=[],
-            rewrite=[],
-            is_in_doubt=False,
-            edits=self._edits_with(edit),
-        )
+        return replace(self, mine=mine, own=[], expires=expires, is_in_doubt=False, edits=self._edits_with(edit))
 
     def without_base(self) -> "Record":
         """The store has lost writes. The item meets it as if for the first time."""
@@ -152,8 +137,7 @@ class Record:
         theirs = sorted(expiries)
         record = self._after_maybe_sent(theirs)._without_outlived(theirs)._reconciled(theirs, merge)
 
-        tokens = [item.token] if item else []
-        has_replaced_all = not set(theirs) & set(record.mine)
+        tokens = dict(zip(expiries, item._value_tokens, strict=False)) if item else {}
         is_set_to_last = bool(record.own) and record.expires is None
         return Record(
             self.key,
@@ -163,52 +147,41 @@ class Record:
             base=theirs,
             base_expires=[expiries[value] for value in theirs],
             etag=etag_of(item),
-            tokens=tokens,
-            seen=tokens if has_replaced_all else record.seen,
-            rewrite=[value for value in record.rewrite if value in record.mine],
+            tokens=[tokens[value] for value in theirs if tokens],
             is_in_doubt=record.is_in_doubt,
             edits=self.edits[-1:],
         )
 
-    def next_write(self) -> tuple[Self, ItemWrite]:
-        """The next step from `base` towards `mine`. No step removes a value that the user has not seen."""
+    def next_values(self) -> Values:
+        """The value that the next write adds, if any."""
+        return (self.own or without(self.mine, self.base))[:1]
+
+    def next_write(self) -> ItemWrite:
+        """The next step from `base` towards `mine`. No step touches a value of the store that is to stay."""
+        values = self.next_values()
+        write = ItemWrite(self.key, values, self.expiry_of(values[0]) if values else None)
+
         dropped = without(self.base, self.mine)
-        added = self.own + without(self.mine, self.base + self.own)
-        kept = without(self.mine, added)
+        kept = without(self.base, dropped + values)
+        if not kept:
+            return write._replace(etag=self.etag)
+        return write._replace(token=self.tokens[self.base.index(dropped[0])]) if dropped else write
 
-        if self.rewrite:
-            return self, self._write(self.rewrite)
-        if not kept and len(added) <= 1:
-            return self, self._write(added, etag=self.etag)
-        if not dropped:
-            return self, self._write(added)
-        if self.seen:
-            return self, self._write(added, token=self.seen[0])
-
-        # The token of the dropped value was in an answer that got lost.
-        if len(kept) <= 1:
-            return self, self._write(kept or added, etag=self.etag)
-        return replace(self, rewrite=kept, seen=self.tokens), self._write(kept)
-
-    def confirmed(self, write: ItemWrite, token: str | None) -> Self:
-        """The store has applied the write. `token` is from its answer, if that was seen."""
+    def confirmed(self, write: ItemWrite) -> Self:
+        """The store has applied the write."""
         # What a token has removed shows only in the item's next event.
         left = Record(self.key) if write.etag else self
         expiries = dict(zip(left.base, left.base_expires, strict=True)) | dict.fromkeys(write.values, write.expires)
         base = sorted(expiries)
 
-        tokens = [token] if token and write.values else []
-        was_replaced_meanwhile = bool(without(write.values, self.mine))
         is_own = write.values == self.own and write.expires == self.expires
         return replace(
             self,
             own=[] if is_own else self.own,
             base=base,
             base_expires=[expiries[value] for value in base],
-            tokens=left.tokens + tokens,
+            tokens=[],
             forgotten=[],
-            seen=[seen for seen in left.seen if seen != write.token] + (tokens if was_replaced_meanwhile else []),
-            rewrite=without(self.rewrite, write.values),
             edits=self.edits[-1:],
         )
 
@@ -236,16 +209,13 @@ class Record:
         if merge:
             try:
                 mine = merged(self.base, self.mine, theirs, merge)
-                return replace(self, mine=mine, own=mine if self.own else [], seen=[], rewrite=[])
+                return replace(self, mine=mine, own=mine if self.own else [])
             except Exception:
                 LOG.exception("`merge` has failed, so both values stay")
 
         dropped = without(self.base, self.mine)
         added = without(self.mine, self.base)
         return replace(self, mine=sorted({*without(theirs, dropped), *added, *self.own}))
-
-    def _write(self, values: Values, *, etag: str | None = None, token: str | None = None) -> ItemWrite:
-        return ItemWrite(self.key, values[:1], self.expiry_of(values[0]) if values else None, etag, token)
 
     def _base_expiry(self, value: str) -> float | None:
         return self.base_expires[self.base.index(value)] if value in self.base else None

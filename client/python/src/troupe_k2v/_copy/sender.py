@@ -99,7 +99,7 @@ class Sender:
         batch, writes = prepared
         self._receiver.has_skipped = False
         try:
-            versions = await remote.write_batch(self._partition, writes)
+            await remote.write_batch(self._partition, writes)
         except PreconditionFailed as error:
             self._overtaken(batch, [failed.sort_key for failed in error.failed])
         except K2VError as error:
@@ -108,7 +108,7 @@ class Sender:
                 raise
             self._refused(batch, refusal)
         else:
-            self._confirmed(batch, [version.token for version in versions])
+            self._confirmed(batch)
             if len(writes) < limits.COPY_BATCH_ITEMS_MAX:
                 await self._let_keystrokes_gather()
         self._session.sending.clear()
@@ -138,9 +138,9 @@ class Sender:
 
         await self._session.signal.until(is_sync_waiting, limits.COPY_BATCH_PAUSE * (0.5 + random.random()))
 
-    def _confirmed(self, batch: Batch, tokens: list[str]) -> None:
+    def _confirmed(self, batch: Batch) -> None:
         with self._ending(batch) as step:
-            keys = [write.key for write in batches.confirm(step, batch, tokens)]
+            keys = [write.key for write in batches.confirm(step, batch)]
         self._turns.forget(keys)
         for key in keys:
             del self._broken_uploads[key]
@@ -171,7 +171,7 @@ class Sender:
 
     def _mark_refused(self, step: Step, write: ItemWrite, refusal: SyncError) -> None:
         record = step.record(write.key)
-        is_still_wanted = record.differs and record.next_write()[1].values == write.values
+        is_still_wanted = record.differs and record.next_values() == write.values
         if not is_still_wanted:
             return
 

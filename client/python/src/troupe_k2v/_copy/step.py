@@ -91,7 +91,7 @@ class Step:
         if is_unsent:
             new = replace(new, since=old.since or self.next_edit_number())
         elif was_unsent or new.edits:
-            new = replace(new, since=0, own=[], seen=[], rewrite=[], is_in_doubt=False, edits=[])
+            new = replace(new, since=0, own=[], is_in_doubt=False, edits=[])
         self.state.unsent += is_unsent - was_unsent
 
         if (new.mine, new.expires, is_unsent) != (old.mine, old.expires, was_unsent):
