@@ -6,7 +6,7 @@
 //   disk, step, state, reads, database   the storage that all tabs share
 //   leadership, syncer, session          the one tab that syncs
 //   sender, planner, turns, batches      edits on their way to the store
-//   receiver, intake                     the store's changes on their way to the disk
+//   receiver, intake, position           the store's changes on their way to the disk
 //   network, own-watch, shared-stream    the connections that they come by
 
 import { checkCount, checked, checkKey, DELETE, listOf, pairsOf, RANGE } from './src/arguments.js'

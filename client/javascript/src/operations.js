@@ -11,13 +11,13 @@ import { Content, encodeExpiry, encodeValue } from './values.js'
 
 /**
  * An InsertBatch, also for one entry: proxies send a PUT or DELETE again if its answer is lost, but
- * not a POST. A conditional one that `isSentOnce` is not repeated after an outage.
+ * not a POST.
  */
-export function write(caller, entries, signal, { isSentOnce } = {}) {
+export function write(caller, entries, signal) {
   const safety = entries.every((entry) => entry.ct) ? REPEATABLE_WRITE : SINGLE_WRITE
   const call = { method: 'POST', safety, query: { tokens: '' }, body: jsonBytes(entries), signal }
   if (entries.some((entry) => entry.if)) {
-    Object.assign(call, identified((id) => ({ query: { tokens: '', id } })), { isSentOnce })
+    Object.assign(call, identified((id) => ({ query: { tokens: '', id } })))
   }
   return caller.call(call, ({ text }) => {
     const versions = JSON.parse(text)

@@ -2,6 +2,7 @@
 
 import { randomName } from '../encoding.js'
 import { BATCH_LIFE_MS, RECEIPT_MAX } from './limits.js'
+import { rewind } from './position.js'
 import { newReceiptKey, receiptOf } from './receipt.js'
 import { ABSENT, etagOf, without } from './record.js'
 
@@ -11,9 +12,10 @@ export function prepare(step, records) {
   for (const record of records) step.store(record, record.with({ isSent: true, maybeSent: [] }))
 
   const { state } = step
-  const { receiptEtag, cursor } = state
+  const { receiptEtag, position } = state
   state.batches++
-  state.batch = { id: randomName().slice(0, 16), time: Date.now(), receiptEtag, cursor }
+  state.batch = { id: randomName().slice(0, 16), time: Date.now(), receiptEtag }
+  position.beforeBatch = position.cursor
   step.saveWrites(state.batch, writes)
   return writes
 }
@@ -31,8 +33,8 @@ export async function receiptFor(step, batchId, keys, now) {
   }
 }
 
-/** The batch was applied. */
-export async function confirm(step, batch) {
+/** The batch was applied, as an answer with this stamp has shown. The next watch must carry it. */
+export async function confirm(step, batch, stamp) {
   const { state } = step
   const isUnsettled = batch.id === state.batch?.id
   const writes = await remove(step, batch)
@@ -41,9 +43,8 @@ export async function confirm(step, batch) {
     const confirmed = record.confirmed(writes[at])
     step.store(record, isUnsettled ? confirmed.with({ isSent: false }) : confirmed)
     step.forgetRefusal(record.key)
-    state.awaited.add(record.key)
   }
-  state.awaited.add(state.receipt)
+  state.position.stamps.push(stamp)
 }
 
 /** Makes the items of the unsettled batch ordinary unsent ones again, and returns its writes. */
@@ -59,9 +60,9 @@ export async function abandon(step, batch, { mayBeApplied = false } = {}) {
 /**
  * Ends the unsettled batch by the receipt, as read after the fence. Returns the unapplied writes.
  */
-export async function settle(step, batch, receipt) {
+export async function settle(step, batch, receipt, stamp) {
   if (receiptOf(receipt).batch === batch.id) {
-    await confirm(step, batch)
+    await confirm(step, batch, stamp)
     return []
   }
 
@@ -70,31 +71,29 @@ export async function settle(step, batch, receipt) {
   if (etagOf(receipt) === batch.receiptEtag) {
     step.state.doubtful.push(batch)
     step.saveWrites(batch, writes)
-  } else {
-    step.state.awaited.add(step.state.receipt)
   }
   return writes
 }
 
 /** Ends the doubts that the receipt decides. Returns whether one of these batches was applied. */
-export async function reviewDoubtful(step, receipt) {
+export async function reviewDoubtful(step, receipt, stamp) {
   const applied = receiptOf(receipt).batch
   const { doubtful } = step.state
   for (const batch of doubtful) {
     const isVoid = etagOf(receipt) !== batch.receiptEtag || Date.now() > batch.time + BATCH_LIFE_MS
-    if (batch.id === applied) await confirm(step, batch)
+    if (batch.id === applied) await confirm(step, batch, stamp)
     else if (isVoid) await remove(step, batch)
   }
   return doubtful.some((batch) => batch.id === applied)
 }
 
 /** A receipt that counts more batches than the copy does shows that the copy is from a backup. */
-export async function noticeRestore(step, receipt) {
+export async function noticeRestore(step, receipt, stamp) {
   const { state } = step
   if (receiptOf(receipt).number <= state.batches) return false
 
   if (state.batch) {
-    state.cursor = state.batch.cursor
+    rewind(state.position)
     await abandon(step, state.batch)
   }
   for (const batch of state.doubtful) await remove(step, batch)
@@ -103,7 +102,7 @@ export async function noticeRestore(step, receipt) {
   state.predecessor = receiptOf(receipt)
   state.receipt = newReceiptKey()
   state.receiptEtag = ABSENT
-  state.awaited.clear()
+  if (stamp) state.position.stamps.push(stamp)
   return true
 }
 

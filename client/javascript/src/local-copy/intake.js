@@ -8,6 +8,7 @@ import { keysOf, noticeRestore } from './batches.js'
 import { KeyRange } from './key-range.js'
 import { SLICE_MAX } from './limits.js'
 import { Merges } from './merges.js'
+import { advance, newPosition, see } from './position.js'
 import { accountFor, receiptOf, RECEIPTS } from './receipt.js'
 import { ABSENT, etagOf } from './record.js'
 
@@ -27,7 +28,6 @@ export class Intake {
     this.#signal = signal
   }
 
-  /** False if the watch is of no further use. */
   async apply(changes) {
     const isPlain = (change) => ['item', 'cursor'].includes(change?.kind)
     let items = new Map()
@@ -35,15 +35,14 @@ export class Intake {
     for (const [at, change] of changes.entries()) {
       if (change.kind === 'reset') await this.#reset(change)
       if (change.kind === 'prune') await this.#prune(change)
-      if (change.kind === 'ready' && !(await this.#becomeReady(change))) return false
+      if (change.kind === 'ready') await this.#becomeReady(change)
       if (change.kind === 'item') items.set(change.item.sortKey, change.item)
 
       if (isPlain(change) && !isPlain(changes[at + 1])) {
-        await this.#receive(items, change.cursor)
+        await this.#receive(items, change.cursor, { isAll: true })
         items = new Map()
       }
     }
-    return true
   }
 
   /** Finishes a reset, also one that was interrupted. */
@@ -65,11 +64,10 @@ export class Intake {
   async #reset({ cursor }) {
     this.isReady = this.#session.isFollowing = false
     await this.#write(({ state }) => {
-      state.cursor = cursor
+      state.position = newPosition(cursor)
       state.progress = { received: 0, total: undefined }
       state.forgettingAfter = ''
       state.receiptEtag = ABSENT
-      state.awaited.clear()
       if (state.batch) state.batch.hasSkipped = true
     })
     this.#session.report()
@@ -84,38 +82,33 @@ export class Intake {
     for (;;) {
       const keys = keysOf(await this.#disk.database.page(range, SLICE_MAX.items))
       if (!keys.length) break
-      await this.#receive(deletions(keys.filter(isDeleted)))
+      await this.#receive(deletions(keys.filter(isDeleted)), cursor)
       range = range.after(keys.at(-1))
     }
 
-    const { awaited, receipt } = this.#disk.state
-    await this.#receive(deletions([...awaited, receipt].filter(isDeleted)), cursor)
+    const { receipt } = this.#disk.state
+    await this.#receive(deletions([receipt].filter(isDeleted)), cursor, { isAll: true })
   }
 
   async #becomeReady({ cursor }) {
-    // An expiry may be reported late.
+    // An expiry fails a condition at once, but may be reported late.
     const soon = (this.#session.caller.now().getTime() + CLOCK_SKEW_MAX_MS) / 1000
-    const awaited = await this.#disk.database.records([...this.#disk.state.awaited])
-    const expired = awaited.filter(({ baseExpires }) => baseExpires.some((at) => at && at < soon))
-    await this.#receive(deletions(keysOf(expired)))
+    const records = await this.#disk.database.records([...this.#disk.state.overtaken])
+    const expired = records.filter(({ baseExpires }) => baseExpires.some((at) => at && at < soon))
+    await this.#receive(deletions(keysOf(expired)), cursor)
 
-    this.isReady = this.#session.isFollowing = await this.#write(({ state }) => {
-      // If any other known change is missing, the store has gone back unnoticed.
-      if (state.awaited.size && !state.batch) {
-        state.cursor = undefined
-        return false
-      }
-      state.cursor = cursor
+    await this.#write(({ state }) => {
+      advance(state.position, cursor, { isReady: true })
+      state.overtaken.clear()
       state.clockOffsetMs = this.#session.caller.now() - Date.now()
       state.progress = state.predecessor = undefined
-      return true
     })
-    return this.isReady
+    this.isReady = this.#session.isFollowing = true
   }
 
-  /** Takes in a Map of the store's items, and then the cursor, if there is one. */
-  async #receive(items, cursor) {
-    if (!items.size && !cursor) return
+  /** Takes in a Map of some or all of the items that the watch has reported up to `cursor`. */
+  async #receive(items, cursor, { isAll = false } = {}) {
+    if (!items.size && !isAll) return
     const merges = new Merges(this.#session.partition.key, this.#merge)
     const receipts = [...items].filter(([key]) => key.startsWith(RECEIPTS))
     let keys = [...items.keys()].filter((key) => !key.startsWith(RECEIPTS))
@@ -126,16 +119,17 @@ export class Intake {
         for (const old of await step.records(keys)) {
           this.#store(step, old, items.get(old.key), merges)
         }
+        see(step.state.position, cursor)
         if (merges.missing.size) return
         for (const [key, item] of receipts) await this.#hear(step, key, item)
-        step.state.cursor = cursor ?? step.state.cursor
+        if (isAll) advance(step.state.position, cursor)
       })
       keys = [...merges.missing.keys()]
     } while (keys.length)
   }
 
   #store(step, old, item, merges) {
-    const { batch, predecessor, awaited, progress } = step.state
+    const { batch, predecessor, overtaken, progress } = step.state
     if (old.isSent) {
       batch.hasSkipped = true
       return
@@ -147,7 +141,7 @@ export class Intake {
     if (merges.missing.has(old.key)) return
 
     step.store(old, record)
-    awaited.delete(old.key)
+    overtaken.delete(old.key)
     const hasArrived = record.base.length && !old.base.length
     if (progress && hasArrived) progress.received++
   }
@@ -160,7 +154,6 @@ export class Intake {
       state.batch.hasSkipped = true
     } else if (!(await noticeRestore(step, receipt))) {
       state.receiptEtag = etagOf(receipt)
-      state.awaited.delete(key)
     }
   }
 

@@ -8,6 +8,7 @@ import { Intake } from './intake.js'
 import { REST_MAX_MS, SHORT_LISTING_ITEMS, SILENCE_UNTIL_OFFLINE_MS } from './limits.js'
 import { Network } from './network.js'
 import { OwnWatch } from './own-watch.js'
+import { eventIdOf } from './position.js'
 import * as remote from './remote.js'
 
 export class Receiver {
@@ -71,10 +72,11 @@ export class Receiver {
     const watch = new OwnWatch(this.#network, await this.#network.takeTurn(signal), signal)
     await this.#checkReceipt(signal)
 
-    for await (const changes of watch.slices(session.partition.key, session.disk.state.cursor)) {
+    const eventId = eventIdOf(session.disk.state.position)
+    for await (const changes of watch.slices(session.partition.key, eventId)) {
       this.#report({ isReceiving: true })
       await this.#reviewDoubtful(signal)
-      if (!(await this.#intake.apply(changes))) return
+      await this.#intake.apply(changes)
       session.receiving.clear()
       this.#report({ isReceiving: !this.isReady })
       this.#askTotal()
@@ -84,7 +86,7 @@ export class Receiver {
   async #rest(signal) {
     const { partition, disk } = this.#session
     schedule(REST_MAX_MS, signal, () => this.restart())
-    await this.#network.sharedStream.changed(partition.key, disk.state.cursor, signal)
+    await this.#network.sharedStream.changed(partition.key, eventIdOf(disk.state.position), signal)
   }
 
   #report({ isReceiving }) {
@@ -107,8 +109,8 @@ export class Receiver {
   async #checkReceipt(signal) {
     const { state, condition } = this.#session.disk
     if (!this.hasCheckedReceipt && (state.unsent || state.batch)) {
-      const receipt = await this.#readReceipt(signal)
-      await this.#session.write((step) => batches.noticeRestore(step, receipt))
+      const { receipt, stamp } = await this.#readReceipt(signal)
+      await this.#session.write((step) => batches.noticeRestore(step, receipt, stamp))
     }
     this.hasCheckedReceipt = true
     condition.notify()
@@ -117,10 +119,10 @@ export class Receiver {
   /** Unless this ends the round, the changes that have arrived show nothing of a doubtful batch. */
   async #reviewDoubtful(signal) {
     if (!this.#session.disk.state.doubtful.length) return
-    const receipt = await this.#readReceipt(signal)
+    const { receipt, stamp } = await this.#readReceipt(signal)
     await this.#session.write(async (step) => {
       signal.throwIfAborted()
-      if (await batches.reviewDoubtful(step, receipt)) this.restart()
+      if (await batches.reviewDoubtful(step, receipt, stamp)) this.restart()
     })
   }
 

@@ -1,16 +1,17 @@
 // The requests of a copy, apart from its watches.
 
-import { READ } from '../call.js'
+import { identified, READ } from '../call.js'
+import { jsonBytes } from '../encoding.js'
 import { refusedFor } from '../errors.js'
-import { write } from '../operations.js'
 import { Partition } from '../partition.js'
+import { Item } from '../values.js'
 import { receiptOf, RECEIPTS } from './receipt.js'
 
 /**
- * Returns a token for each write. It makes one attempt: the receipt tells the outcome, and
+ * Returns the batch's stamp. It makes one attempt: the receipt tells the outcome, and
  * repeating an item that cannot pass would hold up the others.
  */
-export async function writeBatch(partition, writes, signal) {
+export function writeBatch(partition, writes, signal) {
   const entries = writes.map(({ key, values, expires, etag, token }) => ({
     pk: partition.key,
     sk: key,
@@ -19,14 +20,22 @@ export async function writeBatch(partition, writes, signal) {
     if: etag,
     ct: token,
   }))
-  const versions = await write(Partition.callerOf(partition), entries, signal, { isSentOnce: true })
-  return versions.map(({ token }) => token)
+  const withId = identified((id) => ({ query: { stamp: partition.key, id } }))
+  const call = { method: 'POST', body: jsonBytes(entries), ...withId, isSentOnce: true, signal }
+  return Partition.callerOf(partition).call(call, stampOf)
 }
 
 /** An isolated read, so it shows every batch of which a watch has shown a part. */
-export async function readReceipt(partition, key, signal) {
-  const [item] = await partition.getMany([key], { signal })
-  return item
+export function readReceipt(partition, key, signal) {
+  const query = { transact: '', stamp: partition.key }
+  const body = jsonBytes({ ops: [{ sk: key, get: true }] })
+  const call = { method: 'POST', safety: READ, partitionKey: partition.key, query, body, signal }
+
+  return Partition.callerOf(partition).call(call, (answer) => {
+    const [result] = JSON.parse(answer.text).results
+    const receipt = new Item(partition.key, { ...result, expires: result.vExpires })
+    return { receipt, stamp: stampOf(answer) }
+  })
 }
 
 export function countItems(partition, signal) {
@@ -53,4 +62,11 @@ export async function removeReceipts(partition, unusedSeconds, signal) {
     }
   }
   return removed
+}
+
+/** An answer without one counts as lost. */
+function stampOf({ headers }) {
+  const stamp = headers.get('x-troupe-stamp')
+  if (!stamp) throw new TypeError('it has no stamp')
+  return stamp
 }

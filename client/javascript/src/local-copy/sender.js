@@ -6,6 +6,7 @@ import * as batches from './batches.js'
 import { keysOf } from './batches.js'
 import { BATCH_MAX, BATCH_PAUSE_MS, BROKEN_UPLOADS_MAX } from './limits.js'
 import { Planner } from './planner.js'
+import { rewind } from './position.js'
 import { encodeReceipt } from './receipt.js'
 import { same, without } from './record.js'
 import * as remote from './remote.js'
@@ -92,7 +93,7 @@ export class Sender {
 
     const { batch, writes } = prepared
     await remote.writeBatch(session.partition, writes, session.signal).then(
-      () => this.#confirmed(batch, keysOf(writes)),
+      (stamp) => this.#confirmed(batch, keysOf(writes), stamp),
       (error) => this.#failed(batch, error),
     )
     session.sending.clear()
@@ -118,10 +119,10 @@ export class Sender {
     return { key: step.state.receipt, values, etag: step.state.batch.receiptEtag }
   }
 
-  async #confirmed(batch, keys) {
+  async #confirmed(batch, keys, stamp) {
     await this.#session.write((step) => {
       this.#rewind(step)
-      return batches.confirm(step, batch)
+      return batches.confirm(step, batch, stamp)
     })
     this.#turns.forget(keys)
     for (const key of keys) this.#brokenUploads.delete(key)
@@ -145,7 +146,7 @@ export class Sender {
   async #overtaken(batch, changed) {
     await this.#session.write((step) => {
       this.#rewind(step)
-      for (const key of changed) step.state.awaited.add(key)
+      step.state.overtaken = new Set(changed)
       return batches.abandon(step, batch)
     })
     this.#turns.lose(without(changed, [this.#session.disk.state.receipt]))
@@ -194,12 +195,12 @@ export class Sender {
     const hasBrokenOffAlone = this.#hasJustBrokenOff
     this.#hasJustBrokenOff = false
     await this.#fence()
-    const receipt = await remote.readReceipt(partition, disk.state.receipt, signal)
+    const { receipt, stamp } = await remote.readReceipt(partition, disk.state.receipt, signal)
 
     await this.#session.write(async (step) => {
       this.#rewind(step)
-      if (await batches.noticeRestore(step, receipt)) return
-      const lost = await batches.settle(step, batch, receipt)
+      if (await batches.noticeRestore(step, receipt, stamp)) return
+      const lost = await batches.settle(step, batch, receipt, stamp)
       const records = await step.records(keysOf(lost))
       if (lost.length > 1) this.#planner.split(records)
       else if (hasBrokenOffAlone && records[0]?.isLarge) {
@@ -229,7 +230,7 @@ export class Sender {
 
   /** Part of the step that ends a batch: the receiver then fetches what it has skipped. */
   #rewind({ state }) {
-    state.cursor = state.batch.cursor
+    rewind(state.position)
     this.#receiver.restart()
   }
 }

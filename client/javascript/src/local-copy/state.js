@@ -1,6 +1,7 @@
 // What a copy stores beside its items. Every step reads and writes it, so it holds no values.
 
 import { randomName } from '../encoding.js'
+import { newPosition } from './position.js'
 import { newReceiptKey } from './receipt.js'
 import { ABSENT } from './record.js'
 
@@ -14,12 +15,10 @@ export function newState(partitionKey, revision) {
     /** The session that may sync. */
     leader: undefined,
 
-    cursor: undefined,
+    position: newPosition(),
     progress: { received: 0, total: undefined },
-    /**
-     * The keys that are known to have changed in the store, and that the next watch must report.
-     */
-    awaited: new Set(),
+    /** The items whose condition failed in the last batch, until a watch reports them. */
+    overtaken: new Set(),
     /** After a reset: the items beyond this key have yet to forget their bases. */
     forgettingAfter: undefined,
     /** How far the store's clock was last ahead of this device's. */
@@ -29,7 +28,7 @@ export function newState(partitionKey, revision) {
     receiptEtag: ABSENT,
     batches: 0,
     /**
-     * The unsettled batch: its `id` and `time`, and the `receiptEtag` and `cursor` of that time. It
+     * The unsettled batch: its `id` and `time`, and the `receiptEtag` of that time. It
      * `hasSkipped` once the receiver has left out an event for its sake.
      */
     batch: undefined,

@@ -2,10 +2,11 @@
 
 In three items a value is a set of words, and no word is added twice. One item counts edits. In one that cannot be
 merged, each value is a single new word, and an edit removes all that it sees. Every third seed has no `merge`, and
-treats all items so. Odd seeds restore snapshots.
+treats all items so. Nodes restart and move. With odd seeds they also go back: to snapshots (1, 5, …), or in place and
+without being told (3, 7, …).
 
 In the end the devices and the store must be equal, and hold every word that no device removed. Unless the store went
-back, they hold no removed word, and the count is exact.
+back, they hold no removed word, the count is exact, and no device was told `lost`.
 """
 
 import random
@@ -37,6 +38,7 @@ WEIGHTS = {
     "insert": 3,
     "collect": 1,
     "restart_node": 0.5,
+    "move_node": 1,
 }
 
 
@@ -145,9 +147,15 @@ class Game:
     def restart_node(self, _: Device) -> None:
         self.user.store.restart(self.rng.randrange(len(self.user.store.nodes)))
 
+    def move_node(self, _: Device) -> None:
+        self.user.store.move(self.rng.randrange(len(self.user.store.nodes)))
+
 
 def play(user: User, python, javascript, seed: int, steps: int = 90) -> None:
     rng, restores = random.Random(seed), seed % 2 == 1
+    is_in_place = seed % 4 == 3
+    save = user.store.take_images if is_in_place else user.store.snapshot
+    go_back = user.store.roll_back if is_in_place else user.store.restore
     merges = seed % 3 != 0
     devices = [kind(merge="words" if merges else None) for kind in (python, javascript) * 2]
     game = Game(user, devices, rng, merges)
@@ -160,10 +168,10 @@ def play(user: User, python, javascript, seed: int, steps: int = 90) -> None:
         user.log.append(f"step {step}: {name} {device.name}")
         getattr(game, name)(device)
         if restores and step == snapshot_at:
-            user.store.snapshot()
+            save()
         if restores and step in restores_at:
             user.log.append("restore")
-            user.store.restore()
+            go_back()
         time.sleep(rng.random() * 0.05)
 
     items = settle(user, devices)
@@ -177,6 +185,7 @@ def play(user: User, python, javascript, seed: int, steps: int = 90) -> None:
         assert not words & game.removed, f"removed words are back: {words & game.removed}"
         assert count == [str(game.counted)], f"{game.counted} edits were counted as {count}"
     events = b"".join(device.link.events for device in devices)
+    assert restores or b'"lost"' not in events, "a device was told of a loss that did not happen"
     seen = {name: events.count(name.encode()) for name in ("event: prune", '"lost"', '"new"')}
     print(f"{len(game.added)} words, {len(game.removed)} removed, {game.counted} counted; {seen}")
 

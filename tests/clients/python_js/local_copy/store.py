@@ -2,10 +2,13 @@
 
 import http.client
 import json
+import os
 import random
 import secrets
 import shutil
+import signal
 import socket
+import subprocess
 import threading
 import time
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -23,6 +26,10 @@ def wait_until(what: str, test) -> None:
     while not test():
         assert time.monotonic() < deadline, f"never: {what}"
         time.sleep(0.05)
+
+
+def copy_files(source: Path, target: Path) -> None:
+    subprocess.run(["cp", "-aT", source, target], check=True)
 
 
 class Store(Cluster):
@@ -48,6 +55,36 @@ class Store(Cluster):
         for index in range(len(self.nodes)) if len(self.nodes) > 1 else ():
             self.await_success(lambda index=index: self.command(index, "repair", "lost-data", "--yes") or self.serves())
         self.await_success(self.serves)
+
+    def take_images(self) -> None:
+        """Copies the files of all running nodes at one instant, as a snapshot of their disks does."""
+        for node in self.nodes:
+            node.send_signal(signal.SIGSTOP)
+            os.waitpid(node.pid, os.WUNTRACED)
+        for index in range(len(self.nodes)):
+            shutil.rmtree(self.folder / f"{index}.image", ignore_errors=True)
+            copy_files(self.folder / str(index), self.folder / f"{index}.image")
+        for node in self.nodes:
+            node.send_signal(signal.SIGCONT)
+
+    def roll_back(self) -> None:
+        """Puts the images back into the same folders. Nobody tells the nodes."""
+        for index, node in enumerate(self.nodes):
+            node.kill()
+            node.wait()
+            subprocess.run(["find", self.folder / str(index), "!", "-type", "d", "-delete"], check=True)
+            copy_files(self.folder / f"{index}.image", self.folder / str(index))
+        self.nodes = [self.start_node(index) for index in range(len(self.nodes))]
+        self.await_success(self.serves)
+
+    def move(self, index: int) -> None:
+        """Stops a node, and starts it on a copy of its folder."""
+        self.nodes[index].terminate()
+        self.nodes[index].wait()
+        old = (self.folder / str(index)).rename(self.folder / "old")
+        copy_files(old, self.folder / str(index))
+        shutil.rmtree(old)
+        self.restart(index)
 
     def restart(self, index: int) -> None:
         self.nodes[index].kill()
@@ -112,11 +149,11 @@ class Link:
 
     late       resets the connection, and keeps the request for `release`
     tardy      holds the answer back for half a second
-    swallow    confirms a batch that no node gets, like a store that goes back unnoticed
+    unstamped  drops the stamp from the answer
     too-large  answers 413 without the headers of CORS, as nginx does
     """
 
-    RANDOM_FAULTS = "late late lose lose tardy reset repeat bad-gateway unavailable far".split()
+    RANDOM_FAULTS = "late late lose lose tardy unstamped reset repeat bad-gateway unavailable far".split()
 
     def __init__(self, user: User) -> None:
         self.is_up = True
@@ -128,7 +165,7 @@ class Link:
         """That a request meets a random fault, and that it is overtaken by the late ones."""
         self.random = random.Random(0)
         self.trap = None
-        """The fault of the next write. The link then goes down, unless that is `swallow`."""
+        """The fault of the next write. The link then goes down."""
         self.releases_after_settling = False
         """Whether the late requests arrive just before the next batch that has items."""
         self.late: list[tuple] = []
@@ -142,6 +179,8 @@ class Link:
         """Seconds that each request is held."""
         self.write_fault = lambda body: None
         """Chooses a fault for each write. The link stays up."""
+        self.filter_events = lambda chunk: chunk
+        """What it passes on of each piece of a watch. Nothing ends that watch."""
         self.lock = threading.Lock()
         nodes = [f"127.0.0.1:{port}" for port in user.store.k2v_ports]
         self.servers = [proxy.serve(LinkProxy, node=node, link=self, **LinkProxy.state()) for node in nodes]
@@ -197,13 +236,12 @@ class LinkProxy(proxy.FaultyProxy):
         if "watch" in self.path and self.content:
             link.watched.append(set(json.loads(self.content)["partitions"]))
 
-        is_transaction = "transact" in self.path and b'"set"' in self.content
-        is_write = self.command == "POST" and ("tokens" in self.path or is_transaction)
+        is_write = self.command == "POST" and "stamp=" in self.path and "transact" not in self.path
         if is_write and (fault := link.write_fault(self.content)):
             self.chosen = fault
         elif is_write and link.trap:
             self.chosen, link.trap = link.trap, None
-            link.set_up(self.chosen == "swallow")
+            link.set_up(False)
         elif self.command != "OPTIONS" and link.random.random() < link.odds:
             self.chosen = link.random.choice(Link.RANDOM_FAULTS)
 
@@ -213,11 +251,9 @@ class LinkProxy(proxy.FaultyProxy):
         if self.chosen == "late" and "watch" not in self.path:
             with link.lock:
                 link.late.append((self.server.node, self.command, self.path, self.content, dict(self.headers)))
-        return {"late": "reset", "tardy": "pass", "swallow": "pass"}.get(self.chosen, self.chosen)
+        return {"late": "reset", "tardy": "pass", "unstamped": "pass"}.get(self.chosen, self.chosen)
 
     def refusal(self, fault: str) -> tuple | None:
-        if self.chosen == "swallow":
-            return 200, [], json.dumps([{"ct": "none", "etag": '"0"'} for _ in json.loads(self.content)]).encode()
         if self.chosen == "too-large":
             return 413, [], b"<h1>Request Entity Too Large</h1>"
         if self.chosen == "no-nodes":
@@ -229,6 +265,8 @@ class LinkProxy(proxy.FaultyProxy):
 
     def forward(self, node: http.client.HTTPConnection, body: bytes) -> http.client.HTTPResponse:
         response = super().forward(node, body)
+        if self.chosen == "unstamped":
+            del response.headers["x-troupe-stamp"]
         time.sleep(0.5 if self.chosen == "tardy" else 0)
         return response
 
@@ -237,7 +275,7 @@ class LinkProxy(proxy.FaultyProxy):
             chunk = read_chunk()
             self.server.link.await_sound()
             self.server.link.events += chunk
-            return chunk if self.server.link.is_up else b""
+            return self.server.link.filter_events(chunk) if self.server.link.is_up else b""
 
         read_chunk, response.read1 = response.read1, read
         super().stream(response)

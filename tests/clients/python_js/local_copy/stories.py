@@ -240,16 +240,6 @@ def devices_give_back_what_a_restore_has_lost(user: User, *kinds) -> None:
     assert len(lost) == 3 and lost.items() <= user.items().items()
 
 
-@for_each_kind
-def a_write_that_the_store_has_lost_unnoticed_is_given_back(user: User, kind) -> None:
-    device = kind()
-    device.sync()
-    device.link.trap = "swallow"
-    device.call("set", {"milk": "2 litres"})
-    assert device.sync() == user.items() == {"milk": ["2 litres"]}
-    assert not device.link.trap
-
-
 def a_new_tab_takes_over_from_a_frozen_one(user: User, kind) -> None:
     device = kind()
     device.sync()

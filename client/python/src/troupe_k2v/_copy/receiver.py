@@ -15,6 +15,7 @@ from .._arguments import Delete
 from .._errors import Denied, K2VError, Unavailable
 from .._items import Change, Content, CursorMoved, Item, ItemChanged, Prune, Ready, Reset, Value
 from . import batches, remote, shared_stream
+from .position import Position
 from .receipt import RECEIPTS, Receipt
 from .record import ABSENT, Record, Values, etag_of, values_of
 from .session import Session
@@ -92,9 +93,9 @@ class Receiver:
     async def _check_receipt(self) -> None:
         state = self._disk.state
         if not self.has_checked_receipt and (state.unsent or state.batch):
-            receipt = await remote.read_receipt(self._partition, state.receipt)
+            receipt, stamp = await remote.read_receipt(self._partition, state.receipt)
             with self._disk.step() as step:
-                batches.notice_restore(step, receipt)
+                batches.notice_restore(step, receipt, stamp)
         self.has_checked_receipt = True
         self._session.signal.notify()
 
@@ -105,9 +106,10 @@ class Receiver:
         try:
             while changes := await self._next_slice(inbox):
                 self._report(is_receiving=True)
-                if await self._is_doubtful_batch_applied() or not await self._apply(changes):
+                if await self._is_doubtful_batch_applied():
                     self.is_ready = False
                     return
+                await self._apply(changes)
                 if not all(isinstance(change, CursorMoved) for change in changes):
                     self._rests_at = asyncio.get_running_loop().time() + limits.COPY_QUIET_BEFORE_REST
 
@@ -118,8 +120,9 @@ class Receiver:
             listening.cancel()
 
     async def _listen(self, inbox: Inbox) -> None:
+        event_id = self._disk.state.position.event_id
         try:
-            async with aclosing(remote.watch(self._partition, [self._partition.key], self._disk.state.cursor)) as watch:
+            async with aclosing(remote.watch(self._partition, [self._partition.key], event_id)) as watch:
                 async for change in watch:
                     await inbox.put(change)
         except Exception as error:
@@ -145,7 +148,7 @@ class Receiver:
         return changes
 
     async def _rest(self) -> None:
-        if self.is_ready and (cursor := self._disk.state.cursor):
+        if self.is_ready and (cursor := self._disk.state.position.event_id):
             with suppress(TimeoutError):
                 async with asyncio.timeout(limits.COPY_REST_MAX):
                     await shared_stream.await_change(self._partition, cursor)
@@ -154,9 +157,9 @@ class Receiver:
         """If not, the events that have arrived so far show nothing of it."""
         if not self._disk.state.doubtful:
             return False
-        receipt = await remote.read_receipt(self._partition, self._disk.state.receipt)
+        receipt, stamp = await remote.read_receipt(self._partition, self._disk.state.receipt)
         with self._disk.step() as step:
-            return batches.review_doubtful(step, receipt)
+            return batches.review_doubtful(step, receipt, stamp)
 
     async def _ask_total(self) -> None:
         progress = self._disk.state.progress
@@ -168,13 +171,12 @@ class Receiver:
             with self._disk.step() as step:
                 step.state.progress = replace(progress, total=max(total, progress.received))
 
-    async def _apply(self, changes: list[Change]) -> bool:
-        """False if the watch is of no further use."""
+    async def _apply(self, changes: list[Change]) -> None:
         for are_items, group in groupby(changes, lambda change: isinstance(change, ItemChanged | CursorMoved)):
             run = list(group)
             if are_items:
                 items = {change.item.sort_key: change.item for change in run if isinstance(change, ItemChanged)}
-                await self._receive({**items}, run[-1])
+                await self._receive({**items}, run[-1], is_all=True)
                 continue
 
             for change in run:
@@ -182,20 +184,18 @@ class Receiver:
                     await self._reset(change)
                 elif isinstance(change, Prune):
                     await self._prune(change)
-                elif isinstance(change, Ready) and not await self._become_ready(change):
-                    return False
-        return True
+                elif isinstance(change, Ready):
+                    await self._become_ready(change)
 
     async def _reset(self, reset: Reset) -> None:
         self.is_ready = self._session.is_following = self._has_asked_total = False
         self.has_skipped = True
         with self._disk.step() as step:
             state = step.state
-            state.cursor = reset.cursor
+            state.position = Position(reset.cursor)
             state.progress = SyncProgress(0, None)
             state.forgetting_after = ""
             state.receipt_etag = ABSENT
-            state.awaited = []
         await self._forget_bases()
 
     async def _forget_bases(self) -> None:
@@ -219,35 +219,30 @@ class Receiver:
                 page = [record.key for record in step.page(keys)]
             if not page:
                 break
-            await self._receive(dict.fromkeys(filter(prune.is_deleted, page)))
+            await self._receive(dict.fromkeys(filter(prune.is_deleted, page)), prune)
             await asyncio.sleep(limits.COPY_SLICE_PAUSE)
             keys = keys.above(page[-1])
 
-        without_record = [*step.state.awaited, step.state.receipt]
-        await self._receive(dict.fromkeys(filter(prune.is_deleted, without_record)), prune)
+        await self._receive(dict.fromkeys(filter(prune.is_deleted, [step.state.receipt])), prune, is_all=True)
 
-    async def _become_ready(self, ready: Ready) -> bool:
-        # An expiry may be reported late.
+    async def _become_ready(self, ready: Ready) -> None:
+        # An expiry fails a condition at once, but may be reported late.
         soon = self._partition._caller.node_time() + limits.CLOCK_ERROR_MAX
         with self._disk.step(writes=False) as step:
-            awaited = [step.record(key) for key in step.state.awaited]
-        if expired := [record.key for record in awaited if any(at and at < soon for at in record.base_expires)]:
-            await self._receive(dict.fromkeys(expired))
+            overtaken = [step.record(key) for key in step.state.overtaken]
+        if expired := [record.key for record in overtaken if any(at and at < soon for at in record.base_expires)]:
+            await self._receive(dict.fromkeys(expired), ready)
 
         with self._disk.step() as step:
             state = step.state
-            # If any other known change is missing, the store has gone back unnoticed.
-            if state.awaited and not state.batch:
-                state.cursor = None
-                return False
-            state.cursor = ready.cursor
+            state.position.advance(ready.cursor, is_ready=True)
+            state.overtaken = []
             state.clock_offset = round(self._partition._caller.node_time() - time.time())
             state.progress = state.predecessor = None
         self.is_ready = self._session.is_following = True
-        return True
 
-    async def _receive(self, items: dict[str, Item | None], last: Change | None = None) -> None:
-        """Takes in the store's state of these items, and then the cursor of `last`. `None` is a deleted item."""
+    async def _receive(self, items: dict[str, Item | None], last: Change, *, is_all: bool = False) -> None:
+        """Takes in some or all of the items that the watch has reported up to `last`. `None` is a deleted item."""
         receipts = {key: items.pop(key) for key in list(items) if key.startswith(RECEIPTS)}
         while True:
             # `merge` may be slow, so it runs between two steps, and again for an item that was edited meanwhile.
@@ -258,9 +253,11 @@ class Receiver:
 
             with self._disk.step() as step:
                 items = {key: items[key] for key in self._store(step, merged)}
+                step.state.position.see(last.cursor)
                 if not items:
                     self._hear(step, receipts)
-                    step.state.cursor = last.cursor if last else step.state.cursor
+                    if is_all:
+                        step.state.position.advance(last.cursor)
                     return
             await asyncio.sleep(0)
 
@@ -284,7 +281,7 @@ class Receiver:
                 arrivals += bool(new.base) and not old.base
 
         state = step.state
-        state.awaited = [key for key in state.awaited if key not in stored]
+        state.overtaken = [key for key in state.overtaken if key not in stored]
         if progress := state.progress:
             received = progress.received + arrivals
             state.progress = SyncProgress(received, progress.total and max(progress.total, received))
@@ -299,4 +296,3 @@ class Receiver:
                 self.has_skipped = True
             elif not batches.notice_restore(step, item):
                 state.receipt_etag = etag_of(item)
-                state.awaited = [awaited for awaited in state.awaited if awaited != key]

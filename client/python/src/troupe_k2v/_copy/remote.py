@@ -7,20 +7,21 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import NoReturn
 
-from .. import _partition
 from .. import _wire as wire
 from .._arguments import DELETE, OMITTED
 from .._asyncio import as_method, as_stream
 from .._blocking import Partition
-from .._calls import Call, Safety
+from .._calls import Answer, Call, Safety
 from .._effects import Steps, Stream
 from .._errors import K2VError, PreconditionFailed
-from .._items import Change, Item, Version, Write
+from .._items import Change, Item, Write
 from .._partition import BasePartition
-from .._transaction import Op
 from .._watch import follow
 from .receipt import RECEIPTS, Receipt
 from .record import ItemWrite
+
+STAMP = "x-troupe-stamp"
+"""An answer that lacks this header counts as lost."""
 
 
 @as_stream
@@ -36,8 +37,8 @@ def watch(
 
 
 @as_method
-def write_batch(partition: BasePartition, writes: list[ItemWrite]) -> Steps[list[Version]]:
-    """One attempt: the receipt tells the outcome, and repeating an item that cannot pass would hold up the others."""
+def write_batch(partition: BasePartition, writes: list[ItemWrite]) -> Steps[str]:
+    """Returns its stamp. It makes one attempt: repeating an item that cannot pass would hold up the others."""
     call = wire.batch_call(
         Write(
             partition.key,
@@ -49,14 +50,21 @@ def write_batch(partition: BasePartition, writes: list[ItemWrite]) -> Steps[list
         )
         for write in writes
     )
-    return partition._caller.call(replace(call, is_repeated=False), wire.versions)
+    call = replace(call, query={"stamp": partition.key}, is_repeated=False)
+    return partition._caller.call(call, lambda answer: answer.headers[STAMP])
 
 
 @as_method
-def read_receipt(partition: BasePartition, key: str) -> Steps[Item]:
-    """An isolated read, so it shows every batch of which a watch has shown a part."""
-    [result] = yield from _partition.transact(partition, [Op.get(key)])
-    return Item(**vars(result.before), token=result.token, etag=result.etag)
+def read_receipt(partition: BasePartition, key: str) -> Steps[tuple[Item, str]]:
+    """Returns a stamp too. The read is isolated, so it shows every batch of which a watch has shown a part."""
+
+    def parse(answer: Answer) -> tuple[Item, str]:
+        [result] = json.loads(answer.body)["results"]
+        return wire.listed_item(partition.key, {**result, "expires": result.get("vExpires")}), answer.headers[STAMP]
+
+    body = wire.body({"ops": [{"sk": key, "get": True}]})
+    call = Call("POST", Safety.READ, partition.key, {"transact": "", "stamp": partition.key}, body=body)
+    return partition._caller.call(call, parse)
 
 
 @as_method

@@ -99,7 +99,7 @@ class Sender:
         batch, writes = prepared
         self._receiver.has_skipped = False
         try:
-            await remote.write_batch(self._partition, writes)
+            stamp = await remote.write_batch(self._partition, writes)
         except PreconditionFailed as error:
             self._overtaken(batch, [failed.sort_key for failed in error.failed])
         except K2VError as error:
@@ -108,7 +108,7 @@ class Sender:
                 raise
             self._refused(batch, refusal)
         else:
-            self._confirmed(batch)
+            self._confirmed(batch, stamp)
             if len(writes) < limits.COPY_BATCH_ITEMS_MAX:
                 await self._let_keystrokes_gather()
         self._session.sending.clear()
@@ -138,21 +138,21 @@ class Sender:
 
         await self._session.signal.until(is_sync_waiting, limits.COPY_BATCH_PAUSE * (0.5 + random.random()))
 
-    def _confirmed(self, batch: Batch) -> None:
-        with self._ending(batch) as step:
-            keys = [write.key for write in batches.confirm(step, batch)]
+    def _confirmed(self, batch: Batch, stamp: str) -> None:
+        with self._ending() as step:
+            keys = [write.key for write in batches.confirm(step, batch, stamp)]
         self._turns.forget(keys)
         for key in keys:
             del self._broken_uploads[key]
 
     def _overtaken(self, batch: Batch, changed: list[str]) -> None:
-        with self._ending(batch) as step:
+        with self._ending() as step:
             batches.abandon(step, batch)
-            step.state.awaited += changed
+            step.state.overtaken = changed
         self._turns.lose([key for key in changed if key != step.state.receipt])
 
     def _refused(self, batch: Batch, refusal: SyncError) -> None:
-        with self._ending(batch) if self._receiver.has_skipped else self._disk.step() as step:
+        with self._ending() if self._receiver.has_skipped else self._disk.step() as step:
             writes = batches.abandon(step, batch)
             if refusal.code in REFUSALS_OF_CREDENTIALS and self._renew_credentials():
                 return
@@ -185,12 +185,12 @@ class Sender:
         has_broken_off_alone = self._has_just_broken_off
         self._has_just_broken_off = False
         await self._fence(batch)
-        receipt = await remote.read_receipt(self._partition, self._disk.state.receipt)
+        receipt, stamp = await remote.read_receipt(self._partition, self._disk.state.receipt)
 
-        with self._ending(batch) as step:
-            if batches.notice_restore(step, receipt):
+        with self._ending() as step:
+            if batches.notice_restore(step, receipt, stamp):
                 return
-            lost = batches.settle(step, batch, receipt)
+            lost = batches.settle(step, batch, receipt, stamp)
             records = [step.record(write.key) for write in lost]
             if has_broken_off_alone and len(lost) == 1 and is_large(records[0]):
                 self._count_broken_upload(step, lost[0])
@@ -215,10 +215,10 @@ class Sender:
             self._mark_refused(step, write, UNDELIVERABLE)
 
     @contextmanager
-    def _ending(self, batch: Batch) -> Iterator[Step]:
+    def _ending(self) -> Iterator[Step]:
         """The step that ends a batch. The receiver then fetches what it has skipped."""
         with self._disk.step() as step:
-            step.state.cursor = batch.cursor
+            step.state.position.rewind()
             yield step
         self._receiver.restart()
 

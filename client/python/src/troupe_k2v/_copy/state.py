@@ -5,6 +5,7 @@ import os
 from dataclasses import dataclass, field
 from typing import Self
 
+from .position import Position
 from .receipt import Receipt, new_receipt_key
 from .record import ABSENT
 from .status import SyncError, SyncProgress
@@ -18,8 +19,6 @@ class Batch:
     time: float
     receipt_etag: str
     """It applies only while the receipt has this ETag."""
-    cursor: str | None
-    """The copy's cursor when the batch was prepared."""
 
 
 @dataclass(frozen=True)
@@ -37,10 +36,10 @@ class State:
     identity: str = field(default_factory=lambda: os.urandom(16).hex())
     """Tells this copy from one that was made in the same file after `erase`."""
 
-    cursor: str | None = None
+    position: Position = field(default_factory=Position)
     progress: SyncProgress | None = SyncProgress(0, None)
-    awaited: list[str] = field(default_factory=list)
-    """The keys that are known to have changed in the store, and that the next watch must report."""
+    overtaken: list[str] = field(default_factory=list)
+    """The items whose condition failed in the last batch, until a watch reports them."""
     forgetting_after: str | None = None
     """After a reset: the items beyond this key have yet to forget their bases."""
     clock_offset: int = 0
@@ -84,6 +83,7 @@ class State:
         parts = {"progress": SyncProgress, "batch": Batch, "predecessor": Receipt, "failure": SyncError}
         for name, kind in parts.items():
             fields[name] = fields[name] and kind(**fields[name])
+        fields["position"] = Position(**fields["position"])
         fields["doubtful"] = [Batch(**batch) for batch in fields["doubtful"]]
 
         error = fields["health"].pop("error")

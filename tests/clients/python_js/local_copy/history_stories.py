@@ -1,0 +1,131 @@
+"""Stories of nodes that move or go back. A device starts over exactly if it has seen what the store has lost."""
+
+from .devices import Device
+from .store import User, wait_until
+from .stories import for_each_kind, interrupt, with_both_kinds
+
+
+def go_offline(device: Device) -> None:
+    device.link.set_up(False)
+    device.restart()
+
+
+def come_back(device: Device) -> dict[str, list[str]]:
+    device.link.filter_events = lambda chunk: chunk
+    device.link.write_fault = lambda _: None
+    device.link.events = b""
+    device.link.set_up(True)
+    return device.sync()
+
+
+def assert_given_back(user: User, device: Device, key: str) -> None:
+    """The store goes back to before it had the item, which the device holds."""
+    go_offline(device)
+    user.store.roll_back()
+    assert key not in user.items()
+    assert come_back(device) == user.items()
+    assert key in user.items()
+
+
+@with_both_kinds
+def a_moved_folder_costs_a_device_nothing(user: User, *kinds) -> None:
+    user.partition.set_many({"deleted": "old", "edited": "old", "count": "100"})
+    devices = [kind() for kind in kinds]
+    for device in devices:
+        device.sync()
+        device.link.set_up(False)
+    user.partition.delete("deleted")
+    user.partition.set_many({"edited": "new", "count": "110"})
+
+    for index in range(len(user.store.nodes)):
+        user.store.move(index)
+    for device in devices:
+        assert come_back(device) == user.items() == {"count": ["110"], "edited": ["new"]}
+        assert b"event: reset" not in device.link.events
+
+
+@for_each_kind
+def a_rollback_in_place_loses_no_newer_note_and_spares_a_device_that_saw_none(user: User, kind) -> None:
+    user.partition.set("deleted", "old")
+    absent = kind()
+    absent.sync()
+    absent.link.set_up(False)
+    user.partition.delete("deleted")
+    user.store.take_images()
+
+    # The images know nothing of the epoch that begins here.
+    user.store.restart(0)
+    device = kind()
+    user.partition.set("received", "new")
+    device.call("set", {"written": "new"})
+    notes = device.sync()
+    device.link.set_up(False)
+
+    # By its return its cursor has expired too, which alone would mean that the notes were deleted.
+    user.store.roll_back()
+    user.await_collection()
+    assert user.items() == {}
+    assert come_back(device) == come_back(absent) == user.items() == notes
+    assert b"event: reset" not in absent.link.events
+
+
+@for_each_kind
+def an_own_write_beyond_the_cursor_outlasts_a_rollback(user: User, kind) -> None:
+    device = kind()
+    for fault in ("pass", "lose", "unstamped"):
+
+        def end_watches(_: bytes, fault=fault) -> str:
+            device.link.filter_events = lambda _: b""
+            device.link.write_fault = lambda _: None
+            return fault
+
+        device.sync()
+        user.store.take_images()
+        device.link.write_fault = end_watches
+        device.call("set", {fault: "x"})
+        wait_until("the write is confirmed", lambda: device.call("status")["unsent"] == 0)
+        assert_given_back(user, device, fault)
+
+
+@for_each_kind
+def an_item_of_a_read_that_broke_off_outlasts_a_rollback(user: User, kind) -> None:
+    def break_off_after_an_item(chunk: bytes) -> bytes:
+        before, start, rest = chunk.partition(b"event: item\n")
+        if not start:
+            return chunk
+        device.link.is_up = False
+        return before + start + rest.splitlines()[0] + b"\n\n"
+
+    device = kind()
+    device.sync()
+    go_offline(device)
+    user.store.take_images()
+    user.partition.set_many({"first": "x", "second": "x"})
+
+    device.link.filter_events = break_off_after_an_item
+    device.link.set_up(True)
+    wait_until("one item has arrived", lambda: device.call("entries"))
+    [key] = device.call("entries")
+    assert_given_back(user, device, key)
+
+
+@for_each_kind
+def an_item_that_arrived_before_the_cursor_was_set_back_outlasts_a_rollback(user: User, kind) -> None:
+    device = kind()
+    interrupt(device, "reset", "count")
+    user.store.take_images()
+    device.link.write_fault = lambda _: "reset"
+    device.link.set_up(True)
+    user.partition.set("theirs", "x")
+    wait_until("it arrives during the batch", lambda: "theirs" in device.call("entries"))
+
+    # The device settles its batch before any watch can tell it of the loss.
+    go_offline(device)
+    user.store.roll_back()
+    device.link.filter_events = lambda _: b""
+    device.link.write_fault = lambda _: None
+    device.link.set_up(True)
+    wait_until("the fence is stored", lambda: [*user.partition.keys(prefix="~copy/")])
+    watches = len(device.link.watched)
+    wait_until("it watches again", lambda: len(device.link.watched) > watches + 1)
+    assert come_back(device) == user.items() == {"count": ["1"], "theirs": ["x"]}
