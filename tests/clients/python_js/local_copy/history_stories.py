@@ -53,7 +53,7 @@ def a_rollback_in_place_loses_no_newer_note_and_spares_a_device_that_saw_none(us
     user.partition.delete("deleted")
     user.store.take_images()
 
-    # The images know nothing of the epoch that begins here.
+    # The images know nothing of the timeline that begins here.
     user.store.restart(0)
     device = kind()
     user.partition.set("received", "new")

@@ -272,10 +272,13 @@ class LinkProxy(proxy.FaultyProxy):
 
     def stream(self, response: http.client.HTTPResponse) -> None:
         def read() -> bytes:
+            link = self.server.link
             chunk = read_chunk()
-            self.server.link.await_sound()
-            self.server.link.events += chunk
-            return self.server.link.filter_events(chunk) if self.server.link.is_up else b""
+            link.await_sound()
+            if not link.is_up or self.connection not in self.server.streams:
+                return b""
+            link.events += chunk
+            return link.filter_events(chunk)
 
         read_chunk, response.read1 = response.read1, read
         super().stream(response)
