@@ -1,5 +1,8 @@
 """Stories of nodes that move or go back. A device starts over exactly if it has seen what the store has lost."""
 
+from troupe_k2v import Write
+
+from .browser_stories import in_a_browser
 from .devices import Device
 from .store import User, wait_until
 from .stories import for_each_kind, interrupt, with_both_kinds
@@ -107,6 +110,28 @@ def an_item_of_a_read_that_broke_off_outlasts_a_rollback(user: User, kind) -> No
     wait_until("one item has arrived", lambda: device.call("entries"))
     [key] = device.call("entries")
     assert_given_back(user, device, key)
+
+
+@in_a_browser
+def an_item_that_was_stored_during_the_merge_of_another_outlasts_a_rollback(user: User, kind) -> None:
+    device = kind()
+    device.sync()
+    go_offline(device)
+    for value in "ab":
+        user.partition.insert("early", value)
+    user.store.take_images()
+    device.call("holdMerges")
+    device.link.write_fault = lambda _: "reset"
+    device.link.set_up(True)
+    wait_until("a merge holds up the copy", lambda: device.call("observed")["merges"])
+
+    # These and their stamp gather in one slice, whose merge never ends.
+    entries = [("first", "x"), ("merged", "a"), ("merged", "b")]
+    user.store.bucket.write(Write(user.partition.key, *entry) for entry in entries)
+    device.call("releaseMerges", 2)
+    device.call("holdMerges")
+    wait_until("the other item is stored", lambda: "first" in device.call("entries"))
+    assert_given_back(user, device, "first")
 
 
 @for_each_kind
