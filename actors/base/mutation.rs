@@ -383,6 +383,8 @@ mutations! {
     ClockJumpForgottenAtRestart,
     /// A node trusts a wall clock that starts behind the saved time.
     OldClockTrustedAtStart,
+    /// A clock that is set back by a few minutes counts as behind.
+    CorrectionTakenForOldClock,
     /// The time that a clock which is behind has to pass advances as fast as that clock.
     ClockMarkAdvances,
     /// A node that started with a clock far ahead still reckons with that time after a correction.

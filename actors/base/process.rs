@@ -3,6 +3,7 @@
 
 use crate::clock::LeaseClock;
 use crate::cluster_time::ClusterClock;
+use crate::ids::ShardIndex;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::{LazyLock, OnceLock};
@@ -13,6 +14,18 @@ pub struct ProcessState {
     pub(crate) lease_clock: OnceLock<LeaseClock>,
     /// Set if the process runs a node.
     pub(crate) cluster_clock: OnceLock<ClusterClock>,
+    /// See [`is_unused`].
+    used_shards: Option<Vec<ShardIndex>>,
+}
+
+impl ProcessState {
+    /// The state of a simulated process whose clients write only to these shards.
+    pub fn using(shards: Vec<ShardIndex>) -> ProcessState {
+        ProcessState {
+            used_shards: Some(shards),
+            ..ProcessState::default()
+        }
+    }
 }
 
 static REAL: LazyLock<ProcessState> = LazyLock::new(ProcessState::default);
@@ -26,6 +39,13 @@ thread_local! {
 /// effect.
 pub fn simulate(state: Rc<ProcessState>) {
     SIMULATED.set(Some(state));
+}
+
+/// Whether the simulator has declared that a shard stays empty. Routine passes skip such shards,
+/// which would take half of a run's processor time. Without debug assertions it is always `false`.
+pub fn is_unused(shard: ShardIndex) -> bool {
+    let lacks = |used: &Vec<ShardIndex>| !used.contains(&shard);
+    cfg!(debug_assertions) && with(|it| it.used_shards.as_ref().is_some_and(lacks))
 }
 
 pub(crate) fn is_simulated() -> bool {

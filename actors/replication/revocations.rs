@@ -156,7 +156,8 @@ impl Replicas {
     }
 }
 
-fn item_of((key, prefix): &User) -> Option<(Partition, SortKey)> {
+/// The item that holds the revocations of a key and a prefix.
+pub fn item_of((key, prefix): &User) -> Option<(Partition, SortKey)> {
     let hash = Partition::new(BucketId([0; 32]), PartitionKey::new(key.as_str()).ok()?).hash;
     let bucket = BucketId([hash.0, *b"revocation store"].concat().try_into().ok()?);
     let (name, sort_key) = prefix

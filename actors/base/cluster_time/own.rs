@@ -151,7 +151,9 @@ impl OwnClock {
             mark: certain_before,
             since_start: false,
         });
-        self.behind = is_far_before(self.proven()).then_some(behind);
+        let is_old = is_far_before(self.proven());
+        crate::mutation!(CorrectionTakenForOldClock => let is_old = is_behind(wall, self.proven()));
+        self.behind = is_old.then_some(behind);
         let has_passed_mark = self.behind.is_some() && behind.mark <= now.wall;
         if has_passed_mark || self.doubt_ends_ms <= now.monotonic_ms {
             return OwnClock::trusted(now);

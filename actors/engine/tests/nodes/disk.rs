@@ -1,6 +1,8 @@
 //! A node's `metadata_dir`. The store lies on the simulated disk of the test kit. The small files
 //! are real ones, which the production code reads and writes in a temporary folder.
 
+use crate::replica::ReplicaHistory;
+use std::cell::RefCell;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -30,6 +32,8 @@ pub(crate) struct Disk {
     fuse: Arc<Fuse>,
     /// Set by a clean close.
     resumable: Option<Epoch>,
+    /// A copy of the disk begins without it.
+    pub(crate) history: RefCell<ReplicaHistory>,
 }
 
 impl Disk {
@@ -48,6 +52,7 @@ impl Disk {
             store: None,
             fuse: Arc::default(),
             resumable: None,
+            history: RefCell::default(),
         }
     }
 

@@ -1,6 +1,7 @@
 //! A machine: a disk, a wall clock, and at most one process. The process has a runtime of its own,
 //! whose paused time is its monotonic clock. It runs only in its turns, and a crash drops it.
 
+use crate::clients;
 use crate::disk::Disk;
 use crate::node::Node;
 use crate::run::Run;
@@ -68,7 +69,11 @@ impl Machine {
                 .build()
                 .expect("it needs no thread")
         });
-        let state = Rc::default();
+        let state = Rc::new(if self.run.plan.maintains_all_shards {
+            ProcessState::default()
+        } else {
+            ProcessState::using(clients::shards())
+        });
         process::simulate(Rc::clone(&state));
         let node = runtime.block_on(async {
             simulate_clocks(wall);
@@ -96,6 +101,7 @@ impl Machine {
         }
         let has_exited = self.enter(async |node| {
             sleep(length).await;
+            self.disk.history.borrow_mut().check(&self.run, node);
             node.has_exited()
         });
         if has_exited == Some(true) {
@@ -157,11 +163,7 @@ impl Machine {
     }
 
     fn wall(&self) -> WallMs {
-        WallMs(
-            self.run
-                .true_wall()
-                .0
-                .saturating_add_signed(self.clock_error_ms),
-        )
+        let error_ms = self.clock_error_ms + self.run.plan.lasting_clock_error_ms(self.number);
+        WallMs(self.run.true_wall().0.saturating_add_signed(error_ms))
     }
 }

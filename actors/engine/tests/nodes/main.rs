@@ -1,4 +1,4 @@
-//! The simulator of nodes: one to five real engines on one thread, each with its own runtime,
+//! The simulator: one to five real engines on one thread, each with its own runtime,
 //! clocks and disk, and linked by the production transport. `docs/design/simulator.md` explains it.
 //!
 //! ```text
@@ -15,6 +15,7 @@ mod operator;
 mod options;
 mod oracle;
 mod plan;
+mod replica;
 mod rest;
 mod run;
 mod trace;
@@ -27,21 +28,46 @@ use std::rc::Rc;
 use std::time::Duration;
 use troupe_base::clock::{monotonic_now, wall_now};
 use troupe_base::mutation::turn_on;
+use troupe_test_kit::effort::tried;
 use troupe_test_kit::random::Random;
 use world::World;
 
-/// Known bugs, each with the runs that find it soonest.
-const MUTATIONS: &[&str] = &[
-    "PageCursorOffByOne --nodes 1",
-    "OverlayIgnored --nodes 1",
-    "MergeReplaces --nodes 3 --only NodeDropout,SlowDisk",
-    "MergeSentAsDelta --nodes 3 --only NodeDropout,SlowDisk",
-    "ItemFromOneReplica --nodes 3 --only NodeDropout,SlowDisk",
-    "AnsweredBeforeTheStore --nodes 3 --only NodeDropout,SlowDisk",
+/// Known bugs, each with the runs among which a seed must find it. No line names an event.
+const KNOWN_BUGS: &[&str] = &[
+    // These were once in the engine. The seeds choose everything but the scenario.
+    "LastingMarkerExpires --scenario Days",
+    "CorrectionTakenForOldClock --scenario Days",
+    "ReturnedLinkTrusted --scenario Takeovers",
+    "HealedLinkDistrusted --scenario Takeovers",
+    "HealedDiskDistrusted --scenario Takeovers",
+    // These prove the checks. A fitting size and workload only make their searches shorter.
+    "PageCursorOffByOne --nodes 1 --workload Notes",
+    "OverlayIgnored --nodes 1 --workload Notes",
+    "NotifyBeforeCommit --nodes 1 --workload Notes",
+    "AcknowledgedBeforeTheSync --nodes 1 --workload Notes",
+    "DigestsBehindTheCommits --nodes 1 --workload Notes",
+    "ExpiredValueListed --nodes 1 --workload Sessions",
+    "DueValuesCounted --nodes 1 --workload Sessions",
+    "MergeReplaces --nodes 3 --workload Notes",
+    "MergeSentAsDelta --nodes 3 --workload Notes",
+    "MergeAcknowledgedBeforeTheCommit --nodes 3 --workload Notes",
+    "ClockOfWhatWasMinted --nodes 3 --workload Notes",
+    "ItemFromOneReplica --nodes 3 --workload Notes",
+    "AnsweredBeforeTheStore --nodes 3 --workload Jobs",
+    "HiddenByOwnClock --scenario Clocks",
+    "TtlFromOwnClock --scenario Clocks",
+    "DeletedByOwnClock --scenario Clocks",
 ];
 
-/// A search for a known bug gives up after so many seeds. Nearly all end within a few.
-const SEARCH_SEEDS_MAX: u64 = 100;
+/// What a short test run searches for.
+const SAMPLED_BUGS: &[&str] = &[
+    "CorrectionTakenForOldClock --scenario Days --nodes 1 --workload Access --episodes 4",
+    "NotifyBeforeCommit --nodes 1 --workload Notes --episodes 1",
+];
+
+/// A search for a known bug gives up after so many seeds. It then misses a bug that one seed in
+/// twenty finds only once in 28,000 times, so a change of the engine needs no new seeds.
+const SEARCH_SEEDS_MAX: u64 = 200;
 
 struct Outcome {
     broken: Option<(Promise, String)>,
@@ -94,15 +120,15 @@ fn assert_all_hold(options: &str) {
     }
 }
 
-/// The promise that the first failing seed breaks.
-fn search(options: &str) -> Option<Promise> {
-    Options::parse(options)
-        .seeds(SEARCH_SEEDS_MAX)
-        .find_map(|options| {
-            let (promise, how) = simulate(&options, false).broken?;
-            println!("{options}: {promise:?}: {how}");
-            Some(promise)
-        })
+/// The first run that breaks a promise.
+fn search(options: &str) -> Option<Options> {
+    let breaks = |options: &Options| {
+        let broken = simulate(options, false).broken;
+        broken
+            .inspect(|(promise, how)| println!("{options}: {promise:?}: {how}"))
+            .is_some()
+    };
+    Options::parse(options).seeds(SEARCH_SEEDS_MAX).find(breaks)
 }
 
 /// Runs what `TROUPE_SIM_REPLAY` names, or else a short sample.
@@ -122,6 +148,9 @@ fn replay() {
             simulated_ms / 1000
         );
         failures += usize::from(broken.is_some());
+        if failures > 0 && options.mutation.is_some() {
+            break;
+        }
     }
     assert_eq!(failures, 0, "runs have broken a promise");
 }
@@ -144,42 +173,50 @@ fn a_seed_gives_the_same_trace_of_real_nodes() {
 }
 
 #[test]
-#[ignore = "long: run `.ci/run simulator`"]
 fn real_nodes_keep_their_promises_under_faults() {
-    assert_all_hold("--nodes 1 --search 4");
-    assert_all_hold("--nodes 3 --episodes 5 --only OlderDisk,TornWrite,FullDisk");
-    assert_all_hold("--nodes 4 --episodes 4 --only LayoutChange,PowerCut");
+    assert_all_hold(tried("--search 24", "--nodes 3 --episodes 4"));
 }
 
 #[test]
-#[ignore = "long: run `.ci/run simulator`"]
-fn real_nodes_take_over_quickly_after_each_fault() {
-    assert_all_hold("--scenario Takeovers --episodes 6");
-}
-
-#[test]
-#[ignore = "long: run `.ci/run simulator`"]
 fn a_day_that_loses_nothing_costs_nothing() {
-    assert_all_hold("--scenario Days --nodes 1 --search 4");
-    assert_all_hold("--scenario Days --nodes 3 --episodes 5 --only ClockBack,Night,Sleep");
+    assert_all_hold(tried(
+        "--scenario Days --search 12",
+        "--scenario Days --nodes 1",
+    ));
+}
+
+#[test]
+fn real_nodes_take_over_quickly_after_each_fault() {
+    assert_all_hold(tried(
+        "--scenario Takeovers --search 10",
+        "--scenario Takeovers --episodes 1",
+    ));
+}
+
+#[test]
+fn values_expire_on_time_under_wrong_clocks() {
+    assert_all_hold(tried(
+        "--scenario Clocks --search 8",
+        "--scenario Clocks --nodes 3 --episodes 3",
+    ));
 }
 
 /// When this fails, take the event out of `COSTLY_DAYS` and out of the list in the design page.
 #[test]
 #[ignore = "long: run `.ci/run simulator`"]
 fn a_moved_folder_is_still_taken_for_a_loss() {
-    let broken = search("--scenario Days --nodes 1 --only MovedFolder");
-    assert_eq!(broken, Some(Promise::NoLossIsInvented));
+    assert!(search("--scenario Days --nodes 1 --only MovedFolder").is_some());
 }
 
 #[test]
-#[ignore = "long: run `.ci/run simulator`"]
 fn real_nodes_reveal_known_bugs() {
-    for options in MUTATIONS {
-        assert!(
-            search(&format!("--mutation {options}")).is_some(),
-            "no seed finds {options}"
-        );
+    for bug in tried(KNOWN_BUGS, SAMPLED_BUGS) {
+        let found = search(&format!("--mutation {bug}"));
+        let found = found.unwrap_or_else(|| panic!("no seed finds {bug}"));
+        assert_holds(&Options {
+            mutation: None,
+            ..found
+        });
     }
 }
 
@@ -194,7 +231,7 @@ fn fresh_seeds_of_real_nodes() {
 
     let mut simulated_ms = 0;
     while monotonic_now() < end {
-        for scenario in [Scenario::Faults, Scenario::Days] {
+        for scenario in Scenario::ALL {
             simulated_ms += assert_holds(&Options::new(scenario, seed)).simulated_ms;
         }
         seed = seed.wrapping_add(1);

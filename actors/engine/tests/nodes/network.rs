@@ -2,6 +2,7 @@
 //! TLS, pings and probation. Bytes are never lost or reordered: a fault holds them up until it ends,
 //! or until the transport gives the connection up.
 
+use crate::plan::{Condition, Plan};
 use futures_util::future::{BoxFuture, ready};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -19,6 +20,11 @@ const FIRST_PORT: u16 = 3901;
 
 /// The longest write that passes a [`Route::Narrow`].
 const TUNNEL_BYTES: usize = 1380;
+
+/// One way between two sites.
+const DISTANCE_MS: u64 = 50;
+
+const THIN_UPLINK_US_PER_BYTE: u64 = 4;
 
 pub(crate) fn addr_of(machine: usize) -> SocketAddr {
     SocketAddr::from(([192, 0, 2, 1], FIRST_PORT + machine as u16))
@@ -42,6 +48,10 @@ pub(crate) struct Network(Arc<Mutex<Wires>>);
 struct Wires {
     now_ms: u64,
     latency_ms: u64,
+    condition: Option<Condition>,
+    unlucky: usize,
+    /// Until when each machine's uplink is busy.
+    uplinks_us: Vec<u64>,
     random: Random,
     /// The numbers of a connection's two pipes differ in their last bit.
     pipes: BTreeMap<u64, Pipe>,
@@ -73,10 +83,13 @@ enum Packet {
 }
 
 impl Network {
-    pub(crate) fn new(seed: u64, latency_ms: u64) -> Network {
+    pub(crate) fn new(seed: u64, plan: &Plan) -> Network {
         Network(Arc::new(Mutex::new(Wires {
             now_ms: 0,
-            latency_ms,
+            latency_ms: plan.latency_ms,
+            condition: plan.condition,
+            unlucky: plan.unlucky,
+            uplinks_us: vec![0; plan.nodes],
             random: Random::new(seed),
             pipes: BTreeMap::new(),
             connections: 0,
@@ -117,31 +130,35 @@ impl Network {
         self.wires().delivered_bytes
     }
 
-    pub(crate) fn next_arrival_ms(&self) -> Option<u64> {
-        let wires = self.wires();
-        wires
-            .pipes
-            .values()
-            .filter_map(|pipe| wires.arrival_ms(pipe))
-            .min()
-    }
-
-    /// Delivers what has arrived by `now_ms`, and returns whether there was anything.
-    pub(crate) fn deliver(&self, now_ms: u64) -> bool {
-        self.wires().now_ms = now_ms;
-        let mut has_delivered = false;
-        while let Some((number, packet)) = self.take_arrived() {
-            self.receive(number, packet);
-            has_delivered = true;
-        }
-        has_delivered
-    }
-
-    fn take_arrived(&self) -> Option<(u64, Packet)> {
+    /// Delivers what has arrived by `now_ms`. Returns `now_ms` if there was anything, and otherwise
+    /// when the next packet arrives.
+    pub(crate) fn deliver(&self, now_ms: u64) -> u64 {
         let mut wires = self.wires();
-        let is_due = |pipe| wires.arrival_ms(pipe).is_some_and(|at| at <= wires.now_ms);
-        let number = *wires.pipes.iter().find(|(_, pipe)| is_due(pipe))?.0;
-        Some((number, wires.pipe(number).in_flight.pop_front()?.1))
+        wires.now_ms = now_ms;
+        let mut next_ms = u64::MAX;
+        let mut due = Vec::new();
+        for (number, pipe) in &wires.pipes {
+            if let Some(at_ms) = wires.arrival_ms(pipe) {
+                next_ms = next_ms.min(at_ms);
+                due.extend((at_ms <= now_ms).then_some(*number));
+            }
+        }
+        drop(wires);
+
+        for number in due {
+            while let Some(packet) = self.take_arrived(number) {
+                self.receive(number, packet);
+            }
+        }
+        next_ms.max(now_ms)
+    }
+
+    fn take_arrived(&self, number: u64) -> Option<Packet> {
+        let mut wires = self.wires();
+        if wires.arrival_ms(wires.pipes.get(&number)?)? > wires.now_ms {
+            return None;
+        }
+        Some(wires.pipe(number).in_flight.pop_front()?.1)
     }
 
     fn receive(&self, number: u64, packet: Packet) {
@@ -207,6 +224,21 @@ impl Wires {
         }
     }
 
+    /// What the run's condition adds to the way of a packet that is sent now.
+    fn lasting_delay_ms(&mut self, number: u64, packet: &Packet) -> u64 {
+        let Pipe { from, to, .. } = self.pipes[&number];
+        match (self.condition, packet) {
+            (Some(Condition::Distant), _) => DISTANCE_MS,
+            (Some(Condition::Triangle), _) if [from, to].contains(&self.unlucky) => DISTANCE_MS,
+            (Some(Condition::ThinUplink), Packet::Data(bytes)) => {
+                let begins_us = self.uplinks_us[from].max(1000 * self.now_ms);
+                self.uplinks_us[from] = begins_us + bytes.len() as u64 * THIN_UPLINK_US_PER_BYTE;
+                self.uplinks_us[from] / 1000 - self.now_ms
+            }
+            _ => 0,
+        }
+    }
+
     fn send(&mut self, number: u64, packet: Packet) {
         let jitter_ms = match (self.route(&self.pipes[&number]), &packet) {
             // A runtime that ends drops its sockets in an order that no seed determines.
@@ -214,7 +246,8 @@ impl Wires {
             (Route::Congested, _) => self.random.between(0, 500),
             _ => self.random.between(0, self.latency_ms),
         };
-        let at_ms = self.now_ms + self.latency_ms + jitter_ms;
+        let at_ms =
+            self.now_ms + self.latency_ms + jitter_ms + self.lasting_delay_ms(number, &packet);
         self.pipe(number).in_flight.push_back((at_ms, packet));
     }
 }

@@ -11,8 +11,8 @@ use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 use tokio::sync::Notify;
 use troupe_base::ids::NodeId;
 use troupe_control::layout::LayoutParameters;
@@ -30,11 +30,13 @@ use troupe_transport::tcp::{Tcp, TcpOptions};
 use troupe_transport::{DiskState, Environment, LinkTimeouts, PeerAddr, RpcSecret};
 
 pub(crate) fn id_of(machine: usize) -> NodeId {
-    NodeId(
-        SigningKey::from_bytes(&key_of(machine))
-            .verifying_key()
-            .to_bytes(),
-    )
+    static IDS: LazyLock<[NodeId; 5]> = LazyLock::new(|| {
+        std::array::from_fn(|machine| {
+            let key = SigningKey::from_bytes(&key_of(machine));
+            NodeId(key.verifying_key().to_bytes())
+        })
+    });
+    IDS[machine]
 }
 
 fn key_of(machine: usize) -> [u8; 32] {
@@ -43,10 +45,10 @@ fn key_of(machine: usize) -> [u8; 32] {
 
 pub(crate) struct Node {
     run: Rc<Run>,
-    machine: usize,
+    pub(crate) machine: usize,
     boot: u64,
     folder: PathBuf,
-    store: Arc<DiskStore>,
+    pub(crate) store: Arc<DiskStore>,
     pub(crate) tcp: Arc<Tcp>,
     pub(crate) slow_disk: SlowDisk,
     /// Set once it has started.
@@ -76,7 +78,7 @@ impl Node {
         let on_broken = Box::new(move |_: &CommitError| exit.store(true, Ordering::Relaxed));
         let lane = LaneActor::start_on(&Arbiter::current(), Arc::clone(&store) as _, on_broken);
         let (slow_disk, lane) = SlowDisk::before(lane.recipient());
-        slow_disk.set_flush(run.plan.flush);
+        slow_disk.set_flush(run.plan.flush(machine));
 
         let node = Rc::new(Node {
             run: Rc::clone(run),

@@ -4,9 +4,14 @@ use crate::clients::users::KEY;
 use crate::node::{Node, id_of};
 use crate::run::Run;
 use std::rc::Rc;
-use troupe_base::ids::NodeId;
+use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::limits::ISSUED_AHEAD_MS_MAX;
 use troupe_control::layout::{NodeRole, StagedRole};
-use troupe_control::{Command, Control, ControlError, Limits, SecretKey};
+use troupe_control::{Command, Control, ControlError, KeyId, Limits, SecretKey};
+use troupe_engine::Engine;
+use troupe_membership::MemberState;
+use troupe_store::Store;
+use troupe_transport::Transport;
 
 /// Applies the first layout, and creates the users' access key.
 pub(crate) async fn found(run: Rc<Run>, control: Control) {
@@ -15,15 +20,21 @@ pub(crate) async fn found(run: Rc<Run>, control: Control) {
         .await
         .expect("no fault has begun");
 
-    let create = Command::CreateKey {
-        id: KEY,
+    control
+        .change(create_key(KEY))
+        .await
+        .expect("no fault has begun");
+}
+
+pub(crate) fn create_key(id: KeyId) -> Command {
+    Command::CreateKey {
+        id,
         secret: SecretKey::from_random([1; 32]),
         name: "app".parse().expect("it is short"),
         expires_ms: None,
         may_create_buckets: false,
         limits: Limits::default(),
-    };
-    control.change(create).await.expect("no fault has begun");
+    }
 }
 
 /// Lets a random choice of the nodes store the shards. During a fault that may be refused.
@@ -39,15 +50,32 @@ pub(crate) async fn change_layout(run: Rc<Run>, control: Control) {
     ));
 }
 
-/// Why the node would need an operator if it stayed as it is. The server makes its critical
-/// findings from the same facts.
-pub(crate) fn alarm(node: &Node) -> Option<String> {
+/// Why the node would need an operator if it stayed as it is.
+pub(crate) fn alarm(run: &Run, node: &Node) -> Option<String> {
     let Some(engine) = node.engine.get() else {
         return Some("it has not started".to_owned());
     };
+    let alarm = unfinished(run, node, engine).or_else(|| critical_finding(node, engine));
+    alarm
+        .map(str::to_owned)
+        .or_else(|| engine.data_loss.warning())
+}
+
+fn unfinished(run: &Run, node: &Node, engine: &Engine) -> Option<&'static str> {
     let snapshot = engine.control.snapshot();
-    let alarms = [
-        (!engine.control.serves(), "it is cut off"),
+    let links = node.tcp.links();
+    let members = engine.membership.members();
+    let peers = || {
+        (0..run.plan.nodes)
+            .filter(|it| *it != node.machine)
+            .map(id_of)
+    };
+    let is_linked = |peer| links.get(&peer).is_some_and(|link| link.is_up);
+    let is_up = |peer| members.state(peer) == MemberState::Up;
+
+    first_that_holds(&[
+        (!peers().all(is_linked), "a link is down"),
+        (!peers().all(is_up), "it takes a peer for down"),
         (snapshot.key_by_id(KEY).is_none(), "it lacks the access key"),
         (
             snapshot.layout.live_versions().count() > 1,
@@ -57,14 +85,48 @@ pub(crate) fn alarm(node: &Node) -> Option<String> {
             engine.control.status().is_recovering_promises,
             "it has lost its votes",
         ),
-        (engine.shards.lane().is_stalled(), "its disk is stuck"),
-        (!node.tcp.duplicates().is_empty(), "it sees a node twice"),
-        (!node.tcp.rejections().is_empty(), "a peer rejects it"),
-    ];
-    let standing = alarms.into_iter().find(|(stands, _)| *stands);
-    standing
-        .map(|(_, text)| text.to_owned())
-        .or_else(|| engine.data_loss.warning())
+    ])
+}
+
+/// The engine's condition behind each critical finding in `src/admin/job_report.rs`. Only
+/// `certificate_expired` has none.
+fn critical_finding(node: &Node, engine: &Engine) -> Option<&'static str> {
+    let Engine {
+        control, shards, ..
+    } = engine;
+    let snapshot = control.snapshot();
+
+    // Stricter than the finding, for which a quorum of the replicas is enough.
+    let id = id_of(node.machine);
+    let is_served = |shard| shards.may_read(shard) || !snapshot.layout.is_holder(id, shard);
+
+    let time = shards.time().now();
+    let is_revoked_ahead = time.current().is_ok_and(|now| {
+        let keys = snapshot.keys().into_iter();
+        keys.filter_map(|key| snapshot.all_revoked_up_to_ms(key, now))
+            .any(|up_to_ms| up_to_ms > now.0 + ISSUED_AHEAD_MS_MAX)
+    });
+
+    first_that_holds(&[
+        (!node.tcp.duplicates().is_empty(), "duplicate"),
+        (!ShardIndex::all().all(is_served), "not_served"),
+        (!(control.serves() && control.is_current()), "cut_off"),
+        (
+            !node.tcp.rejections().is_empty(),
+            "wrong_secret, other_cluster or other_version",
+        ),
+        (node.store.check_free_space().is_err(), "disk_full"),
+        (shards.lane().is_stalled(), "disk_stuck"),
+        (time.latest.is_err(), "time_unknown"),
+        (is_revoked_ahead, "revoked_ahead"),
+    ])
+}
+
+fn first_that_holds(alarms: &[(bool, &'static str)]) -> Option<&'static str> {
+    alarms
+        .iter()
+        .find(|(holds, _)| *holds)
+        .map(|(_, name)| *name)
 }
 
 fn role(machine: usize, stores: bool) -> (NodeId, StagedRole) {

@@ -1,16 +1,17 @@
 //! All inputs of a run, and their text in `TROUPE_SIM_REPLAY`.
 
-use crate::plan::{Event, Scenario};
+use crate::plan::{Event, Scenario, Workload};
 use std::fmt::{self, Debug};
 use troupe_base::mutation::Mutation;
 
 const USAGE: &str = "the options are:
   --seed NUMBER
-  --scenario NAME     Faults (the default), Days or Takeovers
+  --scenario NAME     Faults (the default), Days, Takeovers or Clocks
   --nodes NUMBER      1 to 5; by default the seed decides
   --only NAME,NAME    these events and no others
+  --workload NAME     this kind of client and no other
   --episodes NUMBER   how many happen; fewer make a failing run shorter
-  --mutation NAME     switches a known bug on
+  --mutation NAME     switches a known bug on; a search ends when it is found
   --search NUMBER     tries so many seeds, and prints a line for each in place of the trace";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -19,6 +20,7 @@ pub(crate) struct Options {
     pub(crate) scenario: Scenario,
     pub(crate) nodes: Option<usize>,
     pub(crate) only: Vec<Event>,
+    pub(crate) workload: Option<Workload>,
     pub(crate) episodes: usize,
     pub(crate) mutation: Option<Mutation>,
     pub(crate) search: Option<u64>,
@@ -31,6 +33,7 @@ impl Options {
             scenario,
             nodes: None,
             only: Vec::new(),
+            workload: None,
             episodes: 10,
             mutation: None,
             search: None,
@@ -51,6 +54,7 @@ impl Options {
                 ("--episodes", Ok(count)) => options.episodes = count as usize,
                 ("--search", Ok(seeds)) => options.search = Some(seeds),
                 ("--scenario", _) => options.scenario = named(&Scenario::ALL, value),
+                ("--workload", _) => options.workload = Some(named(&Workload::ALL, value)),
                 ("--mutation", _) => options.mutation = Some(named(Mutation::ALL, value)),
                 ("--only", _) => options
                     .only
@@ -81,6 +85,9 @@ impl fmt::Display for Options {
         if let Some(nodes) = self.nodes {
             write!(f, " --nodes {nodes}")?;
         }
+        if let Some(workload) = self.workload {
+            write!(f, " --workload {workload:?}")?;
+        }
         if let Some(mutation) = self.mutation {
             write!(f, " --mutation {mutation:?}")?;
         }
@@ -97,7 +104,8 @@ fn named<T: Copy + Debug>(all: &[T], name: &str) -> T {
 
 #[test]
 fn the_printed_options_name_the_same_run() {
-    let text = "--scenario Days --seed 7 --nodes 2 --only Night,Sleep --mutation MergeReplaces";
+    let text = "--scenario Days --seed 7 --nodes 2 --only Night,Sleep --workload Jobs \
+                --mutation MergeReplaces";
     let options = Options::parse(text);
     assert_eq!(options.only, [Event::Night, Event::Sleep]);
     assert_eq!(Options::parse(&options.to_string()), options);

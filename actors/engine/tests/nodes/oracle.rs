@@ -2,7 +2,9 @@
 
 use crate::run::{Promise, Run};
 use std::collections::BTreeMap;
-use troupe_causality::{Dot, Item};
+use std::ops::RangeInclusive;
+use troupe_base::clock::WallMs;
+use troupe_causality::{Dot, Expiry, Item};
 
 /// How much the nodes' turns may shift a time.
 const EARLY_MS_MAX: u64 = 200;
@@ -24,6 +26,8 @@ pub(crate) struct Moment {
 #[derive(Default)]
 pub(crate) struct ItemOracle {
     writes: BTreeMap<Key, Vec<Write>>,
+    /// The write of each dot that was seen anywhere.
+    dots: BTreeMap<Dot, (Key, usize)>,
     promises: u64,
 }
 
@@ -32,7 +36,10 @@ struct Write {
     /// The values that its token stands for.
     overwrites: Vec<usize>,
     is_deletion: bool,
+    /// When its time to live is over by the true time.
     expires_ms: Option<u64>,
+    /// What its node has made of that.
+    expiry: Option<Expiry>,
     /// The dot that it was first seen with.
     dot: Option<Dot>,
     /// Whether another write, whatever its outcome, had it in its token.
@@ -73,6 +80,7 @@ impl ItemOracle {
         overwrites: Vec<usize>,
         is_deletion: bool,
         expires_ms: Option<u64>,
+        expiry: Option<Expiry>,
     ) -> usize {
         let writes = self.of(key);
         for number in &overwrites {
@@ -82,6 +90,7 @@ impl ItemOracle {
             overwrites,
             is_deletion,
             expires_ms,
+            expiry,
             ..Write::default()
         });
         writes.len() - 1
@@ -93,7 +102,7 @@ impl ItemOracle {
         let promise = self.promises;
         let writes = self.of(key);
         writes[number].kept_from.get_or_insert(promise);
-        for overwritten in std::mem::take(&mut writes[number].overwrites) {
+        for overwritten in writes[number].overwrites.clone() {
             writes[overwritten].dead_from.get_or_insert(promise);
         }
     }
@@ -104,19 +113,45 @@ impl ItemOracle {
         if write.dot.is_some() {
             run.fail(
                 Promise::DeadValuesStayDead,
-                format_args!("{key:?}: {number} was read, and is refused"),
+                format_args!("{key:?}: {number} was stored, and is refused"),
             );
         }
     }
 
-    /// Whether nothing can have removed the write's value.
-    pub(crate) fn must_exist(&self, run: &Run, key: Key, number: usize) -> bool {
-        self.writes[&key][number].must_exist(run)
+    /// Whether the write's value was promised, and nothing can have removed it.
+    pub(crate) fn is_owed(&self, run: &Run, key: Key, number: usize) -> bool {
+        let write = &self.writes[&key][number];
+        write.kept_from.is_some() && write.must_exist(run)
+    }
+
+    /// How many values a count may find, if it hides those that are `due`.
+    pub(crate) fn value_counts(
+        &self,
+        run: &Run,
+        began: Moment,
+        name: &str,
+        due: WallMs,
+    ) -> RangeInclusive<u64> {
+        let mut least = 0;
+        let mut most = 0;
+        let items = self.writes.iter().filter(|(key, _)| key.0 == name);
+        for write in items
+            .flat_map(|(_, writes)| writes)
+            .filter(|it| !it.is_deletion)
+        {
+            let has_expired = write.expiry.is_some_and(|it| it.is_due(due));
+            least += u64::from(began.follows(write.kept_from) && write.must_exist(run));
+            most += u64::from(!began.follows(write.dead_from) && !has_expired);
+        }
+        least..=most
     }
 
     /// Checks the result of a quorum read, which binds all later reads.
     pub(crate) fn check_read(&mut self, run: &Run, began: Moment, key: Key, item: &Item<'_>) {
         self.check_copy(run, began, key, item);
+        let token = item.token_context();
+        self.check_context(run, key, item, |dot| token.covers(dot));
+
         for number in numbers(item) {
             self.promise(key, number);
             let is_overdue = self.of(key)[number]
@@ -133,29 +168,18 @@ impl ItemOracle {
 
     /// Checks that `item` honours every promise that was made before `moment`.
     pub(crate) fn check_copy(&mut self, run: &Run, moment: Moment, key: Key, item: &Item<'_>) {
-        let writes = self.of(key);
-        for (dot, number) in dotted(item) {
-            let first_dot = *writes[number].dot.get_or_insert(dot);
-            let owners = writes.iter().filter(|it| it.dot == Some(dot)).count();
-            if first_dot != dot || owners > 1 {
-                run.fail(
-                    Promise::WritesHappenOnce,
-                    format_args!("{key:?}: {number} has {dot:?}"),
-                );
-            }
-        }
+        self.check_state(run, key, item);
 
         let values = numbers(item);
-        let binds = |promise: Option<u64>| promise.is_some_and(|it| it <= moment.promises);
-        for (number, write) in writes.iter().enumerate() {
+        for (number, write) in self.of(key).iter().enumerate() {
             let is_there = values.contains(&number);
-            if is_there && binds(write.dead_from) {
+            if is_there && moment.follows(write.dead_from) {
                 run.fail(
                     Promise::DeadValuesStayDead,
                     format_args!("{key:?}: {number} is among {values:?}"),
                 );
             }
-            if !is_there && binds(write.kept_from) && write.must_exist(run) {
+            if !is_there && moment.follows(write.kept_from) && write.must_exist(run) {
                 run.fail(
                     Promise::ValuesAreKept,
                     format_args!("{key:?}: {number} is not among {values:?}"),
@@ -164,8 +188,57 @@ impl ItemOracle {
         }
     }
 
+    /// Checks what holds for any state of an item, however stale it is.
+    pub(crate) fn check_state(&mut self, run: &Run, key: Key, item: &Item<'_>) {
+        let values = numbers(item);
+        for (dot, number) in dotted(item) {
+            let owner = *self.dots.entry(dot).or_insert((key, number));
+            let write = &mut self.of(key)[number];
+            if *write.dot.get_or_insert(dot) != dot || owner != (key, number) {
+                run.fail(
+                    Promise::WritesHappenOnce,
+                    format_args!("{key:?}: {number} has {dot:?}"),
+                );
+            }
+            if write.overwrites.iter().any(|it| values.contains(it)) {
+                run.fail(
+                    Promise::DeadValuesStayDead,
+                    format_args!("{key:?}: {number} has overwritten one of {values:?}"),
+                );
+            }
+        }
+        self.check_context(run, key, item, |dot| item.covers(dot));
+    }
+
+    /// A context that covers a value which its item lacks destroys that value wherever it arrives.
+    fn check_context(
+        &mut self,
+        run: &Run,
+        key: Key,
+        item: &Item<'_>,
+        covers: impl Fn(Dot) -> bool,
+    ) {
+        let values = numbers(item);
+        for (number, write) in self.of(key).iter().enumerate() {
+            let is_there = values.contains(&number);
+            let is_owed = write.kept_from.is_some() && write.must_exist(run);
+            if (is_there || is_owed) && write.dot.is_some_and(&covers) != is_there {
+                run.fail(
+                    Promise::ContextsAreTrue,
+                    format_args!("{key:?}: the context of {values:?} is wrong about {number}"),
+                );
+            }
+        }
+    }
+
     fn of(&mut self, key: Key) -> &mut Vec<Write> {
         self.writes.entry(key).or_default()
+    }
+}
+
+impl Moment {
+    fn follows(self, promise: Option<u64>) -> bool {
+        promise.is_some_and(|it| it <= self.promises)
     }
 }
 

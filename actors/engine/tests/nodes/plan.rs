@@ -1,10 +1,16 @@
 //! What a seed makes of a run before it begins: the cluster, and what happens to it when.
+//!
+//! Each seed has only a few kinds of events and of clients. Those then meet in many orders, and no
+//! other kind hides what they do (Groce and others, "Swarm Testing", 2012).
 
 use crate::options::Options;
 use std::ops::Range;
 use std::time::Duration;
 use troupe_base::limits::TOMBSTONE_DELAY_MS_DEFAULT;
 use troupe_test_kit::random::Random;
+
+const HOUR_MS: i64 = 3_600_000;
+const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Scenario {
@@ -15,6 +21,37 @@ pub(crate) enum Scenario {
     /// One fault after the other, while clients send only transactions, and may not wait long.
     /// The layout makes the first machine their leader.
     Takeovers,
+    /// Values expire in a cluster, while one of its clocks is wrong by any amount.
+    Clocks,
+}
+
+/// A kind of client.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Workload {
+    Notes,
+    Followers,
+    Sessions,
+    Transfers,
+    Jobs,
+    Access,
+}
+
+/// What holds from the first message of a run to its last check.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Condition {
+    /// A round trip takes 100 ms more.
+    Distant,
+    /// Only those of the unlucky machine do.
+    Triangle,
+    /// Each machine sends 2 Mbit/s.
+    ThinUplink,
+    /// A flush takes 100 ms.
+    SlowFlush,
+    /// Only that of the unlucky machine does.
+    OneSlowFlush,
+    /// The clock of the unlucky machine is wrong by an hour.
+    OneClockAhead,
+    OneClockBehind,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,6 +69,8 @@ pub(crate) enum Event {
     Hang,
     /// A wall clock is wrong by minutes for a while.
     WrongClock,
+    /// The unlucky machine's is, by seconds, an hour or a year.
+    ClockJump,
     OneWayCut,
     Congestion,
     /// All links of a node lose large packets.
@@ -59,7 +98,12 @@ pub(crate) enum Event {
 pub(crate) const COSTLY_DAYS: &[Event] = &[Event::MovedFolder];
 
 impl Scenario {
-    pub(crate) const ALL: [Scenario; 3] = [Scenario::Faults, Scenario::Days, Scenario::Takeovers];
+    pub(crate) const ALL: [Scenario; 4] = [
+        Scenario::Faults,
+        Scenario::Days,
+        Scenario::Takeovers,
+        Scenario::Clocks,
+    ];
 
     pub(crate) fn events(self) -> &'static [Event] {
         use Event::*;
@@ -93,9 +137,64 @@ impl Scenario {
                 LinkDropout,
                 NodeDropout,
             ],
-            Scenario::Takeovers => &[Crash, StalledDisk, WrongMtu, LinkDropout, NodeDropout],
+            Scenario::Takeovers => &[
+                Crash,
+                SlowDisk,
+                StalledDisk,
+                WrongMtu,
+                LinkDropout,
+                NodeDropout,
+            ],
+            Scenario::Clocks => &[
+                ClockJump,
+                Crash,
+                Restart,
+                Hang,
+                Sleep,
+                SlowDisk,
+                NodeDropout,
+            ],
         }
     }
+
+    fn sizes(self) -> &'static [usize] {
+        match self {
+            Scenario::Faults => &[1, 2, 3, 3, 3, 4, 4, 5],
+            Scenario::Days => &[1, 1, 2, 3, 3, 3, 4, 5],
+            Scenario::Takeovers => &[3],
+            Scenario::Clocks => &[3, 3, 3, 4],
+        }
+    }
+
+    fn workloads(self) -> &'static [Workload] {
+        match self {
+            Scenario::Faults | Scenario::Days => &Workload::ALL,
+            Scenario::Takeovers => &[Workload::Transfers],
+            Scenario::Clocks => &[Workload::Sessions],
+        }
+    }
+
+    /// Half of the runs have none.
+    fn draw_condition(self, nodes: usize, random: &mut Random) -> Option<Condition> {
+        use Condition::*;
+        let mut conditions = vec![Distant, Triangle, ThinUplink, SlowFlush, OneSlowFlush];
+        if self == Scenario::Faults && nodes >= 3 {
+            conditions.extend([OneClockAhead, OneClockBehind]);
+        }
+        let has_one = self != Scenario::Takeovers && random.percent(50);
+        has_one.then(|| *random.pick(&conditions))
+    }
+}
+
+impl Workload {
+    pub(crate) const ALL: [Workload; 6] = [
+        Workload::Notes,
+        Workload::Followers,
+        Workload::Sessions,
+        Workload::Transfers,
+        Workload::Jobs,
+        Workload::Access,
+    ];
 }
 
 impl Event {
@@ -111,7 +210,7 @@ impl Event {
         use Event::*;
         match self {
             LayoutChange => 4,
-            LostDisk | OlderDisk => 3,
+            LostDisk | OlderDisk | ClockJump => 3,
             OneWayCut | Congestion | WrongMtu | LinkDropout | NodeDropout => 2,
             _ => 1,
         }
@@ -139,64 +238,84 @@ pub(crate) struct Plan {
     /// The first so many nodes begin with a capacity, and the others as gateways.
     pub(crate) storage_nodes: usize,
     pub(crate) latency_ms: u64,
-    pub(crate) flush: Duration,
+    flush_ms: u64,
+    /// Only this machine loses data, or has a clock that is far off: nothing is promised about two.
+    pub(crate) unlucky: usize,
+    pub(crate) condition: Option<Condition>,
+    pub(crate) workloads: Vec<Workload>,
     pub(crate) tombstone_delay_ms: u64,
+    /// Whether the nodes also compare and sweep the shards that stay empty, as real ones do.
+    pub(crate) maintains_all_shards: bool,
     pub(crate) episodes: Vec<Episode>,
 }
 
 impl Plan {
     pub(crate) fn draw(options: &Options, random: &mut Random) -> Plan {
-        let sizes: &[usize] = match options.scenario {
-            Scenario::Faults => &[1, 2, 3, 3, 3, 4, 4, 5],
-            Scenario::Days => &[1, 1, 2, 3, 3, 3, 4, 5],
-            Scenario::Takeovers => &[3],
-        };
-        let nodes = options.nodes.unwrap_or(*random.pick(sizes));
+        let scenario = options.scenario;
+        let nodes = options.nodes.unwrap_or(*random.pick(scenario.sizes()));
         let mut plan = Plan {
-            scenario: options.scenario,
+            scenario,
             nodes,
             storage_nodes: nodes.min(3 + random.below(3)),
             latency_ms: *random.pick(&[2, 5, 15]),
-            flush: Duration::from_millis(*random.pick(&[0, 3, 15])),
+            flush_ms: *random.pick(&[0, 3, 15]),
+            unlucky: random.below(nodes.min(3)),
+            condition: scenario.draw_condition(nodes, random),
+            workloads: some_of(scenario.workloads().to_vec(), 2, random),
             tombstone_delay_ms: *random.pick(&[10_000, TOMBSTONE_DELAY_MS_DEFAULT]),
+            maintains_all_shards: random.percent(3),
             episodes: Vec::new(),
         };
-
-        let mut events = options.only.clone();
-        if events.is_empty() {
-            events.extend(
-                plan.scenario
-                    .events()
-                    .iter()
-                    .filter(|it| !COSTLY_DAYS.contains(it)),
-            );
-        }
-        events.retain(|event| event.nodes_min() <= nodes);
-        if events.is_empty() {
-            return plan;
+        if let Some(workload) = options.workload {
+            plan.workloads = vec![workload];
         }
 
-        // A few kinds that recur meet in more orders than all kinds once.
-        let events = [(); 5].map(|()| *random.pick(&events));
-        let unlucky = random.below(plan.copies());
+        // A generator of its own keeps the beginning of a run the same if it has fewer episodes.
         let mut random = Random::new(random.next());
-        for _ in 0..options.episodes {
-            let episode = plan.next_episode(*random.pick(&events), unlucky, &mut random);
+        let events = plan.draw_events(&options.only, &mut random);
+        while !events.is_empty() && plan.episodes.len() < options.episodes {
+            let episode = plan.next_episode(*random.pick(&events), &mut random);
             plan.episodes.push(episode);
         }
         plan
     }
 
-    /// Only the `unlucky` machine loses data, because nothing is promised after two have.
-    fn next_episode(&self, event: Event, unlucky: usize, random: &mut Random) -> Episode {
+    fn draw_events(&self, only: &[Event], random: &mut Random) -> Vec<Event> {
+        let is_possible = |event: &Event| event.nodes_min() <= self.nodes;
+        if !only.is_empty() {
+            return only.iter().copied().filter(is_possible).collect();
+        }
+
+        let mut events = self.scenario.events().to_vec();
+        events.retain(is_possible);
+        events.retain(|it| !COSTLY_DAYS.contains(it));
+        let count = match self.scenario {
+            Scenario::Faults | Scenario::Days => 2 + random.below(3),
+            Scenario::Takeovers | Scenario::Clocks => 1 + random.below(2),
+        };
+        let mut events = some_of(events, count, random);
+
+        // These are what such runs are for.
+        match self.scenario {
+            Scenario::Faults => events.push(Event::LayoutChange),
+            Scenario::Clocks => events.push(Event::ClockJump),
+            Scenario::Days | Scenario::Takeovers => {}
+        }
+        events.retain(is_possible);
+        events
+    }
+
+    fn next_episode(&self, event: Event, random: &mut Random) -> Episode {
         let machine = match event {
-            _ if event.loses_data() => unlucky,
-            // Peers remember a node that drops out again and again.
-            Event::NodeDropout | Event::LinkDropout if random.percent(75) => unlucky,
-            _ if self.scenario == Scenario::Takeovers && random.percent(60) => 0,
+            _ if event.loses_data() => self.unlucky,
+            Event::ClockJump | Event::Sleep if self.scenario == Scenario::Clocks => self.unlucky,
+            _ if self.scenario == Scenario::Takeovers && random.percent(30) => 0,
+            // Peers remember a node that fails again and again.
+            _ if random.percent(40) => self.unlucky,
             _ => random.below(self.nodes),
         };
         let hits_all = match event {
+            _ if self.scenario == Scenario::Clocks => false,
             Event::Night => true,
             Event::Sleep | Event::ClockForward | Event::ClockBack => random.percent(50),
             Event::PowerCut | Event::Restart | Event::Congestion => random.percent(25),
@@ -208,13 +327,14 @@ impl Plan {
             Event::ClockBack => minutes_ms,
             Event::ClockForward => -minutes_ms,
             Event::WrongClock => *random.pick(&[minutes_ms, -minutes_ms]),
+            Event::ClockJump => random.pick(&[5000, HOUR_MS, YEAR_MS]) * random.pick(&[1, -1]),
             _ => 0,
         };
 
         let last = self.episodes.last().map_or(0..0, |it| it.time_ms.clone());
         let (begins_ms, lasts_ms) = match self.scenario {
-            Scenario::Faults => (
-                last.start + random.between(0, 8000),
+            Scenario::Faults | Scenario::Clocks => (
+                last.start + random.between(0, 6000),
                 random.between(50, 9000),
             ),
             Scenario::Days => (
@@ -222,8 +342,8 @@ impl Plan {
                 random.between(50, 8000),
             ),
             Scenario::Takeovers => (
-                last.end + random.between(6000, 10_000),
-                random.between(7000, 12_000),
+                last.end + random.between(2000, 4000),
+                random.between(7000, 13_000),
             ),
         };
         Episode {
@@ -243,6 +363,24 @@ impl Plan {
         self.nodes.min(3)
     }
 
+    /// The time of a flush on a sound disk.
+    pub(crate) fn flush(&self, machine: usize) -> Duration {
+        Duration::from_millis(match self.condition {
+            Some(Condition::SlowFlush) => 100,
+            Some(Condition::OneSlowFlush) if machine == self.unlucky => 100,
+            _ => self.flush_ms,
+        })
+    }
+
+    /// How far a clock is ahead apart from all episodes.
+    pub(crate) fn lasting_clock_error_ms(&self, machine: usize) -> i64 {
+        match self.condition {
+            Some(Condition::OneClockAhead) if machine == self.unlucky => HOUR_MS,
+            Some(Condition::OneClockBehind) if machine == self.unlucky => -HOUR_MS,
+            _ => 0,
+        }
+    }
+
     pub(crate) fn loses_data(&self) -> bool {
         self.episodes.iter().any(|it| it.event.loses_data())
     }
@@ -256,9 +394,16 @@ impl Plan {
             .map_or(0, |it| it.clock_error_ms)
     }
 
-    /// The most by which any two clocks are wrong against each other, at any two times.
+    /// By how much clocks that a majority need not outvote are wrong against each other, at any two
+    /// times. Values may end so much too early.
     pub(crate) fn clock_spread_ms(&self) -> u64 {
-        let errors = || self.episodes.iter().map(|it| it.clock_error_ms);
+        let counts = |it: &&Episode| it.event != Event::ClockJump;
+        let errors = || {
+            self.episodes
+                .iter()
+                .filter(counts)
+                .map(|it| it.clock_error_ms)
+        };
         errors()
             .fold(0, i64::max)
             .abs_diff(errors().fold(0, i64::min))
@@ -269,6 +414,13 @@ impl Plan {
         let upsets = |it: &Episode| {
             it.clock_error_ms != 0 || matches!(it.event, Event::Night | Event::Sleep)
         };
-        self.episodes.iter().any(upsets)
+        self.episodes.iter().any(upsets) || self.lasting_clock_error_ms(self.unlucky) != 0
     }
+}
+
+fn some_of<T>(mut all: Vec<T>, count: usize, random: &mut Random) -> Vec<T> {
+    while all.len() > count {
+        all.remove(random.below(all.len()));
+    }
+    all
 }

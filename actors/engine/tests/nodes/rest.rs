@@ -1,32 +1,58 @@
 //! What the replicas' stores must hold once the clients have left.
 
-use crate::clients::{bank, items, queue};
+use crate::clients::{items, partitions};
 use crate::disk::DiskStore;
 use crate::node::id_of;
-use crate::run::{Promise, Run};
+use crate::replica::{audit, state, stored};
+use crate::run::Run;
 use std::sync::Arc;
-use troupe_base::ids::{ItemKey, SortKey};
-use troupe_causality::Item;
+use troupe_base::clock::WallMs;
+use troupe_base::limits::TOMBSTONE_DELAY_MS_DEFAULT;
 use troupe_control::layout::Layout;
-use troupe_integrity::audit::PartitionAudit;
-use troupe_store::Snapshot;
 use troupe_test_engines::partition;
 
-const READABLE: &str = "a store in memory can be read";
+/// Names some work that anti-entropy or the garbage collection still has to do.
+pub(crate) fn unfinished(run: &Run, layout: &Layout) -> Option<String> {
+    partitions()
+        .find_map(|name| difference(run, layout, name))
+        .or_else(|| garbage(run))
+}
 
-/// Names a partition whose replicas differ in their digests or counters.
-pub(crate) fn difference(run: &Run, layout: &Layout) -> Option<String> {
-    partitions().find_map(|name| {
-        let state = |store: &Arc<DiskStore>| {
-            let stored = store
-                .snapshot()
-                .and_then(|it| it.partition(partition(name).hash));
-            stored.expect(READABLE).map(|it| it.state)
-        };
-        let states: Vec<_> = replicas(run, layout, name).iter().map(state).collect();
-        let differs = states.iter().any(|state| *state != states[0]);
-        differs.then(|| format!("the replicas of {name} have {states:?}"))
-    })
+fn difference(run: &Run, layout: &Layout, name: &str) -> Option<String> {
+    let mut states = Vec::new();
+    for (machine, store) in run.stores.borrow().iter() {
+        let state = state(store, name);
+        if layout.is_holder(id_of(*machine), partition(name).shard()) {
+            states.push((state.digest, state.counters));
+        } else if state.rows > 0 {
+            return Some(format!("node {machine} still has rows of {name}"));
+        }
+    }
+    let differs = states.iter().any(|state| *state != states[0]);
+    differs.then(|| format!("the replicas of {name} have {states:?}"))
+}
+
+fn garbage(run: &Run) -> Option<String> {
+    let collects = run.plan.tombstone_delay_ms < TOMBSTONE_DELAY_MS_DEFAULT;
+    // A node that doubts its clock deletes up to an hour late.
+    let due = if run.plan.upsets_clocks() {
+        WallMs(0)
+    } else {
+        run.true_wall()
+    };
+
+    for (machine, store) in run.stores.borrow().iter() {
+        let item = stored(store, items::LAST_DELETED);
+        if collects && item.sibling_count() > 0 && item.is_tombstone() {
+            return Some(format!("node {machine} has not collected {item:?}"));
+        }
+        for key in items::keys_of(items::SESSIONS) {
+            if stored(store, key).expire(due) {
+                return Some(format!("node {machine} has expired values of {key:?}"));
+            }
+        }
+    }
+    None
 }
 
 /// Compares each replica with the oracle, and its counters and digests with its rows.
@@ -41,35 +67,9 @@ pub(crate) fn check(run: &Run, layout: &Layout) {
 
     for name in partitions() {
         for store in replicas(run, layout, name) {
-            let snapshot = store.snapshot().expect(READABLE);
-            let mut audit = PartitionAudit::new(partition(name).hash);
-            while !audit.step(&snapshot, 1 << 20).expect(READABLE).is_done {}
-            if let Some(report) = audit.finish().filter(|it| it.stored.state != it.counted) {
-                run.fail(Promise::ReplicasConverge, format_args!("{report:?}"));
-            }
+            audit(run, &store, name);
         }
     }
-}
-
-/// What one store holds of an item.
-pub(crate) fn stored(store: &DiskStore, (name, sort_key): (&str, &str)) -> Item<'static> {
-    let key = ItemKey {
-        partition: partition(name).hash,
-        sort_key: SortKey::new(sort_key).expect("it is short"),
-    };
-    let snapshot = store.snapshot().expect(READABLE);
-    snapshot
-        .item(&key)
-        .expect(READABLE)
-        .map(Item::into_owned)
-        .unwrap_or_default()
-}
-
-fn partitions() -> impl Iterator<Item = &'static str> {
-    items::PARTITIONS
-        .into_iter()
-        .chain(bank::LEDGERS)
-        .chain([queue::JOBS])
 }
 
 fn replicas(run: &Run, layout: &Layout, name: &str) -> Vec<Arc<DiskStore>> {

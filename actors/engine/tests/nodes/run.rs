@@ -31,6 +31,13 @@ pub(crate) enum Promise {
     DeadValuesStayDead,
     /// A write has one dot, and a dot has one write.
     WritesHappenOnce,
+    /// A token covers what its read has returned. No token or shard clock covers a live value that
+    /// its holder lacks.
+    ContextsAreTrue,
+    /// Counters and digests match the rows, and the index counts the values that are alive.
+    CountsAreExact,
+    /// A number names one layout version, and all nodes learn of each access key.
+    ControlIsAgreed,
     /// The pages of a range hold each key once, in order.
     PagesAreOrdered,
     /// Each takes effect once and as a whole, after those that were answered before it began.
@@ -47,7 +54,7 @@ pub(crate) enum Promise {
     CallsAreServed,
     /// One fault stops the transactions of the other nodes only briefly.
     TakeoversAreQuick,
-    /// At rest the replicas are equal, and their counters match their rows.
+    /// At rest the replicas are equal, and have removed what is dead or has moved away.
     ReplicasConverge,
 }
 
@@ -57,7 +64,9 @@ pub(crate) enum Phase {
     Founding,
     /// The plan's episodes happen. Any call may fail.
     Eventful,
-    /// All episodes have ended. Clients call seldom, which saves processor time.
+    /// All episodes have ended, but an alarm stands. Clients call seldom.
+    Repairing,
+    /// A minute without clients, in which tombstones are collected.
     Settling,
     /// Every call must succeed.
     Settled,
@@ -72,6 +81,8 @@ pub(crate) struct Run {
     /// The store that each machine has opened last.
     pub(crate) stores: RefCell<BTreeMap<usize, Arc<DiskStore>>>,
     pub(crate) phase: Cell<Phase>,
+    /// When the next episode begins or ends.
+    pub(crate) next_event_ms: Cell<u64>,
     /// The first promise that was broken, and how.
     pub(crate) broken: OnceCell<(Promise, String)>,
     now_ms: Cell<u64>,
@@ -81,11 +92,12 @@ pub(crate) struct Run {
 impl Run {
     pub(crate) fn new(plan: Plan, mut random: Random) -> Run {
         Run {
-            network: Network::new(random.next(), plan.latency_ms),
+            network: Network::new(random.next(), &plan),
             plan,
             oracles: Oracles::default(),
             stores: RefCell::default(),
             phase: Cell::new(Phase::Founding),
+            next_event_ms: Cell::new(0),
             broken: OnceCell::new(),
             now_ms: Cell::new(0),
             random: RefCell::new(random),

@@ -5,7 +5,7 @@ use crate::machine::{Machine, Pause};
 use crate::network::Route;
 use crate::plan::{Episode, Event, Scenario};
 use crate::run::{Phase, Promise, Run};
-use crate::{operator, rest, trace};
+use crate::{clients, operator, rest, trace};
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
@@ -27,8 +27,10 @@ const SETTLED_MS: u64 = 10_000;
 /// How long anti-entropy may take to refill a disk, to move shards, or to make replicas equal.
 const REPAIR_MS_MAX: u64 = 10 * MINUTE_MS;
 
-/// The promised 5 s, and five undisturbed transactions on the slowest links and disks of any plan.
-const TAKEOVER_MS_MAX: u64 = 5000 + 5 * 300;
+/// Five undisturbed transactions on the slowest links and disks of [`Scenario::Takeovers`].
+const FIVE_TRANSACTIONS_MS: u64 = 5 * 300;
+
+const TAKEOVER_MS_MAX: u64 = 5000 + FIVE_TRANSACTIONS_MS;
 
 pub(crate) struct World {
     run: Rc<Run>,
@@ -68,11 +70,20 @@ impl World {
             return Some(());
         }
 
-        self.enter(Phase::Settling);
         self.machines.iter_mut().for_each(Machine::start);
         if self.run.plan.scenario == Scenario::Faults {
+            self.enter(Phase::Repairing);
             self.wait(REPAIR_MS_MAX, Promise::CallsAreServed, World::alarm)?;
         }
+
+        self.enter(Phase::Settling);
+        self.machines[0].with_engine(|engine| {
+            actix_rt::spawn(clients::delete_last(
+                Rc::clone(&self.run),
+                0,
+                engine.clone(),
+            ))
+        });
         self.pass(MINUTE_MS)?;
         self.wait(0, Promise::CallsAreServed, World::alarm)?;
 
@@ -87,7 +98,7 @@ impl World {
             .with_engine(|engine| engine.replicas.layout())
             .expect("it has no alarm");
         self.wait(REPAIR_MS_MAX, Promise::ReplicasConverge, |world| {
-            rest::difference(&world.run, &layout)
+            rest::unfinished(&world.run, &layout)
         })?;
         rest::check(&self.run, &layout);
         Some(())
@@ -120,7 +131,7 @@ impl World {
             .iter()
             .enumerate()
             .find_map(|(number, machine)| {
-                let alarm = machine.enter(async |node| operator::alarm(node));
+                let alarm = machine.enter(async |node| operator::alarm(&self.run, node));
                 let alarm = alarm.unwrap_or_else(|| Some("it has exited".to_owned()))?;
                 Some(format!("node {number}: {alarm}"))
             })
@@ -136,12 +147,19 @@ impl World {
 
         let mut reached_ms = 0;
         for (at_ms, episode) in agenda {
+            self.run
+                .next_event_ms
+                .set(self.run.now_ms() + at_ms - reached_ms);
             self.pass(at_ms - reached_ms)?;
             reached_ms = at_ms;
             if at_ms == episode.time_ms.start {
                 self.begin(episode)?;
             } else {
                 self.end(episode);
+                if self.run.plan.scenario == Scenario::Takeovers {
+                    // The next fault must be the only one.
+                    self.wait(MINUTE_MS, Promise::CallsAreServed, World::alarm)?;
+                }
             }
         }
         Some(())
@@ -187,12 +205,18 @@ impl World {
                 since_ms: run.now_ms(),
             }),
             Event::Sleep => machine.pause(Pause::Asleep),
-            Event::WrongClock => machine.clock_error_ms = episode.clock_error_ms,
+            Event::WrongClock | Event::ClockJump => machine.clock_error_ms = episode.clock_error_ms,
             Event::ClockForward | Event::ClockBack => machine.clock_error_ms = 0,
             Event::TornWrite => machine.disk.fail_soon(&mut run.random()),
             Event::FullDisk => machine.disk.set_space(Space::none()),
             Event::SlowDisk => {
-                let flush = Duration::from_millis(100 + run.draw(900));
+                // A leader keeps its place if its disk is only a little slower than the others.
+                let least_ms = if run.plan.scenario == Scenario::Takeovers {
+                    600
+                } else {
+                    100
+                };
+                let flush = Duration::from_millis(run.random().between(least_ms, 1000));
                 machine.enter(async |node| node.slow_disk.set_flush(flush));
             }
             Event::StalledDisk => {
@@ -247,10 +271,11 @@ impl World {
                     machine.start();
                 }
                 Hang | Sleep => machine.resume(),
-                WrongClock => machine.clock_error_ms = 0,
+                WrongClock | ClockJump => machine.clock_error_ms = 0,
                 FullDisk => machine.disk.set_space(Space::plenty()),
                 SlowDisk | StalledDisk => {
-                    machine.enter(async |node| node.slow_disk.set_flush(self.run.plan.flush));
+                    machine
+                        .enter(async |node| node.slow_disk.set_flush(self.run.plan.flush(number)));
                 }
                 OneWayCut | LinkDropout | NodeDropout | Congestion | WrongMtu => {
                     self.set_routes(number, episode, Route::Sound);
@@ -331,11 +356,7 @@ impl World {
     fn give_turns(&mut self) {
         let Run { network, plan, .. } = &*self.run;
         let now_ms = self.run.now_ms();
-        let quiet_ms = if network.deliver(now_ms) {
-            0
-        } else {
-            network.next_arrival_ms().unwrap_or(u64::MAX) - now_ms
-        };
+        let quiet_ms = network.deliver(now_ms) - now_ms;
         let turn_ms = quiet_ms.clamp(plan.latency_ms, TURN_MS_MAX);
 
         for machine in &mut self.machines {
@@ -350,8 +371,10 @@ impl World {
             return;
         };
         for (machine, since_ms) in self.run.oracles.bank.borrow().waiting() {
-            let waited_ms = self.run.now_ms() - since_ms.max(*began_ms);
-            if waited_ms > TAKEOVER_MS_MAX && !victims.contains(&machine) {
+            // After the takeover, a sound leader serves at the usual pace.
+            let due_ms = (began_ms + TAKEOVER_MS_MAX).max(since_ms + FIVE_TRANSACTIONS_MS);
+            if self.run.now_ms() > due_ms && !victims.contains(&machine) {
+                let waited_ms = self.run.now_ms() - since_ms;
                 self.run.fail(
                     Promise::TakeoversAreQuick,
                     format_args!("a client of node {machine} has waited for {waited_ms} ms"),

@@ -2,30 +2,39 @@
 //! and end with it. What they know lies in the [`Oracles`], which outlive every process.
 
 pub(crate) mod bank;
+mod control;
 mod followers;
 pub(crate) mod items;
 pub(crate) mod queue;
 pub(crate) mod users;
 
 use crate::oracle::ItemOracle;
-use crate::plan::Scenario;
+use crate::plan::Workload;
 use crate::run::{Phase, Promise, Run};
+use items::{NOTES, SESSIONS};
 use std::cell::RefCell;
 use std::error::Error;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::task::JoinHandle;
-use troupe_base::ids::SortKey;
+use tokio::time::sleep;
+use troupe_base::ids::{PartitionKey, ShardIndex, SortKey};
 use troupe_engine::Engine;
 use troupe_quorum::message::transaction::{
     Idempotency, ItemAction, ItemOperation, RequestOutcome, Transaction, TransactionBody,
 };
+use troupe_replication::item_of_revocations;
 use troupe_test_engines::partition;
+
+/// How long before an event the clients begin to call without a pause.
+const RUSH_MS: u64 = 100;
 
 #[derive(Default)]
 pub(crate) struct Oracles {
     pub(crate) items: RefCell<ItemOracle>,
     pub(crate) bank: RefCell<bank::Bank>,
+    pub(crate) control: RefCell<control::ControlOracle>,
     queue: RefCell<queue::Queue>,
     users: RefCell<users::Users>,
     devices: followers::Devices,
@@ -45,9 +54,12 @@ type Served<T = ()> = Result<T, Box<dyn Error>>;
 
 #[derive(Clone, Copy, Debug)]
 enum Call {
-    Read,
-    Write,
-    List,
+    /// In the partition with this name.
+    Read(&'static str),
+    Write(&'static str),
+    List(&'static str),
+    Count,
+    Outlive,
     Poll,
     Watch,
     /// In the ledger with this number.
@@ -58,6 +70,7 @@ enum Call {
     ListJobs,
     SignOut,
     Authenticate,
+    ChangeKey,
 }
 
 struct Client {
@@ -66,26 +79,24 @@ struct Client {
     engine: Engine,
 }
 
+/// The names of the clients' partitions.
+pub(crate) fn partitions() -> impl Iterator<Item = &'static str> {
+    items::PARTITIONS
+        .into_iter()
+        .chain(bank::LEDGERS)
+        .chain([queue::JOBS])
+}
+
+/// All shards that get items.
+pub(crate) fn shards() -> Vec<ShardIndex> {
+    let of_user = |user| Some(item_of_revocations(&(users::KEY, PartitionKey::new(user).ok()))?.0);
+    let revocations = users::USERS.into_iter().filter_map(of_user);
+    let all = partitions().map(partition).chain(revocations);
+    all.map(|it| it.shard()).collect()
+}
+
 /// Starts the clients of one process. Each draws its calls from a list, and makes one at a time.
 pub(crate) fn spawn(run: &Rc<Run>, machine: usize, engine: &Engine) -> Vec<JoinHandle<()>> {
-    use Call::*;
-    let lists: &[&'static [Call]] = match run.plan.scenario {
-        Scenario::Takeovers => &[&[Transfer(0)], &[Transfer(1)]],
-        Scenario::Faults | Scenario::Days => &[
-            &[Write, Write, Write, Read, List],
-            &[Write, Write, Read, Authenticate, Authenticate, SignOut],
-            &[
-                Transfer(0),
-                Transfer(0),
-                Transfer(1),
-                Claim,
-                Enqueue,
-                Work,
-                ListJobs,
-            ],
-            &[Poll, Watch, Watch],
-        ],
-    };
     run.oracles.bank.borrow_mut().forget_clients_of(machine);
 
     let start = |calls: &&'static [Call]| {
@@ -96,19 +107,55 @@ pub(crate) fn spawn(run: &Rc<Run>, machine: usize, engine: &Engine) -> Vec<JoinH
         };
         actix_rt::spawn(client.keep_calling(calls))
     };
-    lists.iter().map(start).collect()
+    let lists = run.plan.workloads.iter().copied().flat_map(calls_of);
+    lists.map(start).collect()
+}
+
+/// Deletes a note while all followers are away.
+pub(crate) async fn delete_last(run: Rc<Run>, machine: usize, engine: Engine) {
+    sleep(Duration::from_secs(6)).await;
+    let client = Client {
+        run,
+        machine,
+        engine,
+    };
+    if let Err(error) = items::delete(&client, items::LAST_DELETED).await {
+        client.run.note(error);
+    }
+}
+
+/// One list for each client of a node.
+fn calls_of(workload: Workload) -> &'static [&'static [Call]] {
+    use Call::*;
+    match workload {
+        Workload::Notes => &[
+            &[Write(NOTES), Write(NOTES), Read(NOTES), List(NOTES)],
+            &[Write(NOTES), Write(NOTES), Read(NOTES), Poll, Poll, Count],
+        ],
+        Workload::Followers => &[&[Write(NOTES)], &[Watch]],
+        Workload::Sessions => &[&[
+            Write(SESSIONS),
+            Write(SESSIONS),
+            Read(SESSIONS),
+            List(SESSIONS),
+            Outlive,
+        ]],
+        Workload::Transfers => &[&[Transfer(0), Transfer(0), Transfer(1)]],
+        Workload::Jobs => &[&[Enqueue, Work, ListJobs, Claim]],
+        Workload::Access => &[&[Authenticate, Authenticate, SignOut, ChangeKey]],
+    }
 }
 
 impl Client {
     async fn keep_calling(self, calls: &[Call]) {
         let run = &self.run;
         loop {
-            run.pause(run.pick(&[20, 1200])).await;
+            self.pause().await;
             match run.phase.get() {
-                Phase::Founding => continue,
-                Phase::Settling if run.draw(20) > 0 => continue,
+                Phase::Founding | Phase::Settling => continue,
+                Phase::Repairing if run.draw(4) > 0 => continue,
                 Phase::Resting => return,
-                Phase::Eventful | Phase::Settling | Phase::Settled => {}
+                Phase::Eventful | Phase::Repairing | Phase::Settled => {}
             }
 
             let _open = Rc::clone(&run.oracles.calls);
@@ -124,14 +171,32 @@ impl Client {
         }
     }
 
+    /// Calls cost most of the processor time. So they are rare, except just before an event, which
+    /// then finds all clients at work.
+    async fn pause(&self) {
+        let run = &self.run;
+        let mut pause_ms = run.draw(run.pick(&[20, 2500, 2500]));
+        if let Some(left_ms) = run.next_event_ms.get().checked_sub(run.now_ms()) {
+            pause_ms = pause_ms.min(left_ms.saturating_sub(RUSH_MS) + run.draw(RUSH_MS));
+        }
+        sleep(Duration::from_millis(1 + pause_ms)).await;
+    }
+
     async fn make(&self, call: Call) -> Served {
         if !self.engine.control.serves() {
             return Err("the node is cut off".into());
         }
+        control::check_keys(self);
+
         match call {
-            Call::Read => items::read(self, items::any_key(&self.run)).await.map(drop),
-            Call::Write => items::write(self).await,
-            Call::List => items::list(self).await,
+            Call::Read(name) => items::read(self, items::any_key(&self.run, name))
+                .await
+                .map(drop),
+            Call::Write(name) => items::write(self, items::any_key(&self.run, name)).await,
+            Call::List(name) => items::list(self, name).await,
+            Call::Count => items::count(self).await,
+            Call::Outlive => items::outlive(self).await,
+            Call::ChangeKey => control::change_key(self).await,
             Call::Poll => items::poll(self).await,
             Call::Watch => followers::watch(self).await,
             Call::Transfer(ledger) => bank::transfer(self, ledger).await,

@@ -8,7 +8,7 @@ use troupe_control::{KeyId, Revocation};
 use troupe_test_engines::BUCKET;
 
 pub(crate) const KEY: KeyId = KeyId::from_random([7; 12]);
-const USERS: [&str; 2] = ["ann/", "bob/"];
+pub(super) const USERS: [&str; 2] = ["ann/", "bob/"];
 
 #[derive(Default)]
 pub(super) struct Users(Vec<SignOut>);

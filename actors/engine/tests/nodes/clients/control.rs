@@ -1,0 +1,74 @@
+//! Operators at all nodes, who create and delete access keys at the same time.
+
+use super::{Client, Served};
+use crate::operator::create_key;
+use crate::run::{Promise, Run};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use troupe_base::limits::CUT_OFF_AFTER_MS;
+use troupe_control::layout::{Layout, LayoutVersion};
+use troupe_control::{Command, KeyId};
+
+#[derive(Default)]
+pub(crate) struct ControlOracle {
+    versions: BTreeMap<u64, Arc<LayoutVersion>>,
+    keys: Vec<KeyChange>,
+}
+
+/// The last change of a key.
+struct KeyChange {
+    id: KeyId,
+    exists: bool,
+    acknowledged_ms: u64,
+}
+
+impl ControlOracle {
+    pub(crate) fn check_layout(&mut self, run: &Run, layout: &Layout) {
+        // Version 0 is what a node has by itself.
+        for version in layout.live_versions().filter(|it| it.number > 0) {
+            let known = self.versions.insert(version.number, Arc::clone(version));
+            if known.is_some_and(|known| known != *version) {
+                run.fail(
+                    Promise::ControlIsAgreed,
+                    format_args!("there are two layouts {}", version.number),
+                );
+            }
+        }
+    }
+}
+
+/// Creates a key, and perhaps deletes it again.
+pub(super) async fn change_key(client: &Client) -> Served {
+    let Client { run, engine, .. } = client;
+    let id = KeyId::from_random([(); 12].map(|()| run.draw(256) as u8));
+    engine.control.change(create_key(id)).await?;
+
+    let exists = run.draw(2) == 0;
+    if !exists {
+        run.pause(2000).await;
+        engine.control.change(Command::DeleteKey { id }).await?;
+    }
+
+    run.note(format_args!("{id:?} exists: {exists}"));
+    run.oracles.control.borrow_mut().keys.push(KeyChange {
+        id,
+        exists,
+        acknowledged_ms: run.now_ms(),
+    });
+    Ok(())
+}
+
+/// A node that serves knows every change that is a minute old.
+pub(super) fn check_keys(client: &Client) {
+    let Client { run, engine, .. } = client;
+    let snapshot = engine.control.snapshot();
+    for change in &run.oracles.control.borrow().keys {
+        let is_old = change.acknowledged_ms + CUT_OFF_AFTER_MS < run.now_ms();
+        if is_old && snapshot.key_by_id(change.id).is_some() != change.exists {
+            run.fail(
+                Promise::ControlIsAgreed,
+                format_args!("the change of {:?} is unknown", change.id),
+            );
+        }
+    }
+}
