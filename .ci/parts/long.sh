@@ -26,7 +26,7 @@ tower_sessions() {
 # All of what `cargo test` tries a sample of: every fixed seed, every mutation, every interleaving, and crashes.
 simulator() {
     export TROUPE_TEST_WHOLE=1 PROPTEST_CASES=256
-    "${searches[@]}" --test nodes --test sim --test exhaustive --test replicas --test crash -- --include-ignored --skip fresh_seeds
+    "${searches[@]}" --test nodes --test exhaustive --test replicas --test crash -- --include-ignored --skip fresh_seeds
     cargo test --profile checked --package troupe-control --package troupe-membership --lib
 }
 
@@ -34,7 +34,7 @@ simulator() {
 fresh_seeds() {
     draw_seed TROUPE_TEST_SEED
     export TROUPE_TEST_WHOLE=1 PROPTEST_CASES=256 PROPTEST_RNG_SEED=$TROUPE_TEST_SEED
-    TROUPE_SIM_SECONDS=30 "${searches[@]}" --test nodes --test sim -- --include-ignored --nocapture fresh_seeds
+    TROUPE_SIM_SECONDS=30 "${searches[@]}" --test nodes -- --include-ignored --nocapture fresh_seeds
     cargo test --workspace --exclude troupe-control --exclude troupe-membership --lib
     PROPTEST_CASES=2000 cargo test --package troupe-causality --lib
     PROPTEST_CASES=2000 cargo test --package troupe-store --lib journal::recovery

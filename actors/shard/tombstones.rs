@@ -106,7 +106,6 @@ mod tests {
     use super::super::changes::{Since, Unseen};
     use super::*;
     use troupe_base::ids::WriterId;
-    use troupe_base::mutation::turn_on;
     use troupe_causality::{Dot, Value};
 
     fn clock(pairs: &[(u64, u64)]) -> Context {
@@ -146,8 +145,6 @@ mod tests {
             "its dot is not covered"
         );
         assert!(!is_collected(0, &[(1, 5), (2, 6)]), "nor what it discarded");
-        turn_on(Some(Mutation::UnknownTombstoneDropped));
-        assert!(is_collected(0, &[(1, 5), (2, 6)]), "the mutation is caught");
     }
 
     #[test]

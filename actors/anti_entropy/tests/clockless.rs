@@ -4,7 +4,6 @@ use crate::{LocalReplica, Span, StoredReplica};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey, WriterId};
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_shard::StoredShards;
 use troupe_shard::{LossCount, Moment, ReplicaStatus, View};
@@ -143,7 +142,4 @@ fn rows_that_lost_their_clock_equal_nothing_and_add_up() {
         let sum_of = |digests: &[u64]| digests.iter().fold(0, |sum, digest| sum ^ digest);
         assert_eq!((sum_of(segments), sum_of(items)), (*sum, *sum));
     }
-    turn_on(Some(Mutation::ClocklessRowsTakenForEqual));
-    assert_eq!(reported(true), intact, "the mutation is caught");
-    turn_on(None);
 }

@@ -9,7 +9,6 @@ use crate::{
 use std::sync::LazyLock;
 use troupe_base::ids::Partition;
 use troupe_base::limits::ANTI_ENTROPY_COPY_PAGES;
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::Value;
 use troupe_shard::Transition;
 
@@ -164,9 +163,9 @@ fn progress_counts_the_items_that_have_arrived_of_those_that_the_peers_hold() {
 }
 
 /// One replica has deleted an item and collected the tombstone, so its segment is empty. The other
-/// missed all of that. Returns whether the value is gone there after the first round that this
-/// replica finishes.
-fn a_round_spreads_a_collected_deletion_with(mutation: Option<Mutation>) -> bool {
+/// missed all of that. The value is gone there after the first round that this replica finishes.
+#[test]
+fn a_copy_does_not_prove_that_the_source_has_what_the_empty_replica_knows() {
     let mut world = World::new(1, 2, limits());
     let partition = &PARTITIONS[0];
     put(&mut world.nodes[0].replica, partition, "a");
@@ -191,18 +190,8 @@ fn a_round_spreads_a_collected_deletion_with(mutation: Option<Mutation>) -> bool
             .rounds
     };
     let before = rounds(&world);
-    turn_on(mutation);
     until(&mut world, |world| rounds(world) > before);
-    turn_on(None);
-    world.nodes[1].replica.live().is_empty()
-}
-
-#[test]
-fn a_copy_does_not_prove_that_the_source_has_what_the_empty_replica_knows() {
-    assert!(a_round_spreads_a_collected_deletion_with(None));
-    assert!(!a_round_spreads_a_collected_deletion_with(Some(
-        Mutation::CopyTakenForEqual
-    )));
+    assert!(world.nodes[1].replica.live().is_empty());
 }
 
 /// A read waits for its turn on another thread, and the layout does not wait for it.

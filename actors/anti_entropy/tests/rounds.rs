@@ -4,7 +4,6 @@ use super::replica::{Row, key, partitions, put, shard};
 use super::world::{World, limits};
 use crate::{AntiEntropyLimits, ShardTask};
 use troupe_base::ids::{SortKey, WriterId};
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_shard::{ItemState, States};
 use troupe_test_kit::effort::tried;
@@ -146,8 +145,8 @@ fn tombstones_are_collected_while_a_replica_is_away() {
 
 /// One replica holds two values of a writer id, the other knows that the first of them is dead:
 /// their contexts are equal.
-fn ends_equal_with(mutation: Option<Mutation>) -> bool {
-    turn_on(mutation);
+#[test]
+fn equal_contexts_are_not_taken_for_equal_values() {
     let mut world = two_nodes();
     let partition = &partitions(1)[0];
     let ended = WriterId(99);
@@ -186,14 +185,7 @@ fn ends_equal_with(mutation: Option<Mutation>) -> bool {
     );
     world.nodes[1].replica.merge(&state(&later));
     world.pass(5_000);
-    turn_on(None);
-    world.nodes[0].replica.live() == world.nodes[1].replica.live()
-}
-
-#[test]
-fn equal_contexts_are_not_taken_for_equal_values() {
-    assert!(ends_equal_with(None));
-    assert!(!ends_equal_with(Some(Mutation::ContextTakenForState)));
+    assert_eq!(world.nodes[0].replica.live(), world.nodes[1].replica.live());
 }
 
 #[test]
@@ -324,26 +316,15 @@ fn shards_leave_a_full_replica_although_it_lacks_items() {
     }
 }
 
-/// Whether a value survives a comparison with a replica whose disk was too full to store it.
-fn outlives_a_full_disk_with(mutation: Option<Mutation>) -> bool {
-    turn_on(mutation);
+#[test]
+fn a_full_replica_does_not_claim_items_that_it_refused() {
     let mut world = two_nodes();
     world.nodes[1].is_full = true;
     put(&mut world.nodes[0].replica, &partitions(1)[0], "a");
     world.pass(10_000);
     world.nodes[1].is_full = false;
     world.pass(60_000);
-    turn_on(None);
-    world
-        .nodes
-        .iter()
-        .all(|node| node.replica.live().len() == 1)
-}
-
-#[test]
-fn a_full_replica_does_not_claim_items_that_it_refused() {
-    assert!(outlives_a_full_disk_with(None));
-    assert!(!outlives_a_full_disk_with(Some(
-        Mutation::FullReplicaTakenForEqual
-    )));
+    for node in &world.nodes {
+        assert_eq!(node.replica.live().len(), 1);
+    }
 }

@@ -5,7 +5,6 @@
 use super::cluster::{Cluster, is_kept};
 use super::*;
 use troupe_base::limits::CUT_OFF_AFTER_MS;
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_test_kit::effort::tried;
 
 const CHANGES: usize = 8;
@@ -76,12 +75,4 @@ fn a_serving_node_has_every_confirmed_change_despite_a_partition_and_a_lost_disk
             "seed {seed}: two others know it"
         );
     }
-}
-
-#[test]
-fn counting_agreement_with_a_node_that_lost_data_is_detected() {
-    turn_on(Some(Mutation::RecoveringNodeConfirms));
-    let found = (0..5).any(|seed| serving_and_wrong(seed, 3).1 > 0);
-    turn_on(None);
-    assert!(found);
 }

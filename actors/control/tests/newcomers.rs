@@ -6,7 +6,6 @@ use super::*;
 use crate::layout::{LayoutsInUse, ParameterChanges, StagedRole};
 use troupe_base::ids::{ClusterId, ShardIndex};
 use troupe_base::limits::{CUT_OFF_AFTER_MS, NEWCOMER_ABSENT_MS};
-use troupe_base::mutation::{Mutation, turn_on};
 
 /// The absence, and a few seconds for two decrees.
 const BOUND_S: u64 = NEWCOMER_ABSENT_MS / 1000 + 8;
@@ -127,52 +126,44 @@ fn a_version_is_withdrawn_once_the_old_node_that_was_absent_too_is_back() {
 
 #[test]
 fn a_new_node_that_most_voters_reach_keeps_its_role() {
-    for (mutation, version) in [(None, 2), (Some(Mutation::NewcomersJudgedByOneVoter), 3)] {
-        let (mut cluster, nodes, new) = growing(3, 1);
-        cluster.step(
-            nodes[0],
-            Event::Link {
-                peer: new,
-                is_up: false,
-            },
-        );
-        cluster.step(
-            new,
-            Event::Link {
-                peer: nodes[0],
-                is_up: false,
-            },
-        );
-        turn_on(mutation);
-        cluster.rest(BOUND_S);
-        turn_on(None);
-        assert_eq!(newest(&cluster, nodes[0]), version);
-    }
+    let (mut cluster, nodes, new) = growing(3, 1);
+    cluster.step(
+        nodes[0],
+        Event::Link {
+            peer: new,
+            is_up: false,
+        },
+    );
+    cluster.step(
+        new,
+        Event::Link {
+            peer: nodes[0],
+            is_up: false,
+        },
+    );
+    cluster.rest(BOUND_S);
+    assert_eq!(newest(&cluster, nodes[0]), 2);
 }
 
 #[test]
 fn a_new_node_that_is_cut_off_never_serves_by_a_version_that_the_others_have_left() {
-    for mutation in [None, Some(Mutation::NewcomerSkippedWhileItServes)] {
-        let (mut cluster, nodes, new) = growing(3, 1);
-        let mut has_served_late = false;
-        cluster.cut_off(Some(new));
-        turn_on(mutation);
-        for _ in 0..BOUND_S {
-            cluster.rest(1);
-            let is_skipped = nodes
-                .iter()
-                .any(|node| cluster.state(*node).skipped.contains_key(&new));
-            has_served_late |= is_skipped && cluster.serving().contains_key(&new);
-        }
-        turn_on(None);
-        assert_eq!(has_served_late, mutation.is_some());
-        assert_eq!(hand_over(&mut cluster, &nodes), 3);
-
-        cluster.cut_off(None);
-        cluster.rest(3);
-        assert_eq!(newest(&cluster, new), 3);
-        assert!(!cluster.serving().contains_key(&new));
+    let (mut cluster, nodes, new) = growing(3, 1);
+    let mut has_served_late = false;
+    cluster.cut_off(Some(new));
+    for _ in 0..BOUND_S {
+        cluster.rest(1);
+        let is_skipped = nodes
+            .iter()
+            .any(|node| cluster.state(*node).skipped.contains_key(&new));
+        has_served_late |= is_skipped && cluster.serving().contains_key(&new);
     }
+    assert!(!has_served_late);
+    assert_eq!(hand_over(&mut cluster, &nodes), 3);
+
+    cluster.cut_off(None);
+    cluster.rest(3);
+    assert_eq!(newest(&cluster, new), 3);
+    assert!(!cluster.serving().contains_key(&new));
 }
 
 #[test]

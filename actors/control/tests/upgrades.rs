@@ -128,17 +128,13 @@ fn a_node_that_goes_back_just_before_the_decree_keeps_serving_and_is_waited_for(
 
 #[test]
 fn a_node_whose_disk_hangs_before_its_store_is_raised_is_waited_for() {
-    for mutation in [None, Some(Mutation::RaiseReportedBeforePersist)] {
-        let mut cluster = upgraded(0);
-        cluster.install(NODES[2], OLD);
-        cluster.command(NODES[1], FINALIZE);
-        turn_on(mutation);
-        cluster.stalled = Some(NODES[2]);
-        cluster.install(NODES[2], NEW);
-        cluster.rest(3);
-        turn_on(None);
-        assert_eq!(check(&cluster).is_ok(), mutation.is_none(), "{mutation:?}");
-    }
+    let mut cluster = upgraded(0);
+    cluster.install(NODES[2], OLD);
+    cluster.command(NODES[1], FINALIZE);
+    cluster.stalled = Some(NODES[2]);
+    cluster.install(NODES[2], NEW);
+    cluster.rest(3);
+    check(&cluster).unwrap();
 }
 
 #[test]

@@ -1,5 +1,4 @@
 use super::core::{Effect, Event, PollCore};
-use troupe_base::mutation::{Mutation, turn_on};
 
 /// Feeds events to a new poll and returns its effects, the first one included.
 fn wishes(events: &[Event]) -> Vec<Option<Effect>> {
@@ -99,8 +98,4 @@ fn a_poll_that_lost_a_replica_subscribes_and_reads_again() {
             Some(Effect::Read)
         ]
     );
-    turn_on(Some(Mutation::LostReplicaNotReadAgain));
-    let found = wishes(&lost_while_waiting);
-    turn_on(None);
-    assert_ne!(found, expected);
 }

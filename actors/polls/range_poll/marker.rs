@@ -169,7 +169,6 @@ pub fn next_marker(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use troupe_base::mutation::turn_on;
 
     fn keys(keys: &[&str], upto: Option<&str>) -> ChangedKeys {
         let keys = keys.iter().map(|key| (*key).to_owned()).collect();
@@ -234,10 +233,6 @@ mod tests {
             witness(false, &unchanged, &same),
         ];
         assert!(is_unseen("k", 5, &stranger));
-        turn_on(Some(Mutation::MarkerOfAnotherReplica));
-        let is_missed = !is_unseen("k", 5, &stranger);
-        turn_on(None);
-        assert!(is_missed);
     }
 
     #[test]

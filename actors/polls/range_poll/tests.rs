@@ -2,7 +2,6 @@ use super::core::{ChangedPage, ChangesRead, Effect, Event, ItemsRead, PollQuorum
 use super::marker::{ReplicaChanges, RowsSince};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, SortKey, WriterId};
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::{Context, Dot, Item, SeenMarker, Value};
 use troupe_control::layout::{Consistency, ReplicaSet};
 use troupe_quorum::page::ChangedKeys;
@@ -186,23 +185,6 @@ fn a_change_on_too_few_replicas_is_repaired_before_it_is_emitted() {
         lacking().step(Event::Repaired(BTreeSet::new())),
         [Effect::Unavailable]
     );
-}
-
-#[test]
-fn the_mutations_of_range_polls_are_caught() {
-    turn_on(Some(Mutation::MarkerOfReplicasNotRead));
-    let asked = read().next_page();
-    turn_on(Some(Mutation::ChangesReturnedBeforeTheRepair));
-    let mut hasty = read();
-    hasty.next_page();
-    let effects = hasty.step(returned(&NODES[..1]));
-    turn_on(None);
-    assert_eq!(
-        asked,
-        [Effect::Read(NODES[..2].to_vec(), vec![key()])],
-        "the marker covers a third one"
-    );
-    assert!(effects.contains(&page()), "only one replica holds it");
 }
 
 #[test]

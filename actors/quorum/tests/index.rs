@@ -6,7 +6,6 @@ use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{BucketId, NodeId, PartitionHash, ShardIndex};
 use troupe_base::limits::SHARD_COUNT;
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_store::partition::PartitionCounters;
 use troupe_store::range::KeyRange;
 
@@ -193,7 +192,7 @@ fn rows_of_a_node_without_a_vote_are_not_counted() {
 }
 
 #[test]
-fn an_index_from_one_replica_is_found() {
+fn the_index_counts_a_value_that_the_first_replica_lacks() {
     let older = Replica::default();
     let newer = Replica::default();
     let mut replicas = [older, newer];
@@ -215,10 +214,8 @@ fn an_index_from_one_replica_is_found() {
     );
     replicas[1].items.insert("a".into(), item);
     let range = KeyRange::all();
-    turn_on(Some(Mutation::IndexFromOneReplica));
     let listed = list(&replicas, 2, &range, None, 9, 0);
-    turn_on(None);
-    assert_ne!(listed, Some(expected(&replicas, &range, None)));
+    assert_eq!(listed, Some(expected(&replicas, &range, None)));
 }
 
 #[test]

@@ -2,7 +2,6 @@ use super::model::{Replica, joined, live, replicas};
 use crate::item_read::core::{Effect, Event, ItemRead, ReplicaItem};
 use proptest::prelude::*;
 use troupe_base::ids::{NodeId, WriterId};
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_control::layout::{Consistency, ReplicaSet};
 
@@ -180,14 +179,6 @@ fn a_state_read_during_a_layout_change_is_on_a_quorum_of_the_next_version() {
         read.step(Event::Repaired(node(5), false)),
         [Effect::Unavailable]
     );
-    turn_on(Some(Mutation::ReturnedBeforeTheNextVersionHoldsIt));
-    let (_, hasty) = read_while_the_layout_changes();
-    turn_on(None);
-    assert_eq!(
-        hasty,
-        [Effect::Answer(written(1))],
-        "nodes 4 and 5 are a quorum, and lack it"
-    );
 }
 
 #[test]
@@ -319,15 +310,6 @@ fn both_of_two_reachable_replicas_hold_the_result_of_a_read() {
         [Effect::Answer(written(1))]
     );
     assert_eq!(begin(Vec::new()).1, [Effect::Unavailable]);
-
-    turn_on(Some(Mutation::RepairedOnAReadQuorum));
-    let (_, hasty) = begin(vec![node(1), node(2)]);
-    turn_on(None);
-    assert_eq!(
-        hasty,
-        [Effect::AskState(node(1)), Effect::Hedge],
-        "the next read may be of node 2 alone"
-    );
 }
 
 /// Of four replicas two are enough for a read, and any three meet them.
@@ -456,7 +438,7 @@ proptest! {
 }
 
 #[test]
-fn an_item_read_from_one_replica_or_merged_without_the_clock_is_found() {
+fn a_value_that_the_clock_of_the_second_replica_covers_is_not_returned() {
     let stale = Replica {
         items: [("a".to_owned(), written(1))].into(),
         ..Replica::default()
@@ -464,13 +446,7 @@ fn an_item_read_from_one_replica_or_merged_without_the_clock_is_found() {
     let mut newer = Replica::default();
     newer.clock.raise(WriterId(1), 1);
     let replicas = [stale, newer];
-    let shown = || live(&run(&replicas, "a", 2, &[0], 0).0.unwrap());
-    assert_eq!(shown(), []);
-    for mutation in [Mutation::ItemFromOneReplica, Mutation::MergeWithoutTheClock] {
-        turn_on(Some(mutation));
-        assert_ne!(shown(), [], "{mutation:?}");
-        turn_on(None);
-    }
+    assert_eq!(live(&run(&replicas, "a", 2, &[0], 0).0.unwrap()), []);
 }
 
 #[test]

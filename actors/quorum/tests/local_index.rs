@@ -1,8 +1,14 @@
 use crate::page::partitions::{IndexPage, LocalIndexReader, LocalIndexStep};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
+use troupe_base::clock::WallMs;
+use troupe_base::ids::{SortKey, WriterId};
+use troupe_causality::{Context, Dot, Expiry, Item, Value};
 use troupe_store::partition::{PartitionCounters, PartitionState};
 use troupe_store::range::KeyRange;
+use troupe_store::{Epoch, Position, Snapshot, Write};
+use troupe_test_kit::model::{BUCKET, commit, partition};
+use troupe_test_kit::store::memory_store;
 
 /// Lists the partitions of a store, `rows_max` at a time.
 fn read(
@@ -44,6 +50,34 @@ fn state(key: &str) -> PartitionState {
         },
         ..PartitionState::default()
     }
+}
+
+#[test]
+fn a_value_leaves_the_index_when_it_expires_although_its_row_is_unchanged() {
+    let dot = Dot {
+        writer: WriterId(1),
+        time: 1,
+    };
+    let value = Value::until(b"v"[..].into(), Expiry::at_ms(5_000));
+    let mut item = Item::empty();
+    item.write(dot, &Context::empty(), value);
+
+    let key = SortKey::new("s").unwrap();
+    let write = Write::put_item(partition("p"), key, Position(1), &Item::empty(), &item);
+    let store = memory_store(Epoch(1));
+    commit(&store, &[write]);
+
+    let snapshot = store.snapshot().unwrap();
+    let entries_at = |now_ms| {
+        let stored = snapshot.partition(partition("p").hash).unwrap().unwrap();
+        let page = IndexPage {
+            rows: vec![("p".to_owned(), stored.state)],
+            upto: None,
+        };
+        let page = page.expire(&snapshot, BUCKET, WallMs(now_ms), usize::MAX);
+        page.unwrap().unwrap().rows[0].1.counters.entries
+    };
+    assert_eq!([4_999, 5_000].map(entries_at), [1, 0]);
 }
 
 proptest! {

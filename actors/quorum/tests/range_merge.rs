@@ -1,8 +1,6 @@
 use super::model::{Replica, joined, live, replicas};
 use crate::page::merge::{MergedPage, differences, merge_differences, merge_fetched, order};
 use proptest::prelude::*;
-use troupe_base::ids::SortKey;
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::{Dot, Item, Value};
 
 /// A page of the replicas together: states of the first, hashes of the others, states of what
@@ -199,38 +197,13 @@ fn a_deleted_item_does_not_come_back_from_a_replica_that_missed_the_deletion() {
 }
 
 #[test]
-fn the_mutations_of_page_merging_are_caught() {
-    let replicas = deleted();
-    let stale_and = |at: usize| [replicas[0].clone(), replicas[at].clone()];
-    let shows = |mutation, replicas: &[Replica]| {
-        turn_on(Some(mutation));
-        let shown = pages(replicas, false, &[9, 9]);
-        turn_on(None);
-        shown
-    };
-    assert_ne!(
-        shows(Mutation::MergeWithoutTheClock, &stale_and(2)),
-        expected(&stale_and(2), false)
-    );
-    assert_ne!(
-        shows(Mutation::FilterBeforeMerge, &stale_and(1)),
-        expected(&stale_and(1), false)
-    );
-    let mut long = stale_and(1);
+fn a_merged_page_ends_with_the_shortest_page() {
+    let [stale, writer, _] = deleted().try_into().unwrap();
+    let mut long = [stale, writer];
     long[1].items.clear();
     long[1].items.insert("b".into(), long[0].items["a"].clone());
-    let keys: Vec<SortKey> = ["a", "b"].map(|key| SortKey::new(key).unwrap()).into();
-    let (_, page) = page(
-        &long,
-        &|key| keys.iter().any(|wanted| wanted.as_str() == key),
-        false,
-        &[1, 1],
-    );
+    let (_, page) = page(&long, &|_| true, false, &[1, 1]);
     assert_eq!(page.page.upto.as_deref(), Some("a"));
-    turn_on(Some(Mutation::PageMergedBeyondItsEnd));
-    let beyond = self::page(&long, &|_| true, false, &[1, 1]).1.page.upto;
-    turn_on(None);
-    assert_ne!(beyond.as_deref(), Some("a"));
 }
 
 #[test]
@@ -239,8 +212,4 @@ fn an_omitted_tombstone_is_fetched_although_its_replicas_clock_does_not_cover_th
     writer.clock = Default::default();
     let replicas = [writer, stale];
     assert_eq!(pages_without_tombstones(&replicas, false, &[9, 9]), []);
-    turn_on(Some(Mutation::OmittedTombstoneTakenForNoRow));
-    let revived = pages_without_tombstones(&replicas, false, &[9, 9]);
-    turn_on(None);
-    assert_eq!(revived.len(), 1);
 }

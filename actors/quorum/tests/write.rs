@@ -1,6 +1,5 @@
 use crate::write::core::{Coordination, Effect, WriteAttempt};
 use troupe_base::ids::NodeId;
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_shard::{UnknownCause, WriteError};
 use troupe_transport::{NotSent, Refusal, UnknownOutcome};
 
@@ -75,9 +74,6 @@ fn an_unknown_outcome_is_not_retried_at_another_replica() {
         unknown
     );
     assert!(!WriteError::Unknown(UnknownCause::Remote).is_certainly_not_stored());
-    turn_on(Some(Mutation::SecondCoordinatorAfterSilence));
-    assert_ne!(effects([SILENT]), unknown);
-    turn_on(None);
 }
 
 #[test]

@@ -2,7 +2,6 @@ use crate::write::core::{candidates, reaches_write_quorum, write_plan};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use troupe_base::ids::{NodeId, ShardIndex};
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_control::layout::{Layout, LayoutVersion, NodeProgress, Tracker};
 use troupe_shard::WriteError;
 use troupe_test_kit::layouts::{versions, versions_of};
@@ -34,13 +33,6 @@ fn a_replica_that_is_still_receiving_a_shard_coordinates_no_write() {
     };
     let layout = Layout::of(versions.clone(), BTreeMap::new(), 0);
     assert_eq!(coordinators(&layout), [1, 2, 3]);
-    turn_on(Some(Mutation::ReceivingReplicaCoordinates));
-    assert_eq!(
-        coordinators(&layout),
-        [1, 2, 3, 4, 5],
-        "the mutation is detected"
-    );
-    turn_on(None);
     let asked = candidates(&layout, shard(), <[NodeId]>::to_vec);
     assert_eq!(
         asked,

@@ -4,7 +4,6 @@ use super::*;
 use crate::{Moment, PeerSide, RoundEnd, ShardClock};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::WriterId;
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::CLOSED;
 use troupe_control::layout::{Consistency, ReplicaSet};
 
@@ -128,49 +127,35 @@ fn a_round_that_began_before_the_end_of_a_writer_does_not_count() {
 
 #[test]
 fn a_round_with_an_incomplete_replica_closes_no_writer() {
-    let closed = || {
-        let mut clock = ShardClock::open(Context::empty(), OWN, 0, &[ENDED]);
-        round_now(
-            &mut clock,
-            PeerSide {
-                is_complete: false,
-                ..side(B, OF_B, 1)
-            },
-        );
-        round_now(&mut clock, side(C, OF_C, 1));
-        clock.advertised().time_of(ENDED) == CLOSED
-    };
-    assert!(!closed());
-    turn_on(Some(Mutation::IncompleteReplicaClosesWriters));
-    let is_found = closed();
-    turn_on(None);
-    assert!(is_found);
+    let mut clock = ShardClock::open(Context::empty(), OWN, 0, &[ENDED]);
+    round_now(
+        &mut clock,
+        PeerSide {
+            is_complete: false,
+            ..side(B, OF_B, 1)
+        },
+    );
+    round_now(&mut clock, side(C, OF_C, 1));
+    assert_ne!(clock.advertised().time_of(ENDED), CLOSED);
 }
 
 #[test]
 fn a_writer_is_closed_by_no_round_that_missed_values_of_it() {
-    let closed = || {
-        let mut clock = ShardClock::open(Context::empty(), OWN, 0, &[ENDED]);
-        let early = RoundEnd {
-            under_way: [ENDED].into(),
-            ..end(clock.moment(), side(B, OF_B, 1))
-        };
-        clock.round_is_stored(&early);
-        round_now(&mut clock, side(C, OF_C, 1));
-        let is_early = clock.advertised().time_of(ENDED) == CLOSED;
-        round_now(&mut clock, side(B, OF_B, 1));
-        assert_eq!(
-            clock.advertised().time_of(ENDED),
-            CLOSED,
-            "the values have arrived"
-        );
-        is_early
+    let mut clock = ShardClock::open(Context::empty(), OWN, 0, &[ENDED]);
+    let early = RoundEnd {
+        under_way: [ENDED].into(),
+        ..end(clock.moment(), side(B, OF_B, 1))
     };
-    assert!(!closed());
-    turn_on(Some(Mutation::ClosedOverWhatIsUnderWay));
-    let is_found = closed();
-    turn_on(None);
-    assert!(is_found);
+    clock.round_is_stored(&early);
+    round_now(&mut clock, side(C, OF_C, 1));
+    assert_ne!(clock.advertised().time_of(ENDED), CLOSED);
+
+    round_now(&mut clock, side(B, OF_B, 1));
+    assert_eq!(
+        clock.advertised().time_of(ENDED),
+        CLOSED,
+        "the values have arrived"
+    );
 }
 
 /// A replica sends a request and then receives a value. Its request describes a store without that

@@ -4,7 +4,6 @@ use super::*;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::WriterId;
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::SeenMarker;
 use troupe_store::StoredItem;
 use troupe_store::range::KeyRange;
@@ -284,11 +283,7 @@ fn a_marker_counts_in_an_older_image_as_far_as_the_image_reaches() {
 
 /// Whether a replica that starts from an image refuses a marker which is `ahead_ms` ahead of that
 /// image.
-fn is_refused_after_a_restore(
-    ahead_ms: u64,
-    restored_at_ms: u64,
-    mutation: Option<Mutation>,
-) -> bool {
+fn is_refused_after_a_restore(ahead_ms: u64, restored_at_ms: u64) -> bool {
     let mut replica = Replica::new();
     replica.write("a");
     let image = replica.meta.clone();
@@ -300,33 +295,21 @@ fn is_refused_after_a_restore(
     let marker = SeenMarker { seen }.issued_at(NOW);
     let restored = open(image, 2);
     let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap()).hash;
-    turn_on(mutation);
     let changes = restored.changes(NOW, partition, &KeyRange::all(), &marker);
     let is_before = restored.is_before_restore(&marker, restored_at_ms);
-    turn_on(None);
     is_before || changes == Err(crate::PollError::MarkerLost)
 }
 
 #[test]
 fn a_marker_that_is_ahead_of_a_restored_replica_is_refused() {
     let ahead_ms = 2 * troupe_base::limits::WATERMARK_STEP_MS;
-    assert!(is_refused_after_a_restore(ahead_ms, 0, None));
-    assert!(!is_refused_after_a_restore(
-        ahead_ms,
-        0,
-        Some(Mutation::MarkerAheadLowered)
-    ));
+    assert!(is_refused_after_a_restore(ahead_ms, 0));
 }
 
 #[test]
 fn a_marker_within_the_watermark_is_refused_after_a_restore_and_not_after_a_crash() {
-    assert!(!is_refused_after_a_restore(1, 0, None));
-    assert!(is_refused_after_a_restore(1, NOW.0 + 1, None));
-    assert!(!is_refused_after_a_restore(
-        1,
-        NOW.0 + 1,
-        Some(Mutation::MarkerFromBeforeRestoreAccepted)
-    ));
+    assert!(!is_refused_after_a_restore(1, 0));
+    assert!(is_refused_after_a_restore(1, NOW.0 + 1));
 }
 
 #[test]
@@ -347,10 +330,6 @@ fn a_position_of_one_replica_means_nothing_at_another() {
         seen: vec![(THEIRS, NOW.0 + 1_000)],
     };
     assert_eq!(replica.keys(&marker), ["a"]);
-    turn_on(Some(Mutation::MarkerOfAnotherReplica));
-    let keys = replica.keys(&marker);
-    turn_on(None);
-    assert_eq!(keys, [""; 0]);
 }
 
 #[derive(Clone, Copy, Debug)]

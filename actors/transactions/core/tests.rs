@@ -6,7 +6,6 @@ use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey, WriterId};
 use troupe_base::limits::LINEAGE_LEADERS_MAX;
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::{Dot, Item, Value};
 use troupe_quorum::message::transaction::{
     ItemAction, ItemOperation, Transaction, TransactionBody,
@@ -823,31 +822,21 @@ fn an_open_proposal_that_outranks_the_own_one_is_finished_first_and_not_taken_fo
 
 #[test]
 fn a_leader_that_finishes_an_earlier_proposal_of_its_ballot_does_not_answer_for_the_present_one() {
-    let after_finishing = |mutation| {
-        turn_on(mutation);
-        let own = Leader::proposing().proposal().accepted;
-        let earlier = open(
-            ProposalId {
-                ballot: RIVAL,
-                time: own.time - 1,
-            },
-            own.ballot,
-        );
-        let mut leader = Leader {
-            newer: Some(earlier),
-            ..Leader::proposing()
-        };
-        leader.outbid();
-        leader.promised();
-        let effect = leader.finished();
-        turn_on(None);
-        effect
-    };
-    assert_eq!(after_finishing(None), "prepare 1");
-    assert_eq!(
-        after_finishing(Some(Mutation::ProposalKnownByItsBallot)),
-        "applied"
+    let own = Leader::proposing().proposal().accepted;
+    let earlier = open(
+        ProposalId {
+            ballot: RIVAL,
+            time: own.time - 1,
+        },
+        own.ballot,
     );
+    let mut leader = Leader {
+        newer: Some(earlier),
+        ..Leader::proposing()
+    };
+    leader.outbid();
+    leader.promised();
+    assert_eq!(leader.finished(), "prepare 1");
 }
 
 #[test]

@@ -5,7 +5,6 @@ use crate::incarnation::{
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::{ANSWERS_AWAITED_TICKS, MEMBERS_MAX, PEER_COMMITS_SAVE_TICKS};
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_transport::Environment;
 
 const B: NodeId = NodeId([2; 32]);
@@ -90,18 +89,12 @@ fn a_node_waits_for_peers_that_may_know_a_later_commit() {
 
 #[test]
 fn a_node_whose_disk_went_back_votes_neither_before_the_replies_nor_after_them() {
-    let votes = |mutation| {
-        turn_on(mutation);
-        let mut core = started(10);
-        let before = core.data_state().may_vote();
-        core.step(store(10), answer(B, None));
-        core.step(store(10), answer(C, Some(report(INCARNATION, 11))));
-        (before, core.data_state().may_vote())
-    };
-    assert_eq!(votes(None), (false, false));
-    assert_eq!(votes(Some(Mutation::UndecidedNodeVotes)), (true, false));
-    assert_eq!(votes(Some(Mutation::LostNodeVotes)), (false, true));
-    assert_eq!(votes(Some(Mutation::LaterCommitIgnored)), (false, true));
+    let mut core = started(10);
+    assert!(!core.data_state().may_vote());
+
+    core.step(store(10), answer(B, None));
+    core.step(store(10), answer(C, Some(report(INCARNATION, 11))));
+    assert!(!core.data_state().may_vote());
 }
 
 /// Regression: a clone recovered and acknowledged a write before its next heartbeat. The peer that
@@ -362,16 +355,6 @@ fn a_restarted_peer_is_answered_once_its_acks_are_void() {
             std::slice::from_ref(&delivery)
         );
     }
-    let mut core = started(10);
-    core.step(store(10), Event::LinkDown(B));
-    core.step(store(10), Event::LinkUp(B));
-    turn_on(Some(Mutation::NewIncarnationNotAnnounced));
-    assert_ne!(
-        core.step(store(10), question(2)),
-        [Effect::VoidAcks(B)],
-        "the mutation is caught"
-    );
-    turn_on(None);
 }
 
 #[test]

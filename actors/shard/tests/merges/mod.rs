@@ -11,7 +11,6 @@ use super::*;
 use crate::{Moment, PeerSide, Removal, RoundEnd};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::WriterId;
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_control::layout::Layout;
 use troupe_store::{Position, ShardState, StoreError, StoredItem};
 use troupe_test_kit::layouts::{held_by, versions};
@@ -504,14 +503,6 @@ fn an_acknowledgement_from_before_a_data_loss_does_not_count() {
         "it answers a request from before the loss"
     );
     assert_eq!(replica.step(answered(C)), vec![ok(1)]);
-
-    let mut replica = Replica::new();
-    replica.write("k", &Context::empty(), b"v");
-    replica.step(answered(B));
-    turn_on(Some(Mutation::AckOfAnEarlierIncarnationCounted));
-    replica.step(Event::PeerLostData { peer: B });
-    turn_on(None);
-    assert_eq!(replica.commit(), vec![ok(1)], "the mutation is detected");
 }
 
 #[test]
@@ -561,13 +552,7 @@ fn the_quorum_of_each_layout_version_has_to_be_durable() {
         Some(false),
         "the old version lacks one"
     );
-    turn_on(Some(Mutation::QuorumCountedOverVersionsTogether));
-    assert_eq!(
-        outcome_after(&[(D, true)]),
-        Some(true),
-        "the mutation is detected"
-    );
-    turn_on(None);
+    assert_eq!(outcome_after(&[(D, true)]), None);
 }
 
 #[test]

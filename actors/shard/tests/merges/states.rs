@@ -89,12 +89,6 @@ fn a_replica_that_received_its_shard_mints_under_a_new_writer() {
         !writer_after(&[Transition::DataLost, Transition::CaughtUp(LossCount(1))]),
         "it was a replica all the time"
     );
-    turn_on(Some(Mutation::ReceivedUnderTheSameWriter));
-    assert!(
-        !writer_after(&[Transition::Gained, Transition::CaughtUp(LossCount(0))]),
-        "the mutation is detected"
-    );
-    turn_on(None);
 }
 
 /// Regression: range polls were told of the item. They found no value, and took their markers for

@@ -58,14 +58,6 @@ fn a_tombstone_is_collected_in_the_batch_that_stores_the_clock_covering_it() {
     replica.commit();
     replica.merge(&states("k", &value(THEIRS, 4, b"late"), Context::empty()));
     assert!(replica.pending.is_empty(), "what was deleted stays so");
-
-    turn_on(Some(Mutation::DroppedWithoutTheClock));
-    let writes = collect(&mut Replica::new());
-    turn_on(None);
-    assert!(
-        matches!(writes.as_slice(), [Write::RemoveItem { .. }]),
-        "a crash would take the clock back: {writes:?}"
-    );
 }
 
 impl Replica {

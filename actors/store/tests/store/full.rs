@@ -122,6 +122,15 @@ fn tombstones_for_unwritten_keys_fill_the_map_but_not_the_reserve() {
 }
 
 #[test]
+fn a_deletion_may_use_the_reserve_only_if_its_item_exists() {
+    let mut model = Model::default();
+    assert!(model.put("p", "written", Some(b"v")).grows());
+
+    assert!(!model.put("p", "written", None).grows());
+    assert!(model.put("p", "never written", None).grows());
+}
+
+#[test]
 #[ignore = "slow: run `.ci/run`"]
 fn a_full_map_refuses_what_grows_and_takes_deletions() {
     let dir = tempfile::tempdir().unwrap();

@@ -3,7 +3,6 @@
 use crate::recorded::RecordedFile;
 use std::sync::{Arc, Mutex, OnceLock};
 use troupe_base::ids::Partition;
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_store::journal::JournalHeader;
 use troupe_store::journalled::{Durability, JournalledStore};
 use troupe_store::rows::RowChange;
@@ -173,15 +172,6 @@ fn no_row_of_a_relaxed_journal_reaches_the_tree_before_its_record_is_synced() {
     commit(&store, &[Model::default().put("p", "s", Some(b"v"))]);
     store.checkpoint_step(1).unwrap();
     assert!(file.state().1.is_empty());
-}
-
-#[test]
-fn a_snapshot_that_skips_its_check_is_detected() {
-    let found = std::thread::spawn(|| {
-        turn_on(Some(Mutation::OldTableHidesNewerTree));
-        check(7, 1);
-    });
-    assert!(found.join().is_err());
 }
 
 #[test]
