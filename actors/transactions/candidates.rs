@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_are_written_during_and_after_the_read_count_as_far_as_it_went() {
+    fn a_written_key_becomes_a_candidate_only_within_the_range_that_was_read() {
         for (descending, read, expected) in
             [(false, ["b", "d"], "abcd"), (true, ["d", "b"], "edcb")]
         {
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn there_are_never_more_than_a_take_may_ask_for() {
+    fn there_are_never_more_candidates_than_a_take_may_ask_for() {
         let mut candidates =
             TakeCandidates::new(PARTITION, TakeKind::Delete(KeyRange::all()), WallMs(0), 0);
         for number in (0..=TAKE_ITEMS_MAX).rev() {

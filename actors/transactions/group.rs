@@ -168,7 +168,7 @@ pub(super) struct Predecessor {
     pub(super) may_have_rival: bool,
 }
 
-/// What a group comes to.
+/// The result of evaluating a group.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Evaluation {
     /// The outcomes of the first requests. The others did not fit, and wait for the next group.
@@ -298,7 +298,7 @@ impl MergedItems {
             .flat_map(|item| item.confirmed_by.drain(..))
     }
 
-    /// The newest time of the register that has left a trace in them.
+    /// The newest time that a proposal has given to a dot or an outcome among them.
     fn newest_time(&self) -> u64 {
         let of_outcome = |known: &KnownOutcome| match known {
             KnownOutcome::Recorded(record) => postcard::from_bytes(record).unwrap_or(0),
@@ -458,9 +458,10 @@ impl Group {
         });
         let outcomes: Vec<RequestOutcome> = outcomes.collect();
 
-        // Rows spread one by one, so the replies may show a part of a newer leader's proposal. Then
-        // the group is proposed even if it only reads. That fails if there is such a leader, and
-        // otherwise moves the register past the trace.
+        // A time above that of the last finished proposal may be a newer leader's. Repairs copy
+        // rows one by one, so the replies may show only a part of its proposal. The group is
+        // therefore proposed even if it only reads. If there is such a leader, that is rejected.
+        // If not, the finished time catches up, and the next read needs no proposal.
         let is_overtaken = time > finished;
         mutation!(NewerProposalReadInPart => let is_overtaken = false);
 

@@ -1,33 +1,34 @@
-//! Bounds the disk space of the outcomes that one node has recorded as a leader, and purges the old
-//! ones.
+//! Bounds the disk space of the outcomes that one node has recorded as a leader.
+//!
+//! A request reserves room for its largest possible outcome when it is queued. Its real outcome
+//! then replaces the reservation, and counts until it is old enough to be purged.
 //!
 //! An outcome counts in three *pools*: those of its bucket, its key and the node. A [`Ledger`]
-//! divides each among its accounts. The count is kept in memory, because a stored outcome does not
-//! name its owner. So it starts again with the node. But the node's pool shrinks with all outcomes
-//! in its store, whichever process recorded them.
+//! divides each among its accounts. The counts are kept in memory, because a stored outcome does
+//! not name its owner, so a restart resets them. Restarts still cannot fill the disk: the node's
+//! pool shrinks with all outcomes in its store, whichever process recorded them.
+
+mod purge;
+
+pub use purge::keep_purging;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use troupe_base::account::{Account, Ledger};
 use troupe_base::clock::monotonic_now;
-use troupe_base::ids::{BucketId, ShardIndex};
-use troupe_base::job;
+use troupe_base::ids::BucketId;
 use troupe_base::limits::{
     FREE_SPACE_DIVISOR, OUTCOME_BYTES_MAX, OUTCOME_BYTES_MIN, OUTCOME_BYTES_PER_FREE,
-    OUTCOME_KEPT_MS, OUTCOME_PART_BYTES, OUTCOME_PURGE_INTERVAL_S, OUTCOME_PURGE_ROWS,
-    OUTCOME_USER_BYTES_ASSURED,
+    OUTCOME_KEPT_MS, OUTCOME_PART_BYTES, OUTCOME_USER_BYTES_ASSURED,
 };
 use troupe_base::lock;
 use troupe_quorum::message::transaction::{
     ItemOperation, OperationResult, OutcomePool, RequestOutcome, Transaction, TransactionBody,
 };
-use troupe_shard::{OutcomeLimits, Quota, Shards, WriteError};
-use troupe_store::lane::Owner;
-use troupe_store::outcomes::{OutcomeSpan, Outcomes};
-use troupe_store::{Write, outcomes};
+use troupe_shard::{OutcomeLimits, Quota, WriteError};
 
-/// Outcomes are counted together for this long.
+/// The outcomes that are recorded within this time are released together.
 const PERIOD_MS: u64 = 60_000;
 
 /// The outcomes that are not purged yet. Clones share them.
@@ -58,7 +59,9 @@ struct Pools {
 /// written too much can delete.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum OutcomeKind {
+    /// Of takes, and of transactions that return values.
     Values,
+    /// Of other transactions that add no value.
     Deletions,
     Rest,
 }
@@ -92,42 +95,25 @@ impl OutcomeBudget {
         stored_bytes: u64,
     ) -> Option<OutcomeReservation> {
         transaction.once?;
-        let operations = transaction.operations();
-        let reads = operations.iter().any(|operation| operation.wants_values);
-        let only_deletes = !reads && transaction.adds_no_value();
-        // A store that is nearly full must not refuse what empties it.
-        if only_deletes && free_bytes / FREE_SPACE_DIVISOR < OUTCOME_BYTES_MIN {
-            free_bytes = u64::MAX;
-        }
-        let free_bytes = free_bytes.saturating_sub(stored_bytes);
-        let (kind, values) = if reads || matches!(transaction.body, TransactionBody::Take(_)) {
-            (OutcomeKind::Values, transaction.answer_bytes_max)
-        } else {
-            (
-                if only_deletes {
-                    OutcomeKind::Deletions
-                } else {
-                    OutcomeKind::Rest
-                },
-                0,
-            )
-        };
-        let key_bytes = |operation: &ItemOperation| operation.sort_key.as_str().len();
-        let bytes = size(operations.iter().map(key_bytes)).saturating_add(values as u64);
-        let owner = owner.unwrap_or(Account::of_key([0; 12]));
         let account = OutcomeAccount {
             bucket: transaction.partition.bucket,
-            owner,
-            kind,
+            owner: owner.unwrap_or(Account::of_key([0; 12])),
+            kind: OutcomeKind::of(transaction),
         };
+        let bytes = largest_size(transaction, account.kind);
+
+        // A store that is nearly full must not refuse the requests that empty it.
+        let only_deletes = !wants_values(transaction) && transaction.adds_no_value();
+        let is_nearly_full = free_bytes / FREE_SPACE_DIVISOR < OUTCOME_BYTES_MIN;
+        if only_deletes && is_nearly_full {
+            free_bytes = u64::MAX;
+        }
+
+        // Stored outcomes may be from before a restart, and then no ledger counts them.
+        let free_bytes = free_bytes.saturating_sub(stored_bytes);
+        let limits = quota.unwrap_or_default().outcomes;
         let (mut pools, now_ms) = self.lock();
-        let is_reserved = pools.reserve(
-            now_ms,
-            account,
-            bytes,
-            quota.unwrap_or_default().outcomes,
-            free_bytes,
-        );
+        let is_reserved = pools.reserve(now_ms, account, bytes, limits, free_bytes);
         is_reserved.then(|| OutcomeReservation {
             budget: self.clone(),
             account,
@@ -142,14 +128,19 @@ impl OutcomeBudget {
         transaction: &Transaction,
         outcome: &RequestOutcome,
     ) {
+        if !transaction.ends_with(outcome) {
+            return;
+        }
+
         let bytes = match outcome {
-            _ if !transaction.ends_with(outcome) => return,
             Ok(results) => size(results.iter().map(OperationResult::bytes)),
             Err(WriteError::ConditionFailed(failed)) => {
                 size(failed.iter().map(|item| item.sort_key.as_str().len()))
             }
             Err(_) => OUTCOME_PART_BYTES as u64,
         };
+
+        // Taking the bytes leaves nothing for the drop of `room` to release.
         let (mut pools, now_ms) = self.lock();
         pools.release(room.account, std::mem::take(&mut room.bytes));
         pools.record(now_ms, room.account, bytes);
@@ -173,6 +164,7 @@ impl OutcomeBudget {
             .map(|(_, bucket)| bucket)
     }
 
+    /// The pools without the outcomes that are purged by now, and the time since the start.
     fn lock(&self) -> (MutexGuard<'_, Pools>, u64) {
         let mut pools = lock(&self.pools);
         let now_ms = u64::try_from(monotonic_now().duration_since(self.started).as_millis())
@@ -190,7 +182,35 @@ impl Drop for OutcomeReservation {
     }
 }
 
-/// What an outcome counts whose parts have these bytes of keys and values.
+impl OutcomeKind {
+    fn of(transaction: &Transaction) -> OutcomeKind {
+        if wants_values(transaction) || matches!(transaction.body, TransactionBody::Take(_)) {
+            OutcomeKind::Values
+        } else if transaction.adds_no_value() {
+            OutcomeKind::Deletions
+        } else {
+            OutcomeKind::Rest
+        }
+    }
+}
+
+fn wants_values(transaction: &Transaction) -> bool {
+    let operations = transaction.operations();
+    operations.iter().any(|operation| operation.wants_values)
+}
+
+/// The [`size`] of the largest outcome that a transaction can have.
+fn largest_size(transaction: &Transaction, kind: OutcomeKind) -> u64 {
+    let key_bytes = |operation: &ItemOperation| operation.sort_key.as_str().len();
+    let of_keys = size(transaction.operations().iter().map(key_bytes));
+    match kind {
+        OutcomeKind::Values => of_keys.saturating_add(transaction.answer_bytes_max as u64),
+        OutcomeKind::Deletions | OutcomeKind::Rest => of_keys,
+    }
+}
+
+/// The bytes that an outcome is charged. `parts` are the bytes of the keys and values of each of
+/// its results.
 fn size(parts: impl Iterator<Item = usize>) -> u64 {
     parts.fold(OUTCOME_PART_BYTES, |sum, bytes| {
         sum + OUTCOME_PART_BYTES + bytes
@@ -209,6 +229,7 @@ impl OutcomeAccount {
 }
 
 impl Pools {
+    /// Charges `bytes` to the account if all its pools have room. Returns whether they had.
     fn reserve(
         &mut self,
         now_ms: u64,
@@ -217,35 +238,46 @@ impl Pools {
         limits: OutcomeLimits,
         free_bytes: u64,
     ) -> bool {
-        let pools = account.pools();
-        let of_node = self.ledgers.get(&pools[0]);
-        if limits
-            .user
-            .is_some_and(|max| of_node.map_or(0, |ledger| ledger.held(account.owner)) >= max)
-        {
+        let [node, bucket, key] = account.pools();
+        let of_node = self.ledgers.get(&node);
+
+        // A user that has used up its own allowance is no sign that a pool is short.
+        let held = of_node.map_or(0, |ledger| ledger.held(account.owner));
+        if limits.user.is_some_and(|max| held >= max) {
             return false;
         }
-        let space =
-            free_bytes.saturating_add(of_node.map_or(0, Ledger::total)) / FREE_SPACE_DIVISOR;
-        let sizes = [
-            Some(space.clamp(OUTCOME_BYTES_MIN, OUTCOME_BYTES_MAX)),
-            limits.bucket,
-            limits.key,
-        ];
-        let has_room = pools.iter().zip(sizes).all(|(pool, size)| {
-            let Some(size) = size else { return true };
-            let mut empty = Ledger::new(size, OUTCOME_BYTES_PER_FREE);
-            let ledger = self.ledgers.get_mut(pool).unwrap_or(&mut empty);
-            ledger.resize(size);
-            let is_small = ledger.held(account.owner).max(bytes) < OUTCOME_USER_BYTES_ASSURED;
-            ledger.fits(account.owner, bytes) || (is_small && ledger.total() < size)
-        });
+
+        // The node's pool is a share of the free space and of what the pool holds already.
+        let space = free_bytes.saturating_add(of_node.map_or(0, Ledger::total));
+        let node_size = (space / FREE_SPACE_DIVISOR).clamp(OUTCOME_BYTES_MIN, OUTCOME_BYTES_MAX);
+
+        let mut fits = |pool, size| self.fits(pool, size, account.owner, bytes);
+        let has_room = fits(node, node_size)
+            && limits.bucket.is_none_or(|size| fits(bucket, size))
+            && limits.key.is_none_or(|size| fits(key, size));
         if has_room {
             self.charge(account, bytes);
         } else {
             self.last_refusal = Some((now_ms, account.bucket));
         }
         has_room
+    }
+
+    /// Sets the `size` of a pool, and returns whether `owner` may add `bytes` to it.
+    fn fits(
+        &mut self,
+        pool: (OutcomePool, OutcomeKind),
+        size: u64,
+        owner: Account,
+        bytes: u64,
+    ) -> bool {
+        let mut empty = Ledger::new(size, OUTCOME_BYTES_PER_FREE);
+        let ledger = self.ledgers.get_mut(&pool).unwrap_or(&mut empty);
+        ledger.resize(size);
+
+        // Outcomes of other accounts cannot be evicted, so a small account may exceed its share.
+        let is_small = ledger.held(owner).max(bytes) < OUTCOME_USER_BYTES_ASSURED;
+        ledger.fits(owner, bytes) || (is_small && ledger.total() < size)
     }
 
     fn record(&mut self, now_ms: u64, account: OutcomeAccount, bytes: u64) {
@@ -289,53 +321,6 @@ impl Pools {
                 self.ledgers.remove(&pool);
             }
         }
-    }
-}
-
-/// Purges for as long as the node runs. It blocks its thread with store reads.
-pub async fn keep_purging(shards: Shards) {
-    job::every(
-        Duration::from_secs(OUTCOME_PURGE_INTERVAL_S),
-        async move || {
-            let upto_ms = shards
-                .time()
-                .now()
-                .deletes_upto
-                .0
-                .saturating_sub(OUTCOME_KEPT_MS);
-            for shard in ShardIndex::all() {
-                if let Err(error) = purge(&shards, shard, upto_ms).await {
-                    log::warn!(
-                        "shard {shard}: cannot purge old outcomes in this pass: {}",
-                        error.with_source()
-                    );
-                }
-            }
-        },
-    )
-    .await;
-}
-
-async fn purge(shards: &Shards, shard: ShardIndex, upto_ms: u64) -> Result<(), WriteError> {
-    let mut span = OutcomeSpan {
-        after: None,
-        upto_ms,
-    };
-    loop {
-        let began = monotonic_now();
-        let purged = outcomes::ids(&shards.store().snapshot()?, shard, span, OUTCOME_PURGE_ROWS)?;
-        let Some(last) = purged.last() else {
-            return Ok(());
-        };
-        span.after = Some(*last);
-        let write = Write::Outcomes {
-            shard,
-            added: Outcomes::default(),
-            purged,
-            grows: false,
-        };
-        shards.lane().store(Owner::Repair, vec![write]).await?;
-        job::rest(began, 1).await;
     }
 }
 

@@ -7,7 +7,9 @@ use troupe_store::range::KeyRange;
 
 const MIB: u64 = 1 << 20;
 const BUCKET: BucketId = BucketId([1; 32]);
-const GUIDE: OutcomeLimits = OutcomeLimits {
+
+/// The smallest allowances that quotas give.
+const LIMITS: OutcomeLimits = OutcomeLimits {
     bucket: Some(QUOTA_ALLOWANCE_BYTES_MIN),
     key: Some(QUOTA_ALLOWANCE_BYTES_MIN),
     user: Some(QUOTA_USER_ALLOWANCE_BYTES_MIN),
@@ -73,17 +75,19 @@ fn a_steady_user_always_has_room_and_one_without_room_can_delete() {
             now_ms,
             writes,
             20 * (1 + 100) * OUTCOME_PART_BYTES as u64,
-            GUIDE
+            LIMITS
         ));
     }
+
+    // A burst uses up the allowance.
     assert!(add(
         pools,
         end_ms,
         writes,
         QUOTA_USER_ALLOWANCE_BYTES_MIN / 2,
-        GUIDE
+        LIMITS
     ));
-    assert!(!add(pools, end_ms, writes, 1, GUIDE));
+    assert!(!add(pools, end_ms, writes, 1, LIMITS));
     assert!(add(
         pools,
         end_ms,
@@ -92,7 +96,7 @@ fn a_steady_user_always_has_room_and_one_without_room_can_delete() {
             ..writes
         },
         1,
-        GUIDE
+        LIMITS
     ));
 }
 
@@ -100,9 +104,12 @@ fn a_steady_user_always_has_room_and_one_without_room_can_delete() {
 fn greedy_users_stay_within_their_key_and_their_bucket_and_leave_room_for_others() {
     let of_key = OutcomeLimits {
         bucket: None,
-        ..GUIDE
+        ..LIMITS
     };
-    let of_bucket = OutcomeLimits { key: None, ..GUIDE };
+    let of_bucket = OutcomeLimits {
+        key: None,
+        ..LIMITS
+    };
     for (limits, keys) in [(of_key, 1), (of_bucket, 10)] {
         let pools = &mut Pools::default();
         let mut held = 0;
@@ -116,6 +123,8 @@ fn greedy_users_stay_within_their_key_and_their_bucket_and_leave_room_for_others
             "{held}"
         );
         assert_eq!(pools.last_refusal, Some((1, BUCKET)));
+
+        // Another user, the key itself and another bucket still have room.
         let backend = OutcomeAccount {
             owner: user(0, 0).owner.key(),
             ..user(0, 0)
@@ -134,6 +143,8 @@ fn greedy_users_stay_within_their_key_and_their_bucket_and_leave_room_for_others
                 "{account:?}"
             );
         }
+
+        // The purge makes room again.
         assert!(add(
             pools,
             1 + OUTCOME_KEPT_MS + PERIOD_MS,
@@ -165,6 +176,8 @@ fn waiting_requests_count_against_the_free_space_and_a_full_store_can_be_emptied
             )
             .is_some()
     );
+
+    // Only the real outcome stays charged.
     budget.record(waiting.remove(0), &lease, &Ok(Vec::new()));
     drop(waiting);
     assert_eq!(
@@ -174,7 +187,7 @@ fn waiting_requests_count_against_the_free_space_and_a_full_store_can_be_emptied
 }
 
 #[test]
-fn outcomes_leave_half_of_the_free_space_however_often_the_count_starts_again() {
+fn outcomes_leave_half_of_the_free_space_however_often_the_node_restarts() {
     let space = 8000 * MIB;
     let lease = take(TakeKind::Lease { lease_ms: 1 });
     let mut stored = 0;

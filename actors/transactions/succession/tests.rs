@@ -112,7 +112,7 @@ fn a_relay_is_sought_for_a_better_leader_only_and_restores_its_rank() {
 }
 
 #[test]
-fn another_nodes_proposal_is_only_passed_forward() {
+fn a_request_to_settle_is_passed_on_only_to_better_leaders() {
     let seen = seen_by(1, [Steady; 3], [WELL, SLOW, WELL]);
     assert_eq!(seen.better_settlers(node(1)), [0, 2].map(node));
     assert_eq!(seen.better_settlers(node(2)), [node(0)]);
