@@ -349,6 +349,14 @@ pub const CONDITIONAL_BALLOTS_MAX: u32 = 4;
 /// saves a message.
 pub const OFFER_DELAY_US_MAX: u64 = 2000;
 
+/// The shortest round trip, in microseconds, that an early outcome saves. Between nearer nodes the
+/// processor limits the rate of transactions, and one more message would lower it.
+pub const EARLY_OUTCOME_ROUND_TRIP_US_MIN: u64 = 5000;
+
+/// Bytes of the early outcomes of one group. They travel twice, which delays the next group on a
+/// thin link. The other requests wait for the leader's answer.
+pub const EARLY_OUTCOME_BYTES_MAX: usize = 16 << 10;
+
 /// Bytes of a proposal for which a leader waits one more millisecond before it asks another replica
 /// too, up to [`STALLED_AFTER_MS`]. No link's rate is measured, and a wrong guess only costs time
 /// or bytes.

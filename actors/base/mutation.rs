@@ -288,6 +288,16 @@ mutations! {
     ConditionCheckedAtTheLeaderOnly,
     /// A conditional write is answered once it is chosen, before a majority has stored it.
     AnsweredBeforeTheStore,
+    /// A leader sends early outcomes before its own replica has stored their proposal.
+    EarlyOutcomeSentBeforeTheCommit,
+    /// A forwarder answers with an early outcome before its own replica has stored the proposal.
+    EarlyOutcomeUsedBeforeTheCommit,
+    /// A forwarder counts the commit of a leader that has lost data since.
+    EarlyOutcomeOfALostDiskUsed,
+    /// A replica takes a proposal for stored although its disk has refused the merge.
+    RefusedProposalCountsAsStored,
+    /// Each process of a node uses the same numbers for its calls.
+    CallsNumberedFromZero,
     /// A write is refused because of a value that only a minority holds, and the value is not
     /// repaired.
     RefusedWithoutTheRepair,

@@ -35,7 +35,7 @@ use troupe_shard::{
 use troupe_store::StoreError;
 use troupe_store::range::KeyRange;
 use troupe_store::segments::SegmentSet;
-use troupe_transactions::{Transactions, settle};
+use troupe_transactions::{Forwarder, Transactions, settle};
 use troupe_transport::{NotSent, PeerService, Refusal, Subsystem};
 
 /// The outcome of a withdrawn request, which may have been proposed already.
@@ -93,6 +93,10 @@ impl PeerService for ReplicaService {
                     .map(AbortHandle::abort);
             }
             Ok(Message::Withdraw { call }) => self.inner.router.calls().withdraw(from, call),
+            Ok(Message::EarlyOutcomes { proposal, outcomes }) => {
+                let calls = &self.inner.transactions.forwarded;
+                calls.receive(from, proposal, outcomes);
+            }
             Ok(Message::Revoked(revocation)) => self.inner.revocations.learn(*revocation),
             Ok(message) => log::debug!("{from} sent a request as a one-way message: {message:?}"),
             Err(error) => log::debug!("cannot decode a one-way message from {from}: {error}"),
@@ -360,9 +364,14 @@ impl Inner {
                 if layout.version().number < version {
                     return Err(Refusal::NotServed);
                 }
-                let decided =
-                    self.transactions
-                        .serve(&layout, &transaction, waits_for_disk, relay_to);
+                let sender = Forwarder { node: from, call };
+                let decided = self.transactions.serve(
+                    &layout,
+                    &transaction,
+                    waits_for_disk,
+                    sender,
+                    relay_to,
+                );
                 let outcome = self
                     .router
                     .calls()
@@ -385,6 +394,7 @@ impl Inner {
                 self.router.calls().serve(async { answer }).await
             }
             Message::Withdraw { .. }
+            | Message::EarlyOutcomes { .. }
             | Message::Revoked(_)
             | Message::Unsubscribe { .. }
             | Message::Signal { .. } => Err(Refusal::NotServed),

@@ -13,8 +13,9 @@ use super::published::Publisher;
 use super::request::{ReplyTo, ShardRequest};
 use super::row_check::RowChecker;
 use super::{
-    Acceptors, BatchId, Effect, Event, Fence, HeadScan, PollError, PollId, ReadRow, Receipt,
-    RegisterReply, RegisterRequest, RequestId, ShardCore, Staged, States, Watched, WriteError,
+    Acceptors, BatchId, Effect, Event, Fence, HeadScan, PollError, PollId, ProposalId, ReadRow,
+    Receipt, RegisterReply, RegisterRequest, RequestId, ShardCore, Staged, States, Watched,
+    WriteError,
 };
 use actix::dev::channel::channel;
 use actix::prelude::*;
@@ -66,6 +67,8 @@ pub(super) struct ShardActor {
     permit: Option<LanePermit>,
     /// While a chosen proposal is submitted: the replicas that have it already, and its states.
     chosen: Option<(Acceptors, Arc<States>)>,
+    /// The uncommitted batch that stores a proposal of this node's leader.
+    storing: Option<(BatchId, ProposalId)>,
 }
 
 /// The sending end of a shard's queue of requests. They are boxed because a channel allocates 32
@@ -323,6 +326,7 @@ impl ShardActor {
                 polls: BTreeMap::new(),
                 permit: None,
                 chosen: None,
+                storing: None,
             };
             ctx.run(actor);
         };
@@ -602,6 +606,10 @@ impl ShardActor {
     }
 
     fn persist(&mut self, batch: BatchId, fence: Fence, writes: Vec<Write>) {
+        if let Some((acceptors, _)) = &self.chosen {
+            self.storing = Some((batch, acceptors.id));
+        }
+
         // A permit is missing only if the lane has stopped.
         let Some(permit) = self.permit.take() else {
             return self.persisted(batch, Err(PersistError::Stopping));
@@ -621,7 +629,13 @@ impl ShardActor {
             // must not be resumed.
             self.services.store.end_epoch();
         }
+        let is_durable = outcome.is_ok();
         self.step(Event::Persisted { batch, outcome });
+
+        let ended = self.storing.take_if(|(storing, _)| *storing == batch);
+        if is_durable && let Some((_, proposal)) = ended {
+            self.publisher.shared().set_stored_proposal(proposal);
+        }
     }
 
     /// Stores the shard's row now if the lane has capacity. Otherwise the next batch carries it.

@@ -5,7 +5,7 @@
 //! Those that are produced at about the same time share one message, and merges also share one
 //! answer. That spreads the cost of a message over all of them, at both ends.
 
-use super::message::{self, MergeAnswer, MergeRequest, Omitted};
+use super::message::{self, MergeAnswer, MergeRequest, MergedProposal, Omitted};
 use super::request::{ReplyTo, WriteOutcome};
 use super::{Acceptors, BatchId, States};
 use actix::{Message, Recipient};
@@ -190,15 +190,16 @@ impl BatchSender {
         let mut encoded = None;
         for peer in to {
             let short = self.sender.shorten(peer, shard, &states.clock);
-            let accepted = chosen
-                .as_ref()
-                .filter(|(acceptors, _)| acceptors.nodes.contains(&peer));
-            let accepted = accepted.map(|(acceptors, proposed)| (acceptors.id, &**proposed));
-            let whole =
-                (short.is_some() || accepted.is_some()).then(|| (shard, Arc::clone(&states)));
-            let form = Some((short.clone(), accepted.is_some()));
+            let proposal = chosen.as_ref().map(|(acceptors, proposed)| {
+                let id = acceptors.id;
+                let is_omitted = acceptors.nodes.contains(&peer);
+                (MergedProposal { id, is_omitted }, &**proposed)
+            });
+            let omits_values = proposal.is_some_and(|(proposal, _)| proposal.is_omitted);
+            let whole = (short.is_some() || omits_values).then(|| (shard, Arc::clone(&states)));
+            let form = Some((short.clone(), omits_values));
             if encoded != form {
-                body = MergeRequest::encode_short(shard, &states, short, accepted).into();
+                body = MergeRequest::encode_short(shard, &states, short, proposal).into();
                 encoded = form;
             }
             let merge = PendingMerge {

@@ -11,9 +11,10 @@ use super::register::Register;
 use super::request::{ReplyTo, ShardRequest, Tally, WriteOutcome};
 use super::row_check::{HasPeers, RowChecker};
 use super::{
-    Acceptors, BatchPart, Changes, Event, HeadScan, ItemState, ItemWrite, PollError, PollId, Quota,
-    QuotaLookup, Receipt, RegisterPromise, RegisterReply, RegisterRequest, Removal, RoundEnd,
-    ShardCore, ShardLimits, States, Transition, UnknownCause, Watched, WriteError, WritePlan,
+    Acceptors, BatchPart, Changes, Event, HeadScan, ItemState, ItemWrite, PollError, PollId,
+    ProposalId, Quota, QuotaLookup, Receipt, RegisterPromise, RegisterReply, RegisterRequest,
+    Removal, RoundEnd, ShardCore, ShardLimits, States, Transition, UnknownCause, Watched,
+    WriteError, WritePlan,
 };
 use actix::ArbiterHandle;
 use rand::Rng;
@@ -689,6 +690,12 @@ impl Shards {
         self.commit(shard, request).await.map(drop)
     }
 
+    /// Returns once this node's replica has durably stored the states of a chosen proposal. Only
+    /// the last one is remembered, so it may never return: the caller needs another way to end.
+    pub async fn proposal_stored(&self, shard: ShardIndex, id: ProposalId) {
+        self.published(shard).proposal_stored(id).await;
+    }
+
     /// The lane that commits the writes of all shards.
     pub fn lane(&self) -> &LaneHandle {
         &self.inner.lane
@@ -843,7 +850,7 @@ impl Shards {
         self.inner.client_requests.load(Ordering::Relaxed)
     }
 
-    fn published(&self, shard: ShardIndex) -> &PublishedShard {
+    pub(super) fn published(&self, shard: ShardIndex) -> &PublishedShard {
         &self.inner.published[shard.index()]
     }
 }

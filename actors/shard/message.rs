@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! body    = merge+                                      the subsystem's byte precedes it
-//! merge   = shard varint ‖ clock ‖ (0 | 1 ‖ omitted) ‖ states varint ‖ state* ‖ outcomes ‖ (0 | 1 ‖ proposal id)
+//! merge   = shard varint ‖ clock ‖ (0 | 1 ‖ omitted) ‖ states varint ‖ state* ‖ outcomes ‖ (0 | 1 ‖ proposal)
+//! proposal = id ‖ (0 | 1)                               1 if its values and outcomes are omitted
 //! omitted = before varint ‖ digest[16]                  see below
 //! clock   = pairs varint ‖ (writer varint ‖ time varint)*   ascending by writer, once for all states
 //! state   = bucket[32] ‖ len ‖ partition key ‖ len ‖ sort key ‖ len ‖ Item::encode, stripped by the clock
@@ -37,7 +38,16 @@ pub struct Message<'a> {
     #[serde(borrow)]
     states: Vec<WireItemState<'a>>,
     outcomes: Cow<'a, Outcomes>,
-    proposal: Option<ProposalId>,
+    proposal: Option<MergedProposal>,
+}
+
+/// The chosen proposal that a merge stores.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MergedProposal {
+    pub id: ProposalId,
+    /// Whether the states omit its values and outcomes. The receiver has to restore them from its
+    /// register.
+    pub is_omitted: bool,
 }
 
 /// An [`ItemState`] that borrows from a message.
@@ -60,9 +70,7 @@ pub struct MergeRequest {
     /// The digest of the entries that the clock omits. The receiver has to restore them before it
     /// merges.
     pub omitted: Option<Omitted>,
-    /// The proposal whose values and outcomes the states omit. The receiver has to restore them
-    /// from its register.
-    pub proposal: Option<ProposalId>,
+    pub proposal: Option<MergedProposal>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -90,14 +98,15 @@ impl MergeRequest {
         MergeRequest::encode_short(shard, states, None, None)
     }
 
-    /// Like [`MergeRequest::encode`], with `short` in place of the clock, and without what the
-    /// `accepted` proposal has.
+    /// Like [`MergeRequest::encode`], with `short` in place of the clock, for a merge that may
+    /// store a `chosen` proposal with these states.
     pub(super) fn encode_short(
         shard: ShardIndex,
         states: &States,
         short: Option<(Context, Omitted)>,
-        accepted: Option<(ProposalId, &States)>,
+        chosen: Option<(MergedProposal, &States)>,
     ) -> Vec<u8> {
+        let accepted = chosen.filter(|(proposal, _)| proposal.is_omitted);
         let emptied = accepted.map(|(_, proposed)| states.replace_values_of(proposed, |_| &[]));
         let wire = emptied
             .as_ref()
@@ -120,7 +129,7 @@ impl MergeRequest {
             } else {
                 Cow::Borrowed(&states.outcomes)
             },
-            proposal: accepted.map(|(proposal, _)| proposal),
+            proposal: chosen.map(|(proposal, _)| proposal),
         };
         to_bytes(&message)
     }

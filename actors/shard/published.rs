@@ -2,7 +2,7 @@
 
 use super::acceptor::ShardAcceptor;
 use super::clock::Moment;
-use super::{Register, RegisterBallot, ReplicaStatus, ShardClock, ShardCore};
+use super::{ProposalId, Register, RegisterBallot, ReplicaStatus, ShardClock, ShardCore};
 use arc_swap::ArcSwap;
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::Notify;
 use troupe_base::change_signal::ChangeSignal;
 use troupe_base::ids::WriterId;
+use troupe_base::lock;
 use troupe_causality::Context;
 
 /// The clock and status of one shard, as its actor last published them. The actor publishes a clock
@@ -25,6 +26,9 @@ pub(super) struct PublishedShard {
     finished: AtomicU64,
     /// How often another replica has reported a loss of data.
     peer_losses: AtomicU64,
+    /// The last chosen proposal whose states this replica has committed.
+    stored_proposal: Mutex<Option<ProposalId>>,
+    stored_proposal_changed: ChangeSignal,
 }
 
 struct PublishedRegister {
@@ -99,6 +103,8 @@ impl Publisher {
             register: Mutex::new(PublishedRegister::of(core.acceptor())),
             finished: AtomicU64::new(core.clock().finished()),
             peer_losses: AtomicU64::new(0),
+            stored_proposal: Mutex::default(),
+            stored_proposal_changed: ChangeSignal::default(),
         });
         let register_revision = core.acceptor().revision();
         Publisher {
@@ -183,6 +189,19 @@ impl PublishedShard {
 
     pub(super) fn finished(&self) -> u64 {
         self.finished.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set_stored_proposal(&self, id: ProposalId) {
+        *lock(&self.stored_proposal) = Some(id);
+        self.stored_proposal_changed.notify();
+    }
+
+    pub(super) async fn proposal_stored(&self, id: ProposalId) {
+        let is_stored = || *lock(&self.stored_proposal) == Some(id);
+        self.stored_proposal_changed
+            .subscribe()
+            .wait_for(is_stored)
+            .await;
     }
 
     pub(super) fn count_peer_loss(&self) {

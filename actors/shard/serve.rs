@@ -1,12 +1,13 @@
 //! The receiving side of a merge.
 
-use super::message::{self, MergeAnswer, MergeRequest};
+use super::message::{self, MergeAnswer, MergeRequest, MergedProposal};
 use super::{Register, Shards, States, WriteError};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::mutation;
 use troupe_transport::{PeerService, Refusal};
 
 /// Whether this node holds a replica of a shard in any live layout version.
@@ -31,6 +32,11 @@ impl PeerService for MergeServer {
         let holds = Arc::clone(&self.holds);
         async move {
             let merges = MergeRequest::decode(&body).map_err(|_| Refusal::Malformed)?;
+            let proposals: Vec<_> = merges
+                .iter()
+                .map(|merge| (merge.shard, merge.proposal))
+                .collect();
+
             let mut taken = Vec::new();
             let mut refusals = Vec::new();
             for merge in merges {
@@ -50,9 +56,18 @@ impl PeerService for MergeServer {
                         Ok(()) => MergeAnswer::Stored,
                         Err(error) => MergeAnswer::Refused(error),
                     });
-            let answers = refusals
+            let answers: Vec<_> = refusals
                 .into_iter()
-                .filter_map(|refusal| refusal.or_else(|| outcomes.next()));
+                .filter_map(|refusal| refusal.or_else(|| outcomes.next()))
+                .collect();
+
+            for ((shard, proposal), answer) in proposals.into_iter().zip(&answers) {
+                let is_stored = *answer == MergeAnswer::Stored;
+                mutation!(RefusedProposalCountsAsStored => let is_stored = true);
+                if is_stored && let Some(proposal) = proposal {
+                    shards.published(shard).set_stored_proposal(proposal.id);
+                }
+            }
             Ok(MergeAnswer::encode_all(answers).into())
         }
         .boxed()
@@ -75,7 +90,11 @@ fn restored(shards: &Shards, merge: MergeRequest) -> Result<States, MergeAnswer>
         omitted,
         proposal,
     } = merge;
-    if let Some(id) = proposal {
+    if let Some(MergedProposal {
+        id,
+        is_omitted: true,
+    }) = proposal
+    {
         let Register { accepted, open, .. } = shards.register(shard);
         let proposed = open
             .filter(|_| accepted == id)

@@ -18,6 +18,7 @@
 //! | `backlog` | the leader's queue, which is fair between accounts |
 //! | [`core`] | the leader's part in Paxos: begin to read here |
 //! | `shell` | the queues, tasks, timers and probes around `core` and `succession` |
+//! | `early` | lets a replica that has forwarded a transaction answer a round trip sooner |
 //! | `group` | evaluates queued transactions in turn, each of them once |
 //! | `apply` | what the operations do to items |
 //! | [`outcomes`] | bounds the stored outcomes |
@@ -31,6 +32,7 @@ mod backlog;
 pub mod batch_gate;
 mod candidates;
 pub mod core;
+mod early;
 mod group;
 pub mod outcomes;
 mod route;
@@ -44,6 +46,7 @@ mod tests;
 pub use admission::AdmittedWrite;
 pub use apply::LeaderTime;
 pub use candidates::TakeCandidates;
+pub use early::{ForwardedCalls, Forwarder};
 pub use group::{QueuedTransaction, group_size, list_candidates};
 pub use route::Transactions;
 pub use shell::LeaderQueues;

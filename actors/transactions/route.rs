@@ -4,6 +4,7 @@
 
 use crate::admission::{AdmittedWrite, NotAdmitted, WriteAdmission, cost_of};
 use crate::batch_gate::BatchGate;
+use crate::early::{ForwardedCalls, Forwarder, is_distant};
 use crate::shell::changes::LeaderChanges;
 use crate::shell::settlement::finish_idle_proposals;
 use crate::shell::{LeaderQueues, enqueue};
@@ -33,6 +34,7 @@ use troupe_transport::{RequestError, wait_for_peers};
 pub struct Transactions {
     router: Arc<Router>,
     pub leaders: LeaderQueues,
+    pub forwarded: ForwardedCalls,
     changes: LeaderChanges,
     takes: TakeQueues,
     waiters: WaiterLines,
@@ -52,6 +54,7 @@ impl Transactions {
         Transactions {
             router,
             leaders,
+            forwarded: ForwardedCalls::default(),
             changes: LeaderChanges::default(),
             takes: TakeQueues::default(),
             waiters: WaiterLines::default(),
@@ -119,10 +122,14 @@ impl Transactions {
         layout: &Layout,
         transaction: &Arc<Transaction>,
         waits_for_disk: bool,
+        sender: Forwarder,
         relay_to: Option<NodeId>,
     ) -> RequestOutcome {
         let Some(leader) = relay_to else {
-            return self.run_here(layout, transaction, waits_for_disk).await;
+            let forwarder = is_distant(&self.router, sender.node).then_some(sender);
+            return self
+                .run_here(layout, transaction, waits_for_disk, forwarder)
+                .await;
         };
         match self
             .run_at(leader, None, layout, transaction, waits_for_disk)
@@ -143,6 +150,7 @@ impl Transactions {
         layout: &Layout,
         transaction: &Arc<Transaction>,
         waits_for_disk: bool,
+        forwarder: Option<Forwarder>,
     ) -> RequestOutcome {
         let router = &self.router;
         let shard = transaction.partition.shard();
@@ -173,19 +181,32 @@ impl Transactions {
             return Err(WriteError::Overloaded);
         }
 
-        let decided = self.decide(transaction, waits_for_disk);
+        let decided = self.decide(transaction, waits_for_disk, forwarder);
         let patience = Duration::from_secs(WRITE_TIMEOUT_S);
         let outcome = wait_for_peers(&**router.peers(), patience, decided).await;
         outcome.unwrap_or(Err(WriteError::Unknown(UnknownCause::Replicas)))
     }
 
     /// Queues a transaction at this node, and waits for its outcome.
-    async fn decide(&self, transaction: &Arc<Transaction>, waits_for_disk: bool) -> RequestOutcome {
+    async fn decide(
+        &self,
+        transaction: &Arc<Transaction>,
+        waits_for_disk: bool,
+        forwarder: Option<Forwarder>,
+    ) -> RequestOutcome {
         let router = &self.router;
         let leaders = &self.leaders;
         let stopping = |_| Err(WriteError::Unknown(UnknownCause::Stopping));
         let origin = RequestOrigin::current();
-        let answered = enqueue(router, leaders, origin, transaction, None, waits_for_disk);
+        let answered = enqueue(
+            router,
+            leaders,
+            origin,
+            transaction,
+            None,
+            waits_for_disk,
+            forwarder,
+        );
 
         match (answered.await.unwrap_or_else(stopping), &transaction.body) {
             // The candidates of the leader's own replica were not enough.
@@ -280,7 +301,9 @@ impl Transactions {
         waits_for_disk: bool,
     ) -> Result<RequestOutcome, RequestError> {
         if leader == self.router.node() {
-            return Ok(self.run_here(layout, transaction, waits_for_disk).await);
+            return Ok(self
+                .run_here(layout, transaction, waits_for_disk, None)
+                .await);
         }
 
         let finder = self.leaders.finder();
@@ -304,6 +327,8 @@ impl Transactions {
         send(None).await
     }
 
+    /// Sends a transaction to another leader. Returns its early outcome or its answer, whichever is
+    /// ready first.
     async fn run_at(
         &self,
         leader: NodeId,
@@ -315,6 +340,12 @@ impl Transactions {
         let node = relay.unwrap_or(leader);
         let relay_to = relay.map(|_| leader);
         let call = self.router.calls().begin(self.router.peers(), node);
+
+        let shard = transaction.partition.shard();
+        let may_end_early = relay.is_none() && is_distant(&self.router, leader);
+        let key = (leader, call.number);
+        let early = may_end_early.then(|| self.forwarded.add(key, self.router.shards(), shard));
+
         let version = layout.version().number;
         let transaction = WireTransaction::of(transaction);
         let message = Message::Transact {
@@ -325,11 +356,16 @@ impl Transactions {
             transaction,
         };
 
-        let answer = self
-            .router
-            .ask_within(node, &message, Duration::from_secs(COORDINATE_TIMEOUT_S))
-            .await?;
+        let deadline = Duration::from_secs(COORDINATE_TIMEOUT_S);
+        let answer = self.router.ask_within(node, &message, deadline);
+        let outcome = tokio::select! {
+            biased;
+            Some(outcome) = async { early?.finished().await } => outcome,
+            answer = answer => {
+                decode(&answer?).unwrap_or(Err(WriteError::Unknown(UnknownCause::Remote)))
+            }
+        };
         call.answered();
-        Ok(decode(&answer).unwrap_or(Err(WriteError::Unknown(UnknownCause::Remote))))
+        Ok(outcome)
     }
 }

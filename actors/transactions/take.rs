@@ -209,6 +209,7 @@ impl TakeQueues {
                         &take.transaction,
                         Some(candidates),
                         take.waits_for_disk,
+                        None,
                     )
                 });
                 take.finish(queued)

@@ -23,7 +23,8 @@ pub use answer::{
 };
 
 use self::transaction::{
-    Idempotency, ItemOperation, OutcomePool, TakeKind, TakeQuery, Transaction, TransactionBody,
+    Idempotency, ItemOperation, OutcomePool, RequestOutcome, TakeKind, TakeQuery, Transaction,
+    TransactionBody,
 };
 use crate::page::Selection;
 use crate::page::items::PageQuery;
@@ -43,8 +44,8 @@ use troupe_causality::{Context, Value};
 use troupe_control::Revocation;
 use troupe_control::layout::ShardSet;
 use troupe_shard::{
-    ItemWrite, LogPosition, Quota, Receipt, Register, RegisterReply, RegisterRequest, Watched,
-    WriteError,
+    ItemWrite, LogPosition, ProposalId, Quota, Receipt, Register, RegisterReply, RegisterRequest,
+    Watched, WriteError,
 };
 use troupe_store::range::KeyRange;
 use troupe_store::totals::Growth;
@@ -162,7 +163,7 @@ pub enum Message<'a> {
     Transact {
         /// The newest layout version that the sender knows.
         version: u64,
-        /// Names the request in [`Message::Withdraw`].
+        /// Names the request in [`Message::Withdraw`] and [`Message::EarlyOutcomes`].
         call: u64,
         /// Whether a leader whose disk has stalled is to wait for it, because no other replica can
         /// lead.
@@ -233,6 +234,13 @@ pub enum Message<'a> {
     OutcomeBytes { pool: OutcomePool },
     /// One-way: a revocation that a write quorum has stored.
     Revoked(Box<Revocation>),
+    /// One-way: the leader has stored a chosen proposal, which is finished once the receiver has
+    /// stored it too.
+    EarlyOutcomes {
+        proposal: ProposalId,
+        /// The receiver's calls of [`Message::Transact`] that it decides, and their answers.
+        outcomes: Vec<(u64, RequestOutcome)>,
+    },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -352,6 +360,7 @@ impl<'a> Message<'a> {
             | Message::HoldBatches { .. }
             | Message::RangeTotals { .. }
             | Message::OutcomeBytes { .. }
+            | Message::EarlyOutcomes { .. }
             | Message::Changes { .. } => None,
         }
     }
@@ -424,6 +433,7 @@ impl<'a> Message<'a> {
             | Message::BucketTotals { .. }
             | Message::OutcomeBytes { .. }
             | Message::HoldBatches { .. }
+            | Message::EarlyOutcomes { .. }
             | Message::Signal { .. } => Ok(()),
         }
     }

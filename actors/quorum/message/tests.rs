@@ -58,6 +58,14 @@ fn the_bytes_of_requests_never_change() {
         outcomes,
     };
     check(&Message::Withdraw { call: 9 }, "0f09");
+    let early = Message::EarlyOutcomes {
+        proposal: ProposalId {
+            time: 7,
+            ..ProposalId::default()
+        },
+        outcomes: vec![(9, Ok(Vec::new()))],
+    };
+    check(&early, "1600000701090000");
     let totals = Message::BucketTotals {
         buckets: vec![BucketId([7; 32])],
         shards: Box::default(),

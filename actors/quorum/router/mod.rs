@@ -19,7 +19,7 @@ use troupe_base::ids::{NodeId, PartitionHash, ShardIndex};
 use troupe_base::limits::{
     DRAIN_TIMEOUT_S, HEDGE_MS, HEDGE_MS_DEFAULT, REPLICA_READ_TIMEOUT_S, SLOW_COMMIT_MS,
 };
-use troupe_base::lock;
+use troupe_base::{lock, mutation};
 use troupe_control::layout::{CurrentLayout, Layout};
 use troupe_shard::{Shards, UnknownCause, WriteError};
 use troupe_store::segments::SegmentSet;
@@ -44,6 +44,7 @@ impl Router {
     pub fn new(node: NodeId, shards: Shards, peers: Peers, layouts: CurrentLayout) -> Router {
         let runtime = Handle::current();
         let subscriptions = RemoteSubscriptions::new(Arc::clone(&peers), runtime.clone());
+        let calls = Calls::new(shards.random());
         Router {
             node,
             shards,
@@ -52,7 +53,7 @@ impl Router {
             subscriptions,
             runtime,
             counts: Mutex::default(),
-            calls: Calls::default(),
+            calls,
         }
     }
 
@@ -146,9 +147,8 @@ impl Router {
 // gone, and a node that stops finishes them first.
 
 /// The calls of one node, in both directions.
-#[derive(Default)]
 pub struct Calls {
-    made: AtomicU64,
+    next_number: AtomicU64,
     /// The calls that are being served. Dropping a sender withdraws its call.
     served: Mutex<BTreeMap<(NodeId, u64), oneshot::Sender<()>>>,
     /// Each served call holds it for reading. A node that stops takes it for writing, for good.
@@ -167,12 +167,23 @@ pub struct OutgoingCall<'p> {
 struct ServedCall<'c>(&'c Calls, (NodeId, u64));
 
 impl Calls {
+    /// `first_number` must be random: a peer may still send the early outcome of a call that this
+    /// node made before its restart.
+    pub(super) fn new(first_number: u64) -> Calls {
+        mutation!(CallsNumberedFromZero => let first_number = 0);
+        Calls {
+            next_number: AtomicU64::new(first_number),
+            served: Mutex::default(),
+            admission: RwLock::default(),
+        }
+    }
+
     /// Numbers a call to the node `to`.
     pub fn begin<'p>(&self, peers: &'p Peers, to: NodeId) -> OutgoingCall<'p> {
         OutgoingCall {
             peers,
             to: Some(to),
-            number: self.made.fetch_add(1, Ordering::Relaxed),
+            number: self.next_number.fetch_add(1, Ordering::Relaxed),
         }
     }
 

@@ -64,8 +64,8 @@ pub struct LeaderTerm {
     /// Whether the leader was outbid, or its own replica has failed, since that replica last
     /// accepted a value.
     was_refused: bool,
-    /// Whether it has lately learned the ballots of its peers. A higher one then belongs to a
-    /// leader that is at work.
+    /// Whether a peer has replied to it lately. If a replica then reports a higher ballot, that
+    /// ballot is new, and its leader is still at work.
     is_current: bool,
 }
 
@@ -318,6 +318,17 @@ impl Decision {
         self.outcomes.as_deref()
     }
 
+    /// The group's proposal and its outcomes, while it is chosen and being stored. They may be
+    /// answered once a majority has stored it.
+    pub(crate) fn chosen(&self) -> Option<(ProposalId, &[RequestOutcome])> {
+        match &self.phase {
+            Phase::Store(Some(chosen)) if self.is_pending(chosen) => {
+                Some((chosen.accepted, self.proposed()?))
+            }
+            _ => None,
+        }
+    }
+
     /// The bytes that this node's replica has read for each request, if `event` is its promise.
     pub(super) fn bytes_read(&self, event: &Event) -> Option<Vec<usize>> {
         let Event::Replied {
@@ -467,8 +478,8 @@ impl Decision {
             return self.propose(promises.newest);
         }
 
-        // Third: a replica that knows a proposal to be finished need not have its rows, and the
-        // others may have reported theirs before it was stored. Replies to a new request have them.
+        // Third: if the leader learns only now that a proposal is finished, these promises may have
+        // been read before a majority had its rows. So it prepares once more.
         let is_news = promises.newest.accepted > self.term.finished;
         self.term.finished = promises.newest.accepted;
         self.term.lineage = promises.newest.lineage;

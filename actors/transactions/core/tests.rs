@@ -424,7 +424,7 @@ fn an_offer_is_accepted_by_another_replica_first_and_by_the_leader_last() {
 }
 
 #[test]
-fn a_declined_offer_costs_no_more_than_the_prepare_that_it_is() {
+fn a_declined_offer_counts_as_a_plain_prepare() {
     let mut leader = Leader::offering();
     let ballot = leader.ballot();
     leader.item = existing();
@@ -546,7 +546,7 @@ fn without_a_majority_a_leader_refuses_what_it_has_not_proposed_and_asks_again_o
 }
 
 #[test]
-fn each_live_version_needs_its_majority_and_replicas_that_are_still_filled_count_in_the_new_one() {
+fn each_live_version_needs_its_majority_and_receiving_replicas_count_in_the_new_one() {
     let layout = Layout::of(versions(&[&[1, 2, 3], &[1, 4, 5]]), BTreeMap::new(), 0);
     let mut leader = Leader::new(DecisionPlan { layout, ..plan(5) });
     assert_eq!(leader.promise(1), "prepare 2, prepare 4");
@@ -778,7 +778,32 @@ fn an_interrupted_leader_finds_the_fate_of_its_proposal_in_the_lineage() {
 }
 
 #[test]
-fn an_open_proposal_that_outranks_the_own_one_is_finished_first_and_not_taken_for_it() {
+fn outcomes_count_as_chosen_only_while_the_groups_own_proposal_is_stored() {
+    let mut leader = Leader::proposing();
+    let own = leader.proposal().accepted;
+    leader.reply(1, ACCEPTED);
+    assert_eq!(leader.decision.chosen(), None);
+    leader.reply(2, ACCEPTED);
+    assert_eq!(leader.decision.chosen().map(|(id, _)| id), Some(own));
+
+    // This leader still has its outcomes while it stores the proposal that makes them void.
+    let mut leader = Leader::proposing();
+    leader.newer = Some(open(
+        ProposalId {
+            ballot: RIVAL,
+            ..own
+        },
+        RIVAL,
+    ));
+    leader.outbid();
+    leader.promised();
+    leader.reply(1, ACCEPTED);
+    assert_eq!(leader.reply(2, ACCEPTED), "store 0");
+    assert_eq!(leader.decision.chosen(), None);
+}
+
+#[test]
+fn a_higher_open_proposal_is_finished_first_and_not_mistaken_for_the_leaders_own() {
     let own = Leader::proposing().proposal().accepted;
     for (origin, time) in [(RIVAL, own.time), (own.ballot, own.time - 1)] {
         let mut leader = Leader {

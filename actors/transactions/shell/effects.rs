@@ -3,7 +3,9 @@
 use super::settlement::settle_at;
 use super::{LeaderQueues, wait_while};
 use crate::core::{Event, PhaseId};
+use crate::early::EarlyOutcomes;
 use futures_util::future::BoxFuture;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -71,10 +73,23 @@ impl<'r> EffectRunner<'r> {
         phase: PhaseId,
         states: Arc<States>,
         acceptors: Option<Acceptors>,
+        early: Option<EarlyOutcomes>,
     ) -> BoxFuture<'r, Event> {
-        let shards = self.router.shards();
-        let stored = shards.store_decided(self.shard, states, acceptors, self.layout.clone());
-        Box::pin(async move { Event::Stored(phase, stored.await) })
+        Box::pin(async move {
+            let shards = self.router.shards();
+            let layout = self.layout.clone();
+            let mut stored = pin!(shards.store_decided(self.shard, states, acceptors, layout));
+
+            // The phase does not wait for the early outcomes. Once it has ended, they save nothing.
+            if let Some(early) = early {
+                tokio::select! {
+                    biased;
+                    outcome = &mut stored => return Event::Stored(phase, outcome),
+                    () = early.send_once_stored(self.router, self.shard) => {}
+                }
+            }
+            Event::Stored(phase, stored.await)
+        })
     }
 
     pub(super) fn hand_over(

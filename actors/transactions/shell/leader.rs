@@ -3,6 +3,7 @@
 use super::effects::EffectRunner;
 use super::{LeaderQueues, Pace, Waiting, wait_while};
 use crate::core::{Decision, DecisionPlan, Effect, Event, LeaderTerm};
+use crate::early::EarlyOutcomes;
 use crate::group::{QueuedTransaction, list_candidates};
 use crate::succession::Stance;
 use futures_util::StreamExt;
@@ -244,7 +245,10 @@ impl Leader {
                         awaits_peer = true;
                         runner.ask_peer(phase, node, request)
                     }
-                    Effect::Store(phase, states, to) => runner.store(phase, states, to),
+                    Effect::Store(phase, states, to) => {
+                        let early = self.early_outcomes(running, layout);
+                        runner.store(phase, states, to, early)
+                    }
                     Effect::HandOver(open) => runner.hand_over(open, self.pace.takeover_ms()),
                     Effect::Pause(pause_ms) => runner.pause(pause_ms, self.pace.takeover_ms()),
                     Effect::Finish(outcomes) => return outcomes,
@@ -269,6 +273,12 @@ impl Leader {
             };
             effects = self.step(running, event);
         }
+    }
+
+    fn early_outcomes(&self, running: &Running<'_>, layout: &Layout) -> Option<EarlyOutcomes> {
+        let sets = layout.write_sets(self.shard);
+        let forwarders = running.group.iter().map(|waiting| waiting.client.forwarder);
+        EarlyOutcomes::of(&running.decision, self.router.node(), sets, forwarders)
     }
 
     /// Passes `event` to the decision, after what has changed since the last one.

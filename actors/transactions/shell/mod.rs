@@ -12,6 +12,7 @@ use crate::apply::LeaderTime;
 use crate::backlog::{Backlog, BacklogEntry};
 use crate::candidates::TakeCandidates;
 use crate::core::LeaderTerm;
+use crate::early::Forwarder;
 use crate::group::QueuedTransaction;
 use crate::outcomes::{OutcomeBudget, OutcomeReservation};
 use crate::succession::{QueueTerms, Stance, Tenure};
@@ -132,6 +133,8 @@ type Waiting = BacklogEntry<Client>;
 struct Client {
     ids: CorrelationIds,
     terms: QueueTerms,
+    /// The node that would use an early outcome.
+    forwarder: Option<Forwarder>,
     candidates: Option<Arc<SharedCandidates>>,
     outcome_room: Option<OutcomeReservation>,
     answer: oneshot::Sender<RequestOutcome>,
@@ -268,6 +271,7 @@ pub(super) fn enqueue(
     transaction: &Arc<Transaction>,
     candidates: Option<Arc<SharedCandidates>>,
     waits_for_disk: bool,
+    forwarder: Option<Forwarder>,
 ) -> oneshot::Receiver<RequestOutcome> {
     let of_bucket = router.shards().quota(transaction.partition.bucket);
     let of_bucket = of_bucket.map(|quota| quota.times(transaction.quota_factor()));
@@ -300,6 +304,7 @@ pub(super) fn enqueue(
         let client = Client {
             ids,
             terms: queue.tenure.admit(is_first, waits_for_disk),
+            forwarder,
             candidates,
             outcome_room,
             answer,

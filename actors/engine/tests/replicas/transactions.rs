@@ -99,7 +99,7 @@ fn name_and_attempts(job: &OperationResult) -> (&str, u32) {
 }
 
 /// Transactions on the shard under test.
-trait Transacting {
+pub(crate) trait Transacting {
     async fn send(&self, at: usize, transaction: &Transaction) -> RequestOutcome;
 
     /// Delays each message by this long.
@@ -495,8 +495,9 @@ fn a_take_finds_the_first_item_although_its_leader_lacks_it() {
 
 /// The time is virtual, and only messages take any.
 #[test]
-fn a_transaction_and_a_take_need_two_round_trips_at_the_leader_and_three_elsewhere() {
+fn a_transaction_and_a_take_need_two_round_trips_at_a_replica_and_three_at_a_gateway() {
     simulate(3, None, async |cluster| {
+        cluster.network.measure_delays();
         cluster.spread(Duration::from_millis(50));
         let [leader, second, third] = cluster.leaders()[..] else {
             panic!("three replicas")
@@ -514,7 +515,7 @@ fn a_transaction_and_a_take_need_two_round_trips_at_the_leader_and_three_elsewhe
         };
         let of = |operation| TransactionBody::Operations(vec![operation]);
         cluster.apply(add("n", 1)).await;
-        for (id, at, expected) in [(0, leader, 2), (10, second, 3), (20, third, 3)] {
+        for (id, at, expected) in [(0, leader, 2), (10, second, 2), (20, third, 2), (30, 3, 3)] {
             let requests = [
                 transaction(of(write_if(
                     &id.to_string(),

@@ -1,0 +1,225 @@
+//! Early outcomes of forwarded transactions, in paused time.
+//!
+//! A message takes 50 ms. So the leader has the request after 50 ms and begins to store it after
+//! 150, the forwarder has the merge after 200, and the leader's answer after 300.
+
+use crate::conditional::{Leading, write_if};
+use crate::queues::simulate;
+use crate::transactions::Transacting;
+use futures_util::future::{join, join_all};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+use troupe_base::mutation::{Mutation, turn_on};
+use troupe_quorum::message::Message;
+use troupe_quorum::message::transaction::RequestOutcome;
+use troupe_shard::{Condition, WriteError};
+use troupe_store::CommitError;
+use troupe_test_engines::{Cluster, partition};
+use troupe_transport::{Subsystem, Transport};
+
+const ONE_WAY: Duration = Duration::from_millis(50);
+const ROUND_TRIP: Duration = Duration::from_millis(100);
+
+/// The merges are on their way at this time.
+const WHILE_STORING: Duration = Duration::from_millis(175);
+
+/// Returns the replicas. The first one leads with a ballot, and makes its offers to the second.
+async fn distant(cluster: &Cluster) -> [usize; 3] {
+    let [leader, second, third] = cluster.leaders()[..] else {
+        panic!("three replicas")
+    };
+    cluster.spread(ONE_WAY);
+    let farther = ONE_WAY + Duration::from_millis(1);
+    cluster
+        .network
+        .delay(cluster.nodes[third].id, cluster.nodes[leader].id, farther);
+    cluster.network.measure_delays();
+
+    create(cluster, leader, "first").await.expect("all are up");
+    sleep(ROUND_TRIP).await;
+    [leader, second, third]
+}
+
+async fn create(cluster: &Cluster, at: usize, key: &str) -> RequestOutcome {
+    cluster
+        .decide(at, vec![write_if(key, Condition::Absent, "new")])
+        .await
+}
+
+/// The round trips of a creation. Returns when the leader has finished too.
+async fn round_trips(cluster: &Cluster, at: usize, key: &str) -> u128 {
+    let began = Instant::now();
+    create(cluster, at, key).await.expect("a majority is up");
+    let trips = began.elapsed().as_millis() / ROUND_TRIP.as_millis();
+    sleep(2 * ROUND_TRIP).await;
+    trips
+}
+
+/// The replicas that hold a new item at the moment of its answer.
+async fn copies_when_answered(cluster: &Cluster, at: usize, key: &str) -> usize {
+    create(cluster, at, key).await.expect("a majority is up");
+    let copies = (0..3)
+        .filter(|node| cluster.held(*node, key) == ["new"])
+        .count();
+    sleep(2 * ROUND_TRIP).await;
+    copies
+}
+
+#[test]
+fn a_forwarder_answers_only_when_its_own_commit_and_the_leaders_are_durable() {
+    simulate(3, None, async |cluster| {
+        let [leader, forwarder, third] = distant(&cluster).await;
+        cluster.sever(third);
+
+        for (slow, bug) in [
+            (leader, Mutation::EarlyOutcomeSentBeforeTheCommit),
+            (forwarder, Mutation::EarlyOutcomeUsedBeforeTheCommit),
+        ] {
+            cluster.nodes[slow]
+                .disk
+                .set_flush(Duration::from_millis(80));
+            for (mutation, copies) in [(None, 2), (Some(bug), 1)] {
+                turn_on(mutation);
+                let key = format!("{slow} {mutation:?}");
+                assert_eq!(
+                    copies_when_answered(&cluster, forwarder, &key).await,
+                    copies,
+                    "{key}"
+                );
+            }
+            cluster.nodes[slow].disk.set_flush(Duration::ZERO);
+        }
+    });
+}
+
+#[test]
+fn a_commit_that_the_leaders_disk_refuses_sends_no_early_outcome() {
+    simulate(3, None, async |cluster| {
+        let [leader, forwarder, third] = distant(&cluster).await;
+        cluster.sever(third);
+
+        // The leader accepts from 150 to 170 ms, and stores until 190.
+        let leader = &cluster.nodes[leader];
+        leader.disk.set_flush(Duration::from_millis(20));
+        let fill = async {
+            sleep(WHILE_STORING).await;
+            leader.store.tree().fail(Some(CommitError::DiskFull));
+        };
+        let created = timeout(4 * ROUND_TRIP, create(&cluster, forwarder, "key"));
+        let (answer, ()) = join(created, fill).await;
+        assert_eq!(cluster.held(forwarder, "key"), ["new"]);
+        assert!(!matches!(answer, Ok(Ok(_))), "{answer:?}");
+    });
+}
+
+#[test]
+fn a_forwarder_whose_merge_is_lost_slow_or_refused_takes_the_leaders_answer() {
+    simulate(3, None, async |cluster| {
+        let [leader, _, forwarder] = distant(&cluster).await;
+        let node = &cluster.nodes[forwarder];
+        assert_eq!(round_trips(&cluster, forwarder, "sound").await, 2);
+
+        let lose = async {
+            sleep(WHILE_STORING).await;
+            cluster
+                .network
+                .lose_next(cluster.nodes[leader].id, node.id, 1);
+        };
+        assert_eq!(
+            join(round_trips(&cluster, forwarder, "lost"), lose).await.0,
+            3
+        );
+        assert!(cluster.held(forwarder, "lost").is_empty());
+
+        node.disk.stall(5 * ROUND_TRIP);
+        assert_eq!(round_trips(&cluster, forwarder, "slow").await, 3);
+
+        sleep(ROUND_TRIP).await;
+        node.store.tree().fail(Some(CommitError::DiskFull));
+        assert_eq!(round_trips(&cluster, forwarder, "refused").await, 3);
+        turn_on(Some(Mutation::RefusedProposalCountsAsStored));
+        assert_eq!(round_trips(&cluster, forwarder, "mutated").await, 2);
+    });
+}
+
+#[test]
+fn an_early_outcome_is_discarded_if_the_leader_has_lost_data_meanwhile() {
+    simulate(3, None, async |cluster| {
+        let [leader, forwarder, _] = distant(&cluster).await;
+        let report_loss = async || {
+            sleep(WHILE_STORING).await;
+            let shards = &cluster.nodes[forwarder].shards;
+            let reported = shards.peer_lost_data(partition("pk").shard(), cluster.nodes[leader].id);
+            reported.await.expect("the shard runs");
+        };
+
+        for (mutation, expected) in [(None, 3), (Some(Mutation::EarlyOutcomeOfALostDiskUsed), 2)] {
+            turn_on(mutation);
+            let key = format!("{mutation:?}");
+            let (trips, ()) = join(round_trips(&cluster, forwarder, &key), report_loss()).await;
+            assert_eq!(trips, expected);
+        }
+    });
+}
+
+#[test]
+fn an_early_outcome_for_a_call_before_the_forwarders_restart_answers_no_new_call() {
+    let is_misled = |mutation| {
+        simulate(3, mutation, async |cluster| {
+            let [leader, forwarder, _] = distant(&cluster).await;
+            let leader = &cluster.nodes[leader];
+            let stale = Message::EarlyOutcomes {
+                proposal: leader.shards.register(partition("pk").shard()).accepted,
+                outcomes: vec![(0, Ok(Vec::new()))],
+            };
+            let to = cluster.nodes[forwarder].id;
+            let peers = cluster.network.node(leader.id);
+            peers
+                .tell(to, Subsystem::Replication, stale.encode().into())
+                .expect("the link is up");
+
+            // The item exists, so the true answer is a refusal.
+            create(&cluster, forwarder, "first").await.is_ok()
+        })
+    };
+    assert!(!is_misled(None));
+    assert!(is_misled(Some(Mutation::CallsNumberedFromZero)));
+}
+
+#[test]
+fn a_group_costs_one_more_message_for_a_distant_replica_and_none_for_other_forwarders() {
+    simulate(3, None, async |cluster| {
+        let [_, forwarder, _] = distant(&cluster).await;
+        let further_messages = async |at: usize, key: &str| {
+            let before = cluster.network.traffic().messages;
+            let mut outcomes = join_all((0..5).map(|_| create(&cluster, at, key))).await;
+            outcomes.retain(|outcome| !matches!(outcome, Err(WriteError::ConditionFailed(_))));
+            assert!(matches!(outcomes[..], [Ok(_)]), "{outcomes:?}");
+
+            // Five requests, an offer and two merges, each with its answer.
+            sleep(2 * ROUND_TRIP).await;
+            cluster.network.traffic().messages - before - 2 * (5 + 1 + 2)
+        };
+
+        assert_eq!(further_messages(forwarder, "distant").await, 1);
+        assert_eq!(further_messages(3, "gateway").await, 0);
+        cluster.spread(Duration::from_millis(1));
+        assert_eq!(further_messages(forwarder, "near").await, 0);
+    });
+}
+
+#[test]
+fn a_relay_that_is_a_replica_saves_a_round_trip_too() {
+    simulate(3, None, async |cluster| {
+        let [leader, _, cut] = distant(&cluster).await;
+        cluster
+            .network
+            .sever(cluster.nodes[leader].id, cluster.nodes[cut].id);
+
+        // The node finds its relay, and the leader takes the shard back from its substitute.
+        for key in ["a", "b", "c"] {
+            round_trips(&cluster, cut, key).await;
+        }
+        assert_eq!(round_trips(&cluster, cut, "relayed").await, 3);
+    });
+}

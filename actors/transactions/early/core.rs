@@ -1,0 +1,114 @@
+//! Which requests of a group get an early outcome.
+
+use std::collections::BTreeMap;
+use troupe_base::ids::NodeId;
+use troupe_base::limits::EARLY_OUTCOME_BYTES_MAX;
+use troupe_control::layout::ReplicaSet;
+use troupe_quorum::message::transaction::RequestOutcome;
+use troupe_shard::WriteError;
+
+/// The node that has sent a request to the leader, and its number for that call.
+#[derive(Clone, Copy, Debug)]
+pub struct Forwarder {
+    pub node: NodeId,
+    pub call: u64,
+}
+
+/// The outcomes that each node is sent, with the numbers of their calls.
+pub(super) type OutcomesByNode = BTreeMap<NodeId, Vec<(u64, RequestOutcome)>>;
+
+/// Selects among the `forwarded` requests of a chosen proposal. `sets` are the replica sets of all
+/// live layout versions.
+pub(super) fn select<'o>(
+    leader: NodeId,
+    sets: &[ReplicaSet],
+    forwarded: impl IntoIterator<Item = (Forwarder, &'o RequestOutcome)>,
+) -> OutcomesByNode {
+    let mut selected = OutcomesByNode::new();
+    let mut room = EARLY_OUTCOME_BYTES_MAX;
+    for (Forwarder { node, call }, outcome) in forwarded {
+        // After any other error, the leader or the forwarder may try the request again.
+        let is_final = matches!(outcome, Ok(_) | Err(WriteError::ConditionFailed(_)));
+        if !is_final || !sets.iter().all(|set| are_enough(set, [leader, node])) {
+            continue;
+        }
+
+        let Some(left) = room.checked_sub(encoded_bytes(outcome)) else {
+            continue;
+        };
+        room = left;
+        selected
+            .entry(node)
+            .or_default()
+            .push((call, outcome.clone()));
+    }
+    selected
+}
+
+/// Whether the commits of `pair` are all that the Store phase needs of `set`.
+fn are_enough(set: &ReplicaSet, pair: [NodeId; 2]) -> bool {
+    let members = set.nodes.iter().filter(|node| pair.contains(node));
+    members.count() >= set.majority().max(set.write_quorum)
+}
+
+fn encoded_bytes(outcome: &RequestOutcome) -> usize {
+    let size = postcard::ser_flavors::Size::default();
+    postcard::serialize_with_flavor(outcome, size).unwrap_or(usize::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use troupe_causality::Value;
+    use troupe_control::layout::Consistency;
+    use troupe_quorum::message::transaction::OperationResult;
+
+    /// The places of the outcomes that the leader 1 sends to node 2.
+    fn selected(sets: &[&[u8]], mode: Consistency, outcomes: &[RequestOutcome]) -> Vec<u64> {
+        let id = |number: &u8| NodeId([*number; 32]);
+        let set = |nodes: &&[u8]| ReplicaSet::new(&nodes.iter().map(id).collect::<Vec<_>>(), mode);
+        let sets: Vec<_> = sets.iter().map(set).collect();
+
+        let forwarders = (0..).map(|call| Forwarder { node: id(&2), call });
+        let sent = select(id(&1), &sets, forwarders.zip(outcomes)).remove(&id(&2));
+        sent.iter().flatten().map(|(call, _)| *call).collect()
+    }
+
+    #[test]
+    fn leader_and_forwarder_must_be_a_majority_of_each_live_version_in_every_mode() {
+        for mode in [
+            Consistency::Consistent,
+            Consistency::Degraded,
+            Consistency::Dangerous,
+        ] {
+            let is_sent = |sets: &[&[u8]]| selected(sets, mode, &[Ok(Vec::new())]) == [0];
+            assert!(is_sent(&[&[1, 2]]));
+            assert!(is_sent(&[&[1, 2, 3]]));
+            assert!(is_sent(&[&[1, 2, 3], &[1, 2, 4]]));
+
+            assert!(!is_sent(&[&[1, 3, 4]]));
+            assert!(!is_sent(&[&[1, 2, 3, 4]]));
+            assert!(!is_sent(&[&[1, 2, 3], &[1, 3, 4]]));
+            assert!(!is_sent(&[&[1, 2, 3], &[2, 3, 4]]));
+            assert!(!is_sent(&[&[1, 3, 4], &[1, 2, 3]]));
+        }
+    }
+
+    #[test]
+    fn only_final_outcomes_are_sent_and_only_as_many_as_fit() {
+        let over_half = Ok(vec![OperationResult {
+            values: vec![Value::Bytes(vec![0; EARLY_OUTCOME_BYTES_MAX / 2].into())],
+            ..OperationResult::default()
+        }]);
+        let outcomes = [
+            Err(WriteError::Contended),
+            over_half.clone(),
+            over_half,
+            Err(WriteError::ConditionFailed(Vec::new())),
+        ];
+        assert_eq!(
+            selected(&[&[1, 2, 3]], Consistency::Consistent, &outcomes),
+            [1, 3]
+        );
+    }
+}

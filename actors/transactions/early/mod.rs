@@ -1,0 +1,158 @@
+//! Early outcomes, which save a forwarded transaction its third round trip.
+//!
+//! If the leader and the forwarder are a majority, a chosen proposal is finished once both have
+//! stored it. The forwarder can know that a round trip before the leader could tell it:
+//!
+//! ```text
+//! leader      chosen ─┬─▶ commit ─┐                        ┌─▶ finished ─┐
+//!                   merge   early outcome           acknowledgement    answer
+//! forwarder           └─▶ commit ─┴─▶ answers its client ──┘             └─▶ ignored
+//! ```
+//!
+//! The leader's Store phase and its answer do not change. The forwarder takes whichever comes
+//! first, so a lost or slow step here costs only the saving.
+
+mod core;
+
+pub use self::core::Forwarder;
+
+use self::core::{OutcomesByNode, select};
+use crate::core::Decision;
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use tokio::sync::oneshot;
+use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::limits::EARLY_OUTCOME_ROUND_TRIP_US_MIN;
+use troupe_base::{lock, mutation};
+use troupe_control::layout::ReplicaSet;
+use troupe_quorum::message::Message;
+use troupe_quorum::message::transaction::RequestOutcome;
+use troupe_quorum::router::Router;
+use troupe_shard::{ProposalId, Shards};
+use troupe_transport::Subsystem;
+
+/// Whether a round trip to `peer` is long enough to be worth one more message.
+pub(crate) fn is_distant(router: &Router, peer: NodeId) -> bool {
+    let links = router.peers().links();
+    let round_trip_us = links.get(&peer).and_then(|link| link.round_trip_us);
+    round_trip_us >= Some(EARLY_OUTCOME_ROUND_TRIP_US_MIN)
+}
+
+/// The leader's side: the early outcomes of one proposal.
+pub(crate) struct EarlyOutcomes {
+    proposal: ProposalId,
+    by_node: OutcomesByNode,
+}
+
+impl EarlyOutcomes {
+    /// Those of a decision that begins a Store phase. `forwarders` has an entry for each request.
+    pub(crate) fn of(
+        decision: &Decision,
+        leader: NodeId,
+        sets: &[ReplicaSet],
+        forwarders: impl Iterator<Item = Option<Forwarder>>,
+    ) -> Option<EarlyOutcomes> {
+        let (proposal, outcomes) = decision.chosen()?;
+        let forwarded = forwarders
+            .zip(outcomes)
+            .filter_map(|(forwarder, outcome)| Some((forwarder?, outcome)));
+        let by_node = select(leader, sets, forwarded);
+        (!by_node.is_empty()).then_some(EarlyOutcomes { proposal, by_node })
+    }
+
+    /// Never returns if this node's replica fails to store the proposal.
+    pub(crate) async fn send_once_stored(self, router: &Router, shard: ShardIndex) {
+        mutation!(EarlyOutcomeSentBeforeTheCommit => return self.send(router));
+        router.shards().proposal_stored(shard, self.proposal).await;
+        self.send(router);
+    }
+
+    fn send(self, router: &Router) {
+        let proposal = self.proposal;
+        for (node, outcomes) in self.by_node {
+            let body = Message::EarlyOutcomes { proposal, outcomes }.encode();
+            // The answers follow in any case.
+            let _ = router
+                .peers()
+                .tell(node, Subsystem::Replication, body.into());
+        }
+    }
+}
+
+/// The forwarder's side: its calls that may get an early outcome.
+#[derive(Default)]
+pub struct ForwardedCalls(Mutex<BTreeMap<CallKey, oneshot::Sender<EarlyOutcome>>>);
+
+/// The leader, and the number of the call.
+type CallKey = (NodeId, u64);
+
+/// An outcome, and the proposal on which it rests.
+type EarlyOutcome = (ProposalId, RequestOutcome);
+
+/// An entry of [`ForwardedCalls`]. Dropping it removes the entry.
+pub(crate) struct ForwardedCall<'c> {
+    calls: &'c ForwardedCalls,
+    key: CallKey,
+    received: oneshot::Receiver<EarlyOutcome>,
+    shards: &'c Shards,
+    shard: ShardIndex,
+    /// The data losses of other replicas before the call was sent.
+    peer_losses: u64,
+}
+
+impl ForwardedCalls {
+    /// Handles a [`Message::EarlyOutcomes`]. Calls that have ended are skipped.
+    pub fn receive(
+        &self,
+        leader: NodeId,
+        proposal: ProposalId,
+        outcomes: Vec<(u64, RequestOutcome)>,
+    ) {
+        let mut calls = lock(&self.0);
+        for (call, outcome) in outcomes {
+            if let Some(waiting) = calls.remove(&(leader, call)) {
+                let _ = waiting.send((proposal, outcome));
+            }
+        }
+    }
+
+    /// Adds a call, which must not be sent yet.
+    pub(crate) fn add<'c>(
+        &'c self,
+        key: CallKey,
+        shards: &'c Shards,
+        shard: ShardIndex,
+    ) -> ForwardedCall<'c> {
+        let (sender, received) = oneshot::channel();
+        lock(&self.0).insert(key, sender);
+        ForwardedCall {
+            calls: self,
+            key,
+            received,
+            shards,
+            shard,
+            peer_losses: shards.peer_losses(shard),
+        }
+    }
+}
+
+impl ForwardedCall<'_> {
+    /// The early outcome, once this node's replica has stored its proposal too. It may never
+    /// return. The caller must hold its layout meanwhile, as the coordinator of any write does.
+    pub(crate) async fn finished(mut self) -> Option<RequestOutcome> {
+        let (proposal, outcome) = (&mut self.received).await.ok()?;
+        mutation!(EarlyOutcomeUsedBeforeTheCommit => return Some(outcome));
+        self.shards.proposal_stored(self.shard, proposal).await;
+
+        // A leader that has lost its disk may have been refilled from here before that commit.
+        let has_lost_data = self.shards.peer_losses(self.shard) != self.peer_losses;
+        mutation!(EarlyOutcomeOfALostDiskUsed => let has_lost_data = false);
+        (!has_lost_data).then_some(outcome)
+    }
+}
+
+impl Drop for ForwardedCall<'_> {
+    fn drop(&mut self) {
+        lock(&self.calls.0).remove(&self.key);
+    }
+}
