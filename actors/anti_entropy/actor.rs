@@ -32,6 +32,7 @@ use troupe_base::limits::{
     ANTI_ENTROPY_RESTS_MAX, ANTI_ENTROPY_SLICE_BYTES, ANTI_ENTROPY_SLICE_ITEMS,
     ANTI_ENTROPY_TICK_MS, ANTI_ENTROPY_YIELD_MS,
 };
+use troupe_base::process::used_shards;
 use troupe_control::layout::{CurrentLayout, LayoutUse, ShardSet};
 use troupe_garbage_collection::removal::remove;
 use troupe_shard::{ItemState, Shards, States, WriteError};
@@ -68,7 +69,7 @@ impl AntiEntropy {
         // Subscribe first, so that no change after reading the statuses is missed.
         let changes = status_changes(parts.shards.status_changes());
         let mut stored = Vec::new();
-        for shard in ShardIndex::all() {
+        for shard in used_shards() {
             let has_row = match parts.shards.store().snapshot()?.shard_meta(shard) {
                 // The shard has logged the damage, and is recovering.
                 Err(StoreError::Corrupt { .. }) => true,
@@ -325,7 +326,7 @@ impl AntiEntropyActor {
         let layout = (self.parts.layout)();
         if !self.layout.as_ref().is_some_and(|seen| seen.is_of(&layout)) {
             self.layout = Some(layout.watch());
-            let view = AntiEntropyView::of(&layout, self.parts.node, ShardIndex::all());
+            let view = AntiEntropyView::of(&layout, self.parts.node, used_shards());
             self.step(Event::Layout(view));
         }
     }
@@ -365,10 +366,11 @@ impl AntiEntropyActor {
             return;
         };
         let is_synced = |shard: &ShardIndex| matches!(self.core.task(*shard), ShardTask::Maintain(since) if since >= version);
+        let used = used_shards();
         let mut synced = layout
             .to_sync(self.parts.node)
             .into_iter()
-            .filter(is_synced)
+            .filter(|shard| is_synced(shard) || used.binary_search(shard).is_err())
             .peekable();
         if synced.peek().is_some() {
             (self.parts.on_synced)(version, synced.collect());

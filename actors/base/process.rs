@@ -5,6 +5,7 @@ use crate::clock::LeaseClock;
 use crate::cluster_time::ClusterClock;
 use crate::ids::ShardIndex;
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::{LazyLock, OnceLock};
 
@@ -14,15 +15,15 @@ pub struct ProcessState {
     pub(crate) lease_clock: OnceLock<LeaseClock>,
     /// Set if the process runs a node.
     pub(crate) cluster_clock: OnceLock<ClusterClock>,
-    /// See [`is_unused`].
+    /// See [`used_shards`].
     used_shards: Option<Vec<ShardIndex>>,
 }
 
 impl ProcessState {
     /// The state of a simulated process whose clients write only to these shards.
-    pub fn using(shards: Vec<ShardIndex>) -> ProcessState {
+    pub fn using(shards: BTreeSet<ShardIndex>) -> ProcessState {
         ProcessState {
-            used_shards: Some(shards),
+            used_shards: Some(shards.into_iter().collect()),
             ..ProcessState::default()
         }
     }
@@ -41,11 +42,10 @@ pub fn simulate(state: Rc<ProcessState>) {
     SIMULATED.set(Some(state));
 }
 
-/// Whether the simulator has declared that a shard stays empty. Routine passes skip such shards,
-/// which would take half of a run's processor time. Without debug assertions it is always `false`.
-pub fn is_unused(shard: ShardIndex) -> bool {
-    let lacks = |used: &Vec<ShardIndex>| !used.contains(&shard);
-    cfg!(debug_assertions) && with(|it| it.used_shards.as_ref().is_some_and(lacks))
+/// The shards that background work has to visit, ascending. In a real process these are all. The
+/// simulator leaves out those that stay empty, which would take most of its processor time.
+pub fn used_shards() -> Vec<ShardIndex> {
+    with(|it| it.used_shards.clone()).unwrap_or_else(|| ShardIndex::all().collect())
 }
 
 pub(crate) fn is_simulated() -> bool {

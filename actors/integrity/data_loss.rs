@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use troupe_base::clock::{WallMs, monotonic_now};
 use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::process::used_shards;
 use troupe_base::whole_file;
 use troupe_control as control;
 use troupe_control::layout::Layout;
@@ -272,7 +273,9 @@ fn held(
     node: NodeId,
     layout: &Layout,
 ) -> impl Iterator<Item = (ShardIndex, BTreeSet<NodeId>)> + '_ {
-    let mine = ShardIndex::all().filter(move |shard| layout.is_holder(node, *shard));
+    let mine = used_shards()
+        .into_iter()
+        .filter(move |shard| layout.is_holder(node, *shard));
     mine.map(move |shard| {
         (
             shard,

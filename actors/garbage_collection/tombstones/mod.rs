@@ -17,7 +17,7 @@ use troupe_base::job::Progress;
 use troupe_base::limits::{
     TOMBSTONE_PASS_INTERVAL_MS, TOMBSTONE_PASSES_PER_DELAY, TOMBSTONE_PAUSE_FACTOR,
 };
-use troupe_base::process;
+use troupe_base::process::used_shards;
 use troupe_control::layout::CurrentLayout;
 use troupe_shard::{Removal, Shards};
 use troupe_store::Position;
@@ -73,7 +73,7 @@ async fn pass(
         passes: before.passes + 1,
         ..before
     };
-    for shard in ShardIndex::all().filter(|shard| !process::is_unused(*shard)) {
+    for shard in used_shards() {
         progress.shards = Some(shard.index());
         *reported.lock() = progress;
         let layout = (parts.layout)();

@@ -5,6 +5,7 @@ use troupe_base::clock::monotonic_now;
 use troupe_base::ids::ShardIndex;
 use troupe_base::job;
 use troupe_base::limits::{OUTCOME_KEPT_MS, OUTCOME_PURGE_INTERVAL_S, OUTCOME_PURGE_ROWS};
+use troupe_base::process::used_shards;
 use troupe_shard::{Shards, WriteError};
 use troupe_store::lane::Owner;
 use troupe_store::outcomes::{OutcomeSpan, Outcomes};
@@ -17,7 +18,7 @@ pub async fn keep_purging(shards: Shards) {
         let now_ms = shards.time().now().deletes_upto.0;
         let upto_ms = now_ms.saturating_sub(OUTCOME_KEPT_MS);
 
-        for shard in ShardIndex::all() {
+        for shard in used_shards() {
             if let Err(error) = purge(&shards, shard, upto_ms).await {
                 log::warn!(
                     "shard {shard}: cannot purge old outcomes in this pass: {}",

@@ -10,6 +10,7 @@ use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{
     CONDITIONAL_QUEUE_MAX, PROPOSAL_IDLE_MS, PROPOSAL_REMINDER_TICKS, SETTLE_TIMEOUT_S,
 };
+use troupe_base::process::used_shards;
 use troupe_quorum::message::transaction::Settlement;
 use troupe_quorum::message::{Message, decode};
 use troupe_quorum::router::Router;
@@ -98,7 +99,7 @@ pub(crate) async fn finish_idle_proposals(
         };
 
         let before = std::mem::take(&mut open);
-        for shard in ShardIndex::all() {
+        for shard in used_shards() {
             let register = router.shards().register(shard);
             if register.open.is_none() {
                 continue;

@@ -99,7 +99,7 @@ impl fmt::Display for Options {
 
 fn named<T: Copy + Debug>(all: &[T], name: &str) -> T {
     let found = all.iter().find(|it| format!("{it:?}") == name);
-    *found.unwrap_or_else(|| panic!("`{name}` is none of {all:?}"))
+    *found.unwrap_or_else(|| panic!("`{name}` is not one of {all:?}"))
 }
 
 #[test]

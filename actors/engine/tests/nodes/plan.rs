@@ -257,13 +257,13 @@ impl Plan {
             scenario,
             nodes,
             storage_nodes: nodes.min(3 + random.below(3)),
-            latency_ms: *random.pick(&[2, 5, 15]),
+            latency_ms: *random.pick(&[4, 8, 15]),
             flush_ms: *random.pick(&[0, 3, 15]),
             unlucky: random.below(nodes.min(3)),
             condition: scenario.draw_condition(nodes, random),
             workloads: some_of(scenario.workloads().to_vec(), 2, random),
             tombstone_delay_ms: *random.pick(&[10_000, TOMBSTONE_DELAY_MS_DEFAULT]),
-            maintains_all_shards: random.percent(3),
+            maintains_all_shards: random.percent(2),
             episodes: Vec::new(),
         };
         if let Some(workload) = options.workload {

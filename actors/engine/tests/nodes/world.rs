@@ -14,6 +14,9 @@ use troupe_test_kit::disk::space::Space;
 /// The longest turn. What a node sends arrives after its turn, so this adds to the latency.
 const TURN_MS_MAX: u64 = 40;
 
+/// The same while no client calls.
+const IDLE_TURN_MS_MAX: u64 = 100;
+
 const MINUTE_MS: u64 = 60_000;
 const NIGHT_MS: u64 = 8 * 60 * MINUTE_MS;
 
@@ -357,7 +360,10 @@ impl World {
         let Run { network, plan, .. } = &*self.run;
         let now_ms = self.run.now_ms();
         let quiet_ms = network.deliver(now_ms) - now_ms;
-        let turn_ms = quiet_ms.clamp(plan.latency_ms, TURN_MS_MAX);
+        let turn_ms = match self.run.phase.get() {
+            Phase::Settling | Phase::Resting => quiet_ms.clamp(TURN_MS_MAX, IDLE_TURN_MS_MAX),
+            _ => quiet_ms.clamp(plan.latency_ms, TURN_MS_MAX),
+        };
 
         for machine in &mut self.machines {
             machine.take_turn(Duration::from_millis(turn_ms));

@@ -13,6 +13,7 @@ use crate::plan::Workload;
 use crate::run::{Phase, Promise, Run};
 use items::{NOTES, SESSIONS};
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -88,7 +89,7 @@ pub(crate) fn partitions() -> impl Iterator<Item = &'static str> {
 }
 
 /// All shards that get items.
-pub(crate) fn shards() -> Vec<ShardIndex> {
+pub(crate) fn shards() -> BTreeSet<ShardIndex> {
     let of_user = |user| Some(item_of_revocations(&(users::KEY, PartitionKey::new(user).ok()))?.0);
     let revocations = users::USERS.into_iter().filter_map(of_user);
     let all = partitions().map(partition).chain(revocations);
