@@ -59,15 +59,18 @@ pub struct ItemQuery {
 impl ItemQuery {
     /// The entry of [`RegisterPromise::items`].
     pub(super) fn answer(&self, mut item: Item<'_>) -> Option<ByteBuf> {
-        (self.hash != Some(item.state_hash())).then(|| {
-            let known = item
-                .siblings_mut()
-                .filter(|(dot, _)| self.known.covers(*dot));
-            known
-                .filter_map(|(_, value)| value.bytes_mut())
-                .for_each(|bytes| *bytes = Cow::Borrowed(&[]));
-            item.encode().into()
-        })
+        if self.hash == Some(item.state_hash()) {
+            return None;
+        }
+
+        for (dot, value) in item.siblings_mut() {
+            if self.known.covers(dot)
+                && let Some(bytes) = value.bytes_mut()
+            {
+                *bytes = Cow::Borrowed(&[]);
+            }
+        }
+        Some(item.encode().into())
     }
 }
 
@@ -91,8 +94,12 @@ impl RegisterRequest {
 
     /// Whether it asks for an item, an outcome or a range.
     pub(super) fn reads(&self) -> bool {
-        matches!(self, RegisterRequest::Prepare { items, ids, .. } if !items.is_empty() || !ids.is_empty())
-            || !self.heads().is_empty()
+        match self {
+            RegisterRequest::Prepare {
+                items, ids, heads, ..
+            } => !items.is_empty() || !ids.is_empty() || !heads.is_empty(),
+            RegisterRequest::Accept { .. } => false,
+        }
     }
 
     /// The segments whose items it reads.
@@ -143,7 +150,7 @@ pub struct RegisterPromise {
 
 impl RegisterPromise {
     /// The promise of a complete replica to a leader that knows `finished`. The replica itself
-    /// knows that the proposals up to `finished_time` are.
+    /// knows that the proposals up to `finished_time` are finished.
     pub(super) fn new(
         register: Register,
         finished: ProposalId,
@@ -203,14 +210,10 @@ pub(super) fn read_for_leader(
     let items = first_within(items, bytes_max, |item| {
         item.as_ref().map_or(0, |encoded| encoded.len())
     })?;
-    Ok((
-        items,
-        first_within(
-            ids.iter().copied().map(read_outcome),
-            bytes_max,
-            KnownOutcome::bytes,
-        )?,
-    ))
+
+    let outcomes = ids.iter().copied().map(read_outcome);
+    let outcomes = first_within(outcomes, bytes_max, KnownOutcome::bytes)?;
+    Ok((items, outcomes))
 }
 
 /// As many rows as fit into `bytes_max`, and at least one.
@@ -295,10 +298,9 @@ impl ShardAcceptor {
     /// The register that the next request builds on.
     pub(super) fn current(&self) -> Register {
         let mut current = self.kept.clone();
-        self.pending
-            .last()
-            .into_iter()
-            .for_each(|(_, pending)| current.join(pending));
+        if let Some((_, pending)) = self.pending.last() {
+            current.join(pending);
+        }
         current
     }
 
@@ -306,6 +308,7 @@ impl ShardAcceptor {
     pub(super) fn after(&self, request: &RegisterRequest) -> Result<Register, RegisterBallot> {
         let mut register = self.current();
         let promised = register.promised;
+
         match request {
             RegisterRequest::Prepare { ballot, .. } if *ballot < promised => return Err(promised),
             // The next proposal will record the end of this one, so a leader that goes on causes no
@@ -324,6 +327,7 @@ impl ShardAcceptor {
                     lineage: *lineage,
                 });
             }
+
             RegisterRequest::Accept { id, .. }
                 if id.ballot < promised && !is_on(Mutation::AcceptedBelowThePromise) =>
             {
@@ -353,8 +357,11 @@ impl ShardAcceptor {
         coverage::reach_if(Situation::OpenProposalCopied, || {
             self.kept.open.is_some() && self.kept.open != before.open
         });
-        self.is_dirty |= self.kept != before;
-        self.revision += u64::from(self.kept != before);
+
+        if self.kept != before {
+            self.is_dirty = true;
+            self.revision += 1;
+        }
     }
 
     /// Empties the register, because the shard has moved to other nodes.
@@ -396,6 +403,7 @@ impl ShardAcceptor {
             register.accepted >= self.kept.accepted,
             "an accepted proposal yields only to a later one"
         );
+
         self.pending.push((batch, register));
         self.is_dirty = false;
     }
@@ -409,13 +417,12 @@ impl ShardAcceptor {
                 .all(|(later, _)| *later != batch),
             "batches commit in order"
         );
-        if self
-            .pending
-            .first()
-            .is_none_or(|(first, _)| *first != batch)
-        {
+
+        let oldest = self.pending.first().map(|(oldest, _)| *oldest);
+        if oldest != Some(batch) {
             return false;
         }
+
         let (_, stored) = self.pending.remove(0);
         self.kept.join(&stored);
         self.stored_promise = stored.promised;

@@ -6,20 +6,22 @@
 //! takes them in turns whenever its mailbox is empty. A flooded shard therefore handles its commits
 //! first, and yields to the other shards of its thread.
 
+use super::batch_lookup::BatchLookup;
 use super::batch_sender::{BatchSender, OutgoingMerge, PeerAnswered};
 use super::change_log::ChangeLogs;
 use super::in_flight::free_if_empty;
+use super::inbox::Inbox;
 use super::published::Publisher;
 use super::request::{ReplyTo, ShardRequest};
 use super::row_check::RowChecker;
 use super::{
-    Acceptors, BatchId, Effect, Event, Fence, HeadScan, PollError, PollId, ReadRow, Receipt,
-    RegisterReply, RegisterRequest, RequestId, ShardCore, Staged, States, Watched, WriteError,
+    Acceptors, BatchId, Changes, Effect, Event, Fence, HeadScan, ItemWrite, PollError, PollId,
+    ReadRow, Receipt, RegisterReply, RegisterRequest, RequestId, ShardCore, Staged, States,
+    Watched, WriteError, WritePlan,
 };
 use actix::dev::channel::channel;
 use actix::prelude::*;
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -27,15 +29,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Poll, ready};
 use std::{fmt, task};
 use tokio::sync::{Notify, mpsc, oneshot};
-use troupe_base::account::{Account, FairQueue};
+use troupe_base::account::Account;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ClusterClock;
-use troupe_base::ids::{ItemKey, NodeId, PartitionHash, ShardIndex, SortKey};
+use troupe_base::ids::{ItemKey, NodeId, PartitionHash, ShardIndex};
 use troupe_base::limits::{
-    ITEM_COST, LANE_BYTES_MAX, SHARD_BYTES_IN_FLIGHT_MAX, SHARD_REQUESTS_MAX, SHARD_YIELD_BYTES,
+    LANE_BYTES_MAX, SHARD_BYTES_IN_FLIGHT_MAX, SHARD_REQUESTS_MAX, SHARD_YIELD_BYTES,
     SHARD_YIELD_MESSAGES, SMALL_WRITE_COST_MAX,
 };
 use troupe_base::request_context::TimedWrite;
+use troupe_causality::SeenMarker;
 use troupe_store::integrity::row_check::Repair;
 use troupe_store::lane::{
     Batch, Completion, LaneHandle, LanePermit, OnPersisted, Owner, PersistError, Persisted,
@@ -43,7 +46,8 @@ use troupe_store::lane::{
 use troupe_store::range::KeyRange;
 use troupe_store::schedule::{ScheduleKey, still_scheduled};
 use troupe_store::segments::SegmentSet;
-use troupe_store::{Snapshot, Store, StoreError, StoredItem, Write, outcomes};
+use troupe_store::totals::Growth;
+use troupe_store::{Snapshot, Store, Write, outcomes};
 
 pub(super) struct ShardActor {
     shard: ShardIndex,
@@ -187,6 +191,7 @@ impl ActorFuture<ShardActor> for RequestTurns {
             let Some(request) = ready!(self.0.poll_next(task)) else {
                 return Poll::Ready(());
             };
+
             let account = request.account();
             let before = shard.turn_bytes;
             shard.handle(request, ctx);
@@ -195,6 +200,7 @@ impl ActorFuture<ShardActor> for RequestTurns {
                 break;
             }
         }
+
         // A task that simply woke itself would get 30 turns for each turn of a shard that another
         // thread has woken.
         ctx.wait(tokio::task::yield_now().into_actor(shard));
@@ -227,36 +233,21 @@ impl Handler<Box<ShardRequest>> for ShardActor {
 impl Handler<Persisted> for ShardActor {
     type Result = ();
 
-    fn handle(
-        &mut self,
-        Persisted {
-            batch,
-            outcome,
-            permit,
-        }: Persisted,
-        _: &mut Context<Self>,
-    ) {
-        self.persisted(batch, outcome);
-        drop(permit);
+    fn handle(&mut self, persisted: Persisted, _: &mut Context<Self>) {
+        self.persisted(persisted.batch, persisted.outcome);
+        // The batch's lane capacity is released only now that the core has let go of its states.
+        drop(persisted.permit);
     }
 }
 
 impl Handler<PeerAnswered> for ShardActor {
     type Result = ();
 
-    fn handle(
-        &mut self,
-        PeerAnswered {
-            batch,
-            peer,
-            durable,
-        }: PeerAnswered,
-        _: &mut Context<Self>,
-    ) {
+    fn handle(&mut self, answer: PeerAnswered, _: &mut Context<Self>) {
         self.step(Event::PeerAnswered {
-            batch,
-            peer,
-            durable,
+            batch: answer.batch,
+            peer: answer.peer,
+            durable: answer.durable,
         });
     }
 }
@@ -305,9 +296,10 @@ impl ShardActor {
             // A capacity of 0 is no limit: an outcome must never be refused.
             let (actor, mailbox) = channel(0);
             let actor = Addr::new(actor);
-            let change_logs = Arc::clone(&services.change_logs);
             let mut ctx = Context::with_receiver(mailbox);
             ctx.spawn(RequestTurns(Inbox::new(requests, sorted)));
+
+            let change_logs = Arc::clone(&services.change_logs);
             let actor = ShardActor {
                 shard,
                 core,
@@ -326,6 +318,7 @@ impl ShardActor {
             };
             ctx.run(actor);
         };
+
         (queue, start)
     }
 
@@ -337,35 +330,12 @@ impl ShardActor {
                 plan,
                 timing,
                 answer,
-            } => {
-                let staged = self.with_rows(writes.len(), |core, read| {
-                    core.stage(now, &writes, plan, &mut |key| {
-                        Ok(read(key)?.map(|row| row.item))
-                    })
-                });
-                let account = timing.as_ref().and_then(TimedWrite::account);
-                let bytes = staged.as_ref().map_or(0, Staged::bytes);
-                if bytes > SMALL_WRITE_COST_MAX
-                    && account.is_some_and(Account::is_user)
-                    && self.is_half_full()
-                {
-                    self.turn_bytes += bytes;
-                    return answer.send(Err(WriteError::Overloaded));
-                }
-                self.submit(staged, answer, timing);
-            }
+            } => self.write(now, &writes, plan, timing, answer),
             ShardRequest::Check {
                 writes,
                 plan,
                 answer,
-            } => {
-                let growth = self.with_rows(writes.len(), |core, read| {
-                    core.check(now, &writes, &plan, &mut |key| {
-                        Ok(read(key)?.map(|row| row.item))
-                    })
-                });
-                send(answer, growth);
-            }
+            } => send(answer, self.check(now, &writes, &plan)),
             ShardRequest::Merge { states, answer } => {
                 let items = states.items.len();
                 let staged =
@@ -391,14 +361,13 @@ impl ShardActor {
                 is_sole,
                 reply,
                 answer,
-            } => {
-                let staged = self.stage_register(now, &request, is_sole);
-                let staged = staged.map(|(staged, replied)| {
+            } => match self.stage_register(now, &request, is_sole) {
+                Ok((staged, replied)) => {
                     send(reply, replied);
-                    staged
-                });
-                self.submit(staged, answer, None);
-            }
+                    self.submit(Ok(staged), answer, None);
+                }
+                Err(error) => answer.send(Err(error)),
+            },
             ShardRequest::Replace { states, answer } => {
                 let staged =
                     self.with_rows(0, |core, read| core.stage_replacement(now, &states, read));
@@ -423,29 +392,73 @@ impl ShardActor {
                 watched,
                 signal,
                 answer,
-            } => {
-                send(answer, self.subscribe(poll, watched, signal));
-            }
+            } => send(answer, self.subscribe(poll, watched, signal)),
             ShardRequest::Unsubscribe(poll) => self.unsubscribe(poll),
             ShardRequest::Changes {
                 partition,
                 range,
                 marker,
                 answer,
-            } => {
-                let changes = match self
-                    .core
-                    .is_before_restore(&marker, self.address.change_logs.restored_at_ms())
-                {
-                    true => Err(PollError::MarkerLost),
-                    false => self.core.changes(now, partition, &range, &marker),
-                };
-                send(answer, changes);
-            }
+            } => send(answer, self.changes(now, partition, &range, &marker)),
+            // Their work was done before they came here, by `verify_rows_first`.
             ShardRequest::VerifyRows(_, answer) | ShardRequest::RepairRows(answer) => {
                 send(answer, ());
             }
         }
+    }
+
+    fn write(
+        &mut self,
+        now: WallMs,
+        writes: &[ItemWrite],
+        plan: WritePlan,
+        timing: Option<TimedWrite>,
+        answer: ReplyTo,
+    ) {
+        let staged = self.with_rows(writes.len(), |core, read| {
+            core.stage(now, writes, plan, &mut |key| {
+                Ok(read(key)?.map(|row| row.item))
+            })
+        });
+
+        let account = timing.as_ref().and_then(TimedWrite::account);
+        let bytes = staged.as_ref().map_or(0, Staged::bytes);
+        let is_large_user_write =
+            bytes > SMALL_WRITE_COST_MAX && account.is_some_and(Account::is_user);
+        if is_large_user_write && self.is_half_full() {
+            // Staging has done the work, so the user is charged for it.
+            self.turn_bytes += bytes;
+            return answer.send(Err(WriteError::Overloaded));
+        }
+
+        self.submit(staged, answer, timing);
+    }
+
+    fn check(
+        &mut self,
+        now: WallMs,
+        writes: &[ItemWrite],
+        plan: &WritePlan,
+    ) -> Result<Growth, WriteError> {
+        self.with_rows(writes.len(), |core, read| {
+            core.check(now, writes, plan, &mut |key| {
+                Ok(read(key)?.map(|row| row.item))
+            })
+        })
+    }
+
+    fn changes(
+        &self,
+        now: WallMs,
+        partition: PartitionHash,
+        range: &KeyRange,
+        marker: &SeenMarker,
+    ) -> Result<Changes, PollError> {
+        let restored_at_ms = self.address.change_logs.restored_at_ms();
+        if self.core.is_before_restore(marker, restored_at_ms) {
+            return Err(PollError::MarkerLost);
+        }
+        self.core.changes(now, partition, range, marker)
     }
 
     /// Runs `stage` on a snapshot that is taken now, after every earlier event. Up to `new_items`
@@ -499,13 +512,15 @@ impl ShardActor {
             Err(error) => return answer.send(Err(error)),
         };
         self.turn_bytes = self.turn_bytes.saturating_add(staged.bytes());
+
         if staged.needs_lane() {
             let Some(permit) = self.services.lane.reserve(staged.bytes()) else {
                 return answer.send(Err(WriteError::Overloaded));
             };
             self.permit = Some(permit.for_write(timing.clone()));
         }
-        let request = self.register(PendingReply {
+
+        let request = self.add_pending(PendingReply {
             answer,
             timing,
             receipts: staged.take_receipts(),
@@ -520,7 +535,7 @@ impl ShardActor {
             || self.services.lane.waiting_bytes() > LANE_BYTES_MAX / 2
     }
 
-    fn register(&mut self, reply: PendingReply) -> RequestId {
+    fn add_pending(&mut self, reply: PendingReply) -> RequestId {
         let request = self.next_request;
         self.next_request = RequestId(request.0 + 1);
         self.requests.insert(request, reply);
@@ -538,6 +553,7 @@ impl ShardActor {
         } else {
             None
         };
+
         let effects = self.core.step(event);
         self.publisher.publish(&self.core);
         for effect in effects {
@@ -572,20 +588,7 @@ impl ShardActor {
                 };
                 self.sender.send(merge, peers, &ids, &self.peer_answers);
             }
-            Effect::Answer { request, outcome } => {
-                if let Some(PendingReply {
-                    answer,
-                    timing,
-                    receipts,
-                }) = self.requests.remove(&request)
-                {
-                    free_if_empty(&mut self.requests);
-                    if let Some((timing, peer)) = timing.zip(answered_by) {
-                        timing.decided_by(peer);
-                    }
-                    self.sender.answer(answer, outcome.map(|()| receipts));
-                }
-            }
+            Effect::Answer { request, outcome } => self.answer(request, outcome, answered_by),
             Effect::ScheduleTick => {
                 let tick = self.sender.peer_tick();
                 self.send_to_self(async {
@@ -599,6 +602,24 @@ impl ShardActor {
                 }
             }
         }
+    }
+
+    fn answer(
+        &mut self,
+        request: RequestId,
+        outcome: Result<(), WriteError>,
+        answered_by: Option<NodeId>,
+    ) {
+        let Some(pending) = self.requests.remove(&request) else {
+            return;
+        };
+        free_if_empty(&mut self.requests);
+
+        if let Some((timing, peer)) = pending.timing.zip(answered_by) {
+            timing.decided_by(peer);
+        }
+        let outcome = outcome.map(|()| pending.receipts);
+        self.sender.answer(pending.answer, outcome);
     }
 
     fn persist(&mut self, batch: BatchId, fence: Fence, writes: Vec<Write>) {
@@ -645,6 +666,7 @@ impl ShardActor {
             ..
         } = self.services.clone();
         let shard = self.shard;
+
         self.send_to_self(async move {
             if let Some(segments) = segments
                 && row_checker
@@ -653,20 +675,20 @@ impl ShardActor {
             {
                 return RowCheckResult::Verified;
             }
+
             let stored = match row_checker.plan_repair(store, shard).await {
                 None => Ok(()),
                 Some(Repair {
                     is_loss: false,
                     writes,
                 }) => lane.store(Owner::Repair, writes).await,
+                // A loss goes through the core, which stores it together with its cleared clock.
                 Some(Repair {
                     is_loss: true,
                     writes: recounts,
                 }) => {
-                    let permit = lane
-                        .reserve_next(recounts.iter().map(Write::bytes).sum())
-                        .await
-                        .ok();
+                    let bytes = recounts.iter().map(Write::bytes).sum();
+                    let permit = lane.reserve_next(bytes).await.ok();
                     return RowCheckResult::RowsMissing { recounts, permit };
                 }
             };
@@ -677,12 +699,13 @@ impl ShardActor {
     /// The shard may be used again once the loss is recorded on disk.
     fn record_missing_rows(&mut self, recounts: Vec<Write>) {
         let (answer, stored) = oneshot::channel();
-        let request = self.register(PendingReply {
+        let request = self.add_pending(PendingReply {
             answer: answer.into(),
             timing: None,
             receipts: Vec::new(),
         });
         self.step(Event::RowsMissing { request, recounts });
+
         let row_checker = Arc::clone(&self.services.row_checker);
         let shard = self.shard;
         self.send_to_self(async move {
@@ -725,238 +748,4 @@ impl ShardActor {
 /// The caller may have hung up, which changes nothing for the shard.
 fn send<T>(answer: oneshot::Sender<T>, outcome: T) {
     let _ = answer.send(outcome);
-}
-
-// The order in which a shard takes its requests: as they arrive, unless a user's write has others
-// behind it.
-//
-// Only writes of clients change their places, which is the same as if they had arrived at another
-// time.
-
-/// The receiving end of a shard's queue.
-pub(super) struct Inbox {
-    channel: mpsc::Receiver<Box<ShardRequest>>,
-    /// Requests that have left the channel. `None` while they are taken as they arrive.
-    sorted: Option<Box<FairQueue<Box<ShardRequest>>>>,
-    /// Their number, for the metrics.
-    gauge: Arc<AtomicUsize>,
-}
-
-impl Inbox {
-    pub(super) fn new(
-        channel: mpsc::Receiver<Box<ShardRequest>>,
-        gauge: Arc<AtomicUsize>,
-    ) -> Inbox {
-        Inbox {
-            channel,
-            sorted: None,
-            gauge,
-        }
-    }
-
-    /// The next request; `None` once the node has stopped.
-    pub(super) fn poll_next(
-        &mut self,
-        task: &mut task::Context<'_>,
-    ) -> Poll<Option<Box<ShardRequest>>> {
-        self.sorted.take_if(|sorted| sorted.is_empty());
-        let sorted = match &mut self.sorted {
-            Some(sorted) => sorted,
-            None => match ready!(self.channel.poll_recv(task)) {
-                Some(first)
-                    if first.account().is_some_and(Account::is_user)
-                        && !self.channel.is_empty() =>
-                {
-                    let sorted = self.sorted.insert(Box::default());
-                    sorted.push(first.account(), first);
-                    sorted
-                }
-                first => return Poll::Ready(first),
-            },
-        };
-        // Requests without an account cannot be refused here, so they stay in the channel when
-        // there are too many.
-        for _ in 0..self
-            .channel
-            .len()
-            .min((SHARD_REQUESTS_MAX / 2).saturating_sub(sorted.len_of(None)))
-        {
-            let Ok(request) = self.channel.try_recv() else {
-                break;
-            };
-            sorted.push(request.account(), request);
-            if sorted.len() > SHARD_REQUESTS_MAX && !refuse_heaviest(sorted) {
-                break;
-            }
-        }
-        let next = sorted.pop().map(|(_, request)| request);
-        self.gauge.store(sorted.len(), Ordering::Relaxed);
-        Poll::Ready(next)
-    }
-
-    /// Charges the bytes of new states that the last request has made. A small write to a large
-    /// item makes many.
-    fn charge(&mut self, account: Option<Account>, bytes: usize) {
-        if let Some(sorted) = &mut self.sorted {
-            sorted.charge(account, (ITEM_COST + bytes) as u64);
-        }
-    }
-}
-
-/// Returns whether it has made room.
-fn refuse_heaviest(sorted: &mut FairQueue<Box<ShardRequest>>) -> bool {
-    let Some((account, request)) = sorted.pop_heaviest() else {
-        return false;
-    };
-    if let ShardRequest::Write { answer, .. } = *request {
-        answer.send(Err(WriteError::Overloaded));
-        return true;
-    }
-    sorted.push(account, request);
-    false
-}
-
-// Reading the items of a batch from a snapshot.
-//
-// The new items of a batch are mostly adjacent, in a range that has no rows yet. So after a miss
-// the lookup searches once for the next row. The items of the batch before that row are misses too,
-// and need no search of their own.
-
-/// Batches of fewer items are read one by one.
-const ITEMS_MIN: usize = 8;
-
-/// Reads items in key order.
-struct BatchLookup<'s, V> {
-    snapshot: &'s V,
-    gap: Option<Gap>,
-    /// Turned off once a gap contained no other item: the keys are then scattered, and each gap
-    /// costs a search.
-    searches_gaps: bool,
-}
-
-/// A part of a partition without rows.
-struct Gap {
-    partition: PartitionHash,
-    /// An item without a row.
-    first: SortKey,
-    /// The next row; `None` if there is none in the partition.
-    end: Option<String>,
-    has_helped: bool,
-}
-
-impl Gap {
-    fn holds(&self, key: &ItemKey) -> bool {
-        self.partition == key.partition
-            && self.first <= key.sort_key
-            && self
-                .end
-                .as_deref()
-                .is_none_or(|end| key.sort_key.as_str() < end)
-    }
-}
-
-impl<'s, V: Snapshot> BatchLookup<'s, V> {
-    /// For a batch of `items` items.
-    fn new(snapshot: &'s V, items: usize) -> BatchLookup<'s, V> {
-        BatchLookup {
-            snapshot,
-            gap: None,
-            searches_gaps: items >= ITEMS_MIN,
-        }
-    }
-
-    /// Reads an item with the position of its last change.
-    fn row(&mut self, key: &ItemKey) -> Result<Option<StoredItem<'s>>, StoreError> {
-        if let Some(gap) = self.gap.as_mut().filter(|gap| gap.holds(key)) {
-            gap.has_helped = true;
-            return Ok(None);
-        }
-        let row = self.snapshot.stored_item(key)?;
-        if row.is_none() && self.searches_gaps {
-            self.searches_gaps = self.gap.as_ref().is_none_or(|gap| gap.has_helped);
-            self.gap = if self.searches_gaps {
-                self.gap_from(key)
-            } else {
-                None
-            };
-        }
-        Ok(row)
-    }
-
-    /// `None` if the rows after the item cannot be read. That does not fail this batch.
-    fn gap_from(&self, key: &ItemKey) -> Option<Gap> {
-        let mut behind = KeyRange::all();
-        behind.pass(key.sort_key.as_str());
-        let mut end = None;
-        let scanned = self
-            .snapshot
-            .scan_items(key.partition, &behind, &mut |next, _| {
-                end = Some(next.to_owned());
-                ControlFlow::Break(())
-            });
-        scanned.ok()?;
-        Some(Gap {
-            partition: key.partition,
-            first: key.sort_key.clone(),
-            end,
-            has_helped: false,
-        })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use proptest::prelude::*;
-    use std::collections::BTreeSet;
-    use troupe_base::ids::{BucketId, Partition, PartitionKey, WriterId};
-    use troupe_causality::{Context, Dot, Item, Value};
-    use troupe_store::{Epoch, Position, Store, Write};
-    use troupe_test_kit::store::memory_store;
-
-    fn partition(name: u8) -> Partition {
-        Partition::new(
-            BucketId([1; 32]),
-            PartitionKey::new(&name.to_string()).unwrap(),
-        )
-    }
-
-    fn put((of, name): (u8, u8)) -> Write {
-        let mut item = Item::empty();
-        let dot = Dot {
-            writer: WriterId(1),
-            time: 1 + u64::from(name),
-        };
-        item.write(dot, &Context::empty(), Value::Bytes(vec![name].into()));
-        let sort_key = SortKey::new(&name.to_string()).unwrap();
-        Write::put_item(
-            partition(of),
-            sort_key,
-            Position(dot.time),
-            &Item::empty(),
-            &item,
-        )
-    }
-
-    proptest! {
-        #[test]
-        fn a_lookup_returns_the_same_items_as_the_snapshot(
-            stored in prop::collection::btree_set((0..3u8, any::<u8>()), 0..20),
-            asked in prop::collection::btree_set((0..3u8, any::<u8>()), 0..60),
-        ) {
-            let store = memory_store(Epoch(1));
-            let writes: Vec<Write> = stored.into_iter().map(put).collect();
-            store.commit(&mut writes.iter()).unwrap();
-            let snapshot = store.snapshot().unwrap();
-            let key = |(of, name): (u8, u8)| ItemKey {
-                partition: partition(of).hash,
-                sort_key: SortKey::new(&name.to_string()).unwrap(),
-            };
-            let keys: BTreeSet<ItemKey> = asked.into_iter().map(key).collect();
-            let mut lookup = BatchLookup::new(&snapshot, keys.len());
-            for key in &keys {
-                prop_assert_eq!(lookup.row(key), snapshot.stored_item(key));
-            }
-        }
-    }
 }

@@ -5,8 +5,9 @@
 //! Those that are produced at about the same time share one message, and merges also share one
 //! answer. That spreads the cost of a message over all of them, at both ends.
 
-use super::message::{self, MergeAnswer, MergeRequest, Omitted};
+use super::message::{MergeAnswer, MergeRequest};
 use super::request::{ReplyTo, WriteOutcome};
+use super::short_clock::{self, Omitted};
 use super::{Acceptors, BatchId, States};
 use actix::{Message, Recipient};
 use bytes::Bytes;
@@ -128,7 +129,8 @@ impl BatchSender {
         self.batches.borrow_mut().push(batch);
     }
 
-    /// Queues an answer. A thread that was woken for the first one would send it on alone.
+    /// Queues an answer. Answers leave together, so that the thread which they wake can pass them
+    /// on in one message.
     pub(super) fn answer(self: &Rc<Self>, to: ReplyTo, outcome: WriteOutcome) {
         self.schedule_flush();
         self.replies.borrow_mut().push((to, outcome));
@@ -173,34 +175,38 @@ impl BatchSender {
     /// Queues a merge for the other replicas of a shard.
     pub(super) fn send(
         self: &Rc<Self>,
-        OutgoingMerge {
-            shard,
-            batch,
-            states,
-            chosen,
-        }: OutgoingMerge,
+        outgoing: OutgoingMerge,
         to: Vec<NodeId>,
         ids: &CorrelationIds,
         address: &Arc<Recipient<PeerAnswered>>,
     ) {
+        let OutgoingMerge {
+            shard,
+            batch,
+            states,
+            chosen,
+        } = outgoing;
         self.schedule_flush();
         let states = Arc::new(states);
+
         // Peers that get the same form share the bytes.
         let mut body = Bytes::new();
         let mut encoded = None;
         for peer in to {
+            // Leave out what the peer has already: old entries of the clock, and accepted values.
             let short = self.sender.shorten(peer, shard, &states.clock);
             let accepted = chosen
                 .as_ref()
                 .filter(|(acceptors, _)| acceptors.nodes.contains(&peer));
             let accepted = accepted.map(|(acceptors, proposed)| (acceptors.id, &**proposed));
-            let whole =
-                (short.is_some() || accepted.is_some()).then(|| (shard, Arc::clone(&states)));
+            let is_shortened = short.is_some() || accepted.is_some();
             let form = Some((short.clone(), accepted.is_some()));
             if encoded != form {
                 body = MergeRequest::encode_short(shard, &states, short, accepted).into();
                 encoded = form;
             }
+
+            let whole = is_shortened.then(|| (shard, Arc::clone(&states)));
             let merge = PendingMerge {
                 batch,
                 peer,
@@ -209,6 +215,7 @@ impl BatchSender {
                 shard: Arc::clone(address),
                 whole,
             };
+
             if body.len() > PIECE_BYTES_MAX {
                 self.send_now(peer, body.clone(), vec![merge]);
             } else {
@@ -227,6 +234,7 @@ impl BatchSender {
         } else {
             PeerBatch::default()
         };
+
         peer_batch.body.extend_from_slice(body);
         peer_batch.merges.push(merge);
         drop(peer_batches);
@@ -271,9 +279,9 @@ impl MergeSender {
     ) -> Option<(Context, Omitted)> {
         let mut all = self.unshared.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(unshared) = all.get_mut(&(peer, shard)) else {
-            return message::shorten(clock, &BTreeSet::new());
+            return short_clock::shorten(clock, &BTreeSet::new());
         };
-        let short = message::shorten(clock, &unshared.writers);
+        let short = short_clock::shorten(clock, &unshared.writers);
         unshared.merges_left -= 1;
         if unshared.merges_left == 0 {
             all.remove(&(peer, shard));
@@ -287,6 +295,7 @@ impl MergeSender {
         } else {
             Link::Bulk
         };
+
         let deadline = Duration::from_secs(WRITE_TIMEOUT_S);
         let sender = Arc::clone(self);
         let runtime = Handle::current();
@@ -302,10 +311,13 @@ impl MergeSender {
                     MergeAnswer::OtherProposal => None,
                     MergeAnswer::Stored | MergeAnswer::Refused(_) => continue,
                 };
+
+                // The peer could not restore what was left out.
                 let sender = Arc::clone(&sender);
                 runtime.spawn(async move { sender.repeat(merge, theirs) });
             }
         });
+
         // Merges that cannot be sent are dropped, which reports them to their shards as not
         // durable.
         let _ = RequestContext::new(ids).enter(|| {
@@ -320,7 +332,7 @@ impl MergeSender {
             return;
         };
         if let Some(theirs) = theirs {
-            let writers = message::unshared(&states.clock, &theirs);
+            let writers = short_clock::unshared(&states.clock, &theirs);
             let unshared = UnsharedWriters {
                 writers,
                 merges_left: UNSHARED_WRITERS_MERGES_MAX,
@@ -330,6 +342,7 @@ impl MergeSender {
                 .unwrap_or_else(PoisonError::into_inner)
                 .insert((merge.peer, shard), unshared);
         }
+
         self.send(
             merge.peer,
             MergeRequest::encode(shard, &states).into(),

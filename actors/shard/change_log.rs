@@ -5,6 +5,7 @@
 //! its id is never used again. So a [`LogPosition`] either names everything that was committed here
 //! since, or is recognised as unusable. A bucket without a log costs a commit one lookup.
 
+use super::change_overflow::Overflow;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{
@@ -14,7 +15,7 @@ use tokio::sync::Notify;
 use troupe_base::ids::{BucketId, PartitionKey, SortKey};
 use troupe_base::limits::{
     CHANGE_BYTES_FIXED, CHANGE_LOG_BYTES_MAX, CHANGE_LOG_SCAN_MAX, CHANGE_LOGS_BYTES_MAX,
-    CHANGE_OVERFLOW_DIVISOR, CHANGE_SAMPLES, CHANGE_SAMPLES_BUSY,
+    CHANGE_OVERFLOW_DIVISOR,
 };
 use troupe_store::Write;
 
@@ -108,6 +109,7 @@ impl ChangeLogs {
             log.subscribers.push(Arc::downgrade(&signals));
             return (signals, false);
         }
+
         let id = LogId(table.next_id);
         let subscribers = vec![Arc::downgrade(&signals)];
         table.next_id = table.next_id.wrapping_add(1);
@@ -121,6 +123,8 @@ impl ChangeLogs {
             was_used: true,
         };
         table.logs.insert(bucket, Mutex::new(log));
+
+        // The logs share one budget, so the share of each has shrunk.
         for log in table.logs.values() {
             lock(log).trim(table.log_bytes_max());
         }
@@ -136,7 +140,9 @@ impl ChangeLogs {
                 .subscribers
                 .iter()
                 .any(|subscriber| subscriber.strong_count() > 0);
-            std::mem::replace(&mut log.was_used, is_used) || is_used
+            let was_used = log.was_used;
+            log.was_used = is_used;
+            was_used || is_used
         });
         if !is_kept {
             table.logs.remove(&bucket);
@@ -165,6 +171,7 @@ impl ChangeLogs {
         if table.logs.is_empty() {
             return;
         }
+
         let items = writes.iter().filter_map(|write| match write {
             Write::PutItem {
                 partition,
@@ -185,6 +192,8 @@ impl ChangeLogs {
             | Write::Recount { .. }
             | Write::Rebuild { .. } => None,
         });
+
+        // Each run of items of one bucket takes one lock and sends one signal.
         let mut items = items.peekable();
         while let Some(bucket) = items.peek().map(|(partition, _)| partition.bucket) {
             let of_bucket =
@@ -193,6 +202,7 @@ impl ChangeLogs {
                 of_bucket.for_each(drop);
                 continue;
             };
+
             let mut log = lock(log);
             for (partition, sort_key) in of_bucket {
                 log.append(
@@ -243,6 +253,7 @@ impl ChangeLog {
         }
         self.overflow
             .trim(bytes_max / CHANGE_OVERFLOW_DIVISOR, self.first);
+
         if self.changes.capacity() > 4 * self.changes.len().max(1) {
             self.changes.shrink_to_fit();
         }
@@ -259,6 +270,8 @@ impl ChangeLog {
             log: self.id,
             offset: self.first + self.changes.len() as u64,
         };
+
+        // The position must be of this log, and no change under the prefix may be missing since.
         let from = from.filter(|from| from.log == self.id && from.offset <= end.offset);
         let older = from.and_then(|from| self.overflow.since(from.offset, prefix));
         let Some((from, older)) = from.zip(older) else {
@@ -270,12 +283,14 @@ impl ChangeLog {
                 restored_at_ms,
             };
         };
+
         let start = from.offset.max(self.first);
         let newer = (start..).zip(self.changes.range((start - self.first) as usize..));
         let mut unread = older
             .iter()
             .map(|(offset, change)| (*offset, change))
             .chain(newer);
+
         let mut changes = Vec::new();
         let mut bytes = 0;
         for (_, change) in unread.by_ref().take(CHANGE_LOG_SCAN_MAX) {
@@ -287,6 +302,7 @@ impl ChangeLog {
                 }
             }
         }
+
         let reached = unread
             .next()
             .map_or(end, |(offset, _)| LogPosition { offset, ..end });
@@ -300,7 +316,7 @@ impl ChangeLog {
     }
 }
 
-fn change_bytes((partition_key, sort_key): &(PartitionKey, SortKey)) -> usize {
+pub(super) fn change_bytes((partition_key, sort_key): &(PartitionKey, SortKey)) -> usize {
     CHANGE_BYTES_FIXED + partition_key.as_str().len() + sort_key.as_str().len()
 }
 
@@ -308,112 +324,10 @@ fn lock(log: &Mutex<ChangeLog>) -> MutexGuard<'_, ChangeLog> {
     log.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-// The changes that have left a full log. Those of busy prefixes are dropped first, so that a flood
-// under one prefix does not cost the readers of other prefixes their place.
-//
-// Merges and expiries have no account, so the busy prefix is found among the keys themselves.
-
-#[derive(Debug, Default)]
-pub(super) struct Overflow {
-    /// With their offsets, ascending.
-    changes: Vec<(u64, (PartitionKey, SortKey))>,
-    bytes: usize,
-    /// Each is an offset, and a prefix whose changes before that offset were dropped. Ascending.
-    gaps: VecDeque<(u64, Box<[u8]>)>,
-    gap_bytes: usize,
-    /// Any change before this offset may be missing.
-    first: u64,
-}
-
-impl Overflow {
-    pub(super) fn push(&mut self, offset: u64, change: (PartitionKey, SortKey)) {
-        self.bytes += change_bytes(&change);
-        self.changes.push((offset, change));
-    }
-
-    /// Brings the changes and the gaps down to `bytes_max` each. All changes lie before the offset
-    /// `end`.
-    fn trim(&mut self, bytes_max: usize, end: u64) {
-        while self.bytes > bytes_max {
-            let prefix = self.busy_prefix();
-            self.changes
-                .retain(|(_, (key, _))| !key.as_str().as_bytes().starts_with(&prefix));
-            self.changes.shrink_to(bytes_max / CHANGE_BYTES_FIXED + 1);
-            self.bytes = self
-                .changes
-                .iter()
-                .map(|(_, change)| change_bytes(change))
-                .sum();
-            self.gap_bytes += CHANGE_BYTES_FIXED + prefix.len();
-            self.gaps.push_back((end, prefix));
-        }
-        while self.gap_bytes > bytes_max
-            && let Some((end, prefix)) = self.gaps.pop_front()
-        {
-            self.gap_bytes -= CHANGE_BYTES_FIXED + prefix.len();
-            self.first = end;
-        }
-    }
-
-    /// The changes from the offset `from` on; `None` if one under `prefix` may be missing.
-    pub(super) fn since(
-        &self,
-        from: u64,
-        prefix: &str,
-    ) -> Option<&[(u64, (PartitionKey, SortKey))]> {
-        let mut later = self.gaps.iter().rev().take_while(|(end, _)| from < *end);
-        let has_gap = later.any(|(_, gap)| {
-            gap.iter()
-                .zip(prefix.as_bytes())
-                .all(|(one, other)| one == other)
-        });
-        let skipped = self.changes.partition_point(|(offset, _)| *offset < from);
-        (from >= self.first && !has_gap).then(|| &self.changes[skipped..])
-    }
-
-    /// The longest prefix that many of the changes share. There must be a change.
-    fn busy_prefix(&self) -> Box<[u8]> {
-        let sample = |number: usize| {
-            self.changes[(2 * number + 1) * self.changes.len() / (2 * CHANGE_SAMPLES)]
-                .1
-                .0
-                .as_str()
-                .as_bytes()
-        };
-        let mut samples: [&[u8]; CHANGE_SAMPLES] = std::array::from_fn(sample);
-        samples.sort_unstable();
-        // The second step leaves out a quiet neighbour that has completed the run of a busy prefix.
-        shared_prefix(closest(
-            closest(&samples, CHANGE_SAMPLES_BUSY),
-            CHANGE_SAMPLES_BUSY / 2,
-        ))
-        .into()
-    }
-}
-
-/// The `count` neighbours among sorted keys that share the longest prefix.
-fn closest<'k>(keys: &'k [&'k [u8]], count: usize) -> &'k [&'k [u8]] {
-    keys.windows(count)
-        .max_by_key(|run| shared_prefix(run).len())
-        .unwrap_or(keys)
-}
-
-/// The keys are sorted, and there is one at least.
-fn shared_prefix<'k>(keys: &[&'k [u8]]) -> &'k [u8] {
-    let low = keys[0];
-    let high = keys[keys.len() - 1];
-    &low[..low
-        .iter()
-        .zip(high)
-        .take_while(|(one, other)| one == other)
-        .count()]
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use futures_util::FutureExt;
-    use proptest::prelude::*;
     use troupe_base::ids::{Partition, WriterId};
     use troupe_causality::{Context, Dot, Item, Value};
     use troupe_store::Position;
@@ -540,44 +454,5 @@ mod tests {
                 .unwrap()
                 .is_continuous
         );
-    }
-
-    fn filled(keys: impl IntoIterator<Item = String>, bytes_max: usize) -> Overflow {
-        let mut overflow = Overflow::default();
-        for (offset, key) in (0..).zip(keys) {
-            overflow.push(
-                offset,
-                (PartitionKey::new(&key).unwrap(), SortKey::new("s").unwrap()),
-            );
-            overflow.trim(bytes_max, offset + 1);
-            assert!(overflow.bytes <= bytes_max && overflow.gap_bytes <= bytes_max);
-        }
-        overflow
-    }
-
-    #[test]
-    fn four_users_who_flood_many_partitions_lose_only_their_own_changes() {
-        let flood = (0..20_000)
-            .map(|number| format!("u/{}/{number}", ["a", "annie", "b", "c"][number % 4]));
-        let overflow = filled(std::iter::once("u/ann/x".to_owned()).chain(flood), 64 << 10);
-        assert_eq!(overflow.since(0, "u/ann/").unwrap()[0].0, 0);
-        assert_eq!(
-            ["", "u/", "u/annie/"].map(|prefix| overflow.since(0, prefix)),
-            [None; 3]
-        );
-    }
-
-    proptest! {
-        #[test]
-        fn a_reader_that_goes_on_misses_nothing(
-            keys in prop::collection::vec("[abé]{1,3}", 0..60),
-            prefix in "[abé]{0,3}",
-            from in 0_usize..60,
-        ) {
-            if let Some(kept) = filled(keys.clone(), 800).since(from as u64, &prefix) {
-                let kept = kept.iter().map(|(_, (key, _))| key.as_str()).filter(|key| key.starts_with(&prefix));
-                prop_assert!(kept.eq(keys.iter().skip(from).filter(|key| key.starts_with(&prefix))));
-            }
-        }
     }
 }

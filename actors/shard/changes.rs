@@ -111,16 +111,15 @@ impl RecentChanges {
     ) -> Changes {
         // A marker that names a writer id no longer in the history would not be recognised.
         // Positions continue under the newest writer id.
-        let named = |dot: &Dot| {
-            (
-                dots.end_of(dot.writer)
-                    .map_or(dots.writer(), |_| dot.writer),
-                dot.time,
-            )
+        let named = |dot: &Dot| match dots.end_of(dot.writer) {
+            Some(_) => (dot.writer, dot.time),
+            None => (dots.writer(), dot.time),
         };
         let reach = SeenMarker {
             seen: self.committed.iter().map(named).collect(),
         };
+
+        // Only this replica's writer ids count, each as far as its history goes here.
         let position = |(writer, time): (WriterId, u64)| {
             let end = dots
                 .end_of(writer)
@@ -134,6 +133,7 @@ impl RecentChanges {
                 unseen: None,
             };
         };
+
         let since = if self.floor <= after {
             Since::Recent(self.recent(after, partition, range))
         } else {

@@ -137,14 +137,13 @@ impl ShardClock {
             now: Moment(1),
             since: Moment(0),
         };
+
         for &earlier in earlier.iter().filter(|&&earlier| earlier != writer) {
             clock.has_ended(earlier);
         }
-        clock
-            .taken_in
-            .clone()
-            .dots()
-            .for_each(|dot| clock.observe(dot.writer));
+        for dot in clock.taken_in.clone().dots() {
+            clock.observe(dot.writer);
+        }
         clock
     }
 
@@ -255,16 +254,19 @@ impl ShardClock {
             .for_each(|dot| self.raise(dot.writer, dot.time));
     }
 
+    /// Covers the conditional writes up to the time that every other replica has shown as finished.
     fn cover_finished(&mut self, end: &RoundEnd) {
         let RoundEnd { side, others, .. } = end;
         self.finished_up_to(side.finished);
         if !side.is_complete || side.finished == 0 {
             return;
         }
+
         self.finished_at
             .retain(|replica, _| others.contains(replica));
         let newest = self.finished_at.entry(side.peer).or_default();
         *newest = side.finished.max(*newest);
+
         let at_all = others
             .iter()
             .map(|replica| self.finished_at.get(replica).copied().unwrap_or(0))
@@ -295,6 +297,7 @@ impl ShardClock {
         self.raise(WriterId::REGISTER, time.min(by_majority));
     }
 
+    /// Takes in the peer's own dots, and counts the round towards ending and closing writer ids.
     fn compared(&mut self, end: &RoundEnd) {
         let &RoundEnd {
             began,
@@ -304,21 +307,26 @@ impl ShardClock {
             is_answer,
             ..
         } = end;
+
         // This node's own writer id is known by its own commits. A writer id that has committed
         // nothing is not tracked until a state names it. Otherwise each crash would leave a closed
         // writer id in every idle shard.
         if side.writer != self.writer && side.committed > 0 {
             self.raise(side.writer, side.committed);
         }
+
+        // A request of the peer may predate what this replica has learned, so only answers count.
         let closes_early = is_on(Mutation::ClosedOverWhatIsUnderWay);
         if !is_answer && !closes_early {
             return;
         }
+
         coverage::reach_if(Situation::WriterKeptOpenByWritesInFlight, || {
             self.open
                 .keys()
                 .any(|writer| *writer != side.writer && under_way.contains(writer))
         });
+
         let mut closed = Vec::new();
         let is_at_rest = |writer: &WriterId| {
             *writer != side.writer && (!under_way.contains(writer) || closes_early)
@@ -329,12 +337,17 @@ impl ShardClock {
             .filter(|(writer, _)| is_at_rest(writer))
         {
             let counts = side.is_complete || is_on(Mutation::IncompleteReplicaClosesWriters);
-            if open
-                .ended
-                .map_or(open.first_seen <= began, |ended| counts && ended <= began)
-            {
+            let is_evidence = match open.ended {
+                // The writer id existed before the round, and the peer mints under another one.
+                None => open.first_seen <= began,
+                // The round has brought all values of the writer id that the peer has.
+                Some(ended) => counts && ended <= began,
+            };
+            if is_evidence {
                 open.add(side.peer);
             }
+
+            // No replica mints under it. Ending it starts the list of replicas anew.
             if open.ended.is_none() && open.has_all(others) {
                 open.end(self.now.advance());
             }
@@ -343,9 +356,10 @@ impl ShardClock {
                 closed.push(writer);
             }
         }
-        closed
-            .into_iter()
-            .for_each(|writer| self.raise(writer, CLOSED));
+
+        for writer in closed {
+            self.raise(writer, CLOSED);
+        }
     }
 
     /// Closes every writer id that has ended. Valid only if no other node holds the shard, as far
@@ -359,10 +373,9 @@ impl ShardClock {
             .iter()
             .filter(|(_, open)| open.ended.is_some())
             .map(|(writer, _)| *writer);
-        ended
-            .collect::<Vec<_>>()
-            .into_iter()
-            .for_each(|writer| self.raise(writer, CLOSED));
+        for writer in ended.collect::<Vec<_>>() {
+            self.raise(writer, CLOSED);
+        }
     }
 
     /// Whether the next batch has to store the shard's row.

@@ -15,12 +15,13 @@ use super::changes::{Changes, RecentChanges};
 use super::completeness::{Completeness, ReplicaStatus, Transition};
 use super::dots::Dots;
 use super::in_flight::{InFlightBatch, InFlightBatches, Quorum, QuorumStatus, free_if_empty};
+use super::pollers::Pollers;
 use super::tombstones::{CollectionHorizon, may_collect};
 use super::write::quota_charge;
 use super::{
-    BatchId, Effect, Event, Fence, ItemState, ItemWrite, PollError, PollId, Quota, Receipt,
-    Register, RegisterPromise, RegisterReply, RegisterRequest, RequestId, ShardClock, States,
-    UnknownCause, Watched, WriteError, WritePlan,
+    BatchId, Effect, Event, Fence, ItemState, ItemWrite, PollError, Quota, Receipt, Register,
+    RegisterPromise, RegisterReply, RegisterRequest, RequestId, ShardClock, States, UnknownCause,
+    WriteError, WritePlan,
 };
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -167,7 +168,7 @@ pub struct ShardCore {
     tick_is_scheduled: bool,
 }
 
-// Events and queries.
+/// Events and queries.
 impl ShardCore {
     /// Opens the replica of a shard on `node`.
     ///
@@ -184,10 +185,10 @@ impl ShardCore {
         seed: [u8; 32],
     ) -> ShardCore {
         let dots = Dots::open(shard, meta.as_ref(), epoch, limits, seed);
-        let (stored, state, collected_upto) = meta
-            .map_or((Context::empty(), ShardState::Live, Position(0)), |meta| {
-                (meta.clock, meta.state, meta.collected_upto)
-            });
+        let (stored, state, collected_upto) = match meta {
+            Some(meta) => (meta.clock, meta.state, meta.collected_upto),
+            None => (Context::empty(), ShardState::Live, Position(0)),
+        };
         let clock = ShardClock::open(
             stored,
             dots.writer(),
@@ -195,6 +196,7 @@ impl ShardCore {
             dots.writers(),
         );
         let recent = RecentChanges::new(dots.newest(), limits.recent_changes_max);
+
         ShardCore {
             shard,
             node,
@@ -243,6 +245,7 @@ impl ShardCore {
                 self.persist(Vec::new(), self.local_batch(None), &mut effects);
             }
             Event::StoreRow => {}
+
             Event::PeerAnswered {
                 batch,
                 peer,
@@ -256,6 +259,7 @@ impl ShardCore {
                     self.settle(batch, &mut effects);
                 }
             }
+
             // A round with a copy that has since been removed proves nothing about this copy.
             Event::RoundStored(end) if !self.clock.is_of_this_copy(end.began) => {}
             Event::RoundStored(end) => {
@@ -270,6 +274,7 @@ impl ShardCore {
                 self.reset(Completeness::lose_clock);
                 self.persist(recounts, self.local_batch(Some(request)), &mut effects);
             }
+
             Event::AllowCollection {
                 upto,
                 is_sole_replica,
@@ -286,10 +291,12 @@ impl ShardCore {
                 self.acceptor.clear();
                 self.reset(Completeness::removed);
             }
+
             Event::Tick => self.tick(&mut effects),
             Event::Subscribe { poll, watched } => self.pollers.add(poll, watched),
             Event::Unsubscribe { poll } => self.pollers.remove(poll),
         }
+
         self.assert_invariants();
         effects
     }
@@ -351,6 +358,7 @@ impl ShardCore {
         if self.recent.is_ahead(&self.dots, marker) {
             return Err(PollError::MarkerLost);
         }
+
         let mut changes = self.recent.since(&self.dots, partition, range, marker);
         if !marker.is_lasting() && self.horizon.expires(now, marker, &changes) {
             coverage::reach(Situation::MarkerExpires);
@@ -431,7 +439,7 @@ impl ShardCore {
         let before = self.status().state;
         self.completeness.apply(transition);
         let is_received =
-            (before, self.status().state) == (ShardState::Receiving, ShardState::Live);
+            before == ShardState::Receiving && self.status().state == ShardState::Live;
         if is_received && !is_on(Mutation::ReceivedUnderTheSameWriter) {
             self.retire_writer();
         }
@@ -455,7 +463,7 @@ impl ShardCore {
         self.clock.writer_begins(self.dots.writer());
     }
 
-    /// Passes it on to the clock if staging has retired the writer id.
+    /// Gives the clock the new writer id, if staging has retired the old one.
     fn sync_writer(&mut self) {
         if self.dots.writer() != self.clock.writer() {
             self.clock.writer_begins(self.dots.writer());
@@ -463,7 +471,7 @@ impl ShardCore {
     }
 }
 
-// Step 1: staging.
+/// Step 1: staging.
 impl ShardCore {
     /// Stages a client's writes on top of the stored items that `read` returns. [`Event::Submit`]
     /// must be the next event.
@@ -488,26 +496,31 @@ impl ShardCore {
             is_write: true,
             ..self.empty_staged(Some(layout))
         };
-        if self.unchosen.is_some()
-            && staged.batch.quorum.has_peers()
-            && writes
-                .iter()
-                .any(|write| self.overlay.batch_of(&write.key()) >= self.unchosen)
-        {
+        if staged.batch.quorum.has_peers() && self.builds_on_unchosen(writes) {
             return Err(WriteError::Overloaded);
         }
+
         staged.batch.dots.reserve_exact(writes.len());
         if wants_receipts {
             staged.receipts = vec![Receipt::default(); writes.len()].into();
         }
         let applied = self.apply_writes(now, expiry_time, writes, quota, read, Some(&mut staged));
+        // A write that is refused may have retired the writer id too.
         self.sync_writer();
         applied?;
+
         staged
             .batch
             .writers
             .extend(staged.batch.dots.iter().map(|(dot, _)| dot.writer));
         Ok(staged)
+    }
+
+    /// Whether one of the items may hold states of a proposal that is not chosen yet.
+    fn builds_on_unchosen(&self, writes: &[ItemWrite]) -> bool {
+        let is_changed_since =
+            |write: &ItemWrite| self.overlay.batch_of(&write.key()) >= self.unchosen;
+        self.unchosen.is_some() && writes.iter().any(is_changed_since)
     }
 
     /// A dry run of [`ShardCore::stage`]. Returns how much of the bucket's quota the writes need.
@@ -602,12 +615,15 @@ impl ShardCore {
         if self.completeness.is_dropping() || (status.is_recovering() && !is_trusted) {
             return Err(WriteError::NoCoordinator);
         }
+
         let mut staged = self.empty_staged(None);
         let mut register = match self.acceptor.after(request) {
             Ok(register) => register,
             Err(promised) => return Ok((staged, RegisterReply::Rejected(promised))),
         };
+        // The reply builds on the uncommitted changes of the register, so it waits for them.
         staged.after = self.acceptor.pending_batch();
+
         let is_complete = status.may_vote() || is_trusted;
         let reply = match request {
             RegisterRequest::Accept { id, proposal, .. } if is_sole && register.accepted == *id => {
@@ -627,23 +643,16 @@ impl ShardCore {
                 offer,
                 ..
             } => {
-                // The answer waits for an item that is not committed yet.
-                let mut uncommitted = |key: &ItemKey| {
-                    staged.after = staged.after.max(self.overlay.batch_of(key));
-                    self.uncommitted(key)
-                };
                 let bytes_max = self.limits.proposal_bytes_max;
                 let rows = read_for_leader(items, ids, bytes_max, read_outcome, |query| {
-                    Ok(match &uncommitted(&query.key) {
+                    Ok(match &self.await_uncommitted(&query.key, &mut staged) {
                         Some(encoded) => query.answer(decode_uncommitted(encoded)),
                         None => query.answer(read(&query.key)?.unwrap_or_default().item),
                     })
                 })?;
-                // The last take may still be on its way to this disk.
-                let is_deleted = |key| {
-                    uncommitted(key).is_some_and(|item| decode_uncommitted(&item).is_tombstone())
-                };
-                let has_unlisted_keys = !unlisted.is_some_and(|keys| keys.iter().all(is_deleted));
+                let has_unlisted_keys =
+                    !unlisted.is_some_and(|keys| self.are_being_deleted(keys, &mut staged));
+
                 let clock = self.clock.advertised();
                 let finished_time = self.clock.finished();
                 let promise =
@@ -653,28 +662,43 @@ impl ShardCore {
                     has_unlisted_keys,
                     ..promise
                 };
-                match offer
-                    .as_deref()
-                    .filter(|_| promise.tells_nothing_new(*finished))
-                {
-                    Some(offer) => {
+
+                match offer {
+                    Some(offer) if promise.tells_nothing_new(*finished) => {
                         register.join(offer);
                         RegisterReply::Accepted { is_complete }
                     }
-                    None => RegisterReply::Promised(Box::new(promise)),
+                    _ => RegisterReply::Promised(Box::new(promise)),
                 }
             }
         };
+
+        // A request that leaves the register as it is stored costs no commit.
         if register != self.acceptor.current() || self.acceptor.is_dirty() {
             staged.batch.bytes += register.bytes();
             self.admit_bytes(staged.batch.bytes)?;
             let grows = register.open.is_some() && request.grows();
             staged.register = Some(Box::new((register, grows)));
-            self.unchosen = (reply == RegisterReply::Finished)
-                .then_some(staged.id)
-                .or(self.unchosen);
+            if reply == RegisterReply::Finished {
+                self.unchosen = Some(staged.id);
+            }
         }
         Ok((staged, reply))
+    }
+
+    /// Like [`ShardCore::uncommitted`], and has the answer to `staged` wait for the item's commit.
+    fn await_uncommitted(&self, key: &ItemKey, staged: &mut Staged) -> Option<Bytes> {
+        staged.after = staged.after.max(self.overlay.batch_of(key));
+        self.uncommitted(key)
+    }
+
+    /// Whether uncommitted batches delete all these items. The leader's last take may still be on
+    /// its way to this disk.
+    fn are_being_deleted(&self, keys: &[ItemKey], staged: &mut Staged) -> bool {
+        keys.iter().all(|key| {
+            self.await_uncommitted(key, staged)
+                .is_some_and(|item| decode_uncommitted(&item).is_tombstone())
+        })
     }
 
     /// Stages the removal of rows, and skips those that may not be removed or have a write in
@@ -694,11 +718,13 @@ impl ShardCore {
         if !rows.is_empty() {
             self.admit_batch()?;
         }
+
         let clock = self.clock.advertised();
         let mut staged = Staged {
             after: self.in_flight.newest_unstored(),
             ..self.empty_staged(None)
         };
+
         for (partition, sort_key) in rows {
             let key = ItemKey {
                 partition: partition.hash,
@@ -718,6 +744,7 @@ impl ShardCore {
             if !is_removable {
                 continue;
             }
+
             let changed = self.dots.mint_position(now);
             let partition = partition.clone();
             let sort_key = sort_key.clone();
@@ -733,6 +760,7 @@ impl ShardCore {
             staged.batch.emptied.insert(key.clone());
             staged.batch.dots.push((changed, key));
         }
+
         if why == Removal::Collected && staged.needs_lane() {
             self.clock.require_stored();
         }
@@ -758,10 +786,14 @@ impl ShardCore {
         if self.completeness.is_dropping() {
             return Ok(staged);
         }
+
         let mut handled = BTreeSet::new();
-        for (partition, ScheduleKey { at, item: key }) in
-            due.iter().filter(|due| handled.insert(&due.1.item))
-        {
+        for (partition, ScheduleKey { at, item: key }) in due {
+            // An item whose values expire at different times has several rows in the schedule.
+            if !handled.insert(key) {
+                continue;
+            }
+
             let uncommitted = self.uncommitted(key);
             let old = match &uncommitted {
                 Some(encoded) => decode_uncommitted(encoded),
@@ -772,10 +804,13 @@ impl ShardCore {
                     row => row?.unwrap_or_default().item,
                 },
             };
+
             let mut new = old.clone();
-            if !new.expire(upto) && uncommitted.is_some() {
+            let has_expired = new.expire(upto);
+            if !has_expired && uncommitted.is_some() {
                 continue;
             }
+
             staged.batch.bytes += row_bytes(partition, &key.sort_key, &new);
             self.admit_bytes(staged.batch.bytes)?;
             let changed = self.dots.mint_position(now);
@@ -790,6 +825,7 @@ impl ShardCore {
             if at.is_due(upto) {
                 put.unschedule(*at);
             }
+
             if new.sibling_count() == 0 {
                 staged.batch.emptied.insert(key.clone());
             }
@@ -850,24 +886,27 @@ impl ShardCore {
         read: ReadItem<'_, '_>,
         mut staged: Option<&mut Staged>,
     ) -> Result<Growth, WriteError> {
-        let mut sorted: Vec<(usize, &ItemWrite)> = writes.iter().enumerate().collect();
-        // The sort is stable: writes to one item keep the client's order.
-        sorted.sort_by(|(_, a), (_, b)| {
-            (a.partition.hash, &a.sort_key).cmp(&(b.partition.hash, &b.sort_key))
-        });
+        let sorted = sorted_by_item(writes);
         let items = sorted.chunk_by(|(_, a), (_, b)| {
             a.partition.hash == b.partition.hash && a.sort_key == b.sort_key
         });
+
         let mut bytes = 0;
         let mut growth = Growth::default();
         for (index, item_writes) in items.enumerate() {
-            let first = item_writes[0].1;
-            let key = item_writes[0].1.key();
+            let (_, first) = item_writes[0];
+            let ItemWrite {
+                partition,
+                sort_key,
+                ..
+            } = first;
+            let key = first.key();
             let uncommitted = self.uncommitted(&key);
             let old = match &uncommitted {
                 Some(encoded) => decode_uncommitted(encoded),
                 None => read(&key)?.unwrap_or_default(),
             };
+
             let mut new = old.clone();
             let mut changed = Position::default();
             for &(at, write) in item_writes {
@@ -880,7 +919,8 @@ impl ShardCore {
                     }
                 }
             }
-            bytes += row_bytes(&first.partition, &first.sort_key, &new);
+
+            bytes += row_bytes(partition, sort_key, &new);
             // A single item is never too large for a batch.
             if index > 0 && bytes > BATCH_BYTES_MAX {
                 return Err(WriteError::BatchTooLarge {
@@ -888,36 +928,25 @@ impl ShardCore {
                 });
             }
             self.admit_bytes(bytes)?;
+
             if quota.is_some() {
                 let only_deletes = item_writes
                     .iter()
                     .all(|(_, write)| write.value.bytes().is_none());
-                growth = growth.and(quota_charge(
-                    &first.partition,
-                    &first.sort_key,
-                    only_deletes,
-                    &old,
-                    &new,
-                ));
+                growth = growth.and(quota_charge(partition, sort_key, only_deletes, &old, &new));
             }
+
             if let Some(staged) = &mut staged {
-                let put = Write::put_item(
-                    first.partition.clone(),
-                    first.sort_key.clone(),
-                    changed,
-                    &old,
-                    &new,
-                );
+                let put = Write::put_item(partition.clone(), sort_key.clone(), changed, &old, &new);
                 if staged.batch.quorum.has_peers() {
-                    staged
-                        .states
-                        .items
-                        .extend(state_to_send(&put, &new, &first.context));
+                    let state = state_to_send(&put, &new, &first.context);
+                    staged.states.items.extend(state);
                 }
                 staged.writes.push(put);
                 staged.batch.bytes = bytes;
             }
         }
+
         if let Some(quota) = quota {
             quota.check(growth)?;
         }
@@ -935,13 +964,15 @@ impl ShardCore {
         let applied = write.apply(item, &self.limits, expiry_time, |context, item| {
             self.dots.mint(now, context, item)
         });
-        let is_missed =
-            |dot| !item.covers(dot) && !self.clock.known(self.dots.newest_time()).covers(dot);
+
         // The writes that this replica has missed may have overwritten its surplus values. Another
         // replica decides.
+        let is_missed =
+            |dot| !item.covers(dot) && !self.clock.known(self.dots.newest_time()).covers(dot);
         if applied.is_err() && write.context.dots().any(is_missed) {
             return Err(WriteError::NoCoordinator);
         }
+
         item.strip(self.clock.strips_by());
         applied
     }
@@ -962,16 +993,9 @@ impl ShardCore {
             is_write: layout.is_some(),
             ..self.empty_staged(layout)
         };
-        let mut theirs: Vec<_> = states
-            .items
-            .iter()
-            .map(|state| (state, state.item()))
-            .collect();
-        // The sort is stable: several states of one item are merged in the order in which they
-        // came.
-        theirs.sort_by(|(a, _), (b, _)| {
-            (a.partition.hash, &a.sort_key).cmp(&(b.partition.hash, &b.sort_key))
-        });
+
+        let theirs = decoded_by_item(states);
+
         self.observe_writers(&states.clock, theirs.iter().map(|(_, item)| item));
         let ours = self.clock.known(self.dots.newest_time());
         let ours = if is_on(Mutation::OwnClockLeftOutOfMerges) {
@@ -979,6 +1003,7 @@ impl ShardCore {
         } else {
             ours
         };
+
         let mut theirs = theirs.into_iter().peekable();
         while let Some((state, first)) = theirs.next() {
             let key = state.key();
@@ -995,32 +1020,29 @@ impl ShardCore {
                     Err(StoreError::Corrupt { .. }) if replaces_damaged_rows => {
                         let mut new = Item::empty();
                         self.merge_item(&mut new, first, &Context::empty(), &states.clock);
-                        self.put_merged(
-                            now,
-                            state,
-                            key,
-                            &StoredItem::default(),
-                            &new,
-                            &mut staged,
-                        )?;
+                        let old = StoredItem::default();
+                        self.put_merged(now, state, key, &old, &new, &mut staged)?;
                         continue;
                     }
                     row => row?.unwrap_or_default(),
                 },
             };
+
             let mut new = old.item.clone();
             self.merge_item(&mut new, first, &ours, &states.clock);
             while let Some((_, more)) = theirs.next_if(|(next, _)| next.key() == key) {
                 self.merge_item(&mut new, more, &ours, &states.clock);
             }
+
+            // Peers get a decided state even if it changes nothing here.
             if staged.batch.quorum.has_peers() {
                 let partition = state.partition.clone();
                 let sort_key = state.sort_key.clone();
-                staged
-                    .states
-                    .items
-                    .push(ItemState::own(partition, sort_key, new.encode().into()));
+                let merged = ItemState::own(partition, sort_key, new.encode().into());
+                staged.states.items.push(merged);
             }
+
+            // An unchanged item is not stored again, but its last change must become durable.
             if new == old.item {
                 staged.after = staged.after.max(self.overlay.batch_of(&key));
                 coverage::reach_if(Situation::MergeAwaitsEarlierBatch, || {
@@ -1030,6 +1052,7 @@ impl ShardCore {
                 self.put_merged(now, state, key, &old, &new, &mut staged)?;
             }
         }
+
         self.put_outcomes(states, &mut staged)?;
         Ok(staged)
     }
@@ -1084,6 +1107,8 @@ impl ShardCore {
             .batch
             .writers
             .extend(new.writers_of_other_values(&old.item));
+
+        // Not even a tombstone is left, so the other replica has collected it.
         if new.sibling_count() == 0 && old.item.sibling_count() > 0 {
             coverage::reach(Situation::MergeRemovesLastSibling);
             // A range poll that has seen a tombstone's row has seen the deletion.
@@ -1097,6 +1122,7 @@ impl ShardCore {
         if new.sibling_count() == 0 {
             staged.batch.emptied.insert(key.clone());
         }
+
         let partition = state.partition.clone();
         let sort_key = state.sort_key.clone();
         let put = Write::put_item(partition, sort_key, Position(changed.time), &old.item, new);
@@ -1123,13 +1149,13 @@ impl ShardCore {
         self.dots
             .retire_if_behind(newest.max(theirs.time_of(writer)));
         self.sync_writer();
-        theirs
-            .pairs()
-            .iter()
-            .for_each(|pair| self.clock.observe(pair.0));
-        items
-            .flat_map(Item::writers)
-            .for_each(|writer| self.clock.observe(writer));
+
+        for (writer, _) in theirs.pairs() {
+            self.clock.observe(*writer);
+        }
+        for writer in items.flat_map(Item::writers) {
+            self.clock.observe(writer);
+        }
     }
 
     /// The encoded state of an item that has a change in flight. It takes precedence over the
@@ -1158,7 +1184,7 @@ impl ShardCore {
     }
 }
 
-// Steps 2 and 3: a batch from its submission to its last answer.
+/// Steps 2 and 3: a batch from its submission to its last answer.
 impl ShardCore {
     fn submit(&mut self, request: RequestId, staged: Staged, effects: &mut Vec<Effect>) {
         let needs_lane = staged.needs_lane();
@@ -1176,6 +1202,7 @@ impl ShardCore {
             (self.next_batch, self.fence),
             "another event came in between"
         );
+
         if is_write && is_on(Mutation::NotifyBeforeCommit) {
             self.wake(&batch.dots, effects);
         }
@@ -1188,6 +1215,7 @@ impl ShardCore {
                 outcome: Ok(()),
             });
         }
+
         if !needs_lane {
             // The request changes nothing, so it is answered as soon as the states that it found
             // are stored.
@@ -1200,44 +1228,18 @@ impl ShardCore {
             }
             return;
         }
+
         self.horizon.raise(staged.collected_upto);
-        for write in &writes {
-            let (partition, sort_key, item) = match write {
-                Write::PutItem {
-                    partition,
-                    sort_key,
-                    row,
-                    ..
-                } => (partition, sort_key, row.item()),
-                Write::RemoveItem {
-                    partition,
-                    sort_key,
-                    ..
-                } => (partition, sort_key, Item::empty().encode().into()),
-                Write::PutShardMeta { .. }
-                | Write::PutRegister { .. }
-                | Write::Outcomes { .. }
-                | Write::PutControl { .. }
-                | Write::RaiseFormat(_)
-                | Write::Recount { .. }
-                | Write::Rebuild { .. } => continue,
-            };
-            self.overlay.put(
-                id,
-                ItemKey {
-                    partition: partition.hash,
-                    sort_key: sort_key.clone(),
-                },
-                item,
-            );
-        }
+        self.overlay.put_all(id, &writes);
         if let Some(register) = staged.register {
             let (register, grows) = *register;
             writes.push(self.put_register(id, register, grows));
         }
+
         batch.request = Some(request);
         let peers: Vec<NodeId> = batch.quorum.awaited().collect();
         self.persist(writes, batch, effects);
+
         if !peers.is_empty() {
             let clock = if is_on(Mutation::StateSentStripped) {
                 Context::empty()
@@ -1266,6 +1268,7 @@ impl ShardCore {
     fn persist(&mut self, mut writes: Vec<Write>, batch: InFlightBatch, effects: &mut Vec<Effect>) {
         let id = self.next_batch;
         self.next_batch = BatchId(id.0 + 1);
+
         if self.acceptor.is_dirty() {
             writes.push(self.put_register(id, self.acceptor.current(), false));
         }
@@ -1278,6 +1281,7 @@ impl ShardCore {
                 meta,
             });
         }
+
         effects.push(Effect::Persist {
             batch: id,
             fence: batch.fence,
@@ -1302,25 +1306,30 @@ impl ShardCore {
             self.clock
                 .finished_up_to(self.acceptor.kept().finished_time());
         }
+
         let Some(batch) = self.in_flight.stored(id) else {
             return;
         };
         let dots = std::mem::take(&mut batch.dots);
         let emptied = std::mem::take(&mut batch.emptied);
+
+        // The clock's own entry follows only the writer id that still mints.
         if let Some((last, _)) = dots
             .last()
             .filter(|(last, _)| last.writer == self.clock.writer())
         {
             self.clock.committed_up_to(last.time);
         }
+
         self.settle(id, effects);
         if !is_on(Mutation::NotifyBeforeCommit) {
             self.wake(&dots, effects);
         }
+
         for (dot, key) in dots {
             self.overlay.committed(id, &key);
-            self.recent
-                .committed(dot, Some(key).filter(|key| !emptied.contains(key)));
+            let changed = (!emptied.contains(&key)).then_some(key);
+            self.recent.committed(dot, changed);
         }
     }
 
@@ -1342,6 +1351,7 @@ impl ShardCore {
         };
         let writer = self.dots.writer();
         let mut has_sent_dots = batch.has_sent_dots_of(writer);
+
         // Every uncommitted item was staged under this fence, on top of the refused batch. The lane
         // will refuse those too.
         if batch.fence == self.fence {
@@ -1353,6 +1363,7 @@ impl ShardCore {
             if !is_on(Mutation::OverlayKeptAfterRefusal) {
                 self.overlay.clear();
             }
+
             // The refused batches may have carried the shard's row.
             self.dots.mark_dirty();
             self.clock.mark_dirty();
@@ -1361,11 +1372,14 @@ impl ShardCore {
             self.acceptor.refused();
             self.unchosen = None;
         }
+
         if has_sent_dots {
             // Other replicas may hold dots that this replica lacks, so its clock must never cover
             // them.
             self.retire_writer();
         }
+
+        // A batch that was sent to other replicas may be stored there.
         let error = match batch.quorum.has_peers() {
             true => WriteError::Unknown(UnknownCause::Lane(cause.clone())),
             false => WriteError::from(cause.clone()),
@@ -1401,6 +1415,7 @@ impl ShardCore {
         let Some(batch) = self.in_flight.get_mut(id) else {
             return;
         };
+
         let outcome = match batch.quorum.status() {
             QuorumStatus::Pending => None,
             QuorumStatus::Reached => Some(Ok(())),
@@ -1411,6 +1426,7 @@ impl ShardCore {
         {
             effects.push(Effect::Answer { request, outcome });
         }
+
         if batch.quorum.is_own_durable() {
             effects.extend(batch.waiting.drain(..).map(|request| Effect::Answer {
                 request,
@@ -1422,6 +1438,28 @@ impl ShardCore {
             }
         }
     }
+}
+
+/// The writes with their places in the request. Writes to one item keep the client's order.
+fn sorted_by_item(writes: &[ItemWrite]) -> Vec<(usize, &ItemWrite)> {
+    let mut sorted: Vec<(usize, &ItemWrite)> = writes.iter().enumerate().collect();
+    sorted.sort_by(|(_, a), (_, b)| {
+        (a.partition.hash, &a.sort_key).cmp(&(b.partition.hash, &b.sort_key))
+    });
+    sorted
+}
+
+/// The states with their decoded items, sorted by key. Several states of one item keep their order.
+fn decoded_by_item(states: &States) -> Vec<(&ItemState, Item<'_>)> {
+    let mut decoded: Vec<_> = states
+        .items
+        .iter()
+        .map(|state| (state, state.item()))
+        .collect();
+    decoded.sort_by(|(a, _), (b, _)| {
+        (a.partition.hash, &a.sort_key).cmp(&(b.partition.hash, &b.sort_key))
+    });
+    decoded
 }
 
 fn decode_uncommitted(encoded: &Bytes) -> Item<'_> {
@@ -1474,18 +1512,42 @@ impl Overlay {
         self.items.get(key).map(|(batch, _)| *batch)
     }
 
-    fn put(&mut self, batch: BatchId, key: ItemKey, item: Bytes) {
-        self.items.insert(key, (batch, item));
+    /// Adds the items that a batch stores or removes.
+    fn put_all(&mut self, batch: BatchId, writes: &[Write]) {
+        for write in writes {
+            let (partition, sort_key, item) = match write {
+                Write::PutItem {
+                    partition,
+                    sort_key,
+                    row,
+                    ..
+                } => (partition, sort_key, row.item()),
+                Write::RemoveItem {
+                    partition,
+                    sort_key,
+                    ..
+                } => (partition, sort_key, Item::empty().encode().into()),
+                Write::PutShardMeta { .. }
+                | Write::PutRegister { .. }
+                | Write::Outcomes { .. }
+                | Write::PutControl { .. }
+                | Write::RaiseFormat(_)
+                | Write::Recount { .. }
+                | Write::Rebuild { .. } => continue,
+            };
+
+            let key = ItemKey {
+                partition: partition.hash,
+                sort_key: sort_key.clone(),
+            };
+            self.items.insert(key, (batch, item));
+        }
     }
 
     /// The batch is stored, so snapshots return the item now. It stays in the overlay if a later
     /// batch has changed it again.
     fn committed(&mut self, batch: BatchId, key: &ItemKey) {
-        if self
-            .items
-            .get(key)
-            .is_some_and(|(newest, _)| *newest == batch)
-        {
+        if self.batch_of(key) == Some(batch) {
             self.items.remove(key);
         }
         free_if_empty(&mut self.items);
@@ -1495,72 +1557,5 @@ impl Overlay {
     /// state remains.
     fn clear(&mut self) {
         self.items.clear();
-    }
-}
-
-#[derive(Clone, Debug, Default)]
-struct Pollers {
-    watched: BTreeMap<PollId, Watched>,
-    by_item: BTreeMap<ItemKey, BTreeSet<PollId>>,
-    by_partition: BTreeMap<PartitionHash, BTreeMap<PollId, KeyRange>>,
-}
-
-impl Pollers {
-    fn add(&mut self, poll: PollId, watched: Watched) {
-        match &watched {
-            Watched::Item(key) => {
-                self.by_item.entry(key.clone()).or_default().insert(poll);
-            }
-            Watched::Range(partition, range) => {
-                self.by_partition
-                    .entry(*partition)
-                    .or_default()
-                    .insert(poll, range.clone());
-            }
-        }
-        self.watched.insert(poll, watched);
-    }
-
-    fn remove(&mut self, poll: PollId) {
-        match self.watched.remove(&poll) {
-            Some(Watched::Item(key)) => {
-                if let Some(polls) = self.by_item.get_mut(&key) {
-                    polls.remove(&poll);
-                    if polls.is_empty() {
-                        self.by_item.remove(&key);
-                    }
-                }
-            }
-            Some(Watched::Range(partition, _)) => {
-                if let Some(polls) = self.by_partition.get_mut(&partition) {
-                    polls.remove(&poll);
-                    if polls.is_empty() {
-                        self.by_partition.remove(&partition);
-                    }
-                }
-            }
-            None => {}
-        }
-    }
-
-    /// Adds every poller that watches `key` to `woken`.
-    fn collect(&self, key: &ItemKey, woken: &mut BTreeSet<PollId>) {
-        if let Some(polls) = self.by_item.get(key) {
-            woken.extend(polls);
-        }
-        if let Some(polls) = self.by_partition.get(&key.partition) {
-            let hit = polls
-                .iter()
-                .filter(|(_, range)| range.contains(key.sort_key.as_str()));
-            woken.extend(hit.map(|(poll, _)| *poll));
-        }
-    }
-
-    fn len(&self) -> usize {
-        self.watched.len()
-    }
-
-    fn is_empty(&self) -> bool {
-        self.watched.is_empty()
     }
 }

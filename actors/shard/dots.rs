@@ -52,6 +52,7 @@ impl Dots {
         let is_resumed = meta
             .as_ref()
             .is_some_and(|meta| is_epoch(meta.epoch) && !meta.writers.is_empty());
+
         let (writers, ends, watermark) = meta.map_or_else(Default::default, |meta| {
             (meta.writers.clone(), meta.ends.clone(), meta.watermark)
         });
@@ -72,6 +73,7 @@ impl Dots {
             drawn: 0,
             is_resumed,
         };
+
         if !is_resumed {
             let is_reused = is_on(Mutation::WriterIdReusedAfterDataLoss);
             dots.begin_writer(first_writer(
@@ -95,9 +97,9 @@ impl Dots {
         })
     }
 
-    /// The highest position of `writer` that the rows may have; `None` if it is none of this
-    /// shard's. The rows are a prefix of its history, which a restored image cuts off at its
-    /// watermark.
+    /// The highest position of `writer` that the rows may have; `None` if this replica does not
+    /// remember minting under it. The rows are a prefix of its history, which a restored image cuts
+    /// off at its watermark.
     pub(super) fn end_of(&self, writer: WriterId) -> Option<u64> {
         let at = self.writers.iter().rposition(|known| *known == writer)?;
         Some(self.ends.get(at).copied().unwrap_or(u64::MAX))
@@ -136,6 +138,7 @@ impl Dots {
         coverage::reach_if(Situation::DotMintedBehindWallClock, || {
             self.newest > now.0.saturating_add(WATERMARK_STEP_MS)
         });
+
         self.newest = self.newest.saturating_add(1).max(now.0);
         Dot {
             writer,
@@ -187,6 +190,7 @@ impl Dots {
         } else {
             self.watermark
         };
+
         ShardMeta {
             epoch: self.epoch,
             writers: self.writers.clone(),
@@ -219,11 +223,14 @@ impl Dots {
         assert!(!self.writers.contains(&writer), "a writer id begins once");
         self.ends.resize(self.writers.len(), self.newest);
         self.writers.push(writer);
+
         let surplus = self.writers.len().saturating_sub(self.writers_max);
         coverage::reach_if(Situation::OldestWriterDropped, || surplus > 0);
         self.writers.drain(..surplus);
         self.ends.drain(..surplus);
-        self.watermark = 0;
+
+        // The new writer id must be stored with its first dot.
+        self.mark_dirty();
     }
 }
 

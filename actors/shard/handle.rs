@@ -83,7 +83,7 @@ struct ShardsInner {
     /// Hashes `drawn` into random numbers.
     random: SipHasher13,
     drawn: AtomicU64,
-    /// Apart from the fields that every request reads.
+    /// Boxed, so that it shares no cache line with the fields that every request reads.
     client_requests: Box<AtomicU64>,
 }
 
@@ -125,122 +125,132 @@ impl Shards {
     /// # Errors
     /// [`StoreError`] if a shard's row cannot be read.
     pub fn start(parts: ShardParts, rng: &mut dyn Rng) -> Result<Shards, StoreError> {
-        let ShardParts {
-            node,
-            peers,
-            clock,
-            limits,
-            store,
-            lane,
-            threads,
-            may_vote,
-            may_read,
-            has_peers,
-            quotas,
-        } = parts;
-        let readers = Readers::default();
-        let mut inner = ShardsInner {
-            queues: Vec::new(),
-            sorted: ShardIndex::all().map(|_| Arc::default()).collect(),
-            published: Vec::new(),
-            arbiters: threads.clone(),
-            store: Arc::clone(&store),
-            lane: lane.clone(),
-            peers: Arc::clone(&peers),
-            pollers: Arc::default(),
-            status_changed: ChangeSignal::default(),
-            next_poll: AtomicU64::new(0),
-            change_logs: Arc::default(),
-            may_vote,
-            may_read,
-            quotas,
-            row_checker: Arc::new(RowChecker::new(has_peers, readers.clone())),
-            readers: readers.clone(),
-            time: clock,
-            limits,
-            proposal_accepted: Arc::default(),
-            random: SipHasher13::new_with_keys(rng.next_u64(), rng.next_u64()),
-            drawn: AtomicU64::new(0),
-            client_requests: Box::default(),
-        };
+        let mut inner = ShardsInner::new(&parts, rng);
+        let services = inner.services();
+        let threads = parts.threads;
+
         let mut by_arbiter: Vec<Vec<_>> = threads.iter().map(|_| Vec::new()).collect();
         for shard in ShardIndex::all() {
-            let store = Arc::clone(&store);
-            let lane = lane.clone();
-            let (meta, is_damaged) = match store.snapshot()?.shard_meta(shard) {
-                Err(error @ StoreError::Corrupt { .. }) => {
-                    log::error!("{error}: the shard is compared with its other replicas");
-                    // Above every position that the shard can have used. Positions may run ahead of
-                    // the wall clock.
-                    let watermark = inner.time.now().estimate.0 + WATERMARK_STEP_MS;
-                    (
-                        Some(ShardMeta::new(store.epoch(), Vec::new(), watermark)),
-                        true,
-                    )
-                }
-                meta => (meta?, false),
-            };
-            let mut seed = [0; 32];
-            rng.fill_bytes(&mut seed);
-            let mut core = ShardCore::open(
-                shard,
-                node,
-                meta,
-                store.epoch(),
-                limits,
-                lane.fresh_fence(),
-                seed,
-            );
-            core.restore_register(stored_register(&*store, shard)?);
-            if is_damaged {
-                core.step(Event::Distrusted);
-            }
+            let core = inner.open_core(shard, parts.node, rng)?;
             let publisher = Publisher::new(
                 &core,
                 inner.status_changed.clone(),
                 Arc::clone(&inner.proposal_accepted),
             );
-            // An empty shard needs no row check. A damaged one may still have items that no
-            // partition accounts for.
-            if !is_damaged && !store.digests().holds_any(shard) {
-                inner.row_checker.set_verified(shard, SegmentSet::ALL);
-            }
             inner.published.push(Arc::clone(publisher.shared()));
-            let poller_gauge = Arc::clone(&inner.pollers);
-            let row_checker = Arc::clone(&inner.row_checker);
-            let change_logs = Arc::clone(&inner.change_logs);
-            let services = ShardServices {
-                store,
-                lane,
-                poller_gauge,
-                row_checker,
-                change_logs,
-                time: inner.time.clone(),
-            };
+
             let sorted = Arc::clone(&inner.sorted[shard.index()]);
-            let (queue, start) = ShardActor::prepare(shard, core, services, publisher, sorted);
+            let (queue, start) =
+                ShardActor::prepare(shard, core, services.clone(), publisher, sorted);
             inner.queues.push(queue);
             by_arbiter[thread_of(shard, threads.len())].push(start);
         }
+
         inner.change_logs.seed(rng.next_u64());
-        inner.change_logs.set_restored_at_ms(limits.restored_at_ms);
+        inner
+            .change_logs
+            .set_restored_at_ms(parts.limits.restored_at_ms);
+
+        // The shards of one thread share a sender.
         for (arbiter, starts) in threads.iter().zip(by_arbiter) {
-            let peers = Arc::clone(&peers);
-            let lane = lane.clone();
+            let peers = Arc::clone(&parts.peers);
+            let lane = parts.lane.clone();
             arbiter.spawn_fn(move || {
                 let sender = Rc::new(BatchSender::new(peers, lane));
-                starts
-                    .into_iter()
-                    .for_each(|start| start(Rc::clone(&sender)));
+                for start in starts {
+                    start(Rc::clone(&sender));
+                }
             });
         }
+
         Ok(Shards {
             inner: Arc::new(inner),
         })
     }
 }
 
-// Writes, merges and removals.
+impl ShardsInner {
+    /// All that the shards share. The caller adds the queue and the published state of each.
+    fn new(parts: &ShardParts, rng: &mut dyn Rng) -> ShardsInner {
+        let readers = Readers::default();
+        let row_checker = RowChecker::new(Arc::clone(&parts.has_peers), readers.clone());
+
+        ShardsInner {
+            queues: Vec::new(),
+            sorted: ShardIndex::all().map(|_| Arc::default()).collect(),
+            published: Vec::new(),
+            arbiters: parts.threads.clone(),
+            store: Arc::clone(&parts.store),
+            lane: parts.lane.clone(),
+            peers: Arc::clone(&parts.peers),
+            pollers: Arc::default(),
+            status_changed: ChangeSignal::default(),
+            next_poll: AtomicU64::new(0),
+            change_logs: Arc::default(),
+            may_vote: Arc::clone(&parts.may_vote),
+            may_read: Arc::clone(&parts.may_read),
+            quotas: Arc::clone(&parts.quotas),
+            row_checker: Arc::new(row_checker),
+            readers,
+            time: parts.clock.clone(),
+            limits: parts.limits,
+            proposal_accepted: Arc::default(),
+            random: SipHasher13::new_with_keys(rng.next_u64(), rng.next_u64()),
+            drawn: AtomicU64::new(0),
+            client_requests: Box::default(),
+        }
+    }
+
+    fn services(&self) -> ShardServices {
+        ShardServices {
+            store: Arc::clone(&self.store),
+            lane: self.lane.clone(),
+            poller_gauge: Arc::clone(&self.pollers),
+            row_checker: Arc::clone(&self.row_checker),
+            change_logs: Arc::clone(&self.change_logs),
+            time: self.time.clone(),
+        }
+    }
+
+    /// Opens a shard from its stored row and register, either of which may be damaged.
+    fn open_core(
+        &self,
+        shard: ShardIndex,
+        node: NodeId,
+        rng: &mut dyn Rng,
+    ) -> Result<ShardCore, StoreError> {
+        let store = &*self.store;
+        let (meta, is_damaged) = match store.snapshot()?.shard_meta(shard) {
+            Err(error @ StoreError::Corrupt { .. }) => {
+                log::error!("{error}: the shard is compared with its other replicas");
+                // Above every position that the shard can have used. Positions may run ahead of
+                // the wall clock.
+                let watermark = self.time.now().estimate.0 + WATERMARK_STEP_MS;
+                let meta = ShardMeta::new(store.epoch(), Vec::new(), watermark);
+                (Some(meta), true)
+            }
+            meta => (meta?, false),
+        };
+
+        let mut seed = [0; 32];
+        rng.fill_bytes(&mut seed);
+        let fence = self.lane.fresh_fence();
+        let mut core = ShardCore::open(shard, node, meta, store.epoch(), self.limits, fence, seed);
+        core.restore_register(stored_register(store, shard)?);
+        if is_damaged {
+            core.step(Event::Distrusted);
+        }
+
+        // An empty shard needs no row check. A damaged one may still have items that no
+        // partition accounts for.
+        if !is_damaged && !store.digests().holds_any(shard) {
+            self.row_checker.set_verified(shard, SegmentSet::ALL);
+        }
+        Ok(core)
+    }
+}
+
+/// Writes, merges and removals.
 impl Shards {
     /// Writes items of one shard in one transaction, and returns once the plan's quorum is durable.
     /// A write that times out, or whose future is dropped, may still be stored.
@@ -254,12 +264,14 @@ impl Shards {
         self.admit_write(shard, ItemWrite::segments(&writes))
             .await?;
         in_memory(self.fetch_writes(&writes)).await?;
+
         let expiry_time = self.time().now();
         let plan = WritePlan {
             quota: self.quota_of(&writes, plan.quota),
             expiry_time,
             ..plan
         };
+
         let timing = TimedWrite::begin();
         let request = |answer| ShardRequest::Write {
             writes,
@@ -289,6 +301,7 @@ impl Shards {
         if let Err(error) = all_in_memory(fetches).await {
             return parts.iter().map(|_| Err(error.clone())).collect();
         }
+
         let quota = parts
             .first()
             .and_then(|part| self.quota_of(&part.writes, plan.quota));
@@ -297,6 +310,7 @@ impl Shards {
             expiry_time: self.time().now(),
             ..plan
         };
+
         let (tally, answers) = Tally::new(parts.len());
         let timing = TimedWrite::begin();
         for (BatchPart { shard, writes }, answer) in parts.iter().zip(answers) {
@@ -310,7 +324,9 @@ impl Shards {
                 answer,
             });
         }
+        // The plan holds a layout, which would delay a layout change for as long as this waits.
         drop(plan);
+
         let outcomes = tally.outcomes(&*self.inner.peers).await;
         if let Some(timing) = timing {
             timing.answered();
@@ -332,6 +348,7 @@ impl Shards {
         self.admit_write(shard, ItemWrite::segments(&writes))
             .await?;
         in_memory(self.fetch_writes(&writes)).await?;
+
         let (answer, answered) = oneshot::channel();
         let plan = WritePlan {
             quota: self.quota_of(&writes, plan.quota),
@@ -356,6 +373,7 @@ impl Shards {
         if all_in_memory(fetches).await.is_err() {
             return vec![false; parts.len()];
         }
+
         let has_quota = parts
             .first()
             .is_some_and(|part| self.quota_of(&part.writes, None).is_some());
@@ -365,6 +383,7 @@ impl Shards {
             let item = snapshot.as_ref()?.stored_item(&write.key()).ok()?;
             Some(item.is_none())
         };
+
         let can_skip = |part: &&BatchPart| {
             let has_capacity = self.queue(part.shard).capacity() > 0;
             !has_quota
@@ -416,6 +435,7 @@ impl Shards {
         if let Err(error) = all_in_memory(fetches).await {
             return merges.iter().map(|_| Err(error.clone())).collect();
         }
+
         let (tally, answers) = Tally::new(merges.len());
         for ((shard, states), answer) in merges.into_iter().zip(answers) {
             self.send_or_refuse(shard, answer, |answer| ShardRequest::Merge {
@@ -423,6 +443,7 @@ impl Shards {
                 answer,
             });
         }
+
         tally
             .outcomes(&*self.inner.peers)
             .await
@@ -479,10 +500,8 @@ impl Shards {
         let rehearsal = |rows: &Vec<ScheduleKey>, snapshot: &StoreSnapshot<'_>| {
             for row in rows {
                 let _ = snapshot.is_scheduled(row);
-                let _ = (
-                    snapshot.partition(row.item.partition),
-                    snapshot.stored_item(&row.item),
-                );
+                let _ = snapshot.partition(row.item.partition);
+                let _ = snapshot.stored_item(&row.item);
             }
         };
         in_memory(self.fetch(|| rows.clone(), rehearsal)).await?;
@@ -508,13 +527,9 @@ impl Shards {
     ) -> WriteOutcome {
         let (answer, answered) = oneshot::channel();
         self.send_or_refuse(shard, answer.into(), request);
-        match wait_for_peers(
-            &*self.inner.peers,
-            Duration::from_secs(WRITE_TIMEOUT_S),
-            answered,
-        )
-        .await
-        {
+
+        let patience = Duration::from_secs(WRITE_TIMEOUT_S);
+        match wait_for_peers(&*self.inner.peers, patience, answered).await {
             Some(Ok(outcome)) => outcome,
             Some(Err(_)) => Err(WriteError::Unknown(UnknownCause::Stopping)),
             None => Err(WriteError::Unknown(UnknownCause::Timeout)),
@@ -566,7 +581,7 @@ impl Shards {
     }
 }
 
-// Transactions.
+/// Transactions.
 impl Shards {
     /// Has the shard's register answer a leader. [`ShardCore::stage_register`] explains `is_sole`.
     ///
@@ -581,6 +596,8 @@ impl Shards {
     ) -> Result<RegisterReply, WriteError> {
         self.count_client_request();
         self.admit_write(shard, request.segments()).await?;
+
+        // Bring the rows that the answer needs into memory.
         match &request {
             RegisterRequest::Prepare {
                 items, ids, heads, ..
@@ -589,11 +606,12 @@ impl Shards {
                     || (shard, items.clone(), ids.clone(), heads.clone()),
                     |(shard, items, ids, heads), snapshot| {
                         HeadScan::new(snapshot).unlisted(heads);
-                        items
-                            .iter()
-                            .for_each(|item| _ = snapshot.stored_item(&item.key));
-                        ids.iter()
-                            .for_each(|id| _ = outcomes::lookup(snapshot, *shard, *id));
+                        for item in items {
+                            let _ = snapshot.stored_item(&item.key);
+                        }
+                        for id in ids {
+                            let _ = outcomes::lookup(snapshot, *shard, *id);
+                        }
                     },
                 );
                 in_memory(fetch).await?;
@@ -603,12 +621,14 @@ impl Shards {
             }
             RegisterRequest::Accept { .. } => {}
         }
+
         if !is_sole && self.is_held_back(shard) {
             return Err(WriteError::NoCoordinator);
         }
         if let Some(promise) = self.standing_promise(shard, &request)? {
             return Ok(RegisterReply::Promised(Box::new(promise)));
         }
+
         let (reply, mut replied) = oneshot::channel();
         self.commit(shard, |answer| ShardRequest::Register {
             request: Box::new(request),
@@ -644,13 +664,17 @@ impl Shards {
             return Ok(None);
         };
         // Only the actor knows that the keys of the last take are about to be deleted.
-        let register = self
-            .published(shard)
-            .register_if_promised(*ballot)
-            .filter(|_| heads.is_empty());
-        let Some(register) = register.filter(|_| request.reads() && self.may_vote(shard)) else {
+        if !heads.is_empty() {
+            return Ok(None);
+        }
+
+        let Some(register) = self.published(shard).register_if_promised(*ballot) else {
             return Ok(None);
         };
+        if !request.reads() || !self.may_vote(shard) {
+            return Ok(None);
+        }
+
         let View {
             snapshot, clock, ..
         } = self.view(shard, request.segments())?;
@@ -662,10 +686,13 @@ impl Shards {
             outcome,
             |query| Ok(query.answer(snapshot.item(&query.key)?.unwrap_or_default())),
         )?;
+
         // The replica may have lost rows, or begun to remove them, before the snapshot was taken.
-        Ok(self
-            .may_vote(shard)
-            .then(|| RegisterPromise::new(register, *finished, self.finished(shard), rows, clock)))
+        if !self.may_vote(shard) {
+            return Ok(None);
+        }
+        let promise = RegisterPromise::new(register, *finished, self.finished(shard), rows, clock);
+        Ok(Some(promise))
     }
 
     /// Merges the states that this node has decided as a leader, and returns once they are durable
@@ -709,7 +736,8 @@ impl Shards {
         Arc::clone(&self.inner.proposal_accepted)
     }
 
-    /// Changes before [`Shards::peer_lost_data`] returns.
+    /// How often other replicas of the shard have reported a loss of data. It changes before
+    /// [`Shards::peer_lost_data`] returns.
     pub fn peer_losses(&self, shard: ShardIndex) -> u64 {
         self.published(shard).peer_losses()
     }
@@ -721,13 +749,8 @@ impl Shards {
 
     /// A random number, derived from the generator that the shards were started with.
     pub fn random(&self) -> u64 {
-        self.inner.random.hash(
-            &self
-                .inner
-                .drawn
-                .fetch_add(1, Ordering::Relaxed)
-                .to_be_bytes(),
-        )
+        let drawn = self.inner.drawn.fetch_add(1, Ordering::Relaxed);
+        self.inner.random.hash(&drawn.to_be_bytes())
     }
 }
 
@@ -746,7 +769,7 @@ fn stored_register(store: &dyn Store, shard: ShardIndex) -> Result<Option<Regist
     Ok(register)
 }
 
-// Reads, which never wait for a shard's actor.
+/// Reads, which never wait for a shard's actor.
 impl Shards {
     pub fn store(&self) -> &Arc<dyn Store> {
         &self.inner.store
@@ -848,8 +871,8 @@ impl Shards {
     }
 }
 
-// Rows that are not in memory. They are fetched before a request reaches a thread that serves
-// others.
+/// Rows that are not in memory. They are fetched before a request reaches a thread that serves
+/// others.
 impl Shards {
     /// The threads that wait for the disk.
     pub fn readers(&self) -> &Readers {
@@ -909,7 +932,7 @@ async fn all_in_memory(fetches: Vec<Fetch>) -> Result<(), WriteError> {
     Ok(())
 }
 
-// Row checks.
+/// Row checks.
 impl Shards {
     /// Whether segments may be read: their row check has passed, or none is due.
     pub fn is_verified(&self, shard: ShardIndex, segments: SegmentSet) -> bool {
@@ -943,13 +966,10 @@ impl Shards {
         let checker = &self.inner.row_checker;
         let due = checker.due(shard, || segments);
         if !due.is_empty() && !checker.verify_here(&**self.store(), shard, due) {
+            let (answer, _) = oneshot::channel();
+            let request = Box::new(ShardRequest::VerifyRows(due, answer));
             // If the queue is full, the caller's next attempt asks again.
-            let _ = self
-                .queue(shard)
-                .try_send(Box::new(ShardRequest::VerifyRows(
-                    due,
-                    oneshot::channel().0,
-                )));
+            let _ = self.queue(shard).try_send(request);
         }
     }
 
@@ -966,6 +986,7 @@ impl Shards {
         if !needs_repair {
             return findings;
         }
+
         // After a failure, the segments with a fault stay unverified.
         let _ = self.ask(shard, ShardRequest::RepairRows).await;
         Findings {
@@ -982,7 +1003,7 @@ impl Shards {
     }
 }
 
-// Polls.
+/// Polls.
 impl Shards {
     /// The changes in a range since `marker`, and a new marker that any snapshot taken afterwards
     /// covers.
@@ -1037,7 +1058,7 @@ impl Shards {
     }
 }
 
-// Events about a shard's replicas. Each returns once the shard has handled it.
+/// Events about a shard's replicas. Each returns once the shard has handled it.
 impl Shards {
     /// Raises the shard's clock, because everything that a round of anti-entropy brought is stored
     /// here.

@@ -55,27 +55,32 @@ impl<'s, S: Snapshot> HeadScan<'s, S> {
         let cost = &mut self.cost;
         let mut omitted = 0_u64;
         let mut has_failed = false;
+
         let scanned = self
             .snapshot
             .scan_items_skipping_runs(partition, range, &mut |key, row| {
+                // A row beyond the limit fails the scan, as an unreadable one does.
                 let item = row
                     .ok()
                     .map(|row| row.item)
                     .filter(|_| *cost <= HEAD_SCAN_COST_MAX);
                 *cost += ITEM_COST + item.as_ref().map_or(0, Item::encoded_bytes);
+
                 if let Some(tombstone) = item.as_ref().filter(|item| item.is_tombstone()) {
-                    if tombstone
+                    let has_plain_write = tombstone
                         .siblings()
-                        .any(|(dot, _)| dot.writer != WriterId::REGISTER)
-                    {
+                        .any(|(dot, _)| dot.writer != WriterId::REGISTER);
+                    if has_plain_write {
                         omitted = omitted.wrapping_add(tombstone.state_hash());
                     }
                     return ControlFlow::Continue(());
                 }
+
                 let found = SortKey::new(key).ok().zip(item);
                 has_failed = found.is_none();
                 found.map_or(ControlFlow::Break(()), |(key, item)| visit(key, item))
             });
+
         (scanned.is_ok() && !has_failed).then_some(omitted)
     }
 
@@ -99,6 +104,7 @@ impl<'s, S: Snapshot> HeadScan<'s, S> {
                 }
                 ControlFlow::Continue(())
             })?;
+
             if own != *omitted && !is_on(Mutation::OmittedTombstonesNotCompared) {
                 return None;
             }

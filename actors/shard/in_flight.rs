@@ -160,19 +160,18 @@ impl InFlightBatches {
             !batch.quorum.is_own_durable(),
             "a committed batch is never refused"
         );
-        let builds_on_it =
-            |later: &&mut InFlightBatch| later.fence == batch.fence && later.quorum.has_peers();
+
+        // Later batches send whole states, which may include this batch's values.
         let first = self.batches.partition_point(|(other, _)| *other < id);
-        for later in self
-            .batches
-            .range_mut(first..)
-            .map(|(_, later)| later)
-            .filter(builds_on_it)
-        {
-            self.under_way.remove(&later.writers);
-            later.writers.extend(&batch.writers);
-            self.under_way.add(&later.writers);
+        for (_, later) in self.batches.range_mut(first..) {
+            let builds_on_it = later.fence == batch.fence;
+            if builds_on_it && later.quorum.has_peers() {
+                self.under_way.remove(&later.writers);
+                later.writers.extend(&batch.writers);
+                self.under_way.add(&later.writers);
+            }
         }
+
         if batch.quorum.awaits_peers() {
             self.under_way.add(&batch.writers);
             self.orphans.insert(
@@ -226,6 +225,7 @@ impl InFlightBatches {
         if self.batches.is_empty() {
             self.batches = VecDeque::new();
         }
+
         self.stored -= usize::from(batch.quorum.is_own_durable());
         self.bytes -= batch.bytes;
         self.under_way.remove(&batch.writers);
@@ -311,6 +311,7 @@ impl Quorum {
             needs_majority: false,
             peers: Vec::new(),
         };
+
         let others = quorum
             .sets()
             .iter()
@@ -346,16 +347,18 @@ impl Quorum {
                 .iter()
                 .filter(|node| self.ack(**node) != PeerAck::Failed)
                 .count();
-            let needed = set.write_quorum.max(if self.needs_majority {
-                set.majority()
+            let needed = if self.needs_majority {
+                set.write_quorum.max(set.majority())
             } else {
-                0
-            });
+                set.write_quorum
+            };
+
             if possible < needed {
                 return QuorumStatus::Unreachable;
             }
             is_reached &= durable >= needed;
         }
+
         if is_reached {
             QuorumStatus::Reached
         } else {

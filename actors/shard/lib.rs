@@ -17,8 +17,10 @@
 
 mod acceptor;
 mod actor;
+mod batch_lookup;
 mod batch_sender;
 mod change_log;
+mod change_overflow;
 mod changes;
 pub mod clock;
 mod completeness;
@@ -29,13 +31,16 @@ mod event;
 mod handle;
 mod head;
 mod in_flight;
+mod inbox;
 pub mod message;
+mod pollers;
 mod published;
 mod quota;
 mod register;
 mod request;
 mod row_check;
 mod serve;
+mod short_clock;
 mod states;
 #[cfg(test)]
 mod tests;

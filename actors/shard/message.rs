@@ -3,7 +3,7 @@
 //! ```text
 //! body    = merge+                                      the subsystem's byte precedes it
 //! merge   = shard varint ‖ clock ‖ (0 | 1 ‖ omitted) ‖ states varint ‖ state* ‖ outcomes ‖ (0 | 1 ‖ proposal id)
-//! omitted = before varint ‖ digest[16]                  see below
+//! omitted = before varint ‖ digest[16]                  see short_clock.rs
 //! clock   = pairs varint ‖ (writer varint ‖ time varint)*   ascending by writer, once for all states
 //! state   = bucket[32] ‖ len ‖ partition key ‖ len ‖ sort key ‖ len ‖ Item::encode, stripped by the clock
 //! outcomes = [(time varint ‖ hash[16] ‖ len ‖ outcome)] ‖ [(first varint ‖ last varint)]    the latter are forgotten
@@ -14,18 +14,15 @@
 //! against the remaining input before anything is allocated. The body is no longer than
 //! [`troupe_base::limits::MESSAGE_BYTES_MAX`].
 
+pub use super::short_clock::Omitted;
+
 use super::{ItemState, ProposalId, States, WriteError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use siphasher::sip128::{Hasher128, SipHasher13};
 use std::borrow::Cow;
-use std::collections::BTreeSet;
-use std::hash::Hasher;
-use troupe_base::ids::{BucketId, Partition, PartitionKey, ShardIndex, SortKey, WriterId};
-use troupe_base::limits::{
-    CLOCK_WRITERS_MAX, MERGES_PER_MESSAGE_MAX, NAMED_WRITERS_MAX, SHARD_COUNT,
-};
-use troupe_causality::{CLOSED, Context};
+use troupe_base::ids::{BucketId, Partition, PartitionKey, ShardIndex, SortKey};
+use troupe_base::limits::{CLOCK_WRITERS_MAX, MERGES_PER_MESSAGE_MAX, SHARD_COUNT};
+use troupe_causality::Context;
 use troupe_store::outcomes::Outcomes;
 
 /// A [`MergeRequest`] as it is sent.
@@ -109,6 +106,7 @@ impl MergeRequest {
                 sort_key: state.sort_key.as_str(),
                 item: state.encoded(),
             });
+
         let (clock, omitted) = short.unzip();
         let message = Message {
             shard,
@@ -145,20 +143,19 @@ impl MergeRequest {
 
     /// Decodes the first merge in `bytes`, which is a suffix of `body`.
     fn take<'b>(body: &Bytes, bytes: &'b [u8]) -> Result<(MergeRequest, &'b [u8]), MalformedMerge> {
-        let (
-            Message {
-                shard,
-                clock,
-                omitted,
-                states,
-                outcomes,
-                proposal,
-            },
-            rest,
-        ) = postcard::take_from_bytes(bytes).map_err(|_| MalformedMerge)?;
+        let (message, rest) = postcard::take_from_bytes(bytes).map_err(|_| MalformedMerge)?;
+        let Message {
+            shard,
+            clock,
+            omitted,
+            states,
+            outcomes,
+            proposal,
+        } = message;
         if shard.index() >= SHARD_COUNT || clock.pairs().len() > CLOCK_WRITERS_MAX {
             return Err(MalformedMerge);
         }
+
         let open = |state: WireItemState<'_>| {
             let key = PartitionKey::new(state.partition_key).ok()?;
             let partition = Partition::new(state.bucket, key);
@@ -168,20 +165,19 @@ impl MergeRequest {
         };
         let items: Option<Vec<ItemState>> = states.into_iter().map(open).collect();
         let items = items.ok_or(MalformedMerge)?;
+
         let states = States {
             clock,
             items,
             outcomes: outcomes.into_owned(),
         };
-        Ok((
-            MergeRequest {
-                shard,
-                states,
-                omitted,
-                proposal,
-            },
-            rest,
-        ))
+        let request = MergeRequest {
+            shard,
+            states,
+            omitted,
+            proposal,
+        };
+        Ok((request, rest))
     }
 }
 
@@ -229,131 +225,6 @@ impl MergeAnswer {
             Ok(answers)
         } else {
             Err(MalformedMerge)
-        }
-    }
-}
-
-// A shard clock without the old entries that the receiver has as well.
-//
-// Each restart of a replica ends a writer id, which stays in every clock: closed, or open while a
-// replica is away. A merge carries one digest in place of all of them. The receiver puts its own
-// old entries back in and compares the digest. It either gets exactly the sender's clock or asks
-// for the whole one. So this changes the size of a merge, never its meaning.
-
-/// The entries that a clock leaves out.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Omitted {
-    /// They are closed, or have a lower time than this.
-    before: u64,
-    digest: [u8; 16],
-}
-
-impl Omitted {
-    fn of(before: u64, pairs: &[(WriterId, u64)]) -> Omitted {
-        let mut hasher = SipHasher13::new();
-        for (writer, time) in pairs {
-            hasher.write([writer.0, *time].map(u64::to_le_bytes).as_flattened());
-        }
-        Omitted {
-            before,
-            digest: hasher.finish128().as_u128().to_le_bytes(),
-        }
-    }
-}
-
-fn is_old(time: u64, before: u64) -> bool {
-    time == CLOSED || time < before
-}
-
-/// Leaves the old entries out of `clock`; `None` if there are none. The `unshared` writer ids are
-/// named in any case, with the time 0 where the clock lacks them.
-pub(super) fn shorten(
-    clock: &Context,
-    unshared: &BTreeSet<WriterId>,
-) -> Option<(Context, Omitted)> {
-    let mut open: Vec<u64> = clock
-        .dots()
-        .map(|dot| dot.time)
-        .filter(|time| *time != CLOSED)
-        .collect();
-    open.sort_unstable();
-    let before = open
-        .into_iter()
-        .nth_back(NAMED_WRITERS_MAX)
-        .map_or(0, |newest_omitted| newest_omitted + 1);
-    let is_omitted =
-        |(writer, time): &&(WriterId, u64)| is_old(*time, before) && !unshared.contains(writer);
-    clock.pairs().iter().find(is_omitted)?;
-    let (omitted, mut named): (Vec<_>, Vec<_>) = clock.pairs().iter().partition(is_omitted);
-    named.extend(
-        unshared
-            .iter()
-            .filter(|writer| clock.time_of(**writer) == 0)
-            .map(|writer| (*writer, 0)),
-    );
-    named.sort_unstable();
-    Some((
-        Context::from_ascending(named)?,
-        Omitted::of(before, &omitted),
-    ))
-}
-
-/// The clock that was shortened to `named`; `None` if `own`, the receiver's clock, has other old
-/// entries than were omitted.
-pub(super) fn restore(named: &Context, omitted: Omitted, own: &Context) -> Option<Context> {
-    let is_named = |writer: &WriterId| {
-        named
-            .pairs()
-            .binary_search_by_key(writer, |pair| pair.0)
-            .is_ok()
-    };
-    let mut pairs = own.pairs().to_vec();
-    pairs.retain(|(writer, time)| is_old(*time, omitted.before) && !is_named(writer));
-    if Omitted::of(omitted.before, &pairs) != omitted {
-        return None;
-    }
-    pairs.extend(named.pairs().iter().filter(|(_, time)| *time > 0));
-    pairs.sort();
-    Context::from_ascending(pairs)
-}
-
-/// The writer ids whose entries differ.
-pub(super) fn unshared(ours: &Context, theirs: &Context) -> BTreeSet<WriterId> {
-    let writers = ours.dots().chain(theirs.dots()).map(|dot| dot.writer);
-    writers
-        .filter(|writer| ours.time_of(*writer) != theirs.time_of(*writer))
-        .collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use proptest::collection::{btree_map, btree_set};
-    use proptest::prelude::*;
-
-    fn clock() -> impl Strategy<Value = Context> {
-        btree_map(
-            (0..16_u64).prop_map(WriterId),
-            prop_oneof![3 => 1..9_u64, 1 => Just(CLOSED)],
-            0..16,
-        )
-        .prop_map(|pairs| Context::from_ascending(pairs.into_iter().collect()).unwrap())
-    }
-
-    proptest! {
-        #[test]
-        fn a_clock_is_restored_exactly_or_not_at_all(
-            sent in clock(), own in clock(), guess in btree_set((0..6_u64).prop_map(WriterId), 0..4)
-        ) {
-            let restored = shorten(&sent, &guess).and_then(|(named, omitted)| restore(&named, omitted, &own));
-            prop_assert!(restored.is_none_or(|restored| restored == sent));
-        }
-
-        #[test]
-        fn a_sender_that_knows_the_receivers_clock_is_understood(sent in clock(), own in clock()) {
-            if let Some((named, omitted)) = shorten(&sent, &unshared(&sent, &own)) {
-                prop_assert_eq!(restore(&named, omitted, &own), Some(sent));
-            }
         }
     }
 }

@@ -100,6 +100,7 @@ impl Publisher {
             finished: AtomicU64::new(core.clock().finished()),
             peer_losses: AtomicU64::new(0),
         });
+
         let register_revision = core.acceptor().revision();
         Publisher {
             shared,
@@ -119,6 +120,7 @@ impl Publisher {
     /// Call this after every event of the core, before running its effects.
     pub(super) fn publish(&mut self, core: &ShardCore) {
         let clock = core.clock();
+
         // Publish this before the clock: a reader that sees the next writer id must also see the
         // values under way of this one.
         *self
@@ -126,6 +128,7 @@ impl Publisher {
             .under_way
             .lock()
             .unwrap_or_else(PoisonError::into_inner) = core.under_way().collect();
+
         // Before the status: a replica that is complete has the registers of the others.
         if self.register_revision != core.acceptor().revision() {
             self.publish_register(core.acceptor());
@@ -133,11 +136,14 @@ impl Publisher {
         self.shared
             .finished
             .store(clock.finished(), Ordering::Release);
+
         if self.status != core.status() {
             self.status = core.status();
             self.shared.status.store(Arc::new(self.status));
             self.status_changed.notify();
         }
+
+        // Mostly only the own entry has changed, which needs no new allocation.
         if self.moment == clock.moment() && self.clock.writer == clock.writer() {
             self.clock
                 .committed

@@ -111,6 +111,7 @@ impl Quota {
             used: used.max(0).unsigned_abs(),
             owner,
         };
+
         let least = if owner == QuotaOwner::User {
             QUOTA_USER_ALLOWANCE_BYTES_MIN
         } else {
@@ -119,6 +120,7 @@ impl Quota {
         let least = least.min(free_bytes / FREE_SPACE_DIVISOR);
         let tombstones_max =
             bytes_max.or(items_max.map(|max| max.saturating_mul(QUOTA_TOMBSTONE_BYTES)));
+
         Quota {
             items: items_max.map(|max| limit(max, used.items)),
             bytes: bytes_max.map(|max| limit(max, used.bytes)),

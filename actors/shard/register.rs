@@ -96,18 +96,18 @@ impl Lineage {
     /// be the lineage of a finished proposal that outranks it. `None` if later proposals have
     /// displaced its record.
     pub fn verdict(&self, id: ProposalId, previous: u64) -> Option<Verdict> {
-        match self
+        let same_leader = self
             .0
             .iter()
-            .find(|newest| newest.ballot.leader == id.ballot.leader)
-        {
+            .find(|newest| newest.ballot.leader == id.ballot.leader);
+        match same_leader {
             Some(newest) if *newest == id => Some(Verdict::Finished),
             Some(newest) => (*newest < id).then_some(Verdict::Void),
-            None => self
-                .0
-                .iter()
-                .any(|other| other.time <= previous)
-                .then_some(Verdict::Void),
+            None => {
+                // A lineage that reaches back to `previous` names every leader since.
+                let reaches_back = self.0.iter().any(|other| other.time <= previous);
+                reaches_back.then_some(Verdict::Void)
+            }
         }
     }
 }
@@ -163,6 +163,9 @@ impl Register {
     /// Adds what another register records. This is commutative, associative and idempotent.
     pub fn join(&mut self, other: &Register) {
         self.promised = self.promised.max(other.promised);
+
+        // The later proposal wins. For the same proposal, the register that has it as finished
+        // wins.
         if (other.accepted, other.open.is_none()) > (self.accepted, self.open.is_none()) {
             self.accepted = other.accepted;
             self.open = other.open.clone();

@@ -115,18 +115,18 @@ impl RowChecker {
             })
             .await;
         let Some(findings) = checked else {
-            return (
-                Findings {
-                    checked: segments,
-                    ..Findings::default()
-                },
-                true,
-            );
+            let findings = Findings {
+                checked: segments,
+                ..Findings::default()
+            };
+            return (findings, true);
         };
+
         self.set_verified(shard, findings.intact());
         if !findings.lacking.is_empty() && !(self.has_peers)(shard) {
             log::warn!("items of shard {shard} are missing or damaged: run `troupe repair scrub`");
         }
+
         // A segment in use differs from its sum for a moment when a damaged row is replaced.
         let lacks_rows = !self.due(shard, || findings.lacking).is_empty();
         (findings, lacks_rows || !findings.misfiled.is_empty())
@@ -148,6 +148,7 @@ impl RowChecker {
             is_loss: true,
             writes: Vec::new(),
         }))?;
+
         if repair.is_loss {
             log::error!(
                 "shard {shard} lacks rows: it is compared with its other replicas, if it has any"
@@ -157,6 +158,7 @@ impl RowChecker {
                 "the disk lost rows of partitions in shard {shard}: they are rebuilt from the items"
             );
         }
+
         Some(Repair {
             is_loss: repair.is_loss && has_peers,
             ..repair

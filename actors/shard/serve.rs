@@ -1,6 +1,7 @@
 //! The receiving side of a merge.
 
-use super::message::{self, MergeAnswer, MergeRequest};
+use super::message::{MergeAnswer, MergeRequest};
+use super::short_clock;
 use super::{Register, Shards, States, WriteError};
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -31,6 +32,8 @@ impl PeerService for MergeServer {
         let holds = Arc::clone(&self.holds);
         async move {
             let merges = MergeRequest::decode(&body).map_err(|_| Refusal::Malformed)?;
+
+            // `refusals` has an entry for each merge: `None` if it goes to its shard.
             let mut taken = Vec::new();
             let mut refusals = Vec::new();
             for merge in merges {
@@ -39,17 +42,21 @@ impl PeerService for MergeServer {
                     true => restored(&shards, merge),
                     false => Err(MergeAnswer::Refused(WriteError::NotHere)),
                 };
-                refusals.push(states.map(|states| taken.push((shard, states))).err());
+                match states {
+                    Ok(states) => {
+                        taken.push((shard, states));
+                        refusals.push(None);
+                    }
+                    Err(refusal) => refusals.push(Some(refusal)),
+                }
             }
-            let mut outcomes =
-                shards
-                    .merge_all(taken)
-                    .await
-                    .into_iter()
-                    .map(|outcome| match outcome {
-                        Ok(()) => MergeAnswer::Stored,
-                        Err(error) => MergeAnswer::Refused(error),
-                    });
+
+            // The shards' outcomes fill those gaps, so the answers have the order of the merges.
+            let outcomes = shards.merge_all(taken).await;
+            let mut outcomes = outcomes.into_iter().map(|outcome| match outcome {
+                Ok(()) => MergeAnswer::Stored,
+                Err(error) => MergeAnswer::Refused(error),
+            });
             let answers = refusals
                 .into_iter()
                 .filter_map(|refusal| refusal.or_else(|| outcomes.next()));
@@ -75,6 +82,7 @@ fn restored(shards: &Shards, merge: MergeRequest) -> Result<States, MergeAnswer>
         omitted,
         proposal,
     } = merge;
+
     if let Some(id) = proposal {
         let Register { accepted, open, .. } = shards.register(shard);
         let proposed = open
@@ -84,11 +92,12 @@ fn restored(shards: &Shards, merge: MergeRequest) -> Result<States, MergeAnswer>
         states.items = states.replace_values_of(&proposed, |value| value);
         states.outcomes = proposed.outcomes.clone();
     }
+
     let Some(omitted) = omitted else {
         return Ok(states);
     };
     let own = shards.clock(shard);
     let clock =
-        message::restore(&states.clock, omitted, &own).ok_or(MergeAnswer::OtherClock(own))?;
+        short_clock::restore(&states.clock, omitted, &own).ok_or(MergeAnswer::OtherClock(own))?;
     Ok(States { clock, ..states })
 }

@@ -107,16 +107,17 @@ impl States {
             .iter()
             .map(|state| ((state.partition.hash, &state.sort_key), state))
             .collect();
+
         let replace = |state: &ItemState| {
             let theirs = others
                 .get(&(state.partition.hash, &state.sort_key))
                 .map(|theirs| theirs.item());
             let theirs: BTreeMap<_, _> = theirs.iter().flat_map(Item::siblings).collect();
+
             let mut item = state.item();
             for (dot, value) in item.siblings_mut() {
-                if let Some((own, theirs)) = value
-                    .bytes_mut()
-                    .zip(theirs.get(&dot).and_then(|v| v.bytes()))
+                if let Some(own) = value.bytes_mut()
+                    && let Some(theirs) = theirs.get(&dot).and_then(|theirs| theirs.bytes())
                 {
                     *own = Cow::Borrowed(part(theirs));
                 }

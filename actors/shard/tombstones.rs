@@ -64,15 +64,18 @@ impl CollectionHorizon {
         if is_on(Mutation::CollectedDeletionNotReported) {
             return false;
         }
+
         let newest = |marker: &SeenMarker| marker.positions().map(|pair| pair.1).max();
         let is_old = |time: u64| time.abs_diff(now.0) > self.delay_ms / 2;
         let issued = marker
             .issued()
             .map(|time| time.0)
             .filter(|_| !is_on(Mutation::MarkerAgedByItsPositions));
-        if marker.positions().count() > 1 && issued.is_some_and(|time| !is_old(time)) {
+        let has_several_issuers = marker.positions().count() > 1;
+        if has_several_issuers && issued.is_some_and(|time| !is_old(time)) {
             return false;
         }
+
         match (changes.unseen, issued.or_else(|| newest(marker))) {
             // Cap the horizon at what is committed: an uncommitted change may never be stored, so
             // no marker could cover it.
@@ -151,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_stays() {
+    fn a_live_value_is_never_collected() {
         let value = item(Value::Bytes(b"v".as_slice().into()));
         assert!(!may_collect(
             &value,

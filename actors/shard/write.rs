@@ -146,8 +146,10 @@ impl ItemWrite {
             item.discard_repeated(&self.value);
             self.check(item, limits)?;
         }
+
         let dot = mint(&self.context, item);
         item.write(dot, &self.context, self.value.borrowed());
+
         // With more writer ids, the item's causality token would be too long to be accepted again.
         if item.live_writer_count() > TOKEN_WRITERS_MAX {
             return Err(WriteError::TooManyConcurrentValues {
@@ -171,6 +173,7 @@ impl ItemWrite {
         } else {
             Context::of(dot)
         };
+
         if item.sibling_count() == 1 {
             return Receipt {
                 context,
@@ -199,6 +202,7 @@ impl ItemWrite {
             values += 1;
             bytes = bytes.saturating_add(value.bytes().map_or(0, <[u8]>::len));
         }
+
         if values > max.max(1) {
             Err(WriteError::TooManyConcurrentValues { max })
         } else if values > 1 && bytes > bytes_max {

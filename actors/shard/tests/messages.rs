@@ -83,7 +83,7 @@ fn a_merge_is_as_long_after_many_crashes_as_after_one() {
     let encoded = |crashes: u64, time: fn(u64) -> u64| {
         let mut states = states(Vec::new());
         (1..crashes).for_each(|crash| _ = states.clock.raise(WriterId(1000 + crash), time(crash)));
-        let short = crate::message::shorten(&states.clock, &[].into());
+        let short = crate::short_clock::shorten(&states.clock, &[].into());
         MergeRequest::encode_short(index(), &states, short, None)
     };
     assert_eq!(

@@ -1,7 +1,7 @@
 //! Shards as running actors: their memory while the disk hangs, and fairness between them.
 
 use super::*;
-use crate::actor::Inbox;
+use crate::inbox::Inbox;
 use crate::request::ShardRequest;
 use actix::prelude::{Actor, Arbiter, Context as Ctx, Handler, System};
 use futures_util::FutureExt;

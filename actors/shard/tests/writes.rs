@@ -244,7 +244,7 @@ fn an_outcome_that_comes_twice_is_reported_once() {
 }
 
 #[test]
-fn more_writes_in_flight_than_the_limit_are_refused_unminted() {
+fn a_write_beyond_the_limit_in_flight_is_refused_before_a_dot_is_minted() {
     let mut shard = shard();
     let limit = SHARD_WRITES_IN_FLIGHT_MAX as u64;
     for request in 0..limit {

@@ -589,7 +589,7 @@ fn only_a_replica_of_the_shard_coordinates() {
 
 /// The disk has lost some of the rows that it once stored.
 #[test]
-fn what_a_distrusted_clock_covered_is_not_dead_because_it_is_missing() {
+fn a_missing_value_is_not_taken_for_dead_once_the_clock_is_distrusted() {
     let mut replica = Replica::new();
     let began = replica.core.clock().moment();
     replica.step(round(side(B, THEIRS, 9), began));
