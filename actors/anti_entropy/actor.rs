@@ -6,6 +6,7 @@ use super::event::{AntiEntropyView, AskId, CompareNow, Effect, Event, IncomingId
 use super::limits::{AntiEntropyLimits, Rate};
 use super::message::{AntiEntropyRequest, AntiEntropyResponse};
 use super::notifier::{NotifierAction, PendingUpdates, ShardNotifier};
+use super::pace::Pace;
 use super::progress::AntiEntropyProgress;
 use crate::catch_up::ShardTask;
 use crate::round::{ResponseLimits, respond};
@@ -15,26 +16,22 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, OptionFuture, join};
 use futures_util::stream::{poll_fn, unfold};
-use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot};
-use tokio::time::{Instant, sleep_until, timeout_at};
 use troupe_base::change_signal::ChangeListener;
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{
     ANTI_ENTROPY_ASK_MS, ANTI_ENTROPY_BUSY_TICK_MS, ANTI_ENTROPY_IDLE_TICK_MS,
     ANTI_ENTROPY_INBOX_MAX, ANTI_ENTROPY_INTERVAL_MS, ANTI_ENTROPY_KEYS_MAX,
-    ANTI_ENTROPY_PAGE_YIELD_MS_MAX, ANTI_ENTROPY_PROGRESS_MS, ANTI_ENTROPY_READS_MAX,
-    ANTI_ENTROPY_RESTS_MAX, ANTI_ENTROPY_SLICE_BYTES, ANTI_ENTROPY_SLICE_ITEMS,
-    ANTI_ENTROPY_TICK_MS, ANTI_ENTROPY_YIELD_MS,
+    ANTI_ENTROPY_PROGRESS_MS, ANTI_ENTROPY_READS_MAX, ANTI_ENTROPY_TICK_MS,
 };
 use troupe_control::layout::{CurrentLayout, LayoutUse, ShardSet};
 use troupe_garbage_collection::removal::remove;
-use troupe_shard::{ItemState, Shards, States, WriteError};
+use troupe_shard::{ReplicaStatus, Shards, States};
 use troupe_store::{Snapshot, StoreError};
 use troupe_transport::{Link, PeerService, Peers, Refusal, Subsystem};
 
@@ -64,20 +61,13 @@ impl AntiEntropy {
         parts: AntiEntropyParts,
         arbiter: &ArbiterHandle,
     ) -> Result<(AntiEntropy, AntiEntropyService), StoreError> {
-        let (sender, mut inputs) = mpsc::channel(ANTI_ENTROPY_INBOX_MAX);
         // Subscribe first, so that no change after reading the statuses is missed.
         let changes = status_changes(parts.shards.status_changes());
-        let mut stored = Vec::new();
-        for shard in ShardIndex::all() {
-            let has_row = match parts.shards.store().snapshot()?.shard_meta(shard) {
-                // The shard has logged the damage, and is recovering.
-                Err(StoreError::Corrupt { .. }) => true,
-                meta => meta?.is_some(),
-            };
-            stored.extend(has_row.then(|| (shard, parts.shards.status(shard))));
-        }
+        let stored = stored_statuses(&parts.shards)?;
         let core =
             AntiEntropyCore::new(parts.node, parts.boot, AntiEntropyLimits::default(), stored);
+
+        let (sender, mut inputs) = mpsc::channel(ANTI_ENTROPY_INBOX_MAX);
         let progress = Arc::new(ArcSwap::from_pointee(AntiEntropyProgress::default()));
         let (results, mut finished_tasks) = mpsc::unbounded_channel();
         let rate = Arc::new(ArcSwap::from_pointee(Rate::UNLIMITED));
@@ -86,36 +76,51 @@ impl AntiEntropy {
             rate,
             events: results.clone(),
         };
-        drop(AntiEntropyActor::start_in_arbiter(
-            arbiter,
-            move |context| {
-                context.add_stream(poll_fn(move |waker| inputs.poll_recv(waker)));
-                context.add_stream(poll_fn(move |waker| finished_tasks.poll_recv(waker)));
-                context.add_stream(changes);
-                let shards = parts.shards.clone();
-                AntiEntropyActor {
-                    pace: Rc::new(Pace::new(Box::new(move || shards.client_requests()))),
-                    reads: Rc::new(Semaphore::new(ANTI_ENTROPY_READS_MAX)),
-                    core,
-                    replica: StoredReplica {
-                        shards: parts.shards.clone(),
-                    },
-                    parts,
-                    started: monotonic_now(),
-                    responders: BTreeMap::new(),
-                    last_request: 0,
-                    notifier: ShardNotifier::default(),
-                    results,
-                    links: BTreeSet::new(),
-                    layout: None,
-                    last_tick_ms: 0,
-                    has_news: true,
-                    progress,
-                }
-            },
-        ));
+
+        AntiEntropyActor::start_in_arbiter(arbiter, move |context| {
+            context.add_stream(poll_fn(move |waker| inputs.poll_recv(waker)));
+            context.add_stream(poll_fn(move |waker| finished_tasks.poll_recv(waker)));
+            context.add_stream(changes);
+
+            let shards = parts.shards.clone();
+            AntiEntropyActor {
+                pace: Rc::new(Pace::new(Box::new(move || shards.client_requests()))),
+                reads: Rc::new(Semaphore::new(ANTI_ENTROPY_READS_MAX)),
+                core,
+                replica: StoredReplica {
+                    shards: parts.shards.clone(),
+                },
+                parts,
+                started: monotonic_now(),
+                responders: BTreeMap::new(),
+                last_request: 0,
+                notifier: ShardNotifier::default(),
+                results,
+                links: BTreeSet::new(),
+                layout: None,
+                last_tick_ms: 0,
+                has_news: true,
+                progress,
+            }
+        });
         Ok((handle, AntiEntropyService { inputs: sender }))
     }
+}
+
+/// The shards that have a row, with their statuses.
+fn stored_statuses(shards: &Shards) -> Result<Vec<(ShardIndex, ReplicaStatus)>, StoreError> {
+    let mut stored = Vec::new();
+    for shard in ShardIndex::all() {
+        let has_row = match shards.store().snapshot()?.shard_meta(shard) {
+            // The shard has logged the damage, and is recovering.
+            Err(StoreError::Corrupt { .. }) => true,
+            meta => meta?.is_some(),
+        };
+        if has_row {
+            stored.push((shard, shards.status(shard)));
+        }
+    }
+    Ok(stored)
 }
 
 enum TaskResult {
@@ -190,14 +195,16 @@ impl StreamHandler<IncomingRequest> for AntiEntropyActor {
                 question,
                 answer,
             } => {
-                if matches!(
+                let asks_for_states = matches!(
                     *question,
                     AntiEntropyRequest::Copy(..) | AntiEntropyRequest::Fetch(..)
-                ) && self.is_backlogged(from)
-                {
+                );
+                if asks_for_states && self.is_backlogged(from) {
                     // The requester may have disconnected.
-                    return drop(answer.send(AntiEntropyResponse::Declined));
+                    let _ = answer.send(AntiEntropyResponse::Declined);
+                    return;
                 }
+
                 self.last_request += 1;
                 let request = IncomingId(self.last_request);
                 self.responders.insert(request, answer);
@@ -247,12 +254,8 @@ impl StreamHandler<StatusChanged> for AntiEntropyActor {
 
 impl AntiEntropyActor {
     fn now_ms(&self) -> u64 {
-        u64::try_from(
-            monotonic_now()
-                .saturating_duration_since(self.started)
-                .as_millis(),
-        )
-        .unwrap_or(u64::MAX)
+        let elapsed = monotonic_now().saturating_duration_since(self.started);
+        u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
     }
 
     fn step(&mut self, event: Event) {
@@ -276,16 +279,19 @@ impl AntiEntropyActor {
     }
 
     fn tick(&mut self, context: &mut Context<Self>) {
-        self.pace.has_clients();
+        self.pace.note_requests();
         self.check_layout();
         self.check_links();
         self.tick_core();
+
         let layout = (self.parts.layout)();
         let is_settled = layout.is_assigned() && layout.live_versions().count() == 1;
         let is_idle = is_settled
             && self
                 .core
                 .is_idle_until(self.last_tick_ms + ANTI_ENTROPY_IDLE_TICK_MS);
+
+        // The progress is published often while something happens, and seldom otherwise.
         self.has_news |= !is_idle || self.progress.load().is_handing_over();
         let interval_ms = if self.has_news {
             ANTI_ENTROPY_PROGRESS_MS
@@ -300,6 +306,7 @@ impl AntiEntropyActor {
             // Drop the requests of peers that disconnected or timed out.
             self.responders.retain(|_, answer| !answer.is_closed());
         }
+
         let pause_ms = if is_idle {
             ANTI_ENTROPY_IDLE_TICK_MS
         } else {
@@ -311,13 +318,12 @@ impl AntiEntropyActor {
     fn publish_progress(&self) {
         let before = self.progress.load();
         let mut progress = self.core.progress(self.now_ms(), &self.replica);
-        progress.fill = progress
-            .fill
-            .with_rate(&before.fill, progress.now_ms.saturating_sub(before.now_ms));
-        progress
-            .lines_since(&before)
-            .iter()
-            .for_each(|line| log::info!("{line}"));
+        let elapsed_ms = progress.now_ms.saturating_sub(before.now_ms);
+        progress.fill = progress.fill.with_rate(&before.fill, elapsed_ms);
+
+        for line in progress.lines_since(&before) {
+            log::info!("{line}");
+        }
         self.progress.store(Arc::new(progress));
     }
 
@@ -364,7 +370,11 @@ impl AntiEntropyActor {
         let Some(version) = layout.sync_version() else {
             return;
         };
-        let is_synced = |shard: &ShardIndex| matches!(self.core.task(*shard), ShardTask::Maintain(since) if since >= version);
+
+        let is_synced = |shard: &ShardIndex| {
+            let task = self.core.task(*shard);
+            matches!(task, ShardTask::Maintain(since) if since >= version)
+        };
         let mut synced = layout
             .to_sync(self.parts.node)
             .into_iter()
@@ -415,7 +425,8 @@ impl AntiEntropyActor {
     /// thousands of them would take quadratic time.
     fn spawn(&self, work: impl Future<Output = TaskResult> + 'static) {
         let results = self.results.clone();
-        actix::spawn(async move { _ = results.send(work.await) }); // Unless the actor has ended.
+        // Sending fails only if the actor has ended.
+        actix::spawn(async move { _ = results.send(work.await) });
     }
 
     fn notify(&self, shard: ShardIndex, next: Option<NotifierAction>) {
@@ -445,6 +456,7 @@ impl AntiEntropyActor {
 
     fn ask(&self, ask: AskId, peer: NodeId, question: AntiEntropyRequest) {
         if matches!(question, AntiEntropyRequest::Push(..)) && self.is_backlogged(peer) {
+            // The core sees a failed request, and tries the round again later.
             return self.spawn(async move {
                 Event::Answered {
                     ask,
@@ -454,6 +466,7 @@ impl AntiEntropyActor {
                 .into()
             });
         }
+
         let body = question.encode();
         let sent = body.len() as u64;
         let deadline = Duration::from_millis(ANTI_ENTROPY_ASK_MS);
@@ -464,10 +477,12 @@ impl AntiEntropyActor {
             body.into(),
             deadline,
         );
+
         // The core compares a listing with the same spans here. Reading them meanwhile keeps it
         // from waiting for the disk.
         let own_rows =
             matches!(question, AntiEntropyRequest::List(..)).then(|| self.read(question));
+
         self.spawn(async move {
             let (reply, _) = join(asked, OptionFuture::from(own_rows)).await;
             let received = reply.as_ref().map_or(0, |body| body.len() as u64);
@@ -488,6 +503,7 @@ impl AntiEntropyActor {
         let Some(mut responder) = self.responders.remove(&request) else {
             return;
         };
+
         let states = match &question {
             // The digests are in memory.
             AntiEntropyRequest::Segments(_) => {
@@ -504,6 +520,7 @@ impl AntiEntropyActor {
             | AntiEntropyRequest::Push(..)
             | AntiEntropyRequest::Finish { .. } => 0,
         };
+
         let pace = Rc::clone(&self.pace);
         let read = self.read(question);
         actix::spawn(async move {
@@ -531,6 +548,7 @@ impl AntiEntropyActor {
             if !shards.store().has_disk() {
                 return read();
             }
+
             // The semaphore is never closed.
             let _permit = reads.acquire().await;
             shards
@@ -642,227 +660,5 @@ impl PeerService for AntiEntropyService {
         if is_up {
             let _ = self.inputs.try_send(IncomingRequest::Linked(peer));
         }
-    }
-}
-
-// Gives anti-entropy the capacity that clients leave.
-//
-// On a node without clients, its reads and merges run at once. On a node with clients they take
-// turns in small steps, and rest after each step in proportion to the time that it took and to the
-// requests that met it. So a node that is busier or slower repairs more slowly, without a setting
-// and without a baseline of latency. No page yields for longer than
-// [`ANTI_ENTROPY_PAGE_YIELD_MS_MAX`].
-
-/// Returns the number of clients' requests that this node's replicas have served.
-type ClientRequests = Box<dyn Fn() -> u64>;
-
-/// Paces the reads and merges of one node.
-struct Pace {
-    requests: ClientRequests,
-    /// The last count of requests, and until when it makes anti-entropy yield.
-    seen: Cell<(u64, Instant)>,
-    /// A permit for each item of a slice, so that small steps run side by side.
-    turns: Arc<Semaphore>,
-}
-
-impl Pace {
-    fn new(requests: ClientRequests) -> Pace {
-        let seen = Cell::new((requests(), Instant::now()));
-        Pace {
-            requests,
-            seen,
-            turns: Arc::new(Semaphore::new(ANTI_ENTROPY_SLICE_ITEMS)),
-        }
-    }
-
-    /// Whether clients were served recently. Call it at each tick too, so that old requests are not
-    /// taken for recent ones.
-    fn has_clients(&self) -> bool {
-        let requests = (self.requests)();
-        let now = Instant::now();
-        if requests != self.seen.get().0 {
-            self.seen
-                .set((requests, now + Duration::from_millis(ANTI_ENTROPY_YIELD_MS)));
-        }
-        now < self.seen.get().1
-    }
-
-    /// Reads a page of about `items` states. It takes at most half of the turns, because it may
-    /// wait for the disk.
-    async fn read<T>(&self, items: usize, read: impl Future<Output = T>) -> T {
-        self.step(items.min(ANTI_ENTROPY_SLICE_ITEMS / 2), patience(), read)
-            .await
-    }
-
-    /// Merges a page: whole, or slice by slice while there are clients.
-    async fn merge(
-        &self,
-        states: States,
-        merge: impl AsyncFn(States) -> Result<(), WriteError>,
-    ) -> Result<(), WriteError> {
-        let until = patience();
-        let States {
-            clock,
-            mut items,
-            outcomes,
-        } = states;
-        if !outcomes.is_empty() {
-            // They are appended, and read nothing.
-            merge(States {
-                outcomes,
-                ..States::default()
-            })
-            .await?;
-        }
-        while !items.is_empty() {
-            let yields = self.has_clients() && Instant::now() < until;
-            let (length, turns) = if yields {
-                slice_of(&items)
-            } else {
-                (items.len(), 0)
-            };
-            let slice = States::new(clock.clone(), items.drain(..length).collect());
-            self.step(turns, until, merge(slice)).await?;
-        }
-        Ok(())
-    }
-
-    /// Runs `work` in its turn, or at `until`. The rest delays the next step and not the result of
-    /// this one.
-    async fn step<T>(&self, turns: usize, until: Instant, work: impl Future<Output = T>) -> T {
-        if !self.has_clients() {
-            return work.await;
-        }
-        let turns = u32::try_from(turns).unwrap_or(u32::MAX);
-        let turn = timeout_at(until, Arc::clone(&self.turns).acquire_many_owned(turns)).await;
-        let began = Instant::now();
-        let before = (self.requests)();
-        let result = work.await;
-        let met = u32::try_from((self.requests)().wrapping_sub(before)).unwrap_or(u32::MAX);
-        if met > 0 {
-            let rested =
-                patience().min(Instant::now() + began.elapsed() * met.min(ANTI_ENTROPY_RESTS_MAX));
-            tokio::spawn(async move {
-                sleep_until(rested).await;
-                drop(turn);
-            });
-        }
-        result
-    }
-}
-
-/// Until when a page that arrives now yields.
-fn patience() -> Instant {
-    Instant::now() + Duration::from_millis(ANTI_ENTROPY_PAGE_YIELD_MS_MAX)
-}
-
-/// How many of the first states make a slice, and the turns that they take.
-fn slice_of(items: &[ItemState]) -> (usize, usize) {
-    let mut length = 0;
-    let mut turns = 0;
-    for state in items {
-        let own = (state.bytes() * ANTI_ENTROPY_SLICE_ITEMS / ANTI_ENTROPY_SLICE_BYTES)
-            .clamp(1, ANTI_ENTROPY_SLICE_ITEMS);
-        if turns + own > ANTI_ENTROPY_SLICE_ITEMS {
-            break;
-        }
-        length += 1;
-        turns += own;
-    }
-    (length, turns)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use futures_util::future::join_all;
-    use std::cell::RefCell;
-    use std::rc::Rc;
-    use tokio::time::sleep;
-    use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey};
-
-    fn page(items: usize, bytes: usize) -> States {
-        let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap());
-        let state = ItemState::own(partition, SortKey::new("s").unwrap(), vec![0; bytes].into());
-        States {
-            items: vec![state; items],
-            ..States::default()
-        }
-    }
-
-    /// Merges pages side by side on a node where a merge takes `merge_ms` of the paused clock and
-    /// meets `met` requests. Returns when each merge began, and its items.
-    async fn merges(
-        pages: Vec<States>,
-        has_clients: bool,
-        met: u64,
-        merge_ms: u64,
-    ) -> Vec<(u128, usize)> {
-        let requests = Rc::new(Cell::new(0));
-        let counted = Rc::clone(&requests);
-        let pace = Pace::new(Box::new(move || counted.get()));
-        requests.set(u64::from(has_clients));
-        let began = Instant::now();
-        let log = RefCell::new(Vec::new());
-        let merge = async |slice: States| {
-            log.borrow_mut()
-                .push((began.elapsed().as_millis(), slice.items.len()));
-            sleep(Duration::from_millis(merge_ms)).await;
-            requests.set(requests.get() + met);
-            Ok(())
-        };
-        join_all(pages.into_iter().map(|page| pace.merge(page, &merge))).await;
-        log.take()
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_node_without_clients_merges_whole_pages_side_by_side() {
-        assert_eq!(
-            merges(vec![page(2048, 10); 2], false, 0, 10).await,
-            [(0, 2048), (0, 2048)]
-        );
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn slices_rest_longer_the_more_requests_they_meet() {
-        let pages = || vec![page(512, 10), page(256, 10)];
-        assert_eq!(
-            merges(pages(), true, 0, 10).await,
-            [(0, 256), (10, 256), (20, 256)]
-        );
-        assert_eq!(
-            merges(pages(), true, 1, 10).await,
-            [(0, 256), (20, 256), (40, 256)]
-        );
-        assert_eq!(
-            merges(pages(), true, 500, 10).await,
-            [(0, 256), (40, 256), (80, 256)]
-        );
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn small_repairs_run_side_by_side_and_large_values_alone() {
-        assert_eq!(
-            merges(vec![page(3, 10); 2], true, 1, 10).await,
-            [(0, 3), (0, 3)]
-        );
-        assert_eq!(
-            merges(vec![page(2, 1 << 20)], true, 1, 10).await,
-            [(0, 1), (20, 1)]
-        );
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_page_goes_ahead_in_the_end_however_busy_the_node_is() {
-        let merged = merges(vec![page(2048, 10); 8], true, 500, 900).await;
-        assert_eq!(
-            merged.iter().map(|(_, items)| items).sum::<usize>(),
-            8 * 2048
-        );
-        let latest_ms = u128::from(ANTI_ENTROPY_PAGE_YIELD_MS_MAX) + 900;
-        assert!(
-            merged.iter().all(|(began_ms, _)| *began_ms <= latest_ms),
-            "{merged:?}"
-        );
     }
 }

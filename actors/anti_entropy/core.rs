@@ -143,6 +143,7 @@ impl AntiEntropyCore {
             Event::Rate(rate) => self.throttle.set_rate(rate),
             Event::CompareNow(what) => self.compare_now(what),
         }
+
         debug_assert!(self.rounds.running.len() <= self.limits.running_max);
         debug_assert!(self.pushes.len() <= ANTI_ENTROPY_PUSHES_MAX);
         effects
@@ -198,19 +199,23 @@ impl AntiEntropyCore {
             .get(&shard)
             .map_or(ShardTask::NotHeld, |shard| shard.catch_up.task())
     }
+}
 
-    // The layout, data loss and operators.
-
+/// The layout, data loss and operators.
+impl AntiEntropyCore {
     fn layout_changed(&mut self, mut view: AntiEntropyView, effects: &mut Vec<Effect>) {
         let is_acked_anew = !self.acked_at.contains_key(&view.acked);
         self.acked_at.entry(view.acked).or_insert(self.moment);
+
+        // The moments of older versions are kept while a shard still catches up to one of them.
         let waits_for = self
             .shards
             .values()
             .filter_map(|shard| shard.catch_up.target())
             .min();
-        self.acked_at
-            .retain(|version, _| *version >= waits_for.unwrap_or(view.acked).min(view.acked));
+        let oldest_needed = waits_for.unwrap_or(view.acked).min(view.acked);
+        self.acked_at.retain(|version, _| *version >= oldest_needed);
+
         for shard in view.shards.keys() {
             self.shards
                 .entry(*shard)
@@ -231,6 +236,7 @@ impl AntiEntropyCore {
                 effects.push(Effect::Remove { shard: *index });
             }
         }
+
         self.schedule_served_shards();
         if is_acked_anew {
             // Comparisons now count for gained shards.
@@ -287,6 +293,7 @@ impl AntiEntropyCore {
         };
         shard.catch_up.removed(replica.status(index));
         shard.is_being_removed = false;
+
         // The layout may have assigned the shard to this node again.
         if let Some(transition) = shard.catch_up.layout_changed(self.me, &shard.view) {
             effects.push(Effect::Transition {
@@ -300,12 +307,12 @@ impl AntiEntropyCore {
     /// Adapts the progress of each shard to the status that the shard publishes.
     fn follow_shards(&mut self, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
         let mut has_new_loss = false;
-        // Before the first layout, a shard's replicas are unknown.
-        for (index, shard) in self
-            .shards
-            .iter_mut()
-            .filter(|(_, shard)| !shard.view.sets.is_empty())
-        {
+        for (index, shard) in &mut self.shards {
+            // Before the first layout, a shard's replicas are unknown.
+            if shard.view.sets.is_empty() {
+                continue;
+            }
+
             let status = replica.status(*index);
             has_new_loss |= shard.catch_up.restart_after_loss(status, self.moment);
             if let Some(transition) = shard.catch_up.end_if_accepted(status, self.me, &shard.view) {
@@ -315,6 +322,7 @@ impl AntiEntropyCore {
                 });
             }
         }
+
         if has_new_loss {
             self.voided_at.clear();
             self.schedule.compare_now(|_| true);
@@ -335,6 +343,7 @@ impl AntiEntropyCore {
             .peers
             .iter()
             .any(|&peer| self.schedule.is_in_step(ReplicaPair { shard, peer }));
+
         Some(ComparisonSide {
             writer: summary.writer,
             committed: summary.committed,
@@ -367,18 +376,22 @@ impl AntiEntropyCore {
             is_answer,
         } = outcome;
         let ReplicaPair { shard: index, peer } = pair;
+
         // An idle node does not wake its shards.
         if urgency(self.shards.get(&index)) == Urgency::Routine
             && self.schedule.is_repeated(outcome)
         {
             return Ok(false);
         }
+        // A replica that has changed its writer id meanwhile may have lost what was compared.
         if replica.summary(index)?.writer != own.writer {
             return Ok(self.awaits(pair));
         }
         let Some(shard) = self.shards.get_mut(&index) else {
             return Ok(false);
         };
+
+        // The moment from which comparisons count towards catching up, if it has come.
         let acked_at = |version: u64| self.acked_at.range(version..).map(|(_, at)| *at).min();
         let since = match shard.catch_up.task() {
             ShardTask::Receive | ShardTask::Maintain(_) => {
@@ -387,28 +400,16 @@ impl AntiEntropyCore {
             ShardTask::Recover(_) => self.voided_at.get(&peer).copied(),
             ShardTask::NotHeld | ShardTask::Remove => None,
         };
+
         let register = theirs
             .register
             .as_deref()
             .filter(|register| register.is_of(index));
         effects.push(Effect::RoundStored {
             shard: index,
-            end: RoundEnd {
-                began: own.learned,
-                side: PeerSide {
-                    peer,
-                    writer: theirs.writer,
-                    committed: theirs.committed,
-                    is_complete: theirs.is_complete,
-                    finished: theirs.finished,
-                },
-                others: shard.peers.clone(),
-                under_way: own.under_way.union(&theirs.under_way).copied().collect(),
-                is_answer,
-                clock: theirs.clock.clone().unwrap_or_default(),
-                register: register.cloned().unwrap_or_default(),
-            },
+            end: round_end(outcome, &shard.peers, register),
         });
+
         // An incomplete replica also needs the peer's clock: only the clock covers collected
         // tombstones. A replica that catches up needs the peer's register: a proposal may be chosen
         // and not be in any row yet.
@@ -419,15 +420,16 @@ impl AntiEntropyCore {
             is_complete: theirs.is_complete,
             began,
         };
-        if let Some(transition) = shard
+        let transition = shard
             .catch_up
-            .compared(with, self.me, &shard.view, counts_since)
-        {
+            .compared(with, self.me, &shard.view, counts_since);
+        if let Some(transition) = transition {
             effects.push(Effect::Transition {
                 shard: index,
                 transition,
             });
         }
+
         Ok(since.is_some() && self.awaits(pair))
     }
 
@@ -435,16 +437,17 @@ impl AntiEntropyCore {
         self.next_id += 1;
         self.next_id
     }
+}
 
-    // Comparisons of many shards at once.
-
+/// Comparisons of many shards at once.
+impl AntiEntropyCore {
     /// Sends each available peer the sides of the shards that are due, and one hash for those that
     /// have not changed.
     fn compare_due(&mut self, now_ms: u64, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
-        for (peer, due) in self
+        let by_peer = self
             .schedule
-            .due(now_ms, |shard| urgency(self.shards.get(&shard)))
-        {
+            .due(now_ms, |shard| urgency(self.shards.get(&shard)));
+        for (peer, due) in by_peer {
             let mut sides = Vec::with_capacity(due.len());
             let mut expected = BTreeMap::new();
             for shard in due {
@@ -462,6 +465,7 @@ impl AntiEntropyCore {
             if sides.is_empty() && expected.is_empty() {
                 continue;
             }
+
             let theirs = expected
                 .iter()
                 .map(|(shard, (_, theirs))| (*shard, *theirs));
@@ -511,6 +515,7 @@ impl AntiEntropyCore {
             moment,
         } = sent;
         self.schedule.asked(peer, false);
+
         if let Some(AntiEntropyResponse::Compared(_, theirs)) = &mut answer
             && theirs.len() == sides.len()
         {
@@ -522,8 +527,10 @@ impl AntiEntropyCore {
             Some(AntiEntropyResponse::Compared(moment, theirs)) if theirs.len() == sides.len() => {
                 (moment, theirs)
             }
+            // Without an answer that fits the request, the comparison of every shard has failed.
             Some(_) | None => (RoundStart::default(), vec![None; sides.len()]),
         };
+
         for ((shard, own), theirs) in sides.into_iter().zip(theirs) {
             let pair = ReplicaPair { shard, peer };
             let Some(mut theirs) = theirs else {
@@ -534,11 +541,13 @@ impl AntiEntropyCore {
                 let items = self.to_fill.entry(shard).or_default();
                 *items = theirs.items.max(*items);
             }
+
             // Outcomes are copied only from a peer that is awaited. Without the register, a
             // comparison does not count.
             if !self.awaits(pair) && theirs.outcomes_upto_ms.take().is_some() {
                 theirs.register = None;
             }
+
             let is_equal = own.digest == theirs.digest;
             let start = ComparisonStart {
                 pair,
@@ -548,6 +557,7 @@ impl AntiEntropyCore {
                 their_moment,
             };
             if start.theirs.outcomes_upto_ms.is_some() {
+                // No digest covers outcomes, so they need a round even between equal replicas.
                 self.schedule.needs_round(pair);
                 self.rounds.wait(urgency(self.shards.get(&shard)), start);
             } else if is_equal {
@@ -565,6 +575,7 @@ impl AntiEntropyCore {
             .is_some_and(|held| held.catch_up.waits_for(pair.peer, self.me, &held.view))
     }
 
+    /// Leaves a difference to the peer if that will fetch, or queues a round once it has lasted.
     fn differs(
         &mut self,
         now_ms: u64,
@@ -574,7 +585,9 @@ impl AntiEntropyCore {
     ) {
         let peer = start.pair.peer;
         let is_awaited = self.awaits(start.pair);
-        if start.theirs.fetches_from(&start.own) && !is_awaited && !self.full.contains_key(&peer) {
+        let peer_will_fetch =
+            start.theirs.fetches_from(&start.own) && !self.full.contains_key(&peer);
+        if peer_will_fetch && !is_awaited {
             self.schedule.left_to_peer(start.pair, now_ms);
         } else if self.schedule.found_different(start.pair, now_ms) {
             if is_on(Mutation::ClockRaisedBeforeTheRound) {
@@ -599,6 +612,8 @@ impl AntiEntropyCore {
             self.progress.comparisons += 1;
             self.schedule.found_equal(outcome, now_ms);
         }
+
+        // After a read error, or a comparison that did not count, the next one is due soon.
         if is_awaited.unwrap_or(true) {
             self.schedule.failed(outcome.pair, now_ms);
         }
@@ -618,11 +633,13 @@ impl AntiEntropyCore {
         let mut sides = Vec::with_capacity(theirs.len());
         let mut proposal_bytes = 0;
         for (shard, theirs) in theirs {
+            // The clock is read before the digest, so it covers nothing that the digest lacks.
             let clock = clock_for(&theirs, shard, replica);
             let Some(own) = self.side_for(from, shard, replica) else {
                 sides.push(None);
                 continue;
             };
+
             // The peer asks again for the registers whose proposals do not fit.
             let fits = |register: &Register| {
                 register.open.is_none() || proposal_bytes < self.limits.answers.states_bytes
@@ -632,6 +649,8 @@ impl AntiEntropyCore {
                 .then(|| replica.register(shard))
                 .filter(fits);
             proposal_bytes += register.as_ref().map_or(0, Register::bytes);
+
+            // A register is sent only together with the time up to which outcomes are to be copied.
             let with_outcomes =
                 |register| Some((Box::new(register), replica.newest_outcome_ms(shard).ok()?));
             let (register, newest_ms) = register.and_then(with_outcomes).unzip();
@@ -644,6 +663,7 @@ impl AntiEntropyCore {
                 outcomes_upto_ms,
                 ..own.clone()
             }));
+
             let pair = ReplicaPair { shard, peer: from };
             if own.digest == theirs.digest {
                 // Both hold the same live dots, so each has every dot that the other has committed.
@@ -661,18 +681,15 @@ impl AntiEntropyCore {
                 self.schedule.left_to_peer(pair, now_ms);
             }
         }
-        sides.extend(
-            expected
-                .into_iter()
-                .flat_map(|expected| self.unless_expected(expected, from, replica)),
-        );
-        AntiEntropyResponse::Compared(
-            RoundStart {
-                boot: self.boot,
-                moment,
-            },
-            sides,
-        )
+
+        if let Some(expected) = expected {
+            sides.extend(self.unless_expected(expected, from, replica));
+        }
+        let began = RoundStart {
+            boot: self.boot,
+            moment,
+        };
+        AntiEntropyResponse::Compared(began, sides)
     }
 
     /// This node's sides of the expected shards; none if they are as `from` expects them.
@@ -694,9 +711,10 @@ impl AntiEntropyCore {
         }
         sides.into_iter().map(|(_, side)| side).collect()
     }
+}
 
-    // Rounds that this node initiates.
-
+/// Rounds that this node initiates.
+impl AntiEntropyCore {
     /// Starts the comparisons that are due and advances the rounds.
     fn tick(&mut self, now_ms: u64, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
         self.abort_stale_rounds(now_ms);
@@ -704,11 +722,13 @@ impl AntiEntropyCore {
         if self.rounds.waiting() == 0 && self.to_fill.keys().all(is_filled) {
             self.to_fill.clear();
         }
+
         // A replica with a full disk could not store what it fetches. Its peers still fetch from
         // it.
         if self.has_disk_space(now_ms, self.me) {
             self.compare_due(now_ms, replica, effects);
         }
+
         self.resume(now_ms, replica, effects);
         self.begin_rounds(now_ms, replica, effects);
     }
@@ -731,6 +751,7 @@ impl AntiEntropyCore {
             .filter(is_stale)
             .map(|(pair, _)| *pair)
             .collect();
+
         let unheld = self.rounds.drop_waiting(is_held);
         for pair in stale.into_iter().chain(unheld) {
             self.abort(now_ms, pair);
@@ -775,18 +796,10 @@ impl AntiEntropyCore {
     }
 
     fn begin_rounds(&mut self, now_ms: u64, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
-        while self.has_free_slot()
-            && self.rounds.running.len() < self.limits.running_max
-            && self.throttle.is_free(now_ms)
-            && self.has_disk_space(now_ms, self.me)
+        while self.may_begin_round(now_ms)
+            && let Some(start) = self.rounds.next()
         {
-            let Some(start) = self.rounds.next() else {
-                return;
-            };
-            let ComparisonStart {
-                pair, own, theirs, ..
-            } = &start;
-            let pair = *pair;
+            let pair = start.pair;
             debug_assert!(
                 self.rounds
                     .running
@@ -794,38 +807,45 @@ impl AntiEntropyCore {
                     .all(|running| running.shard != pair.shard),
                 "two rounds of a shard would fetch the same items"
             );
+
             // A round with another peer may have filled the shard since the comparison.
             let own = ComparisonSide {
                 items: replica.items(pair.shard),
-                ..own.clone()
+                ..start.own.clone()
             };
-            let mut round = Round::new(pair.shard, &own, theirs, self.limits.answers);
+            let mut round = Round::new(pair.shard, &own, &start.theirs, self.limits.answers);
             if !self.has_disk_space(now_ms, pair.peer) {
                 round.stop_pushing();
             }
-            // A single round probes whether the disk has space again.
+
+            // A single round probes whether a disk has space again, so the pause begins anew for
+            // the others.
             for node in [pair.peer, self.me] {
                 if self.full.contains_key(&node) && self.has_disk_space(now_ms, node) {
                     self.disk_is_full(now_ms, node);
                     round.begin_with_one();
                 }
             }
+
             let first = RoundOutput::Ask(round.opening_request());
-            let waiting = RoundWait::Pause { until_ms: u64::MAX };
-            let deadline_ms = self.deadline_ms(now_ms);
-            let pages = BTreeSet::new();
-            self.rounds.running.insert(
-                pair,
-                RunningRound {
-                    start,
-                    round,
-                    waiting,
-                    pages,
-                    deadline_ms,
-                },
-            );
+            let running = RunningRound {
+                start,
+                round,
+                // `run_output` replaces this.
+                waiting: RoundWait::Pause { until_ms: u64::MAX },
+                pages: BTreeSet::new(),
+                deadline_ms: self.deadline_ms(now_ms),
+            };
+            self.rounds.running.insert(pair, running);
             self.run_output(now_ms, pair, first, effects);
         }
+    }
+
+    fn may_begin_round(&self, now_ms: u64) -> bool {
+        self.has_free_slot()
+            && self.rounds.running.len() < self.limits.running_max
+            && self.throttle.is_free(now_ms)
+            && self.has_disk_space(now_ms, self.me)
     }
 
     /// Whether another round may become active. Paused rounds do not count: a small shard's round
@@ -882,20 +902,18 @@ impl AntiEntropyCore {
                 let is_awaited = self.rounds.running.get(&pair).is_some_and(
                     |running| matches!(running.waiting, RoundWait::Response(awaited) if awaited == ask),
                 );
+
+                // A late answer still tells the state of the peer's disk.
                 match &answer {
                     Some(AntiEntropyResponse::DiskFull(_)) => self.disk_is_full(now_ms, pair.peer),
                     Some(AntiEntropyResponse::Pushed(_)) => self.disk_has_space(pair.peer),
                     Some(_) | None => {}
                 }
+
                 match answer {
                     Some(answer) if is_awaited => {
-                        self.step_round(
-                            now_ms,
-                            pair,
-                            RoundInput::Answered(answer),
-                            replica,
-                            effects,
-                        );
+                        let input = RoundInput::Answered(answer);
+                        self.step_round(now_ms, pair, input, replica, effects);
                     }
                     None if is_awaited => self.abort(now_ms, pair),
                     // The round has ended, or a newer one has replaced it.
@@ -920,15 +938,20 @@ impl AntiEntropyCore {
         let Some(running) = self.rounds.running.get_mut(&pair) else {
             return;
         };
+
+        // The merge may belong to an earlier round of the same pair.
         let is_page = running.pages.remove(&merge);
-        if !is_page && !matches!(running.waiting, RoundWait::Merge(awaited) if awaited == merge) {
+        let is_awaited = matches!(running.waiting, RoundWait::Merge(awaited) if awaited == merge);
+        if !is_page && !is_awaited {
             return;
         }
+
         match outcome {
             MergeOutcome::Stored if is_page => self.ask_after_pages(now_ms, pair, effects),
             MergeOutcome::Stored => {
                 self.step_round(now_ms, pair, RoundInput::Merged, replica, effects);
             }
+            // The round ends, but is not counted as a failure.
             MergeOutcome::DiskFull => {
                 self.rounds.running.remove(&pair);
                 self.schedule.failed(pair, now_ms);
@@ -969,6 +992,7 @@ impl AntiEntropyCore {
         let Some(running) = self.rounds.running.get_mut(&pair) else {
             return;
         };
+
         match output {
             RoundOutput::Ask(question) if self.throttle.is_free(now_ms) => {
                 self.ask(now_ms, pair, question, effects);
@@ -992,6 +1016,7 @@ impl AntiEntropyCore {
                 }
                 self.ask_after_pages(now_ms, pair, effects);
             }
+            // `Equal` never comes here: `step_round` has finished the round.
             RoundOutput::Equal | RoundOutput::Abort => self.abort(now_ms, pair),
         }
     }
@@ -1078,9 +1103,11 @@ impl AntiEntropyCore {
         {
             start.own.committed = summary.committed;
         }
+
         self.progress.rounds += 1;
         self.progress.consecutive_failures = 0;
         self.progress.items += round.items();
+
         if round.is_one_sided() && !is_on(Mutation::FullReplicaTakenForEqual) {
             // This replica has everything that the peer has. The reverse is not true, so the peer
             // gets no `Finish`.
@@ -1092,6 +1119,7 @@ impl AntiEntropyCore {
                 Ok(true) | Err(_) => self.schedule.failed(pair, now_ms),
             };
         }
+
         self.record_equal(now_ms, &start.outcome(), replica, effects);
         let ask = AskId(self.next_id());
         self.rounds.asks.insert(ask, RequestPurpose::Finish);
@@ -1106,9 +1134,10 @@ impl AntiEntropyCore {
         // Twice the request timeout, so that the request normally times out first.
         now_ms.saturating_add(self.limits.ask_ms.saturating_mul(2))
     }
+}
 
-    // Requests from peers.
-
+/// Requests from peers.
+impl AntiEntropyCore {
     /// Handles a peer's request.
     fn asked(
         &mut self,
@@ -1127,6 +1156,7 @@ impl AntiEntropyCore {
                 if !self.serves(shard, from) || self.pushes.len() >= ANTI_ENTROPY_PUSHES_MAX {
                     AntiEntropyResponse::Declined
                 } else {
+                    // `merged` replies, once the states are durable.
                     let merge = MergeId(self.next_id());
                     self.pushes.insert(merge, (request, shard));
                     effects.push(Effect::Merge {
@@ -1183,6 +1213,7 @@ impl AntiEntropyCore {
             MergeOutcome::DiskFull => self.disk_is_full(now_ms, self.me),
             MergeOutcome::Failed => {}
         }
+
         let Some((request, shard)) = self.pushes.remove(&merge) else {
             return self.round_merged(now_ms, merge, outcome, replica, effects);
         };
@@ -1220,6 +1251,31 @@ impl AntiEntropyCore {
         self.shards
             .get(&shard)
             .is_some_and(|held| held.serves(from))
+    }
+}
+
+/// What a comparison proves to the shard, whose other replicas are `others`. `register` is the
+/// peer's, if it has sent a valid one.
+fn round_end(
+    outcome: &FinishedComparison,
+    others: &BTreeSet<NodeId>,
+    register: Option<&Register>,
+) -> RoundEnd {
+    let FinishedComparison { own, theirs, .. } = outcome;
+    RoundEnd {
+        began: own.learned,
+        side: PeerSide {
+            peer: outcome.pair.peer,
+            writer: theirs.writer,
+            committed: theirs.committed,
+            is_complete: theirs.is_complete,
+            finished: theirs.finished,
+        },
+        others: others.clone(),
+        under_way: own.under_way.union(&theirs.under_way).copied().collect(),
+        is_answer: outcome.is_answer,
+        clock: theirs.clock.clone().unwrap_or_default(),
+        register: register.cloned().unwrap_or_default(),
     }
 }
 

@@ -179,14 +179,13 @@ impl AntiEntropyView {
         let view = |shard| {
             let sets = layout.live_replicas(shard).into_iter();
             let sets = sets.map(|(version, nodes)| (version, nodes.iter().copied().collect()));
-            (
-                shard,
-                ShardView {
-                    sets: sets.collect(),
-                    ..common.clone()
-                },
-            )
+            let view = ShardView {
+                sets: sets.collect(),
+                ..common.clone()
+            };
+            (shard, view)
         };
+
         let held = shards
             .into_iter()
             .filter(|shard| layout.is_holder(node, *shard));

@@ -20,6 +20,7 @@
 //! | `core`, `schedule` | schedules and compares digests, and starts a round for each lasting difference |
 //! | `round` | repairs one shard with one peer |
 //! | `catch_up` | tracks the comparisons that a replica needs after a layout change or data loss |
+//! | `pace` | lets reads and merges yield to clients |
 //! | `message` | what replicas send to each other |
 
 mod actor;
@@ -29,6 +30,7 @@ mod event;
 mod limits;
 mod message;
 mod notifier;
+mod pace;
 mod progress;
 mod replica;
 mod round;

@@ -158,12 +158,10 @@ impl ExpectedSides {
     /// `sides` ascend by shard.
     pub(crate) fn of(sides: impl IntoIterator<Item = (ShardIndex, QuietSide)>) -> ExpectedSides {
         let mut shards = ShardSet::default();
-        let sides = sides
-            .into_iter()
-            .inspect(|(shard, _)| shards.insert(*shard));
-        let hash = hash_of(
-            sides.flat_map(|(_, side)| [side.writer.0, side.committed, side.digest, side.finished]),
-        );
+        let hash = hash_of(sides.into_iter().flat_map(|(shard, side)| {
+            shards.insert(shard);
+            [side.writer.0, side.committed, side.digest, side.finished]
+        }));
         ExpectedSides { shards, hash }
     }
 }
@@ -328,6 +326,7 @@ impl AntiEntropyRequest {
         if !self.shard().is_none_or(is_shard) {
             return false;
         }
+
         match self {
             AntiEntropyRequest::Compare(sides, expected) => {
                 let count = sides.len()

@@ -53,9 +53,12 @@ impl ShardNotifier {
         end: RoundEnd,
     ) -> Option<NotifierAction> {
         self.enqueue(shard, |next| {
-            let earlier = next.ends.remove(&end.side.peer);
-            next.ends
-                .insert(end.side.peer, earlier.into_iter().fold(end, merged));
+            let peer = end.side.peer;
+            let end = match next.ends.remove(&peer) {
+                Some(earlier) => merged(end, earlier),
+                None => end,
+            };
+            next.ends.insert(peer, end);
         })
     }
 

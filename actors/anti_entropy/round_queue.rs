@@ -157,19 +157,18 @@ impl Rounds {
             .iter()
             .find(|(_, _, pair)| is_free(pair))
             .copied()?;
+
         let (_, _, ComparisonStart { own, .. }) = self.start.get(&first)?;
         if place == FRONT || (own.is_complete && !own.is_returning) {
             return self.dequeue(first).map(|(_, start)| start);
         }
-        let of_shard = self
-            .start
-            .range(
-                ReplicaPair {
-                    peer: NodeId([0; 32]),
-                    ..first
-                }..,
-            )
-            .map(|(pair, _)| *pair);
+
+        // Choose the source among all queued rounds of this shard.
+        let lowest = ReplicaPair {
+            peer: NodeId([0; 32]),
+            ..first
+        };
+        let of_shard = self.start.range(lowest..).map(|(pair, _)| *pair);
         let pairs: Vec<ReplicaPair> = of_shard
             .take_while(|pair| pair.shard == first.shard)
             .collect();
@@ -177,6 +176,7 @@ impl Rounds {
             .into_iter()
             .filter_map(|pair| self.dequeue(pair))
             .collect();
+
         let load = |peer| {
             self.running
                 .keys()
@@ -184,6 +184,7 @@ impl Rounds {
                 .count()
         };
         starts.sort_by_key(|(_, start)| (!start.theirs.is_complete, load(start.pair.peer)));
+
         let mut starts = starts.into_iter();
         let (_, source) = starts.next()?;
         starts.for_each(|(urgency, start)| self.enqueue(urgency, FRONT, start));

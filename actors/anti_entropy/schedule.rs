@@ -150,19 +150,14 @@ impl Schedule {
         if is_current || peers.iter().all(|peer| self.is_up(*peer)) {
             return None;
         }
+
         let writer = |&peer: &NodeId| {
             self.comparisons
                 .get(&ReplicaPair { peer, ..pair })?
                 .peer_writer
         };
-        Some(
-            peers
-                .iter()
-                .filter(|peer| self.is_up(**peer))
-                .filter_map(writer)
-                .chain([own.writer])
-                .collect(),
-        )
+        let reached = peers.iter().filter(|peer| self.is_up(**peer));
+        Some(reached.filter_map(writer).chain([own.writer]).collect())
     }
 
     fn is_up(&self, peer: NodeId) -> bool {
@@ -191,16 +186,17 @@ impl Schedule {
         now_ms: u64,
         urgency: impl Fn(ShardIndex) -> Urgency,
     ) -> Vec<(NodeId, Vec<ShardIndex>)> {
-        let mut due: BTreeMap<NodeId, Vec<(Urgency, Option<u64>, ShardIndex)>> = BTreeMap::new();
         if now_ms < self.quiet_until_ms {
             return Vec::new();
         }
+
+        // Collect the pairs that are due, and note when the earliest of all is.
+        let mut due: BTreeMap<NodeId, Vec<(Urgency, Option<u64>, ShardIndex)>> = BTreeMap::new();
         self.quiet_until_ms = u64::MAX;
-        for (pair, comparison) in self
-            .comparisons
-            .iter()
-            .filter(|(_, comparison)| !comparison.is_in_round)
-        {
+        for (pair, comparison) in &self.comparisons {
+            if comparison.is_in_round {
+                continue;
+            }
             let Some(peer) = self.peers.get(&pair.peer).filter(|peer| peer.is_up) else {
                 continue;
             };
@@ -210,6 +206,7 @@ impl Schedule {
                 due.entry(pair.peer).or_default().push(entry);
             }
         }
+
         let soon = now_ms.saturating_add(1)..=now_ms.saturating_add(self.limits.interval_ms / 2);
         for (pair, comparison) in &self.comparisons {
             if comparison.quiet_sides.is_some()
@@ -219,12 +216,11 @@ impl Schedule {
                 due.push((urgency(pair.shard), comparison.compared_ms, pair.shard));
             }
         }
+
         let ordered = |(peer, mut shards): (NodeId, Vec<_>)| {
             shards.sort_unstable();
-            (
-                peer,
-                shards.into_iter().map(|(_, _, shard)| shard).collect(),
-            )
+            let shards = shards.into_iter().map(|(_, _, shard)| shard);
+            (peer, shards.collect())
         };
         due.into_iter().map(ordered).collect()
     }
@@ -271,7 +267,8 @@ impl Schedule {
         let Some(comparison) = self.changing().get_mut(&pair) else {
             return false;
         };
-        let differed_before = std::mem::replace(&mut comparison.is_suspect, true);
+        let differed_before = comparison.is_suspect;
+        comparison.is_suspect = true;
         comparison.due_ms = due_ms;
         comparison.is_in_round |= differed_before;
         comparison.quiet_sides = None;
@@ -342,17 +339,11 @@ impl Schedule {
     /// The number of pairs that were never compared, and the time of the oldest comparison among
     /// the others.
     pub(super) fn ages(&self) -> (usize, Option<u64>) {
-        let never = self
+        let times = self
             .comparisons
             .values()
-            .filter(|comparison| comparison.compared_ms.is_none())
-            .count();
-        (
-            never,
-            self.comparisons
-                .values()
-                .filter_map(|comparison| comparison.compared_ms)
-                .min(),
-        )
+            .map(|comparison| comparison.compared_ms);
+        let never = times.clone().filter(Option::is_none).count();
+        (never, times.flatten().min())
     }
 }

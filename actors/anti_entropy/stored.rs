@@ -74,6 +74,7 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
     fn summary(&self, shard: ShardIndex) -> Result<ShardSummary, StoreError> {
         let learned = self.shards.moment(shard);
         let finished = self.shards.finished(shard);
+
         // Read before and after the view. A value that is no longer in flight is in the view, and
         // the second read finds the values of a writer id that ended meanwhile.
         let mut under_way = self.shards.under_way(shard);
@@ -82,10 +83,12 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
         let View {
             writer, committed, ..
         } = self.shards.view_of(shard, SegmentSet::NONE)?;
+
         // Read last: a commit updates the digests before the shard learns of it.
         let digest = self.reported_digest(shard, self.shards.store().digests().shard(shard));
         let may_vote = self.shards.may_vote(shard);
         under_way.append(&mut self.shards.under_way(shard));
+
         Ok(ShardSummary {
             writer,
             committed,
@@ -122,6 +125,7 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
             shard,
             index: span.segment,
         };
+
         snapshot.scan_segment(
             segment,
             span.after.as_ref(),
@@ -137,6 +141,7 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
                 if span.last.as_ref().is_some_and(|last| key > *last) {
                     return ControlFlow::Break(());
                 }
+
                 // A damaged key moves a row into a partition that never existed. No other replica
                 // will ever hold it.
                 let is_stray = scanned.is_err()
@@ -146,6 +151,7 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
                 if is_stray {
                     return ControlFlow::Continue(());
                 }
+
                 match digest_of(partition, name, &scanned) {
                     0 => ControlFlow::Continue(()),
                     digest => visit(key, self.reported_digest(shard, digest)),
@@ -173,23 +179,16 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
         bytes_max: usize,
     ) -> Result<FetchedStates, StoreError> {
         let view = self.shards.view_of(shard, segments_of(keys))?;
-        let mut partition: Option<Partition> = None;
+        let mut named = None;
         let mut states = Vec::new();
         let mut bytes = 0;
+
         for key in keys {
             let Some(item) = view.snapshot.item(key)? else {
                 states.push(None);
                 continue;
             };
-            if partition
-                .as_ref()
-                .is_none_or(|partition| partition.hash != key.partition)
-            {
-                partition = view
-                    .snapshot
-                    .partition(key.partition)?
-                    .map(|stored| stored.partition);
-            }
+            let partition = partition_of(&view.snapshot, &mut named, key.partition)?;
             let of = |partition: &Partition| {
                 ItemState::own(
                     partition.clone(),
@@ -197,13 +196,15 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
                     item.encode().into(),
                 )
             };
-            let state = partition.as_ref().map(of);
+            let state = partition.map(of);
+
             bytes += state.as_ref().map_or(0, ItemState::bytes);
             if bytes > bytes_max && !states.is_empty() {
                 break;
             }
             states.push(state);
         }
+
         Ok(FetchedStates {
             clock: view.clock,
             states,
@@ -220,6 +221,8 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
             snapshot, clock, ..
         } = self.shards.view(shard)?;
         let mut named = None;
+
+        // Spans that continue each other are read in one scan.
         let adjoin = |a: &Span, b: &Span| {
             a.segment.checked_add(1) == Some(b.segment) && a.last.is_none() && b.after.is_none()
         };
@@ -227,14 +230,11 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
             let (Some(first), Some(last)) = (spans.first(), spans.last()) else {
                 continue;
             };
+            let segment = |index| Segment { shard, index };
+            let segments = segment(first.segment)..=segment(last.segment);
+
+            // Carries an error, or the end that `visit` asks for, out of the scan.
             let mut flow = Ok(ControlFlow::Continue(()));
-            let segments = Segment {
-                shard,
-                index: first.segment,
-            }..=Segment {
-                shard,
-                index: last.segment,
-            };
             snapshot.scan_segments(
                 segments,
                 first.after.as_ref(),
@@ -254,6 +254,7 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
                     *flow.as_ref().unwrap_or(&ControlFlow::Break(()))
                 },
             )?;
+
             if flow?.is_break() {
                 break;
             }
@@ -270,18 +271,25 @@ fn state_of(
     key: ItemKey,
     scanned: ScannedItem<'_>,
 ) -> Result<Option<ItemState>, StoreError> {
-    if named
-        .as_ref()
-        .is_none_or(|partition| partition.hash != key.partition)
-    {
-        *named = snapshot
-            .partition(key.partition)?
-            .map(|stored| stored.partition);
-    }
-    let Some(partition) = named else {
+    let Some(partition) = partition_of(snapshot, named, key.partition)? else {
         return Ok(None);
     };
     let item = scanned?.item;
     Ok((item.sibling_count() > 0)
         .then(|| ItemState::own(partition.clone(), key.sort_key, item.encode().into())))
+}
+
+/// The partition with this hash. It is looked up unless it is `named`, that of the previous row.
+fn partition_of<'n>(
+    snapshot: &impl Snapshot,
+    named: &'n mut Option<Partition>,
+    hash: PartitionHash,
+) -> Result<Option<&'n Partition>, StoreError> {
+    if named
+        .as_ref()
+        .is_none_or(|partition| partition.hash != hash)
+    {
+        *named = snapshot.partition(hash)?.map(|stored| stored.partition);
+    }
+    Ok(named.as_ref())
 }

@@ -2,6 +2,21 @@
 //!
 //! This is progress only. The shard decides whether its replica is complete
 //! ([`troupe_shard::ReplicaStatus`]).
+//!
+//! ```text
+//!  NotHeld ─▶ Receive ── compared with the older versions' replicas ──▶ Maintain ◀── compared with all others ──┐
+//!     ▲                                                                  │    └── the shard lost data ──▶ Recover
+//!     └── rows are gone ── Remove ◀── no live version includes the node ─┘
+//! ```
+//!
+//! A replica catches up *to* a layout version. Suppose version 1 includes a node, version 2 does
+//! not, and version 3 does again. The node keeps its vote for version 1 while it catches up to
+//! version 3. So each replica waits only for replicas that have caught up to an older version, and
+//! no two wait for each other.
+//!
+//! A complete replica may lack acknowledged writes, as long as every read quorum includes another
+//! that has them. If a version shrinks the read quorum, the existing replicas must therefore catch
+//! up to it, too.
 
 #[cfg(test)]
 mod tests;
@@ -12,23 +27,6 @@ use troupe_base::mutation::{Mutation, is_on};
 use troupe_control::layout::Skipped;
 use troupe_shard::{LossCount, ReplicaStatus, Transition};
 use troupe_store::ShardState;
-
-// The state machine that tracks the comparisons of one shard.
-//
-// ```text
-//  NotHeld ─▶ Receive ── compared with the older versions' replicas ──▶ Maintain ◀── compared with all others ──┐
-//     ▲                                                                  │    └── the shard lost data ──▶ Recover
-//     └── rows are gone ── Remove ◀── no live version includes the node ─┘
-// ```
-//
-// A replica catches up *to* a layout version. Suppose version 1 includes a node, version 2 does
-// not, and version 3 does again. The node keeps its vote for version 1 while it catches up to
-// version 3. So each replica waits only for replicas that have caught up to an older version, and
-// no two wait for each other.
-//
-// A complete replica may lack acknowledged writes, as long as every read quorum includes another
-// that has them. If a version shrinks the read quorum, the existing replicas must therefore catch
-// up to it, too.
 
 /// What anti-entropy is doing for a shard. It is not stored: after a restart it follows from the
 /// shard and the layout.
@@ -125,6 +123,7 @@ impl CatchUp {
         } else {
             view.first_with(me).is_none()
         };
+
         let caught_up = |version| view.caught_up_to(me, version);
         self.task = match before {
             ShardTask::NotHeld if is_out => ShardTask::NotHeld,
@@ -144,6 +143,8 @@ impl CatchUp {
                 caught_up(version).map_or(ShardTask::Receive, ShardTask::Recover)
             }
         };
+
+        // Only another kind of task concerns the shard, not another version within the same kind.
         let mut transition = None;
         if std::mem::discriminant(&self.task) != std::mem::discriminant(&before) {
             self.compared.clear();
@@ -155,6 +156,7 @@ impl CatchUp {
             };
             self.has_row |= transition.is_some();
         }
+
         self.update_target(me, view);
         self.finish_if_done(me, view).or(transition)
     }
@@ -165,9 +167,11 @@ impl CatchUp {
         if status.losses == self.losses || !self.is_served() {
             return false;
         }
+
         self.losses = status.losses;
         self.since = moment;
         self.compared = BTreeSet::new();
+
         let (ShardTask::Maintain(version) | ShardTask::Recover(version)) = self.task else {
             return false;
         };
@@ -234,6 +238,7 @@ impl CatchUp {
                 is_recent && (is_complete || self.target.is_some_and(is_oldest))
             }
         };
+
         if counts {
             self.compared.insert(peer);
         }
@@ -347,6 +352,7 @@ impl ShardView {
         if since < *oldest && !nodes.contains(&me) {
             return None;
         }
+
         let since = since.max(*oldest);
         let newer = self
             .sets
@@ -355,12 +361,8 @@ impl ShardView {
         let stays = |(version, nodes): &&(u64, BTreeSet<NodeId>)| {
             nodes.contains(&me) && !self.comparing_all.contains(version)
         };
-        Some(
-            newer
-                .take_while(stays)
-                .last()
-                .map_or(since, |(version, _)| *version),
-        )
+        let last = newer.take_while(stays).last();
+        Some(last.map_or(since, |(version, _)| *version))
     }
 
     /// The replicas to compare with for `version`: those of the older versions, or all peers if
@@ -378,6 +380,7 @@ impl ShardView {
                     .is_some_and(|skip| skip.acked > *older)
             });
             has_older |= !(dead.is_empty() && alive.is_empty());
+
             let is_mine = nodes.contains(&me) && caught_up_to.is_some_and(|since| *older <= since);
             // This many replicas intersect every write quorum.
             let are_enough = alive.len() + usize::from(is_mine) >= nodes.len().div_ceil(2);
@@ -387,6 +390,7 @@ impl ShardView {
                     .get(node)
                     .is_some_and(|skip| skip.synced > *older)
             };
+
             sources.extend(alive);
             sources.extend(
                 dead.into_iter()

@@ -34,11 +34,11 @@ pub(super) fn differing(
             return Ok(None);
         };
         let is_inside = |key: &ItemKey| span.contains(shard, key);
-        if !part.rows.keys().iter().all(|(key, _)| is_inside(key))
-            || !part.through.iter().all(is_inside)
-        {
+        let are_rows_inside = part.rows.keys().iter().all(|(key, _)| is_inside(key));
+        if !are_rows_inside || !part.through.iter().all(is_inside) {
             return Ok(None);
         }
+
         let covered = Span {
             last: part.through.clone().or_else(|| span.last.clone()),
             ..span.clone()
@@ -55,6 +55,8 @@ pub(super) fn differing(
             found.spans.push(span.after_key(through));
         }
     }
+
+    // The spans that the peer did not reach are asked for again.
     found.spans.extend(asked);
     Ok(Some(found))
 }
@@ -76,22 +78,29 @@ fn compare_items(
             return ControlFlow::Break(());
         }
         own_rows += 1;
+
+        // The peer's items before this key are missing here.
         while let Some((lacking, digest)) = theirs.next_if(|(their_key, _)| *their_key < key) {
             found
                 .suspects
                 .push(Suspect::new(lacking.clone(), Some(*digest)));
         }
+
         let digest = theirs
             .next_if(|(their_key, _)| *their_key == key)
             .map(|(_, digest)| *digest);
         if digest != Some(own) {
             found.suspects.push(Suspect::new(key.clone(), digest));
         }
+
         if own_rows == limits.response_rows {
             reached = Some(key);
         }
         ControlFlow::Continue(())
     })?;
+
+    // After a scan that was cut short, the rest is listed again. After a whole one, the peer's
+    // remaining items are missing here.
     match reached {
         Some(key) => found.spans.push(span.after_key(key)),
         None => {
@@ -122,6 +131,7 @@ fn compare_runs(
             last: last.clone().or_else(|| span.last.clone()),
         };
         after = last;
+        // That gap is empty if the last run ends where the span does.
         if run.after.is_some() && run.after == run.last {
             continue;
         }
@@ -197,6 +207,7 @@ pub(super) fn local_merge(
             None => lacking.push(suspect.key.clone()),
         }
     }
+
     let mut lacking = lacking.as_slice();
     while !lacking.is_empty() {
         // The peer cannot name the items that it lacks, so the names come from here. An item that
@@ -224,6 +235,7 @@ pub(super) fn next_push(
     let page: Vec<Suspect> = merged.drain(..merged.len().min(page)).collect();
     let keys: Vec<ItemKey> = page.iter().map(|suspect| suspect.key.clone()).collect();
     let own = replica.digests(shard, &keys)?;
+
     // Skip items that are equal now: the peer was ahead.
     let behind = page
         .into_iter()
@@ -233,15 +245,16 @@ pub(super) fn next_push(
     if behind.is_empty() {
         return Ok(None);
     }
+
     let keys: Vec<ItemKey> = behind.iter().map(|suspect| suspect.key.clone()).collect();
     let FetchedStates { clock, states: own } = states(replica, shard, &keys, limits)?;
-    for suspect in behind
-        .split_off(own.len().clamp(1, keys.len()))
-        .into_iter()
-        .rev()
-    {
+    // The items that did not fit go back, for the next push.
+    let left_over = behind.split_off(own.len().clamp(1, keys.len()));
+    for suspect in left_over.into_iter().rev() {
         merged.push_front(suspect);
     }
+
+    // An item without a row here is pushed as an empty state, which this replica's clock fills.
     let state = |(suspect, own): (Suspect, Option<ItemState>)| {
         own.or_else(|| Some(ItemState::lacking(suspect.partition?, suspect.key.sort_key)))
     };

@@ -3,7 +3,21 @@
 //!
 //! [`Round`] is the initiator's state machine, and `responder` the other side. The anti-entropy
 //! actor is the shell of both.
+//!
+//! ```text
+//! Segments ─▶ List (again into runs of items that differ) ─▶ a pause ─▶ Digests ─▶ Fetch ─▶ merge here
+//!  ▲   │ once    ▲                                                                            │
+//!  │   ▼         └──────────────── the next spans ◀─────────── Push ◀──────────────────────────┘
+//!  Copy, page by page
+//! ```
+//!
+//! A replica that is catching up first copies the peer's outcomes of requests, which no digest
+//! covers.
+//!
+//! The initiator keeps all state; the responder keeps none. If the responder's writer id changes,
+//! it may have lost data that it reported earlier, so the round is aborted.
 
+mod copy;
 mod diff;
 mod responder;
 
@@ -11,6 +25,7 @@ pub use responder::{ResponseLimits, respond};
 
 use super::message::{AntiEntropyRequest, AntiEntropyResponse, ComparisonSide, CopiedPage};
 use super::replica::{FetchedStates, LocalReplica, Span};
+use copy::{Copying, rest};
 use diff::{Differences, Suspect, differing, local_merge, next_push};
 use std::collections::VecDeque;
 use troupe_base::coverage;
@@ -21,22 +36,6 @@ use troupe_base::mutation::{Mutation, is_on};
 use troupe_shard::States;
 use troupe_store::StoreError;
 use troupe_store::outcomes::OutcomeSpan;
-use troupe_store::segments::Segment;
-
-// The state machine of a round, on the initiator's side.
-//
-// ```text
-// Segments ─▶ List (again into runs of items that differ) ─▶ a pause ─▶ Digests ─▶ Fetch ─▶ merge here
-//  ▲   │ once    ▲                                                                            │
-//  │   ▼         └──────────────── the next spans ◀─────────── Push ◀──────────────────────────┘
-//  Copy, page by page
-// ```
-//
-// A replica that is catching up first copies the peer's outcomes of requests, which no digest
-// covers.
-//
-// The initiator keeps all state; the responder keeps none. If the responder's writer id changes, it
-// may have lost data that it reported earlier, so the round is aborted.
 
 #[derive(Debug)]
 pub(crate) enum RoundInput {
@@ -115,6 +114,14 @@ impl Round {
         theirs: &ComparisonSide,
         limits: ResponseLimits,
     ) -> Round {
+        let phase = match theirs.outcomes_upto_ms {
+            Some(upto_ms) => RoundPhase::Outcomes(OutcomeSpan {
+                after: None,
+                upto_ms,
+            }),
+            None => RoundPhase::Segments,
+        };
+
         Round {
             shard,
             theirs: theirs.writer,
@@ -124,14 +131,7 @@ impl Round {
             rechecks: own.is_complete && theirs.is_complete,
             copying: Copying::between(own, theirs),
             copied: Vec::new(),
-            phase: theirs
-                .outcomes_upto_ms
-                .map_or(RoundPhase::Segments, |upto_ms| {
-                    RoundPhase::Outcomes(OutcomeSpan {
-                        after: None,
-                        upto_ms,
-                    })
-                }),
+            phase,
             spans: VecDeque::new(),
             suspects: Vec::new(),
             differing: VecDeque::new(),
@@ -178,6 +178,7 @@ impl Round {
         input: RoundInput,
         replica: &dyn LocalReplica,
     ) -> Result<RoundOutput, StoreError> {
+        // `Push` only fills the gap: each step after which the round goes on sets its own phase.
         let phase = std::mem::replace(&mut self.phase, RoundPhase::Push);
         match (input, phase) {
             (RoundInput::Answered(answer), phase) => {
@@ -246,6 +247,7 @@ impl Round {
             // The response is not one to the request of this phase.
             _ => return Ok(RoundOutput::Abort),
         }
+
         self.next(replica)
     }
 
@@ -256,6 +258,8 @@ impl Round {
         let differing = (0..=u8::MAX)
             .zip(pairs)
             .filter(|(_, (own, theirs))| own != theirs);
+
+        // A round copies only once. What differs afterwards is narrowed down.
         let copying = std::mem::replace(&mut self.copying, Copying::Nothing);
         let to_copy = differing
             .clone()
@@ -266,6 +270,7 @@ impl Round {
             self.copied = to_copy;
             return Some(self.copy(spans));
         }
+
         for (segment, _) in differing {
             let is_copied = self.copied.binary_search(&segment).is_ok();
             coverage::reach_if(Situation::CopiedSegmentDiffers, || is_copied);
@@ -285,6 +290,7 @@ impl Round {
         let Some(rest) = rest(self.shard, asked, &page) else {
             return RoundOutput::Abort;
         };
+
         self.items += page.states.items.len() as u64;
         let next = if rest.is_empty() {
             self.phase = RoundPhase::Segments;
@@ -346,14 +352,17 @@ impl Round {
         mut suspects: Vec<Suspect>,
         replica: &dyn LocalReplica,
     ) -> Result<RoundOutput, StoreError> {
+        // The items that did not fit into the answer are fetched next.
         for suspect in suspects.split_off(theirs.states.len()).into_iter().rev() {
             self.differing.push_front(suspect);
         }
+
         let bytes_max = self.limits.states_bytes;
         let Some(merge) = local_merge(replica, self.shard, theirs, &mut suspects, bytes_max)?
         else {
             return Ok(RoundOutput::Abort);
         };
+
         self.phase = RoundPhase::Merge(suspects);
         if merge.items.is_empty() {
             self.step(RoundInput::Merged, replica)
@@ -390,6 +399,7 @@ impl Round {
                 )));
             }
         }
+
         if !self.differing.is_empty() {
             let page = self.differing.len().min(self.page);
             let suspects: Vec<Suspect> = self.differing.drain(..page).collect();
@@ -399,6 +409,9 @@ impl Round {
                 self.shard, keys,
             )));
         }
+
+        // Suspects are gathered until they fill a page or nothing is left to list, and share one
+        // pause.
         let is_full = self.suspects.len() >= self.limits.response_rows;
         if !self.suspects.is_empty() && (is_full || self.spans.is_empty()) {
             if !self.rechecks {
@@ -408,12 +421,14 @@ impl Round {
             self.phase = RoundPhase::Pause;
             return Ok(RoundOutput::Pause);
         }
+
         if self.spans.is_empty() {
             debug_assert!(
                 self.suspects.is_empty() && self.differing.is_empty() && self.to_push.is_empty()
             );
             return Ok(RoundOutput::Equal);
         }
+
         let asked: Vec<Span> = self
             .spans
             .drain(..self.spans.len().min(ANTI_ENTROPY_SPANS_MAX))
@@ -422,70 +437,5 @@ impl Round {
         Ok(RoundOutput::Ask(AntiEntropyRequest::List(
             self.shard, asked,
         )))
-    }
-}
-
-// The shortcut at the start of a round: segments that are (almost) empty here are copied instead of
-// narrowed down.
-//
-// A copy only merges states, which is safe at any time, and proves nothing. The round compares the
-// segments again afterwards, and repairs what still differs: writes that arrived meanwhile, and
-// items that this replica knows to be dead.
-
-/// Which of the differing segments a round copies.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Copying {
-    Nothing,
-    /// Those that are empty here.
-    Empty,
-    All,
-}
-
-impl Copying {
-    /// A replica that is being filled receives clients' writes too, so few of its segments stay
-    /// empty until their turn. While it lacks most of the shard's items, a copy sends fewer that it
-    /// has than that it lacks.
-    fn between(own: &ComparisonSide, theirs: &ComparisonSide) -> Copying {
-        if !own.is_complete && own.items.saturating_mul(2) < theirs.items {
-            Copying::All
-        } else {
-            Copying::Empty
-        }
-    }
-
-    /// Whether a segment with these two different digests is copied. An empty segment has the
-    /// digest zero.
-    fn includes(self, own: u64, theirs: u64) -> bool {
-        match self {
-            Copying::Nothing => false,
-            Copying::Empty => own == 0,
-            Copying::All => theirs != 0,
-        }
-    }
-}
-
-/// What is left of `asked` after `page`. Returns `None` if the page is not an ascending part of
-/// these spans, or does not advance.
-pub(super) fn rest(
-    shard: ShardIndex,
-    mut asked: Vec<Span>,
-    page: &CopiedPage,
-) -> Option<Vec<Span>> {
-    let mut at = 0;
-    for state in &page.states.items {
-        let key = state.key();
-        let segment = Segment::of(key.partition).index;
-        at += asked
-            .iter()
-            .skip(at)
-            .position(|span| span.segment == segment)?;
-        let span = asked
-            .get_mut(at)
-            .filter(|span| span.contains(shard, &key))?;
-        span.after = Some(key);
-    }
-    match page.is_cut {
-        true => (!page.states.items.is_empty()).then(|| asked.split_off(at)),
-        false => Some(Vec::new()),
     }
 }

@@ -58,6 +58,7 @@ fn read(
         return Ok(AntiEntropyResponse::Declined);
     };
     let writer = replica.summary(shard)?.writer;
+
     let answer = match question {
         AntiEntropyRequest::Segments(_) => {
             AntiEntropyResponse::Segments(writer, replica.segments(shard)?)
@@ -82,21 +83,17 @@ fn read(
         AntiEntropyRequest::Outcomes(_, span) => {
             let (outcomes, is_cut) =
                 replica.outcomes(shard, *span, limits.response_rows, limits.states_bytes)?;
-            AntiEntropyResponse::Copied(
-                writer,
-                CopiedPage {
-                    states: States {
-                        outcomes,
-                        ..States::default()
-                    },
-                    is_cut,
-                },
-            )
+            let states = States {
+                outcomes,
+                ..States::default()
+            };
+            AntiEntropyResponse::Copied(writer, CopiedPage { states, is_cut })
         }
         AntiEntropyRequest::Compare(..)
         | AntiEntropyRequest::Push(..)
         | AntiEntropyRequest::Finish { .. } => AntiEntropyResponse::Declined,
     };
+
     // The layout may have taken the shard away meanwhile, and the clock covers the rows that its
     // removal has deleted. A shard is `Dropping` before the first row goes, and has another writer
     // id after the last.
@@ -129,6 +126,7 @@ fn page(
         items.push(state);
         ControlFlow::Continue(())
     })?;
+
     let clock = if is_on(Mutation::StateSentStripped) {
         troupe_causality::Context::empty()
     } else {
@@ -154,6 +152,7 @@ fn list(
         if scanned >= limits.scan_rows || listed >= limits.response_rows {
             break;
         }
+
         let part = list_span(replica, shard, span, limits)?;
         let is_cut = part.through.is_some();
         listed += part.rows.keys().len();
@@ -191,12 +190,15 @@ fn list_span(
         rows.push((key, digest));
         ControlFlow::Continue(())
     })?;
+
+    // A span that fits into one run is listed item by item.
     if runs.is_empty() && !is_cut {
         return Ok(SpanListing {
             rows: ListedRows::Items(rows),
             through: None,
         });
     }
+
     runs.extend(run_of(&mut rows));
     let through = runs.last().filter(|_| is_cut).map(|(last, _)| last.clone());
     Ok(SpanListing {

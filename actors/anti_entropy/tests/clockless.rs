@@ -100,7 +100,7 @@ fn digests(replica: &dyn LocalReplica, shard: ShardIndex) -> Digests {
 }
 
 #[test]
-fn rows_that_lost_their_clock_equal_nothing_and_add_up() {
+fn a_clockless_replica_reports_other_digests_that_still_add_up() {
     let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap());
     let shard = partition.shard();
     let writes = ["a", "b", "c"].map(|name| {

@@ -160,7 +160,7 @@ const ANSWERS: [&str; 9] = [
 ];
 
 #[test]
-fn the_bytes_of_entropy_requests_never_change() {
+fn the_bytes_of_anti_entropy_requests_never_change() {
     let hash_of = hex::encode(partition().hash.0);
     let bytes =
         |question: &AntiEntropyRequest| hex::encode(question.encode()).replace(&hash_of, "PLACE");
@@ -169,7 +169,7 @@ fn the_bytes_of_entropy_requests_never_change() {
 }
 
 #[test]
-fn the_bytes_of_entropy_responses_never_change() {
+fn the_bytes_of_anti_entropy_responses_never_change() {
     let hash_of = hex::encode(partition().hash.0);
     let answers = answers("s", 7);
     let bytes = answers
@@ -182,7 +182,7 @@ fn the_bytes_of_entropy_responses_never_change() {
 }
 
 #[test]
-fn what_lies_outside_of_its_bounds_is_refused() {
+fn a_message_that_exceeds_its_bounds_is_refused() {
     let elsewhere = ShardIndex::new((shard().index() + 1) % 1024).unwrap();
     let outside = [
         AntiEntropyRequest::Compare(

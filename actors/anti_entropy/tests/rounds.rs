@@ -211,7 +211,7 @@ fn replicas_that_agree_exchange_a_few_bytes_for_each_comparison() {
 }
 
 #[test]
-fn small_limits_lead_to_the_same_end() {
+fn replicas_become_equal_with_small_limits_too() {
     for seed in 0..tried(20, 3) {
         let mut world = World::new(seed, 3, limits());
         for (number, partition) in partitions(6).iter().enumerate() {
