@@ -4,6 +4,7 @@
 //! [`Replicas`] serves the requests of this node, and [`ReplicaService`] those of other nodes.
 //! [`quota`] reserves room for writes, by the counts of `totals`.
 
+mod peer_reads;
 pub mod quota;
 mod replicas;
 mod revocation_cache;

@@ -72,22 +72,20 @@ impl Replicas {
             Arc::clone(&transactions),
             Arc::clone(&revocations),
         );
-        let (watched_buckets, quotas) = Default::default();
+
         let operations = Arc::new(Operations {
             router,
             transactions,
-            watched_buckets,
-            quotas,
+            watched_buckets: WatchedBuckets::default(),
+            quotas: QuotaScopes::default(),
             revocations,
         });
-        (
-            Replicas {
-                operations,
-                repair_time: RepairTime::BeforeAnswer,
-                quota: None,
-            },
-            service,
-        )
+        let replicas = Replicas {
+            operations,
+            repair_time: RepairTime::BeforeAnswer,
+            quota: None,
+        };
+        (replicas, service)
     }
 
     /// A handle whose reads of items and ranges do not wait for their repairs. They include every
@@ -200,11 +198,12 @@ impl Replicas {
     /// [`WriteError`] says whether this copy of the request may have taken effect.
     pub async fn transact(&self, transaction: Arc<Transaction>) -> RequestOutcome {
         let outcome = self.operations.transactions.run(&transaction).await;
-        if transaction
+
+        let has_condition = transaction
             .operations()
             .iter()
-            .any(|operation| operation.condition.is_some())
-        {
+            .any(|operation| operation.condition.is_some());
+        if has_condition {
             let mut counts = self.router().counts();
             counts.conditional_writes += 1;
             counts.conditions_failed +=
@@ -261,13 +260,20 @@ impl Replicas {
         render: impl Fn(&Item<'_>) -> T,
     ) -> Result<(T, Vec<NodeId>), ReadError> {
         let router = self.router();
+        let repair_time = self.repair_time;
         let render_wanted = |item: &Item<'_>| is_wanted(item).then(|| render(item));
+
         let (rendered, sources) = tokio::select! {
             biased;
             // Boxed, so that a waiting poll does not carry the memory for it.
-            proven = Box::pin(subscription.proven(router, key, bytes_max, render_wanted)) => return Ok((proven, Vec::new())),
-            read = item_read::read(router, partition, key, bytes_max, self.repair_time, &render) => read?,
+            proven = Box::pin(subscription.proven(router, key, bytes_max, render_wanted)) => {
+                return Ok((proven, Vec::new()));
+            }
+            read = item_read::read(router, partition, key, bytes_max, repair_time, &render) => {
+                read?
+            }
         };
+
         subscription.has_read(sources.is_held_here);
         Ok((rendered, sources.readers))
     }
@@ -567,6 +573,7 @@ impl Replicas {
         if others.is_empty() {
             return Err(ReplaceRowError::Sole);
         }
+
         let key = ItemKey {
             partition: partition.hash,
             sort_key: sort_key.clone(),
@@ -581,6 +588,7 @@ impl Replicas {
             .into_iter()
             .collect::<Option<_>>()
             .ok_or(ReplaceRowError::Unavailable)?;
+
         // An incomplete replica may be waiting for this very item, so its state is merged, too. One
         // replica must be complete.
         if !votes.iter().any(|vote| vote.counts) {
@@ -592,9 +600,11 @@ impl Replicas {
             .as_ref()
             .and_then(ReplicaItem::merge_all)
             .ok_or(ReplaceRowError::Unavailable)?;
-        Ok(router
-            .shards()
-            .replace_damaged_rows(partition.shard(), encode(partition, [(sort_key, &merged)]))
+
+        let states = encode(partition, [(sort_key, &merged)]);
+        let shards = router.shards();
+        Ok(shards
+            .replace_damaged_rows(partition.shard(), states)
             .await?)
     }
 

@@ -32,7 +32,7 @@ pub(crate) struct RevocationCache(Mutex<CachedUsers>);
 #[derive(Default)]
 pub(crate) struct CachedUsers {
     users: BTreeMap<User, UserRevocations>,
-    /// Since the idle ones were dropped.
+    /// The number of users who were added since the idle ones were last dropped.
     added: usize,
     /// Whether the store may lack revocations, so that no read counts.
     pub(crate) is_distrusted: bool,

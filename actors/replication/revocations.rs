@@ -35,15 +35,17 @@ impl Replicas {
         revocation: Revocation,
         bytes_max: Option<u64>,
     ) -> Result<(), WriteError> {
+        // The new value replaces the user's stored revocations, so it has to include them.
         let user = (revocation.key, revocation.prefix.clone());
         let (earlier, context) = self
             .read_revocations(&user)
             .await
             .ok_or(WriteError::NoCoordinator)?;
         let mut merged = vec![revocation.clone()];
-        earlier
-            .into_iter()
-            .for_each(|other| other.add_to(&mut merged));
+        for other in earlier {
+            other.add_to(&mut merged);
+        }
+
         let (partition, sort_key) = item_of(&user).ok_or(WriteError::NoCoordinator)?;
         let bucket = partition.bucket;
         let shard = partition.shard();
@@ -54,6 +56,7 @@ impl Replicas {
             context,
             value,
         }]);
+
         let key = bytes_max.map(|max| (QuotaScope::of_prefix(bucket, ""), max));
         let caller = CallerQuotas {
             bucket,
@@ -69,25 +72,20 @@ impl Replicas {
             .within(Some(&room))
             .write(&self.layout(), shard, writes)
             .await;
-        room.end(
-            !written
-                .as_ref()
-                .is_err_and(WriteError::is_certainly_not_stored),
-        );
+        let is_refused = written
+            .as_ref()
+            .is_err_and(WriteError::is_certainly_not_stored);
+        room.end(!is_refused);
         written?;
+
         let message = Message::Revoked(Box::new(revocation.clone())).encode();
-        for node in self
-            .layout()
-            .nodes()
-            .into_iter()
-            .filter(|node| *node != self.router().node())
-        {
+        let peers = self.router().peers();
+        let is_other = |node: &_| *node != self.router().node();
+        for node in self.layout().nodes().into_iter().filter(is_other) {
             // A node that misses it finds the revocation with its next read.
-            let _ =
-                self.router()
-                    .peers()
-                    .tell(node, Subsystem::Replication, message.clone().into());
+            let _ = peers.tell(node, Subsystem::Replication, message.clone().into());
         }
+
         self.revocation_cache().learn(revocation);
         Ok(())
     }

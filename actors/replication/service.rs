@@ -1,40 +1,32 @@
-//! Answers the requests of other nodes: reads through [`local_replica`], writes and subscriptions
+//! Answers the requests of other nodes: reads through [`PeerReads`], writes and subscriptions
 //! through the shards.
 
+use crate::peer_reads::{PeerReads, item_key, malformed};
 use crate::revocation_cache::RevocationCache;
-use crate::totals;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, OptionFuture};
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::task::AbortHandle;
 use troupe_base::account::processor::in_turns;
-use troupe_base::ids::{BucketId, ItemKey, NodeId, PartitionHash, SortKey};
+use troupe_base::ids::{BucketId, ItemKey, NodeId, PartitionHash, ShardIndex, SortKey};
 use troupe_base::limits::SIGNAL_RETRY_MS;
 use troupe_causality::SeenMarker;
 use troupe_polls::bucket_watch::subscribe_to_log;
-use troupe_quorum::ReadError;
-use troupe_quorum::local_replica::{self, PageReply, PageRequest, Pages, Vote};
+use troupe_quorum::local_replica;
 use troupe_quorum::message::{
-    AwaitedState, ChangedKeysAnswer, ChangesAnswer, DigestAnswer, Message, MessageError,
-    PageAnswer, PageRows, PartitionRow, PartitionsAnswer, RegisterAnswer, StateAnswer,
-    SubscribeAnswer, WireClock, WireHash, WireItem, WireQuery, WireSince, WireState, WireWatched,
-    WireWrite, WriteAnswer, encode,
+    AwaitedState, ChangesAnswer, Message, MessageError, RegisterAnswer, SubscribeAnswer, WireHash,
+    WireSince, WireTransaction, WireWatched, WireWrite, WriteAnswer, encode,
 };
-use troupe_quorum::page::PageLimits;
-use troupe_quorum::page::items::PageQuery;
-use troupe_quorum::page::partitions::PartitionsPage;
 use troupe_quorum::router::Router;
 use troupe_quorum::write::{WriteMode, Writer};
 use troupe_shard::{
-    BatchPart, Changes, PollError, Quota, Since, UnknownCause, Watched, WriteError,
+    BatchPart, Changes, PollError, Quota, Register, RegisterRequest, Since, UnknownCause, Watched,
+    WriteError,
 };
-use troupe_store::StoreError;
 use troupe_store::range::KeyRange;
-use troupe_store::segments::SegmentSet;
 use troupe_transactions::{Transactions, settle};
 use troupe_transport::{NotSent, PeerService, Refusal, Subsystem};
 
@@ -86,11 +78,9 @@ impl PeerService for ReplicaService {
                     .signalled(from, poll, hash.map(|hash| hash.0));
             }
             Ok(Message::Unsubscribe { poll }) => {
-                self.inner
-                    .subscribers()
-                    .remove(&(from, poll))
-                    .as_ref()
-                    .map(AbortHandle::abort);
+                if let Some(task) = self.inner.subscribers().remove(&(from, poll)) {
+                    task.abort();
+                }
             }
             Ok(Message::Withdraw { call }) => self.inner.router.calls().withdraw(from, call),
             Ok(Message::Revoked(revocation)) => self.inner.revocations.learn(*revocation),
@@ -115,17 +105,8 @@ impl PeerService for ReplicaService {
 
 impl Inner {
     async fn answer(&self, from: NodeId, body: &[u8]) -> Result<Vec<u8>, Refusal> {
-        let malformed = |error| malformed(from, error);
-        let failed = |error| failed(from, &error);
-        let message = Message::decode(body).map_err(malformed)?;
-        let shards = self.router.shards();
-        if let Some(partition) = message.partition_of_rows()
-            && !shards
-                .is_soon_verified(partition.shard(), SegmentSet::of([partition]))
-                .await
-        {
-            return Err(Refusal::Busy);
-        }
+        let message = Message::decode(body).map_err(|error| malformed(from, error))?;
+
         match message {
             Message::Coordinate {
                 version,
@@ -133,37 +114,9 @@ impl Inner {
                 wants_receipts,
                 quota,
             } => {
-                let written = self.write(
-                    from,
-                    version,
-                    writes,
-                    quota,
-                    WriteMode::Commit { wants_receipts },
-                );
+                let mode = WriteMode::Commit { wants_receipts };
+                let written = self.write(from, version, writes, quota, mode);
                 self.router.calls().serve(written).await?
-            }
-            Message::Settle {
-                version,
-                shard,
-                register,
-            } => {
-                let layout = self.router.layout();
-                // The proposal of a former replica may outrank the registers of those that were
-                // made without it.
-                let is_current =
-                    (layout.oldest_live()..=layout.version().number).contains(&version);
-                if !is_current || !layout.is_holder(from, shard) {
-                    return Err(Refusal::NotServed);
-                }
-                drop(layout);
-                let settled = settle(
-                    &self.router,
-                    &self.transactions.leaders,
-                    from,
-                    shard,
-                    *register,
-                );
-                Ok(encode(&self.router.calls().serve(settled).await?))
             }
             Message::Check {
                 version,
@@ -173,181 +126,7 @@ impl Inner {
                 self.write(from, version, writes, quota, WriteMode::DryRun)
                     .await
             }
-            Message::Register {
-                version,
-                shard,
-                request,
-            } => {
-                let layout = self.router.layout();
-                // A leader that knows only retired versions was skipped as dead, and its majorities
-                // mean nothing.
-                let is_served =
-                    layout.is_holder(self.router.node(), shard) && layout.oldest_live() <= version;
-                drop(layout);
-                let reply = if is_served {
-                    in_turns(pin!(shards.ask_register(shard, request, false))).await
-                } else {
-                    Err(WriteError::NotHere)
-                };
-                Ok(RegisterAnswer(reply).encode())
-            }
-            Message::ItemDigest {
-                partition,
-                sort_key,
-            } => {
-                let key = item_key(partition, sort_key).map_err(malformed)?;
-                let vote = local_replica::item_hash(shards, &key)
-                    .await
-                    .map_err(failed)?;
-                Ok(DigestAnswer {
-                    may_vote: vote.counts,
-                    hash: vote.reply.map(WireHash),
-                }
-                .encode())
-            }
-            Message::ItemState {
-                partition,
-                sort_key,
-                bytes_max,
-            } => {
-                let key = item_key(partition, sort_key).map_err(malformed)?;
-                let answer =
-                    local_replica::item_state(shards, &key, saturated(bytes_max), |vote| {
-                        let item = WireState::of(&vote.reply.0);
-                        let clock = WireClock::of(&vote.reply.1);
-                        StateAnswer {
-                            may_vote: vote.counts,
-                            clock,
-                            item,
-                        }
-                        .encode()
-                    });
-                in_turns(pin!(answer)).await.map_err(failed)
-            }
-            Message::ItemsPage {
-                partition,
-                queries,
-                bytes_max,
-                item_bytes_max,
-                form,
-            } => {
-                let bytes_max = bytes_max as usize;
-                let item_bytes_max = saturated(item_bytes_max);
-                let limits = PageLimits {
-                    bytes_max,
-                    item_bytes_max,
-                    ..PageLimits::default()
-                };
-                let open =
-                    |query: &WireQuery<'_>| query.selection.clone().open().map_err(malformed);
-                let selections = queries.iter().map(open).collect::<Result<Vec<_>, _>>()?;
-                let queries = queries.iter().zip(&selections).map(|(query, selection)| {
-                    PageQuery::new(selection, query.items_max as usize, query.with_tombstones)
-                });
-                let partition = PartitionHash(partition);
-                let queries = &queries.collect::<Vec<_>>();
-                let request = PageRequest {
-                    partition,
-                    queries,
-                    limits,
-                };
-                let pages = local_replica::pages(shards, request, form, |vote| encode_pages(&vote));
-                in_turns(pin!(pages)).await.map_err(failed)
-            }
-            Message::PartitionsPage {
-                bucket,
-                range,
-                rows_max,
-            } => {
-                let range = range.open().map_err(malformed)?;
-                let page = local_replica::partitions(shards, bucket, &range, rows_max as usize);
-                in_turns(pin!(page))
-                    .await
-                    .map(encode_partitions)
-                    .map_err(failed)
-            }
-            Message::Subscribe { poll, watched } => {
-                self.subscribe(from, poll, watched).await.map_err(malformed)
-            }
-            Message::ChangeLog {
-                bucket,
-                from,
-                prefix,
-                bytes_max,
-            } => {
-                let page = shards
-                    .change_logs()
-                    .read(bucket, from, prefix, bytes_max as usize);
-                page.map(|page| encode(&page)).ok_or(Refusal::NotServed)
-            }
-            Message::Changes {
-                partition,
-                range,
-                marker,
-                awaited,
-            } => {
-                let range = range.open().map_err(malformed)?;
-                self.changes(
-                    PartitionHash(partition),
-                    range,
-                    SeenMarker { seen: marker },
-                    awaited,
-                )
-                .await
-            }
-            Message::ChangedKeys {
-                partition,
-                selection,
-                marker,
-            } => {
-                let selection = selection.open().map_err(malformed)?;
-                let page = local_replica::changed_keys(
-                    shards,
-                    PartitionHash(partition),
-                    &selection,
-                    marker,
-                );
-                match in_turns(pin!(page)).await {
-                    Ok(page) => {
-                        let keys = page.keys.iter().map(String::as_str).collect();
-                        Ok(ChangedKeysAnswer {
-                            upto: page.upto.as_deref(),
-                            keys,
-                        }
-                        .encode())
-                    }
-                    Err(ReadError::Store(error)) => Err(failed(error)),
-                    Err(_) => Err(Refusal::Stopping),
-                }
-            }
-            Message::BucketTotals { buckets, shards } => {
-                Ok(encode(&totals::own(&self.router, &buckets, &shards)))
-            }
-            Message::OutcomeBytes { pool } => {
-                Ok(encode(&self.transactions.leaders.outcomes().bytes(pool)))
-            }
-            Message::RangeTotals {
-                bucket,
-                range,
-                shards,
-                rows_max,
-            } => {
-                let range = range.open().map_err(malformed)?;
-                let page =
-                    totals::own_page(&self.router, bucket, range, &shards, rows_max as usize).await;
-                page.map(|page| encode(&page)).ok_or(Refusal::Failed)
-            }
-            Message::HoldBatches {
-                bucket,
-                hold,
-                is_held,
-                nodes,
-            } => Ok(encode(
-                &self
-                    .transactions
-                    .set_hold(&nodes, bucket, hold, is_held)
-                    .await,
-            )),
+
             Message::Transact {
                 version,
                 call,
@@ -355,40 +134,153 @@ impl Inner {
                 relay_to,
                 transaction,
             } => {
-                let transaction = Arc::new(transaction.open().map_err(malformed)?);
-                let layout = self.router.layout();
-                if layout.version().number < version {
-                    return Err(Refusal::NotServed);
-                }
-                let decided =
-                    self.transactions
-                        .serve(&layout, &transaction, waits_for_disk, relay_to);
-                let outcome = self
-                    .router
-                    .calls()
-                    .serve_unless_withdrawn((from, call), decided)
-                    .await?;
-                if outcome.is_none() {
-                    self.transactions
-                        .batch_gate
-                        .note_undecided(transaction.partition.shard());
-                }
-                Ok(encode(&outcome.unwrap_or(Err(WITHDRAWN))))
+                self.transact(from, version, call, waits_for_disk, relay_to, transaction)
+                    .await
             }
-            Message::Probe { leader, padding } if leader == self.router.node() => {
-                self.router.calls().serve(async { padding.into() }).await
+            Message::Register {
+                version,
+                shard,
+                request,
+            } => Ok(self.ask_register(version, shard, request).await.encode()),
+            Message::Settle {
+                version,
+                shard,
+                register,
+            } => self.settle(from, version, shard, *register).await,
+            Message::Probe { leader, padding } => self.probe(leader, padding).await,
+            Message::HoldBatches {
+                bucket,
+                hold,
+                is_held,
+                nodes,
+            } => {
+                let has_succeeded = self.transactions.set_hold(&nodes, bucket, hold, is_held);
+                Ok(encode(&has_succeeded.await))
             }
-            Message::Probe { leader, .. } => {
-                let finder = self.transactions.leaders.finder();
-                let health = finder.offer_relay(&self.router, leader).await;
-                let answer = encode(&health.ok_or(Refusal::NotServed)?);
-                self.router.calls().serve(async { answer }).await
+            Message::OutcomeBytes { pool } => {
+                Ok(encode(&self.transactions.leaders.outcomes().bytes(pool)))
             }
+
+            Message::Subscribe { poll, watched } => {
+                let answer = self.subscribe(from, poll, watched).await;
+                answer.map_err(|error| malformed(from, error))
+            }
+            Message::Changes {
+                partition,
+                range,
+                marker,
+                awaited,
+            } => {
+                let range = range.open().map_err(|error| malformed(from, error))?;
+                let marker = SeenMarker { seen: marker };
+                self.changes(PartitionHash(partition), range, marker, awaited)
+                    .await
+            }
+
+            Message::ItemDigest { .. }
+            | Message::ItemState { .. }
+            | Message::ItemsPage { .. }
+            | Message::PartitionsPage { .. }
+            | Message::ChangedKeys { .. }
+            | Message::ChangeLog { .. }
+            | Message::BucketTotals { .. }
+            | Message::RangeTotals { .. } => {
+                PeerReads::new(&self.router, from).answer(message).await
+            }
+
+            // These are one-way messages.
             Message::Withdraw { .. }
             | Message::Revoked(_)
             | Message::Unsubscribe { .. }
             | Message::Signal { .. } => Err(Refusal::NotServed),
         }
+    }
+
+    /// Decides a transaction as its leader, or passes it on to `relay_to`.
+    async fn transact(
+        &self,
+        from: NodeId,
+        version: u64,
+        call: u64,
+        waits_for_disk: bool,
+        relay_to: Option<NodeId>,
+        transaction: WireTransaction<'_>,
+    ) -> Result<Vec<u8>, Refusal> {
+        let transaction = Arc::new(transaction.open().map_err(|error| malformed(from, error))?);
+        let layout = self.router.layout();
+        if layout.version().number < version {
+            return Err(Refusal::NotServed);
+        }
+
+        let decided = self
+            .transactions
+            .serve(&layout, &transaction, waits_for_disk, relay_to);
+        let outcome = self
+            .router
+            .calls()
+            .serve_unless_withdrawn((from, call), decided)
+            .await?;
+
+        // A withdrawn transaction may have been proposed already, and can still take effect.
+        if outcome.is_none() {
+            self.transactions
+                .batch_gate
+                .note_undecided(transaction.partition.shard());
+        }
+        Ok(encode(&outcome.unwrap_or(Err(WITHDRAWN))))
+    }
+
+    async fn ask_register(
+        &self,
+        version: u64,
+        shard: ShardIndex,
+        request: RegisterRequest,
+    ) -> RegisterAnswer {
+        let layout = self.router.layout();
+        // A leader that knows only retired versions was skipped as dead, and its majorities
+        // mean nothing.
+        let is_served =
+            layout.is_holder(self.router.node(), shard) && layout.oldest_live() <= version;
+        drop(layout);
+        if !is_served {
+            return RegisterAnswer(Err(WriteError::NotHere));
+        }
+
+        let shards = self.router.shards();
+        RegisterAnswer(in_turns(pin!(shards.ask_register(shard, request, false))).await)
+    }
+
+    async fn settle(
+        &self,
+        from: NodeId,
+        version: u64,
+        shard: ShardIndex,
+        register: Register,
+    ) -> Result<Vec<u8>, Refusal> {
+        let layout = self.router.layout();
+        // A former replica is refused: its proposal may outrank those that were chosen without it.
+        let is_current = (layout.oldest_live()..=layout.version().number).contains(&version);
+        if !is_current || !layout.is_holder(from, shard) {
+            return Err(Refusal::NotServed);
+        }
+        drop(layout);
+
+        let leaders = &self.transactions.leaders;
+        let settled = settle(&self.router, leaders, from, shard, register);
+        Ok(encode(&self.router.calls().serve(settled).await?))
+    }
+
+    async fn probe(&self, leader: NodeId, padding: &str) -> Result<Vec<u8>, Refusal> {
+        let answer = if leader == self.router.node() {
+            padding.into()
+        } else {
+            let finder = self.transactions.leaders.finder();
+            let health = finder.offer_relay(&self.router, leader).await;
+            encode(&health.ok_or(Refusal::NotServed)?)
+        };
+
+        // A node that is stopping refuses probes, as it refuses transactions.
+        self.router.calls().serve(async { answer }).await
     }
 
     /// Coordinates writes of another node's client, by this node's own layout.
@@ -406,18 +298,17 @@ impl Inner {
             shard,
             writes: Arc::new(writes),
         };
+
+        let writer = Writer {
+            router: &self.router,
+            quota,
+        };
         let layout = self.router.layout();
         let outcome = match layout.version().number >= version {
-            true => {
-                Writer {
-                    router: &self.router,
-                    quota,
-                }
-                .write_here(&layout, part, mode)
-                .await
-            }
+            true => writer.write_here(&layout, part, mode).await,
             false => Err(WriteError::NoCoordinator),
         };
+
         if let Err(error @ WriteError::Unreadable(_)) = &outcome {
             log::error!("a write of {from} was refused: {}", error.with_source());
         }
@@ -435,13 +326,10 @@ impl Inner {
         let mut changes = shards
             .changes(partition, range.clone(), marker.clone())
             .await;
-        if let (
-            Some(awaited),
-            Ok(Changes {
-                since: Since::Recent(keys),
-                ..
-            }),
-        ) = (awaited, &changes)
+
+        // The asking node has committed a state that is probably on its way here.
+        if let Some(awaited) = awaited
+            && let Some(keys) = recent_keys(&changes)
             && keys.iter().all(|key| key.as_str() != awaited.sort_key)
         {
             let wait = Duration::from_millis(awaited.wait_ms.into());
@@ -449,16 +337,15 @@ impl Inner {
             let _ = tokio::time::timeout(wait, self.await_state(partition, awaited)).await;
             changes = shards.changes(partition, range, marker).await;
         }
-        let hashes = match &changes {
-            Ok(Changes {
-                since: Since::Recent(keys),
-                ..
-            }) if !keys.is_empty() => {
+
+        let hashes = match recent_keys(&changes) {
+            Some(keys) if !keys.is_empty() => {
                 in_turns(pin!(local_replica::key_hashes(shards, partition, keys))).await
             }
-            Ok(_) | Err(_) => Vec::new(),
+            Some(_) | None => Vec::new(),
         };
         let hashes = hashes.into_iter().map(WireHash).collect();
+
         let may_vote = shards.may_read(partition.shard());
         let reach = changes
             .as_ref()
@@ -492,10 +379,10 @@ impl Inner {
         let Ok(subscription) = shards.subscribe(Watched::Item(key.clone())).await else {
             return;
         };
-        if local_replica::item_hash(shards, &key)
-            .await
-            .is_ok_and(|vote| vote.reply != Some(awaited.hash.0))
-        {
+
+        // Read after subscribing, so that no commit falls between the two.
+        let own = local_replica::item_hash(shards, &key).await;
+        if own.is_ok_and(|vote| vote.reply != Some(awaited.hash.0)) {
             subscription.changed().await;
         }
     }
@@ -539,7 +426,9 @@ impl Inner {
         let earlier = self
             .subscribers()
             .insert((to, poll), self.router.spawn(signals).abort_handle());
-        earlier.as_ref().map(AbortHandle::abort);
+        if let Some(earlier) = earlier {
+            earlier.abort();
+        }
     }
 
     async fn subscribe_at_shard(
@@ -554,6 +443,7 @@ impl Inner {
             Watched::Item(key) => Some(key.clone()),
             Watched::Range(..) => None,
         };
+
         match shards.subscribe(watched).await {
             Ok(subscription) => {
                 let router = Arc::clone(&self.router);
@@ -593,11 +483,9 @@ async fn signal(router: &Router, to: NodeId, poll: u64, item: Option<&ItemKey>) 
             .await
             .and_then(|vote| vote.ok()?.counted()?)
             .map(WireHash);
-        match router.peers().tell(
-            to,
-            Subsystem::Replication,
-            Message::Signal { poll, hash }.encode().into(),
-        ) {
+
+        let body = Message::Signal { poll, hash }.encode().into();
+        match router.peers().tell(to, Subsystem::Replication, body) {
             Err(NotSent::QueueFull) => {
                 tokio::time::sleep(Duration::from_millis(SIGNAL_RETRY_MS)).await;
             }
@@ -606,77 +494,10 @@ async fn signal(router: &Router, to: NodeId, poll: u64, item: Option<&ItemKey>) 
     }
 }
 
-fn encode_pages(vote: &Vote<PageReply<'_>>) -> Vec<u8> {
-    let (clock, rows) = match &vote.reply.pages {
-        Pages::States(clock, pages) => {
-            let pages = pages.iter().map(|page| {
-                let rows = page
-                    .items
-                    .iter()
-                    .map(|(key, item)| (key.as_ref(), WireItem::of(item)));
-                (page.upto.as_deref(), rows.collect())
-            });
-            (WireClock::of(clock), PageRows::States(pages.collect()))
-        }
-        Pages::Hashes(pages) => {
-            let pages = pages.iter().map(|page| {
-                let rows = page
-                    .rows
-                    .iter()
-                    .map(|(key, hash)| (key.as_str(), WireHash(*hash)));
-                (page.upto.as_deref(), rows.collect())
-            });
-            (WireClock::default(), PageRows::Hashes(pages.collect()))
-        }
-        Pages::TooLarge(bytes) => (WireClock::default(), PageRows::TooLarge(*bytes as u64)),
-    };
-    PageAnswer {
-        may_vote: vote.counts,
-        clock,
-        omitted: vote.reply.omitted.map(WireHash),
-        rows,
+/// The keys that changed, if the shard still remembers them.
+fn recent_keys(changes: &Result<Changes, PollError>) -> Option<&[SortKey]> {
+    match &changes.as_ref().ok()?.since {
+        Since::Recent(keys) => Some(keys),
+        Since::Everything | Since::Unseen => None,
     }
-    .encode()
-}
-
-fn encode_partitions(page: PartitionsPage) -> Vec<u8> {
-    let voteless = page
-        .voteless
-        .iter()
-        .filter_map(|shard| u16::try_from(shard.index()).ok())
-        .collect();
-    let rows = page.rows.into_iter();
-    let rows = rows.map(|row| PartitionRow {
-        key: row.key.into(),
-        counters: row.counters,
-        digest: WireHash(row.digest),
-    });
-    PartitionsAnswer {
-        voteless,
-        upto: page.upto.map(Cow::Owned),
-        rows: rows.collect(),
-    }
-    .encode()
-}
-
-fn item_key(partition: [u8; 16], sort_key: &str) -> Result<ItemKey, MessageError> {
-    let sort_key = SortKey::new(sort_key).map_err(|_| MessageError::Malformed)?;
-    Ok(ItemKey {
-        partition: PartitionHash(partition),
-        sort_key,
-    })
-}
-
-fn saturated(bytes: u64) -> usize {
-    usize::try_from(bytes).unwrap_or(usize::MAX)
-}
-
-fn malformed(from: NodeId, error: MessageError) -> Refusal {
-    log::debug!("cannot decode a request from {from}: {error}");
-    Refusal::Malformed
-}
-
-fn failed(from: NodeId, error: &StoreError) -> Refusal {
-    log::error!("cannot serve a read of {from}: {error}");
-    Refusal::Failed
 }

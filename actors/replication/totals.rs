@@ -81,6 +81,7 @@ pub(super) async fn collect(router: &Router, buckets: &[BucketId]) -> CollectedT
             };
             ask_briefly::<CollectedTotals>(router, node, request)
         });
+
         for answer in join_all(answers).await.into_iter().flatten() {
             for (bucket, total) in answer.held {
                 let sum = found.held.entry(bucket).or_default();
@@ -116,24 +117,18 @@ pub(super) async fn of_prefix(
     rows_max: u64,
 ) -> RangeTotals {
     let count = |(node, shards)| {
-        count_at(
-            router,
-            node,
-            (bucket, KeyRange::prefix(prefix)),
-            shards,
-            rows_max,
-        )
+        let range = KeyRange::prefix(prefix);
+        count_at(router, node, bucket, range, shards, rows_max)
     };
+
     let mut found = count((router.node(), ShardIndex::all().collect()))
         .await
         .unwrap_or_default();
+
     let mut tried = vec![router.node()];
     while let Some(asked) = next_replicas(router, &found.shards, &mut tried) {
-        for answer in join_all(asked.into_iter().map(count))
-            .await
-            .into_iter()
-            .flatten()
-        {
+        let answers = join_all(asked.into_iter().map(count)).await;
+        for answer in answers.into_iter().flatten() {
             found.add(answer);
         }
     }
@@ -166,23 +161,27 @@ pub(super) async fn own_page(
 ) -> Option<RangeTotals> {
     let store = Arc::clone(router.shards().store());
     let shards = complete_shards(router, asked);
+
     let count = move || {
+        // One row beyond the limit shows whether the range goes on.
         let mut page =
             StoredPartition::page(&store.snapshot().ok()?, bucket, &range, rows_max + 1).ok()?;
         let mut found = RangeTotals {
             shards,
             ..RangeTotals::default()
         };
+
         if page.len() > rows_max {
             page.pop();
             found.upto = page
                 .last()
                 .map(|last| last.partition.key.as_str().to_owned());
         }
-        for StoredPartition { partition, state } in page
+
+        let counted = page
             .iter()
-            .filter(|one| shards.contains(one.partition.shard()))
-        {
+            .filter(|one| shards.contains(one.partition.shard()));
+        for StoredPartition { partition, state } in counted {
             let charged = Growth::of(partition, PartitionState::default().to(*state));
             found.stored = found.stored.and(charged);
             found.partitions += 1;
@@ -196,6 +195,7 @@ pub(super) async fn own_page(
         found.keep_largest();
         Some(found)
     };
+
     let counted = router.shards().readers().run(count);
     timeout(Duration::from_secs(DISK_READ_TIMEOUT_S), counted)
         .await
@@ -207,7 +207,8 @@ pub(super) async fn own_page(
 async fn count_at(
     router: &Router,
     node: NodeId,
-    (bucket, mut range): (BucketId, KeyRange),
+    bucket: BucketId,
+    mut range: KeyRange,
     mut shards: ShardSet,
     mut rows_left: u64,
 ) -> Option<RangeTotals> {
@@ -217,26 +218,25 @@ async fn count_at(
         let page = if node == router.node() {
             own_page(router, bucket, range.clone(), &shards, rows_max as usize).await?
         } else {
-            let range = WireRange::owned(&range);
-            let shards = Box::new(shards);
-            ask(
-                router,
-                node,
-                Message::RangeTotals {
-                    bucket,
-                    range,
-                    shards,
-                    rows_max,
-                },
-            )
-            .await?
+            let request = Message::RangeTotals {
+                bucket,
+                range: WireRange::owned(&range),
+                shards: Box::new(shards),
+                rows_max,
+            };
+            ask(router, node, request).await?
         };
+
         // A replica that became incomplete between two pages would be counted in part.
-        if found.upto.take().is_some() && page.shards != shards {
+        let is_continued = found.upto.is_some();
+        if is_continued && page.shards != shards {
             return None;
         }
+
         shards = page.shards;
         rows_left -= u64::from(rows_max);
+        // Only the last page says where the count ends.
+        found.upto = None;
         found.add(page);
         match &found.upto {
             Some(key) if rows_left > 0 => range.pass(key),
@@ -272,6 +272,7 @@ fn next_replicas(
         .filter(|node| !tried.contains(node))
         .collect();
     let nearest = router.nearest(&untried);
+
     let mut asked = BTreeMap::<NodeId, ShardSet>::new();
     for shard in ShardIndex::all().filter(|shard| !counted.contains(*shard)) {
         if let Some(node) = nearest
@@ -281,8 +282,9 @@ fn next_replicas(
             asked.entry(*node).or_default().insert(shard);
         }
     }
+
     tried.extend(asked.keys());
-    Some(asked).filter(|asked| !asked.is_empty())
+    (!asked.is_empty()).then_some(asked)
 }
 
 /// Asks for what the node has in memory.

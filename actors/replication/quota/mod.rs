@@ -81,15 +81,16 @@ impl QuotaScopes {
                 router.shards().store().free_bytes(),
             )
         };
+
+        // Count the key's and the user's scope again where that is due.
         let nodes = router.layout().version().roles.len();
         let [counted @ .., _bucket] = &scopes;
         for (at, scope) in counted.iter().enumerate() {
-            let Some(scope) = scope
-                .as_ref()
-                .filter(|_| demand.growth != Growth::default())
-            else {
+            let Some(scope) = scope else { continue };
+            if demand.growth == Growth::default() {
                 continue;
-            };
+            }
+
             let usage = scopes.each_ref().map(|scope| {
                 scope
                     .as_ref()
@@ -105,6 +106,8 @@ impl QuotaScopes {
                 }
             }
         }
+
+        // All scopes stay locked until the room is taken, so no other write gets the same room.
         let locked = scopes
             .each_ref()
             .map(|scope| scope.as_deref().map(TrackedScope::usage));
@@ -115,10 +118,10 @@ impl QuotaScopes {
         );
         let quota = of_key.and(of_user).and(of_bucket);
         let reserved = demand.within(quota);
-        locked
-            .into_iter()
-            .flatten()
-            .for_each(|mut usage| usage.begin_write(reserved));
+        for mut usage in locked.into_iter().flatten() {
+            usage.begin_write(reserved);
+        }
+
         QuotaReservation {
             router: Arc::clone(router),
             scopes,
@@ -192,12 +195,12 @@ impl ScopeTable {
         if table.len() >= QUOTA_SCOPES_MAX {
             table.retain(|_, tracked| Arc::strong_count(tracked) > 1);
         }
-        let (usage, counting) = Default::default();
+
         let tracked = Arc::new(TrackedScope {
             scope: Arc::new(scope.clone()),
             created: monotonic_now(),
-            usage,
-            counting,
+            usage: Mutex::default(),
+            counting: Arc::default(),
         });
         table.insert(Arc::clone(&tracked.scope), Arc::clone(&tracked));
         tracked
@@ -234,17 +237,16 @@ impl TrackedScope {
                 tokio::time::sleep(Duration::from_millis(pause_ms)).await;
             }
             // The task outlives a client that hangs up. It fails only if the node stops.
-            let _ = router
-                .spawn(on_account(
-                    current_account(),
-                    Arc::clone(self).count(Arc::clone(router), turn),
-                ))
-                .await;
+            let count = Arc::clone(self).count(Arc::clone(router), turn);
+            let _ = router.spawn(on_account(current_account(), count)).await;
         }
     }
 
     async fn count(self: Arc<Self>, router: Arc<Router>, _turn: OwnedMutexGuard<()>) {
         self.usage().begin_count();
+
+        // A prefix is counted from the rows of its partitions. Whole buckets have their totals in
+        // memory, and are asked for together.
         let mut count = ScopeCount::default();
         let mut buckets = Vec::new();
         for (bucket, prefix) in &self.scope.0 {
@@ -257,6 +259,7 @@ impl TrackedScope {
             count.scanned += found.partitions;
             count.is_partial |= found.shards.len() < SHARD_COUNT;
         }
+
         if !buckets.is_empty() {
             let found = totals::collect(&router, &buckets).await;
             count.stored = found
@@ -266,6 +269,7 @@ impl TrackedScope {
                 .fold(count.stored, Growth::and);
             count.is_partial |= found.shards.len() < SHARD_COUNT;
         }
+
         self.usage().end_count(self.now_ms(), count);
     }
 }

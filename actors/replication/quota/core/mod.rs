@@ -109,10 +109,12 @@ impl CallerQuotas {
         let key_max = self.key.as_ref().map(|(_, max)| *max);
         let mut of_key = Quota::new(QuotaOwner::Key, None, key_max, key.estimate(), free_bytes);
         of_key.outcomes.key = key_max.map(|max| max.max(QUOTA_ALLOWANCE_BYTES_MIN));
+
         let unshared = |of_user: Quota| [of_key, of_user, bucket].map(|quota| quota.times(factor));
         let Some((_, bytes_max)) = self.user else {
             return unshared(Quota::default());
         };
+
         let mut own = Quota::new(
             QuotaOwner::User,
             None,
@@ -128,12 +130,10 @@ impl CallerQuotas {
         if !self.has_neighbours {
             return unshared(own);
         }
-        [
-            of_key,
-            own.times(factor)
-                .and(share(bucket.and(of_key), user, bytes_max, factor > 1)),
-            bucket,
-        ]
+
+        let is_move = factor > 1;
+        let share = share(bucket.and(of_key), user, bytes_max, is_move);
+        [of_key, own.times(factor).and(share), bucket]
     }
 }
 
@@ -153,31 +153,31 @@ fn share(mut common: Quota, user: ScopeUsage, bytes_max: Option<u64>, is_move: b
             owner: QuotaOwner::UserShare,
         }
     };
-    // A user's allowance can be far above its limit. A few greedy ones must not use up what the
-    // limits promise to the others.
-    if let Some(tombstones) = common
-        .tombstone_bytes
-        .as_mut()
-        .filter(|_| bytes_max.is_some())
+
+    // A user's allowance for tombstones can be far above its limit of bytes. Such users share only
+    // half of the common allowance, so that a few of them cannot use up what the others are
+    // promised.
+    if bytes_max.is_some()
+        && let Some(tombstones) = &mut common.tombstone_bytes
     {
         tombstones.max /= 2;
     }
+
+    let share = common
+        .map(user.counted(), part)
+        .map(user.estimate(), add_used);
+
     let assured = bytes_max.map_or(0, |max| i64::try_from(max).unwrap_or(i64::MAX));
+    let assured = Growth {
+        items: 0,
+        bytes: assured,
+        tombstone_bytes: assured,
+    };
     let at_least = |share: QuotaLimit, least: i64| QuotaLimit {
         max: share.max.max(least.unsigned_abs()),
         ..share
     };
-    let share = common
-        .map(user.counted(), part)
-        .map(user.estimate(), add_used);
-    share.map(
-        Growth {
-            items: 0,
-            bytes: assured,
-            tombstone_bytes: assured,
-        },
-        at_least,
-    )
+    share.map(assured, at_least)
 }
 
 fn add_used(limit: QuotaLimit, more: i64) -> QuotaLimit {
@@ -190,19 +190,11 @@ fn add_used(limit: QuotaLimit, more: i64) -> QuotaLimit {
 impl WriteDemand {
     /// The demand of plain writes.
     pub fn of_writes<'w>(writes: impl IntoIterator<Item = &'w ItemWrite>) -> WriteDemand {
-        let growth = |ItemWrite {
-                          partition,
-                          sort_key,
-                          value,
-                          ..
-                      }: &ItemWrite| {
-            let bytes = value.bytes().map_or(0, <[u8]>::len);
-            Growth::of_new_item(
-                partition,
-                sort_key.as_str().len(),
-                bytes,
-                value.expiry().is_some(),
-            )
+        let growth = |write: &ItemWrite| {
+            let key_bytes = write.sort_key.as_str().len();
+            let bytes = write.value.bytes().map_or(0, <[u8]>::len);
+            let expires = write.value.expiry().is_some();
+            Growth::of_new_item(&write.partition, key_bytes, bytes, expires)
         };
         WriteDemand {
             growth: writes
@@ -217,11 +209,13 @@ impl WriteDemand {
         let item = |key_bytes, bytes, expires| {
             Growth::of_new_item(&transaction.partition, key_bytes, bytes, expires)
         };
+        // A job that moves adds only the tombstone under its old key.
         let moved = |key_bytes| Growth {
             items: 0,
             bytes: 0,
             ..item(key_bytes, 0, false)
         };
+
         let growth = |operation: &ItemOperation| {
             let key_bytes = operation.sort_key.as_str().len();
             let bytes = operation.value_bytes();
@@ -231,6 +225,7 @@ impl WriteDemand {
                     item(key_bytes, bytes, value.expiry().is_some())
                 }
                 Some(ItemAction::Add { expiry, .. } | ItemAction::Touch(expiry)) => {
+                    // The longest sum.
                     item(key_bytes, "-9223372036854775808".len(), expiry.is_some())
                 }
                 Some(ItemAction::Enqueue { value, .. }) => item(
@@ -241,6 +236,7 @@ impl WriteDemand {
                 Some(ItemAction::Requeue { .. }) => moved(key_bytes),
             }
         };
+
         let leased = match transaction.body {
             TransactionBody::Take(TakeQuery {
                 kind: TakeKind::Lease { .. },
@@ -251,6 +247,7 @@ impl WriteDemand {
         };
         // Only the leader knows the keys of the jobs.
         let moves = std::iter::repeat_n(moved(SORT_KEY_BYTES_MAX), leased);
+
         let growth = transaction
             .operations()
             .iter()
@@ -284,13 +281,9 @@ impl ScopeUsage {
     /// what it admits, so it gets only a part of the room.
     pub(super) fn has_credit(&self, quota: Quota, growth: Growth, nodes: usize) -> bool {
         let parts = (QUOTA_CREDIT_DIVISOR * nodes.max(1) as u64).cast_signed();
-        quota
-            .check(
-                self.admitted()
-                    .and(growth)
-                    .map(|amount| amount.saturating_mul(parts)),
-            )
-            .is_ok()
+        let uncounted = self.admitted().and(growth);
+        let at_all_nodes = uncounted.map(|amount| amount.saturating_mul(parts));
+        quota.check(at_all_nodes).is_ok()
     }
 
     /// Whether a write has ended that no count includes.
@@ -303,11 +296,12 @@ impl ScopeUsage {
             return Recount::BeforeTheWrite;
         };
         let age_ms = now_ms.saturating_sub(ended_ms);
-        let pages = count.scanned / QUOTA_PAGE_ROWS as u64;
-        if is_wanted && pages == 0 {
+        let is_due = is_wanted || age_ms >= QUOTA_COUNT_AGE_MS_MAX;
+        let is_short = count.scanned < QUOTA_PAGE_ROWS as u64;
+
+        if is_wanted && is_short {
             Recount::BeforeTheWrite
-        } else if (is_wanted || age_ms >= QUOTA_COUNT_AGE_MS_MAX) && self.pause_left_ms(now_ms) == 0
-        {
+        } else if is_due && self.pause_left_ms(now_ms) == 0 {
             Recount::InBackground
         } else {
             Recount::NotYet

@@ -186,7 +186,7 @@ fn a_user_without_a_limit_of_its_own_leaves_as_much_as_it_holds() {
 }
 
 #[test]
-fn the_moves_of_a_user_leave_a_quarter() {
+fn a_user_who_moves_jobs_leaves_a_quarter_of_the_common_room() {
     let room = |max| of_user("u/", max, 4, [bytes(0); 2]).bytes.unwrap().room();
     assert_eq!(
         [room(None), room(Some(3000)), room(Some(1000))],
