@@ -7,8 +7,9 @@ use crate::error::ReadError;
 use crate::message::PageForm;
 use crate::page::items::{ItemEntry, ItemsReader, PageQuery, ReadProgress, SourcePage};
 use crate::page::merge::HashPage;
+use crate::page::outline::outline;
 use crate::page::partitions::{
-    CountedPartition, IndexPage, LocalIndexReader, LocalIndexStep, PartitionsPage, outline,
+    CountedPartition, IndexPage, LocalIndexReader, LocalIndexStep, PartitionsPage,
 };
 use crate::page::{ChangedKeys, PageBudget, PageLimits, Selection, weight};
 use std::borrow::Cow;
@@ -85,6 +86,7 @@ impl PageReply<'_> {
                 upto: page.upto.map(owned),
             }
         };
+
         let pages = match self.pages {
             Pages::States(clock, pages) => {
                 Pages::States(clock, pages.into_iter().map(owned_page).collect())
@@ -103,7 +105,12 @@ impl PageReply<'_> {
 pub(super) fn or_log<T>(reply: Result<T, StoreError>) -> Option<T> {
     let log = |error: &StoreError| {
         // After a start, this is expected.
-        let awaits_row_check = matches!(error, StoreError::Unreadable(failure) if matches!(failure.cause(), FailureCause::RowsNotVerified));
+        let awaits_row_check = match error {
+            StoreError::Unreadable(failure) => {
+                matches!(failure.cause(), FailureCause::RowsNotVerified)
+            }
+            StoreError::Corrupt { .. } => false,
+        };
         if !awaits_row_check {
             log::error!("reading from other replicas instead: {error}");
         }
@@ -151,6 +158,7 @@ fn fetch_pages(
     queries: &[PageQuery<'_>],
     budget: &PageBudget,
 ) -> Fetch {
+    // The rehearsal may run on another thread, so it gets its own copy of the queries.
     let owned = |query: &PageQuery<'_>| {
         (
             query.selection.clone(),
@@ -166,6 +174,7 @@ fn fetch_pages(
             budget.clone(),
         )
     };
+
     shards.fetch(request, |(partition, queries, budget), snapshot| {
         let mut budget = budget.clone();
         for &(ref selection, items_max, unseen, with_tombstones) in queries {
@@ -253,6 +262,7 @@ pub async fn pages<T>(
     let View {
         snapshot, clock, ..
     } = shards.view(partition.shard(), SegmentSet::of([partition]))?;
+
     let mut pages = Vec::new();
     let mut omitted = 0_u64;
     for query in queries {
@@ -266,6 +276,7 @@ pub async fn pages<T>(
             break;
         }
     }
+
     let omitted = (!budget.is_spent()).then_some(omitted);
     let pages = match form {
         PageForm::StatesIfAllFit if omitted.is_none() => Pages::States(clock, Vec::new()),
@@ -288,11 +299,9 @@ pub async fn pages<T>(
             Pages::States(clock, pages)
         }
     };
-    Ok(take(Vote::of(
-        shards,
-        partition.shard(),
-        PageReply { pages, omitted },
-    )))
+
+    let reply = PageReply { pages, omitted };
+    Ok(take(Vote::of(shards, partition.shard(), reply)))
 }
 
 /// The state hashes of the first of `keys`, as far as one page goes. An item without a row has the
@@ -337,6 +346,7 @@ pub async fn changed_keys(
             .await?
             .unseen;
     }
+
     // Scan the rows instead of using the shard's list of recent commits: there may be newer commits
     // by now.
     let query = PageQuery {
@@ -351,6 +361,7 @@ pub async fn changed_keys(
         .await?;
     let snapshot = shards.rows(partition)?;
     let page = items_page(&snapshot, partition, query, &mut budget)?;
+
     let keys = page
         .items
         .into_iter()
@@ -377,6 +388,7 @@ pub async fn partitions(
         upto: None,
         rows: Vec::new(),
     };
+
     let mut reader = LocalIndexReader::new(range, Some(rows_max as u64));
     loop {
         match reader.proceed() {
@@ -409,13 +421,10 @@ pub(super) async fn fetch_index_page(
     let now = shards.time().now().earliest;
     let read = move |snapshot: &StoreSnapshot<'_>, range: &KeyRange, due_rows_max| {
         let budget = &mut PageBudget::new(PageLimits::default());
-        index_page(snapshot, bucket, range, rows_max, budget)?.expire(
-            snapshot,
-            bucket,
-            now,
-            due_rows_max,
-        )
+        let page = index_page(snapshot, bucket, range, rows_max, budget)?;
+        page.expire(snapshot, bucket, now, due_rows_max)
     };
+
     let rehearsal = || {
         let range = range.clone();
         move |snapshot: &StoreSnapshot<'_>| _ = read(snapshot, &range, EXPIRY_INDEX_ROWS_MAX)
@@ -425,8 +434,9 @@ pub(super) async fn fetch_index_page(
     if let Some(page) = page {
         return Ok(page);
     }
-    // The counters and the backlog must come from one snapshot, so this read cannot be cut into
-    // slices.
+
+    // Too many values are due to subtract them on this thread. They and the counters must come from
+    // one snapshot, so the read cannot be cut into slices.
     let store = Arc::clone(store);
     let range = range.clone();
     let whole = move || read(&store.snapshot()?, &range, usize::MAX);
@@ -489,14 +499,13 @@ fn scan_page<'s>(
         items: Vec::new(),
         upto: None,
     };
+
+    // `left` is charged for every row, and ends the page. `budget` is charged only for the rows
+    // that are skipped.
     let mut left = budget.clone();
     let mut visit = |items: &mut Vec<ItemEntry<'s>>, key: Cow<'s, str>, stored: StoredItem<'s>| {
         left.take_item(&key, &stored.item);
-        let is_unseen =
-            |unseen: Unseen| unseen.is_unseen(stored.changed) && stored.item.sibling_count() > 0;
-        if query.unseen.is_none_or(is_unseen)
-            && (query.with_tombstones || !stored.item.is_tombstone())
-        {
+        if is_listed(query, &stored) {
             items.push((key, stored.item));
         } else {
             budget.take_item(&key, &stored.item);
@@ -504,6 +513,7 @@ fn scan_page<'s>(
         }
         left.is_spent()
     };
+
     match query.selection {
         Selection::Range(range) => {
             let mut damaged = None;
@@ -515,6 +525,7 @@ fn scan_page<'s>(
                         return ControlFlow::Break(());
                     }
                 };
+
                 let is_spent = visit(&mut page.items, Cow::Borrowed(sort_key), stored);
                 if is_spent || page.items.len() >= query.items_max {
                     page.upto = Some(Cow::Borrowed(sort_key));
@@ -522,6 +533,7 @@ fn scan_page<'s>(
                 }
                 ControlFlow::Continue(())
             };
+
             if query.with_tombstones {
                 snapshot.scan_items(partition, range, &mut visit_row)?;
             } else {
@@ -538,21 +550,26 @@ fn scan_page<'s>(
                     page.upto = Some(Cow::Owned(keys[at - 1].as_str().to_owned()));
                     break;
                 }
+
                 let key = ItemKey {
                     partition,
                     sort_key: sort_key.clone(),
                 };
                 if let Some(stored) = snapshot.stored_item(&key)? {
-                    is_spent = visit(
-                        &mut page.items,
-                        Cow::Owned(sort_key.as_str().to_owned()),
-                        stored,
-                    );
+                    let name = Cow::Owned(sort_key.as_str().to_owned());
+                    is_spent = visit(&mut page.items, name, stored);
                 }
             }
         }
     }
     Ok(page)
+}
+
+/// Whether the page of `query` includes this row.
+fn is_listed(query: PageQuery<'_>, stored: &StoredItem<'_>) -> bool {
+    let is_unseen =
+        |unseen: Unseen| unseen.is_unseen(stored.changed) && stored.item.sibling_count() > 0;
+    query.unseen.is_none_or(is_unseen) && (query.with_tombstones || !stored.item.is_tombstone())
 }
 
 /// Reads at most `rows_max` partitions, within the budget.

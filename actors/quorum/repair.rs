@@ -32,6 +32,7 @@ pub fn read_repair<'a>(
     let shard = partition.shard();
     let states = encode(partition, states);
     let deadline = Duration::from_millis(READ_REPAIR_TIMEOUT_MS);
+
     if node == router.node() {
         // The layout version that the read uses may have retired. Rows that arrive after that would
         // never be removed.
@@ -44,6 +45,7 @@ pub fn read_repair<'a>(
             merged.is_ok_and(|outcome| outcome.is_ok())
         });
     }
+
     let body = Bytes::from(MergeRequest::encode(shard, &states));
     let answer = router
         .peers()

@@ -2,7 +2,7 @@
 //!
 //! Replicas with the same digest for a partition hold the same live values, and so the same
 //! counters. Where digests differ, the partition is counted over merged keys
-//! ([`crate::page::partitions`]). A replica omits a partition without values. If all replicas omit
+//! (`page/outline.rs`). A replica omits a partition without values. If all replicas omit
 //! it, their join has no values either.
 
 use crate::page::ResultLimit;
@@ -117,6 +117,8 @@ impl IndexRead {
         if !self.cover() {
             return Some(IndexStep::Unavailable);
         }
+
+        // The next key is unknown while a source has run out of rows and may have more.
         let unknown = |source: &Source| {
             if source.rows.is_empty() {
                 source.rest.clone()
@@ -132,6 +134,7 @@ impl IndexRead {
         if !asks.is_empty() {
             return Some(IndexStep::Ask(asks));
         }
+
         let is_descending = self.rest.descending;
         let heads = self
             .sources
@@ -177,12 +180,14 @@ impl IndexRead {
             self.pass(&key);
             return None;
         };
+
         let shard = PartitionHash::of(self.bucket, &partition).shard();
         let (replicas, quorum) = self.sets.of(shard);
         let voters: Vec<NodeId> = self.voters(replicas, shard).collect();
         if voters.len() < *quorum {
             return Some(IndexStep::Unavailable);
         }
+
         let rows: Vec<Option<&CountedPartition>> = voters
             .iter()
             .map(|node| self.sources[node].rows.front().filter(|row| row.key == key))
@@ -193,6 +198,7 @@ impl IndexRead {
             self.pass(&key);
             return None;
         };
+
         let agrees = |row: &Option<&CountedPartition>| row.is_some_and(|row| *row == first);
         if rows.iter().all(agrees) || is_on(Mutation::IndexFromOneReplica) {
             self.pass(&key);
@@ -249,6 +255,7 @@ impl IndexRead {
                     .map(|shard| (*node, self.sets.by_shard[shard.index()]))
             })
             .collect();
+
         for at in 0..self.sets.sets.len() {
             // A node without a vote in one shard of a set is not counted in any of them.
             let votes =
@@ -259,6 +266,7 @@ impl IndexRead {
                 if replicas.iter().filter(is_source).count() >= *quorum {
                     break;
                 }
+
                 let Some(next) = self.spare.iter().position(|node| replicas.contains(node)) else {
                     return false;
                 };

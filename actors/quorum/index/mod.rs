@@ -9,9 +9,8 @@ use crate::local_replica::{self, PageRequest};
 use crate::message::{Message, PageForm, PartitionRow, PartitionsAnswer, WireRange};
 use crate::page::items::PageQuery;
 use crate::page::merge::{ReplicaPage, merge_pages};
-use crate::page::partitions::{
-    CountedPartition, LocalIndexReader, LocalIndexStep, PartitionsPage, counters_of_outline,
-};
+use crate::page::outline::counters_of_outline;
+use crate::page::partitions::{CountedPartition, LocalIndexReader, LocalIndexStep, PartitionsPage};
 use crate::page::{PageLimits, Selection};
 use crate::range_read::fetch::{PageFailure, state_pages};
 use crate::repair::RepairTime;
@@ -79,88 +78,105 @@ impl IndexPages {
     /// # Errors
     /// [`ReadError::Unavailable`] or [`ReadError::Store`].
     pub async fn next(&mut self) -> Result<IndexEntry, ReadError> {
-        let IndexPages {
-            router,
-            bucket,
-            state,
-        } = self;
         loop {
-            match state {
-                State::Sole {
-                    reader,
-                    rest,
-                    limit,
-                } => match reader.proceed() {
-                    LocalIndexStep::Ask(range) => {
-                        let layout = router.layout();
-                        if ShardIndex::all().all(|shard| router.is_sole(&layout, shard)) {
-                            let shards = router.shards();
-                            let rows_max = INDEX_PAGE_ROWS_MAX;
-                            let page =
-                                local_replica::fetch_index_page(shards, *bucket, &range, rows_max)
-                                    .await?;
-                            let has_more = page.upto.is_some();
-                            reader.page(page);
-                            // Any number of pages may hold only empty partitions.
-                            if has_more {
-                                tokio::task::yield_now().await;
-                            }
-                        } else {
-                            let (sets, nodes) = read_sets(router, &layout);
-                            let read = Box::new(IndexRead::new(
-                                *bucket,
-                                sets,
-                                nodes,
-                                rest.clone(),
-                                *limit,
-                            ));
-                            *state = State::Quorum {
-                                read,
-                                reads_by: layout.reads_by(),
-                            };
-                        }
-                    }
-                    LocalIndexStep::Emit(key, partition) => {
-                        rest.pass(&key);
-                        *limit = limit.map(|limit| limit.saturating_sub(1));
-                        return Ok(IndexEntry::Partition(
-                            key,
-                            partition.counters,
-                            Some(partition.digest),
-                        ));
-                    }
-                    LocalIndexStep::End(next) => return Ok(IndexEntry::End(next)),
-                },
-                State::Quorum { read, reads_by } => {
-                    // Held for one step.
-                    let layout = router.layout();
-                    if std::mem::replace(reads_by, layout.reads_by()) != layout.reads_by() {
-                        let (sets, nodes) = read_sets(router, &layout);
-                        read.move_to(sets, nodes);
-                    }
-                    match read.proceed() {
-                        IndexStep::Ask(asks) => {
-                            Box::pin(ask_all(router, *bucket, read, asks)).await;
-                        }
-                        IndexStep::Count(key, nodes) => {
-                            match Box::pin(recount(router, *bucket, &key, &nodes)).await {
-                                Ok(counters) => read.counted(key, counters),
-                                Err(PageFailure::Replica(node)) => read.failed(node),
-                                // Outlines have no size limit.
-                                Err(PageFailure::TooLarge(_)) => {
-                                    return Err(ReadError::Unavailable);
-                                }
-                            }
-                        }
-                        IndexStep::Emit(key, counters, digest) => {
-                            return Ok(IndexEntry::Partition(key, counters, digest));
-                        }
-                        IndexStep::End(next) => return Ok(IndexEntry::End(next)),
-                        IndexStep::Unavailable => return Err(ReadError::Unavailable),
-                    }
-                }
+            if let Some(entry) = self.step().await? {
+                return Ok(entry);
             }
         }
+    }
+
+    /// `None` if the step has only fetched or counted something.
+    async fn step(&mut self) -> Result<Option<IndexEntry>, ReadError> {
+        let router = &self.router;
+        let bucket = self.bucket;
+        let (reader, rest, limit) = match &mut self.state {
+            State::Sole {
+                reader,
+                rest,
+                limit,
+            } => (reader, rest, limit),
+            State::Quorum { read, reads_by } => {
+                return step_at_quorum(router, bucket, read, reads_by).await;
+            }
+        };
+
+        match reader.proceed() {
+            LocalIndexStep::Ask(range) => {
+                let layout = router.layout();
+                if ShardIndex::all().all(|shard| router.is_sole(&layout, shard)) {
+                    read_own_page(router, bucket, &range, reader).await?;
+                } else {
+                    let (sets, nodes) = read_sets(router, &layout);
+                    let read = IndexRead::new(bucket, sets, nodes, rest.clone(), *limit);
+                    self.state = State::Quorum {
+                        read: Box::new(read),
+                        reads_by: layout.reads_by(),
+                    };
+                }
+                Ok(None)
+            }
+            LocalIndexStep::Emit(key, partition) => {
+                rest.pass(&key);
+                *limit = limit.map(|limit| limit.saturating_sub(1));
+                let entry = IndexEntry::Partition(key, partition.counters, Some(partition.digest));
+                Ok(Some(entry))
+            }
+            LocalIndexStep::End(next) => Ok(Some(IndexEntry::End(next))),
+        }
+    }
+}
+
+async fn read_own_page(
+    router: &Router,
+    bucket: BucketId,
+    range: &KeyRange,
+    reader: &mut LocalIndexReader,
+) -> Result<(), ReadError> {
+    let shards = router.shards();
+    let page = local_replica::fetch_index_page(shards, bucket, range, INDEX_PAGE_ROWS_MAX).await?;
+    let has_more = page.upto.is_some();
+    reader.page(page);
+
+    // Any number of pages may hold only empty partitions.
+    if has_more {
+        tokio::task::yield_now().await;
+    }
+    Ok(())
+}
+
+async fn step_at_quorum(
+    router: &Arc<Router>,
+    bucket: BucketId,
+    read: &mut IndexRead,
+    reads_by: &mut u64,
+) -> Result<Option<IndexEntry>, ReadError> {
+    // Held for one step.
+    let layout = router.layout();
+    if *reads_by != layout.reads_by() {
+        *reads_by = layout.reads_by();
+        let (sets, nodes) = read_sets(router, &layout);
+        read.move_to(sets, nodes);
+    }
+
+    match read.proceed() {
+        IndexStep::Ask(asks) => {
+            Box::pin(ask_all(router, bucket, read, asks)).await;
+            Ok(None)
+        }
+        IndexStep::Count(key, nodes) => {
+            match Box::pin(recount(router, bucket, &key, &nodes)).await {
+                Ok(counters) => read.counted(key, counters),
+                Err(PageFailure::Replica(node)) => read.failed(node),
+                // Outlines have no size limit.
+                Err(PageFailure::TooLarge(_)) => return Err(ReadError::Unavailable),
+            }
+            Ok(None)
+        }
+        IndexStep::Emit(key, counters, digest) => {
+            Ok(Some(IndexEntry::Partition(key, counters, digest)))
+        }
+        IndexStep::End(next) => Ok(Some(IndexEntry::End(next))),
+        IndexStep::Unavailable => Err(ReadError::Unavailable),
     }
 }
 
@@ -181,6 +197,7 @@ pub fn read_sets(router: &Router, layout: &Layout) -> (ReadSets, Vec<NodeId>) {
         // There are no more sets than shards.
         sets.by_shard.push(u16::try_from(at).unwrap_or(u16::MAX));
     }
+
     let nodes: BTreeSet<NodeId> = sets
         .sets
         .iter()
@@ -219,6 +236,7 @@ async fn partitions_at(
             local_replica::partitions(router.shards(), bucket, range, INDEX_PAGE_ROWS_MAX).await;
         return local_replica::or_log(page);
     }
+
     let rows_max = u32::try_from(INDEX_PAGE_ROWS_MAX).unwrap_or(u32::MAX);
     let message = Message::PartitionsPage {
         bucket,
@@ -227,6 +245,7 @@ async fn partitions_at(
     };
     let body = router.ask(node, &message).await.ok()?;
     let answer = PartitionsAnswer::decode(&body).ok()?;
+
     let row = |row: PartitionRow<'_>| CountedPartition {
         key: row.key.into_owned(),
         counters: row.counters,
@@ -258,6 +277,7 @@ async fn recount(
     let mut selection = Selection::Range(KeyRange::all());
     let mut counters = PartitionCounters::default();
     let mut differing = Vec::new();
+
     loop {
         let limits = PageLimits::default();
         let queries = &[PageQuery::new(&selection, limits.items_max, true)];
@@ -269,22 +289,26 @@ async fn recount(
         let pages = state_pages(router, nodes, PageForm::Outlines, request).await?;
         let hashes: Vec<BTreeSet<(String, u64)>> = pages.iter().map(ReplicaPage::hashes).collect();
         let mut merged = merge_pages(pages, false);
+
         let now = router.shards().time().now();
         for (key, item) in &mut merged.items {
+            // Hashed first, because expiring changes the hash.
             let state = (key.to_string(), item.state_hash());
             item.expire(now);
             counters = counters.and(counters_of_outline(item));
-            if hashes.iter().any(|hashes| !hashes.contains(&state))
-                && differing.len() < COUNT_REPAIRS_MAX
-            {
+
+            let differs = hashes.iter().any(|hashes| !hashes.contains(&state));
+            if differs && differing.len() < COUNT_REPAIRS_MAX {
                 differing.extend(SortKey::new(key));
             }
         }
+
         match merged.upto {
             Some(upto) => selection.pass(&upto),
             None => break,
         }
     }
+
     router.spawn(repair(Arc::clone(router), partition, differing));
     Ok(counters)
 }

@@ -140,6 +140,7 @@ impl ItemRead {
             answer_hash: None,
             repairing: None,
         };
+
         let mut effects = Vec::new();
         read.fill_up(&mut effects);
         if effects.last() != Some(&Effect::Unavailable) {
@@ -154,6 +155,7 @@ impl ItemRead {
         if let Some(repairing) = self.repairing.take() {
             return self.repaired(repairing, &event);
         }
+
         match event {
             Event::State(node, item) => _ = self.replicas.insert(node, Known::State(item)),
             Event::Hash(node, hash) => {
@@ -169,6 +171,7 @@ impl ItemRead {
             }
             Event::Late | Event::Repaired(..) => return effects,
         }
+
         self.proceed(&mut effects);
         effects
     }
@@ -193,24 +196,35 @@ impl ItemRead {
             && self.replicas.get(&node).and_then(Known::hash) == self.answer_hash
     }
 
+    /// Handles an event while the answer waits for its repair.
     fn repaired(&mut self, mut repairing: Repairing, event: &Event) -> Vec<Effect> {
         let needs_another = match event {
-            Event::Repaired(node, is_durable) if repairing.awaited.remove(node) => {
-                repairing.holders.extend(is_durable.then_some(*node));
+            Event::Repaired(node, is_durable) if repairing.awaited.contains(node) => {
+                repairing.awaited.remove(node);
+                if *is_durable {
+                    repairing.holders.insert(*node);
+                }
                 if self.is_safe(&repairing.holders) || is_on(Mutation::AnsweredWithoutTheRepair) {
                     return vec![Effect::Answer(repairing.merged)];
                 }
                 repairing.awaited.is_empty()
             }
-            Event::Late => !std::mem::replace(&mut self.is_hedged, true),
+            Event::Late if !self.is_hedged => {
+                self.is_hedged = true;
+                true
+            }
             // Other late events have no effect.
             _ => false,
         };
+
         let another = if needs_another {
             self.stand_in(&mut repairing)
         } else {
             None
         };
+
+        // No repair is outstanding and no replica can stand in, so a read quorum of holders has to
+        // do.
         if repairing.awaited.is_empty() {
             coverage::reach_if(Situation::ReadFailsAfterRepair, || {
                 !self.is_readable(&repairing.holders)
@@ -222,6 +236,7 @@ impl ItemRead {
                 Effect::Unavailable
             }];
         }
+
         let effects = another.map(|node| Effect::Repair(vec![node], repairing.merged.clone()));
         self.repairing = Some(repairing);
         effects.into_iter().collect()
@@ -248,6 +263,7 @@ impl ItemRead {
         Some(node)
     }
 
+    /// Asks for what is still missing, or concludes the read once enough replicas agree.
     fn proceed(&mut self, effects: &mut Vec<Effect>) {
         self.fill_up(effects);
         if effects.last() == Some(&Effect::Unavailable) {
@@ -258,6 +274,7 @@ impl ItemRead {
         if self.replicas.values().filter(has_answered).count() < expected {
             return;
         }
+
         let states = self.replicas.values().filter_map(|known| match known {
             Known::State(item) => Some(item),
             Known::Asked | Known::Hash(_) => None,
@@ -265,6 +282,8 @@ impl ItemRead {
         let Some(merged) = ReplicaItem::merge_all(states) else {
             return self.ask_missing_state(None, effects);
         };
+
+        // The merge includes a replica's state if the replica has sent it, or has the merge's hash.
         let hash = merged.state_hash();
         let has_state = |known: &Known| matches!(known, Known::State(_));
         let agrees = |known: &Known| has_state(known) || *known == Known::Hash(hash);
@@ -272,6 +291,14 @@ impl ItemRead {
         if agreeing < expected {
             return self.ask_missing_state(Some(hash), effects);
         }
+
+        let merged = merged.into_owned();
+        self.conclude(merged, hash, effects);
+    }
+
+    /// Answers with `merged`, whose state hash is `hash`, or first repairs until enough replicas
+    /// hold it.
+    fn conclude(&mut self, merged: Item<'static>, hash: u64, effects: &mut Vec<Effect>) {
         self.answer_hash = Some(hash);
         let behind: Vec<NodeId> = self
             .replicas
@@ -291,7 +318,7 @@ impl ItemRead {
             .copied()
             .filter(|node| self.is_answer_of(*node));
         let holders: BTreeSet<NodeId> = holders.collect();
-        let merged = merged.into_owned();
+
         // A missing item needs no repair in other versions: no later read can return something
         // older.
         if merged.sibling_count() == 0 {
@@ -315,6 +342,7 @@ impl ItemRead {
             });
             return;
         }
+
         if !behind.is_empty() {
             effects.push(Effect::RepairLater(behind, merged.clone()));
         }

@@ -10,7 +10,7 @@ use crate::repair::{RepairTime, read_repair};
 use crate::router::Router;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use troupe_base::ids::{ItemKey, NodeId, Partition};
+use troupe_base::ids::{ItemKey, NodeId, Partition, ShardIndex};
 use troupe_causality::Item;
 use troupe_control::layout::{Layout, ReplicaSet};
 
@@ -46,6 +46,7 @@ pub async fn read<T>(
         hide_expired(router, &mut item)?;
         return Ok((render(&item), Sources::default()));
     }
+
     // Boxed, so that a waiting poll does not carry the memory for it.
     let (mut item, sources) = Box::pin(read_quorum(
         router,
@@ -80,35 +81,23 @@ async fn read_quorum(
 ) -> Result<(Item<'static>, Sources), ReadError> {
     let shard = partition.shard();
     let own = router.node();
-    let set = layout.read_set(shard);
-    let candidates = router.nearest(&set.nodes);
+    let candidates = router.nearest(&layout.read_set(shard).nodes);
     router.await_row_check(&candidates, key.partition).await;
     let hedge_delay = router.hedge_delay(&candidates);
-    let (mut read, mut effects) = match repair_time {
-        RepairTime::BeforeAnswer => ItemRead::start(candidates, set, layout.other_sets(shard)),
-        RepairTime::Background => ItemRead::start(
-            candidates,
-            &ReplicaSet {
-                repair_quorum: set.read_quorum,
-                ..set.clone()
-            },
-            Vec::new(),
-        ),
-    };
+    let (mut read, mut effects) = start(layout, shard, candidates, repair_time);
+
     let mut pending: FuturesUnordered<BoxFuture<'_, Reply>> = FuturesUnordered::new();
     let sources = |read: &ItemRead| Sources {
         readers: read.readers(),
         is_held_here: read.is_answer_of(own),
     };
+    // A repair is a task of its own, so it goes on when its handle is dropped.
     let repair = |node, item: &Item<'_>| {
         router.counts().repairs += 1;
-        router.spawn(read_repair(
-            router,
-            node,
-            partition,
-            [(&key.sort_key, item)],
-        ))
+        let states = [(&key.sort_key, item)];
+        router.spawn(read_repair(router, node, partition, states))
     };
+
     loop {
         for effect in effects {
             match effect {
@@ -149,8 +138,29 @@ async fn read_quorum(
                 }
             }
         }
+
         let reply = pending.next().await.ok_or(ReadError::Unavailable)?;
         effects = step(router, &mut read, reply.map_err(ReadError::TooLarge)?);
+    }
+}
+
+fn start(
+    layout: &Layout,
+    shard: ShardIndex,
+    candidates: Vec<NodeId>,
+    repair_time: RepairTime,
+) -> (ItemRead, Vec<Effect>) {
+    let set = layout.read_set(shard);
+    match repair_time {
+        RepairTime::BeforeAnswer => ItemRead::start(candidates, set, layout.other_sets(shard)),
+        // Such a read promises nothing about later ones, so a read quorum is enough.
+        RepairTime::Background => {
+            let set = ReplicaSet {
+                repair_quorum: set.read_quorum,
+                ..set.clone()
+            };
+            ItemRead::start(candidates, &set, Vec::new())
+        }
     }
 }
 
@@ -158,11 +168,8 @@ async fn read_quorum(
 fn step(router: &Router, read: &mut ItemRead, event: Event) -> Vec<Effect> {
     let is_late = matches!(event, Event::Late);
     let effects = read.step(event);
-    if is_late
-        && effects
-            .iter()
-            .any(|effect| matches!(effect, Effect::AskState(_) | Effect::AskHash(_)))
-    {
+    let is_request = |effect: &Effect| matches!(effect, Effect::AskState(_) | Effect::AskHash(_));
+    if is_late && effects.iter().any(is_request) {
         router.counts().hedges += 1;
     }
     effects
@@ -205,6 +212,7 @@ pub fn remote_state(
             bytes_max: bytes_max as u64,
         },
     );
+
     async move {
         let body = answer.await.ok()?;
         let StateAnswer {
@@ -231,6 +239,7 @@ fn remote_hash(router: &Router, node: NodeId, key: &ItemKey) -> BoxFuture<'stati
             sort_key,
         },
     );
+
     Box::pin(async move {
         let answer = answer
             .await

@@ -13,41 +13,35 @@
 //! against the same limits as client requests.
 
 mod answer;
+mod job_key;
+mod selection;
 #[cfg(test)]
 mod tests;
 pub mod transaction;
+mod wire_transaction;
+mod write;
 
 pub use answer::{
     ChangedKeysAnswer, ChangesAnswer, DigestAnswer, PageAnswer, PageRows, PartitionRow,
     PartitionsAnswer, StateAnswer, SubscribeAnswer, WireClock, WireItem, WireSince, WireState,
 };
+pub use selection::{WireQuery, WireRange, WireSelection};
+pub use wire_transaction::WireTransaction;
+pub use write::{WireWrite, WriteAnswer, Written};
 
-use self::transaction::{
-    Idempotency, ItemOperation, OutcomePool, TakeKind, TakeQuery, Transaction, TransactionBody,
-};
-use crate::page::Selection;
-use crate::page::items::PageQuery;
+use self::transaction::OutcomePool;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
-use std::ops::Bound;
-use troupe_base::ids::{
-    BucketId, ItemKey, NodeId, Partition, PartitionHash, PartitionKey, ShardIndex, SortKey,
-    WriterId,
-};
+use troupe_base::ids::{BucketId, ItemKey, NodeId, PartitionHash, ShardIndex, SortKey, WriterId};
 use troupe_base::limits::{
-    CHANGE_PAGE_BYTES_MAX, CONDITIONAL_ITEMS_MAX, MARKER_PAIRS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX,
-    QUOTA_PAGE_ROWS, REPLICATION_BATCH_ITEMS_MAX, SHARD_COUNT, SORT_KEY_BYTES_MAX,
-    TOKEN_WRITERS_MAX,
+    CHANGE_PAGE_BYTES_MAX, MARKER_PAIRS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX, QUOTA_PAGE_ROWS,
+    REPLICATION_BATCH_ITEMS_MAX, SHARD_COUNT,
 };
-use troupe_causality::{Context, Value};
 use troupe_control::Revocation;
 use troupe_control::layout::ShardSet;
 use troupe_shard::{
-    ItemWrite, LogPosition, Quota, Receipt, Register, RegisterReply, RegisterRequest, Watched,
-    WriteError,
+    LogPosition, Quota, Register, RegisterReply, RegisterRequest, Watched, WriteError,
 };
-use troupe_store::range::KeyRange;
-use troupe_store::totals::Growth;
 
 /// A request about replicated data.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -368,6 +362,7 @@ impl<'a> Message<'a> {
             WireSelection::Range(_) => 1,
             WireSelection::Keys(keys) => keys.len(),
         };
+
         match self {
             Message::Coordinate { writes, .. } | Message::Check { writes, .. } => within(
                 (1..=REPLICATION_BATCH_ITEMS_MAX).contains(&writes.len()),
@@ -441,347 +436,6 @@ pub fn decode<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, MessageError>
     }
 }
 
-// Ranges and lists of keys as they are sent.
-//
-// ```text
-// range      low bound ‖ high bound ‖ descending bool
-// bound      0 included | 1 excluded, each with len ‖ bytes | 2 unbounded
-// selection  0 range | 1 [key]
-// query      selection ‖ items varint ‖ with tombstones bool
-// ```
-
-/// A [`KeyRange`].
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub struct WireRange<'a> {
-    #[serde(borrow)]
-    low: WireBound<'a>,
-    #[serde(borrow)]
-    high: WireBound<'a>,
-    descending: bool,
-}
-
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-enum WireBound<'a> {
-    Included(#[serde(borrow, with = "serde_bytes")] Cow<'a, [u8]>),
-    Excluded(#[serde(borrow, with = "serde_bytes")] Cow<'a, [u8]>),
-    Unbounded,
-}
-
-impl<'a> WireBound<'a> {
-    fn of(bound: &'a Bound<Vec<u8>>) -> WireBound<'a> {
-        match bound {
-            Bound::Included(key) => WireBound::Included(Cow::Borrowed(key)),
-            Bound::Excluded(key) => WireBound::Excluded(Cow::Borrowed(key)),
-            Bound::Unbounded => WireBound::Unbounded,
-        }
-    }
-
-    fn open(self) -> Result<Bound<Vec<u8>>, MessageError> {
-        // The end of a prefix is never longer than the prefix.
-        let key = |key: Cow<'a, [u8]>| match key.len() {
-            ..=SORT_KEY_BYTES_MAX => Ok(key.into_owned()),
-            _ => Err(MessageError::Bound("bytes of a key")),
-        };
-        Ok(match self {
-            WireBound::Included(bytes) => Bound::Included(key(bytes)?),
-            WireBound::Excluded(bytes) => Bound::Excluded(key(bytes)?),
-            WireBound::Unbounded => Bound::Unbounded,
-        })
-    }
-}
-
-impl<'a> WireRange<'a> {
-    /// The range, borrowed.
-    pub fn of(range: &'a KeyRange) -> WireRange<'a> {
-        WireRange {
-            low: WireBound::of(&range.low),
-            high: WireBound::of(&range.high),
-            descending: range.descending,
-        }
-    }
-
-    /// The range, copied.
-    pub fn owned(range: &KeyRange) -> WireRange<'static> {
-        let bound = |bound: &Bound<Vec<u8>>| match bound {
-            Bound::Included(key) => WireBound::Included(Cow::Owned(key.clone())),
-            Bound::Excluded(key) => WireBound::Excluded(Cow::Owned(key.clone())),
-            Bound::Unbounded => WireBound::Unbounded,
-        };
-        WireRange {
-            low: bound(&range.low),
-            high: bound(&range.high),
-            descending: range.descending,
-        }
-    }
-
-    /// The range that was sent.
-    ///
-    /// # Errors
-    /// [`MessageError::Bound`] if a bound is longer than any key.
-    pub fn open(self) -> Result<KeyRange, MessageError> {
-        Ok(KeyRange {
-            low: self.low.open()?,
-            high: self.high.open()?,
-            descending: self.descending,
-        })
-    }
-}
-
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub enum WireSelection<'a> {
-    /// Every key of a range.
-    Range(#[serde(borrow)] WireRange<'a>),
-    /// These keys, in the order in which they are read.
-    Keys(#[serde(borrow)] Vec<Cow<'a, str>>),
-}
-
-impl<'a> WireSelection<'a> {
-    /// The selection, borrowed.
-    pub fn of(selection: &'a Selection) -> WireSelection<'a> {
-        match selection {
-            Selection::Range(range) => WireSelection::Range(WireRange::of(range)),
-            Selection::Keys(keys) => {
-                WireSelection::Keys(keys.iter().map(|key| Cow::Borrowed(key.as_str())).collect())
-            }
-        }
-    }
-
-    /// The selection that was sent.
-    ///
-    /// # Errors
-    /// [`MessageError`] if a key or a bound is invalid, or the keys are not sorted.
-    pub fn open(self) -> Result<Selection, MessageError> {
-        match self {
-            WireSelection::Range(range) => Ok(Selection::Range(range.open()?)),
-            WireSelection::Keys(keys) => {
-                let keys = keys
-                    .iter()
-                    .map(|key| SortKey::new(key).map_err(|_| MessageError::Malformed));
-                let keys = keys.collect::<Result<Vec<_>, _>>()?;
-                let is_ordered = keys.is_sorted_by(|a, b| a < b) || keys.is_sorted_by(|a, b| a > b);
-                if is_ordered {
-                    Ok(Selection::Keys(keys))
-                } else {
-                    Err(MessageError::Malformed)
-                }
-            }
-        }
-    }
-}
-
-/// A [`PageQuery`].
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct WireQuery<'a> {
-    #[serde(borrow)]
-    pub selection: WireSelection<'a>,
-    /// Items at most, at least one.
-    pub items_max: u32,
-    /// Whether to include items without a value.
-    pub with_tombstones: bool,
-}
-
-impl<'a> WireQuery<'a> {
-    /// The query, borrowed.
-    pub fn of(query: &PageQuery<'a>) -> WireQuery<'a> {
-        WireQuery {
-            selection: WireSelection::of(query.selection),
-            items_max: u32::try_from(query.items_max).unwrap_or(u32::MAX),
-            with_tombstones: query.with_tombstones,
-        }
-    }
-}
-
-// A transaction on its way to the shard's leader.
-//
-// ```text
-// transaction  bucket[32] ‖ partition key ‖ (0 | 1 ‖ time ‖ hash[16] ‖ fingerprint[8] ‖ owner[4]) ‖ body ‖ answer_bytes_max ‖ quota
-// body         0 ‖ [operation] | 1 ‖ (0 ‖ range | 1 ‖ lease_ms) ‖ items_max ‖ will_wait
-// ```
-
-/// The wire form of a [`Transaction`].
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct WireTransaction<'a> {
-    bucket: BucketId,
-    partition_key: &'a str,
-    once: Option<Idempotency>,
-    #[serde(borrow)]
-    body: WireBody<'a>,
-    answer_bytes_max: usize,
-    quota: Option<Quota>,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-enum WireBody<'a> {
-    Operations(Cow<'a, [ItemOperation]>),
-    Take {
-        #[serde(borrow)]
-        kind: WireTakeKind<'a>,
-        items_max: usize,
-        will_wait: bool,
-    },
-}
-
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-enum WireTakeKind<'a> {
-    Delete(#[serde(borrow)] WireRange<'a>),
-    Lease(u64),
-}
-
-impl<'a> WireTransaction<'a> {
-    /// Borrows a transaction for sending.
-    pub fn of(transaction: &'a Transaction) -> WireTransaction<'a> {
-        let &Transaction {
-            ref partition,
-            once,
-            ref body,
-            answer_bytes_max,
-            quota,
-        } = transaction;
-        let body = match body {
-            TransactionBody::Operations(operations) => {
-                WireBody::Operations(Cow::Borrowed(operations))
-            }
-            &TransactionBody::Take(TakeQuery {
-                ref kind,
-                items_max,
-                will_wait,
-            }) => {
-                let kind = match kind {
-                    TakeKind::Delete(range) => WireTakeKind::Delete(WireRange::of(range)),
-                    TakeKind::Lease { lease_ms } => WireTakeKind::Lease(*lease_ms),
-                };
-                WireBody::Take {
-                    kind,
-                    items_max,
-                    will_wait,
-                }
-            }
-        };
-        let bucket = partition.bucket;
-        let partition_key = partition.key.as_str();
-        WireTransaction {
-            bucket,
-            partition_key,
-            once,
-            body,
-            answer_bytes_max,
-            quota,
-        }
-    }
-
-    /// Validates the transaction.
-    pub fn open(self) -> Result<Transaction, MessageError> {
-        let WireTransaction {
-            bucket,
-            partition_key,
-            once,
-            body,
-            answer_bytes_max,
-            quota,
-        } = self;
-        let (items, body) = match body {
-            WireBody::Operations(all) => (all.len(), TransactionBody::Operations(all.into_owned())),
-            WireBody::Take {
-                kind,
-                items_max,
-                will_wait,
-            } => {
-                let kind = match kind {
-                    WireTakeKind::Delete(range) => TakeKind::Delete(range.open()?),
-                    WireTakeKind::Lease(lease_ms) => TakeKind::Lease { lease_ms },
-                };
-                (
-                    items_max,
-                    TransactionBody::Take(TakeQuery {
-                        kind,
-                        items_max,
-                        will_wait,
-                    }),
-                )
-            }
-        };
-        if !(1..=CONDITIONAL_ITEMS_MAX).contains(&items) {
-            return Err(MessageError::Bound("items of a transaction"));
-        }
-        let key = PartitionKey::new(partition_key).map_err(|_| MessageError::Malformed)?;
-        Ok(Transaction {
-            partition: Partition::new(bucket, key),
-            once,
-            body,
-            answer_bytes_max,
-            quota,
-        })
-    }
-}
-
-// A client's write on its way to the replica that coordinates it.
-//
-// ```text
-// write   bucket[32] ‖ partition key ‖ sort key ‖ context [(writer, time)] ‖ 0 | 1 len bytes
-// answer  0 ‖ items ‖ bytes ‖ receipts [(context, etag[8])] | 1 ‖ WriteError
-// ```
-
-/// The wire form of an [`ItemWrite`].
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct WireWrite<'a> {
-    bucket: BucketId,
-    partition_key: Cow<'a, str>,
-    sort_key: Cow<'a, str>,
-    context: Vec<(WriterId, u64)>,
-    #[serde(borrow)]
-    value: Value<'a>,
-}
-
-impl<'a> WireWrite<'a> {
-    /// Borrows a write for sending.
-    pub fn of(write: &'a ItemWrite) -> WireWrite<'a> {
-        WireWrite {
-            bucket: write.partition.bucket,
-            partition_key: Cow::Borrowed(write.partition.key.as_str()),
-            sort_key: Cow::Borrowed(write.sort_key.as_str()),
-            context: write.context.pairs().to_vec(),
-            value: write.value.borrowed(),
-        }
-    }
-
-    fn open(self) -> Result<ItemWrite, MessageError> {
-        if self.context.len() > TOKEN_WRITERS_MAX {
-            return Err(MessageError::Bound("writers of a token"));
-        }
-        let key = PartitionKey::new(&self.partition_key).map_err(|_| MessageError::Malformed)?;
-        Ok(ItemWrite {
-            partition: Partition::new(self.bucket, key),
-            sort_key: SortKey::new(&self.sort_key).map_err(|_| MessageError::Malformed)?,
-            context: Context::from_ascending(self.context).ok_or(MessageError::Malformed)?,
-            value: self.value.into_owned(),
-        })
-    }
-
-    /// Validates the writes of one message, and returns them with their shard.
-    ///
-    /// # Errors
-    /// [`MessageError`] if there are no writes, one is invalid, or they belong to several shards.
-    pub fn open_all(
-        writes: Vec<WireWrite<'a>>,
-    ) -> Result<(ShardIndex, Vec<ItemWrite>), MessageError> {
-        let writes = writes
-            .into_iter()
-            .map(WireWrite::open)
-            .collect::<Result<Vec<_>, _>>()?;
-        let shard = writes
-            .first()
-            .ok_or(MessageError::Malformed)?
-            .partition
-            .shard();
-        let is_one_shard = writes.iter().all(|write| write.partition.shard() == shard);
-        if is_one_shard {
-            Ok((shard, writes))
-        } else {
-            Err(MessageError::Malformed)
-        }
-    }
-}
-
 /// A state that the asking node has committed, and that is probably on its way to the replica's
 /// disk. A replica at which the item has not changed waits for that commit before it reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -796,20 +450,6 @@ pub struct AwaitedState<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct WireHash(#[serde(with = "postcard::fixint::le")] pub u64);
 
-/// The coordinator's answer. Success means that the writes are durable at a write quorum. For a dry
-/// run it means that they would be accepted.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct WriteAnswer(pub Result<Written, WriteError>);
-
 /// A replica's answer to the leader of a conditional write.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RegisterAnswer(pub Result<RegisterReply, WriteError>);
-
-/// What a coordinator reports about writes that it has not refused.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Written {
-    /// How much of the bucket's quota they need. Zero unless it was a dry run.
-    pub growth: Growth,
-    /// One for each write, in their order, if they were asked for.
-    pub receipts: Vec<Receipt>,
-}

@@ -1,8 +1,11 @@
-use super::transaction::ItemAction;
+use super::transaction::{
+    Idempotency, ItemAction, ItemOperation, TakeKind, TakeQuery, Transaction, TransactionBody,
+};
 use super::{decode, encode, *};
 use crate::page::Selection;
 use proptest::prelude::*;
 use troupe_base::ids::{Partition, PartitionKey, SortKey};
+use troupe_base::limits::CONDITIONAL_ITEMS_MAX;
 use troupe_causality::{Context, Dot, ETag, Item, Value};
 use troupe_shard::{Condition, ItemWrite, Receipt};
 use troupe_store::outcomes::TransactionId;

@@ -3,13 +3,13 @@
 //! Both are encoded with postcard, so the order of fields and variants is the wire format. An
 //! answer is also stored, as the outcome of a request with an id.
 
+pub use super::job_key::JobKey;
+
 use serde::{Deserialize, Deserializer, Serialize};
-use std::fmt;
-use std::ops::Bound;
 use troupe_base::account::Account;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, Partition, SortKey};
-use troupe_base::limits::{JOB_QUOTA_FACTOR, SORT_KEY_BYTES_MAX};
+use troupe_base::limits::JOB_QUOTA_FACTOR;
 use troupe_causality::{Context, Expiry, Value};
 use troupe_shard::{Condition, Quota, Receipt, Verdict, WriteError};
 use troupe_store::outcomes::TransactionId;
@@ -220,14 +220,8 @@ impl Transaction {
     pub fn ends_with(&self, outcome: &RequestOutcome) -> bool {
         match outcome {
             Ok(results) => {
-                !results.is_empty()
-                    || !matches!(
-                        self.body,
-                        TransactionBody::Take(TakeQuery {
-                            will_wait: true,
-                            ..
-                        })
-                    )
+                let will_wait = matches!(&self.body, TransactionBody::Take(take) if take.will_wait);
+                !results.is_empty() || !will_wait
             }
             Err(refusal) => matches!(
                 refusal,
@@ -339,94 +333,6 @@ fn owned_values<'de, D: Deserializer<'de>>(
         .collect())
 }
 
-// The sort key of a job. It holds all that a queue knows about the job, so a queue is nothing but
-// items.
-//
-// ```text
-// ~job/1798761600123/663f6a2b1c478/2L/mail-17
-//      due (13 digits) serial (13 hexadecimal digits) attempts (and L if it is leased) name
-// ```
-
-const PREFIX: &str = "~job/";
-
-/// The last time that has 13 digits, in the year 2286. A longer number would sort before it.
-const DUE_MS_MAX: u64 = 9_999_999_999_999;
-
-/// The parts of a job's sort key. Keys sort by their due time, and then in the order in which they
-/// were made.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct JobKey<'k> {
-    /// When the job may be taken, in milliseconds since the Unix epoch.
-    pub due_ms: u64,
-    /// A time of the shard's register, which makes the key unique.
-    pub serial: u64,
-    /// How often the job was taken.
-    pub attempts: u32,
-    /// Whether a worker has it until it is due.
-    pub is_leased: bool,
-    /// What its producer called it.
-    pub name: &'k str,
-}
-
-impl<'k> JobKey<'k> {
-    /// The longest name. It leaves room for the other parts.
-    pub const NAME_BYTES_MAX: usize = SORT_KEY_BYTES_MAX - 64;
-
-    /// `None` if the key is not that of a job.
-    pub fn parse(sort_key: &'k str) -> Option<JobKey<'k>> {
-        let mut parts = sort_key.strip_prefix(PREFIX)?.splitn(4, '/');
-        let due_ms = parts.next().filter(|due| due.len() == 13)?.parse().ok()?;
-        let serial = u64::from_str_radix(parts.next()?, 16).ok()?;
-        let attempts = parts.next()?;
-        Some(JobKey {
-            due_ms,
-            serial,
-            attempts: attempts
-                .strip_suffix('L')
-                .unwrap_or(attempts)
-                .parse()
-                .ok()?,
-            is_leased: attempts.ends_with('L'),
-            name: parts
-                .next()
-                .filter(|name| (1..=JobKey::NAME_BYTES_MAX).contains(&name.len()))?,
-        })
-    }
-
-    /// Whether the low end of a range lies among the keys of jobs.
-    fn begins(range: &KeyRange) -> bool {
-        matches!(&range.low, Bound::Included(low) | Bound::Excluded(low) if low.starts_with(PREFIX.as_bytes()))
-    }
-
-    /// The keys of the jobs that are due at `now`.
-    pub fn due_range(now: WallMs) -> KeyRange {
-        // The digit follows the slash in the order of bytes.
-        let end = format!("{PREFIX}{:013}0", now.0.min(DUE_MS_MAX));
-        KeyRange {
-            high: Bound::Excluded(end.into_bytes()),
-            ..KeyRange::prefix(PREFIX)
-        }
-    }
-}
-
-impl fmt::Display for JobKey<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let JobKey {
-            due_ms,
-            serial,
-            attempts,
-            is_leased,
-            name,
-        } = *self;
-        let lease = if is_leased { "L" } else { "" };
-        write!(
-            f,
-            "{PREFIX}{:013}/{serial:013x}/{attempts}{lease}/{name}",
-            due_ms.min(DUE_MS_MAX)
-        )
-    }
-}
-
 /// The answer to [`Message::Settle`](super::Message::Settle). The order of the variants is the wire
 /// format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -444,63 +350,6 @@ impl Settlement {
         match self {
             Settlement::Known(verdict) => Some(verdict),
             Settlement::Failed | Settlement::Forgotten => None,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use proptest::prelude::*;
-
-    #[test]
-    fn the_text_of_a_key_never_changes_and_always_fits() {
-        let key = JobKey {
-            due_ms: 300,
-            serial: 300,
-            attempts: 2,
-            is_leased: true,
-            name: "a/b",
-        };
-        assert_eq!(key.to_string(), "~job/0000000000300/000000000012c/2L/a/b");
-        let name = &"n".repeat(JobKey::NAME_BYTES_MAX);
-        let longest = JobKey {
-            due_ms: u64::MAX,
-            serial: u64::MAX,
-            attempts: u32::MAX,
-            name,
-            ..key
-        }
-        .to_string();
-        assert!(longest.len() <= SORT_KEY_BYTES_MAX);
-        assert_eq!(
-            (
-                JobKey::parse(&(longest + "n")),
-                JobKey::parse("~job/1/1/1/n")
-            ),
-            (None, None)
-        );
-        assert_eq!(
-            JobKey::parse("~job/0000000000300/1/1/"),
-            None,
-            "no dead letter could have this name"
-        );
-        // The clients count by the same rules.
-        let no_jobs = include_str!("../../../tests/vectors/no-jobs.json")
-            .split('"')
-            .skip(1)
-            .step_by(2);
-        assert_eq!(no_jobs.map(JobKey::parse).collect::<Vec<_>>(), [None; 8]);
-    }
-
-    proptest! {
-        #[test]
-        fn a_job_is_due_from_its_millisecond_on(due_ms in 1..DUE_MS_MAX, serial: u64, attempts: u32, is_leased: bool, name in ".{1,9}") {
-            let key = JobKey { due_ms, serial, attempts, is_leased, name: &name };
-            let text = key.to_string();
-            prop_assert_eq!(JobKey::parse(&text), Some(key));
-            let is_due = [due_ms - 1, due_ms, u64::MAX].map(|now| JobKey::due_range(WallMs(now)).contains(&text));
-            prop_assert_eq!(is_due, [false, true, true]);
         }
     }
 }

@@ -162,6 +162,7 @@ impl ItemsReader {
         {
             return false;
         }
+
         let is_emitted = |(_, item): &&ItemEntry<'_>| {
             let mut item = item.clone();
             item.expire(self.now);
@@ -190,6 +191,7 @@ impl ItemsReader {
         page.items
             .iter()
             .for_each(|(key, item)| budget.take_item(key, item));
+
         for (key, mut item) in page.items {
             if !is_on(Mutation::ExpiredValueListed) {
                 item.expire(self.now);
@@ -204,6 +206,7 @@ impl ItemsReader {
                 emit(&key, &item);
             }
         }
+
         self.items_wanted = self.items_wanted.saturating_mul(2);
         match page.upto {
             Some(key) => {

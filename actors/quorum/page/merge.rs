@@ -89,6 +89,7 @@ pub fn differences(
             is_descending != is_on(Mutation::PageMergedBeyondItsEnd),
         )
     });
+
     let is_same_page = |other: &HashPage| {
         let rows = other.rows.iter().map(|(key, hash)| (key.as_str(), *hash));
         rows.eq(states
@@ -102,18 +103,18 @@ pub fn differences(
             upto: upto.map(str::to_owned),
         };
     }
+
+    // A key is equal if every replica lists it, and with the same hash.
     let is_within = |key: &str| upto.is_none_or(|upto| order(key, upto, is_descending).is_le());
     let mut counted: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for (key, item) in states.items.iter().filter(|(key, _)| is_within(key)) {
         counted.entry(key).or_default().push(item.state_hash());
     }
-    for (key, hash) in others
-        .iter()
-        .flat_map(|other| &other.rows)
-        .filter(|(key, _)| is_within(key))
-    {
+    let their_rows = others.iter().flat_map(|other| &other.rows);
+    for (key, hash) in their_rows.filter(|(key, _)| is_within(key)) {
         counted.entry(key).or_default().push(*hash);
     }
+
     let is_equal = |hashes: &[u64]| {
         hashes.len() == others.len() + 1 && hashes.iter().all(|hash| *hash == hashes[0])
     };
@@ -150,14 +151,12 @@ impl MergedPage<'_> {
             .iter()
             .filter(|(_, item)| item.is_tombstone())
             .count();
-        self.page.upto.is_some()
-            && missed
-                > self
-                    .page
-                    .items
-                    .iter()
-                    .filter(|(_, item)| !item.is_tombstone())
-                    .count()
+        let values = self
+            .page
+            .items
+            .iter()
+            .filter(|(_, item)| !item.is_tombstone());
+        self.page.upto.is_some() && missed > values.count()
     }
 }
 
@@ -207,6 +206,7 @@ pub fn merge_fetched<'a>(
             .iter_mut()
             .for_each(|replica| replica.page.items.retain(|(_, item)| !item.is_tombstone()));
     }
+
     let (agreed, ReplicaPage { clock, page }) = split(states, differences);
     // The fetched states replace these, but the merged page still ends where the comparison did.
     let end = ReplicaPage {
@@ -238,13 +238,11 @@ fn split<'a>(
         items,
         upto: differences.upto.clone().map(Cow::Owned),
     };
-    (
-        agreed,
-        ReplicaPage {
-            clock: states.clock,
-            page,
-        },
-    )
+    let differing = ReplicaPage {
+        clock: states.clock,
+        page,
+    };
+    (agreed, differing)
 }
 
 /// Adds the join of some pages to the `agreed` items.
@@ -256,6 +254,7 @@ fn merge_into<'a>(
 ) -> MergedPage<'a> {
     let clock = first.clock.clone();
     let merged = merge_pages(std::iter::once(first).chain(others), is_descending);
+
     let is_within = |key: &str| {
         merged
             .upto
@@ -263,6 +262,7 @@ fn merge_into<'a>(
             .is_none_or(|upto| order(key, upto, is_descending).is_le())
     };
     agreed.retain(|(key, item)| is_within(key) && item.sibling_count() > 0);
+
     let repairs = merged.items.clone();
     agreed.extend(
         merged
@@ -271,6 +271,7 @@ fn merge_into<'a>(
             .filter(|(_, item)| item.sibling_count() > 0),
     );
     agreed.sort_by(|(a, _), (b, _)| order(a, b, is_descending));
+
     MergedPage {
         page: SourcePage {
             items: agreed,
@@ -296,6 +297,7 @@ pub fn merge_pages<'a>(
         coverage::reach_if(Situation::ReplicaPagesEndAtDifferentKeys, || {
             merger.upto.is_some() && page.upto.is_some() && merger.upto != page.upto
         });
+        // The merge ends where the shortest page does.
         if let Some(upto) = page.upto
             && merger
                 .upto
@@ -304,12 +306,14 @@ pub fn merge_pages<'a>(
         {
             merger.upto = Some(upto);
         }
+
         let mut items = page.items;
         if is_on(Mutation::FilterBeforeMerge) {
             items.retain(|(_, item)| !item.is_tombstone());
         }
         merger.sources.push((clock, items.into_iter().peekable()));
     }
+
     let items = std::iter::from_fn(|| merger.next()).collect();
     SourcePage {
         items,
@@ -333,6 +337,7 @@ impl<'a> Merger<'a> {
         if upto.is_some_and(|upto| order(&key, upto, is_descending).is_gt()) {
             return None;
         }
+
         let states = self.sources.iter_mut().map(|(clock, rows)| {
             let item = rows
                 .next_if(|(head, _)| *head == key)

@@ -3,6 +3,7 @@
 
 pub mod items;
 pub mod merge;
+pub(crate) mod outline;
 pub mod partitions;
 
 use std::collections::BTreeSet;

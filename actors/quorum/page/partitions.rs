@@ -1,14 +1,11 @@
 //! Lists the partitions in one node's store, page by page.
 
 use super::ResultLimit;
-use sha2::{Digest, Sha256};
-use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, PartitionHash, ShardIndex};
 use troupe_base::limits::EXPIRY_INDEX_LOOKUPS_MAX;
 use troupe_base::mutation::{Mutation, is_on};
-use troupe_causality::Item;
 use troupe_store::partition::{PartitionCounters, PartitionState};
 use troupe_store::range::KeyRange;
 use troupe_store::rows::RowView;
@@ -56,6 +53,8 @@ impl IndexPage {
         now: WallMs,
         mut due_rows_max: usize,
     ) -> Result<Option<IndexPage>, StoreError> {
+        // For a long page, find the partitions with due values first. `None` means that each
+        // partition is looked up.
         let due = match self.rows.len() {
             ..=EXPIRY_INDEX_LOOKUPS_MAX => None,
             rows => schedule::due_partitions(snapshot, now, rows)?,
@@ -63,6 +62,7 @@ impl IndexPage {
         if due.as_ref().is_some_and(BTreeSet::is_empty) || is_on(Mutation::DueValuesCounted) {
             return Ok(Some(self));
         }
+
         for (key, state) in &mut self.rows {
             let hash = PartitionHash::of_bytes(&[&bucket.0, key.as_bytes()].concat());
             if due.as_ref().is_none_or(|due| due.contains(&hash)) {
@@ -135,44 +135,5 @@ impl LocalIndexReader {
             (Some(key), Some(rest)) => rest.pass(&key),
             (_, rest) => *rest = None,
         }
-    }
-}
-
-// Counting a partition over the merged keys of several replicas, without their values.
-//
-// Each value is replaced by its *outline*, which is enough to tell equal values from different
-// ones:
-//
-// ```text
-// outline   length u64 LE ‖ first 16 bytes of SHA-256 of the value
-// ```
-
-const LENGTH_BYTES: usize = 8;
-const HASH_BYTES: usize = 16;
-
-/// The item with the outline of each value in its place.
-pub fn outline(item: &Item<'_>) -> Item<'static> {
-    item.borrowed().map_values(|mut value| {
-        if let Some(bytes) = value.bytes_mut() {
-            let mut outline = Vec::with_capacity(LENGTH_BYTES + HASH_BYTES);
-            outline.extend_from_slice(&(bytes.len() as u64).to_le_bytes());
-            outline.extend_from_slice(&Sha256::digest(&**bytes)[..HASH_BYTES]);
-            *bytes = Cow::Owned(outline);
-        }
-        value.into_owned()
-    })
-}
-
-/// What an item whose values are outlines adds to its partition.
-pub fn counters_of_outline(item: &Item<'_>) -> PartitionCounters {
-    let counters = PartitionCounters::of(item);
-    let values = item.values();
-    let lengths = values.iter().filter_map(|value| {
-        let length = value.bytes()?.first_chunk::<LENGTH_BYTES>()?;
-        Some(u64::from_le_bytes(*length))
-    });
-    PartitionCounters {
-        bytes: lengths.fold(0, u64::saturating_add),
-        ..counters
     }
 }

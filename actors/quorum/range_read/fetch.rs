@@ -60,6 +60,7 @@ pub async fn merged_pages(
     let do_listed_differ = compared
         .iter()
         .any(|page| !page.differences.keys.is_empty());
+
     if do_all_fit
         && (do_listed_differ || do_omitted_differ)
         && !is_on(Mutation::DifferencesFetchedFromALaterSnapshot)
@@ -67,14 +68,9 @@ pub async fn merged_pages(
     {
         return Ok(merged);
     }
-    let mut hashes = vec![
-        Hashes::new();
-        if wants_hashes || do_listed_differ {
-            nodes.len()
-        } else {
-            0
-        }
-    ];
+
+    let needs_hashes = wants_hashes || do_listed_differ;
+    let mut hashes = vec![Hashes::new(); if needs_hashes { nodes.len() } else { 0 }];
     let mut pages = Vec::new();
     for (page, query) in compared.into_iter().zip(request.queries) {
         // Each page with differences costs a request and as much memory again, so only the first
@@ -84,6 +80,7 @@ pub async fn merged_pages(
         }
         pages.push(fetch_differences(router, nodes, request, query, page, &mut hashes).await?);
     }
+
     let hashes = nodes.iter().copied().zip(hashes).collect();
     Ok(MergedPages {
         pages,
@@ -115,6 +112,7 @@ fn compare(
         }
     });
     let mut others = others.collect::<Result<Vec<_>, _>>()?;
+
     let compared = states
         .into_iter()
         .zip(queries)
@@ -162,6 +160,7 @@ async fn read_again(
         ..request
     };
     let replies = ask_all(router, nodes, repeat(PageForm::StatesIfAllFit), request).await?;
+
     let mut replicas = Vec::new();
     let mut hashes = Vec::new();
     for (node, reply) in nodes.iter().zip(replies) {
@@ -169,18 +168,22 @@ async fn read_again(
         hashes.push((*node, pages.iter().flat_map(ReplicaPage::hashes).collect()));
         replicas.push(pages.into_iter());
     }
+
     let merge = |(selection, end): (&Selection, Option<&str>)| {
         let mut pages: Vec<_> = replicas
             .iter_mut()
             .map(Iterator::next)
             .collect::<Option<_>>()?;
-        let mut merged = merge_whole(pages.remove(0), pages, selection.is_descending());
+        let first = pages.remove(0);
+        let mut merged = merge_whole(first, pages, selection.is_descending());
+        // The selection was cut at `end`, so the query goes on from there.
         merged.page.upto = merged
             .page
             .upto
             .or(end.map(|end| Cow::Owned(end.to_owned())));
         Some(merged)
     };
+
     let pages: Option<Vec<_>> = selections.iter().zip(ends).map(merge).collect();
     Ok(pages.map(|pages| MergedPages {
         pages,
@@ -197,42 +200,40 @@ async fn fetch_differences(
     nodes: &[NodeId],
     request: PageRequest<'_>,
     query: &PageQuery<'_>,
-    ComparedPage {
+    compared: ComparedPage,
+    hashes: &mut [Hashes],
+) -> Result<MergedPage<'static>, PageFailure> {
+    let ComparedPage {
         states,
         others,
         differences,
-    }: ComparedPage,
-    hashes: &mut [Hashes],
-) -> Result<MergedPage<'static>, PageFailure> {
+    } = compared;
     if let Some((first, rest)) = hashes.split_first_mut() {
         first.extend(states.hashes());
         rest.iter_mut()
             .zip(others)
             .for_each(|(hashes, page)| hashes.extend(page.rows));
     }
+
     let is_descending = query.selection.is_descending();
     if differences.keys.is_empty() {
-        return Ok(merge_differences(
-            states,
-            &differences,
-            Vec::new(),
-            is_descending,
-        ));
+        let merged = merge_differences(states, &differences, Vec::new(), is_descending);
+        return Ok(merged);
     }
-    let keys = Selection::Keys(
-        differences
-            .keys
-            .iter()
-            .take(PAGE_ITEMS_MAX)
-            .cloned()
-            .collect(),
-    );
+
+    let keys = differences.keys.iter().take(PAGE_ITEMS_MAX);
+    let keys = Selection::Keys(keys.cloned().collect());
     let fetch = PageRequest {
         queries: &[PageQuery::new(&keys, PAGE_ITEMS_MAX, true)],
         ..request
     };
-    let asked = &nodes[usize::from(query.with_tombstones)..];
+    let asked = if query.with_tombstones {
+        &nodes[1..]
+    } else {
+        nodes
+    };
     let mut fetched = state_pages(router, asked, PageForm::States, fetch).await?;
+
     // Each replica may have listed a whole page of keys that the others lack.
     if differences.keys.len() > PAGE_ITEMS_MAX {
         let last = differences.keys[PAGE_ITEMS_MAX - 1].as_str();
@@ -240,20 +241,17 @@ async fn fetch_differences(
             page.upto.get_or_insert_with(|| Cow::Owned(last.to_owned()));
         }
     }
+
     if query.with_tombstones {
-        return Ok(merge_differences(
-            states,
-            &differences,
-            fetched,
-            is_descending,
-        ));
+        let merged = merge_differences(states, &differences, fetched, is_descending);
+        return Ok(merged);
     }
+
     // A replica that omitted a tombstone needs no repair with it.
     for (hashes, page) in hashes.iter_mut().zip(&fetched) {
-        differences
-            .keys
-            .iter()
-            .for_each(|key| _ = hashes.remove(key.as_str()));
+        for key in &differences.keys {
+            hashes.remove(key.as_str());
+        }
         hashes.extend(page.hashes());
     }
     Ok(merge_fetched(states, &differences, fetched, is_descending))
@@ -306,6 +304,7 @@ async fn ask_all(
     let remote: Vec<_> = remote
         .map(|(node, form)| remote_pages(router, *node, *form, request))
         .collect();
+
     router.await_row_check(nodes, request.partition).await;
     let mut local = None;
     if let Some((_, form)) = asked.iter().find(|(node, _)| *node == router.node()) {
@@ -314,6 +313,7 @@ async fn ask_all(
             local_replica::or_log(local_replica::pages(router.shards(), request, *form, own).await)
                 .flatten();
     }
+
     let mut remote = join_all(remote).await.into_iter();
     let reply = |node: &NodeId| {
         let reply = if *node == router.node() {
@@ -348,6 +348,7 @@ fn decode_pages(body: &[u8]) -> Option<PageReply<'static>> {
     let answer = PageAnswer::decode(body)
         .ok()
         .filter(|answer| answer.may_vote)?;
+
     let pages = match answer.rows {
         PageRows::Hashes(pages) => {
             let row = |(key, hash): (&str, WireHash)| (key.to_owned(), hash.0);
@@ -372,6 +373,7 @@ fn decode_pages(body: &[u8]) -> Option<PageReply<'static>> {
             Pages::States(answer.clock.open().ok()?, pages.collect::<Option<_>>()?)
         }
     };
+
     Some(PageReply {
         pages,
         omitted: answer.omitted.map(|sum| sum.0),

@@ -76,6 +76,7 @@ impl RemoteSubscriptions {
         let (waiter, effect) = table.subscriptions.join(peer, watched.clone());
         table.waiters.insert(waiter, Arc::clone(&state));
         drop(table);
+
         match effect {
             Some(Effect::Subscribe { peer, poll }) => self.subscribe(peer, poll, watched),
             Some(effect) => self.run([effect]),
@@ -109,6 +110,7 @@ impl RemoteSubscriptions {
         let answer =
             self.peers
                 .request(peer, Link::Request, Subsystem::Replication, body, deadline);
+
         let owner = self.clone();
         self.runtime.spawn(async move {
             let answer = answer
@@ -118,6 +120,8 @@ impl RemoteSubscriptions {
             // A replica that may not vote may miss acknowledged writes.
             let is_subscribed = answer == Some(SubscribeAnswer::Subscribed { may_vote: true });
             let effects = owner.lock().subscriptions.answered(poll, is_subscribed);
+
+            // The replica may hold a subscription that no poller waits for, or that does not count.
             if effects.is_empty() || !is_subscribed {
                 owner.unsubscribe(peer, poll);
             }
@@ -139,11 +143,8 @@ impl RemoteSubscriptions {
                 }
                 Effect::Wake(waiter, hash) => {
                     self.update(waiter, |flags| {
-                        *flags = Flags {
-                            is_signalled: true,
-                            hash,
-                            ..*flags
-                        }
+                        flags.is_signalled = true;
+                        flags.hash = hash;
                     });
                 }
                 Effect::Lost(waiter) => self.update(waiter, |flags| flags.is_lost = true),
@@ -270,28 +271,25 @@ impl Subscriptions {
     ) -> (Waiter, Option<Effect>) {
         let waiter = Waiter(self.next_waiter);
         self.next_waiter += 1;
+
         let target = (peer, watched);
         let known = self.by_target.get(&target).copied();
         let poll = known.unwrap_or(self.next_poll);
         self.of_waiter.insert(waiter, poll);
         if let Some(shared) = self.shared.get_mut(&poll) {
             shared.waiters.insert(waiter);
-            return (
-                waiter,
-                shared.is_subscribed.then_some(Effect::Subscribed(waiter)),
-            );
+            let effect = shared.is_subscribed.then_some(Effect::Subscribed(waiter));
+            return (waiter, effect);
         }
+
         self.next_poll += 1;
         self.by_target.insert(target.clone(), poll);
-        let waiters = BTreeSet::from([waiter]);
-        self.shared.insert(
-            poll,
-            Shared {
-                target,
-                is_subscribed: false,
-                waiters,
-            },
-        );
+        let shared = Shared {
+            target,
+            is_subscribed: false,
+            waiters: BTreeSet::from([waiter]),
+        };
+        self.shared.insert(poll, shared);
         (waiter, Some(Effect::Subscribe { peer, poll }))
     }
 

@@ -83,6 +83,7 @@ impl QuorumSubscription {
         if missing.is_empty() || self.is_lost() {
             return;
         }
+
         let retry_at =
             Instant::from_std(monotonic_now()) + Duration::from_millis(RESUBSCRIBE_PAUSE_MS);
         self.extension = Some(Extension {
@@ -103,7 +104,8 @@ impl QuorumSubscription {
     /// Waits for the next reason to read again. Returns at once if there has been one since the
     /// last call. Cancelling it loses nothing.
     pub async fn wait(&mut self) -> WakeReason {
-        if std::mem::take(&mut self.has_peeked) && !self.is_lost() {
+        let has_peeked = std::mem::take(&mut self.has_peeked);
+        if has_peeked && !self.is_lost() {
             return WakeReason::Signalled;
         }
         self.next_reason().await
@@ -130,21 +132,28 @@ impl QuorumSubscription {
                 sets.push(layout.read_set(key.partition.shard()).clone());
                 let own = local_replica::item_state(router.shards(), key, bytes_max, |vote| {
                     let mut item = vote.counted()?.0.ok()?;
-                    let is_proven = is_proven(router.node(), item.state_hash(), &signalled, &sets);
+                    if !is_proven(router.node(), item.state_hash(), &signalled, &sets) {
+                        return None;
+                    }
+
                     // Only a quorum can tell that a value was not renewed before it expired.
                     let now = router.shards().time().now();
                     item.check_unexpired(now).ok()?;
-                    (is_proven && !item.expire(now)).then(|| render(&item))?
+                    let has_expired = item.expire(now);
+                    if has_expired { None } else { render(&item) }
                 });
                 if let Ok(Some(rendered)) = own.await {
                     return rendered;
                 }
             }
+
             if self.next_reason().await == WakeReason::Lost {
                 break;
             }
             self.has_peeked = true;
         }
+
+        // No signal can prove anything, so the caller's quorum read decides.
         std::future::pending().await
     }
 
@@ -163,19 +172,21 @@ impl QuorumSubscription {
                 }
                 return WakeReason::Lost;
             }
+
             if self.extension.is_some() && self.remote.iter().all(Subscriber::is_subscribed) {
                 self.extension = None;
                 return WakeReason::Signalled;
             }
-            // No short circuit: every signal is consumed.
-            if self
-                .remote
-                .iter()
-                .map(Subscriber::take_signal)
-                .fold(false, |any, signal| any | signal)
-            {
+
+            // Every signal is consumed, because one read answers them all.
+            let mut is_signalled = false;
+            for subscriber in &self.remote {
+                is_signalled |= subscriber.take_signal();
+            }
+            if is_signalled {
                 return WakeReason::Signalled;
             }
+
             match &self.local {
                 Some(local) => tokio::select! {
                     biased;
@@ -232,16 +243,14 @@ impl QuorumSubscription {
         let timeout = Duration::from_millis(SUBSCRIBE_TIMEOUT_MS) + transit;
         let mut deadline = std::pin::pin!(tokio::time::sleep(timeout));
         let mut candidates = candidates.into_iter();
+
         loop {
             self.remote.retain(|subscriber| !subscriber.is_lost());
             while usize::from(self.local.is_some()) + self.remote.len() < quorum {
-                self.join(
-                    router,
-                    watched,
-                    candidates.next().ok_or(ReadError::Unavailable)?,
-                )
-                .await?;
+                let node = candidates.next().ok_or(ReadError::Unavailable)?;
+                self.join(router, watched, node).await?;
             }
+
             if self.remote.iter().all(Subscriber::is_subscribed) {
                 return Ok(());
             }

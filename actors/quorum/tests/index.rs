@@ -1,7 +1,8 @@
 use super::model::{Replica, joined, replicas};
 use crate::index::core::{IndexRead, IndexStep, ReadSets};
 use crate::page::merge::{ReplicaPage, merge_pages};
-use crate::page::partitions::{CountedPartition, PartitionsPage, counters_of_outline, outline};
+use crate::page::outline::{counters_of_outline, outline};
+use crate::page::partitions::{CountedPartition, PartitionsPage};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{BucketId, NodeId, PartitionHash, ShardIndex};

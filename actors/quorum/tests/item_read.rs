@@ -122,7 +122,7 @@ fn a_newer_state_is_fetched_merged_and_repaired_before_the_answer() {
 /// Regression: a replica that crashed after sending its hash caused a 503, and one that hung also
 /// cost the whole timeout, although the third replica could have taken the repair.
 #[test]
-fn a_replica_that_does_not_merge_soon_is_stood_in_for_by_another() {
+fn a_replica_that_is_slow_to_store_a_repair_is_replaced_by_another() {
     let until_the_repair = || {
         let (mut read, _) = started();
         read.step(Event::State(node(1), state(1)));
@@ -332,7 +332,7 @@ fn both_of_two_reachable_replicas_hold_the_result_of_a_read() {
 
 /// Of four replicas two are enough for a read, and any three meet them.
 #[test]
-fn of_four_replicas_a_read_goes_on_with_two() {
+fn a_read_succeeds_with_two_of_four_replicas() {
     let all = vec![node(1), node(2), node(3), node(4)];
     let (mut read, effects) = ItemRead::start(all, &set(&[1, 2, 3, 4]), Vec::new());
     assert_eq!(

@@ -76,6 +76,7 @@ impl Coordination {
                 WriteError::Unknown(UnknownCause::Remote)
             }
         };
+
         match error.class() {
             // One more leader would only add to the contention.
             WriteErrorClass::NotApplied if error == WriteError::Contended => {

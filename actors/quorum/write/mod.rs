@@ -76,6 +76,7 @@ impl Writer<'_> {
             let written = self.coordinate(layout, part, mode, refusal).await;
             (at, written.map(|written| written.receipts))
         };
+
         let (here, elsewhere): (Vec<_>, Vec<_>) = parts
             .into_iter()
             .enumerate()
@@ -95,6 +96,8 @@ impl Writer<'_> {
             ),
         )
         .await;
+
+        // A part that has failed here goes on to the next candidate, if its error allows that.
         let mut retries = Vec::new();
         for ((outcome, part), at) in written.into_iter().zip(here).zip(places) {
             match outcome {
@@ -103,6 +106,7 @@ impl Writer<'_> {
             }
         }
         outcomes.extend(join_all(retries).await);
+
         outcomes.sort_unstable_by_key(|(at, _)| *at);
         outcomes.into_iter().map(|(_, outcome)| outcome).collect()
     }
@@ -122,13 +126,12 @@ impl Writer<'_> {
         };
         let (single, mut checked): (Vec<_>, Vec<_>) = parts.iter().partition(is_single);
         let skips = shards.can_skip_check(&single).await;
-        checked.extend(
-            single
-                .into_iter()
-                .zip(skips)
-                .filter(|(_, skips)| !skips)
-                .map(|(part, _)| part),
-        );
+        for (part, is_skipped) in single.into_iter().zip(skips) {
+            if !is_skipped {
+                checked.push(part);
+            }
+        }
+
         let checks = checked
             .into_iter()
             .map(|part| self.coordinate(layout, part.clone(), WriteMode::DryRun, None));
@@ -139,10 +142,11 @@ impl Writer<'_> {
             let growth = checked?.growth;
             total = total.and(growth.map(|amount| amount.max(0)));
         }
-        match parts
+
+        let quota = parts
             .first()
-            .and_then(|part| shards.quota_of(&part.writes, self.quota))
-        {
+            .and_then(|part| shards.quota_of(&part.writes, self.quota));
+        match quota {
             Some(quota) => Ok(quota.check(total)?),
             None => Ok(()),
         }
@@ -174,12 +178,16 @@ impl Writer<'_> {
         if !layout.is_assigned() {
             return Err(WriteError::NoLayout);
         }
+
         let candidates = candidates(layout, part.shard, |nodes| self.router.nearest(nodes));
         let (mut coordination, mut effect) =
             Coordination::start(candidates, &layout.read_set(part.shard).nodes);
         if let Some(error) = local_refusal {
             effect = coordination.step(WriteAttempt::Local(Err(error)));
         }
+
+        // The core learns only whether an attempt succeeded. What the coordinator reported is kept
+        // here.
         let mut written = Written::default();
         loop {
             let attempt = match effect {
@@ -224,15 +232,14 @@ impl Writer<'_> {
                 quota,
             },
         };
+
         let answer =
             self.router
                 .ask_within(node, &message, Duration::from_secs(COORDINATE_TIMEOUT_S));
-        let answer = WriteAnswer::decode(&answer.await?);
-        Ok(
-            answer.map_or(Err(WriteError::Unknown(UnknownCause::Remote)), |answer| {
-                answer.0
-            }),
-        )
+        match WriteAnswer::decode(&answer.await?) {
+            Ok(WriteAnswer(outcome)) => Ok(outcome),
+            Err(_) => Ok(Err(WriteError::Unknown(UnknownCause::Remote))),
+        }
     }
 
     /// Coordinates a write at this node's replica, for this node's gateway or for another node's.
@@ -243,19 +250,17 @@ impl Writer<'_> {
         mode: WriteMode,
     ) -> Result<Written, WriteError> {
         let BatchPart { shard, writes } = part;
-        let plan = write_plan(layout, self.router.node(), shard)
-            .ok()
-            .filter(|_| has_write_quorum(self.router, layout, shard));
-        let plan = WritePlan {
-            quota: self.quota,
-            ..plan.ok_or(WriteError::NoCoordinator)?
+        let Ok(mut plan) = write_plan(layout, self.router.node(), shard) else {
+            return Err(WriteError::NoCoordinator);
         };
+        if !has_write_quorum(self.router, layout, shard) {
+            return Err(WriteError::NoCoordinator);
+        }
+        plan.quota = self.quota;
+
         match mode {
             WriteMode::Commit { wants_receipts } => {
-                let plan = WritePlan {
-                    wants_receipts,
-                    ..plan
-                };
+                plan.wants_receipts = wants_receipts;
                 let receipts = self.router.shards().write(shard, writes, plan).await?;
                 Ok(Written {
                     receipts,

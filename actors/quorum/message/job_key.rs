@@ -1,0 +1,157 @@
+//! The sort key of a job. It holds all that a queue knows about the job, so a queue is nothing but
+//! items.
+//!
+//! ```text
+//! ~job/1798761600123/663f6a2b1c478/2L/mail-17
+//!      due (13 digits) serial (13 hexadecimal digits) attempts (and L if it is leased) name
+//! ```
+
+use std::fmt;
+use std::ops::Bound;
+use troupe_base::clock::WallMs;
+use troupe_base::limits::SORT_KEY_BYTES_MAX;
+use troupe_store::range::KeyRange;
+
+const PREFIX: &str = "~job/";
+
+/// The last time that has 13 digits, in the year 2286. A longer number would sort before it.
+const DUE_MS_MAX: u64 = 9_999_999_999_999;
+
+/// The parts of a job's sort key. Keys sort by their due time, and then in the order in which they
+/// were made.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct JobKey<'k> {
+    /// When the job may be taken, in milliseconds since the Unix epoch.
+    pub due_ms: u64,
+    /// A time of the shard's register, which makes the key unique.
+    pub serial: u64,
+    /// How often the job was taken.
+    pub attempts: u32,
+    /// Whether a worker has it until it is due.
+    pub is_leased: bool,
+    /// What its producer called it.
+    pub name: &'k str,
+}
+
+impl<'k> JobKey<'k> {
+    /// The longest name. It leaves room for the other parts.
+    pub const NAME_BYTES_MAX: usize = SORT_KEY_BYTES_MAX - 64;
+
+    /// `None` if the key is not that of a job.
+    pub fn parse(sort_key: &'k str) -> Option<JobKey<'k>> {
+        let mut parts = sort_key.strip_prefix(PREFIX)?.splitn(4, '/');
+        let due_ms = parts.next().filter(|due| due.len() == 13)?.parse().ok()?;
+        let serial = u64::from_str_radix(parts.next()?, 16).ok()?;
+        let attempts = parts.next()?;
+        let is_leased = attempts.ends_with('L');
+        let attempts = attempts
+            .strip_suffix('L')
+            .unwrap_or(attempts)
+            .parse()
+            .ok()?;
+        let name = parts
+            .next()
+            .filter(|name| (1..=JobKey::NAME_BYTES_MAX).contains(&name.len()))?;
+
+        Some(JobKey {
+            due_ms,
+            serial,
+            attempts,
+            is_leased,
+            name,
+        })
+    }
+
+    /// Whether the low end of a range lies among the keys of jobs.
+    pub(super) fn begins(range: &KeyRange) -> bool {
+        match &range.low {
+            Bound::Included(low) | Bound::Excluded(low) => low.starts_with(PREFIX.as_bytes()),
+            Bound::Unbounded => false,
+        }
+    }
+
+    /// The keys of the jobs that are due at `now`.
+    pub fn due_range(now: WallMs) -> KeyRange {
+        // `0` sorts right after `/`, so this bound is above all keys of that millisecond.
+        let end = format!("{PREFIX}{:013}0", now.0.min(DUE_MS_MAX));
+        KeyRange {
+            high: Bound::Excluded(end.into_bytes()),
+            ..KeyRange::prefix(PREFIX)
+        }
+    }
+}
+
+impl fmt::Display for JobKey<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let JobKey {
+            due_ms,
+            serial,
+            attempts,
+            is_leased,
+            name,
+        } = *self;
+        let lease = if is_leased { "L" } else { "" };
+        write!(
+            f,
+            "{PREFIX}{:013}/{serial:013x}/{attempts}{lease}/{name}",
+            due_ms.min(DUE_MS_MAX)
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    #[test]
+    fn the_text_of_a_key_never_changes_and_always_fits() {
+        let key = JobKey {
+            due_ms: 300,
+            serial: 300,
+            attempts: 2,
+            is_leased: true,
+            name: "a/b",
+        };
+        assert_eq!(key.to_string(), "~job/0000000000300/000000000012c/2L/a/b");
+        let name = &"n".repeat(JobKey::NAME_BYTES_MAX);
+        let longest = JobKey {
+            due_ms: u64::MAX,
+            serial: u64::MAX,
+            attempts: u32::MAX,
+            name,
+            ..key
+        }
+        .to_string();
+        assert!(longest.len() <= SORT_KEY_BYTES_MAX);
+        assert_eq!(
+            (
+                JobKey::parse(&(longest + "n")),
+                JobKey::parse("~job/1/1/1/n")
+            ),
+            (None, None)
+        );
+        assert_eq!(
+            JobKey::parse("~job/0000000000300/1/1/"),
+            None,
+            "no dead letter could have this name"
+        );
+        // The clients count by the same rules.
+        let no_jobs = include_str!("../../../tests/vectors/no-jobs.json")
+            .split('"')
+            .skip(1)
+            .step_by(2);
+        assert_eq!(no_jobs.map(JobKey::parse).collect::<Vec<_>>(), [None; 8]);
+    }
+
+    proptest! {
+        #[test]
+        fn a_job_is_due_from_its_millisecond_on(due_ms in 1..DUE_MS_MAX, serial: u64, attempts: u32, is_leased: bool, name in ".{1,9}") {
+            let key = JobKey { due_ms, serial, attempts, is_leased, name: &name };
+            let text = key.to_string();
+            prop_assert_eq!(JobKey::parse(&text), Some(key));
+            let is_due = [due_ms - 1, due_ms, u64::MAX].map(|now| JobKey::due_range(WallMs(now)).contains(&text));
+            prop_assert_eq!(is_due, [false, true, true]);
+        }
+    }
+}
