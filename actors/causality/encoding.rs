@@ -97,17 +97,19 @@ impl<'a> Item<'a> {
     /// Decodes an item, borrowing its values; `None` if the bytes are malformed.
     pub fn decode(bytes: &'a [u8]) -> Option<Item<'a>> {
         let (branches, mut rest) = postcard::take_from_bytes::<Vec<Branch<'a>>>(bytes).ok()?;
-        let mut item = Some(Item {
+        let mut item = Item {
             branches,
             ..Item::empty()
-        })
-        .filter(Item::is_well_formed)?;
+        };
+        if !item.is_well_formed() {
+            return None;
+        }
+
+        // The overwritten dots ascend, and no branch covers them.
         while !rest.is_empty() {
-            let mut dot = Dot {
-                writer: WriterId(0),
-                time: 0,
-            };
-            ((dot.writer, dot.time), rest) = postcard::take_from_bytes(rest).ok()?;
+            let ((writer, time), after) = postcard::take_from_bytes(rest).ok()?;
+            rest = after;
+            let dot = Dot { writer, time };
             if item.covers(dot) || item.overwritten.last() > Some(&dot) {
                 return None;
             }

@@ -142,10 +142,10 @@ impl Item<'_> {
 
     /// After [`Item::expire`]: fails if a value that is left may have expired at any time.
     pub fn check_unexpired(&self, now: ClusterTime) -> Result<(), TimeUnknown> {
-        now.latest
-            .err()
-            .filter(|_| self.next_expiry().is_some())
-            .map_or(Ok(()), Err)
+        match now.latest {
+            Err(unknown) if self.next_expiry().is_some() => Err(unknown),
+            Ok(_) | Err(_) => Ok(()),
+        }
     }
 
     /// Discards the siblings that have certainly expired, as a write does. The context still covers

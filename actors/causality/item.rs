@@ -103,6 +103,7 @@ impl<'a> Branch<'a> {
     }
 
     fn join(&mut self, theirs: &Branch<'a>) {
+        // Our sibling survives if they have it too, or have not seen it.
         self.siblings.retain_mut(|our| {
             let same = theirs
                 .siblings
@@ -113,13 +114,13 @@ impl<'a> Branch<'a> {
             }
             same.is_ok() || our.time > theirs.seen
         });
-        self.siblings.extend(
-            theirs
-                .siblings
-                .iter()
-                .filter(|their| their.time > self.seen)
-                .cloned(),
-        );
+
+        // Their sibling is added if we have not seen it.
+        let unseen = theirs
+            .siblings
+            .iter()
+            .filter(|their| their.time > self.seen);
+        self.siblings.extend(unseen.cloned());
         self.seen = self.seen.max(theirs.seen);
     }
 }
@@ -268,6 +269,7 @@ impl<'a> Item<'a> {
         if self.sibling_count() <= 1 {
             return self.siblings().map(|(_, value)| value).collect();
         }
+
         let mut values: Vec<&Value<'a>> = Vec::new();
         let mut places = BTreeMap::new();
         for (_, value) in self.shown_siblings() {
@@ -309,6 +311,7 @@ impl<'a> Item<'a> {
                 });
             }
         }
+
         let branch = self.branch_mut(dot.writer);
         debug_assert!(
             branch.seen < dot.time,
@@ -320,6 +323,7 @@ impl<'a> Item<'a> {
             value,
         });
         branch.seen = dot.time;
+
         self.discard_overwritten();
         if is_on(Mutation::OverwrittenDotForgotten) {
             self.overwritten.clear();
@@ -332,9 +336,9 @@ impl<'a> Item<'a> {
             let mut branches = self.branches.iter_mut();
             let covering =
                 branches.find(|branch| branch.writer == dot.writer && branch.seen >= dot.time);
-            covering
-                .map(|branch| branch.siblings.retain(|sibling| sibling.time != dot.time))
-                .is_none()
+            let Some(branch) = covering else { return true };
+            branch.siblings.retain(|sibling| sibling.time != dot.time);
+            false
         });
     }
 
@@ -412,14 +416,13 @@ impl<'a> Item<'a> {
     }
 }
 
-// Merging the states of an item, and keeping stored contexts small.
-//
-// A replica's *shard clock* covers every dot that it has received for any item of the shard, so
-// items need not repeat it. A state is *stripped* of the clock when it is stored. It is *filled*
-// with the clock before it is sent or merged (Gonçalves, Almeida, Baquero, Fonte: "Concise
-// server-wide causality management for eventually consistent data stores", DAIS 2015). An item
-// without a row is the empty item: once filled, it declares every dot up to the clock dead.
-
+/// Merging the states of an item, and keeping stored contexts small.
+///
+/// A replica's *shard clock* covers every dot that it has received for any item of the shard, so
+/// items need not repeat it. A state is *stripped* of the clock when it is stored. It is *filled*
+/// with the clock before it is sent or merged (Gonçalves, Almeida, Baquero, Fonte: "Concise
+/// server-wide causality management for eventually consistent data stores", DAIS 2015). An item
+/// without a row is the empty item: once filled, it declares every dot up to the clock dead.
 impl<'a> Item<'a> {
     /// Merges another replica's state of the same item. Both states must be filled.
     ///
@@ -439,26 +442,28 @@ impl<'a> Item<'a> {
     pub fn merge_stripped(
         &mut self,
         ours: &Context,
-        other: Item<'a>,
+        mut other: Item<'a>,
         theirs: &Context,
         stripped_by: &Context,
     ) {
-        let mut other = other;
+        // Filling both states would add a branch for each writer id of the clocks. Of their clock,
+        // only those entries matter that can discard a value here, or that survive the stripping.
         for branch in &self.branches {
             other.cover(branch.writer, theirs.time_of(branch.writer));
         }
-        let is_uncovered =
-            |&&(writer, time): &&(WriterId, u64)| !stripped_by.covers(Dot { writer, time });
-        theirs
-            .pairs()
-            .iter()
-            .filter(is_uncovered)
-            .for_each(|&(writer, time)| other.cover(writer, time));
+        for &(writer, time) in theirs.pairs() {
+            if !stripped_by.covers(Dot { writer, time }) {
+                other.cover(writer, time);
+            }
+        }
+
+        // Of our clock, only those entries matter that can discard one of their values.
         for branch in &other.branches {
             if let Some(newest) = branch.newest_time() {
                 self.cover(branch.writer, ours.time_of(branch.writer).min(newest));
             }
         }
+
         self.merge(&other);
         self.strip(stripped_by);
     }

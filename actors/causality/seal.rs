@@ -92,6 +92,7 @@ impl TokenKey {
             bytes.extend_from_slice(&writer.0.to_be_bytes());
             bytes.extend_from_slice(&time.to_be_bytes());
         }
+
         let mac = mac(&self.keyed, purpose, binding, &bytes[MAC_BYTES..]);
         bytes[..MAC_BYTES].copy_from_slice(&mac);
         apply_key_stream(&self.keyed, purpose, binding, mac, &mut bytes[MAC_BYTES..]);
@@ -117,15 +118,13 @@ impl TokenKey {
         if !body.len().is_multiple_of(PAIR_BYTES) {
             return Err(SealError::Length);
         }
+
         for key in std::iter::once(&self.keyed).chain(&*self.others) {
             apply_key_stream(key, purpose, binding, mac, body);
-            if bool::from(self::mac(key, purpose, binding, body).ct_eq(&mac)) {
-                return Ok(body
-                    .as_chunks::<PAIR_BYTES>()
-                    .0
-                    .iter()
-                    .map(read_pair)
-                    .collect());
+            let is_authentic = bool::from(self::mac(key, purpose, binding, body).ct_eq(&mac));
+            if is_authentic {
+                let (pairs, _) = body.as_chunks::<PAIR_BYTES>();
+                return Ok(pairs.iter().map(read_pair).collect());
             }
             // Restores the bytes for the next key.
             apply_key_stream(key, purpose, binding, mac, body);
@@ -154,6 +153,7 @@ fn mac(
         SealPurpose::Marker => b"m",
         SealPurpose::KeyStream => b"s",
     });
+
     let is_unbound =
         is_on(Mutation::TokenOfAnotherItemAccepted) && matches!(purpose, SealPurpose::Token);
     let binding = if is_unbound {
@@ -164,6 +164,7 @@ fn mac(
     } else {
         binding
     };
+
     mac.write(&binding.partition.0);
     if let Some(sort_key) = binding.sort_key {
         mac.write(&(sort_key.len() as u64).to_be_bytes());

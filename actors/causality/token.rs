@@ -114,10 +114,12 @@ impl TokenKey {
             sort_key: Some(sort_key),
         };
         let mut pairs = self.open(SealPurpose::Token, binding, TOKEN_BYTES_MAX, token)?;
-        let expired = pairs
-            .iter()
-            .position(|(writer, _)| *writer == EXPIRED)
-            .map_or(0, |at| pairs.remove(at).1);
+
+        // The count of expired values travels as a pair, but is no part of the context.
+        let expired = match pairs.iter().position(|(writer, _)| *writer == EXPIRED) {
+            Some(at) => pairs.remove(at).1,
+            None => 0,
+        };
         Ok(SeenItem {
             context: Context::from_ascending(pairs).ok_or(TokenError::Malformed)?,
             expired,

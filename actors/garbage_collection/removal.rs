@@ -12,10 +12,12 @@ use troupe_store::{Snapshot, StoreError};
 
 /// Removes every row of a shard, in batches, and its clock last.
 pub async fn remove(shards: Shards, shard: ShardIndex) {
-    // The shard has stopped. The removal resumes after the next start.
+    // A shard that has stopped must not be reported as removed, so this never returns then. The
+    // removal resumes after the next start.
     if shards.transition(shard, Transition::Dropped).await.is_err() {
         return std::future::pending().await;
     }
+
     let mut is_drained = false;
     job::repeat(async move || {
         // An empty removal waits for all staged writes to commit. Otherwise the scan would miss
@@ -36,6 +38,7 @@ pub async fn remove(shards: Shards, shard: ShardIndex) {
                 .map_err(|error| error.with_source()),
             Err(error) => Err(error.to_string()),
         };
+
         if let Err(error) = outcome {
             log::warn!("shard {shard}: cannot remove its rows, retrying: {error}");
             return Some(Duration::from_millis(ANTI_ENTROPY_RETRY_MS));
@@ -55,6 +58,7 @@ pub fn rows_of(
     let digests = store.digests().segments(shard);
     // The row check gives every item a partition. Otherwise some would stay behind.
     let snapshot = shards.view(shard)?.snapshot;
+
     let mut keys: Vec<ItemKey> = Vec::new();
     let take = |keys: &mut Vec<ItemKey>, partition, name: &str| {
         keys.extend(SortKey::new(name).map(|sort_key| ItemKey {
@@ -67,6 +71,7 @@ pub fn rows_of(
             ControlFlow::Break(())
         }
     };
+
     // Segments with a non-zero digest come first: a full scan also walks rows whose removal is not
     // checkpointed yet.
     for segment in Segment::all_of(shard).filter(|segment| digests[usize::from(segment.index)] != 0)
@@ -83,17 +88,12 @@ pub fn rows_of(
             take(&mut keys, partition, name)
         })?;
     }
+
     let mut rows = Vec::with_capacity(keys.len());
-    for ItemKey {
-        partition,
-        sort_key,
-    } in keys
-    {
-        rows.extend(
-            snapshot
-                .partition(partition)?
-                .map(|stored| (stored.partition, sort_key)),
-        );
+    for key in keys {
+        if let Some(stored) = snapshot.partition(key.partition)? {
+            rows.push((stored.partition, key.sort_key));
+        }
     }
     Ok(rows)
 }

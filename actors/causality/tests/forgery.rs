@@ -85,7 +85,7 @@ fn a_token_serves_its_item_alone() {
 /// Clients influence both the sort key and the first pair, so 16 bytes of one must not be accepted
 /// as the other.
 #[test]
-fn the_end_of_a_sort_key_is_no_pair() {
+fn bytes_moved_from_the_sort_key_into_a_token_break_its_seal() {
     let pair = "writeridtimetime";
     let long = key().seal_token(HERE, &format!("sk{pair}"), &Context::empty());
     let mac =
@@ -119,13 +119,13 @@ fn the_widest_token_is_read_back_and_a_wider_one_is_refused_unread() {
 }
 
 #[test]
-fn a_token_that_covers_nothing_is_a_token() {
+fn a_token_of_an_empty_context_is_valid() {
     let empty = seal(&Context::empty());
     assert_eq!(open(&empty), Ok(Context::empty()));
 }
 
 #[test]
-fn a_marker_serves_its_partition_alone() {
+fn a_marker_is_valid_only_for_its_partition() {
     let text = key().seal_marker(HERE, &marker());
     assert_eq!(key().open_marker(HERE, &text), Ok(marker()));
     let with_other_key = TokenKey::new(&[8; 32]).opening([[7; 32]].iter());

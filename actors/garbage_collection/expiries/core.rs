@@ -106,6 +106,7 @@ impl ExpiryPass {
                 ControlFlow::Continue(())
             }
         })?;
+
         let Some(oldest) = rows.first().map(|row| row.at) else {
             return Ok(None);
         };
@@ -113,6 +114,7 @@ impl ExpiryPass {
         if is_full {
             if_full(&mut rows);
         }
+
         let mut page = DuePage {
             oldest,
             rows: BTreeMap::new(),
@@ -135,18 +137,23 @@ fn keep_outliers<T>(rows: &mut Vec<T>, name: impl Fn(&T) -> Vec<u8>) {
     let many = rows.len().div_ceil(EXPIRY_BACKLOG_DIVISOR).max(2);
     let mut names: Vec<_> = rows.iter().map(name).zip(0_usize..).collect();
     names.sort_unstable();
+
+    // For each name, the length of the longest prefix that it has in common with a run of `many`.
+    // In a sorted run, that is the common prefix of the first and the last name.
     let mut shared = vec![0; names.len()];
     for (first, run) in names.windows(many).enumerate() {
-        let common = run[0]
-            .0
+        let (lowest, _) = &run[0];
+        let (highest, _) = &run[many - 1];
+        let common = lowest
             .iter()
-            .zip(&run[many - 1].0)
+            .zip(highest)
             .take_while(|(low, high)| low == high)
             .count();
-        shared[first..first + many]
-            .iter_mut()
-            .for_each(|bytes| *bytes = common.max(*bytes));
+        for bytes in &mut shared[first..first + many] {
+            *bytes = common.max(*bytes);
+        }
     }
+
     let mut groups: BTreeMap<&[u8], Vec<usize>> = BTreeMap::new();
     for ((name, row), bytes) in names.iter().zip(shared) {
         groups.entry(&name[..bytes]).or_default().push(*row);
@@ -161,6 +168,7 @@ fn keep_outliers<T>(rows: &mut Vec<T>, name: impl Fn(&T) -> Vec<u8>) {
         .flatten()
         .take(EXPIRY_OVERTAKING_ROWS_MAX)
         .collect();
+
     let numbered = std::mem::take(rows).into_iter().enumerate();
     rows.extend(numbered.filter_map(|(at, row)| kept.contains(&at).then_some(row)));
 }

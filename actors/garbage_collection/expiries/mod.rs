@@ -63,6 +63,7 @@ pub fn start(
     arbiter.spawn(job::every(Duration::from_secs(1), async move || {
         follow_clocks();
     }));
+
     let progress = Progress::default();
     arbiter.spawn(run(shards, progress.clone()));
     progress
@@ -78,12 +79,16 @@ async fn run(shards: Shards, progress: Progress<ExpiryProgress>) {
             ..
         } = shards.time().now();
         let began = monotonic_now();
+
         let is_held_back = now.0.saturating_sub(upto.0) > CLOCK_JUMP_MS_MIN
             && is_any_due(&**shards.store(), now) == Ok(true);
         progress.lock().is_held_back = is_held_back;
+
         let deleted = pass(&shards, upto, &progress).await;
-        let failure = deleted.and(announce(&shards, &mut announcer).await).err();
-        if let Some(error) = failure.as_ref().filter(|_| !is_failing) {
+        let announced = announce(&shards, &mut announcer).await;
+        let failure = deleted.and(announced).err();
+        // A lasting failure is logged once.
+        if !is_failing && let Some(error) = &failure {
             log::warn!("expired values stay hidden but are not deleted yet: {error}");
         }
         is_failing = failure.is_some();
@@ -91,6 +96,8 @@ async fn run(shards: Shards, progress: Progress<ExpiryProgress>) {
             return Some(Duration::from_millis(EXPIRY_RETRY_MS));
         }
         progress.lock().lag_ms = 0;
+
+        // Pause for longer if no value becomes due meanwhile.
         let soon = WallMs(
             now.0
                 .saturating_add(EXPIRY_IDLE_INTERVAL_MS + EXPIRY_PASS_INTERVAL_MS),
@@ -127,6 +134,7 @@ async fn pass(
     let mut ahead = None;
     let mut outcome = Ok(());
     let store = &**shards.store();
+
     loop {
         let latest = shards.time().now().deletes_upto;
         let Some(page) = read(store, |snapshot| pass.next_page(snapshot))? else {
@@ -135,6 +143,8 @@ async fn pass(
         progress.lock().lag_ms = latest.0.saturating_sub(page.oldest.moment().0);
         let has_backlog = page.is_full;
         outcome = delete(shards, upto, page, progress).await.and(outcome);
+
+        // A second cursor runs ahead of a backlog, so that other users' values do not wait for it.
         if has_backlog {
             let ahead = ahead.get_or_insert_with(|| pass.clone());
             ahead.extend_to(latest);
@@ -166,10 +176,14 @@ async fn announce(shards: &Shards, announcer: &mut Option<Announcer>) -> Result<
         deletes_upto,
         ..
     } = shards.time().now();
+
+    // The search starts over if the jump has changed.
     announcer.take_if(|known| known.jump_ms.abs_diff(jump_ms) > CLOCK_JUMP_MS_MIN);
-    let Some(latest) = latest.ok().filter(|_| jump_ms > 0) else {
+    let Ok(latest) = latest else { return Ok(()) };
+    if jump_ms == 0 {
         return Ok(());
-    };
+    }
+
     // A little later than the value is hidden, because each reading of the jump differs.
     let ended = WallMs(latest.0.saturating_sub(EXPIRY_PASS_INTERVAL_MS));
     let new = || Announcer {
@@ -179,9 +193,11 @@ async fn announce(shards: &Shards, announcer: &mut Option<Announcer>) -> Result<
     };
     let Announcer { since, pass, .. } = announcer.get_or_insert_with(new);
     pass.extend_to(ended);
+
     while let Some(page) = read(&**shards.store(), |snapshot| pass.next_page(snapshot))? {
         let began = monotonic_now();
         let batches = page.rows.into_iter().filter_map(|(shard, mut rows)| {
+            // The shard stores an item that is not due yet as it is, which wakes its followers.
             rows.retain(|row| !row.at.is_due(*since));
             (!rows.is_empty()).then(|| shards.expire(shard, deletes_upto, rows))
         });
@@ -203,6 +219,7 @@ async fn delete(
         tokio::task::yield_now().await;
         return Ok(());
     }
+
     let mut outcome = Ok(());
     for commit in page.into_commits(shards.time().now().deletes_upto) {
         let began = monotonic_now();

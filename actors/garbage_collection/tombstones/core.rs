@@ -89,20 +89,18 @@ impl Sweep {
 
     /// Scans the next [`TOMBSTONE_STEP_ROWS`] partition or item rows.
     pub fn next_page(&mut self, shards: &impl StoredShards) -> Result<SweepPage, StoreError> {
-        if !shards
-            .store()
-            .digests()
-            .buckets()
-            .has_tombstones(self.shard)
-        {
+        let totals = shards.store().digests().buckets();
+        if !totals.has_tombstones(self.shard) {
             return Ok(SweepPage {
                 is_last: true,
                 ..SweepPage::default()
             });
         }
+
         // A sweep relies only on rows that it finds. The shard verifies their segments before it
         // removes them.
         let view = shards.view_of(self.shard, SegmentSet::NONE)?;
+
         let mut page = SweepPage::default();
         let mut rows_left = TOMBSTONE_STEP_ROWS;
         while rows_left > 0 && page.rows.len() < ANTI_ENTROPY_REMOVED_ROWS {
@@ -114,6 +112,7 @@ impl Sweep {
                 }
                 continue;
             };
+
             let mut last = None;
             view.snapshot
                 .scan_items(partition.hash, rest, &mut |name, scanned| {
@@ -123,27 +122,29 @@ impl Sweep {
                         && stored.item.is_tombstone()
                     {
                         page.newest = page.newest.max(stored.changed);
-                        match may_collect(&stored.item, stored.changed, self.upto, &view.clock) {
-                            true if stored.changed <= self.collectable_upto => {
-                                page.rows.push((partition.clone(), sort_key));
+                        let is_old = stored.changed <= self.upto;
+                        let is_announced = stored.changed <= self.collectable_upto;
+
+                        if !may_collect(&stored.item, stored.changed, self.upto, &view.clock) {
+                            page.kept += 1;
+                            if is_old && shards.may_vote(self.shard) {
+                                let time = stored.item.newest_time_of(WriterId::REGISTER);
+                                page.overdue = page.overdue.max(time);
                             }
-                            true => page.next = page.next.max(stored.changed),
-                            false => {
-                                page.kept += 1;
-                                if stored.changed <= self.upto && shards.may_vote(self.shard) {
-                                    page.overdue = page
-                                        .overdue
-                                        .max(stored.item.newest_time_of(WriterId::REGISTER));
-                                }
-                            }
+                        } else if is_announced {
+                            page.rows.push((partition.clone(), sort_key));
+                        } else {
+                            page.next = page.next.max(stored.changed);
                         }
                     }
+
                     if rows_left > 0 && page.rows.len() < ANTI_ENTROPY_REMOVED_ROWS {
                         return ControlFlow::Continue(());
                     }
                     last = Some(name.to_owned());
                     ControlFlow::Break(())
                 })?;
+
             match last {
                 Some(last) => rest.pass(&last),
                 None => self.current = None,

@@ -72,27 +72,25 @@ async fn pass(
         passes: before.passes + 1,
         ..before
     };
+
     for shard in ShardIndex::all() {
         progress.shards = Some(shard.index());
         *reported.lock() = progress;
+
         let layout = (parts.layout)();
         if !layout.is_holder(parts.node, shard) {
             continue;
         }
         let is_sole_replica = layout.is_sole_holder(parts.node, shard);
+        // A layout that is held during the sweep would delay a layout change.
         drop(layout);
-        if let Err(error) = sweep(
-            parts,
-            shard,
-            is_sole_replica,
-            &mut ages[shard.index()],
-            &mut progress,
-        )
-        .await
-        {
+
+        let ages = &mut ages[shard.index()];
+        if let Err(error) = sweep(parts, shard, is_sole_replica, ages, &mut progress).await {
             log::warn!("shard {shard}: cannot collect its tombstones in this pass: {error}");
         }
     }
+
     progress.shards = None;
     *reported.lock() = progress;
 }
@@ -104,17 +102,12 @@ async fn sweep(
     ages: &mut TombstoneAges,
     progress: &mut CollectionProgress,
 ) -> Result<(), String> {
+    // A tombstone is old by its position, or because a sweep saw it a whole delay ago.
     let delay_ms = u64::try_from(parts.delay.as_millis()).unwrap_or(u64::MAX);
-    let by_time = Position(
-        parts
-            .shards
-            .time()
-            .now()
-            .deletes_upto
-            .0
-            .saturating_sub(delay_ms),
-    );
+    let now = parts.shards.time().now().deletes_upto;
+    let by_time = Position(now.0.saturating_sub(delay_ms));
     let upto = by_time.max(ages.old_upto(monotonic_now()));
+
     let mut newest = Position(0);
     let mut next = Position(0);
     let mut sweep = Sweep::new(&parts.shards, shard, upto).map_err(|error| error.to_string())?;
@@ -126,6 +119,7 @@ async fn sweep(
         progress.kept += page.kept;
         newest = newest.max(page.newest);
         next = next.max(page.next);
+
         if !page.rows.is_empty() {
             let rows = page.rows.len() as u64;
             let removed = parts.shards.remove(shard, Removal::Collected, page.rows);
@@ -140,14 +134,19 @@ async fn sweep(
                 .report_overdue(shard, page.overdue, read_set)
                 .await;
         }
+
         if page.is_last {
             break;
         }
         job::rest(began, TOMBSTONE_PAUSE_FACTOR).await;
     }
+
     if let Some(old_at) = monotonic_now().checked_add(parts.delay) {
         ages.note(newest, old_at);
     }
+
+    // Announce what the next pass may remove. A sole replica has no rounds, so this is also when it
+    // closes its ended writer ids.
     if next > Position(0) || is_sole_replica {
         // An error only means that the shard has stopped.
         let _ = parts
