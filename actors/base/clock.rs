@@ -109,6 +109,8 @@ impl LeaseClock {
             .0
             .cast_signed()
             .saturating_sub_unsigned(uptime_ms);
+
+        // The monotonic clock stops during a sleep, so the wall clock leaps ahead of it.
         let follow = |known: &Sleeps| {
             let leap_ms = u64::try_from(offset_ms - known.offset_ms).unwrap_or(0);
             let woke_ms = if leap_ms > 0 {
@@ -122,6 +124,7 @@ impl LeaseClock {
                 woke_ms,
             }
         };
+
         if self.sleeps.load().offset_ms.abs_diff(offset_ms) > CLOCK_JUMP_MS_MIN {
             self.sleeps.rcu(|known| follow(known));
         }

@@ -836,10 +836,6 @@ pub const CHECKPOINT_STEP_BYTES_MAX: usize = 8 << 20;
 /// its own, and the pages that two transactions replace stay in the file as free space.
 pub const CHECKPOINT_STEP_PARTITIONS_MAX: usize = 1_024;
 
-/// Leaves behind a full one in which a checkpoint looks for room before it splits that one. More
-/// gain under 1 % each.
-pub const SHIFT_LEAVES_MAX: usize = 3;
-
 /// Target duration of one checkpoint transaction without its flushes, in milliseconds. If those are
 /// measured to take longer, their time is the target.
 pub const CHECKPOINT_STEP_MS: u64 = 100;
@@ -1288,7 +1284,7 @@ pub const DIAL_STAGGER_MS: u64 = 500;
 /// unless they are configured.
 pub const PEER_ADDRS_MAX: usize = 8192;
 
-// Expiry.
+// ---- Expiry ----
 
 /// The latest time of expiry, in Unix milliseconds: the end of the year 9999. A later one gets 400.
 /// Most likely the client has sent milliseconds for seconds.

@@ -82,6 +82,7 @@ impl<'w> Group<'w> {
             format: None,
             grows: false,
         };
+
         let mut changes = Vec::new();
         let mut recounts = Vec::new();
         for write in writes {
@@ -138,36 +139,10 @@ impl<'w> Group<'w> {
                 }
             }
         }
-        // The sort is stable, so the later of two writes to a row stays last.
-        changes
-            .sort_by(|(a, ..), (b, ..)| (a.partition, a.sort_key).cmp(&(b.partition, b.sort_key)));
-        group.items.reserve_exact(changes.len());
-        for (change, partition, delta) in changes {
-            group.change(partition, delta)?;
-            match group.items.last_mut() {
-                Some(last)
-                    if (last.partition, last.sort_key) == (change.partition, change.sort_key) =>
-                {
-                    let replaces_out_of_line =
-                        last.replaces_out_of_line || change.replaces_out_of_line;
-                    *last = ItemChange {
-                        replaces_out_of_line,
-                        ..change
-                    };
-                }
-                Some(_) | None => group.items.push(change),
-            }
-        }
-        for (partition, delta) in recounts {
-            match group
-                .partitions
-                .iter_mut()
-                .find(|(changed, _)| changed.hash == partition.hash)
-            {
-                Some((_, sum)) => *sum = sum.checked_add(delta).ok_or(DeltaOverflow)?,
-                None => group.partitions.push((partition, delta)),
-            }
-        }
+
+        group.add_items(changes)?;
+        group.add_recounts(recounts)?;
+
         group
             .partitions
             .retain(|(_, delta)| *delta != PartitionDelta::default());
@@ -175,6 +150,43 @@ impl<'w> Group<'w> {
             .partitions
             .sort_unstable_by(|(a, _), (b, _)| (a.bucket, &a.key).cmp(&(b.bucket, &b.key)));
         Ok(group)
+    }
+
+    /// Keeps the last change of each item, and sums up the deltas of all.
+    fn add_items(
+        &mut self,
+        mut changes: Vec<(ItemChange<'w>, &'w Partition, PartitionDelta)>,
+    ) -> Result<(), DeltaOverflow> {
+        let key = |change: &ItemChange<'w>| (change.partition, change.sort_key);
+        // The sort is stable, so the later of two writes to a row stays last.
+        changes.sort_by_key(|(change, ..)| key(change));
+
+        self.items.reserve_exact(changes.len());
+        for (change, partition, delta) in changes {
+            self.change(partition, delta)?;
+            match self.items.last_mut() {
+                Some(last) if key(last) == key(&change) => {
+                    last.row = change.row;
+                    last.replaces_out_of_line |= change.replaces_out_of_line;
+                }
+                Some(_) | None => self.items.push(change),
+            }
+        }
+        Ok(())
+    }
+
+    fn add_recounts(
+        &mut self,
+        recounts: Vec<(&'w Partition, PartitionDelta)>,
+    ) -> Result<(), DeltaOverflow> {
+        for (partition, delta) in recounts {
+            let mut sums = self.partitions.iter_mut();
+            match sums.find(|(changed, _)| changed.hash == partition.hash) {
+                Some((_, sum)) => *sum = sum.checked_add(delta).ok_or(DeltaOverflow)?,
+                None => self.partitions.push((partition, delta)),
+            }
+        }
+        Ok(())
     }
 
     fn reschedule(

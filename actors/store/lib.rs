@@ -8,6 +8,7 @@
 //! `tests/support/kit`.
 
 mod deleted_runs;
+mod digest;
 pub mod epoch;
 mod error;
 mod group;
@@ -226,6 +227,7 @@ impl Write {
                 schedule,
             };
         }
+
         let row = ItemRow::new(partition.hash, &sort_key, changed, new);
         let grows = item_grows(old, new) || schedule::grows(old, new);
         Write::PutItem {

@@ -202,6 +202,7 @@ pub fn page(
         recorded: Vec::new(),
         forgotten: forgotten(view, shard)?,
     };
+
     let mut bytes = 0;
     for row in view.range(Keyspace::Outcomes, span.bounds(shard), false)? {
         if page.recorded.len() >= rows_max || bytes > bytes_max {
@@ -209,6 +210,7 @@ pub fn page(
         }
         let (key, row) = row?;
         let Some(id) = id_of(key) else { continue };
+        // A damaged outcome counts as forgotten: its request must not look new.
         match rows::decode(key, row) {
             Some(outcome) => {
                 bytes += outcome.len();
@@ -251,6 +253,7 @@ pub(crate) fn changed_rows(
             let row = rows::encode(&key, outcome);
             changed.insert(key, Some(row));
         }
+
         if !purged.is_empty() || !added.forgotten.0.is_empty() {
             let ids = forgotten_now
                 .entry(shard)
@@ -262,6 +265,7 @@ pub(crate) fn changed_rows(
             }
         }
     }
+
     for (shard, ids) in forgotten_now {
         let key = rows::forgotten_key(shard);
         let spans = postcard::to_allocvec(&ids).expect("a vector grows");

@@ -9,10 +9,11 @@
 //! | rows, but only tombstones | its names, rows, digest, size | none, but one in `unlisted`: a listing does not come across it |
 //! | no row | none | none |
 
+pub use super::digest::item_digest;
+
 use super::range::KeyRange;
 use super::{Snapshot, StoreError};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use troupe_base::ids::{Partition, PartitionHash, SortKey};
@@ -311,39 +312,6 @@ impl CountersDelta {
     }
 }
 
-// Digests, by which two replicas compare their contents without sending them.
-//
-// ```text
-// item       first 8 bytes of SHA-256(domain ‖ partition hash ‖ state hash u64 BE ‖ sort key); 0 without a live dot
-// partition  XOR of its items', in its row
-// segment    XOR of its partitions', in the store's summary
-// shard      XOR of its segments'
-// ```
-//
-// The hash is not keyed with a cluster secret. Digests are stored, while each node generates a
-// secret before it meets its peers and replaces it later, which would invalidate every stored
-// digest. An attacker gains little: clients do not choose their dots, and a collision at most keeps
-// two replicas from comparing items in which they already differ.
-
-/// Domain separator.
-const DOMAIN: &[u8] = b"troupe item/1";
-
-/// An item's contribution to its partition's digest. It is 0 without live dots, as for an item
-/// without a row.
-pub fn item_digest(partition: PartitionHash, sort_key: &str, item: &Item<'_>) -> u64 {
-    let state_hash = item.written_hash();
-    if state_hash == 0 {
-        return 0;
-    }
-    let mut hasher = Sha256::new();
-    hasher.update(DOMAIN);
-    hasher.update(partition.0);
-    hasher.update(state_hash.to_be_bytes());
-    hasher.update(sort_key.as_bytes());
-    let [a, b, c, d, e, f, g, h, ..]: [u8; 32] = hasher.finalize().into();
-    u64::from_be_bytes([a, b, c, d, e, f, g, h])
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -446,23 +414,5 @@ mod tests {
             None,
             "a conflict too few"
         );
-    }
-
-    #[test]
-    fn the_digest_of_an_item_never_changes() {
-        let mut item = Item::empty();
-        assert_eq!(item_digest(PartitionHash([7; 16]), "s", &item), 0);
-        item.write(
-            Dot {
-                writer: WriterId(1),
-                time: 2,
-            },
-            &Context::empty(),
-            Value::Bytes(b"v".into()),
-        );
-        let digest = item_digest(PartitionHash([7; 16]), "s", &item);
-        assert_eq!(digest, 0x12d4_b2c7_c975_93b0);
-        assert_ne!(digest, item_digest(PartitionHash([7; 16]), "t", &item));
-        assert_ne!(digest, item_digest(PartitionHash([8; 16]), "s", &item));
     }
 }

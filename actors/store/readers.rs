@@ -109,6 +109,7 @@ impl Readers {
         };
         let read = rehearsal();
         let owner = current_account();
+
         // A probe that misses starts a read of the disk, which would overtake the queues of other
         // accounts.
         if !self.0.is_backlogged(owner) {
@@ -117,6 +118,7 @@ impl Readers {
                 return Fetch(None);
             }
         }
+
         drop(probe);
         let store = Arc::clone(store);
         // The real read reports the error.
@@ -276,12 +278,15 @@ impl Pool {
                 state.threads -= 1;
                 return;
             };
+
+            // The job runs without the lock.
             drop(state);
             let began = monotonic_now();
             let work = job.upgrade().and_then(|job| job.lock().ok()?.take());
             let waited = work
                 .and_then(|work| catch_unwind(AssertUnwindSafe(work)).ok())
                 .unwrap_or_default();
+
             state = self.state();
             if !state.jobs.is_empty() {
                 state.jobs.charge(

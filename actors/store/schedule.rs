@@ -46,13 +46,12 @@ pub fn still_scheduled(
         if !snapshot.is_scheduled(&row)? {
             continue;
         }
+
+        // Adjacent rows of one partition share a lookup.
         let hash = row.item.partition;
-        match named
-            .last()
-            .map(|(last, _)| last)
-            .filter(|last| last.hash == hash && !last.is_unnamed())
-            .cloned()
-        {
+        let previous = named.last().map(|(last, _)| last);
+        let known = previous.filter(|last| last.hash == hash && !last.is_unnamed());
+        match known.cloned() {
             Some(partition) => named.push((partition, row)),
             None => match snapshot.partition(hash)? {
                 Some(stored) => named.push((stored.partition, row)),
@@ -170,6 +169,7 @@ fn rows_of(item: &Item<'_>) -> BTreeMap<Expiry, CountersDelta> {
         *values += 1;
         *bytes += value.len() as u64;
     }
+
     let mut counters = PartitionCounters::of(item);
     let has_deletion = item.siblings().any(|(_, value)| *value == Value::Tombstone);
     let stored: usize = item
@@ -177,12 +177,13 @@ fn rows_of(item: &Item<'_>) -> BTreeMap<Expiry, CountersDelta> {
         .filter_map(|(_, value)| value.bytes())
         .map(<[u8]>::len)
         .sum();
+
     let mut rows = BTreeMap::new();
     let mut values = counters.values;
     let mut bytes = counters.bytes;
-    for (from_last, (at, ended)) in (1..=ending.len()).rev().zip(ending) {
-        values -= ended.0;
-        bytes -= ended.1;
+    for (from_last, (at, (ended_values, ended_bytes))) in (1..=ending.len()).rev().zip(ending) {
+        values -= ended_values;
+        bytes -= ended_bytes;
         if stored <= EXPIRY_PROMPT_ITEM_BYTES_MAX || from_last.is_power_of_two() {
             let entries = u64::from(values > 0);
             let conflicts = u64::from(values + u64::from(has_deletion) > 1);
@@ -192,7 +193,8 @@ fn rows_of(item: &Item<'_>) -> BTreeMap<Expiry, CountersDelta> {
                 values,
                 bytes,
             };
-            rows.insert(at, std::mem::replace(&mut counters, after).to(after));
+            rows.insert(at, counters.to(after));
+            counters = after;
         }
     }
     rows
@@ -214,14 +216,13 @@ pub(super) fn scan_due<'v>(
             continue;
         };
         let delta = expiries::decode(row).unwrap_or_default();
-        if visit(ScheduleRow {
+        let due = ScheduleRow {
             at,
             partition,
             sort_key,
             delta,
-        })
-        .is_break()
-        {
+        };
+        if visit(due).is_break() {
             break;
         }
     }

@@ -58,6 +58,7 @@ impl<V: RowView> Snapshot for V {
         let rows_min = self.deleted_run_rows_min();
         let mut rest = Cow::Borrowed(range);
         loop {
+            // Scan until there are enough adjacent tombstones for a recorded run.
             let mut tombstones = 0;
             let mut long_run_at = None;
             self.scan_items(partition, &rest, &mut |sort_key, scanned| {
@@ -76,6 +77,8 @@ impl<V: RowView> Snapshot for V {
             let Some(sort_key) = long_run_at else {
                 return Ok(());
             };
+
+            // Continue behind the run, if one is recorded.
             match deleted_runs::containing(self, partition, sort_key.as_bytes())? {
                 Some(run) => {
                     let edge = if range.descending { run.low } else { run.high };
@@ -172,6 +175,7 @@ impl<V: RowView> Snapshot for V {
         if range.is_void() {
             return Ok(());
         }
+
         for row in self.range(
             Keyspace::Partitions,
             partitions::bounds(bucket, range),
@@ -185,6 +189,7 @@ impl<V: RowView> Snapshot for V {
                     .map(|at| PartitionState::count(self, at.hash))
                     .transpose()?,
             };
+
             let listed =
                 partitions::partition_key(key).zip(state.filter(PartitionState::is_listed));
             let Some((name, state)) = listed else {

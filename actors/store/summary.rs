@@ -106,6 +106,7 @@ impl SummaryChange {
                 key,
             });
         }
+
         for (&(bucket, shard), &total) in &self.totals {
             let key = layout::totals_key(bucket, shard);
             rows.push(OwnedRow {
@@ -151,8 +152,10 @@ pub(crate) fn load(
             stored.totals.insert((bucket, shard), total);
         }
     }
+
     digests.apply(&stored);
     digests.apply(replayed);
+
     let mut unknown = unsummarised(digests, view)?;
     unknown.extend(inconsistent(digests));
     let counted = count(digests, view, &unknown)?;
@@ -207,9 +210,10 @@ fn count(
         "{} shards have no intact summary: their partitions are counted",
         shards.len()
     );
-    shards
-        .iter()
-        .for_each(|shard| change.clear(digests, *shard));
+    for &shard in shards {
+        change.clear(digests, shard);
+    }
+
     for row in view.range(
         Keyspace::Partitions,
         (Bound::Unbounded, Bound::Unbounded),
@@ -222,6 +226,8 @@ fn count(
             change.count(digests, &partition, state);
         }
     }
+
+    // A partition with only tombstones has its state in the row of its names.
     for &shard in shards {
         for row in view.range(Keyspace::Names, Segment::bounds(shard, 0..=u8::MAX), false)? {
             let (key, row) = row?;

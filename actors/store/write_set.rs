@@ -2,7 +2,7 @@
 
 use super::deleted_runs::{self, RunChanges};
 use super::group::Group;
-use super::integrity::row_check::{Corrections, rebuild};
+use super::integrity::rebuild::{Corrections, rebuild};
 use super::keys::{self, buckets, expiries, items, names, partitions, shards};
 use super::partition::{PartitionDelta, PartitionState, StoredPartition};
 use super::rows::{Keyspace, RowChange, RowView};
@@ -54,6 +54,7 @@ impl<'w> WriteSet<'w> {
             buffer,
             summary: SummaryChange::default(),
         };
+
         let mut key = Vec::with_capacity(64);
         let mut values = Vec::new();
         for change in &group.items {
@@ -67,8 +68,10 @@ impl<'w> WriteSet<'w> {
             rows.push(Keyspace::Items, &key, value);
             values.extend(split.values);
         }
+
         rows.push_partitions(group, view, digests)?;
         rows.push_buckets(group, view, digests)?;
+
         for (shard, meta) in &group.shards {
             let value =
                 rows.encode(|buffer| buffer.extend_from_slice(&shards::encode(*shard, meta)));
@@ -81,6 +84,7 @@ impl<'w> WriteSet<'w> {
         for (key, value) in &group.control {
             rows.push(Keyspace::Control, key, PendingValue::Borrowed(value));
         }
+
         values.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
         for (key, value) in values {
             rows.push(
@@ -89,6 +93,8 @@ impl<'w> WriteSet<'w> {
                 value.map_or(PendingValue::Removed, PendingValue::Borrowed),
             );
         }
+
+        // The schedule is stored twice: by time, and by partition.
         for (key, delta) in &group.schedule {
             let row =
                 delta.map(|delta| rows.encode(|buffer| buffer.extend(expiries::encode(delta))));
@@ -100,6 +106,7 @@ impl<'w> WriteSet<'w> {
                 row,
             );
         }
+
         for (key, row) in outcomes::changed_rows(view, &group.outcomes)? {
             let value = row.map_or(PendingValue::Removed, |row| {
                 rows.encode(|buffer| buffer.extend(row))
@@ -127,6 +134,7 @@ impl<'w> WriteSet<'w> {
                 &mut corrections,
             )?;
         }
+
         let mut key = Vec::with_capacity(64);
         for &(partition, delta) in &group.partitions {
             if partition.is_unnamed() {
@@ -134,10 +142,12 @@ impl<'w> WriteSet<'w> {
                     .add(digests, partition, delta, IndexChange::Stays);
                 continue;
             }
+
             let before = state_before(view, partition, delta, &mut corrections)?;
             let after = before.checked_add(delta).ok_or(FailureCause::Miscounted)?;
             let listing = IndexChange::between(before.is_listed(), after.is_listed());
             self.summary.add(digests, partition, delta, listing);
+            // The rows of a corrected partition are written below.
             if let Some(corrected) = corrections.get_mut(&partition.hash) {
                 *corrected = StoredPartition {
                     partition: partition.clone(),
@@ -145,6 +155,8 @@ impl<'w> WriteSet<'w> {
                 };
                 continue;
             }
+
+            // The state is in the index while the partition is listed, and else with its names.
             if before.is_listed() || after.is_listed() {
                 self.push_index_row(&mut key, partition, after);
             }
@@ -162,6 +174,7 @@ impl<'w> WriteSet<'w> {
                 &mut runs,
             )?;
         }
+
         for (hash, StoredPartition { partition, state }) in corrections {
             // Commits maintain a partition's runs only while its counters show enough tombstones.
             remove_runs(view, hash, &mut runs)?;
@@ -173,6 +186,7 @@ impl<'w> WriteSet<'w> {
                 self.push_unlisted_row(&mut key, &partition, state);
             }
         }
+
         for (key, row) in runs {
             let value = row.map_or(PendingValue::Removed, |row| {
                 self.encode(|buffer| buffer.extend(row))

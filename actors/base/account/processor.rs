@@ -89,6 +89,7 @@ impl<F: Future + Unpin> Future for InTurns<F> {
             last_slice_us,
             spent_us,
         } = self.get_mut();
+
         if turn.is_none() {
             *turn =
                 with_scheduler(|it| it.queue_if_busy(current_account(), *last_slice_us)).flatten();
@@ -97,15 +98,18 @@ impl<F: Future + Unpin> Future for InTurns<F> {
             // It fails if the thread no longer takes turns.
             let _ = ready!(Pin::new(turn).poll(context));
         }
-        // Work within this slice finds no scheduler, so it does not queue again.
         let has_waited = turn.take().is_some();
+
+        // Work within this slice finds no scheduler, so it does not queue again.
         let mut scheduler = Restore(SCHEDULER.take());
         let Some(scheduler) = &mut scheduler.0 else {
             return Pin::new(work).poll(context);
         };
+
         let began = monotonic_now();
         let polled = Pin::new(work).poll(context);
         *last_slice_us = us_since(began);
+
         scheduler.slices += 1;
         scheduler.spent_us += *last_slice_us;
         let charged_us = (*last_slice_us).min(*PROCESSOR_SLICE_US.end());
@@ -225,7 +229,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn work_has_spent_its_slices_and_not_its_waits() {
+    async fn work_is_charged_for_running_and_not_for_waiting() {
         simulate_clocks(WallMs(0));
         tokio::spawn(take_turns());
         tokio::spawn(async {}).await.unwrap();

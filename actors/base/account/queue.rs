@@ -159,13 +159,14 @@ impl<T> Branch<T> {
             self.len = self.items.len();
             return result;
         };
+
         let (is_first_charge, result) = self.update(label, |branch| {
             branch.turn.0 = branch.turn.0.saturating_add(cost);
-            (
-                cost > 0 && !std::mem::replace(&mut branch.was_charged, true),
-                branch.edit(path, cost, change),
-            )
+            let is_first_charge = cost > 0 && !branch.was_charged;
+            branch.was_charged |= is_first_charge;
+            (is_first_charge, branch.edit(path, cost, change))
         });
+
         // Otherwise a stream of new accounts would stop the virtual time, and starve every account
         // with a debt.
         if is_first_charge {
@@ -209,26 +210,33 @@ impl<T> Branch<T> {
             .branches
             .entry(label)
             .or_insert_with(|| Box::new(Branch::new()));
+
+        // A branch that was idle has saved up no credit: its turn is now at the earliest.
         if !self.ready.remove(&(branch.turn, label)) {
             self.idle.remove(&(branch.turn, label));
             self.serial += 1;
             branch.turn = (branch.turn.0.max(self.now), self.serial);
         }
+
         self.len -= branch.len;
         let result = change(branch);
         self.len += branch.len;
+
         if branch.len > 0 {
             self.ready.insert((branch.turn, label));
         } else {
             branch.items.shrink_to(1);
             self.idle.insert((branch.turn, label));
         }
+
+        // An idle branch is kept only for its debt, and only a bounded number of them.
         while let Some(&((start, _), oldest)) = self.idle.first()
             && ((start <= self.now && oldest != label) || self.idle.len() > IDLE_DEBTORS_MAX)
         {
             self.idle.pop_first();
             self.branches.remove(&oldest);
         }
+
         debug_assert_eq!(
             self.ready.len() + self.idle.len(),
             self.branches.len(),
@@ -303,6 +311,7 @@ impl FairSemaphore {
         let mut state = self.state();
         let mut admitted = Vec::new();
         state.taken -= size;
+
         while state
             .waiters
             .peek()
@@ -318,6 +327,8 @@ impl FairSemaphore {
                 admitted.push(waiter);
             }
         }
+
+        // Dropping a permit takes the lock again.
         drop(state);
         for Waiter { size, answer, .. } in admitted {
             // If the waiter has gone meanwhile, the permit is dropped and goes to the next one.

@@ -64,9 +64,12 @@ pub(super) fn follow(
     if !had_enough && !has_enough {
         return Ok(());
     }
+
     let items = &items[items.partition_point(|item| item.partition < partition)..];
     let items = items.iter().take_while(|item| item.partition == partition);
     let mut commit = PartitionCommit::new(view, partition, items, changes);
+
+    // Runs are maintained only while the partition has enough tombstones for one.
     if had_enough != has_enough {
         commit.remove_overlapping(DeletedRun {
             low: PARTITION_START,
@@ -119,6 +122,7 @@ impl<'a, V: RowView> PartitionCommit<'a, V> {
             .filter(|(_, row)| *row == NewRow::Value)
             .map(|(key, _)| *key)
             .collect();
+
         PartitionCommit {
             view,
             partition,
@@ -138,12 +142,15 @@ impl<'a, V: RowView> PartitionCommit<'a, V> {
             if sort_key < done {
                 continue;
             }
+
+            // The commit's nearest values on either side bound the search.
             let values_below = self.values.partition_point(|value| *value < sort_key);
             let floor = self.values[..values_below]
                 .last()
                 .map_or(done, |value| done.max(*value));
             let values_above = &self.values[values_below + usize::from(row == NewRow::Value)..];
             let ceiling = values_above.first().copied().unwrap_or(PARTITION_END);
+
             let mut tombstones = 0;
             if row != NewRow::Value {
                 done = self.search(sort_key, ceiling, &mut tombstones)?;
@@ -205,6 +212,7 @@ impl<'a, V: RowView> PartitionCommit<'a, V> {
                 near = Bound::Included(key(self.partition, edge));
                 unrecorded = 0;
             }
+
             let far = Bound::Excluded(key(self.partition, limit));
             let bounds = if descending { (far, near) } else { (near, far) };
             for row in self.view.range(Keyspace::Items, bounds, descending)? {
@@ -213,6 +221,7 @@ impl<'a, V: RowView> PartitionCommit<'a, V> {
                 let Some(sort_key) = items::sort_key(key).map(str::as_bytes) else {
                     continue;
                 };
+                // The commit replaces this row.
                 if self
                     .items
                     .binary_search_by_key(&sort_key, |(key, _)| *key)
@@ -221,12 +230,14 @@ impl<'a, V: RowView> PartitionCommit<'a, V> {
                     unrecorded = 0;
                     continue;
                 }
+
                 // A damaged row may have held a value.
                 let is_tombstone =
                     items::decode(key, row).is_ok_and(|(stored, _)| stored.item.is_tombstone());
                 if !is_tombstone || unrecorded == DELETED_RUN_SEARCH_ROWS_MAX {
                     return Ok(sort_key);
                 }
+
                 *tombstones += 1;
                 unrecorded += 1;
                 if tombstones.is_multiple_of(rows_min) {
@@ -260,6 +271,7 @@ impl<'a, V: RowView> PartitionCommit<'a, V> {
             containing(self.view, self.partition, stretch.low)?.map_or(stretch.low, |run| run.low);
         let mut from = key(self.partition, first);
         let end = key(self.partition, stretch.high);
+
         while from < end {
             let bounds = (Bound::Included(from), Bound::Excluded(end.clone()));
             let Some(found) = self

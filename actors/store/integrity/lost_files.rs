@@ -10,14 +10,13 @@
 //!              ‖ last page u64 ‖ transaction u64
 //! ```
 
-use crate::epoch::{CloseWitness, FileIdentity};
-use crate::lmdb::{OpenError, page, reserve};
+use super::witness;
+use crate::lmdb::{OpenError, free_pages, reserve};
 use std::fs;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
-use troupe_base::whole_file::{self, sync_dir};
 
 const MAGIC: u32 = 0xBEEF_C0DE;
 const META_BYTES: usize = 152;
@@ -87,6 +86,7 @@ fn find(dir: &Path, was_made: bool) -> io::Result<Option<FileLoss>> {
         }
         Err(error) => return Err(error),
     };
+
     let bytes = file.metadata()?.len();
     if !was_made && is_unfinished(dir, bytes)? {
         return Ok(None);
@@ -94,6 +94,7 @@ fn find(dir: &Path, was_made: bool) -> io::Result<Option<FileLoss>> {
     if bytes == 0 {
         return Ok(Some(FileLoss::Empty));
     }
+
     Ok(match needed_bytes(&file, bytes)? {
         Some(needed_bytes) => (bytes < needed_bytes).then_some(FileLoss::Short {
             bytes,
@@ -106,7 +107,7 @@ fn find(dir: &Path, was_made: bool) -> io::Result<Option<FileLoss>> {
 /// Whether the folder once held an environment: both files are created after its first commit.
 /// (`in-use` and `lock.mdb` are created earlier, so an interrupted first opening leaves them too.)
 fn has_traces(dir: &Path) -> io::Result<bool> {
-    Ok(fs::exists(dir.join(reserve::NAME))? || fs::exists(dir.join(NAME))?)
+    Ok(fs::exists(dir.join(reserve::NAME))? || fs::exists(dir.join(witness::NAME))?)
 }
 
 /// How long the file must be at least; `None` if it does not begin with two root pages.
@@ -117,6 +118,7 @@ fn needed_bytes(file: &File, bytes: u64) -> io::Result<Option<u64>> {
     let Some(first) = MetaPage::read(file, 0)? else {
         return Ok(None);
     };
+
     let both = 2 * u64::from(first.page_bytes);
     if bytes < both {
         return Ok(Some(both));
@@ -124,6 +126,7 @@ fn needed_bytes(file: &File, bytes: u64) -> io::Result<Option<u64>> {
     let Some(second) = MetaPage::read(file, u64::from(first.page_bytes))? else {
         return Ok(None);
     };
+
     let newest = if second.transaction > first.transaction {
         second
     } else {
@@ -131,10 +134,11 @@ fn needed_bytes(file: &File, bytes: u64) -> io::Result<Option<u64>> {
     };
     let page_bytes = u64::from(first.page_bytes);
     let missing = bytes / page_bytes..newest.last_page.saturating_add(1);
+
     // A commit does not write pages that it allocated and freed again, and a crash may come before
     // the file is extended.
     let are_unused =
-        !missing.is_empty() && page::are_free(file, page_bytes, &newest.free_pages, &missing);
+        !missing.is_empty() && free_pages::are_free(file, page_bytes, &newest.free_pages, &missing);
     Ok(Some(if are_unused {
         bytes
     } else {
@@ -173,93 +177,5 @@ impl MetaPage {
         };
         let is_meta = u32_at(16) == MAGIC && PAGE_BYTES.contains(&meta.page_bytes);
         Ok(is_meta.then_some(meta))
-    }
-}
-
-// The witness file, which proves a clean close (see `store/epoch.rs`).
-//
-// ```text
-// closed-cleanly:  nonce u64 BE ‖ inode u64 BE ‖ change time in ns i128 BE
-// ```
-
-pub(super) const NAME: &str = "closed-cleanly";
-
-/// Records that `dir/data.mdb`, in its current state, was closed with `nonce`.
-pub(crate) fn write(dir: &Path, nonce: u64) -> io::Result<()> {
-    whole_file::write(
-        &dir.join(NAME),
-        &encode(CloseWitness {
-            nonce,
-            file: file_identity(dir)?,
-        }),
-    )?;
-    sync_dir(dir)
-}
-
-/// Reads the witness; `None` if it is missing, unreadable or malformed.
-pub(crate) fn read(dir: &Path) -> Option<CloseWitness> {
-    decode(&fs::read(dir.join(NAME)).ok()?)
-}
-
-/// Removes the witness durably.
-pub(crate) fn remove(dir: &Path) -> io::Result<()> {
-    match fs::remove_file(dir.join(NAME)) {
-        Ok(()) => sync_dir(dir),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(error),
-    }
-}
-
-/// The current identity of `dir/data.mdb`.
-pub(crate) fn file_identity(dir: &Path) -> io::Result<FileIdentity> {
-    let metadata = fs::metadata(dir.join("data.mdb"))?;
-    let changed_ns =
-        i128::from(metadata.ctime()) * 1_000_000_000 + i128::from(metadata.ctime_nsec());
-    Ok(FileIdentity {
-        inode: metadata.ino(),
-        changed_ns,
-    })
-}
-
-fn encode(witness: CloseWitness) -> Vec<u8> {
-    let FileIdentity { inode, changed_ns } = witness.file;
-    [
-        &witness.nonce.to_be_bytes()[..],
-        &inode.to_be_bytes(),
-        &changed_ns.to_be_bytes(),
-    ]
-    .concat()
-}
-
-fn decode(bytes: &[u8]) -> Option<CloseWitness> {
-    let (nonce, rest) = bytes.split_first_chunk()?;
-    let (inode, rest) = rest.split_first_chunk()?;
-    let file = FileIdentity {
-        inode: u64::from_be_bytes(*inode),
-        changed_ns: i128::from_be_bytes(rest.try_into().ok()?),
-    };
-    Some(CloseWitness {
-        nonce: u64::from_be_bytes(*nonce),
-        file,
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_bytes_of_a_witness_never_change() {
-        let witness = CloseWitness {
-            nonce: 1,
-            file: FileIdentity {
-                inode: 2,
-                changed_ns: 3,
-            },
-        };
-        let bytes = hex::decode("0000000000000001000000000000000200000000000000000000000000000003");
-        assert_eq!(encode(witness), bytes.unwrap_or_default());
-        assert_eq!(decode(&encode(witness)), Some(witness));
-        assert_eq!(decode(&encode(witness)[1..]), None);
     }
 }

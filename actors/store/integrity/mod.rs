@@ -3,15 +3,17 @@
 //! | fault | detected by | when |
 //! |---|---|---|
 //! | a missing, empty or truncated data file | [`lost_files`] | before the store is opened |
-//! | a crash, or a restored copy | the witness file (`lost_files`), judged by [`crate::epoch`] | when the store is opened |
+//! | a crash, or a restored copy | the witness file (`witness`), judged by [`crate::epoch`] | when the store is opened |
 //! | a damaged item row | its checksum, then queued in a bounded list | on every read |
 //! | a missing item row | [`row_check`] | before its segment is first used after a start |
 //! | a damaged or missing row of a partition | [`row_check`], which also repairs it | in the background after a start |
 //! | a damaged or missing row of a shard | `shard_sums` | when the store is opened |
 
 pub mod lost_files;
+pub(crate) mod rebuild;
 pub mod row_check;
 pub(super) mod shard_sums;
+pub(crate) mod witness;
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};

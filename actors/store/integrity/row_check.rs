@@ -7,10 +7,10 @@
 
 use crate::keys::names::{self, NamesRow};
 use crate::keys::{items, partitions};
-use crate::partition::{PartitionState, StoredPartition, item_digest};
+use crate::partition::item_digest;
 use crate::range::KeyRange;
 use crate::rows::{Keyspace, RowView};
-use crate::segments::{Segment, SegmentDigests, SegmentSet, SegmentSum, SummaryChange};
+use crate::segments::{Segment, SegmentSet, SegmentSum};
 use crate::{Position, Snapshot, Store, StoreError, Write};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, ControlFlow, RangeInclusive};
@@ -86,6 +86,8 @@ pub fn check_some(
         bytes: survey.bytes,
         ..Findings::default()
     };
+
+    // A segment lacks rows if its items do not add up to its stored sum.
     let mut tallies: BTreeMap<u8, RowTally> = BTreeMap::new();
     for (hash, found) in &survey.partitions {
         tallies
@@ -102,6 +104,8 @@ pub fn check_some(
             findings.lacking.insert(index);
         }
     }
+
+    // Each partition's own rows must agree with its items.
     for (hash, found) in &survey.partitions {
         let index = Segment::of(*hash).index;
         if is_misfiled(&view, found, depth, findings.lacking.contains(index))? {
@@ -150,6 +154,7 @@ pub fn plan_repair(
     if findings.intact() == SegmentSet::ALL {
         return Ok(None);
     }
+
     let mut nameless = BTreeSet::new();
     for index in findings.misfiled.iter() {
         let survey = read(&store.snapshot()?, shard, index..=index, usize::MAX)?;
@@ -160,6 +165,7 @@ pub fn plan_repair(
                 .map(|(hash, _)| hash),
         );
     }
+
     // A partition that lost its items and its name may be left in the index.
     let may_be_in_the_index = !nameless.is_empty() || !findings.lacking.is_empty();
     let unnamed = if may_be_in_the_index {
@@ -167,15 +173,19 @@ pub fn plan_repair(
     } else {
         Vec::new()
     };
-    unnamed
-        .iter()
-        .for_each(|partition| _ = nameless.remove(&partition.hash));
-    let mut writes = vec![Write::Rebuild { shard, unnamed }];
-    for hash in nameless.into_iter().filter(|_| has_peers) {
-        remove_items(&store.snapshot()?, hash, &mut writes)?;
+    for partition in &unnamed {
+        nameless.remove(&partition.hash);
     }
+
+    let mut writes = vec![Write::Rebuild { shard, unnamed }];
+    if has_peers {
+        for hash in nameless {
+            remove_items(&store.snapshot()?, hash, &mut writes)?;
+        }
+    }
+    let removes_items = writes.len() > 1;
     Ok(Some(Repair {
-        is_loss: !findings.lacking.is_empty() || writes.len() > 1,
+        is_loss: !findings.lacking.is_empty() || removes_items,
         writes,
     }))
 }
@@ -212,6 +222,7 @@ fn only_in_the_index(store: &dyn Store, shard: ShardIndex) -> Result<Vec<Partiti
             let (key, row) = row?;
             // A damaged key is no place to continue from.
             last = partitions::decode(key, row).map(|_| key).or(last);
+
             let Some(partition) =
                 partitions::partition_of(&view, key)?.filter(|at| at.shard() == shard)
             else {
@@ -222,6 +233,7 @@ fn only_in_the_index(store: &dyn Store, shard: ShardIndex) -> Result<Vec<Partiti
                 found.push(partition);
             }
         }
+
         let Some(last) = last else { return Ok(found) };
         low = Bound::Excluded(last.to_vec());
     }
@@ -259,14 +271,14 @@ pub(super) struct Survey {
 /// The rows under one hash.
 #[derive(Default)]
 pub(super) struct FoundPartition {
-    tally: RowTally,
+    pub(super) tally: RowTally,
     pub(super) names: Option<NamesRow>,
     has_damaged_names: bool,
 }
 
 /// The item rows of a partition or a segment.
 #[derive(Clone, Copy, Default)]
-struct RowTally {
+pub(super) struct RowTally {
     intact: SegmentSum,
     /// Damaged rows with an intact key. Readers of these items get an error, so they are not
     /// missing.
@@ -288,7 +300,7 @@ impl RowTally {
     }
 
     /// Whether these are the rows that `sum` was made of.
-    fn matches(&self, sum: SegmentSum) -> bool {
+    pub(super) fn matches(&self, sum: SegmentSum) -> bool {
         self.intact == sum
             || (self.damaged > 0 && self.intact.rows.wrapping_add(self.damaged) == sum.rows)
     }
@@ -333,12 +345,14 @@ pub(super) fn read(
         partitions: BTreeMap::new(),
         bytes: 0,
     };
+
     for (read, row) in rows.enumerate() {
         let (key, row) = row?;
         let Some((hash, tally)) = RowTally::of(key, row) else {
             continue;
         };
         let index = Segment::of(hash).index;
+        // Only a whole segment can be compared with its sum.
         if index > current && read >= rows_max {
             survey.segments = first..=current;
             break;
@@ -347,6 +361,7 @@ pub(super) fn read(
         survey.bytes += key.len() + row.len();
         survey.partitions.entry(hash).or_default().tally.add(tally);
     }
+
     for row in view.range(
         Keyspace::Names,
         Segment::bounds(shard, survey.segments.clone()),
@@ -360,6 +375,7 @@ pub(super) fn read(
         found.names = names::decode(view, hash, row)?;
         found.has_damaged_names = found.names.is_none();
     }
+
     // A damaged page may return rows from anywhere.
     let segments = &survey.segments;
     let of = Segment::of;
@@ -367,66 +383,4 @@ pub(super) fn read(
         .partitions
         .retain(|hash, _| hash.shard() == shard && segments.contains(&of(*hash).index));
     Ok(survey)
-}
-
-// Rebuilds the partition rows and the summary of a shard from its items.
-//
-// ```text
-// names ◀── each names the partition ──▶ its row in the index
-//     └───── the items determine its state ─────┘
-// ```
-//
-// Items, names and the index are separate B-trees, so one damaged page rarely affects two of them.
-// The rebuild is part of a commit ([`Write::Rebuild`](crate::Write::Rebuild)), so no other write
-// comes between what it reads and what it writes.
-
-/// The partitions whose rows must be written anew, with the state of their items.
-pub(crate) type Corrections = BTreeMap<PartitionHash, StoredPartition>;
-
-/// Counts a shard into `summary`, and adds its faulty partitions to `corrections`. `unnamed` are
-/// the partitions that only the index names.
-///
-/// # Errors
-/// [`StoreError::Unreadable`].
-pub(crate) fn rebuild(
-    view: &impl RowView,
-    digests: &SegmentDigests,
-    (shard, unnamed): (ShardIndex, &[Partition]),
-    summary: &mut SummaryChange,
-    corrections: &mut Corrections,
-) -> Result<(), StoreError> {
-    summary.clear(digests, shard);
-    let mut faulty: BTreeMap<_, _> = unnamed
-        .iter()
-        .map(|named| (named.hash, named.clone()))
-        .collect();
-    let mut next = Some(0);
-    while let Some(first) = next {
-        let survey = read(view, shard, first..=u8::MAX, ROW_CHECK_ROWS_MAX)?;
-        next = survey.segments.end().checked_add(1);
-        for (hash, found) in survey.partitions {
-            let Some(names) = found.names else {
-                faulty
-                    .entry(hash)
-                    .or_insert_with(|| Partition::unnamed(hash));
-                continue;
-            };
-            match names
-                .stored_state(view)?
-                .filter(|state| found.tally.matches((*state).into()))
-            {
-                Some(state) => {
-                    faulty.remove(&hash);
-                    summary.count(digests, &names.partition, state);
-                }
-                None => _ = faulty.insert(hash, names.partition),
-            }
-        }
-    }
-    for (hash, partition) in faulty {
-        let state = PartitionState::count(view, hash)?;
-        summary.count(digests, &partition, state);
-        corrections.insert(hash, StoredPartition { partition, state });
-    }
-    Ok(())
 }

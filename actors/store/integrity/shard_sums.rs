@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn the_bytes_of_a_row_never_change() {
         let rows = sums(&[(1, 7), (0x0302, 8)]).rows_since(Some(&ShardSums::default()));
-        // A sum that is 0 as a point.
+        // A dot stands for a sum of 0.
         let scanned = |row: &[u8]| hex::encode(row).replace(&"0".repeat(16), ".");
         let rows: Vec<_> = rows
             .iter()

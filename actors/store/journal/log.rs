@@ -1,5 +1,6 @@
 //! The open journal: appends records, tracks syncs, and releases records that the tree holds.
 
+use super::correction;
 use super::header::{HEADER_BYTES, JournalHeader};
 use super::record::{RecordBuilder, padded_bytes};
 use super::recovery::{self, IntactRecord, JournalGap};
@@ -58,6 +59,7 @@ impl<F: JournalFile> Journal<F> {
             capacity,
         } = header;
         let found = recovery::scan(&file, environment, capacity)?;
+
         // A tree that is older than the journal has an outdated count of openings.
         let newest = found
             .iter()
@@ -80,6 +82,7 @@ impl<F: JournalFile> Journal<F> {
             apply(record.into(), found);
         }
         file.sync()?;
+
         let sequence = chain
             .last()
             .map_or(known.applied.sequence, |last| last.head.stamp.sequence);
@@ -201,7 +204,7 @@ impl<F: JournalFile> Journal<F> {
 /// Reads a record that the scan has found. The kernel may since have evicted a page that never
 /// reached the disk.
 fn read_again(file: &impl JournalFile, found: &IntactRecord) -> io::Result<Vec<u8>> {
-    if let Some(record) = recovery::read(file, found.offset, found.end())?
+    if let Some(record) = correction::read(file, found.offset, found.end())?
         && record.head == found.head
     {
         if record.is_corrected {

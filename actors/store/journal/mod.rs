@@ -25,6 +25,7 @@
 //! * *durable*: the last sequence known to be synced when the record was written. It distinguishes
 //!   a crash from corruption (`recovery`).
 
+mod correction;
 pub mod disk;
 mod header;
 pub(crate) mod log;

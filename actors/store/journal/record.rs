@@ -153,28 +153,23 @@ pub(crate) fn row_at(record: &[u8], at: usize) -> Option<(RowChange<'_>, usize)>
     let key_bytes = usize::from(u16::from_be_bytes([head[0], head[1]]));
     let value_bytes = u32_at(head, 2);
     let keyspace = Keyspace::of_number(head[6])?;
+
     let key_at = at + ROW_HEAD_BYTES;
     let key = record.get(key_at..key_at.checked_add(key_bytes)?)?;
     let value_at = key_at + key_bytes;
-    if value_bytes == REMOVED {
-        return Some((
-            RowChange {
-                keyspace,
-                key,
-                value: None,
-            },
-            value_at,
-        ));
-    }
-    let end = value_at.checked_add(value_bytes as usize)?;
-    Some((
-        RowChange {
-            keyspace,
-            key,
-            value: Some(record.get(value_at..end)?),
-        },
-        end,
-    ))
+
+    let (value, end) = if value_bytes == REMOVED {
+        (None, value_at)
+    } else {
+        let end = value_at.checked_add(value_bytes as usize)?;
+        (Some(record.get(value_at..end)?), end)
+    };
+    let row = RowChange {
+        keyspace,
+        key,
+        value,
+    };
+    Some((row, end))
 }
 
 fn u64_at(bytes: &[u8], at: usize) -> u64 {

@@ -1,7 +1,7 @@
 //! The store of a node: its place in the node's folder, and its opening.
 
 use super::{Durability, JournalledStore, NodeStats, marks};
-use crate::integrity::lost_files;
+use crate::integrity::{lost_files, witness};
 use crate::journal::disk::{self, DiskFile};
 use crate::journal::{JournalError, JournalHeader};
 use crate::lmdb::{CopyError, LmdbOptions, LmdbTree, OpenError, copy_rows};
@@ -51,11 +51,13 @@ impl NodeStore {
         let dir = &home.join(FOLDER);
         let was_made = fs::exists(home.join(MADE)).map_err(|source| OpenError::io(home, source))?;
         fs::create_dir_all(dir).map_err(|source| OpenError::io(dir, source))?;
+
         let files = dir.join(FILES);
         lost_files::check(home, &files, was_made)?;
         if !options.may_resume_epoch {
-            lost_files::remove(&files).map_err(|source| OpenError::io(&files, source))?;
+            witness::remove(&files).map_err(|source| OpenError::io(&files, source))?;
         }
+
         let tree = LmdbOptions {
             map_size: options.map_size,
             fresh_epoch: options.fresh_epoch,
@@ -65,6 +67,7 @@ impl NodeStore {
             durability: options.durability,
         };
         let store = NodeStore::open(&files, &tree, journal)?;
+
         if !was_made {
             // Syncing the parent makes the new folders survive a crash.
             sync_dir(dir).map_err(|source| OpenError::io(dir, source))?;

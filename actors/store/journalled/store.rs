@@ -155,6 +155,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         let mut active = Memtable::default();
         let journal = Journal::replay(file, header, known, |record, _| active.insert(&record))?;
         marks::write_opening(&tree, header, journal.last().opening)?;
+
         let is_empty = active.is_empty();
         let writer = WriteState {
             journal,
@@ -191,6 +192,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             to_writer: Condvar::new(),
             to_background: Condvar::new(),
         };
+
         store.load_shard_sums()?;
         store.load_summary()?;
         store.restore_buckets()?;
@@ -350,10 +352,12 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             .unwrap_or_else(PoisonError::into_inner);
         let group = Group::of(writes)?;
         let began = monotonic_now();
+
         if let Some(raised) = group.format.filter(|raised| *raised > *format) {
             self.raise_format(raised)?;
             *format = raised;
         }
+
         // Only commits change rows, so what is read here stays valid while `committing` is held.
         let snapshot = self.snapshot()?;
         let rows = WriteSet::of(&group, &snapshot, &self.digests)?;
@@ -365,6 +369,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             value: Some(value),
         });
         let journalled = || summary.into_iter().chain(rows.iter());
+
         if group.grows {
             self.reserve_space(
                 journalled()
@@ -377,10 +382,13 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             coverage::reach(Situation::GroupBypassesJournal);
             return self.commit_to_tree(&rows);
         }
+
         let mut record = RecordBuilder::with_capacity(rows_bytes).in_format(*format);
         journalled().for_each(|row| record.push(&row));
         let mut writer = self.wait_for_space(rows_bytes)?;
         let record = self.append(&mut writer, record, rows_bytes)?;
+
+        // The record is in the journal, so readers may see its rows.
         if writer.active.is_empty() {
             writer.active_since = Some(monotonic_now());
         }
@@ -391,6 +399,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             ));
             Ok::<(), CommitError>(())
         })?;
+
         writer.commits.groups += 1;
         writer.commits.rows += rows.iter().count() as u64;
         writer.commits.took += began.elapsed();
@@ -399,6 +408,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             self.to_checkpointer.notify_one();
         }
         drop(writer);
+
+        // A backup outlives a power cut, so its notes are synced at any durability.
         let has_note = || {
             group
                 .partitions
@@ -453,6 +464,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             }
             writer.journal.synced(stamp.sequence);
         }
+
         bytes.truncate(HEAD_BYTES + rows_bytes);
         Ok(bytes.into())
     }
@@ -497,6 +509,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
                 .wait_timeout(writer, delay)
                 .unwrap_or_else(PoisonError::into_inner);
         }
+
         loop {
             if let Some(broken) = &writer.broken {
                 return Err(broken.clone());
@@ -507,6 +520,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             if let Some(cause) = &writer.stalled {
                 return Err(cause.clone());
             }
+
             if writer.has_checkpointer {
                 writer.is_urgent = true;
                 self.to_checkpointer.notify_one();
@@ -531,19 +545,23 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         self.checkpoint_all(&mut running)?;
+
         let mut writer = self.writer();
         if let Some(broken) = &writer.broken {
             return Err(broken.clone());
         }
+
         let stamp = writer.journal.next();
         let applied = marks::encode_applied(stamp, stamp.sequence);
         let sums = self.sums_after(rows.iter())?;
         let before = self.sums().clone();
         let summary = rows.summary().tree_rows(&self.tree.view()?)?;
         let all = rows.iter().chain(summary.iter().map(OwnedRow::change));
+
         let apply = || marks::apply(&self.tree, all, &applied, before.as_ref(), sums.as_ref());
         let outcome = self.digests.commit(rows.summary(), apply);
         outcome.inspect_err(|error| writer.record_error(error))?;
+
         *self.sums() = sums;
         writer.journal.skip();
         writer.applied = stamp;
@@ -603,6 +621,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         if let Some(broken) = &self.writer().broken {
             return Err(broken.clone());
         }
+
         let checkpoint = match running {
             Some(checkpoint) => checkpoint,
             None => match self.freeze() {
@@ -614,7 +633,10 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         if is_on(Mutation::JournalReusedBeforeTheCheckpoint) {
             self.writer().journal.release(checkpoint.head);
         }
-        let (rows, is_last) = next_rows(&checkpoint.table, checkpoint.done.as_deref(), rows_max);
+        let (rows, is_table_done) =
+            next_rows(&checkpoint.table, checkpoint.done.as_deref(), rows_max);
+
+        // The rows of the summary follow those of the memtable.
         let summary = match &mut checkpoint.summary {
             Some(summary) => summary,
             none => none.insert(
@@ -622,14 +644,16 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
                     .tree_rows(&self.tree.view()?)?,
             ),
         };
-        let summary_rows = if is_last {
+        let summary_rows = if is_table_done {
             summary
                 .len()
                 .min(rows_max.saturating_mul(SUMMARY_STEP_ROWS))
         } else {
             0
         };
-        let is_last = is_last && summary_rows == summary.len();
+        let is_last = is_table_done && summary_rows == summary.len();
+
+        // Until the last step, a recovery must replay all records of the memtable.
         let applied = if is_last {
             checkpoint.last
         } else {
@@ -643,6 +667,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             .copied()
             .chain(summary[..summary_rows].iter().map(OwnedRow::change));
         let outcome = marks::apply(&self.tree, all, &mark, before.as_ref(), sums.as_ref());
+
         let mut writer = self.writer();
         if let Err(error) = outcome {
             writer.record_error(&error);
@@ -652,12 +677,12 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         *self.sums() = sums;
         if !is_last {
             summary.drain(..summary_rows);
-            checkpoint.done = rows
-                .last()
-                .map(|row| ordered_key(row.keyspace, row.key))
-                .or(checkpoint.done.take());
+            if let Some(row) = rows.last() {
+                checkpoint.done = Some(ordered_key(row.keyspace, row.key));
+            }
             return Ok(CheckpointStep::Partial);
         }
+
         // The tree holds everything durably, so readers do not need the memtable and recovery does
         // not need the records.
         writer.applied = checkpoint.last;
@@ -667,6 +692,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         writer.is_urgent = false;
         self.publish(&writer);
         self.to_writer.notify_all();
+
         // Dropping a large memtable is slow, so the lock is released first.
         drop(writer);
         *running = None;
@@ -808,6 +834,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
                 .active_since
                 .map(|since| monotonic_now().saturating_duration_since(since));
             let left = age.map_or(interval, |age| patience.saturating_sub(age).min(interval));
+
             if writer.is_stopping {
                 return Wakeup::Stop;
             }
@@ -828,6 +855,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             let step_began = monotonic_now();
             let step = self.checkpoint_step(rows.get());
             let took = monotonic_now().saturating_duration_since(step_began);
+
             let pause = match step {
                 Ok(CheckpointStep::Idle) => {
                     self.writer().is_urgent = false;
@@ -862,6 +890,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
                     return Err(broken);
                 }
             };
+
             if self.sleep(pause) == Wakeup::Stop {
                 return Ok(());
             }
@@ -942,6 +971,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         let found = ShardSums::of(&view)?;
         let known = marks::sums(&view)?;
         drop(view);
+
         let Some(known) = known else {
             match marks::write_sums(&self.tree, &found) {
                 Ok(()) => *self.sums() = Some(found),
@@ -951,12 +981,14 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             }
             return Ok(());
         };
+
         known.verify_control(&found)?;
         let lost = known.differing(&found);
         *self.sums() = Some(known);
         if lost.is_empty() {
             return Ok(());
         }
+
         // The journal must not overwrite the marks. The old checksums stay until the end, so that a
         // crash starts over.
         self.checkpoint()?;
@@ -1037,6 +1069,7 @@ fn next_rows<'t>(
     let mut bytes = 0;
     let mut partitions = 0;
     let mut last_partition = None;
+
     for row in table.after(done) {
         if matches!(row.keyspace, Keyspace::Items | Keyspace::Names) {
             let partition = items::hash_of(row.key);
@@ -1044,6 +1077,7 @@ fn next_rows<'t>(
             last_partition = partition;
         }
         bytes += row_bytes(&row);
+
         let is_large =
             bytes > CHECKPOINT_STEP_BYTES_MAX || partitions > CHECKPOINT_STEP_PARTITIONS_MAX;
         if !rows.is_empty() && (rows.len() >= rows_max || is_large) {

@@ -31,6 +31,8 @@ impl StoredPartition {
         if range.is_void() {
             return Ok(page);
         }
+
+        // The first partitions may all be listed or all be unlisted, so a page of each is read.
         view.scan_partitions(bucket, range, &mut |key, state| {
             page.extend(PartitionKey::new(key).map(|key| StoredPartition {
                 partition: Partition::new(bucket, key),
@@ -42,6 +44,7 @@ impl StoredPartition {
                 ControlFlow::Break(())
             }
         })?;
+
         let rows = view.range(Keyspace::Unlisted, partitions::bounds(bucket, range), false)?;
         for stored in rows
             .filter_map(|row| row.and_then(|row| read(view, row)).transpose())
@@ -49,6 +52,7 @@ impl StoredPartition {
         {
             page.push(stored?);
         }
+
         page.sort_by(|a, b| a.partition.key.cmp(&b.partition.key));
         page.truncate(rows_max);
         Ok(page)

@@ -86,20 +86,20 @@ impl LaneActor {
             }
             Effect::Commit(group) => {
                 let mut writes = group.iter().flat_map(|batch| &batch.writes);
-                group
-                    .iter()
-                    .take(1)
-                    .for_each(|batch| batch.payload.permit.commit_begins());
+                let first = group.first().map(|batch| &batch.payload.permit);
+                if let Some(permit) = first {
+                    permit.commit_begins();
+                }
                 let began = monotonic_now();
                 let outcome = self.store.commit(&mut writes);
                 let ended = monotonic_now();
-                group
-                    .iter()
-                    .take(1)
-                    .for_each(|batch| batch.payload.permit.commit_ends());
-                group
-                    .iter()
-                    .for_each(|batch| batch.payload.permit.committed(began, ended));
+                if let Some(permit) = first {
+                    permit.commit_ends();
+                }
+
+                for batch in &group {
+                    batch.payload.permit.committed(began, ended);
+                }
                 Some(Event::Committed { group, outcome })
             }
             Effect::EndEpoch => {

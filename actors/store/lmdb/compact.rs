@@ -12,7 +12,8 @@
 //! a clean close, when there are no readers or writers. After any other stop it is discarded.
 
 use super::OpenError;
-use super::copy::{CopyError, Destination};
+use super::copy::CopyError;
+use super::destination::Destination;
 use super::reserve::DiskReserve;
 use crate::keys::environment::{self, CLEAN_KEY};
 use crate::rows::{Keyspace, RowChange, RowView};
@@ -89,6 +90,7 @@ impl Compactor {
                 Err(CopyError::NoSpace { needed })
             }
         };
+
         let advance = |running| {
             let compaction = match running {
                 Some(compaction) => compaction,
@@ -104,6 +106,7 @@ impl Compactor {
                 compaction.copy(view)
             }
         };
+
         let (advanced, bytes) = advance(self.running.take()).inspect_err(|_| discard(&self.dir))?;
         Ok(CompactionStep {
             bytes,
@@ -156,6 +159,7 @@ impl Compactor {
             discard(&self.dir);
             return Ok(());
         };
+
         let clean = environment::encode_u64(nonce);
         let clean = RowChange {
             keyspace: Keyspace::Environment,
@@ -168,15 +172,19 @@ impl Compactor {
         if last == InstallStep::Marked {
             return Ok(());
         }
+
         file.close()?;
         if last == InstallStep::Closed {
             return Ok(());
         }
+
+        // The rename is atomic, so a crash leaves either the old file or the new one.
         fs::rename(dir.join("data.mdb"), self.dir.join("data.mdb")).map_err(io)?;
         sync_dir(&self.dir).map_err(io)?;
         if last == InstallStep::Renamed {
             return Ok(());
         }
+
         log::info!(
             "{}: the compacted file took the place of the old one",
             self.dir.display()
@@ -203,16 +211,16 @@ impl Compaction {
             Some((keyspace, key)) => (*keyspace, Bound::Excluded(key.clone())),
             None => (Keyspace::ALL[0], Bound::Unbounded),
         };
+
         let mut rows = Vec::new();
         let mut bytes = 0;
         'rows: for keyspace in Keyspace::ALL
             .into_iter()
             .filter(|keyspace| *keyspace >= first)
         {
-            let bounds = (
-                std::mem::replace(&mut low, Bound::Unbounded),
-                Bound::Unbounded,
-            );
+            let bounds = (low, Bound::Unbounded);
+            // Every further keyspace is copied from its beginning.
+            low = Bound::Unbounded;
             for row in view.range(keyspace, bounds, false)? {
                 if bytes >= CHECKPOINT_STEP_BYTES_MAX {
                     break 'rows;
@@ -222,6 +230,7 @@ impl Compaction {
                 bytes += key.len() + value.len();
             }
         }
+
         let file = self.file.append(&rows)?;
         let last = rows
             .last()

@@ -65,6 +65,7 @@ impl DataFile {
         if !self.can_reserve.load(Ordering::Relaxed) {
             return Reservation::Unsupported;
         }
+
         let mut outcome = Err(Errno::NOSPC);
         // Rounds up if there is space, to avoid a system call every few rows.
         for upto in [bytes.next_multiple_of(STORE_RESERVATION_BYTES), bytes] {
@@ -81,6 +82,7 @@ impl DataFile {
                 break;
             }
         }
+
         match outcome {
             Ok(()) => Reservation::Made,
             Err(Errno::NOSPC | Errno::DQUOT | Errno::FBIG) => Reservation::NoSpace,

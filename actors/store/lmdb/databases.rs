@@ -39,6 +39,7 @@ impl Databases {
                     missing.push(name);
                 }
             }
+
             let mut tables =
                 [opener.create_database(txn, Some(environment::NAME))?; Keyspace::ALL.len()];
             for keyspace in Keyspace::ALL {
@@ -46,8 +47,10 @@ impl Databases {
                     opener.create_database::<Bytes, Bytes>(txn, Some(name_of(keyspace)))?;
             }
             prepare(txn, tables[Keyspace::Environment.index()])?;
+
             // After `prepare`, which refuses other formats: they may have other keyspaces.
-            if (1..tables.len()).contains(&missing.len()) {
+            let is_new = missing.len() == tables.len();
+            if !is_new && !missing.is_empty() {
                 return Err(OpenAbort::KeyspaceLost(missing[0]));
             }
             Ok::<_, OpenAbort>(CommitOrAbort::<_, ()>::Commit(tables))
@@ -153,12 +156,14 @@ pub(super) fn open_environment(dir: &Path, map_size: usize) -> Result<Env<Withou
     );
     open.max_dbs(Keyspace::ALL.len() as u32)
         .max_readers(STORE_READERS_MAX);
+
     // SAFETY: A memory map is sound as long as no other process changes the file behind it. This
     // process holds the folder's lock (`lock`, taken before), so that no other Troupe maps or
     // writes `data.mdb`, and LMDB itself writes only pages that no reader's root reaches, ordered
     // by its own lock file, which is in use (`NO_LOCK` is never set). Within this process heed
     // refuses a second opening of the same folder. The one flag only advises the kernel.
     let opened = unsafe { open.flags(EnvFlags::NO_READ_AHEAD).open(dir) };
+
     opened.map_err(|error| match error {
         heed::Error::Io(cause) if cause.kind() == ErrorKind::OutOfMemory => {
             OpenAbort::Known(OpenError::AddressSpace {

@@ -6,19 +6,20 @@
 //!
 //! Next to `data.mdb` and LMDB's `lock.mdb`, the folder holds `in-use` (locked by the process that
 //! has it open), `reserve` (space for deletions on a full disk) and, while it is closed,
-//! `closed-cleanly` (see `integrity/lost_files.rs`).
+//! `closed-cleanly` (see `integrity/witness.rs`).
 
 mod compact;
 mod copy;
 mod data_file;
 mod databases;
+mod destination;
 mod error;
+pub(crate) mod free_pages;
 mod packing;
-pub(crate) mod page;
+mod page;
 mod page_cache;
 mod read_ahead;
 pub(crate) mod reserve;
-mod shifting;
 mod snapshot;
 mod tree;
 

@@ -9,13 +9,9 @@
 //! ```
 //!
 //! Integers are little-endian. A page is read without a transaction, so it may hold anything. While
-//! the store is open, no result of this module is more than a hint, for the page cache or for the
-//! placement of rows.
+//! the store is open, no result of this module is more than a hint for the page cache.
 
-use std::collections::BTreeSet;
-use std::fs::File;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 
 pub(super) const HEADER_BYTES: usize = 16;
 const NODE_HEADER_BYTES: usize = 8;
@@ -69,24 +65,11 @@ impl Page {
         self.nodes
     }
 
-    pub(super) fn free_bytes(&self) -> usize {
-        usize::from(u16_at(&self.bytes, 14).unwrap_or(0))
-            .saturating_sub(HEADER_BYTES + 2 * self.nodes)
-    }
-
-    /// The bytes of the nodes and their slots.
-    pub(super) fn used_bytes(&self) -> usize {
-        self.bytes
-            .len()
-            .saturating_sub(HEADER_BYTES + self.free_bytes())
-    }
-
     pub(super) fn key(&self, node: usize) -> &[u8] {
         self.key_and_rest(node).map_or(&[], |(key, _)| key)
     }
 
-    /// The node of a branch under which `key` lies, or the last node of a leaf that is not behind
-    /// `key`.
+    /// The node of a branch under which `key` lies.
     pub(super) fn node_of(&self, key: &[u8]) -> usize {
         let mut low = 0;
         let mut high = self.nodes;
@@ -158,61 +141,6 @@ fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
         .get(at..)?
         .first_chunk()
         .map(|bytes| u64::from_le_bytes(*bytes))
-}
-
-// Reads LMDB's list of free pages from a file that is not mapped.
-//
-// ```text
-// a row of the tree of free pages:   transaction u64  →  count u64 ‖ page u64 …
-// ```
-
-/// Whether the list names all of `pages`. `tree` is its entry in a meta page. A list that cannot be
-/// read names none.
-pub(crate) fn are_free(file: &File, page_bytes: u64, tree: &[u8], pages: &Range<u64>) -> bool {
-    free_among(file, page_bytes, tree, pages).is_some_and(|free| free.into_iter().eq(pages.clone()))
-}
-
-fn free_among(
-    file: &File,
-    page_bytes: u64,
-    tree: &[u8],
-    wanted: &Range<u64>,
-) -> Option<BTreeSet<u64>> {
-    let file_pages = file.metadata().ok()?.len() / page_bytes;
-    let read = |pages: Range<u64>| {
-        let mut bytes = (pages.end <= file_pages)
-            .then(|| vec![0; ((pages.end - pages.start) * page_bytes) as usize])?;
-        file.read_exact_at(&mut bytes, pages.start * page_bytes)
-            .ok()
-            .map(|()| bytes)
-    };
-    let mut free = BTreeSet::new();
-    let mut visited = BTreeSet::new();
-    let mut pending = vec![Root::decode(tree)?];
-    while let Some(at) = pending.pop() {
-        if at.depth == 0 || !visited.insert(at.page) {
-            return None;
-        }
-        let page = Page::decode(read(at.page..at.page.checked_add(1)?)?, at)?;
-        for node in 0..page.nodes() {
-            if at.depth > 1 {
-                pending.push(page.child(at, node));
-                continue;
-            }
-            let row = match page.own_pages(node) {
-                Some(pages) => read(pages)?.split_off(HEADER_BYTES),
-                None => page.value(node)?.to_vec(),
-            };
-            let mut numbers = row
-                .as_chunks()
-                .0
-                .iter()
-                .map(|bytes| u64::from_le_bytes(*bytes));
-            let count = usize::try_from(numbers.next()?).ok()?;
-            free.extend(numbers.take(count).filter(|page| wanted.contains(page)));
-        }
-    }
-    Some(free)
 }
 
 #[cfg(test)]

@@ -71,6 +71,8 @@ impl PageCache {
         let file = File::open(dir.join("data.mdb"))?;
         // Only a hint.
         let _ = fadvise(&file, 0, None, Advice::Random);
+
+        // Not every file system can tell whether a read would wait for the disk.
         let tried = preadv2(
             &file,
             &mut [IoSliceMut::new(&mut [0])],
@@ -78,6 +80,7 @@ impl PageCache {
             ReadWriteFlags::NOWAIT,
         );
         let can_tell = matches!(tried, Ok(_) | Err(Errno::AGAIN));
+
         let cache = PageCache {
             file,
             page_bytes,
@@ -87,6 +90,7 @@ impl PageCache {
             recent_leaves: (0..RECENT_LEAVES).map(|_| AtomicU32::new(0)).collect(),
             present_bytes_max: (!can_tell).then_some(memory_bytes / 2),
         };
+
         if can_tell {
             cache.missed();
         }
@@ -273,7 +277,7 @@ impl PageCache {
     }
 
     fn offset(&self, page: u64) -> u64 {
-        // The largest offset has a meaning of its own.
+        // To `preadv2`, the largest offset means the current position of the file.
         page.saturating_mul(self.page_bytes as u64)
             .min(u64::MAX >> 1)
     }

@@ -94,6 +94,7 @@ impl Probe<'_> {
         {
             return *is_present;
         }
+
         let root = cache.root(keyspace);
         if root.depth == 0 {
             return true;
@@ -101,6 +102,7 @@ impl Probe<'_> {
         let Some(leaf) = cache.leaf_of(root, key) else {
             return false;
         };
+
         // A reader fetches one leaf after the other, so the further reads of a batch are started
         // here.
         let is_present = if last.is_none() {
@@ -150,6 +152,7 @@ impl RowView for LmdbSnapshot<'_> {
                 Ok(row)
             })
         };
+
         let table = self.tables.of(keyspace);
         let bounds = (
             bounds.0.as_ref().map(Vec::as_slice),

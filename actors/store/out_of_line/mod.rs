@@ -54,6 +54,7 @@ pub(crate) fn split<'w>(
         values: Vec::new(),
     };
     let mut kept = Vec::new();
+
     // A shorter row cannot contain a large value.
     let long = row.filter(|row| row.len() > VALUE_WITH_ITEM_BYTES_MAX);
     if let Some((changed, mut item)) = long.and_then(items::decode_inline) {
@@ -66,6 +67,8 @@ pub(crate) fn split<'w>(
                 continue;
             };
             let bytes = std::mem::take(inline);
+
+            // A dot names one value for ever, so a value that is stored is not written again.
             let checksum = match stored.iter().find(|(other, _)| *other == dot) {
                 Some((_, checksum)) => *checksum,
                 None => {
@@ -80,6 +83,7 @@ pub(crate) fn split<'w>(
             split.row = Some(items::encode_out_of_line(key, changed, &references, &item));
         }
     }
+
     let gone = stored
         .iter()
         .map(|(dot, _)| *dot)
@@ -130,6 +134,8 @@ pub(crate) fn load_values<'v>(
             .ok_or_else(|| items::corrupt(key))?;
         *place = Cow::Borrowed(bytes);
     }
+
+    // A reference that is left names a sibling that the item lacks.
     if references.next().is_some() {
         Err(items::corrupt(key))
     } else {

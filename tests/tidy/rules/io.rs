@@ -19,7 +19,11 @@ const ADDITIONS: &[(&str, &str)] = &[
     ),
     (
         "actors/store/integrity/lost_files.rs",
-        "reads a data file before LMDB maps it, and the witness",
+        "reads a data file before LMDB maps it",
+    ),
+    (
+        "actors/store/integrity/witness.rs",
+        "the file that proves a clean close",
     ),
     (
         "actors/store/journalled/folders.rs",
@@ -40,6 +44,10 @@ const ADDITIONS: &[(&str, &str)] = &[
     (
         "actors/shard/batch_sender.rs",
         "what the shells of a thread's shards send together",
+    ),
+    (
+        "actors/anti_entropy/pace.rs",
+        "the rests between the actor's reads and merges",
     ),
     (
         "actors/garbage_collection/expiries/mod.rs",

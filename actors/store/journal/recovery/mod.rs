@@ -5,8 +5,9 @@
 //! before any later sync. But if such a record names the missing one as *durable*, the disk lost
 //! synced data. The journal is then corrupt and is refused.
 
+use super::correction;
 use super::header::HEADER_BYTES;
-use super::record::{self, CHECKSUM, HEAD_BYTES, LENGTH, RecordHead};
+use super::record::{self, RecordHead};
 use super::{JournalFile, RecordStamp, SECTOR_BYTES};
 use std::io;
 use troupe_base::coverage;
@@ -73,14 +74,17 @@ pub(crate) fn scan<F: JournalFile>(
     let mut window_at = 0;
     let end = HEADER_BYTES + capacity;
     let mut offset = HEADER_BYTES;
+
     while offset + SECTOR_BYTES as u64 <= end {
-        if offset < window_at || offset + SECTOR_BYTES as u64 > window_at + window.len() as u64 {
+        let window_end = window_at + window.len() as u64;
+        if offset < window_at || offset + SECTOR_BYTES as u64 > window_end {
             window.resize(WINDOW_BYTES.min((end - offset) as usize), 0);
             file.read_at(&mut window, offset)?;
             window_at = offset;
         }
+
         if record::may_begin(&window[(offset - window_at) as usize..], environment)
-            && let Some(record) = read(file, offset, end)?
+            && let Some(record) = correction::read(file, offset, end)?
             && record.head.environment == environment
         {
             let intact = IntactRecord {
@@ -108,6 +112,7 @@ pub(crate) fn follow(
 ) -> Result<Vec<IntactRecord>, JournalGap> {
     // Of two records with the same sequence, the one from the later opening counts.
     found.sort_unstable_by_key(|found| (found.head.stamp.sequence, found.head.stamp.opening));
+
     let mut chain: Vec<IntactRecord> = Vec::new();
     let mut expected_at = 0;
     let mut last = applied;
@@ -136,6 +141,7 @@ pub(crate) fn follow(
     let proof = found
         .iter()
         .find(|record| record.head.durable >= missing && record.head.stamp.opening >= last.opening);
+    // A later record names the missing one as durable, so no crash has torn it.
     if let Some(later) = proof {
         let later_at = later.offset;
         let later = later.head.stamp.sequence;
@@ -146,6 +152,8 @@ pub(crate) fn follow(
             later_at,
         });
     }
+
+    // The tree holds rows of records that the journal lacks.
     if last.sequence < written {
         return Err(JournalGap::Older {
             missing,
@@ -158,87 +166,3 @@ pub(crate) fn follow(
 
 #[cfg(test)]
 mod tests;
-
-// Reads a record, and corrects one flipped bit in it.
-//
-// No later record proves that the last one was durable. If a flipped bit made it count as torn, its
-// acknowledged writes would vanish without an error.
-//
-// A CRC is linear, so the difference between the stored and the computed CRC32C names the flipped
-// bit. The difference of a long torn record may name a bit by chance. The record's second checksum
-// rejects that correction.
-
-/// The polynomial of CRC32C, with its lowest bit first.
-const POLYNOMIAL: u32 = 0x82f6_3b78;
-
-/// An intact record without its padding.
-pub(super) struct ReadRecord {
-    pub(super) head: RecordHead,
-    pub(super) bytes: Vec<u8>,
-    pub(super) is_corrected: bool,
-}
-
-/// The record that begins at `offset` and ends by `end`; `None` if more than one bit is wrong.
-pub(super) fn read(
-    file: &impl JournalFile,
-    offset: u64,
-    end: u64,
-) -> io::Result<Option<ReadRecord>> {
-    let mut stored = [0; HEAD_BYTES];
-    file.read_at(&mut stored, offset)?;
-    // The checksum cannot locate a bit of the magic, which it does not cover, or of the length, on
-    // which it depends.
-    let guesses = (0..CHECKSUM.start * 8).chain(LENGTH.start * 8..LENGTH.end * 8);
-    for guess in std::iter::once(None).chain(guesses.map(Some)) {
-        let mut bytes = stored.to_vec();
-        flip(&mut bytes, guess);
-        let Some(head) =
-            RecordHead::decode(&bytes).filter(|head| head.bytes() as u64 <= end - offset)
-        else {
-            continue;
-        };
-        bytes.resize(head.bytes(), 0);
-        file.read_at(&mut bytes[HEAD_BYTES..], offset + HEAD_BYTES as u64)?;
-        let located = if guess.is_none() {
-            locate(&bytes)
-        } else {
-            None
-        };
-        flip(&mut bytes, located);
-        if record::is_intact(&bytes) {
-            let is_corrected = guess.or(located).is_some();
-            return Ok(RecordHead::decode(&bytes).map(|head| ReadRecord {
-                head,
-                bytes,
-                is_corrected,
-            }));
-        }
-    }
-    Ok(None)
-}
-
-/// The bit whose flip makes the CRC32C match; `None` if it matches already, or if there is no such
-/// bit.
-fn locate(record: &[u8]) -> Option<usize> {
-    let stored = u32::from_be_bytes(record[CHECKSUM].try_into().ok()?);
-    let difference = stored ^ crc32c::crc32c(&record[CHECKSUM.end..]);
-    match difference.count_ones() {
-        0 => None,
-        1 => Some(CHECKSUM.start * 8 + difference.swap_bytes().trailing_zeros() as usize),
-        _ => {
-            // A flip of the last bit changes the CRC by the polynomial. Each earlier bit is divided
-            // once more.
-            let divide = |rest: &u32| Some((rest >> 1) ^ ((rest & 1) * POLYNOMIAL));
-            let changes = std::iter::successors(Some(POLYNOMIAL), divide);
-            let bits = (CHECKSUM.end * 8..record.len() * 8).rev();
-            bits.zip(changes)
-                .find_map(|(bit, change)| (change == difference).then_some(bit))
-        }
-    }
-}
-
-fn flip(bytes: &mut [u8], bit: Option<usize>) {
-    if let Some(bit) = bit {
-        bytes[bit / 8] ^= 1 << (bit % 8);
-    }
-}

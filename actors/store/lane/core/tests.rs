@@ -107,7 +107,7 @@ fn everything_that_queued_up_is_one_group_and_is_answered_after_it() {
 /// Regression: groups were formed as soon as enough batches had arrived, so a small write at the
 /// end of the mailbox waited for all large ones before it.
 #[test]
-fn a_group_is_only_made_of_a_mailbox_that_was_drained() {
+fn a_group_is_committed_only_after_the_mailbox_is_drained() {
     let large = |order, name, shard| Batch {
         bytes: GROUP_BYTES_MAX,
         ..put(order, name, shard, 0)
@@ -471,6 +471,7 @@ mod queue {
     use super::super::*;
     use crate::lane::Fence;
     use troupe_base::ids::ShardIndex;
+    use troupe_base::limits::{GROUP_BATCHES_MAX, GROUP_BYTES_MAX};
 
     fn batch(order: u64, shard: usize, bytes: usize) -> Batch<()> {
         let owner = Owner::Shard(ShardIndex::new(shard).unwrap());

@@ -67,10 +67,12 @@ impl<'c> ReadAhead<'c> {
         };
         let from = key_of(from);
         let end = key_of(end);
+
         if let Some(high) = from.filter(|_| is_descending && on_miss == OnMiss::Fail) {
             // The cursor begins at the first row behind the range.
             ReadAhead::upto(cache, keyspace, Some(high), on_miss).advance(Some(high))?;
         }
+
         let mut scan = ReadAhead {
             is_descending,
             ..ReadAhead::upto(cache, keyspace, end, on_miss)
@@ -100,7 +102,8 @@ impl<'c> ReadAhead<'c> {
     /// Call it with each row, before its value is read.
     pub(super) fn reached(&mut self, (key, value): RawRow<'_>) -> Result<(), Absent> {
         let is_large = may_have_own_pages(key, value, self.cache.page_bytes());
-        let is_first_large = is_large && !std::mem::replace(&mut self.has_large_values, true);
+        let is_first_large = is_large && !self.has_large_values;
+        self.has_large_values |= is_large;
         let is_due = match &mut self.next {
             NextWindow::AfterBytes(bytes) => {
                 *bytes = bytes.saturating_sub(key.len() + value.len());
@@ -201,6 +204,7 @@ impl Window<'_> {
             self.is_present = false;
             return ControlFlow::Break(NextWindow::AfterBytes(scan.cache.page_bytes()));
         };
+
         let first = self.from.map(|from| branch.node_of(from));
         for (visited, node) in scan.nodes(&branch, first).enumerate() {
             let edge = if visited == 0 {
@@ -220,6 +224,7 @@ impl Window<'_> {
         let scan = self.scan;
         let pages = at.page..at.page + 1;
         let is_first = std::mem::take(&mut self.is_first_leaf);
+
         let is_read = self.with_values || scan.on_miss == OnMiss::Fail;
         let leaf = is_read.then(|| scan.cache.read(at, scan.on_miss)).flatten();
         if is_read {
@@ -228,14 +233,18 @@ impl Window<'_> {
             // The check tells the cache whether the store is cold.
             self.fetch(pages);
         }
+
         self.pages_left = self.pages_left.saturating_sub(1);
         if self.pages_left == 0 && !is_first {
             return ControlFlow::Break(NextWindow::AtKey(edge.to_vec()));
         }
+
         self.may_overrun = leaf.is_some() && scan.on_miss == OnMiss::Fail;
         let Some(leaf) = leaf else {
             return ControlFlow::Continue(());
         };
+
+        // Large values have pages of their own.
         for node in scan.nodes(&leaf, None) {
             let key = leaf.key(node);
             if scan.is_past_end(key) {
@@ -248,6 +257,7 @@ impl Window<'_> {
             else {
                 continue;
             };
+
             if self.pages_left == 0 {
                 return ControlFlow::Break(NextWindow::AtKey(key.to_vec()));
             }

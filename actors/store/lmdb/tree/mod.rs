@@ -7,12 +7,12 @@ use super::databases::{
     Databases, FolderLock, LmdbOptions, RowTable, clear_stale_readers, lock, open_environment,
 };
 use super::error::{OpenAbort, OpenError};
+use super::packing;
 use super::page_cache::PageCache;
 use super::reserve::{DiskReserve, map_reserve_bytes};
 use super::snapshot::LmdbSnapshot;
-use super::{packing, shifting};
 use crate::epoch::{CloseEvidence, FileIdentity};
-use crate::integrity::{DamagedRows, lost_files};
+use crate::integrity::{DamagedRows, lost_files, witness};
 use crate::keys::environment;
 use crate::rows::{Keyspace, RowChange};
 use crate::tree::{SpaceNeed, Tree};
@@ -57,11 +57,13 @@ impl LmdbTree {
         let io = |source| OpenError::io(dir, source);
         fs::create_dir_all(dir).map_err(io)?;
         let in_use = lock(dir)?;
+
         lost_files::check(dir, dir, false)?;
         lost_files::remove_unfinished(dir).map_err(io)?;
         let compactor = Compactor::new(dir).map_err(io)?;
-        let data_file = lost_files::file_identity(dir).ok();
+        let data_file = witness::file_identity(dir).ok();
         let reserve = DiskReserve::find(dir).map_err(io)?;
+
         let set_up = || {
             let env = open_environment(dir, options.map_size)?;
             // After a failed write of a root page, LMDB puts the older root back without a sync.
@@ -78,6 +80,7 @@ impl LmdbTree {
             opened => opened,
         };
         let (env, tables, epoch) = opened.map_err(|abort| abort.at(dir))?;
+
         // The removal of the clean mark must be durable before anything else is written.
         env.force_sync()
             .map_err(|error| OpenError::lmdb(dir, error))?;
@@ -88,6 +91,7 @@ impl LmdbTree {
                 dir.display()
             );
         }
+
         let page_bytes = env.unnamed_database_stat().page_size as usize;
         let tree = LmdbTree {
             cache: PageCache::open(dir, page_bytes, machine::memory_limit_bytes()).map_err(io)?,
@@ -123,7 +127,7 @@ impl LmdbTree {
             log::warn!("the compacted file could not replace the store's file: {error}");
         }
         self.extend_to_root();
-        lost_files::write(&self.dir, self.nonce).map_err(|source| OpenError::io(&self.dir, source))
+        witness::write(&self.dir, self.nonce).map_err(|source| OpenError::io(&self.dir, source))
     }
 
     /// Item rows that readers found damaged.
@@ -182,19 +186,8 @@ impl LmdbTree {
     }
 
     /// Writes `rows` in one transaction.
-    fn write(&self, rows: &[RowChange<'_>], may_shift: bool) -> Result<(), CommitError> {
+    fn write(&self, rows: &[RowChange<'_>]) -> Result<(), CommitError> {
         let mut txn = self.env.write_txn()?;
-        for rows in rows
-            .chunk_by(|a, b| a.keyspace == b.keyspace)
-            .filter(|_| may_shift)
-        {
-            shifting::make_room(
-                &self.cache,
-                self.tables.of(rows[0].keyspace),
-                &mut txn,
-                rows,
-            )?;
-        }
         let rows = rows.iter().copied();
         packing::apply(
             &self.tables,
@@ -203,12 +196,14 @@ impl LmdbTree {
             self.cache.page_bytes(),
             rows,
         )?;
+
         if self.reserve.take() {
             let pages = PageUse::of(&self.env);
             if let Err(error) = self.file.grow_ahead(pages.file_bytes, pages.map_bytes) {
                 log::debug!("{}: {error}", self.dir.display());
             }
         }
+
         txn.commit()
             .map_err(|error| self.classify_failed_commit(error))?;
         self.cache.committed();
@@ -287,11 +282,8 @@ impl Tree for LmdbTree {
             .copied()
             .filter(|row| compactor.has_passed(row))
             .collect();
-        // No space was reserved for the leaves that a shift rewrites.
-        let written = match self.write(&rows, self.reserve.is_ample()) {
-            Err(CommitError::MapFull) => self.write(&rows, false),
-            written => written,
-        };
+
+        let written = self.write(&rows);
         if written == Err(CommitError::MapFull) {
             // The retry can use the pages that dead readers pinned.
             clear_stale_readers(&self.env, &self.dir);
@@ -310,6 +302,7 @@ impl Tree for LmdbTree {
         if !fits(pages.map_bytes) {
             return Err(CommitError::MapFull);
         }
+
         // Without the reserve the disk may be full, so only the file's own pages count.
         if !self.reserve.take() {
             return if fits(pages.file_bytes) {
@@ -318,6 +311,7 @@ impl Tree for LmdbTree {
                 Err(CommitError::DiskFull)
             };
         }
+
         // Free pages in the file serve small rows. A large row needs contiguous pages, so it is
         // counted past the end.
         let end = if need.own_bytes == 0 {
@@ -463,11 +457,12 @@ fn begin_epoch(
     let evidence = CloseEvidence {
         epoch: stored.map(Epoch),
         mark,
-        witness: lost_files::read(dir),
+        witness: witness::read(dir),
         file: data_file,
     };
     let epoch = evidence.epoch(fresh);
-    lost_files::remove(dir).map_err(|source| OpenAbort::Known(OpenError::io(dir, source)))?;
+
+    witness::remove(dir).map_err(|source| OpenAbort::Known(OpenError::io(dir, source)))?;
     table.delete(txn, environment::CLEAN_KEY)?;
     table.put(
         txn,

@@ -6,7 +6,7 @@ use troupe_store::lmdb::{LmdbTree, OpenError};
 use troupe_test_kit::model::{Model, commit, open_journalled as open, options};
 
 #[test]
-fn a_folder_is_open_once_at_a_time() {
+fn a_folder_that_is_open_cannot_be_opened_again() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path(), 1);
     let second = LmdbTree::open(dir.path(), &options(2));

@@ -185,7 +185,7 @@ fn a_snapshot_that_skips_its_check_is_detected() {
 }
 
 #[test]
-fn no_table_hides_a_newer_tree_and_no_row_is_in_neither() {
+fn snapshots_during_checkpoints_see_no_stale_row_and_miss_none() {
     for rows_before in 0..8 {
         for steps_meanwhile in 0..17 {
             check(rows_before, steps_meanwhile);

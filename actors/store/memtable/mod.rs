@@ -7,15 +7,17 @@
 //!
 //! Most lookups are for new items, and a Bloom filter answers those without a search.
 
+mod bloom_filter;
+mod index;
+
 use super::journal::record::{self, HEAD_BYTES};
 use super::rows::{Keyspace, RawRow, RowBounds, RowChange};
 use super::tree::SpaceNeed;
+use bloom_filter::BloomFilter;
 use imbl::OrdMap;
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use index::{IndexKey, RowIndex, RowPlace};
 use std::ops::Bound;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 
 /// Memory per key in addition to its records: the key, a place, and a share of nodes that are two
 /// thirds full.
@@ -76,6 +78,7 @@ impl Memtable {
         if row.keyspace == Keyspace::Environment {
             return;
         }
+
         if row.keyspace == Keyspace::Items {
             self.items.add(row.key);
             self.item_removals += usize::from(row.value.is_none());
@@ -86,6 +89,7 @@ impl Memtable {
                 None => self.deleted_runs.remove(row.key),
             };
         }
+
         let is_new =
             self.shared.indexes[row.keyspace.index()].insert(IndexKey::new(row.key), place);
         self.bytes += if is_new {
@@ -203,278 +207,10 @@ pub(crate) fn ordered_key(keyspace: Keyspace, key: &[u8]) -> Vec<u8> {
     ordered
 }
 
-// The index of one keyspace of a memtable: where each state of each row is.
-//
-// It is a B-tree behind a lock. The writer holds the lock for one row, and a reader for one lookup
-// or a few rows of a scan. Neither holds it while it waits for anything else.
-
-/// The bytes of a key that the tree's nodes hold themselves. Most item and partition keys fit, so a
-/// search touches no other memory.
-const INLINE_BYTES: usize = 48;
-
-/// How many keys a scan visits under one lock: few at first, because many scans want only one row.
-const SCAN_KEYS_MIN: usize = 4;
-const SCAN_KEYS_MAX: usize = 256;
-
-/// Where a row is: the number of its record in the memtable, and its offset in that record.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct RowPlace {
-    pub(super) record: u32,
-    pub(super) at: u32,
-}
-
-/// A key in a form that has the order of its bytes, and is compared eight bytes at a time.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-struct IndexKey {
-    /// Big-endian, and padded with zeros.
-    head: [u64; INLINE_BYTES / 8],
-    rest: KeyRest,
-}
-
-/// Of two keys with the same head, the shorter one is a prefix of the other, unless both go beyond
-/// the head.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum KeyRest {
-    EndsAt(u8),
-    Continues(Box<[u8]>),
-}
-
-impl IndexKey {
-    fn new(key: &[u8]) -> IndexKey {
-        let (inline, rest) = key.split_at(key.len().min(INLINE_BYTES));
-        let mut padded = [[0; 8]; INLINE_BYTES / 8];
-        padded.as_flattened_mut()[..inline.len()].copy_from_slice(inline);
-        let rest = if rest.is_empty() {
-            KeyRest::EndsAt(inline.len() as u8)
-        } else {
-            KeyRest::Continues(rest.into())
-        };
-        IndexKey {
-            head: padded.map(u64::from_be_bytes),
-            rest,
-        }
-    }
-}
-
-/// Every state of every row, by key.
-#[derive(Debug, Default)]
-struct RowIndex(RwLock<RowVersions>);
-
-#[derive(Debug, Default)]
-struct RowVersions {
-    newest: BTreeMap<IndexKey, RowVersion>,
-    replaced: Vec<RowVersion>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct RowVersion {
-    place: RowPlace,
-    /// The state before it, as an index into [`RowVersions::replaced`].
-    previous: Option<u32>,
-}
-
-impl RowVersions {
-    /// The newest state that lies in the first `records`.
-    fn visible(&self, newest: &RowVersion, records: u32) -> Option<RowPlace> {
-        let previous = |version: &&RowVersion| self.replaced.get(version.previous? as usize);
-        std::iter::successors(Some(newest), previous)
-            .map(|version| version.place)
-            .find(|place| place.record < records)
-    }
-}
-
-impl RowIndex {
-    /// Adds the newest state of a row, and returns whether the key is new.
-    fn insert(&self, key: IndexKey, place: RowPlace) -> bool {
-        let RowVersions { newest, replaced } =
-            &mut *self.0.write().unwrap_or_else(PoisonError::into_inner);
-        match newest.entry(key) {
-            Entry::Vacant(entry) => {
-                entry.insert(RowVersion {
-                    place,
-                    previous: None,
-                });
-                true
-            }
-            Entry::Occupied(mut entry) => {
-                let previous = Some(replaced.len() as u32);
-                replaced.push(entry.insert(RowVersion { place, previous }));
-                false
-            }
-        }
-    }
-
-    /// The state of a row after the first `records`.
-    fn get(&self, key: &IndexKey, records: u32) -> Option<RowPlace> {
-        let versions = self.read();
-        versions.visible(versions.newest.get(key)?, records)
-    }
-
-    /// The states of the rows between two bounds after the first `records`.
-    fn scan(&self, bounds: IndexBounds, descending: bool, records: u32) -> IndexScan<'_> {
-        let left = Some(bounds);
-        IndexScan {
-            index: self,
-            left,
-            descending,
-            records,
-            keys: SCAN_KEYS_MIN,
-            found: Vec::new(),
-        }
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, RowVersions> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-type IndexBounds = (Bound<IndexKey>, Bound<IndexKey>);
-
-/// See [`RowIndex::scan`].
-struct IndexScan<'i> {
-    index: &'i RowIndex,
-    /// The keys that were not visited yet.
-    left: Option<IndexBounds>,
-    descending: bool,
-    records: u32,
-    /// How many keys to visit next.
-    keys: usize,
-    /// The next rows, the last one first.
-    found: Vec<RowPlace>,
-}
-
-impl IndexScan<'_> {
-    fn visit(&mut self, (low, high): IndexBounds) {
-        let versions = self.index.read();
-        let mut range = versions.newest.range((low.as_ref(), high.as_ref()));
-        let mut last = None;
-        for _ in 0..self.keys {
-            last = if self.descending {
-                range.next_back()
-            } else {
-                range.next()
-            };
-            let Some((_, newest)) = last else { break };
-            self.found.extend(versions.visible(newest, self.records));
-        }
-        let last = last.map(|(key, _)| Bound::Excluded(key.clone()));
-        self.left = last.map(|last| {
-            if self.descending {
-                (low, last)
-            } else {
-                (last, high)
-            }
-        });
-        self.keys = SCAN_KEYS_MAX.min(self.keys * 8);
-        self.found.reverse();
-    }
-}
-
-impl Iterator for IndexScan<'_> {
-    type Item = RowPlace;
-
-    fn next(&mut self) -> Option<RowPlace> {
-        while self.found.is_empty() {
-            let left = self.left.take().filter(may_hold_keys)?;
-            self.visit(left);
-        }
-        self.found.pop()
-    }
-}
-
-/// `BTreeMap::range` panics for some other bounds.
-fn may_hold_keys(bounds: &IndexBounds) -> bool {
-    match bounds {
-        (Bound::Included(low), Bound::Included(high)) => low <= high,
-        (
-            Bound::Included(low) | Bound::Excluded(low),
-            Bound::Included(high) | Bound::Excluded(high),
-        ) => low < high,
-        (Bound::Unbounded, _) | (_, Bound::Unbounded) => true,
-    }
-}
-
-// A scalable Bloom filter.
-//
-// Each key sets two bits in one word of the newest layer. A full layer is followed by a larger one,
-// so keys are never rehashed (P. S. Almeida, C. Baquero, N. Preguiça, D. Hutchison: "Scalable Bloom
-// Filters", Information Processing Letters 101, 2007). Clones share their layers: a key added to
-// one clone may be a false positive in another, which only costs a search.
-
-/// Words of the first layer.
-const WORDS_MIN: usize = 512;
-
-/// Words of the largest layers: 2 MiB.
-const WORDS_MAX: usize = 1 << 18;
-
-/// The size ratio between successive layers.
-const GROWTH: usize = 8;
-
-/// Keys for each word of a layer. They set at most six of its 64 bits, for about 1 % false
-/// positives.
-const KEYS_PER_WORD: usize = 3;
-
-/// A set of keys that only grows.
-#[derive(Clone, Debug, Default)]
-struct BloomFilter {
-    newest: Option<Arc<FilterLayer>>,
-    /// The remaining capacity of the newest layer, in keys.
-    keys_left: usize,
-}
-
-#[derive(Debug)]
-struct FilterLayer {
-    /// The length is a power of two.
-    words: Box<[AtomicU64]>,
-    older: Option<Arc<FilterLayer>>,
-}
-
-impl FilterLayer {
-    fn word(&self, hash: u64) -> &AtomicU64 {
-        &self.words[(hash >> 20) as usize & (self.words.len() - 1)]
-    }
-}
-
-impl BloomFilter {
-    fn add(&mut self, key: &[u8]) {
-        let layer = match &self.newest {
-            Some(newest) if self.keys_left > 0 => newest,
-            full => {
-                let words = full
-                    .as_ref()
-                    .map_or(WORDS_MIN, |full| (full.words.len() * GROWTH).min(WORDS_MAX));
-                self.keys_left = words * KEYS_PER_WORD;
-                let words = (0..words).map(|_| AtomicU64::new(0)).collect();
-                let older = self.newest.take();
-                self.newest.insert(Arc::new(FilterLayer { words, older }))
-            }
-        };
-        self.keys_left -= 1;
-        let (hash, bits) = locate(key);
-        // Relaxed ordering suffices: readers get the filter with its memtable, which is published
-        // afterwards.
-        layer.word(hash).fetch_or(bits, Ordering::Relaxed);
-    }
-
-    /// `false` means that the key is certainly absent.
-    fn may_contain(&self, key: &[u8]) -> bool {
-        let (hash, bits) = locate(key);
-        let mut layers =
-            std::iter::successors(self.newest.as_deref(), |layer| layer.older.as_deref());
-        layers.any(|layer| layer.word(hash).load(Ordering::Relaxed) & bits == bits)
-    }
-}
-
-/// The hash that selects a key's word, and the key's bits in that word.
-fn locate(key: &[u8]) -> (u64, u64) {
-    // A multiplication spreads the sum over the high bits (Knuth's multiplicative hashing).
-    let hash = u64::from(crc32c::crc32c(key)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    (hash, 1 << (hash >> 58) | 1 << (hash >> 52 & 63))
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{INLINE_BYTES, *};
+    use super::index::INLINE_BYTES;
+    use super::*;
     use crate::journal::RecordStamp;
     use crate::journal::record::RecordBuilder;
     use proptest::prelude::*;
@@ -621,23 +357,5 @@ mod tests {
                 }
             }
         }
-    }
-
-    #[test]
-    fn the_filter_has_no_false_negatives_and_few_false_positives() {
-        let key = |number: u32| [&[7; 16][..], format!("item-{number:08}").as_bytes()].concat();
-        let mut filter = BloomFilter::default();
-        assert!(!filter.may_contain(&key(0)));
-        let earlier = filter.clone();
-        for number in 0..100_000 {
-            filter.add(&key(number));
-            assert!(filter.may_contain(&key(number)));
-        }
-        assert!((0..100_000).all(|number| filter.may_contain(&key(number))));
-        assert!(!earlier.may_contain(&key(0)), "it had no layer to share");
-        let wrong = (100_000..200_000)
-            .filter(|number| filter.may_contain(&key(*number)))
-            .count();
-        assert!(wrong < 4_000, "{wrong} of 100,000 others seem to be there");
     }
 }

@@ -1,0 +1,90 @@
+//! Selects the waiting batches for the next commit.
+//!
+//! The oldest batch is always taken, however large, so that none starves. The smallest ones follow,
+//! up to [`GROUP_BYTES_MAX`], so that a small write does not wait for all large ones before it. An
+//! owner's batches keep their order: a batch is a candidate only after its predecessors are taken.
+
+use crate::lane::{Batch, Owner};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use troupe_base::limits::{GROUP_BATCHES_MAX, GROUP_BYTES_MAX};
+
+/// Batches in the order of arrival.
+#[derive(Debug)]
+pub(super) struct BatchQueue<B>(VecDeque<Batch<B>>);
+
+impl<B> Default for BatchQueue<B> {
+    fn default() -> BatchQueue<B> {
+        BatchQueue(VecDeque::new())
+    }
+}
+
+impl<B> BatchQueue<B> {
+    pub(super) fn push(&mut self, batch: Batch<B>) {
+        self.0.push_back(batch);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Takes the next group out, in the order of arrival; empty if nothing waits.
+    pub(super) fn take_group(&mut self) -> Vec<Batch<B>> {
+        if self.fits_whole() {
+            return std::mem::take(&mut self.0).into();
+        }
+        let chosen = self.choose();
+        let mut group = Vec::with_capacity(chosen.len());
+        let mut rest = VecDeque::with_capacity(self.0.len() - chosen.len());
+        for (at, batch) in std::mem::take(&mut self.0).into_iter().enumerate() {
+            if chosen.contains(&at) {
+                group.push(batch);
+            } else {
+                rest.push_back(batch);
+            }
+        }
+        self.0 = rest;
+        group
+    }
+
+    fn fits_whole(&self) -> bool {
+        let bytes = self
+            .0
+            .iter()
+            .skip(1)
+            .map(|batch| batch.bytes)
+            .fold(0, usize::saturating_add);
+        self.0.len() <= GROUP_BATCHES_MAX && bytes <= GROUP_BYTES_MAX
+    }
+
+    /// The indices of the next group's batches.
+    fn choose(&self) -> BTreeSet<usize> {
+        let mut of_owner: BTreeMap<Owner, VecDeque<usize>> = BTreeMap::new();
+        for (at, batch) in self.0.iter().enumerate() {
+            of_owner.entry(batch.owner).or_default().push_back(at);
+        }
+
+        // The next batch of each owner, by its size.
+        let mut heads = BTreeSet::new();
+        let mut chosen = BTreeSet::new();
+        for places in of_owner.values_mut() {
+            // The oldest of all is the first of its owner.
+            let oldest = places.pop_front_if(|at| *at == 0);
+            chosen.extend(oldest);
+            heads.extend(places.pop_front().map(|at| (self.0[at].bytes, at)));
+        }
+
+        let mut bytes = 0_usize;
+        while let Some((of_batch, at)) = heads.pop_first() {
+            bytes = bytes.saturating_add(of_batch);
+            if chosen.len() == GROUP_BATCHES_MAX || bytes > GROUP_BYTES_MAX {
+                break;
+            }
+            chosen.insert(at);
+            let next = of_owner
+                .get_mut(&self.0[at].owner)
+                .and_then(VecDeque::pop_front);
+            heads.extend(next.map(|at| (self.0[at].bytes, at)));
+        }
+        chosen
+    }
+}
